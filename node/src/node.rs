@@ -1,5 +1,8 @@
 //! Starts and stops a node with all its parts: data folder, stores, reactors, log writer, connections and services.
 
+mod threads;
+
+use self::threads::Threads;
 use crate::cluster::caps::Collector;
 use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::info::ClusterInfo;
@@ -12,7 +15,7 @@ use crate::model::clock::Clock;
 use crate::model::error::Error;
 use crate::net::peer::{PeerConfig, Peers};
 use crate::net::post::Post;
-use crate::net::runtime::Inner;
+use crate::net::runtime::{listen, within};
 use crate::net::tls;
 use crate::serve::backup::{BackupSource, BackupsApi};
 use crate::serve::identity::{AuditTrail, Guard, Security, audit};
@@ -35,7 +38,6 @@ use crate::store::damaged::{whole_node, write_down};
 use crate::store::disk::watch::Watch;
 use crate::store::disk::{self, Disk};
 use crate::store::{self, DataFolder, LogOptions, SegmentLog, SharedOptions, SharedRocks};
-use crossbeam::sync::Parker;
 use metrics_exporter_prometheus::PrometheusHandle;
 use moso_panda::sandbox::Sandboxes;
 use moso_proto::shards::node_of;
@@ -62,7 +64,10 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     let security = Security::open(&config)?.map(Arc::new);
     let rucio = config.catalogue()?;
     let folder = DataFolder::open(&config.data, &config.cluster, config.node)?;
-    let (listeners, peer) = Listeners::bind(&config).await?;
+    let loops = Threads::start(&config)?;
+    let listeners = Listeners::bind(&config, &loops.api).await?;
+    let peer = listen(loops.peers(), "peer", &config.peer).await?;
+    let on_api = loops.api.enter();
     let built = build(&config, &folder, clock)?;
     let (mailboxes, directory) = (built.mailboxes.clone(), built.directory.clone());
     let sessions = Arc::new(Sessions::default());
@@ -82,7 +87,6 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
         rejections: guard.rejections().clone(),
         calls: Arc::new(Calls { local: local.clone(), receiver, sandboxes: sandboxes.clone() }),
     };
-    let inner = Inner::start()?;
     let tls = security.as_ref().map(|security| security.tls.clone());
     let own = PeerConfig {
         cluster: config.cluster.clone(),
@@ -92,8 +96,7 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
         level: config.feature_level_max,
         tls: tls.clone(),
     };
-    let listen = inner.listen(peer)?;
-    let peers = Arc::new(inner.enter(|| Peers::start(own, listen, Arc::new(handler))));
+    let peers = Arc::new(within(loops.peers(), || Peers::start(own, peer, Arc::new(handler))));
     let others = config.members.iter().filter(|member| member.node != config.node);
     peers.set(&others.map(|member| (member.node, member.peer.clone())).collect());
     let outbound = Outbound::new(peers.clone(), sessions.clone());
@@ -132,10 +135,11 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     let (disk, log) = (directory.disk.clone(), built.log.clone());
     let _watch = Watch::start(disk.clone(), clock).map_err(threads)?;
     let (failed, mut failure) = watch::channel(false);
-    let threads = start_threads(&config, built, &outbound, &peers, clock, &failed)?;
+    let threads = start_threads(&config, built, &loops, &outbound, &peers, clock, &failed)?;
 
     let hints_info = info.clone();
-    let hints = inner.spawn(crate::cluster::hints::run(directory.clone(), peers.clone(), move || hints_info.own()));
+    let hints =
+        loops.peers().spawn(crate::cluster::hints::run(directory.clone(), peers.clone(), move || hints_info.own()));
     background.spawn(crate::cluster::hints::tell_rejected(
         directory.clone(),
         peers.clone(),
@@ -152,6 +156,7 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     let sessions_here = sessions.clone();
     let services = Services { router, dispatcher, sessions, info, backups, guard, sandboxes, rucio, metrics, clock };
     let ports = Ports::open(&config, listeners, tls, services, &mut background);
+    drop(on_api);
     tracing::info!(node = config.node, api = %config.api, peer = %config.peer, http = %config.http, "started");
 
     let mut failed_now = false;
@@ -161,6 +166,8 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     }
     if failed_now {
         // A reactor has failed, so its state in memory must not be served.
+        disk.stop();
+        loops.stop().await;
         return Err(Error::Read { what: "a shard", reason: "its reactor has stopped, see above".into() });
     }
     tracing::info!("stopping");
@@ -174,7 +181,7 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     // The flusher and the log writer end when the reactors have.
     let joined = tokio::task::spawn_blocking(move || threads.into_iter().for_each(|t| drop(t.join())));
     let _ = joined.await;
-    inner.stop().await;
+    loops.stop().await;
     close(&directory, &log)?;
     tracing::info!("stopped");
     Ok(())
@@ -190,16 +197,17 @@ fn threads(source: std::io::Error) -> Error {
     Error::Io { what: "starting a thread".into(), source }
 }
 
-/// Starts the reactors, the flusher and the log writer, in the order in which they must end.
+/// Starts the reactors, the flusher and the log writer. The returned threads end after the reactors.
 fn start_threads(
     config: &Config,
     built: Built,
+    loops: &Threads,
     outbound: &Outbound,
     peers: &Arc<Peers>,
     clock: Clock,
     failed: &watch::Sender<bool>,
 ) -> Result<Vec<JoinHandle<()>>, Error> {
-    let Built { mailboxes, parkers, directory, groups, log, shared } = built;
+    let Built { mailboxes, directory, groups, log, shared } = built;
     let sender =
         Arc::new(Sender::new(peers.clone(), mailboxes.clone(), config.data.clone(), shared, config.snapshot_mib_per_s));
     let replicas = mailboxes.clone();
@@ -207,16 +215,15 @@ fn start_threads(
     let (writer, writer_thread) =
         LogWriter::start(log.clone(), outbound.clone(), persisted, directory.disk.clone(), clock).map_err(threads)?;
     let (flusher, flusher_thread) = Flusher::start(mailboxes.clone(), directory.disk.clone()).map_err(threads)?;
-    let mut started = Vec::new();
     let mut per_reactor: Vec<BTreeMap<u16, AnyGroup>> = mailboxes.iter().map(|_| BTreeMap::new()).collect();
     for group in groups {
         per_reactor[reactor_of(group.shard(), mailboxes.len())].insert(group.shard(), group);
     }
-    for ((number, parker), groups) in parkers.into_iter().enumerate().zip(per_reactor) {
+    for ((mailbox, events), groups) in mailboxes.into_iter().zip(&loops.reactors).zip(per_reactor) {
         let reactor = Reactor {
             groups,
-            mailbox: mailboxes[number].clone(),
-            parker,
+            mailbox,
+            blocking: events.blocking(),
             directory: directory.clone(),
             outbound: outbound.clone(),
             log: writer.clone(),
@@ -232,17 +239,15 @@ fn start_threads(
             clock,
             tick_ms: config.raft_tick_ms,
             policy_version: u64::MAX,
-            due_ms: u64::MAX,
+            due: BTreeMap::new(),
         };
-        started.push(start_reactor(number, reactor, failed.clone())?);
+        events.handle().spawn(run_reactor(reactor, failed.clone()));
     }
-    started.extend([flusher_thread, writer_thread]);
-    Ok(started)
+    Ok(vec![flusher_thread, writer_thread])
 }
 
 struct Built {
     mailboxes: Vec<Arc<Mailbox>>,
-    parkers: Vec<Parker>,
     directory: Arc<Directory>,
     groups: Vec<AnyGroup>,
     log: Arc<SegmentLog>,
@@ -263,8 +268,7 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
         write_buffer_bytes: config.state_write_buffer_mib * MIB,
         ..SharedOptions::default()
     })?);
-    let parkers: Vec<Parker> = (0..config.reactors.max(1)).map(|_| Parker::new()).collect();
-    let mailboxes: Vec<Arc<Mailbox>> = parkers.iter().map(|p| Arc::new(Mailbox::new(p.unparker().clone()))).collect();
+    let mailboxes: Vec<Arc<Mailbox>> = (0..config.reactors.max(1)).map(|_| Arc::default()).collect();
     crate::shards::replicas::finish_destroying(data, &log)?;
     let own = founding::peer_of(config.node);
     let opener = Opener { config, data, shared: &shared, log: &log };
@@ -289,7 +293,7 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
                 Some((store, group)) => {
                     groups.push(AnyGroup::Jobs(group));
                     let mailbox = &mailboxes[reactor_of(shard, mailboxes.len())];
-                    slot.inbox.store(Some(Arc::new(Inbox::new(INBOX, mailbox.unparker()))));
+                    slot.inbox.store(Some(Arc::new(Inbox::new(INBOX, mailbox.waker()))));
                     slot.store.store(Some(store));
                     slot.local.store(peer, std::sync::atomic::Ordering::Release);
                 }
@@ -300,7 +304,7 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
     }
     let directory = Arc::new(Directory {
         meta_voters: arc_swap::ArcSwap::from_pointee(meta.voters()),
-        meta_inbox: Some(Inbox::new(META_INBOX, mailboxes[0].unparker())),
+        meta_inbox: Some(Inbox::new(META_INBOX, mailboxes[0].waker())),
         damaged: arc_swap::ArcSwap::from_pointee(damaged),
         post: Post::new(config).map_err(|why| Error::Config(vec![why]))?,
         ..Directory::new(config.node, config.cluster.clone(), slots, clock, disk)
@@ -308,7 +312,7 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
     directory.set_others(config.members.iter().map(|member| member.node));
     meta.publish_objects(&directory)?;
     groups.push(AnyGroup::Objects(meta));
-    Ok(Built { mailboxes, parkers, directory, groups, log, shared })
+    Ok(Built { mailboxes, directory, groups, log, shared })
 }
 
 /// Looks at the disk. A start needs room for one more file of the log and one memtable.
@@ -319,19 +323,14 @@ fn open_disk(config: &Config, data: &std::path::Path) -> Result<Disk, Error> {
     Disk::open(config.node, data, limits, config.disk_stuck_ms, need)
 }
 
-fn start_reactor(number: usize, reactor: Reactor, failed: watch::Sender<bool>) -> Result<JoinHandle<()>, Error> {
-    std::thread::Builder::new()
-        .name(format!("reactor-{number}"))
-        .spawn(move || {
-            let _guard = crate::model::process::AbortOnPanic;
-            let disk = reactor.directory.disk.clone();
-            if let Err(error) = reactor.run() {
-                write_down(disk.folder(), disk.node(), &error);
-                tracing::error!(%error, "a reactor failed: the node ends");
-                let _ = failed.send(true);
-            }
-        })
-        .map_err(threads)
+async fn run_reactor(reactor: Reactor, failed: watch::Sender<bool>) {
+    let _guard = crate::model::process::AbortOnPanic;
+    let disk = reactor.directory.disk.clone();
+    if let Err(error) = reactor.run().await {
+        write_down(disk.folder(), disk.node(), &error);
+        tracing::error!(%error, "a reactor failed: the node ends");
+        let _ = failed.send(true);
+    }
 }
 
 /// Asks the reactors to hand over their leaderships, and waits until they have, or for the time limit.

@@ -1,17 +1,16 @@
 //! Inboxes and mailboxes: a message wakes the reactor, which never sleeps while there is one.
 
 use super::{found_out, orders};
-use crossbeam::sync::Parker;
 use moso_node::directory::inbox::Inbox;
 use shuttle::sync::Mutex;
 use shuttle::sync::atomic::{AtomicUsize, Ordering};
 use shuttle::thread;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
+use tokio::sync::Notify;
 
 /// The steps of senders and of the reactor. Senders leave a message first, and then wake the reactor. The reactor sleeps
-/// only after it has found all boxes empty. An unpark before the park is kept, as by crossbeam's parker.
+/// only after it has found all boxes empty. An unpark before the park is kept, as a notification is by tokio.
 fn reactor<const SENDERS: usize, const EACH: usize>(leaves_first: bool) {
     let boxes: Arc<[Mutex<VecDeque<usize>>; SENDERS]> = Arc::new(std::array::from_fn(|_| Mutex::default()));
     let reader = thread::current();
@@ -90,13 +89,13 @@ fn waking_the_reactor_too_early_is_found() {
     found_out(|| reactor::<2, 2>(false));
 }
 
-/// Real threads and the real inbox, which is full most of the time. A lost wake-up takes ten minutes.
+/// Real threads and the real inbox, which is full most of the time. After a lost wake-up, this never ends.
 #[test]
 fn a_real_inbox_wakes_its_reader() {
     const SENDERS: u64 = 3;
     const EACH: u64 = 30_000;
-    let parker = Parker::new();
-    let inbox = Inbox::new(64, parker.unparker().clone());
+    let (waker, runtime) = (Arc::new(Notify::new()), tokio::runtime::Builder::new_current_thread().build().unwrap());
+    let inbox = Inbox::new(64, waker.clone());
     let mut taken = [0u64; SENDERS as usize];
     std::thread::scope(|scope| {
         for sender in 0..SENDERS {
@@ -121,7 +120,7 @@ fn a_real_inbox_wakes_its_reader() {
                 any = true;
             }
             if !any {
-                parker.park_timeout(Duration::from_secs(600));
+                runtime.block_on(waker.notified());
             }
         }
     });

@@ -1,9 +1,10 @@
 //! Requests waiting for a shard.
 
 use crossbeam::queue::SegQueue;
-use crossbeam::sync::Unparker;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
+use tokio::sync::Notify;
 
 /// Requests in order of arrival, with their arrival times. Memory is allocated only as it fills, because a node may have
 /// thousands of shards, most of them with empty inboxes.
@@ -41,13 +42,13 @@ pub struct Inbox<R> {
     /// Requests for running jobs. They overtake all others.
     urgent: Lane<R>,
     capacity: usize,
-    unparker: Unparker,
+    waker: Arc<Notify>,
 }
 
 impl<R> Inbox<R> {
-    /// Creates an inbox with room for `capacity` urgent and as many other requests. `unparker` wakes the reader.
-    pub fn new(capacity: usize, unparker: Unparker) -> Self {
-        Inbox { lane: Lane::new(), urgent: Lane::new(), capacity, unparker }
+    /// Creates an inbox with room for `capacity` urgent and as many other requests. `waker` wakes the reader.
+    pub fn new(capacity: usize, waker: Arc<Notify>) -> Self {
+        Inbox { lane: Lane::new(), urgent: Lane::new(), capacity, waker }
     }
 
     /// Adds a request, or returns it if the inbox is full.
@@ -59,14 +60,14 @@ impl<R> Inbox<R> {
     /// requests.
     pub fn send_within(&self, request: R, percent: usize) -> Result<(), R> {
         self.lane.push(request, (self.capacity * percent).div_ceil(100))?;
-        self.unparker.unpark();
+        self.waker.notify_one();
         Ok(())
     }
 
     /// Adds a request that overtakes those that are not urgent.
     pub fn send_urgent(&self, request: R) -> Result<(), R> {
         self.urgent.push(request, self.capacity)?;
-        self.unparker.unpark();
+        self.waker.notify_one();
         Ok(())
     }
 
@@ -80,7 +81,7 @@ impl<R> Inbox<R> {
     }
 
     pub fn wake(&self) {
-        self.unparker.unpark();
+        self.waker.notify_one();
     }
 }
 
@@ -93,7 +94,7 @@ mod tests {
 
     #[test]
     fn an_inbox_keeps_room_for_more_important_requests() {
-        let inbox = Inbox::new(8, crossbeam::sync::Parker::new().unparker().clone());
+        let inbox = Inbox::new(8, Arc::default());
         (0..4).for_each(|n| inbox.send_within(n, 50).unwrap());
         assert_eq!(inbox.send_within(4, 50), Err(4));
         (4..8).for_each(|n| inbox.send(n).unwrap());
@@ -105,7 +106,7 @@ mod tests {
 
     #[test]
     fn urgent_requests_overtake_and_have_room_of_their_own() {
-        let inbox = Inbox::new(2, crossbeam::sync::Parker::new().unparker().clone());
+        let inbox = Inbox::new(2, Arc::default());
         (0..2).for_each(|n| inbox.send(n).unwrap());
         assert_eq!(inbox.send(2), Err(2));
         (10..12).for_each(|n| inbox.send_urgent(n).unwrap());

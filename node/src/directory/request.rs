@@ -264,7 +264,6 @@ impl Request {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crossbeam::sync::Parker;
 
     pub(crate) fn job(seq: u64) -> LeasedJob {
         let body = Body::Here(Bytes::new());
@@ -282,7 +281,7 @@ pub(crate) mod tests {
 
     #[test]
     fn jobs_that_are_not_delivered_go_back() {
-        let inbox = Arc::new(Inbox::new(8, Parker::new().unparker().clone()));
+        let inbox = Arc::new(Inbox::new(8, Arc::default()));
         let (reply, mut answer) = LeaseReply::new(7, Arc::downgrade(&inbox));
         reply.send(Ok((1..=3).map(job).collect()));
         answer.try_recv().unwrap().unwrap().delivered(2);

@@ -48,6 +48,11 @@ impl Clock {
         1_000_000 + self.elapsed().as_millis() as u64
     }
 
+    /// Time left until [`Clock::mono_ms`] reaches this value.
+    pub fn until(&self, mono_ms: u64) -> Duration {
+        Duration::from_millis(mono_ms.saturating_sub(1_000_000)).saturating_sub(self.elapsed())
+    }
+
     pub fn mono_us(&self) -> u64 {
         self.elapsed().as_micros() as u64
     }

@@ -1,60 +1,168 @@
-//! A runtime with its own thread for communication with other nodes. However busy the threads for clients are, Raft
-//! messages are handled at once, so no other node considers this one dead.
+//! An event loop: a thread that runs tasks, and between them short blocking calls such as a sync of the log. Handing such a
+//! call to another thread costs two wake-ups, which is more than the call itself.
+//!
+//! If a call hangs, a standby thread runs the tasks until it returns. So a node whose disk hangs still answers.
 
 use crate::model::error::Error;
-use std::time::Duration;
+use crate::model::process::AbortOnPanic;
+use crossbeam::channel::{Receiver, Sender, bounded};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::task::JoinHandle;
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Longest wait for tasks when the node stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// A blocking call hangs after this time.
+const HANGS_AFTER: Duration = Duration::from_millis(20);
+/// How often the standby thread checks for that, while there are calls.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+/// Tasks that run before sockets and timers are polled again. A task that yields waits for as many, so the requests of one
+/// read reach the log together.
+const TASKS_PER_POLL: u32 = 1_024;
+/// As much as a main thread has.
+const STACK_BYTES: usize = 8 << 20;
 
-/// The runtime. Dropping it does not wait for its tasks.
-pub struct Inner(Option<Runtime>);
+type Call = Box<dyn FnOnce() + Send>;
 
-impl Inner {
-    pub fn start() -> Result<Inner, Error> {
-        let built = Builder::new_multi_thread().worker_threads(1).thread_name("peer").enable_all().build();
-        built.map(|runtime| Inner(Some(runtime))).map_err(|source| Error::io("starting the threads", source))
+/// Dropping it ends the loop, without waiting for its tasks.
+pub struct EventLoop {
+    handle: Handle,
+    blocking: Blocking,
+    stop: oneshot::Sender<()>,
+    thread: std::thread::JoinHandle<()>,
+}
+
+/// Makes blocking calls on the thread of an [`EventLoop`].
+#[derive(Clone)]
+pub struct Blocking(mpsc::Sender<Call>);
+
+impl Blocking {
+    /// Makes the call after the tasks that are ready have run. `false`: another call is waiting, or the loop has ended.
+    pub fn call(&self, call: impl FnOnce() + Send + 'static) -> bool {
+        self.0.try_send(Box::new(call)).is_ok()
+    }
+}
+
+impl EventLoop {
+    pub fn start(name: &str) -> Result<EventLoop, Error> {
+        Self::spawn(name).map_err(|source| Error::io(format!("starting the thread {name}"), source))
     }
 
-    fn handle(&self) -> &Handle {
-        self.0.as_ref().expect("it is there until it is dropped").handle()
+    fn spawn(name: &str) -> std::io::Result<EventLoop> {
+        let runtime = Arc::new(Builder::new_current_thread().event_interval(TASKS_PER_POLL).enable_all().build()?);
+        let handle = runtime.handle().clone();
+        let (blocking, calls) = mpsc::channel(1);
+        let (stop, stopped) = oneshot::channel();
+        let (began, watched) = watch::channel(None);
+        let (alert, alerts) = bounded(1);
+        let shared = runtime.clone();
+        let standby = std::thread::Builder::new().name("standby".into()).stack_size(STACK_BYTES);
+        let standby = standby.spawn(move || stand_by(&shared, &alerts, watched))?;
+        let thread = std::thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(move || {
+            let _guard = AbortOnPanic;
+            run(&runtime, calls, stopped, alert, began);
+            standby.thread().unpark();
+            let _ = standby.join();
+            if let Some(runtime) = Arc::into_inner(runtime) {
+                runtime.shutdown_timeout(STOP_TIMEOUT);
+            }
+        })?;
+        Ok(EventLoop { handle, blocking: Blocking(blocking), stop, thread })
     }
 
-    /// Runs `make` in the context of the runtime, so that tasks which it spawns run there.
-    pub fn enter<T>(&self, make: impl FnOnce() -> T) -> T {
-        let _entered = self.handle().enter();
-        make()
+    pub fn handle(&self) -> &Handle {
+        &self.handle
     }
 
-    pub fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
-    where
-        F: Future<Output: Send> + Send + 'static,
-    {
-        self.handle().spawn(task)
+    pub fn blocking(&self) -> Blocking {
+        self.blocking.clone()
     }
 
     /// Ends all tasks and waits for them. They hold stores, and if those are still open when the process ends, RocksDB
     /// aborts it.
-    pub async fn stop(mut self) {
-        if let Some(runtime) = self.0.take() {
-            let _ = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(STOP_TIMEOUT)).await;
-        }
-    }
-
-    /// Moves a listener to this runtime.
-    pub fn listen(&self, listener: TcpListener) -> Result<TcpListener, Error> {
-        let taken = listener.into_std().and_then(|listener| self.enter(|| TcpListener::from_std(listener)));
-        taken.map_err(|source| Error::io("listening for the other nodes", source))
+    pub async fn stop(self) {
+        drop(self.stop);
+        let _ = tokio::task::spawn_blocking(move || self.thread.join()).await;
     }
 }
 
-impl Drop for Inner {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
+/// Runs tasks and calls. The runtime is free during a call, which lets the standby thread take it.
+fn run(
+    runtime: &Runtime,
+    mut calls: mpsc::Receiver<Call>,
+    mut stopped: oneshot::Receiver<()>,
+    alert: Sender<()>,
+    began: watch::Sender<Option<Instant>>,
+) {
+    let mut next = async || {
+        tokio::select! {
+            biased;
+            call = calls.recv() => call,
+            _ = &mut stopped => None,
         }
+    };
+    while let Some(call) = runtime.block_on(next()) {
+        began.send_replace(Some(Instant::now()));
+        let _ = alert.try_send(());
+        call();
+        began.send_replace(None);
+    }
+}
+
+/// `began`: when the call in progress began.
+fn stand_by(runtime: &Runtime, alerts: &Receiver<()>, mut began: watch::Receiver<Option<Instant>>) {
+    loop {
+        let current = *began.borrow_and_update();
+        match current {
+            Some(since) if since.elapsed() >= HANGS_AFTER => drop(runtime.block_on(began.changed())),
+            None if alerts.recv().is_err() => return,
+            _ => std::thread::park_timeout(CHECK_EVERY),
+        }
+    }
+}
+
+/// Runs `make` in the context of a runtime, so that tasks which it spawns run there.
+pub fn within<T>(runtime: &Handle, make: impl FnOnce() -> T) -> T {
+    let _entered = runtime.enter();
+    make()
+}
+
+/// Binds a port that `runtime` serves.
+pub async fn listen(runtime: &Handle, what: &str, address: &str) -> Result<TcpListener, Error> {
+    let bound = TcpListener::bind(address).await.and_then(TcpListener::into_std);
+    let moved = bound.and_then(|listener| within(runtime, || TcpListener::from_std(listener)));
+    moved.map_err(|source| Error::io(format!("listening on {what} address {address}"), source))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn tasks_and_timers_go_on_while_a_call_hangs() {
+        let events = EventLoop::start("events").unwrap();
+        let thread = || std::thread::current().name().unwrap().to_owned();
+        for _ in 0..3 {
+            let ((begin, begun), (release, released)) = (oneshot::channel(), bounded::<()>(0));
+            assert!(events.blocking().call(move || {
+                begin.send(thread()).unwrap();
+                released.recv().unwrap();
+            }));
+            assert_eq!(begun.await.unwrap(), "events");
+            let task = events.handle().spawn(async move {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                thread()
+            });
+            assert_eq!(task.await.unwrap(), "standby");
+            release.send(()).unwrap();
+            while events.handle().spawn(async move { thread() }).await.unwrap() != "events" {}
+        }
+        let held = Arc::new(());
+        let moved = held.clone();
+        events.handle().spawn(async move { (moved, std::future::pending::<()>().await) });
+        events.stop().await;
+        assert_eq!(Arc::strong_count(&held), 1, "tasks have ended");
     }
 }

@@ -11,6 +11,7 @@ use crate::model::limits::{
     CALL_HEAD_BYTES, CONNECTION_WINDOW_BYTES, PAGE_HEAD_BYTES, PAGE_HEADERS_MAX, PAGE_LINE_IDLE_MAX, PROBE,
     STREAM_ERRORS_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX, STREAMS_RESET_MAX,
 };
+use crate::net::runtime::listen;
 use crate::net::tls::{Port, Tls};
 use crate::serve::api::admin::AdminApi;
 use crate::serve::api::caller::identify;
@@ -41,6 +42,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::service::InterceptorLayer;
@@ -54,22 +56,17 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Binds all ports. Also returns the one for other nodes.
-    pub async fn bind(config: &Config) -> Result<(Self, TcpListener), Error> {
-        let bind = async |what: &str, addr: &str| {
-            TcpListener::bind(addr)
-                .await
-                .map_err(|source| Error::Io { what: format!("listening on {what} address {addr}"), source })
-        };
-        let listeners = Listeners {
+    /// Binds them for the runtime that will serve them.
+    pub async fn bind(config: &Config, runtime: &Handle) -> Result<Self, Error> {
+        let bind = async |what: &str, address: &str| listen(runtime, what, address).await;
+        Ok(Listeners {
             api: bind("api", &config.api).await?,
             http: bind("http", &config.http).await?,
             panda: match config.panda.as_str() {
                 "" => None,
                 address => Some(bind("panda", address).await?),
             },
-        };
-        Ok((listeners, bind("peer", &config.peer).await?))
+        })
     }
 }
 

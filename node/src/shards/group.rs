@@ -27,7 +27,6 @@ use moso_shard::core::{Answer, Core, CoreOutput};
 use moso_shard::group::{GroupConfig, Log, Now};
 use moso_shard::members::Members;
 use moso_shard::{Append, ConfState, Floors, Machine, Message, Position, Replica, Role};
-use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -93,8 +92,6 @@ pub struct Context<'a> {
     /// Sends to other nodes and to workers.
     pub outbound: &'a Outbound,
     pub log: &'a LogWriter,
-    /// Appends for [`LogWriter::write_now`] at the end of the turn. `None`: they go to the writer's thread.
-    pub appends: Option<RefCell<Vec<LogTask>>>,
     pub clock: Clock,
 }
 
@@ -330,10 +327,6 @@ impl Log for GroupLog<'_> {
     }
 
     fn append(&mut self, append: Append) {
-        let task = LogTask::Append { shard: self.shard, append };
-        match &self.cx.appends {
-            Some(appends) => appends.borrow_mut().push(task),
-            None => self.cx.log.write(task),
-        }
+        self.cx.log.queue(LogTask::Append { shard: self.shard, append });
     }
 }

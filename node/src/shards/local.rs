@@ -175,12 +175,11 @@ pub(crate) mod tests {
     use crate::directory::inbox::Inbox;
     use crate::model::clock::Clock;
     use crate::store::disk::{Disk, Limits};
-    use crossbeam::sync::Parker;
     use std::sync::atomic::Ordering;
 
     /// A node that leads shard 1, and the shard's inbox, where the test acts as the reactor.
     pub(crate) fn leader() -> (Arc<LocalShards>, Arc<Inbox<Request>>) {
-        let inbox = Arc::new(Inbox::new(8, Parker::new().unparker().clone()));
+        let inbox = Arc::new(Inbox::new(8, Arc::default()));
         let slot = ShardSlot::new(1, vec![1]);
         slot.leader.store(1, Ordering::Relaxed);
         slot.inbox.store(Some(inbox.clone()));

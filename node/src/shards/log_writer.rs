@@ -6,6 +6,7 @@
 //! fail because the disk is full are retried: see [`crate::store::disk`].
 
 use crate::model::clock::Clock;
+use crate::net::runtime::Blocking;
 use crate::shards::outbound::Outbound;
 use crate::store::disk::Disk;
 use crate::store::log::{SegmentLog, ShardAppend};
@@ -40,8 +41,8 @@ pub enum LogTask {
     Remove { shard: u16 },
 }
 
-/// Above this duration of a write and its sync, µs, no reactor waits for one.
-const QUICK_US: u64 = 500;
+/// Above this usual duration of a write and its sync, µs, no event loop waits for one.
+const QUICK_US: u64 = 1_500;
 /// Nor for more bytes.
 const QUICK_BYTES_MAX: usize = 64 << 10;
 
@@ -49,18 +50,22 @@ const QUICK_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone)]
 pub struct LogWriter {
     tasks: Sender<LogTask>,
+    /// Wakes the thread.
+    wake: Sender<()>,
     shared: Arc<Shared>,
 }
 
 struct Shared {
     log: Arc<SegmentLog>,
     disk: Arc<Disk>,
+    outbound: Outbound,
+    persisted: Box<dyn Fn(u16, u64) + Send + Sync>,
     clock: Clock,
     write_time: Histogram,
-    /// Locked during a write.
-    turn: Mutex<()>,
-    /// Tasks that wait for the thread, or that it has not finished.
-    open: AtomicUsize,
+    /// Locked from taking tasks until they are reported, which keeps them in order.
+    tasks: Mutex<Receiver<LogTask>>,
+    /// Bytes of entries in these tasks.
+    bytes: AtomicUsize,
     /// Average duration of recent writes, µs.
     usual_us: AtomicU64,
 }
@@ -71,58 +76,108 @@ impl LogWriter {
     pub fn start(
         log: Arc<SegmentLog>,
         outbound: Outbound,
-        persisted: impl Fn(u16, u64) + Send + 'static,
+        persisted: impl Fn(u16, u64) + Send + Sync + 'static,
         disk: Arc<Disk>,
         clock: Clock,
     ) -> std::io::Result<(Self, std::thread::JoinHandle<()>)> {
-        let (tasks, inbox) = bounded(QUEUE);
+        let ((tasks, queued), (wake, woken)) = (bounded(QUEUE), bounded(1));
         let shared = Arc::new(Shared {
             log,
             disk,
+            outbound,
+            persisted: Box::new(persisted),
             clock,
             write_time: metrics::histogram!("moso_stage_seconds", "stage" => "log"),
-            turn: Mutex::default(),
-            open: AtomicUsize::new(0),
+            tasks: Mutex::new(queued),
+            bytes: AtomicUsize::new(0),
             usual_us: AtomicU64::new(0),
         });
         let writer = shared.clone();
         let thread = std::thread::Builder::new().name("log-writer".into()).spawn(move || {
             let _guard = crate::model::process::AbortOnPanic;
-            run(&writer, &outbound, &persisted, &inbox);
+            for () in woken {
+                while writer.write_next(&writer.tasks.lock()) {}
+            }
         })?;
-        Ok((LogWriter { tasks, shared }, thread))
+        Ok((LogWriter { tasks, wake, shared }, thread))
     }
 
+    /// Passes a task to the writer's thread.
     pub fn write(&self, task: LogTask) {
-        self.shared.open.fetch_add(1, Ordering::AcqRel);
-        // Sending cannot fail: the process ends before the writer thread does.
-        let _ = self.tasks.send(task);
+        self.queue(task);
+        self.wake();
     }
 
-    /// Whether [`LogWriter::write_now`] is likely to write. Not on a disk that may fill up, because then a write waits.
-    pub fn is_idle(&self) -> bool {
-        let Shared { open, usual_us, disk, .. } = &*self.shared;
-        let quick = usual_us.load(Ordering::Relaxed) <= QUICK_US;
-        quick && open.load(Ordering::Acquire) == 0 && disk.refusal().is_none()
+    /// Queues a task until [`LogWriter::begin`].
+    pub fn queue(&self, task: LogTask) {
+        self.shared.bytes.fetch_add(size(&task), Ordering::Relaxed);
+        if let Err(full) = self.tasks.try_send(task) {
+            self.wake();
+            // Sending cannot fail, because this handle keeps the receiver.
+            let _ = self.tasks.send(full.into_inner());
+        }
     }
 
-    /// Writes on this thread if nothing else waits: that saves waking two threads, which costs more than the write.
-    /// Otherwise returns `false`. The caller sends the messages and reports the appends.
-    pub fn write_now(&self, tasks: &[LogTask]) -> bool {
-        if tasks.iter().map(size).sum::<usize>() > QUICK_BYTES_MAX {
-            return false;
+    /// Begins to write what is queued: on the caller's event loop if that will be quick.
+    pub fn begin(&self, blocking: &Blocking) {
+        if self.tasks.is_empty() {
+            return;
         }
-        let Some(_turn) = self.shared.turn.try_lock() else { return false };
-        // Earlier tasks of the same shards come first.
-        let idle = self.is_idle();
-        if idle {
-            self.shared.write(tasks);
+        let writer = self.clone();
+        if !(self.is_quick() && blocking.call(move || writer.write_here())) {
+            self.wake();
         }
-        idle
+    }
+
+    /// Never on a disk that may fill up, because then a write waits.
+    fn is_quick(&self) -> bool {
+        let Shared { tasks, bytes, usual_us, disk, .. } = &*self.shared;
+        usual_us.load(Ordering::Relaxed) <= QUICK_US
+            && bytes.load(Ordering::Relaxed) <= QUICK_BYTES_MAX
+            && !tasks.is_locked()
+            && disk.refusal().is_none()
+    }
+
+    fn write_here(&self) {
+        if let Some(tasks) = self.shared.tasks.try_lock() {
+            self.shared.write_next(&tasks);
+        }
+        if !self.tasks.is_empty() {
+            self.wake();
+        }
+    }
+
+    fn wake(&self) {
+        // If the channel is full, the thread will look at the queue anyway.
+        let _ = self.wake.try_send(());
     }
 }
 
 impl Shared {
+    /// Makes one write of the oldest tasks, and reports them. `false`: there are none.
+    fn write_next(&self, queued: &Receiver<LogTask>) -> bool {
+        let (mut tasks, mut bytes) = (Vec::new(), 0);
+        while bytes < WRITE_BYTES_MAX
+            && let Ok(task) = queued.try_recv()
+        {
+            bytes += size(&task);
+            tasks.push(task);
+        }
+        if tasks.is_empty() {
+            return false;
+        }
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.write(&tasks);
+        for task in tasks {
+            let LogTask::Append { shard, append } = task else { continue };
+            // Raft repeats votes and acknowledgements that are dropped.
+            self.outbound.raft(shard, append.messages.into_iter());
+            (self.persisted)(shard, append.number);
+        }
+        self.outbound.flush();
+        true
+    }
+
     fn write(&self, tasks: &[LogTask]) {
         let start = Instant::now();
         self.disk.pulse.begin(self.clock.mono_ms());
@@ -135,31 +190,6 @@ impl Shared {
         self.write_time.record(took.as_secs_f64());
         let usual = self.usual_us.load(Ordering::Relaxed);
         self.usual_us.store((usual * 15 + took.as_micros() as u64) / 16, Ordering::Relaxed);
-    }
-}
-
-fn run(shared: &Shared, outbound: &Outbound, persisted: &impl Fn(u16, u64), inbox: &Receiver<LogTask>) {
-    while let Ok(first) = inbox.recv() {
-        let mut bytes = size(&first);
-        let mut tasks = vec![first];
-        while bytes < WRITE_BYTES_MAX
-            && let Ok(task) = inbox.try_recv()
-        {
-            bytes += size(&task);
-            tasks.push(task);
-        }
-        let turn = shared.turn.lock();
-        shared.write(&tasks);
-        drop(turn);
-        let done = tasks.len();
-        for task in tasks {
-            let LogTask::Append { shard, append } = task else { continue };
-            // Raft repeats votes and acknowledgements that are dropped.
-            outbound.raft(shard, append.messages.into_iter());
-            persisted(shard, append.number);
-        }
-        shared.open.fetch_sub(done, Ordering::AcqRel);
-        outbound.flush();
     }
 }
 

@@ -3,10 +3,10 @@
 use crate::shards::group::AnyGroup;
 use crate::shards::snapshot::Prepared;
 use crossbeam::queue::{ArrayQueue, SegQueue};
-use crossbeam::sync::Unparker;
 use moso_shard::{CopyNews, Message};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// Maximum queued Raft messages. More are dropped, and Raft resends them.
 pub const MESSAGES: usize = 16_384;
@@ -52,12 +52,11 @@ pub struct Mailbox {
     pub(crate) tasks: SegQueue<Task>,
     drain: AtomicBool,
     stop: AtomicBool,
-    unparker: Unparker,
+    waker: Arc<Notify>,
 }
 
-impl Mailbox {
-    /// `unparker` wakes the reactor.
-    pub fn new(unparker: Unparker) -> Self {
+impl Default for Mailbox {
+    fn default() -> Self {
         Mailbox {
             messages: ArrayQueue::new(MESSAGES),
             persisted: SegQueue::new(),
@@ -66,10 +65,12 @@ impl Mailbox {
             tasks: SegQueue::new(),
             drain: AtomicBool::new(false),
             stop: AtomicBool::new(false),
-            unparker,
+            waker: Arc::default(),
         }
     }
+}
 
+impl Mailbox {
     /// Queues a message from another replica, or drops it if the queue is full. The caller must wake the reactor.
     pub fn message(&self, shard: u16, message: Message) {
         if self.messages.push((shard, message)).is_err() {
@@ -78,7 +79,7 @@ impl Mailbox {
     }
 
     pub fn wake(&self) {
-        self.unparker.unpark();
+        self.waker.notify_one();
     }
 
     pub fn persisted(&self, shard: u16, number: u64) {
@@ -122,9 +123,9 @@ impl Mailbox {
         self.stop.load(Ordering::Acquire)
     }
 
-    /// An unparker of the reactor, for inboxes.
-    pub fn unparker(&self) -> Unparker {
-        self.unparker.clone()
+    /// Wakes the reactor. Its inboxes share it.
+    pub fn waker(&self) -> Arc<Notify> {
+        self.waker.clone()
     }
 }
 

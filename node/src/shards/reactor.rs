@@ -1,26 +1,27 @@
-//! A thread that owns replicas. It handles messages, finished appends and requests, ticks, runs a turn of each group
+//! A task that owns replicas. It handles messages, finished appends and requests, ticks, runs a turn of each group
 //! that has work, and sleeps until woken.
 
 use crate::directory::Directory;
 use crate::model::clock::Clock;
 use crate::model::error::Error;
 use crate::model::limits::UNWRITTEN_BYTES;
+use crate::net::runtime::Blocking;
 use crate::shards::group::{AnyGroup, Context, each_kind};
-use crate::shards::log_writer::{LogTask, LogWriter};
+use crate::shards::log_writer::LogWriter;
 use crate::shards::mailbox::{MESSAGES, Mailbox, Task};
 use crate::shards::outbound::Outbound;
 use crate::shards::upkeep::Upkeep;
-use crossbeam::sync::Parker;
-use std::cell::RefCell;
+use futures::FutureExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 pub struct Reactor {
     pub groups: BTreeMap<u16, AnyGroup>,
     pub mailbox: Arc<Mailbox>,
-    pub parker: Parker,
+    /// For quick writes to the log.
+    pub blocking: Blocking,
     /// Shared by all threads of the node.
     pub directory: Arc<Directory>,
     pub outbound: Outbound,
@@ -33,8 +34,8 @@ pub struct Reactor {
     pub tick_ms: u64,
     /// Version of the objects from which the groups' policy was derived.
     pub policy_version: u64,
-    /// When the first group has something to do although nothing happens, ms.
-    pub due_ms: u64,
+    /// When groups have something to do although nothing happens, ms.
+    pub due: BTreeMap<u16, u64>,
 }
 
 impl Reactor {
@@ -42,11 +43,15 @@ impl Reactor {
     ///
     /// # Errors
     /// The node must stop.
-    pub fn run(mut self) -> Result<(), Error> {
+    pub async fn run(mut self) -> Result<(), Error> {
         let mut next_tick = self.clock.mono_ms();
         let mut dirty: BTreeSet<u16> = self.groups.keys().copied().collect();
         let turn_time = metrics::histogram!("moso_stage_seconds", "stage" => "turn");
+        let waker = self.mailbox.waker();
+        let (mut timer, mut timer_ms) = (pin!(tokio::time::sleep(self.clock.until(next_tick))), next_tick);
         while !self.mailbox.is_stopped() {
+            // This turn takes everything for which the reactor was woken so far.
+            waker.notified().now_or_never();
             let start = self.clock.mono_us();
             self.run_tasks(&mut dirty);
             self.take_mail(&mut dirty);
@@ -59,16 +64,23 @@ impl Reactor {
                 self.tick(now)?;
                 dirty.extend(self.groups.keys());
             }
-            if now >= self.due_ms {
-                self.find_due(now, &mut dirty);
-            }
+            dirty.extend(self.due.extract_if(.., |_, due| *due <= now).map(|(shard, _)| shard));
             if dirty.is_empty() {
-                let sleep = next_tick.min(self.due_ms).saturating_sub(self.clock.mono_ms());
-                self.parker.park_timeout(Duration::from_millis(sleep));
-                continue;
+                let wake_ms = self.due.values().copied().fold(next_tick, u64::min);
+                if std::mem::replace(&mut timer_ms, wake_ms) != wake_ms || timer.is_elapsed() {
+                    timer.as_mut().reset(tokio::time::Instant::now() + self.clock.until(wake_ms));
+                }
+                tokio::select! {
+                    biased;
+                    () = waker.notified() => {}
+                    () = &mut timer => {}
+                }
+            } else {
+                self.turn(&mut dirty)?;
+                turn_time.record((self.clock.mono_us() - start) as f64 / 1e6);
             }
-            self.turn(&mut dirty)?;
-            turn_time.record((self.clock.mono_us() - start) as f64 / 1e6);
+            // The other tasks of this thread run first, so that their requests and messages share the next turn.
+            tokio::task::yield_now().await;
         }
         // The node flushes the stores once its reactors have ended.
         self.groups.values_mut().try_for_each(|group| each_kind!(group, group => group.write_state()).map(drop))
@@ -101,13 +113,7 @@ impl Reactor {
     }
 
     fn take_requests(&mut self, dirty: &mut BTreeSet<u16>) {
-        let cx = Context {
-            directory: &self.directory,
-            outbound: &self.outbound,
-            log: &self.log,
-            appends: None,
-            clock: self.clock,
-        };
+        let cx = Context { directory: &self.directory, outbound: &self.outbound, log: &self.log, clock: self.clock };
         for (&shard, group) in &mut self.groups {
             if each_kind!(group, group => group.take_requests(&cx)) {
                 dirty.insert(shard);
@@ -214,52 +220,19 @@ impl Reactor {
         }
     }
 
-    fn find_due(&mut self, now: u64, dirty: &mut BTreeSet<u16>) {
-        self.due_ms = u64::MAX;
-        for (&shard, group) in &self.groups {
-            match each_kind!(group, group => group.raft.due_ms()) {
-                Some(due) if due <= now => drop(dirty.insert(shard)),
-                Some(due) => self.due_ms = self.due_ms.min(due),
-                None => {}
-            }
-        }
-    }
-
     fn turn(&mut self, dirty: &mut BTreeSet<u16>) -> Result<(), Error> {
-        let cx = Context {
-            directory: &self.directory,
-            outbound: &self.outbound,
-            log: &self.log,
-            appends: self.log.is_idle().then(RefCell::default),
-            clock: self.clock,
-        };
+        let cx = Context { directory: &self.directory, outbound: &self.outbound, log: &self.log, clock: self.clock };
         for shard in std::mem::take(dirty) {
             if let Some(group) = self.groups.get_mut(&shard) {
                 let due = each_kind!(group, group => group.turn(&cx).map(|()| group.raft.due_ms()))?;
-                self.due_ms = self.due_ms.min(due.unwrap_or(u64::MAX));
+                match due {
+                    Some(due) => self.due.insert(shard, due),
+                    None => self.due.remove(&shard),
+                };
             }
         }
-        let appends = cx.appends.map(RefCell::into_inner).unwrap_or_default();
         self.outbound.flush();
-        if !appends.is_empty() {
-            self.append(appends, dirty);
-        }
+        self.log.begin(&self.blocking);
         Ok(())
-    }
-
-    /// Writes appends to the log on this thread, or passes them on.
-    fn append(&mut self, appends: Vec<LogTask>, dirty: &mut BTreeSet<u16>) {
-        if !self.log.write_now(&appends) {
-            return appends.into_iter().for_each(|append| self.log.write(append));
-        }
-        for task in appends {
-            let LogTask::Append { shard, append } = task else { continue };
-            self.outbound.raft(shard, append.messages.into_iter());
-            if let Some(group) = self.groups.get_mut(&shard) {
-                each_kind!(group, group => group.persisted(append.number));
-                dirty.insert(shard);
-            }
-        }
-        self.outbound.flush();
     }
 }

@@ -100,7 +100,7 @@ impl Residents {
         let mailbox = &self.mailboxes[reactor_of(shard, self.mailboxes.len())];
         let Some(slot) = self.directory.shard(shard) else { return Ok(()) };
         slot.store.store(Some(store));
-        slot.inbox.store(Some(Arc::new(Inbox::new(crate::directory::inbox::INBOX, mailbox.unparker()))));
+        slot.inbox.store(Some(Arc::new(Inbox::new(crate::directory::inbox::INBOX, mailbox.waker()))));
         slot.leader.store(0, Ordering::Relaxed);
         slot.local.store(peer, Ordering::Release);
         mailbox.task(Task::Add(Box::new(AnyGroup::Jobs(group))));
