@@ -33,6 +33,7 @@ use crate::shards::replicas::Residents;
 use crate::shards::salvage::Salvage;
 use crate::shards::snapshot::receiver::Receiver;
 use crate::shards::snapshot::sender::Sender;
+use crate::shards::state_writer::StateWriter;
 use crate::shards::upkeep::{Flusher, Upkeep};
 use crate::store::damaged::{whole_node, write_down};
 use crate::store::disk::watch::Watch;
@@ -197,7 +198,7 @@ fn threads(source: std::io::Error) -> Error {
     Error::Io { what: "starting a thread".into(), source }
 }
 
-/// Starts the reactors, the flusher and the log writer. The returned threads end after the reactors.
+/// Starts the reactors, the flusher and the writers. The returned threads end after the reactors.
 fn start_threads(
     config: &Config,
     built: Built,
@@ -215,12 +216,16 @@ fn start_threads(
     let (writer, writer_thread) =
         LogWriter::start(log.clone(), outbound.clone(), persisted, directory.disk.clone(), clock).map_err(threads)?;
     let (flusher, flusher_thread) = Flusher::start(mailboxes.clone(), directory.disk.clone()).map_err(threads)?;
+    let mut started = vec![flusher_thread, writer_thread];
     let mut per_reactor: Vec<BTreeMap<u16, AnyGroup>> = mailboxes.iter().map(|_| BTreeMap::new()).collect();
     for group in groups {
         per_reactor[reactor_of(group.shard(), mailboxes.len())].insert(group.shard(), group);
     }
     for ((mailbox, events), groups) in mailboxes.into_iter().zip(&loops.reactors).zip(per_reactor) {
+        let (states, states_thread) = StateWriter::start().map_err(threads)?;
+        started.push(states_thread);
         let reactor = Reactor {
+            states,
             groups,
             mailbox,
             blocking: events.blocking(),
@@ -243,7 +248,7 @@ fn start_threads(
         };
         events.handle().spawn(run_reactor(reactor, failed.clone()));
     }
-    Ok(vec![flusher_thread, writer_thread])
+    Ok(started)
 }
 
 struct Built {

@@ -5,16 +5,52 @@ use crate::job::{Job, Used};
 use std::collections::BTreeMap;
 
 const PAGE: usize = 128;
+const CHUNK: usize = 1_024;
 const NONE: u32 = u32::MAX;
 
 /// Live jobs of a shard.
 #[derive(Default)]
 pub struct Slots {
-    jobs: Vec<Job>,
+    jobs: Slab,
     free: Vec<u32>,
     pages: BTreeMap<u64, Box<Page>>,
     /// Volatile: attempts, and what they have used.
     used: BTreeMap<u64, (u32, Used)>,
+}
+
+/// Grows in chunks, because moving millions of records at once would stop the shard.
+#[derive(Default)]
+struct Slab(Vec<Vec<Job>>);
+
+impl Slab {
+    fn push(&mut self, job: Job) {
+        match self.0.last_mut() {
+            Some(last) if last.len() < CHUNK => last.push(job),
+            _ => self.0.push(vec![job]),
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.0.last().map_or(0, |last| (self.0.len() - 1) * CHUNK + last.len())
+    }
+
+    fn capacity(&self) -> usize {
+        self.0.last().map_or(0, |last| (self.0.len() - 1) * CHUNK + last.capacity())
+    }
+}
+
+impl std::ops::Index<usize> for Slab {
+    type Output = Job;
+
+    fn index(&self, slot: usize) -> &Job {
+        &self.0[slot / CHUNK][slot % CHUNK]
+    }
+}
+
+impl std::ops::IndexMut<usize> for Slab {
+    fn index_mut(&mut self, slot: usize) -> &mut Job {
+        &mut self.0[slot / CHUNK][slot % CHUNK]
+    }
 }
 
 struct Page {

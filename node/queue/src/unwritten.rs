@@ -5,9 +5,10 @@
 
 use crate::class::ClassId;
 use crate::effect::{Change, Effects};
-use crate::machine::Machine;
-use bytes::Bytes;
+use crate::machine::{Machine, MetaRecord};
+use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
 /// A record to write; `None`: to delete.
 #[derive(Debug)]
@@ -31,21 +32,39 @@ pub enum Record<'a> {
     SubmissionsBelow(&'a [u8; 16]),
 }
 
+/// Records wait in blocks of this size, because thousands of small allocations are slow to free on another thread.
+const BLOCK_BYTES: usize = 8 << 10;
+
+type Bodies = BTreeMap<u64, Bytes>;
+
 /// Changes since the last write. The records of live jobs and tasks are encoded when they are written.
 pub struct Unwritten {
+    /// Changed jobs and tasks below `stored_below`. May contain duplicates.
     jobs: Vec<u64>,
     tasks: Vec<u64>,
     classes: Vec<ClassId>,
-    bodies: BTreeMap<u64, Bytes>,
+    bodies: Bodies,
+    /// The bodies of the last write, until the store has them.
+    bodies_on_their_way: Weak<Bodies>,
+    rows: Rows,
+    /// Room for more records of ended jobs and tasks.
+    block: BytesMut,
+    /// Jobs and tasks from this number on were created after the last write, so the store does not know them.
+    stored_below: u64,
+    /// Live jobs and tasks at the last write.
+    stored: usize,
+}
+
+/// Changes that do not depend on the machine's later state.
+#[derive(Default)]
+struct Rows {
     bodies_dropped: Vec<u64>,
     bodies_kept: Vec<(u64, u64)>,
     changes: Vec<Change>,
-    ended_jobs: Vec<(u64, u64, Vec<u8>)>,
-    ended_tasks: Vec<(u64, u64, Vec<u8>)>,
+    ended_jobs: Vec<(u64, u64, Bytes)>,
+    ended_tasks: Vec<(u64, u64, Bytes)>,
     submissions: Vec<([u8; 16], [u8; 16])>,
     submissions_below: Option<[u8; 16]>,
-    /// Jobs and tasks from this number on were created after the last write, so the store does not know them.
-    stored_below: u64,
 }
 
 impl Unwritten {
@@ -55,123 +74,151 @@ impl Unwritten {
             jobs: Vec::new(),
             tasks: Vec::new(),
             classes: Vec::new(),
-            bodies: BTreeMap::new(),
-            bodies_dropped: Vec::new(),
-            bodies_kept: Vec::new(),
-            changes: Vec::new(),
-            ended_jobs: Vec::new(),
-            ended_tasks: Vec::new(),
-            submissions: Vec::new(),
-            submissions_below: None,
+            bodies: Bodies::new(),
+            bodies_on_their_way: Weak::new(),
+            rows: Rows::default(),
+            block: BytesMut::new(),
             stored_below: machine.next_seq(),
+            stored: machine.jobs.len() + machine.tasks.len(),
         }
     }
 
     /// Takes what must be written from the effects of an entry.
     pub fn take(&mut self, effects: &mut Effects) {
-        self.jobs.append(&mut effects.jobs);
-        self.tasks.append(&mut effects.tasks);
+        let is_stored = |seq: &u64| *seq < self.stored_below;
+        effects.tasks.dedup();
+        self.jobs.extend(effects.jobs.drain(..).filter(is_stored));
+        self.tasks.extend(effects.tasks.drain(..).filter(is_stored));
         self.classes.append(&mut effects.classes);
         self.bodies.extend(effects.bodies.drain(..));
+        let rows = &mut self.rows;
         for seq in effects.bodies_dropped.drain(..) {
             self.bodies.remove(&seq);
-            if seq < self.stored_below {
-                self.bodies_dropped.push(seq);
+            if is_stored(&seq) {
+                rows.bodies_dropped.push(seq);
             }
         }
-        self.bodies_kept.append(&mut effects.bodies_kept);
-        self.changes.append(&mut effects.changes);
-        self.ended_jobs.append(&mut effects.ended_jobs);
-        self.ended_tasks.append(&mut effects.ended_tasks);
-        self.submissions.append(&mut effects.submissions);
-        self.submissions_below = self.submissions_below.max(effects.submissions_below.take());
+        rows.bodies_kept.append(&mut effects.bodies_kept);
+        rows.changes.append(&mut effects.changes);
+        let mut packed = |(seq, time, record): (u64, u64, Vec<u8>)| {
+            if self.block.capacity() < record.len() {
+                self.block = BytesMut::with_capacity(BLOCK_BYTES);
+            }
+            self.block.extend_from_slice(&record);
+            (seq, time, self.block.split().freeze())
+        };
+        rows.ended_jobs.extend(effects.ended_jobs.drain(..).map(&mut packed));
+        rows.ended_tasks.extend(effects.ended_tasks.drain(..).map(packed));
+        rows.submissions.append(&mut effects.submissions);
+        rows.submissions_below = rows.submissions_below.max(effects.submissions_below.take());
     }
 
-    /// A body that is not in the store yet.
-    pub fn body(&self, seq: u64) -> Option<&Bytes> {
-        self.bodies.get(&seq)
+    /// A body that may not be in the store yet.
+    pub fn body(&self, seq: u64) -> Option<Bytes> {
+        self.bodies.get(&seq).cloned().or_else(|| self.bodies_on_their_way.upgrade()?.get(&seq).cloned())
     }
 
-    /// Jobs that changed since the last write, in order. May contain duplicates.
-    pub fn jobs(&self) -> &[u64] {
-        &self.jobs
+    /// About how many records [`Unwritten::detach`] would encode.
+    pub fn to_encode(&self, machine: &Machine) -> usize {
+        self.jobs.len() + self.tasks.len() + (machine.jobs.len() + machine.tasks.len()).saturating_sub(self.stored)
     }
 
-    /// Jobs that ended since the last write: number, end time, record.
-    pub fn ended_jobs(&self) -> &[(u64, u64, Vec<u8>)] {
-        &self.ended_jobs
+    /// Takes all changes up to the machine's current state. The caller must keep them until they are in the store, and take no
+    /// others before.
+    pub fn detach(&mut self, machine: &Machine) -> Changes {
+        let Unwritten { jobs, tasks, classes, bodies, mut rows, stored_below, .. } =
+            std::mem::replace(self, Unwritten::new(machine));
+        let bodies = Arc::new(bodies);
+        self.bodies_on_their_way = Arc::downgrade(&bodies);
+        rows.bodies_kept.retain(|&(seq, _)| machine.job(seq).is_none() && machine.task(seq).is_none());
+        let jobs = unique(jobs).chain(machine.jobs().from(stored_below).map(|job| job.seq));
+        let tasks = unique(tasks).chain(machine.tasks_from(stored_below).map(|task| task.seq));
+        let classes = unique(classes.into_iter().map(|class| u64::from(class.0)).collect());
+        Changes {
+            meta: machine.meta_record(),
+            level: machine.level(),
+            jobs: Encoded::new(jobs, |seq, out| machine.encode_job(seq, out)),
+            tasks: Encoded::new(tasks, |seq, out| machine.encode_task(seq, out)),
+            classes: Encoded::new(classes, |id, out| machine.encode_class(ClassId(id as u32), out)),
+            bodies,
+            rows,
+        }
+    }
+}
+
+/// One write. It does not refer to the machine, so another thread can make it.
+pub struct Changes {
+    pub meta: MetaRecord,
+    /// The shard's feature level.
+    pub level: u32,
+    jobs: Encoded,
+    tasks: Encoded,
+    classes: Encoded,
+    bodies: Arc<Bodies>,
+    rows: Rows,
+}
+
+impl Changes {
+    /// Jobs that ended: number, end time, record.
+    pub fn ended_jobs(&self) -> &[(u64, u64, Bytes)] {
+        &self.rows.ended_jobs
     }
 
     /// The same for tasks.
-    pub fn ended_tasks(&self) -> &[(u64, u64, Vec<u8>)] {
-        &self.ended_tasks
+    pub fn ended_tasks(&self) -> &[(u64, u64, Bytes)] {
+        &self.rows.ended_tasks
+    }
+
+    /// Number of live and ended jobs and tasks.
+    pub fn count(&self) -> usize {
+        self.jobs.records.len() + self.tasks.records.len() + self.rows.ended_jobs.len() + self.rows.ended_tasks.len()
     }
 
     /// Calls `put` for each record that differs between store and machine, once.
-    pub fn records(&self, machine: &Machine, mut put: impl FnMut(Record<'_>)) {
-        let mut buffer = Vec::new();
-        for seq in unique(self.jobs.iter().copied()) {
-            buffer.clear();
-            let lives = machine.encode_job(seq, &mut buffer);
-            if lives || seq < self.stored_below {
-                put(Record::Job(seq, lives.then_some(&buffer)));
-            }
-        }
-        for seq in unique(self.tasks.iter().copied()) {
-            buffer.clear();
-            let lives = machine.encode_task(seq, &mut buffer);
-            if lives || seq < self.stored_below {
-                put(Record::Task(seq, lives.then_some(&buffer)));
-            }
-        }
-        for id in unique(self.classes.iter().map(|class| u64::from(class.0))) {
-            let id = ClassId(id as u32);
-            buffer.clear();
-            let lives = machine.encode_class(id, &mut buffer);
-            put(Record::Class(id, lives.then_some(&buffer)));
-        }
+    pub fn records(&self, mut put: impl FnMut(Record<'_>)) {
+        self.jobs.iter().for_each(|(seq, record)| put(Record::Job(seq, record)));
+        self.tasks.iter().for_each(|(seq, record)| put(Record::Task(seq, record)));
+        self.classes.iter().for_each(|(id, record)| put(Record::Class(ClassId(id as u32), record)));
+        let rows = &self.rows;
         // In this order, because a job whose body was deleted may run again.
-        self.bodies_dropped.iter().for_each(|&seq| put(Record::Body(seq, None)));
+        rows.bodies_dropped.iter().for_each(|&seq| put(Record::Body(seq, None)));
         self.bodies.iter().for_each(|(&seq, body)| put(Record::Body(seq, Some(body))));
-        self.changes.iter().zip(0..).for_each(|(change, n)| put(Record::Change(n, change)));
-        self.ended_jobs.iter().for_each(|(seq, time, record)| put(Record::EndedJob(*seq, *time, record)));
-        self.ended_tasks.iter().for_each(|(seq, time, record)| put(Record::EndedTask(*seq, *time, record)));
-        let lives = |seq| machine.job(seq).is_some() || machine.task(seq).is_some();
-        let kept = self.bodies_kept.iter().filter(|(seq, _)| !lives(*seq));
-        kept.for_each(|&(seq, time)| put(Record::Kept(seq, time)));
-        self.submissions.iter().for_each(|(id, record)| put(Record::Submission(id, record)));
-        if let Some(below) = &self.submissions_below {
+        rows.changes.iter().zip(0..).for_each(|(change, n)| put(Record::Change(n, change)));
+        rows.ended_jobs.iter().for_each(|(seq, time, record)| put(Record::EndedJob(*seq, *time, record)));
+        rows.ended_tasks.iter().for_each(|(seq, time, record)| put(Record::EndedTask(*seq, *time, record)));
+        rows.bodies_kept.iter().for_each(|&(seq, time)| put(Record::Kept(seq, time)));
+        rows.submissions.iter().for_each(|(id, record)| put(Record::Submission(id, record)));
+        if let Some(below) = &rows.submissions_below {
             put(Record::SubmissionsBelow(below));
         }
     }
+}
 
-    /// All changes up to the machine's current state were written.
-    pub fn written(&mut self, machine: &Machine) {
-        empty(&mut self.jobs);
-        empty(&mut self.tasks);
-        empty(&mut self.classes);
-        self.bodies.clear();
-        empty(&mut self.bodies_dropped);
-        empty(&mut self.bodies_kept);
-        empty(&mut self.changes);
-        empty(&mut self.ended_jobs);
-        empty(&mut self.ended_tasks);
-        empty(&mut self.submissions);
-        self.submissions_below = None;
-        self.stored_below = machine.next_seq();
+/// Records by number, in one buffer.
+struct Encoded {
+    bytes: Vec<u8>,
+    /// `None`: the record is deleted.
+    records: Vec<(u64, Option<std::ops::Range<usize>>)>,
+}
+
+impl Encoded {
+    /// `encode` appends a record, or returns `false` if there is none.
+    fn new(numbers: impl Iterator<Item = u64>, encode: impl Fn(u64, &mut Vec<u8>) -> bool) -> Encoded {
+        let mut bytes = Vec::new();
+        let record = |number| {
+            let start = bytes.len();
+            (number, encode(number, &mut bytes).then_some(start..bytes.len()))
+        };
+        Encoded { records: numbers.map(record).collect(), bytes }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (u64, Option<&[u8]>)> {
+        self.records.iter().map(|(number, place)| (*number, place.clone().map(|place| &self.bytes[place])))
     }
 }
 
-/// Empties a list, and keeps memory for about as many items.
-fn empty<T>(list: &mut Vec<T>) {
-    let used = list.len();
-    list.clear();
-    list.shrink_to(2 * used);
-}
-
-fn unique(numbers: impl Iterator<Item = u64>) -> Vec<u64> {
-    let mut numbers: Vec<u64> = numbers.collect();
+fn unique(mut numbers: Vec<u64>) -> impl Iterator<Item = u64> {
     numbers.sort_unstable();
     numbers.dedup();
-    numbers
+    numbers.into_iter()
 }

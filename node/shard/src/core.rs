@@ -65,6 +65,18 @@ impl<M: Machine, T> Default for CoreOutput<M, T> {
     }
 }
 
+/// A batch for the store.
+pub struct Write<M: Machine> {
+    /// How the stored state differs from the one at `at`.
+    pub changes: M::Changes,
+    /// Last applied entry.
+    pub at: Position,
+    /// The group's members, if they changed.
+    pub members: Option<ConfState>,
+    /// Bytes of log that caused the changes: about the size of the batch.
+    pub log_bytes: usize,
+}
+
 /// The commands of an entry, with the waiter of each.
 struct Batch<E, T> {
     entry: E,
@@ -149,10 +161,9 @@ impl<M: Machine, T> Core<M, T> {
         self.pending.is_empty() && self.batches.is_empty() && self.stuck.is_none()
     }
 
-    /// Changes to write to the store, with the position and configuration for the same batch. `None`: nothing was
-    /// applied since [`Core::written`]. The write may be delayed, because the log has the changes.
-    pub fn unwritten(&self) -> Option<(&M::Unwritten, Position, Option<&ConfState>)> {
-        self.ahead.then_some((self.machine.unwritten(), self.applied, self.conf_state.as_ref()))
+    /// Whether anything was applied since [`Core::take_write`]. The write may be delayed, because the log has the changes.
+    pub fn has_unwritten(&self) -> bool {
+        self.ahead
     }
 
     /// Bytes of entries that were applied but not written to the store. Roughly the memory they take, and the work of
@@ -161,12 +172,14 @@ impl<M: Machine, T> Core<M, T> {
         self.unwritten_bytes
     }
 
-    /// Everything applied has been written to the store.
-    pub fn written(&mut self) {
-        self.ahead = false;
-        self.unwritten_bytes = 0;
-        self.machine.written();
-        self.conf_state = None;
+    /// Takes the changes for the store, which must have all earlier ones.
+    pub fn take_write(&mut self) -> Option<Write<M>> {
+        std::mem::take(&mut self.ahead).then(|| Write {
+            changes: self.machine.take_changes(),
+            at: self.applied,
+            members: self.conf_state.take(),
+            log_bytes: std::mem::take(&mut self.unwritten_bytes),
+        })
     }
 
     /// Accepts a copy of a leader's state at `at`, which replaces the local state when that leader's snapshot arrives.

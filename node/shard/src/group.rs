@@ -16,13 +16,16 @@
 //! on top of an older state.
 
 use crate::copies::{Copies, CopyNews, Floors};
-use crate::core::{Answer, Core, CoreOutput};
+use crate::core::{Answer, Core, CoreOutput, Write};
 use crate::machine::Machine;
 use crate::members::{Members, Step};
 use crate::output::{Append, Position};
 use crate::spare::Spares;
-use crate::{ConfState, Error, Message, Result};
+use crate::{Error, Message, Result};
 use std::collections::{BTreeMap, VecDeque};
+
+/// Reads wait this long for writes in the background to catch up, ms. Then the group itself waits for the store.
+const READS_WAIT_MS: u64 = 200;
 
 /// Where a group's messages and log entries go.
 pub trait Log {
@@ -41,31 +44,28 @@ pub trait Store<M: Machine> {
     /// A permanent write failure.
     type Error: From<Error>;
 
-    /// Writes everything as one atomic batch, which need not be durable at once. `false`: the disk is full or too slow;
-    /// the same changes are written together with later ones. Until then, submissions are refused as under load.
+    /// Begins to write one atomic batch, which need not be durable at once. The last one must be [`Progress::Done`].
+    fn write(&mut self, write: Write<M>);
+
+    /// How far the last write is. With `wait`, the answer is not [`Progress::Writing`].
     ///
     /// # Errors
     /// The state cannot be written: the node stops.
-    fn write(&mut self, write: Write<'_, M>) -> std::result::Result<bool, Self::Error>;
+    fn progress(&mut self, wait: bool) -> std::result::Result<Progress, Self::Error>;
 
-    /// Switches to a copy. Returns the store that it replaces.
+    /// Switches to a copy, and abandons a write in progress. Returns the store that it replaces.
     fn switch(&mut self, copy: Self::Copy) -> Self::Copy;
 
     fn remove(&mut self, copy: Self::Copy);
 }
 
-/// A batch for the store.
-pub struct Write<'a, M: Machine> {
-    /// The state at `at`.
-    pub state: &'a M::State,
-    /// How the stored state differs from it.
-    pub changes: &'a M::Unwritten,
-    /// Last applied entry.
-    pub at: Position,
-    /// The group's members, if they changed.
-    pub members: Option<&'a ConfState>,
-    /// Bytes of log that caused the changes: about the size of the batch.
-    pub log_bytes: usize,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// Readers of the store see the write.
+    Done,
+    Writing,
+    /// The disk is full or too slow, and the store will try again. Until then, submissions are refused as under load.
+    Stalled,
 }
 
 /// When a group writes its state, truncates its log, and gives up copies.
@@ -115,8 +115,10 @@ pub struct Group<M: Machine, T, Q, C> {
     new_reads: Vec<Q>,
     /// Reads that wait for the quorum's answer, by its context.
     asked_reads: BTreeMap<u64, Vec<Q>>,
-    /// Reads that can be served.
+    /// Reads that can be served once the store has everything.
     ready_reads: VecDeque<Q>,
+    /// Since when they wait for that, and when the store was last asked.
+    reads_wait: Option<(u64, u64)>,
     /// Reads that another replica must serve.
     refused_reads: Vec<Q>,
     /// When the state was last written, or there was nothing to write.
@@ -143,6 +145,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
             new_reads: Vec::new(),
             asked_reads: BTreeMap::new(),
             ready_reads: VecDeque::new(),
+            reads_wait: None,
             refused_reads: Vec::new(),
             written_ms: 0,
             flushable_bytes: 0,
@@ -183,11 +186,11 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
 
     /// The next read to serve from the current state and store.
     pub fn next_read(&mut self) -> Option<Q> {
-        self.ready_reads.pop_front()
+        if self.has_reads() { self.ready_reads.pop_front() } else { None }
     }
 
     pub fn has_reads(&self) -> bool {
-        !self.ready_reads.is_empty()
+        !self.ready_reads.is_empty() && self.reads_wait.is_none()
     }
 
     /// Removes and returns the reads that this replica cannot serve.
@@ -231,7 +234,8 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
 
     /// When the next turn is due although nothing happens, ms.
     pub fn due_ms(&self) -> Option<u64> {
-        self.spares.due_ms(self.core.replica.committed_index())
+        let reads = self.reads_wait.map(|(_, asked_ms)| asked_ms + 1);
+        [self.spares.due_ms(self.core.replica.committed_index()), reads].into_iter().flatten().min()
     }
 
     fn ask_reads(&mut self) {
@@ -257,42 +261,62 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         store: &mut S,
         out: &CoreOutput<M, T>,
     ) -> std::result::Result<(), S::Error> {
-        if self.core.unwritten().is_none() {
-            self.written_ms = now_ms;
-            return Ok(());
-        }
         let GroupConfig { write_bytes, write_ms, .. } = self.config;
-        let due = self.core.unwritten_bytes() >= write_bytes || now_ms >= self.written_ms + write_ms;
+        let many = self.core.unwritten_bytes() >= write_bytes || self.core.machine.has_many_changes();
+        let reads_since = self.reads_wait.take().map_or(now_ms, |(since_ms, _)| since_ms);
+        let reads = !self.ready_reads.is_empty();
         let leads_to_read = |answer: &Answer<M::Reply>| matches!(answer, Answer::Reply(reply) if M::needs_store(reply));
-        if due || self.has_reads() || out.answers.iter().any(|(_, answer)| leads_to_read(answer)) {
+        let wait = reads && now_ms >= reads_since + READS_WAIT_MS
+            || out.answers.iter().any(|(_, answer)| leads_to_read(answer));
+        if self.core.unwritten_bytes() > write_bytes && !self.core.writes_wait {
+            // There is memory for two writes, so the last one must end first.
+            store.progress(true)?;
+        }
+        let progress = match wait || reads || many || now_ms >= self.written_ms + write_ms {
+            true => self.write(store, wait)?,
+            false => store.progress(false)?,
+        };
+        self.core.writes_wait = progress == Progress::Stalled;
+        if !self.core.has_unwritten() {
             self.written_ms = now_ms;
-            if !self.write(store)? {
-                // Clients must not read state that the store does not have.
-                self.refused_reads.extend(self.ready_reads.drain(..));
-            }
+        }
+        // Clients must not read state that the store does not have.
+        match progress {
+            Progress::Done => {}
+            Progress::Writing => self.reads_wait = reads.then_some((reads_since, now_ms)),
+            Progress::Stalled => self.refused_reads.extend(self.ready_reads.drain(..)),
         }
         Ok(())
     }
 
-    /// Writes applied changes to the store. `false`: the disk is full.
+    /// Passes applied changes to the store, if it has finished the last ones. [`Progress::Done`]: it has everything.
     ///
     /// # Errors
-    /// See [`Store::write`].
-    pub fn write<S: Store<M, Copy = C>>(&mut self, store: &mut S) -> std::result::Result<bool, S::Error> {
-        let log_bytes = self.core.unwritten_bytes();
-        let Some((changes, at, members)) = self.core.unwritten() else { return Ok(true) };
-        let written = store.write(Write { state: self.core.state(), changes, at, members, log_bytes })?;
-        self.core.writes_wait = !written;
-        if written {
-            self.flushable_bytes += log_bytes as u64;
-            self.core.written();
+    /// See [`Store::progress`].
+    pub fn write<S: Store<M, Copy = C>>(
+        &mut self,
+        store: &mut S,
+        wait: bool,
+    ) -> std::result::Result<Progress, S::Error> {
+        let before = store.progress(wait)?;
+        if before == Progress::Done
+            && let Some(write) = self.core.take_write()
+        {
+            self.flushable_bytes += write.log_bytes as u64;
+            store.write(write);
+            return store.progress(wait);
         }
-        Ok(written)
+        Ok(before)
     }
 
     /// Bytes of log applied since the last flush of the store began.
     pub fn unflushed_bytes(&self) -> u64 {
         self.flushable_bytes + self.core.unwritten_bytes() as u64
+    }
+
+    /// Those of them that were passed to the store.
+    pub fn flushable_bytes(&self) -> u64 {
+        self.flushable_bytes
     }
 
     /// Starts a flush of everything written so far. Returns the bytes of log that it covers.

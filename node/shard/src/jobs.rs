@@ -19,6 +19,7 @@ use moso_queue::effect::Signal;
 use moso_queue::job::Used;
 use moso_queue::limits::ENTRY_COMMANDS_MAX;
 use moso_queue::ready::Popped;
+use moso_queue::unwritten::Changes;
 use moso_queue::{ClassId, Effects, Job, Machine, ReadyIndex, Unwritten};
 use std::sync::Arc;
 use timeouts::TimeoutTable;
@@ -114,7 +115,7 @@ impl crate::Machine for Jobs {
     type Entry = EntryBuilder;
     type Reply = Reply;
     type Events = Events;
-    type Unwritten = Unwritten;
+    type Changes = Changes;
 
     fn state(&self) -> &Machine {
         &self.jobs
@@ -145,12 +146,12 @@ impl crate::Machine for Jobs {
         Ok(())
     }
 
-    fn unwritten(&self) -> &Unwritten {
-        &self.unwritten
+    fn take_changes(&mut self) -> Changes {
+        self.unwritten.detach(&self.jobs)
     }
 
-    fn written(&mut self) {
-        self.unwritten.written(&self.jobs);
+    fn has_many_changes(&self) -> bool {
+        self.unwritten.to_encode(&self.jobs) >= crate::limits::WRITE_RECORDS_TARGET
     }
 
     fn lead(&mut self, now_ms: u64) {
@@ -219,8 +220,8 @@ impl<T> Core<Jobs, T> {
         jobs.memory_bytes() + leading.as_ref().map_or(0, Leading::memory_bytes)
     }
 
-    /// A job's body, if it is not in the store yet.
-    pub fn body(&self, seq: u64) -> Option<&Bytes> {
+    /// A job's body, if it may not be in the store yet.
+    pub fn body(&self, seq: u64) -> Option<Bytes> {
         self.machine.unwritten.body(seq)
     }
 

@@ -80,6 +80,8 @@ pub const BATCH_BYTES_MAX: usize = 8 << 20;
 pub const BATCHES_MAX: usize = 64;
 /// With this many appends not yet on disk, a leader batches commands instead of proposing them.
 pub const UNPERSISTED_MAX: usize = 2;
+/// The state is written once this many live records have changed, because the owner encodes them within a turn.
+pub const WRITE_RECORDS_TARGET: usize = 8_192;
 /// Minimum jobs checked for timeouts in one step. A pass over all jobs takes a minute.
 pub const SWEEP_JOBS_MIN: usize = 1_000;
 /// Steps of a pass for timeouts, one per second.

@@ -11,8 +11,8 @@ use bytes::Bytes;
 ///   applied: no clock, no randomness, no unordered iteration. Otherwise the replicas diverge.
 /// - **Time comes from the log.** `now_ms` is only for the leader's in-memory state, which is never stored.
 /// - **An error of `apply` is final.** It means that this replica cannot read what the others can. The node stops.
-/// - **Everything applied can be written.** [`unwritten`](Machine::unwritten) has every change since the last
-///   [`written`](Machine::written), so that a state loaded from the store equals the one in memory.
+/// - **Everything applied can be written.** [`take_changes`](Machine::take_changes) returns every change since its
+///   last call, so that a state loaded from the store equals the one in memory.
 /// - **Leading does not change replicated state.** [`lead`](Machine::lead) and [`follow`](Machine::follow) only create
 ///   and drop the leader's in-memory state.
 pub trait Machine: Sized {
@@ -24,7 +24,7 @@ pub trait Machine: Sized {
     /// Results of applied entries for the owner, besides the replies.
     type Events: Default;
     /// Changes to write to the store.
-    type Unwritten;
+    type Changes;
 
     fn state(&self) -> &Self::State;
 
@@ -44,11 +44,13 @@ pub trait Machine: Sized {
         replies: &mut Vec<Self::Reply>,
     ) -> Result<(), String>;
 
-    /// Changes since the last call of [`written`](Machine::written).
-    fn unwritten(&self) -> &Self::Unwritten;
+    /// Changes since the last call, whose result must be in the store by now.
+    fn take_changes(&mut self) -> Self::Changes;
 
-    /// The store has the current state.
-    fn written(&mut self);
+    /// Whether taking the changes any later would delay a turn too long.
+    fn has_many_changes(&self) -> bool {
+        false
+    }
 
     /// This replica starts to serve as leader: all entries of earlier terms are applied.
     fn lead(&mut self, _now_ms: u64) {}

@@ -62,7 +62,7 @@ impl Machine for Objects {
     type Reply = MetaReply;
     type Events = Changed;
     /// Records by key; `None` deletes a record.
-    type Unwritten = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+    type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
     fn state(&self) -> &MetaMachine {
         &self.objects
@@ -87,11 +87,7 @@ impl Machine for Objects {
         Ok(())
     }
 
-    fn unwritten(&self) -> &Self::Unwritten {
-        &self.unwritten
-    }
-
-    fn written(&mut self) {
-        self.unwritten.clear();
+    fn take_changes(&mut self) -> Self::Changes {
+        std::mem::take(&mut self.unwritten)
     }
 }

@@ -20,24 +20,23 @@ use crate::model::error::Error;
 use crate::shards::log_writer::{LogTask, LogWriter};
 use crate::shards::outbound::Outbound;
 use crate::shards::snapshot::{Loaded, Prepared};
+use crate::shards::state_writer::{StateWrite, StateWriter};
 use crate::store::state::StateStore;
 use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
 use moso_shard::core::{Answer, Core, CoreOutput};
-use moso_shard::group::{GroupConfig, Log, Now};
+use moso_shard::group::{GroupConfig, Log, Now, Progress};
 use moso_shard::members::Members;
 use moso_shard::{Append, ConfState, Floors, Machine, Message, Position, Replica, Role};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Time limit for serving reads in one turn. The others wait for the next turn.
-const READS_PER_TURN: Duration = Duration::from_millis(2);
+const READS_PER_TURN: Duration = Duration::from_micros(500);
 
 /// The differences between a shard of jobs and the meta group on this node.
 pub trait Kind: Send + Sized + 'static {
-    type Machine: Requested
-        + store::Records
-        + Machine<State: Send, Unwritten: Send, Entry: Send, Reply: Send, Events: Send>;
+    type Machine: Requested + store::Records + Machine<State: Send, Entry: Send, Reply: Send, Events: Send>;
     /// Where to send the reply to a command.
     type Waiter: Send + 'static;
 
@@ -92,15 +91,13 @@ pub struct Context<'a> {
     /// Sends to other nodes and to workers.
     pub outbound: &'a Outbound,
     pub log: &'a LogWriter,
+    pub states: &'a StateWriter,
     pub clock: Clock,
 }
 
 pub struct Turned {
     pub start: Instant,
-    /// Duration without writing the state.
     pub took: Duration,
-    /// Duration of writing the state, if it was written.
-    pub wrote: Option<Duration>,
     /// Index of the last proposed entry.
     pub proposed: Option<u64>,
     pub applied: bool,
@@ -181,13 +178,10 @@ impl<K: Kind> Group<K> {
     /// The node must stop.
     pub fn turn(&mut self, cx: &Context<'_>) -> Result<(), Error> {
         let mut out = std::mem::take(&mut self.out);
-        // A flush writes the state between turns.
-        let (wrote_before, full_before) = self.store.take_written();
         let (start, before) = (Instant::now(), self.core().replica_ref().applied_index());
         let now = Now { mono_ms: cx.clock.mono_ms(), wall_ms: cx.clock.wall_ms() };
         let proposed = self.raft.turn(now, &mut GroupLog { shard: self.shard, cx }, &mut self.store, &mut out)?;
-        let (wrote, full) = self.store.take_written();
-        if full || full_before {
+        if self.store.hand_over(cx.states) {
             cx.directory.disk.store_found_full();
         }
         let restored = out.restored.take();
@@ -196,8 +190,7 @@ impl<K: Kind> Group<K> {
         }
         let turned = Turned {
             start,
-            took: start.elapsed().saturating_sub(wrote.unwrap_or_default()),
-            wrote: wrote.or(wrote_before),
+            took: start.elapsed(),
             proposed,
             applied: self.core().replica_ref().applied_index() > before,
             restored: restored.is_some(),
@@ -214,12 +207,16 @@ impl<K: Kind> Group<K> {
         Ok(())
     }
 
-    /// Writes applied changes to the store. Returns `false` if the disk is full.
+    /// Writes applied changes to the store, or without `wait` begins to.
     ///
     /// # Errors
     /// See [`StateStore::commit`].
-    pub fn write_state(&mut self) -> Result<bool, Error> {
-        self.raft.write(&mut self.store)
+    pub fn write_state(&mut self, wait: bool) -> Result<Progress, Error> {
+        self.raft.write(&mut self.store, wait)
+    }
+
+    pub fn write_in_progress(&self) -> Option<StateWrite> {
+        self.store.in_progress()
     }
 
     /// Called after a flush. Returns the position up to which the log on disk can be truncated, if any.

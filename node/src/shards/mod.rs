@@ -22,4 +22,5 @@ pub mod reactor;
 pub mod replicas;
 pub mod salvage;
 pub mod snapshot;
+pub mod state_writer;
 pub mod upkeep;

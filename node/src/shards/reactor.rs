@@ -10,6 +10,7 @@ use crate::shards::group::{AnyGroup, Context, each_kind};
 use crate::shards::log_writer::LogWriter;
 use crate::shards::mailbox::{MESSAGES, Mailbox, Task};
 use crate::shards::outbound::Outbound;
+use crate::shards::state_writer::StateWriter;
 use crate::shards::upkeep::Upkeep;
 use futures::FutureExt as _;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,7 @@ pub struct Reactor {
     pub directory: Arc<Directory>,
     pub outbound: Outbound,
     pub log: LogWriter,
+    pub states: StateWriter,
     pub data: PathBuf,
     /// Flushes, log truncation and leadership transfers.
     pub upkeep: Upkeep,
@@ -83,7 +85,7 @@ impl Reactor {
             tokio::task::yield_now().await;
         }
         // The node flushes the stores once its reactors have ended.
-        self.groups.values_mut().try_for_each(|group| each_kind!(group, group => group.write_state()).map(drop))
+        self.groups.values_mut().try_for_each(|group| each_kind!(group, group => group.write_state(true)).map(drop))
     }
 
     fn take_mail(&mut self, dirty: &mut BTreeSet<u16>) {
@@ -113,7 +115,13 @@ impl Reactor {
     }
 
     fn take_requests(&mut self, dirty: &mut BTreeSet<u16>) {
-        let cx = Context { directory: &self.directory, outbound: &self.outbound, log: &self.log, clock: self.clock };
+        let cx = Context {
+            directory: &self.directory,
+            outbound: &self.outbound,
+            log: &self.log,
+            states: &self.states,
+            clock: self.clock,
+        };
         for (&shard, group) in &mut self.groups {
             if each_kind!(group, group => group.take_requests(&cx)) {
                 dirty.insert(shard);
@@ -221,7 +229,13 @@ impl Reactor {
     }
 
     fn turn(&mut self, dirty: &mut BTreeSet<u16>) -> Result<(), Error> {
-        let cx = Context { directory: &self.directory, outbound: &self.outbound, log: &self.log, clock: self.clock };
+        let cx = Context {
+            directory: &self.directory,
+            outbound: &self.outbound,
+            log: &self.log,
+            states: &self.states,
+            clock: self.clock,
+        };
         for shard in std::mem::take(dirty) {
             if let Some(group) = self.groups.get_mut(&shard) {
                 let due = each_kind!(group, group => group.turn(&cx).map(|()| group.raft.due_ms()))?;

@@ -8,6 +8,7 @@ use crate::shards::group::{Group, Kind};
 use crate::shards::log_writer::{LogTask, LogWriter};
 use crate::shards::mailbox::{Mailbox, reactor_of};
 use crate::shards::snapshot::sender::Sender as CopySender;
+use crate::shards::state_writer::StateWrite;
 use crate::store::disk::Disk;
 use crate::store::log::SegmentLog;
 use crate::store::state::StateStore;
@@ -15,6 +16,7 @@ use crossbeam::channel::{Sender, bounded};
 use moso_proto::setting;
 use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
+use moso_shard::group::Progress;
 use moso_shard::jobs::Policy;
 use moso_shard::jobs::leases::ExpiryPolicy;
 use moso_shard::jobs::timeouts::TimeoutTable;
@@ -35,12 +37,16 @@ const BALANCE_MS: u64 = 5_000;
 const BALANCE_AGAIN_MS: u64 = 500;
 /// Interval at which the preferred node of a group without a leader campaigns, ms.
 const CAMPAIGN_MS: u64 = 500;
+/// Bytes of log that are worth a flush without the latest changes.
+const FLUSH_WORTH_BYTES: u64 = 16 << 20;
 /// Flushes remembered. Older ones are merged into the oldest.
 const FLUSHES_MAX: usize = 256;
 
 struct FlushTask {
     shard: u16,
     store: Arc<StateStore>,
+    /// The flush includes this write.
+    write: Option<StateWrite>,
     /// Jobs that ended before this day are removed.
     keep_from_day: u16,
     /// Largest number of bodies kept of jobs that ended later.
@@ -63,6 +69,7 @@ impl Flusher {
         let thread = std::thread::Builder::new().name("flusher".into()).spawn(move || {
             let _guard = crate::model::process::AbortOnPanic;
             while let Ok(task) = inbox.recv() {
+                task.write.iter().for_each(StateWrite::attempt);
                 let flush = || {
                     task.store.drop_ended_before(task.keep_from_day)?;
                     task.store.drop_bodies(task.keep_from_day, task.keep_bodies)?;
@@ -168,13 +175,14 @@ impl Upkeep {
             ..GroupUpkeep::default()
         });
         if !entry.flushing && K::needs_flush(group, now_ms - entry.flushed_ms, self.keep_bytes) {
-            if !group.write_state()? {
-                // The disk is full.
+            // A write soon after the last one would store jobs that are about to end.
+            if group.raft.flushable_bytes() < FLUSH_WORTH_BYTES && group.write_state(false)? == Progress::Stalled {
                 return Ok(());
             }
             let task = FlushTask {
                 shard,
                 store: group.store().clone(),
+                write: group.write_in_progress(),
                 keep_from_day: K::keep_from_day(group, directory),
                 keep_bodies: (KEPT_BYTES_MAX / directory.meta.load().setting(&setting::BODY_BYTES_MAX)) as usize,
             };

@@ -24,7 +24,7 @@ use moso_queue::command::Reply;
 use moso_queue::filter::WorkerOffer;
 use moso_queue::ready::{Popped, Wanted};
 use moso_shard::core::{Answer as CoreAnswer, Core, CoreOutput, Rejected};
-use moso_shard::group::{Log, Now};
+use moso_shard::group::{Log, Now, Progress};
 use moso_shard::jobs::{Jobs, LeaseTo};
 use moso_shard::limits::UNPERSISTED_MAX;
 use moso_shard::{Append, Error, Floors, Message, MessageType};
@@ -377,12 +377,16 @@ impl Group {
         if waits {
             self.gathering_ms.get_or_insert(around.env.now_ms);
         }
-        self.raft.config.write_bytes = if around.env.once_in(around.env.plan.write_every) { 0 } else { usize::MAX };
+        let writes = around.env.once_in(around.env.plan.write_every);
+        self.raft.config.write_bytes = if writes { self.core().unwritten_bytes() } else { usize::MAX };
+        folders.slow = !around.env.calm && around.env.once_in(2);
         folders.full = !around.env.calm && around.env.once_in(100);
         let (mut out, mut sent) = (std::mem::take(&mut self.out), Outgoing::default());
         let now = Now { mono_ms: around.mono_ms, wall_ms: around.wall_ms };
         let turned = self.raft.turn(now, &mut sent, folders, &mut out);
         folders.full = false;
+        let early = self.raft.has_reads() && folders.write.is_some();
+        ensure_that!("reads find everything in the store", !early, "a read is served during a write");
         turned.map_err(|error| Violation { invariant: "replica goes on", detail: error.to_string() })?;
         self.check_role(around)?;
         for message in sent.messages {
@@ -433,7 +437,7 @@ impl Group {
         while let Some((owed, answered)) = self.raft.next_read() {
             let sees = applied >= answered;
             ensure_that!("reads see what was acknowledged", sees, "a read at {applied} after an answer at {answered}");
-            let written = self.core().unwritten().is_none();
+            let written = !self.core().has_unwritten();
             ensure_that!("reads find everything in the store", written, "a read is served before {applied} is written");
             around.env.cover.count("reads served");
             answer(around.env, node, owed, Answer::Read);
@@ -446,6 +450,6 @@ impl Group {
 
     /// Writes applied changes to the store.
     pub fn write_out(&mut self, folders: &mut Folders) {
-        assert!(self.raft.write(folders).is_ok_and(|written| written), "this disk has space");
+        assert!(self.raft.write(folders, true).is_ok_and(|progress| progress == Progress::Done), "this disk has space");
     }
 }

@@ -6,10 +6,11 @@
 
 use bytes::Bytes;
 use moso_proto::ShardId;
+use moso_queue::Machine;
 use moso_queue::machine::MetaRecord;
-use moso_queue::unwritten::Record;
-use moso_queue::{Machine, Unwritten};
-use moso_shard::group::{Store, Write};
+use moso_queue::unwritten::{Changes, Record};
+use moso_shard::core::Write;
+use moso_shard::group::{Progress, Store};
 use moso_shard::jobs::Jobs;
 use moso_shard::{ConfState, Error, Position};
 use std::collections::{BTreeMap, VecDeque};
@@ -117,11 +118,15 @@ pub struct Folders {
     next: u64,
     /// Writes fail.
     pub full: bool,
+    /// Writes end only if the group waits for them.
+    pub slow: bool,
+    /// The write in progress.
+    pub write: Option<Write<Jobs>>,
 }
 
 impl Folders {
     pub fn new(state: Records) -> Folders {
-        let mut folders = Folders { folders: Vec::new(), used: 0, next: 0, full: false };
+        let mut folders = Folders { folders: Vec::new(), used: 0, next: 0, full: false, slow: false, write: None };
         folders.receive(state, true);
         folders
     }
@@ -147,6 +152,7 @@ impl Folders {
 
     /// Drops what was not flushed.
     pub fn crash(&mut self) {
+        self.write = None;
         self.folders.iter_mut().for_each(|folder| folder.batches.clear());
     }
 
@@ -171,15 +177,24 @@ impl Store<Jobs> for Folders {
     type Copy = u64;
     type Error = Error;
 
-    fn write(&mut self, write: Write<'_, Jobs>) -> Result<bool, Error> {
-        if !self.full {
-            let rows = rows(write.state, write.changes);
-            self.store().batches.push_back(Batch { rows, applied: write.at, members: write.members.cloned() });
+    fn write(&mut self, write: Write<Jobs>) {
+        assert!(self.write.replace(write).is_none(), "a write began before the last one was done");
+    }
+
+    fn progress(&mut self, wait: bool) -> Result<Progress, Error> {
+        let ends = !self.full && (wait || !self.slow);
+        if let Some(Write { changes, at, members, .. }) = self.write.take_if(|_| ends) {
+            self.store().batches.push_back(Batch { rows: rows(&changes), applied: at, members });
         }
-        Ok(!self.full)
+        Ok(match self.write {
+            None => Progress::Done,
+            Some(_) if self.full => Progress::Stalled,
+            Some(_) => Progress::Writing,
+        })
     }
 
     fn switch(&mut self, copy: u64) -> u64 {
+        self.write = None;
         std::mem::replace(&mut self.used, copy)
     }
 
@@ -190,10 +205,10 @@ impl Store<Jobs> for Folders {
 }
 
 /// The records that the node's reactor writes, without the status log and the archive of tasks.
-fn rows(machine: &Machine, unwritten: &Unwritten) -> Vec<(Key, Option<Bytes>)> {
-    let mut rows = vec![(Key::Meta, Some(machine.meta_record().encode().into()))];
+fn rows(changes: &Changes) -> Vec<(Key, Option<Bytes>)> {
+    let mut rows = vec![(Key::Meta, Some(changes.meta.encode().into()))];
     let copy = Bytes::copy_from_slice;
-    unwritten.records(machine, |record| {
+    changes.records(|record| {
         if let Record::EndedJob(seq, _, []) | Record::EndedTask(seq, _, []) = record {
             rows.push((Key::Kept(seq), None));
         }

@@ -87,7 +87,7 @@ impl One {
             self.core.flush(self.wall);
             let mut out = CoreOutput::default();
             self.core.turn(self.now, &mut out).unwrap();
-            self.core.written();
+            self.core.take_write();
             self.writes.extend(out.appends);
             self.answers.extend(out.answers);
             self.reads.extend(out.reads);

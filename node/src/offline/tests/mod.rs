@@ -90,7 +90,7 @@ pub fn folder(dir: &Path, node: u32, applied: u64) -> PathBuf {
     }
     let position = Position { index: applied, term: TERM };
     let mut batch = store.writer();
-    unwritten.records(&machine, |record| put(&mut batch, record, position));
+    unwritten.detach(&machine).records(|record| put(&mut batch, record, position));
     batch.put_meta(META_RECORD, &machine.meta_record().encode());
     let conf = ConfState { voters: (1..=3).map(peer_of).collect(), ..ConfState::default() };
     store.commit(batch, Applied { index: applied, term: TERM }, Some(&conf)).unwrap();

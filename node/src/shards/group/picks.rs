@@ -27,7 +27,7 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
     let at = if task.array { task.seq } else { seq };
     Some(LeasedJob {
         seq,
-        body: core.body(at).cloned().map_or(Body::Stored(at), Body::Here),
+        body: core.body(at).map_or(Body::Stored(at), Body::Here),
         task: task.seq,
         index: task.position(seq).unwrap_or(0),
         attempt,

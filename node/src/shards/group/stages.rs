@@ -18,8 +18,6 @@ pub struct Stages {
     pub commit: Histogram,
     /// Applying a turn's entries and sending messages.
     apply: Histogram,
-    /// Writing a turn's changes to the store.
-    state: Histogram,
     gathered: Option<Instant>,
     proposed: VecDeque<(u64, Instant)>,
 }
@@ -33,7 +31,6 @@ impl Default for Stages {
             quorum: stage("quorum"),
             commit: stage("commit"),
             apply: stage("apply"),
-            state: stage("state"),
             gathered: None,
             proposed: VecDeque::new(),
         }
@@ -67,9 +64,6 @@ impl Stages {
         }
         if turned.applied {
             self.apply.record(turned.took);
-        }
-        if let Some(wrote) = turned.wrote {
-            self.state.record(wrote);
         }
         self.applied(applied);
     }

@@ -2,37 +2,57 @@
 
 use crate::model::clock::day_of;
 use crate::model::error::Error;
+use crate::shards::state_writer::{Outcome, StateWrite, StateWriter};
 use crate::store::keys::EndedKind;
 use crate::store::state::{Applied, StateBatch, StateStore};
+use bytes::Bytes;
 use moso_proto::level;
 use moso_queue::unwritten::Record;
-use moso_shard::group::{Store, Write};
+use moso_shard::core::Write;
+use moso_shard::group::{Progress, Store};
 use moso_shard::jobs::Jobs;
 use moso_shard::objects::Objects;
 use moso_shard::{Machine, Position};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// Writes of up to this many records and bytes are made at once: they take less time than waking a thread.
+const QUICK_RECORDS: usize = 128;
+const QUICK_BYTES: usize = 256 << 10;
+/// Pause before a write that has stalled is attempted again.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
 /// A machine whose changes are stored as records.
-pub trait Records: Machine {
+pub trait Records: Machine<Changes: Send> + 'static {
+    /// About how many records there are.
+    fn count(changes: &Self::Changes) -> usize;
+
     /// Adds the changes to a batch.
-    fn put(write: &Write<'_, Self>, batch: &mut StateBatch<'_>);
+    fn put(write: &Write<Self>, batch: &mut StateBatch<'_>);
 }
 
 impl Records for Jobs {
-    fn put(write: &Write<'_, Self>, batch: &mut StateBatch<'_>) {
-        write.changes.records(write.state, |record| put(batch, record, write.at));
-        if write.state.level() >= level::PLANS {
+    fn count(changes: &Self::Changes) -> usize {
+        changes.count()
+    }
+
+    fn put(write: &Write<Self>, batch: &mut StateBatch<'_>) {
+        write.changes.records(|record| put(batch, record, write.at));
+        if write.changes.level >= level::PLANS {
             put_order(batch, EndedKind::Job, write.changes.ended_jobs(), write.at.index);
             put_order(batch, EndedKind::Task, write.changes.ended_tasks(), write.at.index);
         }
-        batch.put_meta(META_RECORD, &write.state.meta_record().encode());
+        batch.put_meta(META_RECORD, &write.changes.meta.encode());
     }
 }
 
 impl Records for Objects {
-    fn put(write: &Write<'_, Self>, batch: &mut StateBatch<'_>) {
-        for (key, value) in write.changes {
+    fn count(changes: &Self::Changes) -> usize {
+        changes.len()
+    }
+
+    fn put(write: &Write<Self>, batch: &mut StateBatch<'_>) {
+        for (key, value) in &write.changes {
             match value {
                 Some(value) => batch.put_record(key, value),
                 None => batch.delete_record(key),
@@ -44,51 +64,87 @@ impl Records for Objects {
 /// The store in use.
 pub struct GroupStore {
     current: Arc<StateStore>,
-    /// Duration of the last write.
-    wrote: Option<Duration>,
-    /// The last write failed because the disk was full.
+    /// The write in progress.
+    write: Option<StateWrite>,
+    /// When to pass it to the writer's thread; `None`: that is done.
+    begin_at: Option<Instant>,
+    /// An attempt of it has failed.
+    stalled: bool,
+    /// The last attempt failed because the disk was full.
     full: bool,
 }
 
 impl GroupStore {
     pub fn new(current: Arc<StateStore>) -> Self {
-        GroupStore { current, wrote: None, full: false }
+        GroupStore { current, write: None, begin_at: None, stalled: false, full: false }
     }
 
     pub fn current(&self) -> &Arc<StateStore> {
         &self.current
     }
 
-    /// Returns and resets the duration of the last write, if there was one, and whether the disk was full.
-    pub fn take_written(&mut self) -> (Option<Duration>, bool) {
-        (self.wrote.take(), std::mem::take(&mut self.full))
+    pub fn in_progress(&self) -> Option<StateWrite> {
+        self.write.clone()
     }
+
+    /// Passes on a write that waits. Returns whether one has found the disk full since the last call.
+    pub fn hand_over(&mut self, writer: &StateWriter) -> bool {
+        if let Some(write) = &self.write
+            && self.begin_at.take_if(|at| *at <= Instant::now()).is_some()
+        {
+            writer.begin(write.clone());
+        }
+        std::mem::take(&mut self.full)
+    }
+
+    fn stall(&mut self, full: bool) {
+        (self.stalled, self.full, self.begin_at) = (true, full, Some(Instant::now() + RETRY_AFTER));
+    }
+}
+
+fn commit<M: Records>(store: &StateStore, write: &Write<M>) -> Outcome {
+    if store.is_stopped() {
+        return Ok(false);
+    }
+    let start = Instant::now();
+    let mut batch = store.writer_for(write.log_bytes);
+    M::put(write, &mut batch);
+    store.commit(batch, Applied { index: write.at.index, term: write.at.term }, write.members.as_ref())?;
+    metrics::histogram!("moso_stage_seconds", "stage" => "state").record(start.elapsed());
+    Ok(true)
 }
 
 impl<M: Records> Store<M> for GroupStore {
     type Copy = Arc<StateStore>;
     type Error = Error;
 
-    fn write(&mut self, write: Write<'_, M>) -> Result<bool, Error> {
-        if self.current.is_stopped() {
-            return Ok(false);
+    fn write(&mut self, write: Write<M>) {
+        let quick = M::count(&write.changes) <= QUICK_RECORDS && write.log_bytes <= QUICK_BYTES;
+        let store = self.current.clone();
+        let write = StateWrite::new(move || commit(&store, &write));
+        if quick {
+            write.attempt();
         }
-        let start = Instant::now();
-        let mut batch = self.current.writer_for(write.log_bytes);
-        M::put(&write, &mut batch);
-        let applied = Applied { index: write.at.index, term: write.at.term };
-        match self.current.commit(batch, applied, write.members) {
-            Err(error) if error.is_no_space() => {
-                self.full = true;
-                return Ok(false);
-            }
-            result => result?,
+        (self.write, self.begin_at, self.stalled) = (Some(write), Some(Instant::now()), false);
+    }
+
+    fn progress(&mut self, wait: bool) -> Result<Progress, Error> {
+        match self.write.as_ref().and_then(|write| write.outcome(wait)) {
+            None => {}
+            Some(Ok(true)) => self.write = None,
+            Some(Ok(false)) => self.stall(false),
+            Some(Err(error)) if error.is_no_space() => self.stall(true),
+            Some(Err(error)) => return Err(error),
         }
-        self.wrote = Some(start.elapsed());
-        Ok(true)
+        Ok(match self.write {
+            None => Progress::Done,
+            Some(_) if self.stalled => Progress::Stalled,
+            Some(_) => Progress::Writing,
+        })
     }
 
     fn switch(&mut self, copy: Arc<StateStore>) -> Arc<StateStore> {
+        self.write = None;
         std::mem::replace(&mut self.current, copy)
     }
 
@@ -120,7 +176,7 @@ pub fn remove(store: Arc<StateStore>) {
 }
 
 /// Adds in which order jobs or tasks ended.
-fn put_order(batch: &mut StateBatch<'_>, kind: EndedKind, ended: &[(u64, u64, Vec<u8>)], index: u64) {
+fn put_order(batch: &mut StateBatch<'_>, kind: EndedKind, ended: &[(u64, u64, Bytes)], index: u64) {
     // Empty records are of those that run again.
     let ends: Vec<(u64, u64)> =
         ended.iter().filter(|end| !end.2.is_empty()).map(|&(seq, time, _)| (time, seq)).collect();
