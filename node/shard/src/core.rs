@@ -100,6 +100,8 @@ pub struct Core<M: Machine, T> {
     unwritten_bytes: usize,
     /// The store was not ready for a write when last asked.
     pub(crate) writes_wait: bool,
+    /// Only full batches are proposed for now.
+    pub(crate) gathers: bool,
     applied: Position,
     /// A copy that may replace the state, and its position.
     prepared: Prepared<M::State>,
@@ -129,6 +131,7 @@ impl<M: Machine, T> Core<M, T> {
             stuck: None,
             unwritten_bytes: 0,
             writes_wait: false,
+            gathers: false,
             applied,
             prepared: Prepared::none(),
             conf_state: None,
@@ -154,6 +157,10 @@ impl<M: Machine, T> Core<M, T> {
     /// Whether this replica leads and has applied all that was committed before its term.
     pub fn serves(&self) -> bool {
         self.serves
+    }
+
+    pub(crate) fn has_batches(&self) -> bool {
+        !self.batches.is_empty()
     }
 
     /// Whether all commands so far are applied.
@@ -298,13 +305,13 @@ impl<M: Machine, T> Core<M, T> {
         proposed
     }
 
-    /// Turns the oldest batch into an entry. `false`: there is none, or it waits for the disk.
+    /// Turns the oldest batch into an entry. `false`: there is none, or it waits for more commands.
     fn seal(&mut self, wall_ms: u64) -> bool {
         let Some(first) = self.batches.front() else {
             return false;
         };
         let full = self.batches.len() > 1 || first.entry.bytes() >= ENTRY_BYTES_TARGET;
-        if !full && self.replica.appends_in_flight() >= UNPERSISTED_MAX {
+        if !full && (self.gathers || self.replica.appends_in_flight() >= UNPERSISTED_MAX) {
             return false;
         }
         let Some(batch) = self.batches.pop_front() else {

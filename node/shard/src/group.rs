@@ -17,6 +17,7 @@
 
 use crate::copies::{Copies, CopyNews, Floors};
 use crate::core::{Answer, Core, CoreOutput, Write};
+use crate::limits::GATHER_MS_MAX;
 use crate::machine::Machine;
 use crate::members::{Members, Step};
 use crate::output::{Append, Position};
@@ -111,6 +112,7 @@ pub struct Group<M: Machine, T, Q, C> {
     core: Core<M, T>,
     copies: Copies<C>,
     spares: Spares,
+    gather_until_ms: u64,
     /// Reads for which the next turn will ask the quorum.
     new_reads: Vec<Q>,
     /// Reads that wait for the quorum's answer, by its context.
@@ -142,6 +144,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
             core,
             copies: Copies::new(),
             spares: Spares::default(),
+            gather_until_ms: 0,
             new_reads: Vec::new(),
             asked_reads: BTreeMap::new(),
             ready_reads: VecDeque::new(),
@@ -211,7 +214,12 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         out: &mut CoreOutput<M, T>,
     ) -> std::result::Result<Option<u64>, S::Error> {
         self.ask_reads();
+        let in_flight = self.core.replica.last_index() > self.core.replica.committed_index();
+        self.core.gathers = in_flight && now.mono_ms < self.gather_until_ms;
         let proposed = self.core.flush(now.wall_ms);
+        if proposed.is_some() {
+            self.gather_until_ms = now.mono_ms + GATHER_MS_MAX;
+        }
         self.core.turn(now.mono_ms, out)?;
         if out.restored.is_some() {
             self.copies.switch(store, &out.appends);
@@ -235,7 +243,13 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
     /// When the next turn is due although nothing happens, ms.
     pub fn due_ms(&self) -> Option<u64> {
         let reads = self.reads_wait.map(|(_, asked_ms)| asked_ms + 1);
-        [self.spares.due_ms(self.core.replica.committed_index()), reads].into_iter().flatten().min()
+        let batch = (self.core.gathers && self.core.has_batches()).then_some(self.gather_until_ms);
+        [batch, self.spares.due_ms(self.core.replica.committed_index()), reads].into_iter().flatten().min()
+    }
+
+    /// Until when commands wait for the last entry to be committed, ms.
+    pub fn gather_until_ms(&self) -> u64 {
+        self.gather_until_ms
     }
 
     fn ask_reads(&mut self) {

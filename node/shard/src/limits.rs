@@ -80,6 +80,9 @@ pub const BATCH_BYTES_MAX: usize = 8 << 20;
 pub const BATCHES_MAX: usize = 64;
 /// With this many appends not yet on disk, a leader batches commands instead of proposing them.
 pub const UNPERSISTED_MAX: usize = 2;
+/// While an entry is not committed, commands gather for the next one, but at most this long, ms: distant replicas must not
+/// cost them a second round trip.
+pub const GATHER_MS_MAX: u64 = 10;
 /// The state is written once this many live records have changed, because the owner encodes them within a turn.
 pub const WRITE_RECORDS_TARGET: usize = 8_192;
 /// Minimum jobs checked for timeouts in one step. A pass over all jobs takes a minute.

@@ -11,13 +11,13 @@ use std::collections::VecDeque;
 /// Appends wait until the next but one multiple of this time, ms. So those of all shards leave in one frame.
 const ROUND_MS: u64 = 16;
 /// Shortest time after which an entry that is not committed goes to all followers, ms.
-const PATIENCE_MS_MIN: u64 = 5;
+const PATIENCE_MS_MIN: u64 = 10;
 /// Longest such time, ms.
 const PATIENCE_MS_MAX: u64 = 50;
 /// Most appends that wait: half of those that may be unanswered.
 const HELD_MAX: usize = 32;
 /// Most bytes that wait. More are worth a message of their own.
-const HELD_BYTES_MAX: usize = 32 << 10;
+const HELD_BYTES_MAX: usize = 512 << 10;
 
 struct Held {
     message: Message,
@@ -122,11 +122,8 @@ impl Spares {
         let answered = |peer: u64| replica.matched(peer) >= wanted;
         let mut followers: Vec<u64> = replica.voters().into_iter().filter(|peer| *peer != replica.peer()).collect();
         let majority = followers.len().div_ceil(2);
-        if !followers.is_empty() {
-            // So that each node is the first follower of as many shards.
-            let turn = usize::from(replica.shard()) / (followers.len() + 1) % followers.len();
-            followers.rotate_left(turn);
-        }
+        // Each node prefers the next one, for all its shards: so their entries share a message and a sync.
+        followers.sort_by_key(|peer| peer.wrapping_sub(replica.peer()));
         followers.sort_by_key(|peer| (!answered(*peer), !self.peers.contains(peer)));
         self.peers = followers.split_off(majority);
     }

@@ -373,7 +373,9 @@ impl Group {
     /// Runs one turn and checks it.
     pub fn turn(&mut self, around: &mut Around<'_>, folders: &mut Folders) -> Check {
         let replica = self.core().replica_ref();
-        let waits = replica.appends_in_flight() >= UNPERSISTED_MAX || replica.is_transferring();
+        let in_flight = replica.last_index() > replica.committed_index();
+        let gathers = in_flight && around.mono_ms < self.raft.gather_until_ms();
+        let waits = gathers || replica.appends_in_flight() >= UNPERSISTED_MAX || replica.is_transferring();
         if waits {
             self.gathering_ms.get_or_insert(around.env.now_ms);
         }

@@ -76,8 +76,8 @@ fn if_the_first_follower_is_silent_the_other_takes_its_place() {
     leader.pass(1);
     leader.turn(Some("b"));
     leader.pass(0);
-    assert_eq!(leader.due_ms(), Some(1_605), "soon after the entry that is not committed");
-    leader.now_ms = 1_605;
+    assert_eq!(leader.due_ms(), Some(1_610), "soon after the entry that is not committed");
+    leader.now_ms = 1_610;
     let sent = leader.turn(None);
     assert!(sent.iter().all(|(to, _)| *to == 5 - first) && sent.len() == 2, "{sent:?}");
     leader.pass(0);
@@ -89,6 +89,6 @@ fn if_the_first_follower_is_silent_the_other_takes_its_place() {
 #[test]
 fn many_bytes_do_not_wait() {
     let mut leader = Leader::new();
-    let sent = leader.turn(Some(&"x".repeat(40 << 10)));
+    let sent = leader.turn(Some(&"x".repeat(512 << 10)));
     assert_eq!(sent.len(), 2);
 }
