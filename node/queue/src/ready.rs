@@ -193,6 +193,11 @@ impl ReadyIndex {
         self.queue(queue).is_none_or(|queue| queue.len.load(Ordering::Relaxed) <= 0)
     }
 
+    /// Number of a queue's jobs.
+    pub fn ready(&self, queue: u32) -> u64 {
+        self.queue(queue).map_or(0, |queue| queue.len.load(Ordering::Relaxed).max(0) as u64)
+    }
+
     pub fn summary(&self, queue: u32) -> Summary {
         self.queue(queue).map(|q| q.summary()).unwrap_or_default()
     }

@@ -270,7 +270,7 @@ impl<M: Machine, T> Core<M, T> {
         if self.quorum.set_transferring(self.replica.is_transferring()) && self.replica.step_down() {
             return;
         }
-        if !self.quorum.wants_probe(now_ms) {
+        if !self.quorum.wants_probe(now_ms, self.replica.is_beating()) {
             return;
         }
         let context = self.next_context | PROBE;

@@ -3,7 +3,7 @@
 use crate::limits::LEASE_PROBES_MAX;
 use std::collections::VecDeque;
 
-/// Interval between probes, ms. All shards of a node send theirs together.
+/// Longest interval between probes, ms.
 const PROBE_MS: u64 = 400;
 
 /// How long a leader can be sure that no other replica leads, based on answers from its quorum.
@@ -51,11 +51,13 @@ impl QuorumLease {
         stalled
     }
 
-    /// Whether to send a probe. Without a lease, one is sent at every chance.
-    pub fn wants_probe(&self, now_ms: u64) -> bool {
+    /// Whether to send a probe. Without a lease, one is sent at every chance. `beating`: a heartbeat leaves now, so
+    /// an early probe costs no message of its own.
+    pub fn wants_probe(&self, now_ms: u64, beating: bool) -> bool {
         let last =
             self.probes.back().map(|(_, sent_ms)| *sent_ms).max(self.until_ms.map(|until| until - self.length_ms));
-        !self.valid(now_ms) || last.is_none_or(|last| last / PROBE_MS != now_ms / PROBE_MS)
+        let interval = if beating { PROBE_MS / 8 } else { PROBE_MS };
+        !self.valid(now_ms) || last.is_none_or(|last| now_ms >= last + interval)
     }
 
     /// Records that a probe is sent: [`crate::Replica::read_index`] with `context`. Contexts are never reused.

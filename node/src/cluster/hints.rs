@@ -1,5 +1,5 @@
 //! Hints between nodes: which shards have work, and how much is running. They only say where to ask first, so they may
-//! be late or lost without harm. A node sends all of them every 100 ms, or every second if nothing changes, and changes to a
+//! be late or lost without harm. A node sends all of them every 100 ms, or twice a second if nothing changes, and changes to a
 //! queue's work at once.
 
 use crate::directory::Directory;
@@ -19,8 +19,6 @@ use tokio::time::Instant;
 
 /// Interval between full reports.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The same if there is nothing new.
-const INTERVAL_IDLE: Duration = Duration::from_secs(1);
 /// A node spends at most one part in this many of its time on full reports. With very many queues and users, it sends
 /// fewer.
 const SHARE_OF_TIME: u32 = 50;
@@ -90,9 +88,9 @@ fn collect(directory: &Directory) -> NodeHints {
 
 /// A queue's work in a shard led here.
 pub fn hint(queue: u32, index: &ReadyIndex, directory: &Directory) -> QueueHint {
-    let order = directory.order.load();
-    let best = index.best(queue, &|share| order.rank(share));
-    let ready = index.summary(queue).ready;
+    let ready = index.ready(queue);
+    let best =
+        (ready > 0).then(|| directory.order.load()).and_then(|order| index.best(queue, &|share| order.rank(share)));
     QueueHint { queue, ready, top_priority: best.map_or(i32::MIN, |(rank, priority)| place_of(rank, priority)) }
 }
 
@@ -169,7 +167,7 @@ fn due(last: &mut Option<Instant>, every: Duration) -> bool {
 pub async fn tell_rejected(directory: Arc<Directory>, peers: Arc<Peers>, rejections: Arc<Rejections>) {
     let mut told = Vec::new();
     loop {
-        tokio::time::sleep(REJECTED_EVERY).await;
+        tokio::time::sleep_until(directory.clock.beat_after(REJECTED_EVERY)).await;
         let rows = rejections.top(directory.node);
         // A node that joins in the meantime learns of them with the next change.
         if rows == told {
@@ -245,8 +243,7 @@ fn tell_turns(directory: &Directory, peers: &Peers, told: &mut Vec<Turn>) {
 /// What this node has reported.
 #[derive(Default)]
 struct Reports {
-    /// When everything was last reported, and the node's figures.
-    all: Option<Instant>,
+    /// When the node's figures were last reported.
     figures: Option<Instant>,
     live: bool,
     waiting: bool,
@@ -287,7 +284,7 @@ impl Reports {
         hints.system_ms = directory.system_ms();
         // A node that has just connected knows nothing.
         new |= std::mem::replace(&mut self.reached, peers.counts()) != self.reached;
-        (new || hints.node.is_some() || due(&mut self.all, INTERVAL_IDLE)).then_some(Box::new(hints))
+        (new || hints.node.is_some()).then_some(Box::new(hints))
     }
 }
 
@@ -302,7 +299,7 @@ pub async fn run(directory: Arc<Directory>, peers: Arc<Peers>, node: impl Fn() -
             Some(changed) => Some(HintFrame::Work(collect_news(&directory, changed))),
             None => {
                 let hints = reports.next(&directory, &peers, &node, everything);
-                all_at = now + INTERVAL.max(now.elapsed() * SHARE_OF_TIME);
+                all_at = directory.clock.beat_after(INTERVAL.max(now.elapsed() * SHARE_OF_TIME));
                 hints.map(HintFrame::Hints)
             }
         };
@@ -315,8 +312,10 @@ pub async fn run(directory: Arc<Directory>, peers: Arc<Peers>, node: impl Fn() -
                 _ => {}
             }
         }
-        tokio::time::sleep(SPACING).await;
         let _ = tokio::time::timeout_at(all_at, directory.news.come()).await;
+        if now.elapsed() < SPACING {
+            tokio::time::sleep_until(now + SPACING).await;
+        }
     }
 }
 

@@ -68,7 +68,7 @@ pub async fn run(residents: Arc<Residents>, router: Arc<Router>, failed: watch::
         } else {
             controller.up.clear();
         }
-        let _ = tokio::time::timeout(INTERVAL, directory.meta_changed.notified()).await;
+        let _ = tokio::time::timeout_at(directory.clock.beat_after(INTERVAL), directory.meta_changed.notified()).await;
     }
 }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// Pause between two rounds: so many times as long as the last one took, to cost each node about a hundredth of a core.
 const PAUSE_ROUNDS: u32 = 100;
@@ -52,7 +52,8 @@ pub async fn run(router: Arc<Router>) {
     loop {
         let start = Instant::now();
         round(&router, &mut found).await;
-        sleep((start.elapsed() * PAUSE_ROUNDS).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        let pause = (start.elapsed() * PAUSE_ROUNDS).clamp(PAUSE_MIN, PAUSE_MAX);
+        sleep_until(router.directory.clock.beat_after(pause)).await;
     }
 }
 

@@ -17,6 +17,9 @@ const DRIFT_MS: i64 = 500;
 /// Size of a step, ms. With a step about every 100 ms, this keeps up with a clock that runs 5 % too fast or slow.
 const STEP_MS: i64 = 5;
 
+/// Interval between beats, ms: the default tick of Raft.
+const BEAT_MS: u64 = 100;
+
 /// The day of a Unix time in ms, by which the archive files its records.
 pub fn day_of(time_ms: u64) -> u16 {
     (time_ms / DAY_MS) as u16
@@ -51,6 +54,12 @@ impl Clock {
     /// Time left until [`Clock::mono_ms`] reaches this value.
     pub fn until(&self, mono_ms: u64) -> Duration {
         Duration::from_millis(mono_ms.saturating_sub(1_000_000)).saturating_sub(self.elapsed())
+    }
+
+    /// The beat nearest to `time` from now. Periodic tasks sleep until beats, so that an idle node wakes once for all of them.
+    pub fn beat_after(&self, time: Duration) -> tokio::time::Instant {
+        let wanted_ms = self.mono_ms() + (time.as_millis() as u64).max(BEAT_MS);
+        tokio::time::Instant::now() + self.until((wanted_ms + BEAT_MS / 2) / BEAT_MS * BEAT_MS)
     }
 
     pub fn mono_us(&self) -> u64 {

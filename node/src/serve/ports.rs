@@ -101,7 +101,7 @@ impl Ports {
         let gate = Gate::new(config.api_memory_mib << 20);
         let directory = services.info.directory.clone();
         let submissions = move || directory.counters.submissions.load(Relaxed);
-        background.spawn(gate::pace::run(gate.clone(), submissions));
+        background.spawn(gate::pace::run(gate.clone(), services.clock, submissions));
         let counts = Arc::new(Counts::default());
         let incoming = |listener, connections, port| {
             let door = Arc::new(Door::new(gate.clone(), connections, config.address_connections));

@@ -18,6 +18,11 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 
+/// A reactor is busy if its turns take this much of the time.
+const BUSY_PERMILLE: u64 = 50;
+/// A busy reactor yields this often between turns, because a request passes several tasks on its way from the socket.
+const YIELDS_BUSY: u32 = 3;
+
 pub struct Reactor {
     pub groups: BTreeMap<u16, AnyGroup>,
     pub mailbox: Arc<Mailbox>,
@@ -49,6 +54,7 @@ impl Reactor {
         let mut next_tick = self.clock.mono_ms();
         let mut dirty: BTreeSet<u16> = self.groups.keys().copied().collect();
         let turn_time = metrics::histogram!("moso_stage_seconds", "stage" => "turn");
+        let (mut worked_us, mut yields) = (0, 1);
         let waker = self.mailbox.waker();
         let (mut timer, mut timer_ms) = (pin!(tokio::time::sleep(self.clock.until(next_tick))), next_tick);
         while !self.mailbox.is_stopped() {
@@ -63,6 +69,10 @@ impl Reactor {
                 // At most one tick per turn: catching up after a stall with several ticks in a row would start
                 // elections while the leader's messages still wait in the mailbox.
                 next_tick = now + self.tick_ms;
+                // Drifts towards the beats of the clock, slowly enough for the leases of leaders.
+                next_tick -= (now % self.tick_ms).min(self.tick_ms / 25);
+                let busy = std::mem::take(&mut worked_us) >= self.tick_ms * BUSY_PERMILLE;
+                yields = if busy { YIELDS_BUSY } else { 1 };
                 self.tick(now)?;
                 dirty.extend(self.groups.keys());
             }
@@ -79,10 +89,14 @@ impl Reactor {
                 }
             } else {
                 self.turn(&mut dirty)?;
-                turn_time.record((self.clock.mono_us() - start) as f64 / 1e6);
+                let took_us = self.clock.mono_us() - start;
+                worked_us += took_us;
+                turn_time.record(took_us as f64 / 1e6);
             }
             // The other tasks of this thread run first, so that their requests and messages share the next turn.
-            tokio::task::yield_now().await;
+            for _ in 0..yields {
+                tokio::task::yield_now().await;
+            }
         }
         // The node flushes the stores once its reactors have ended.
         self.groups.values_mut().try_for_each(|group| each_kind!(group, group => group.write_state(true)).map(drop))

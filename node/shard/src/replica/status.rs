@@ -6,6 +6,11 @@ use raft::StateRole;
 use raft::eraftpb::ConfState;
 
 impl Replica {
+    /// Whether the last tick of this leader sent heartbeats.
+    pub(crate) fn is_beating(&self) -> bool {
+        self.raw.raft.heartbeat_elapsed() == 0
+    }
+
     pub fn shard(&self) -> u16 {
         self.config.shard
     }

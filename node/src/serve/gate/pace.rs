@@ -3,6 +3,7 @@
 //! other callers still get an answer, if only when to retry.
 
 use super::Gate;
+use crate::model::clock::Clock;
 use crate::model::process::thread_cpu_us;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -14,9 +15,9 @@ use tokio::sync::Semaphore;
 const TICK: Duration = Duration::from_millis(2);
 /// How often to check whether the node is behind, and while it has next to nothing to do.
 const LOOK: Duration = Duration::from_millis(10);
-const IDLE_LOOK: Duration = Duration::from_millis(80);
+const IDLE_LOOK: Duration = Duration::from_millis(100);
 /// A node that works less than this between two checks is idle.
-const IDLE_US: u64 = 500;
+const IDLE_US: u64 = 1_500;
 /// The node is behind if it works longer than this between two ticks. A heartbeat may wait that long at each of its steps.
 const BEHIND_US: u64 = 8_000;
 /// Fewest and most turns in a tick. The fewest are some ms of work, the most always exceed [`BEHIND_US`].
@@ -115,8 +116,8 @@ struct Work {
 }
 
 impl Work {
-    fn begin(tick: Duration) -> Work {
-        Work { thread: std::thread::current().id(), cpu_us: thread_cpu_us(), due: Instant::now() + tick }
+    fn begin(due: Instant) -> Work {
+        Work { thread: std::thread::current().id(), cpu_us: thread_cpu_us(), due }
     }
 
     fn done_us(&self) -> u64 {
@@ -129,7 +130,7 @@ impl Work {
 }
 
 /// Gives turns until it is dropped. Must run on the runtime that serves calls. `taken`: submissions accepted so far.
-pub async fn run(gate: Arc<Gate>, taken: impl Fn() -> u64 + Send) {
+pub async fn run(gate: Arc<Gate>, clock: Clock, taken: impl Fn() -> u64 + Send) {
     let (mut quota, mut second) = (Quota::new(), Instant::now());
     let mut is_idle = false;
     loop {
@@ -138,8 +139,9 @@ pub async fn run(gate: Arc<Gate>, taken: impl Fn() -> u64 + Send) {
             (false, true) => IDLE_LOOK,
             (false, false) => LOOK,
         };
-        let work = Work::begin(tick);
-        tokio::time::sleep(tick).await;
+        let due = if tick == IDLE_LOOK { clock.beat_after(tick).into_std() } else { Instant::now() + tick };
+        let work = Work::begin(due);
+        tokio::time::sleep_until(due.into()).await;
         let mut work_us = work.done_us();
         if tick == IDLE_LOOK {
             // As much as in a shorter time.

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// How often to check free space.
 const SPACE_EVERY: Duration = Duration::from_secs(1);
 /// How often to check the log's write.
-const PULSE_EVERY: Duration = Duration::from_millis(200);
+const PULSE_EVERY: Duration = Duration::from_millis(500);
 
 /// Keeps the threads running. They end when this is dropped, which does not wait for them.
 pub struct Watch {
