@@ -4,6 +4,9 @@ use crate::limits::ENTRY_OVERHEAD_BYTES;
 use raft::eraftpb::Entry;
 use std::collections::VecDeque;
 
+/// Bytes kept of entries that no replica lacks, as far as this one knows: a follower that becomes the leader needs them for the others.
+const SETTLED_BYTES_MAX: usize = 512 << 10;
+
 /// Caches the newest entries of the log, so that followers can be served and entries applied without reading the disk.
 ///
 /// Invariants: the entries are contiguous and end at the log's last index, unless the cache is empty; `bytes` is their
@@ -61,6 +64,14 @@ impl EntryCache {
     /// Drops the oldest entries while the cache is too large, but none after `index`.
     pub(crate) fn shrink_to(&mut self, index: u64) {
         while self.bytes > self.bytes_max && self.first().is_some_and(|first| first <= index) {
+            self.drop_first();
+        }
+    }
+
+    /// Drops entries up to `index` that no replica is expected to ask for, so that their memory is used again while the
+    /// processor still caches it.
+    pub(crate) fn release_to(&mut self, index: u64) {
+        while self.bytes > SETTLED_BYTES_MAX && self.first().is_some_and(|first| first <= index) {
             self.drop_first();
         }
     }

@@ -479,7 +479,9 @@ impl Replica {
 
     fn shrink_cache(&mut self) {
         let index = self.persisted_index().min(self.applied_index());
-        self.raw.mut_store().shrink_cache_to(index);
+        let matched = self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min();
+        let replicated = if self.leads() { matched.unwrap_or(0) } else { index };
+        self.raw.mut_store().shrink_cache_to(index, replicated);
     }
 
     fn hand_committed(&mut self, entries: Vec<Entry>, output: &mut Output) -> Result<()> {

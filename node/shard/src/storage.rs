@@ -154,7 +154,8 @@ impl Storage {
     }
 
     /// If the cache is too large, drops entries up to `index`, which are on disk.
-    pub(crate) fn shrink_cache_to(&mut self, index: u64) {
+    pub(crate) fn shrink_cache_to(&mut self, index: u64, replicated: u64) {
+        self.cache.release_to(index.min(replicated));
         self.cache.shrink_to(index);
     }
 

@@ -141,6 +141,8 @@ pub(super) fn at_once() -> WriteOptions {
 fn table_options(shared: &SharedOptions, cache: &Cache, point_reads: bool) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
+    // Most reads are of neighbouring records, and each block costs a fixed time to compress and to look up.
+    table.set_block_size(16 << 10);
     table.set_cache_index_and_filter_blocks(true);
     // Unlike CRC32, fast even if this was not compiled for processors with an instruction for it.
     table.set_checksum_type(ChecksumType::XXH3);
