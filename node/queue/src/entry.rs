@@ -28,8 +28,9 @@ impl Default for EntryBuilder {
 impl EntryBuilder {
     pub fn push(&mut self, command: &[u8]) {
         debug_assert!(self.commands < ENTRY_COMMANDS_MAX);
-        if self.commands == 0 {
-            self.bytes.reserve(command.len() + 4);
+        if self.bytes.capacity() - self.bytes.len() < command.len() + 4 {
+            // With room for small commands, which would otherwise move a large one.
+            self.bytes.reserve(command.len() + command.len() / 8 + 4);
         }
         self.bytes.put_bytes(command);
         self.commands += 1;

@@ -146,6 +146,22 @@ impl Dispatcher {
     pub async fn lease(&self, ask: &Ask, gone: impl Future<Output = ()>) -> Result<Leased, Fault> {
         let deadline = Instant::now() + ask.wait;
         self.offered(&ask.queues, &ask.capacity);
+        // A request that finds work at once needs no place to wait, and has no wake-up to pass on.
+        if ask.queues.iter().any(|&queue| self.has_work_here(queue)) {
+            let Look { leased, .. } = self.try_once(ask).await?;
+            if !leased.leases.is_empty() || leased.unsettled || ask.wait.is_zero() {
+                return Ok(leased);
+            }
+        }
+        Box::pin(self.lease_or_wait(ask, deadline, gone)).await
+    }
+
+    async fn lease_or_wait(
+        &self,
+        ask: &Ask,
+        deadline: Instant,
+        gone: impl Future<Output = ()>,
+    ) -> Result<Leased, Fault> {
         let mut gone = pin!(gone);
         let mut places: Vec<(u32, Place)>;
         loop {

@@ -58,7 +58,7 @@ impl Router {
     pub async fn call(&self, node: u32, shard: u16, kind: u8, body: Bytes) -> Result<Bytes, Fault> {
         // Longer for leases: jobs whose answer comes too late are lost until their leases expire.
         let time = if kind == call::LEASE { COMMAND_TIMEOUT } else { CALL_TIMEOUT };
-        match self.peers.call(node, shard, kind, body, time).await {
+        match Box::pin(self.peers.call(node, shard, kind, body, time)).await {
             Ok(body) => Ok(body),
             Err(CallError::Refused { body, .. }) => Err(unpack::<Fault>(&body)?),
             Err(CallError::Busy) => Err(Fault::busy(shard)),
@@ -190,7 +190,8 @@ impl Router {
                 continue;
             }
             let query = MetaQueryCall::Get { kind: kind.into(), name: name_of(name).into() };
-            if self.meta_query(&query).await?.iter().all(|object| object.json.is_empty()) {
+            // Boxed, like other rare steps, because every request would otherwise carry its size.
+            if Box::pin(self.meta_query(&query)).await?.iter().all(|object| object.json.is_empty()) {
                 return Err(unknown(kind, name));
             }
             loop {

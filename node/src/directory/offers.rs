@@ -34,6 +34,10 @@ impl Offers {
     pub fn note(&self, queue: u32, offer: &WorkerOffer, now_ms: u64) {
         let mut seen = self.seen.lock();
         let offers = seen.entry(queue).or_default();
+        if let Some((_, at_ms)) = offers.last_mut().filter(|(last, _)| last == offer) {
+            *at_ms = now_ms;
+            return;
+        }
         offers.retain(|(other, at_ms)| other != offer && at_ms + KEEP_MS > now_ms);
         if offers.len() >= OFFERS_MAX {
             // Drops one that says less than another if there is one, or else the oldest.

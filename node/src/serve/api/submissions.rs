@@ -63,7 +63,7 @@ pub async fn serve(
                 }
                 Ok(Some(frame)) => for submission in frame.submissions {
                     match under_way.len() < UNDER_WAY_MAX {
-                        true => under_way.push(answer(&api, &who, submission)),
+                        true => under_way.push(Box::pin(answer(&api, &who, submission))),
                         false => out.answers.push(refused(&api, submission.number, api.full("submissions"))),
                     }
                 },

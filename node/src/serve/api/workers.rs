@@ -408,7 +408,8 @@ impl Session {
         let place = self.leasings.clone().try_acquire_owned().map_err(too_many)?;
         let (mut send, answer) = oneshot::channel();
         let session = self.clone();
-        tokio::spawn(async move {
+        // Boxed, because spawning moves a future several times.
+        tokio::spawn(Box::pin(async move {
             let (_place, _turn) = (place, session.one_lease.lock().await);
             if send.is_closed() {
                 return;
@@ -424,7 +425,7 @@ impl Session {
             };
             let reply = v1::LeaseReply { request_id, fault, unsettled, ..v1::LeaseReply::default() };
             let _ = send.send((reply, leases));
-        });
+        }));
         Ok(answer)
     }
 

@@ -1,6 +1,7 @@
 //! Accepts connections, and does their TLS handshakes concurrently, so that a silent client does not delay others.
 
 use crate::net::tls::{Line, Port, Tls};
+use crate::serve::gate::corked::Corked;
 use crate::serve::gate::door::Door;
 use crate::serve::gate::line::{Guarded, Use};
 use futures::Stream;
@@ -104,10 +105,11 @@ async fn greet(tls: &Tls, port: Port, stream: TcpStream, counts: &Counts) -> Opt
     }
 }
 
+/// For the gRPC server.
 impl Stream for Incoming {
-    type Item = io::Result<Guarded<Line>>;
+    type Item = io::Result<Corked<Guarded<Line>>>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.lines.poll_recv(context).map(|line| line.map(Ok))
+        self.lines.poll_recv(context).map(|line| line.map(Corked::new).map(Ok))
     }
 }

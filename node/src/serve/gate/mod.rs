@@ -3,6 +3,7 @@
 //! ```text
 //! door.rs      limits connections, in all and from one address
 //! line.rs      closes silent, idle and slow connections
+//! corked.rs    joins small writes
 //! call.rs      limits the time and memory of a call
 //! framing.rs   finds the messages in a call's body
 //! pace.rs      makes connections take turns while the node is behind
@@ -14,6 +15,7 @@
 //! Under overload, submissions are refused first, then leases, then reads. Heartbeats and results of running jobs come last.
 
 pub mod call;
+pub mod corked;
 pub mod door;
 mod framing;
 pub mod http;
@@ -93,5 +95,7 @@ impl Gate {
 pub fn memory_limit_bytes(config: &Config) -> u64 {
     let mib = config.state_memory_mib + config.block_cache_mib + config.api_memory_mib;
     let connections = (config.api_connections + config.http_connections) * CONNECTION_BYTES;
-    ((mib << 20) + connections + config.reactors * UNWRITTEN_BYTES + BASE_BYTES) as u64
+    // One write is in progress while the next gathers.
+    let unwritten = config.reactors * 2 * UNWRITTEN_BYTES;
+    ((mib << 20) + connections + unwritten + BASE_BYTES) as u64
 }

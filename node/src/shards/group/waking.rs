@@ -14,7 +14,7 @@ pub(super) fn wake_waiting(
     directory: &Directory,
 ) {
     let Some(queue) = machine.classes().find(class).map(|class| class.key.queue) else { return };
-    let single = index.is_some_and(|index| index.summary(queue).ready <= 1);
+    let single = index.is_some_and(|index| index.ready(queue) <= 1);
     if single {
         directory.news.keep(queue);
     }

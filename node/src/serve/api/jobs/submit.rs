@@ -10,6 +10,7 @@ use crate::serve::status::invalid;
 use bytes::Bytes;
 use moso_proto::id::shard_of_submission;
 use moso_proto::object::{LIMIT, kind};
+use moso_proto::pool::is_pool;
 use moso_proto::{Code, level, setting, v1};
 use moso_queue::Fault;
 use moso_queue::command::{Reply, Submit};
@@ -47,8 +48,11 @@ impl JobsApi {
         let spec = request.task.as_ref().ok_or_else(|| invalid("task is missing"))?;
         let submission = check::submission_id(&request.submission_id)?;
         self.know_limits(&request).await?;
-        self.router.make_pool(&spec.queue).await?;
-        let known = self.router.directory.meta.load();
+        if is_pool(&spec.queue) {
+            Box::pin(self.router.make_pool(&spec.queue)).await?;
+        }
+        // Not a guard: a thread has only a few fast ones, and many submissions wait at once.
+        let known = self.router.directory.meta.load_full();
         let named = [&spec.share, known.share_of(&spec.owner, &spec.group, &spec.label)];
         let share_name = named.into_iter().find(|share| !share.is_empty()).unwrap_or(SHARE_UNDEFINED);
         let meta = self.router.meta_with(&[(kind::QUEUE, &spec.queue), (kind::SHARE, share_name)]).await?;
@@ -113,7 +117,7 @@ impl JobsApi {
             return Err(Fault::new(Code::Unavailable, "a plan is only possible once all nodes are upgraded"));
         }
         for &task in &plan.after {
-            successors::read(&self.router, self.job_shard(task)?).await?;
+            Box::pin(successors::read(&self.router, self.job_shard(task)?)).await?;
         }
         Ok(Some(plan))
     }

@@ -1,0 +1,151 @@
+//! Joins the frames of an HTTP/2 connection into few writes. `h2` writes and flushes each frame of more than a few hundred bytes
+//! alone, which costs a system call and a wake-up of the client for every job.
+
+use bytes::{Buf, BytesMut};
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tonic::transport::server::Connected;
+
+/// Most bytes that wait. Larger writes are not copied. An idle connection has no buffer.
+const BYTES_MAX: usize = 16 << 10;
+
+/// A flush that directly follows a write is put off until the next flush or read, for which the task is woken. So the owner
+/// must flush or read whenever it is polled, as `h2` does.
+pub struct Corked<IO> {
+    io: IO,
+    waiting: BytesMut,
+    /// There was a write since the last flush.
+    fresh: bool,
+}
+
+impl<IO: AsyncWrite + Unpin> Corked<IO> {
+    pub fn new(io: IO) -> Self {
+        Corked { io, waiting: BytesMut::new(), fresh: false }
+    }
+
+    fn drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.waiting.is_empty() {
+            match ready!(Pin::new(&mut self.io).poll_write(context, &self.waiting))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.waiting.advance(written),
+            }
+        }
+        self.waiting = BytesMut::new();
+        Poll::Ready(Ok(()))
+    }
+
+    fn flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.drain(context))?;
+        Pin::new(&mut self.io).poll_flush(context)
+    }
+}
+
+impl<IO: AsyncWrite + Unpin> AsyncWrite for Corked<IO> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        if self.waiting.len() + bytes > BYTES_MAX {
+            ready!(self.drain(context))?;
+        }
+        self.fresh = bytes <= BYTES_MAX;
+        if !self.fresh {
+            return Pin::new(&mut self.io).poll_write_vectored(context, parts);
+        }
+        if self.waiting.is_empty() {
+            self.waiting.reserve(BYTES_MAX);
+        }
+        parts.iter().for_each(|part| self.waiting.extend_from_slice(part));
+        Poll::Ready(Ok(bytes))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if std::mem::take(&mut self.fresh) {
+            context.waker().wake_by_ref();
+            return Poll::Ready(Ok(()));
+        }
+        self.flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.drain(context))?;
+        Pin::new(&mut self.io).poll_shutdown(context)
+    }
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Corked<IO> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if !self.waiting.is_empty() {
+            // If the socket is full, the task is woken when it has room.
+            let _ = self.flush(context)?;
+        }
+        Pin::new(&mut self.io).poll_read(context, buffer)
+    }
+}
+
+impl<IO: Connected> Connected for Corked<IO> {
+    type ConnectInfo = IO::ConnectInfo;
+
+    fn connect_info(&self) -> IO::ConnectInfo {
+        self.io.connect_info()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    #[tokio::test]
+    async fn frames_leave_together_when_the_owner_has_no_more() {
+        let (near, mut far) = duplex(1_024);
+        let (mut near, mut buffer) = (Corked::new(near), [0; 64]);
+        for by_read in [false, true] {
+            for frame in [b"ab", b"cd"] {
+                near.write_all(frame).await.unwrap();
+                AsyncWriteExt::flush(&mut near).await.unwrap();
+            }
+            assert!(far.read(&mut buffer).now_or_never().is_none());
+            match by_read {
+                true => assert!(near.read(&mut buffer).now_or_never().is_none()),
+                false => AsyncWriteExt::flush(&mut near).await.unwrap(),
+            }
+            assert_eq!(far.read(&mut buffer).await.unwrap(), 4);
+            assert_eq!(near.waiting.capacity(), 0);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_slow_reader_gets_everything_in_order() {
+        let (near, mut far) = duplex(100);
+        let frames =
+            [7, BYTES_MAX, 1, 3 * BYTES_MAX, BYTES_MAX - 1, 2, 5].map(|bytes| vec![(bytes % 251) as u8; bytes]);
+        let (mut near, mut read) = (Corked::new(near), Vec::new());
+        let write = async {
+            for frame in &frames {
+                near.write_all(frame).await.unwrap();
+                assert!(near.waiting.len() <= BYTES_MAX);
+            }
+            near.shutdown().await.unwrap();
+        };
+        tokio::join!(write, far.read_to_end(&mut read)).1.unwrap();
+        assert!(read == frames.concat());
+    }
+}
