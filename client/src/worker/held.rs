@@ -23,6 +23,7 @@ struct Entry {
     confirmed: Instant,
     /// The first heartbeat that includes it.
     since: u64,
+    /// 0: the job is prefetched.
     started_ms: u64,
     stop: watch::Sender<Option<Stop>>,
     progress: Arc<Progress>,
@@ -69,11 +70,12 @@ impl Held {
         self.entries.contains_key(&id)
     }
 
-    /// What the jobs need, one by one.
+    /// What the jobs that have started need, one by one.
     pub fn needs(&self) -> impl Iterator<Item = Resources> {
-        self.entries.values().map(|entry| entry.needs)
+        self.entries.values().filter(|entry| entry.started_ms > 0).map(|entry| entry.needs)
     }
 
+    /// `now_ms` is 0 for a job that does not start yet.
     pub fn insert(&mut self, lease: Lease, now: Instant, now_ms: u64) -> Taken {
         let (id, attempt) = (lease.job_id, lease.attempt);
         match self.entries.get(&id) {
@@ -102,6 +104,13 @@ impl Held {
         self.fence = Some(self.fence.map_or(fence, |at| at.min(fence)));
         self.entries.insert(id, entry);
         Taken::New(Job::new(lease, stopped, progress))
+    }
+
+    /// A prefetched job starts.
+    pub fn start(&mut self, id: u64, now_ms: u64) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.started_ms = now_ms;
+        }
     }
 
     /// Removes a job that has ended. `None` if this attempt is not held.
@@ -134,7 +143,8 @@ impl Held {
             if *entry.stop.borrow() != Some(Stop::Lost) {
                 beat.jobs.push(*id);
                 beat.attempts.push(entry.attempt);
-                beat.phases.push(entry.progress.phase.load(Ordering::Relaxed).into());
+                let phase = if entry.started_ms > 0 { entry.progress.phase.load(Ordering::Relaxed) } else { 0 };
+                beat.phases.push(phase.into());
             }
         }
         beat
@@ -268,7 +278,7 @@ mod tests {
     }
 
     fn take(held: &mut Held, lease: Lease, now: Instant) -> Job {
-        match held.insert(lease, now, 0) {
+        match held.insert(lease, now, 1) {
             Taken::New(job) => job,
             _ => panic!("the lease was not taken"),
         }
@@ -283,8 +293,8 @@ mod tests {
         let (mut held, now) = (Held::default(), Instant::now());
         let first = take(&mut held, lease(1, 1), now);
         take(&mut held, lease(2, 3), now);
-        assert!(matches!(held.insert(lease(2, 3), now, 0), Taken::Twice));
-        assert!(matches!(held.insert(lease(2, 4), now, 0), Taken::Busy));
+        assert!(matches!(held.insert(lease(2, 3), now, 1), Taken::Twice));
+        assert!(matches!(held.insert(lease(2, 4), now, 1), Taken::Busy));
         first.set_phase(Phase::Starting);
         first.set_usage(Duration::from_secs(2), 300);
         let beat = held.heartbeat(now);

@@ -4,6 +4,7 @@ pub(crate) mod held;
 pub(crate) mod job;
 pub(crate) mod machine;
 pub(crate) mod outcome;
+mod prefetch;
 mod run;
 
 use crate::client::Client;
@@ -104,6 +105,7 @@ pub struct Worker {
     slots: Option<usize>,
     machine: Resources,
     batch: usize,
+    prefetch: usize,
     control: Arc<watch::Sender<Control>>,
 }
 
@@ -117,6 +119,7 @@ impl Worker {
             slots: None,
             machine: Resources::default(),
             batch: 100,
+            prefetch: 0,
             control: Arc::new(watch::Sender::new(Control::Run)),
         }
     }
@@ -143,6 +146,16 @@ impl Worker {
     /// Largest number of jobs to lease in one request. Default 100, at least 1.
     pub fn lease_batch(mut self, jobs: usize) -> Self {
         self.batch = jobs.max(1);
+        self
+    }
+
+    /// Leases up to this many jobs ahead while jobs take less than a quarter of a second, so that no slot waits for the
+    /// cluster. Default 0.
+    ///
+    /// These jobs count as running for caps, and start before better ones that are submitted meanwhile. A job that cannot
+    /// start within a second is [released](JobOutcome::released).
+    pub fn prefetch(mut self, jobs: usize) -> Self {
+        self.prefetch = jobs;
         self
     }
 

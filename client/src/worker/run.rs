@@ -8,6 +8,7 @@ use crate::wire::Wire;
 use crate::worker::held::{Held, Taken};
 use crate::worker::job::{Job, Stop};
 use crate::worker::outcome::JobOutcome;
+use crate::worker::prefetch::Prefetch;
 use crate::worker::{Control, Worker, WorkerReport};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -21,6 +22,8 @@ use tokio::task::{JoinError, JoinSet};
 
 /// How long a result waits for others to share its frame, as long as other jobs are running.
 const LINGER: Duration = Duration::from_millis(2);
+/// The same while prefetched jobs keep the slots busy.
+const LINGER_PREFETCHED: Duration = Duration::from_millis(50);
 /// The next turn waits until the stream has room for this many frames.
 const ROOM_MIN: usize = 4;
 /// How long to wait before checking for room in the stream again.
@@ -64,11 +67,15 @@ pub(crate) struct Run<F> {
     /// The next stream while it is being opened; `None` while the current one works.
     connecting: Option<Connecting>,
     held: Held,
+    /// Those of the held jobs that have not started.
+    prefetch: Prefetch,
     tasks: JoinSet<Done>,
     /// Results for the next turn, and since when the first one has been waiting.
     results: Vec<JobResult>,
     results_since: Option<Instant>,
     asked_at: Instant,
+    /// The last request was for jobs to prefetch.
+    asked_ahead: bool,
     /// More of the machine is free than the open request says.
     offers_more: bool,
     /// Ask for no jobs before this time.
@@ -95,6 +102,7 @@ where
         let now = Instant::now();
         Run {
             control: worker.control.subscribe(),
+            prefetch: Prefetch::new(worker.prefetch),
             worker,
             handler,
             session,
@@ -104,6 +112,7 @@ where
             results: Vec::new(),
             results_since: None,
             asked_at: now,
+            asked_ahead: false,
             offers_more: false,
             lease_after: now,
             lease_backoff: Backoff::new(),
@@ -129,6 +138,7 @@ where
             if fenced > 0 {
                 tracing::warn!(fenced, "stopping jobs because their heartbeats are not answered");
             }
+            self.start_prefetched(Instant::now());
         }
         if self.connecting.is_none()
             && let Err(error) = self.session.close().await
@@ -180,9 +190,7 @@ where
     fn wake_at(&self, now: Instant) -> Instant {
         let mut wake = now + IDLE;
         let mut due = |at: Instant| wake = wake.min(at);
-        if let Some(at) = self.held.fence_at() {
-            due(at);
-        }
+        self.held.fence_at().into_iter().chain(self.prefetch.deadline()).for_each(&mut due);
         if let Some(at) = self.recalled_at
             && self.session.awaits_lease()
             && at + RECALL_TIMEOUT > now
@@ -204,17 +212,28 @@ where
         }
         match self.results_since {
             // While too many results are unacknowledged, only an acknowledgement helps.
-            Some(since) if self.session.unacked() < UNACKED_MAX => due(since + LINGER),
+            Some(since) if self.session.unacked() < UNACKED_MAX => due(since + self.linger()),
             None if self.wants_jobs() => due(self.lease_after),
             _ => {}
         }
         wake
     }
 
+    /// How many jobs to prefetch now. Free slots come first if there are more of them.
+    fn ahead(&self) -> usize {
+        let wanted = self.prefetch.wanted();
+        let idle = wanted > 0 && self.prefetch.len() == 0 && self.free().is_some_and(|(slots, _)| slots > wanted);
+        if idle { 0 } else { wanted }
+    }
+
+    fn linger(&self) -> Duration {
+        if self.prefetch.len() > 0 && !self.wants_jobs() { LINGER_PREFETCHED } else { LINGER }
+    }
+
     fn wants_jobs(&self) -> bool {
         !self.is_draining()
             && (self.offers_more || !self.session.awaits_lease())
-            && self.free().is_some()
+            && (self.ahead() > 0 || self.prefetch.len() == 0 && self.free().is_some())
             && self.session.unacked() < UNACKED_MAX / 2
     }
 
@@ -253,13 +272,13 @@ where
             turn.complete = true;
             self.schedule_heartbeat(now);
         }
-        let lingers = self.results_since.is_some_and(|since| !self.held.is_empty() && now < since + LINGER);
+        let lingers = self.results_since.is_some_and(|since| !self.held.is_empty() && now < since + self.linger());
         if lingers && turn.heartbeat.is_none() {
             return turn;
         }
         if self.wants_jobs() && self.lease_after <= now {
             turn.lease = Some(self.request());
-            (self.asked_at, self.offers_more) = (now, false);
+            (self.asked_at, self.offers_more, self.asked_ahead) = (now, false, self.ahead() > 0);
         } else if self.is_draining() && self.session.awaits_lease() && self.recalled_at.is_none() {
             self.recalled_at = Some(now);
             turn.lease = Some(LeaseRequest { queues: self.worker.request.queues.clone(), ..LeaseRequest::default() });
@@ -286,7 +305,7 @@ where
     fn free(&self) -> Option<(usize, Resources)> {
         let machine = self.worker.machine;
         let slots = self.worker.slots.unwrap_or(machine.cores.max(1) as usize);
-        let slots = slots.checked_sub(self.held.len()).filter(|free| *free > 0)?;
+        let slots = slots.checked_sub(self.held.len() - self.prefetch.len()).filter(|free| *free > 0)?;
         if machine == Resources::default() {
             return Some((slots, machine));
         }
@@ -296,17 +315,23 @@ where
 
     fn request(&self) -> LeaseRequest {
         let (slots, left) = self.free().unwrap_or_default();
+        let ahead = self.ahead();
+        // Prefetched jobs must only fit the machine one by one. A request for them does not wait, as later jobs may be long.
+        let (jobs, left, wait) = match ahead {
+            0 => (slots, left, LEASE_WAIT_MAX),
+            _ => (ahead, self.worker.machine, Duration::ZERO),
+        };
         let asked = &self.worker.request;
         // Nodes of older versions ignore the total.
         let offer = Resources { cores: asked.cores, memory_mib: asked.memory_mib, disk_mib: asked.disk_mib };
         let each = offer.least(left);
         LeaseRequest {
-            max_jobs: slots.min(self.worker.batch) as u32,
-            wait_ms: LEASE_WAIT_MAX.as_millis() as u32,
+            max_jobs: jobs.min(self.worker.batch) as u32,
+            wait_ms: wait.as_millis() as u32,
             cores: each.cores,
             memory_mib: each.memory_mib,
             disk_mib: each.disk_mib,
-            total: (left != Resources::default()).then_some(left),
+            total: (ahead == 0 && left != Resources::default()).then_some(left),
             capacity: (left != Resources::default()).then(|| offer.least(self.worker.machine)),
             ..asked.clone()
         }
@@ -365,17 +390,18 @@ where
         } else if !reply.leases.is_empty() {
             self.lease_backoff.reset();
             self.lease_after = now;
+        } else if self.asked_ahead {
+            self.prefetch.ran_dry();
         } else if now.duration_since(self.asked_at) < EMPTY_FAST {
             self.lease_after = now + self.lease_backoff.wait();
         }
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
         if reply.unsettled {
             self.heartbeat_at = now;
         }
         let has_new = !reply.leases.is_empty();
         let was_idle = self.held.is_empty() && !self.session.settles();
         for lease in reply.leases {
-            self.on_lease(lease, now, now_ms);
+            self.on_lease(lease, now);
         }
         if was_idle {
             self.schedule_heartbeat(now);
@@ -388,39 +414,63 @@ where
         }
     }
 
-    fn on_lease(&mut self, lease: Lease, now: Instant, now_ms: u64) {
+    fn on_lease(&mut self, lease: Lease, now: Instant) {
         let (id, attempt) = (lease.job_id, lease.attempt);
         let needs = lease.needs.unwrap_or_default();
-        let full = self.is_draining() || !self.free().is_some_and(|(_, left)| left.fits(&needs));
-        let taken = match full {
+        let starts = self.prefetch.len() == 0 && self.free().is_some_and(|(_, left)| left.fits(&needs));
+        let taken = match self.is_draining() || !(starts || self.prefetch.has_room()) {
             true => Taken::Busy,
-            false => self.held.insert(lease, now, now_ms),
+            false => self.held.insert(lease, now, if starts { unix_ms() } else { 0 }),
         };
         match taken {
             Taken::Twice => {}
             Taken::Busy => self.push(JobOutcome::released().into_result(id, attempt, 0), now),
-            Taken::New(job) => {
-                let run = catch_unwind(AssertUnwindSafe(|| (self.handler)(job)));
-                self.tasks.spawn(async move {
-                    let outcome = match run {
-                        Ok(run) => AssertUnwindSafe(run).catch_unwind().await.ok(),
-                        Err(_) => None,
-                    };
-                    let panicked = || JobOutcome::failed("worker", 1, "the job's closure panicked");
-                    (id, attempt, outcome.unwrap_or_else(panicked))
-                });
+            Taken::New(job) if starts => self.start(job),
+            Taken::New(job) => self.prefetch.push(job, now),
+        }
+    }
+
+    /// Starts prefetched jobs in their order, and ends those that must not start.
+    fn start_prefetched(&mut self, now: Instant) {
+        self.prefetch.forget(now);
+        while let Some(deadline) = self.prefetch.deadline() {
+            let (back, free) = (self.is_draining() || deadline <= now, self.free());
+            let leaves =
+                |job: &Job| back || job.stop().is_some() || free.is_some_and(|(_, left)| left.fits(&job.needs));
+            let Some(job) = self.prefetch.pop_if(leaves) else { return };
+            match job.stop() {
+                Some(_) => self.on_done(Ok((job.id, job.attempt, JobOutcome::cancelled())), now),
+                None if back => self.on_done(Ok((job.id, job.attempt, JobOutcome::released())), now),
+                None => {
+                    self.held.start(job.id, unix_ms());
+                    self.start(job);
+                }
             }
         }
+    }
+
+    fn start(&mut self, job: Job) {
+        let (id, attempt) = (job.id, job.attempt);
+        let run = catch_unwind(AssertUnwindSafe(|| (self.handler)(job)));
+        self.tasks.spawn(async move {
+            let outcome = match run {
+                Ok(run) => AssertUnwindSafe(run).catch_unwind().await.ok(),
+                Err(_) => None,
+            };
+            let panicked = || JobOutcome::failed("worker", 1, "the job's closure panicked");
+            (id, attempt, outcome.unwrap_or_else(panicked))
+        });
     }
 
     fn on_done(&mut self, done: std::result::Result<Done, JoinError>, now: Instant) {
         let (id, attempt, mut outcome) =
             done.expect("a job's task catches its panics and is aborted only with the worker");
         let ended = self.held.remove(id, attempt).expect("a job is held until its task has ended");
-        if self.worker.machine != Resources::default() && self.session.awaits_lease() {
+        if self.worker.machine != Resources::default() && self.session.awaits_lease() && !self.asked_ahead {
             self.offers_more = true;
             self.lease_after = self.lease_after.max(self.asked_at + OFFER_AGAIN);
         }
+        self.prefetch.ended(Duration::from_millis(unix_ms().saturating_sub(ended.started_ms)), now);
         if ended.stop == Some(Stop::Lost) {
             self.report.lost += 1;
             return;
@@ -519,4 +569,9 @@ where
             .boxed(),
         );
     }
+}
+
+/// Never 0, which stands for a job that has not started.
+fn unix_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |time| time.as_millis() as u64)
 }

@@ -317,3 +317,44 @@ async fn a_queue_that_does_not_exist_ends_the_worker() {
     let error = result.unwrap().unwrap_err();
     assert!(matches!(error, Error::Refused { code: Code::NotFound, .. }), "{error}");
 }
+
+#[tokio::test]
+async fn prefetched_jobs_wait_for_a_slot_and_go_back_behind_a_long_job() {
+    let mut node = Node::start().await;
+    let client = Client::connect([node.address.clone()]).await.unwrap();
+    let worker = Worker::new(&client).queue("q").prefetch(8);
+    let handle = worker.handle();
+    let task = tokio::spawn(worker.run(|job| async move {
+        if job.id == 1_000 {
+            job.stopped().await;
+        }
+        JobOutcome::finished()
+    }));
+    let mut peer = node.accept().await;
+    let leases = |ids: std::ops::Range<u64>| ids.map(|id| lease(id, LONG_MS, LONG_MS)).collect();
+    // Requests grow while jobs are short.
+    let (mut next, mut results) = (1, Vec::new());
+    let mut frame = peer.recv_when(|frame| frame.lease.is_some()).await;
+    assert_eq!(frame.lease.as_ref().unwrap().max_jobs, 1);
+    while frame.lease.as_ref().is_none_or(|asked| asked.max_jobs < 3) {
+        if let Some(asked) = &frame.lease {
+            let first = next;
+            next += u64::from(asked.max_jobs);
+            peer.send(leases_for(&frame, leases(first..next))).await;
+        }
+        frame = peer.recv().await;
+        results.append(&mut frame.results);
+    }
+    assert_eq!(frame.lease.as_ref().unwrap().wait_ms, 0);
+    let kill = JobCommand { job_id: 1_002, attempt: 1, command: CommandKind::Tobekilled.into() };
+    peer.send(NodeFrame { commands: vec![kill], ..leases_for(&frame, leases(1_000..1_003)) }).await;
+    while results.last().is_none_or(|result| result.job_id != 1_002) {
+        results.extend(peer.recv().await.results);
+    }
+    let last = results[results.len() - 2..].iter().map(|result| (result.job_id, result.outcome(), result.started_ms));
+    assert!(last.eq([(1_001, Outcome::Released, 0), (1_002, Outcome::Cancelled, 0)]), "{results:?}");
+    peer.send(NodeFrame { results: ack(results.iter().map(|result| result.job_id)), ..NodeFrame::default() }).await;
+    handle.abort();
+    peer.accept_until_drained().await;
+    assert_eq!(within(task).await.unwrap().unwrap().finished, next);
+}

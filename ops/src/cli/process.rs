@@ -1,8 +1,10 @@
 //! Runs a job's command as a process group. Keeps the end of its output and measures its CPU time and memory.
 
+mod exit;
 pub mod guard;
 
 use bytes::Bytes;
+use exit::Exit;
 use guard::Guard;
 use moso_client::limits::OUTPUT_BYTES_MAX;
 use moso_client::{Command, Stop};
@@ -10,6 +12,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::{Pid, SysconfVar, sysconf};
+use std::ffi::OsString;
 use std::fs::File;
 use std::future::Future;
 use std::io::{self, Write as _};
@@ -17,10 +20,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Stdio};
+use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 
 /// Time between SIGTERM and SIGKILL, in which a job can save its work.
@@ -29,12 +32,19 @@ const GRACE: Duration = Duration::from_secs(10);
 const GRACE_FENCED: Duration = Duration::from_secs(2);
 /// How often memory is read.
 const SAMPLE: Duration = Duration::from_millis(500);
+/// Shorter jobs are not measured: that would cost more than they do, and the kernel counts CPU time in such steps.
+const SAMPLE_FIRST: Duration = Duration::from_millis(10);
 /// How long to read what is left in the pipe after the group has ended.
 const DRAIN: Duration = Duration::from_secs(1);
 /// Bytes of a whole log. A job that prints more is out of control, and would fill everybody's disk.
 const LOG_BYTES_MAX: usize = 1 << 30;
 /// Stands for "never" in timers that are not armed.
 const IDLE: Duration = Duration::from_secs(86_400);
+
+/// The worker's own variables, which name its cluster and hold its credentials.
+static OWN_SETTINGS: LazyLock<Vec<OsString>> = LazyLock::new(|| {
+    std::env::vars_os().map(|(name, _)| name).filter(|name| name.as_encoded_bytes().starts_with(b"MOSO_")).collect()
+});
 
 /// Why a process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,25 +184,24 @@ pub async fn run(
     using: impl Fn(Duration, u64),
     log: Option<File>,
 ) -> io::Result<Ended> {
-    // Registered before the process starts, so that no exit is missed.
-    let mut exits = signal(SignalKind::child())?;
-    let (group, mut printed) = spawn(command, env, guard)?;
     let started = Instant::now();
+    let (group, mut printed) = spawn(command, env, guard)?;
+    let mut exit = Exit::of(&group.child)?;
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
     let mut cause = Cause::Exited;
     let mut kill_at = None;
     let mut tail = Tail { bytes: Vec::new(), log, logged: 0 };
     let mut is_open = true;
     let mut buffer = vec![0; 16 * 1024];
-    let (_, mut memory_peak_kib) = group.used();
-    let mut sample = tokio::time::interval(SAMPLE);
+    let mut memory_peak_kib = 0;
+    let mut sample = tokio::time::interval_at(started + SAMPLE_FIRST, SAMPLE);
     tokio::pin!(stop);
     let (exit_code, signal) = loop {
         if let Some(ended) = group.ended()? {
             break ended;
         }
         tokio::select! {
-            _ = exits.recv() => {}
+            possible = exit.possible() => possible?,
             _ = sample.tick() => {
                 let (cpu, memory_kib) = group.used();
                 memory_peak_kib = memory_peak_kib.max(memory_kib);
@@ -218,7 +227,7 @@ pub async fn run(
             }
         }
     };
-    let cpu = cpu_of(&group.pid.to_string());
+    let cpu = if started.elapsed() < SAMPLE_FIRST { Duration::ZERO } else { cpu_of(&group.pid.to_string()) };
     // Kills the processes that the first one left in its group.
     drop(group);
     let rest = async {
@@ -247,8 +256,7 @@ fn spawn<'a>(command: &Command, env: &[(&str, String)], guard: &'a Guard) -> io:
         .split_first()
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"))?;
     let mut process = std::process::Command::new(program);
-    // The worker's own settings name its cluster and hold its credentials.
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"MOSO_")) {
+    for name in &*OWN_SETTINGS {
         process.env_remove(name);
     }
     process

@@ -38,6 +38,10 @@ pub struct WorkerArgs {
     /// Number of jobs to run at once, whatever cores they ask for. Default: as many as the cores allow.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     slots: Option<u32>,
+    /// While jobs take less than a quarter of a second, lease up to this many ahead, so that no slot waits for the cluster.
+    /// They count as running for caps, and go back to their queue if they cannot start within a second.
+    #[arg(long, value_name = "JOBS", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_000))]
+    prefetch: u32,
     /// Name of this machine, for people. Default: the host name.
     #[arg(long, value_name = "NAME")]
     node_name: Option<String>,
@@ -85,14 +89,14 @@ impl WorkerArgs {
         if let Some(slots) = self.slots {
             worker = worker.slots(slots as usize);
         }
-        let worker = self.queues.into_iter().fold(worker, Worker::queue);
+        let worker = self.queues.into_iter().fold(worker.prefetch(self.prefetch as usize), Worker::queue);
         let (stopping, stopped) = watch::channel(false);
         let signals = tokio::spawn(end_on_signals(worker.handle(), stopping)?);
         let guard = Guard::start().context("cannot start the process that ends jobs if this worker is killed")?;
         // Jobs of the same user could otherwise read the worker's environment in /proc.
         nix::sys::prctl::set_dumpable(false).context("cannot hide the worker's environment from jobs")?;
         let host = Arc::new(Host { depot: Arc::new(Depot::new(client, guard)), queues, stopped });
-        let report = worker.run(move |job| run_job(job, host.clone())).await;
+        let report = worker.run(move |job| Box::pin(run_job(job, host.clone()))).await;
         signals.abort();
         let report = report?;
         let value = json!({
@@ -212,13 +216,13 @@ async fn run_job(job: Job, host: Arc<Host>) -> JobOutcome {
     }
     job.set_phase(Phase::Starting);
     let stage = tokio::select! {
-        stage = Stage::new(&job, order, &host.depot) => stage,
+        stage = Box::pin(Stage::new(&job, order, &host.depot)) => stage,
         _ = job.stopped() => return JobOutcome::cancelled(),
     };
     let stage = match stage {
         Ok(stage) => stage,
         Err(outcome) => {
-            eprintln!("job {} attempt {}: {}", job.id, job.attempt, outcome.result().errors[0].text);
+            say(&job, &outcome.result().errors[0].text);
             return outcome;
         }
     };
@@ -247,7 +251,7 @@ async fn run_job(job: Job, host: Arc<Host>) -> JobOutcome {
     }
     match ended {
         Ok(ended) => {
-            eprintln!("job {} attempt {}: {}", job.id, job.attempt, summary(&ended));
+            say(&job, &summary(&ended));
             if ended_with_worker(&ended, host.stopped.clone()).await {
                 return JobOutcome::released();
             }
@@ -259,10 +263,16 @@ async fn run_job(job: Job, host: Arc<Host>) -> JobOutcome {
         Err(error) => {
             let folder = command.cwd.as_ref().map(|folder| format!(" in {folder}")).unwrap_or_default();
             let text = format!("cannot start {}{folder}: {error}", command.argv[0]);
-            eprintln!("job {} attempt {}: {text}", job.id, job.attempt);
+            say(&job, &text);
             JobOutcome::failed("worker", ERROR_NOT_RUN, text)
         }
     }
+}
+
+fn say(job: &Job, text: &str) {
+    // Standard error has no buffer, so each part would be a write of its own.
+    let line = format!("job {} attempt {}: {text}\n", job.id, job.attempt);
+    eprint!("{line}");
 }
 
 /// Whether the signal that stops the worker also ended the job, as when systemd stops a service. The job then runs again

@@ -17,6 +17,9 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Attempts to delete a folder, and the wait between them.
 const DELETIONS_MAX: usize = 50;
 const DELETE_AGAIN: Duration = Duration::from_millis(100);
+const READ_PAUSE: Duration = Duration::from_millis(10);
+/// What a pipe holds.
+const PIPE_BYTES: usize = 64 << 10;
 /// The hidden command that the second process runs.
 pub const COMMAND: &str = "guard-jobs";
 
@@ -62,7 +65,7 @@ impl Guard {
         };
         let mut process = process.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(pipe) = &mut process.stdin
-            && let Err(error) = writeln!(pipe, "{what}")
+            && let Err(error) = pipe.write_all(format!("{what}\n").as_bytes())
         {
             tracing::warn!(%error, "jobs will not end if this worker is killed");
             process.stdin = None;
@@ -84,8 +87,18 @@ pub fn run() -> Result<()> {
     // systemd sends these to all processes of a service, and this one must outlive the worker.
     let kinds = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()];
     let _ignored = kinds.into_iter().map(signal).collect::<io::Result<Vec<_>>>()?;
-    watch(io::stdin().lock());
+    watch(io::BufReader::with_capacity(PIPE_BYTES, Unhurried(io::stdin())));
     Ok(())
+}
+
+/// Pauses before each read, so that short jobs do not wake this process twice each.
+struct Unhurried<R>(R);
+
+impl<R: io::Read> io::Read for Unhurried<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        std::thread::sleep(READ_PAUSE);
+        self.0.read(buffer)
+    }
 }
 
 /// Reads the groups that started and the folders that were created, and with a minus those that are gone. Kills and deletes the
