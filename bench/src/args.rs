@@ -7,6 +7,8 @@ mod sizes;
 pub use http::{Pages, Panda};
 #[cfg(any(test, feature = "peers"))]
 pub use peers::Kind;
+#[cfg(feature = "peers")]
+pub use peers::Part;
 pub use peers::{BareNode, Compare, Peer};
 pub use sizes::{Axis, Growth, Plans, Shares, Soak, Upkeep, name_of};
 

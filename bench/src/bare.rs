@@ -44,9 +44,9 @@ pub fn run(args: &BareNode) -> Result<bool> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let local = tokio::task::LocalSet::new();
     local.block_on(&runtime, async {
-        let listener = TcpListener::bind(&args.listen).await.with_context(|| args.listen.clone())?;
         let log = Log::open(args)?;
-        match args.followers.is_empty() {
+        let listener = TcpListener::bind(&args.listen).await.with_context(|| args.listen.clone())?;
+        match args.followers.is_empty() && !args.alone {
             true => follow(&listener, log).await,
             false => lead(&listener, log, &args.followers).await,
         }
@@ -136,8 +136,10 @@ async fn write(leader: Rc<Leader>, mut log: Log, mut lines: Vec<(OwnedWriteHalf,
             send(writes, &[&entry]).await?;
         }
         log.write(&entry)?;
-        let first = lines.iter_mut().map(|(_, acks)| Box::pin(acks.wait_for(move |count| *count >= number)));
-        futures::future::select_all(first).await.0?;
+        if !lines.is_empty() {
+            let first = lines.iter_mut().map(|(_, acks)| Box::pin(acks.wait_for(move |count| *count >= number)));
+            futures::future::select_all(first).await.0?;
+        }
         for answer in answers {
             let _ = answer.send(());
         }

@@ -51,6 +51,10 @@ use moso_bench::{swf, workload};
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
 
+/// The generator shares its cores with the servers, so it should take little of them.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// RabbitMQ's client logs an error when it asks whether a queue exists and it does not.
 const LOG: &str = "warn,lapin=off";
 

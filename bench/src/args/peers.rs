@@ -25,12 +25,36 @@ pub struct Compare {
     /// How often each server has its turn
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub rounds: u32,
-    /// Jobs of a run with one job per call; in batches, eight times as many
+    /// Jobs of a run with one job per call; in batches, eight times as many; commands, a fifth
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u32).range(1_000..=100_000_000))]
     pub jobs: u32,
     /// Only servers with these texts in their names, such as redis or 'one node'
     #[arg(long, value_delimiter = ',')]
     pub only: Vec<String>,
+    /// Only these tables
+    #[arg(long, value_enum, value_delimiter = ',')]
+    pub tables: Vec<Part>,
+}
+
+#[cfg(feature = "peers")]
+impl Compare {
+    pub fn wants(&self, server: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|name| server.to_lowercase().contains(&name.to_lowercase()))
+    }
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Part {
+    /// One job per call
+    Single,
+    /// Batches of 100, and the latency at half of that load
+    Batches,
+    /// 100 jobs a second, and none
+    Quiet,
+    /// A wake-up, a message and a sync, each alone
+    Limits,
+    /// Commands that do nothing, run by a worker
+    Commands,
 }
 
 /// A node of the log that `compare` starts.
@@ -44,6 +68,9 @@ pub struct BareNode {
     /// Addresses of the followers; without them it is one
     #[arg(long, value_delimiter = ',')]
     pub followers: Vec<String>,
+    /// Lead without followers
+    #[arg(long, conflicts_with = "followers")]
+    pub alone: bool,
 }
 
 #[derive(Clone, Debug, Args)]

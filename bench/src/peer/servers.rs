@@ -156,6 +156,14 @@ pub fn bare(folder: &Path) -> Result<Servers> {
     Ok(started)
 }
 
+pub fn bare_alone(folder: &Path) -> Result<Servers> {
+    let [port] = ports()?;
+    let address = format!("127.0.0.1:{port}");
+    let mut node = Command::new(std::env::current_exe()?);
+    node.args(["bare-node", "--alone", "--threads", "1", "--listen", &address, "--file"]).arg(folder);
+    start(vec![node], &[port], address)
+}
+
 fn start(commands: Vec<Command>, ports: &[u16], url: String) -> Result<Servers> {
     let mut servers = Servers { processes: Vec::new(), url };
     for mut command in commands {

@@ -1,0 +1,36 @@
+//! `compare`: the same load on moso and on other servers in turns, how they relate, and what this machine allows.
+
+mod commands;
+mod limits;
+mod queues;
+mod table;
+
+use crate::args::{Common, Compare, Part};
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum as _;
+use table::Tables;
+use tempfile::TempDir;
+
+/// Blocks. `true`: every run passed its own checks.
+pub fn run(common: &Common, args: &Compare) -> Result<bool> {
+    let names: Vec<&str> = queues::names().chain(commands::names()).collect();
+    ensure!(names.iter().any(|name| args.wants(name)), "--only names none of: {}", names.join("; "));
+    let parts = if args.tables.is_empty() { Part::value_variants() } else { &args.tables };
+    let mut tables = Tables::default();
+    let measured = (1..=args.rounds).try_for_each(|round| {
+        eprintln!("round {round}");
+        parts.iter().try_for_each(|part| match part {
+            Part::Single => queues::single(common, args, &mut tables),
+            Part::Batches => queues::batches(common, args, &mut tables),
+            Part::Quiet => queues::quiet(common, args, &mut tables),
+            Part::Commands => commands::measure(common, args, &mut tables),
+            Part::Limits => limits::measure(common, &mut tables),
+        })
+    });
+    print!("{tables}");
+    measured.map(|()| true)
+}
+
+fn folder(common: &Common) -> Result<TempDir> {
+    common.data.as_ref().map_or_else(tempfile::tempdir, tempfile::tempdir_in).context("a folder for the servers")
+}
