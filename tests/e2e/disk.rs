@@ -183,6 +183,20 @@ async fn a_disk_that_hangs_does_not_lead() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_is_whole_however_threads_share_the_work() {
+    for (reactors, api_threads) in [("1", "1"), ("1", "2"), ("3", "2")] {
+        let env = env(&[("REACTORS", reactors), ("API_THREADS", api_threads)]);
+        let mut cluster = Cluster::start_with(LocalOptions { env, ..LocalOptions::default() }).await;
+        let load = Load::start(&cluster).await;
+        load.progress(JOBS).await;
+        cluster.kill_and_restart(2).await;
+        load.progress(JOBS).await;
+        load.finish(&mut cluster).await;
+        verified(&cluster.nodes).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_starts_without_a_damaged_replica_and_says_so() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&cluster).await;
