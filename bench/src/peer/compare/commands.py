@@ -3,11 +3,11 @@
 usage: commands.py hyperqueue|distributed|parsl JOBS SLOTS
 """
 
+import os
 import subprocess
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 
 
 def timed(run: Callable[[int], object], jobs: int) -> float:
@@ -21,7 +21,7 @@ def with_hyperqueue(jobs: int, slots: int) -> float:
     from hyperqueue import Job
     from hyperqueue.cluster import LocalCluster, WorkerConfig
 
-    with LocalCluster(Path.cwd(), WorkerConfig(cores=slots)) as cluster:
+    with LocalCluster(os.getcwd(), WorkerConfig(cores=slots)) as cluster:
         client = cluster.client()
 
         def run(count: int) -> None:
