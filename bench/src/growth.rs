@@ -18,6 +18,8 @@ use tokio::task::JoinSet;
 const IDLE_QUEUE: &str = "bench-idle";
 /// The longest wait that a request may ask for.
 const IDLE_WAIT: Duration = Duration::from_secs(30);
+/// Bytes of bodies that one submission may have.
+const BATCH_BYTES_MAX: u32 = 4 << 20;
 const OPENING: usize = 64;
 
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -57,7 +59,10 @@ async fn step(common: &Common, args: &Growth, at: u64) -> Result<Step> {
         Axis::Shards => common.shards = vec![u16::try_from(at).context("too many shards")?],
         Axis::Queued => load = Lifecycle { jobs: size, phases: true, ..load },
         Axis::Queues => load.queues = size,
-        Axis::Body => load.body = size as usize,
+        Axis::Body => {
+            load.body = size as usize;
+            load.batch = load.batch.min(BATCH_BYTES_MAX / size.max(1)).max(1);
+        }
         Axis::Sessions => {}
     }
     // Each cluster needs a folder of its own.
