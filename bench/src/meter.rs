@@ -33,12 +33,14 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Counters that went back reveal a restart.
+    /// Counters that went back reveal a restart if the uptime has at least halved.
     pub fn observe(&mut self, cluster: &Cluster) {
         for node in cluster.nodes.iter().filter(|n| n.up && n.cpu_us > 0) {
             let fresh = NodeView::default();
             let before = match self.last.get(&node.id) {
                 Some(last) if last.cpu_us <= node.cpu_us && last.uptime_s <= node.uptime_s => last,
+                // Nodes answer in turns, and this one has heard from the other less recently.
+                Some(last) if 2 * node.uptime_s > last.uptime_s => continue,
                 // The node was restarted, or joined since the start: everything it counted is new.
                 _ if self.begun => &fresh,
                 _ => node,
@@ -114,6 +116,15 @@ mod tests {
         assert_eq!((used.cpu_us, used.written_bytes), (450, 4_500));
         assert_eq!(used.since(used), Used::default());
         assert_eq!((meter.rss_bytes(), meter.nodes()), (2_000, 2));
+    }
+
+    #[test]
+    fn an_older_report_is_no_restart() {
+        let mut meter = Meter::default();
+        for (cpu_us, uptime_s) in [(500, 10), (900, 14), (880, 14), (800, 13), (1_000, 15)] {
+            meter.observe(&cluster(&[node(1, cpu_us, uptime_s)]));
+        }
+        assert_eq!(meter.used().cpu_us, 500);
     }
 
     #[test]
