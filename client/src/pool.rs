@@ -3,13 +3,18 @@
 use crate::error::{Error, Result};
 use crate::limits::NODES_MAX;
 use crate::options::ClientOptions;
-use crate::tls::{Bearer, Tls};
+use crate::tls::{Bearer, Tls, connect};
+use futures::TryFutureExt;
+use hyper_util::rt::TokioIo;
+use moso_proto::corked::Corked;
 use moso_proto::view::Cluster;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+use tokio::io::AsyncWrite;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
+use tower::service_fn;
 
 /// How long a node is avoided after a failure, unless all have failed.
 const DOWN: Duration = Duration::from_secs(1);
@@ -24,6 +29,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// HTTP/2 flow-control window of a stream, bytes: room for a full message. A connection's window holds several.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
+/// Size of a write in either direction, bytes. Each wakes the other side.
+const WRITE_BYTES: usize = 128 * 1024;
 
 /// A connection to a node that adds the caller's credentials to each call.
 pub(crate) type Line = InterceptedService<Channel, Bearer>;
@@ -241,13 +248,14 @@ impl Lines {
     /// Creates a connection to the node at this address.
     fn to(&self, address: &str) -> Result<Line> {
         let endpoint = endpoint(address)?;
+        let address: Arc<str> = address.into();
         let channel = match self.tls.clone() {
-            None => endpoint.connect_lazy(),
-            Some(tls) => {
-                let address: Arc<str> = address.into();
-                endpoint
-                    .connect_with_connector_lazy(tower::service_fn(move |_: Uri| tls.clone().connect(address.clone())))
+            None => {
+                endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| connect(address.clone()).map_ok(corked)))
             }
+            Some(tls) => endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
+                tls.clone().connect(address.clone()).map_ok(corked)
+            })),
         };
         Ok(InterceptedService::new(channel, self.bearer.clone()))
     }
@@ -259,6 +267,10 @@ impl Entry {
     }
 }
 
+fn corked<IO: AsyncWrite + Unpin>(stream: IO) -> TokioIo<Corked<IO>> {
+    TokioIo::new(Corked::new(stream, WRITE_BYTES))
+}
+
 fn endpoint(address: &str) -> Result<Endpoint> {
     let (host, port) = address.rsplit_once(':').unwrap_or_default();
     if host.is_empty() || port.parse::<u16>().is_err() {
@@ -268,7 +280,7 @@ fn endpoint(address: &str) -> Result<Endpoint> {
         .map_err(|e| Error::invalid(format!("{address:?} is not a valid host:port: {e}")))?;
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
+        .max_frame_size(WRITE_BYTES as u32)
         .http2_keep_alive_interval(PROBE_INTERVAL)
         .keep_alive_timeout(PROBE_TIMEOUT)
         .keep_alive_while_idle(true)

@@ -117,12 +117,19 @@ impl Client {
         let request = submission.into_request()?;
         let shards = self.pool().shards();
         let shard = (shards > 0).then(|| shard_of_submission(&id, shards).0);
+        // Calls are boxed, because every small submission would otherwise carry their size.
         if plan.is_some() {
             let request = PlanRequest { request: Some(request), plan };
-            return self.call(shard, request, |node, call| async move { jobs(&node).submit_plan(call).await }).await;
+            return Box::pin(self.call(
+                shard,
+                request,
+                |node, call| async move { jobs(&node).submit_plan(call).await },
+            ))
+            .await;
         }
         if bytes > SUBMISSION_SHARED_BYTES_MAX {
-            return self.call(shard, request, |node, call| async move { jobs(&node).submit(call).await }).await;
+            return Box::pin(self.call(shard, request, |node, call| async move { jobs(&node).submit(call).await }))
+                .await;
         }
         let deadline = self.options().call_deadline;
         let submit = |node, call: Request<SubmitRequest>| async move {

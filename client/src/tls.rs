@@ -3,7 +3,6 @@
 use crate::error::{Error, Result};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use hyper_util::rt::TokioIo;
 use moso_proto::Secret;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
@@ -104,18 +103,20 @@ impl Tls {
     }
 
     /// Connects to a node, `host:port`.
-    pub async fn connect(
-        self,
-        address: Arc<str>,
-    ) -> std::io::Result<TokioIo<tokio_rustls::client::TlsStream<TcpStream>>> {
+    pub async fn connect(self, address: Arc<str>) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
         let config = self.config.get(|| config(&self.options));
         let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host).trim_matches(['[', ']']);
         let name = self.options.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(|error| std::io::Error::other(error.to_string()))?;
-        let stream = connect_any(tokio::net::lookup_host(&*address).await?).await?;
-        stream.set_nodelay(true)?;
-        Ok(TokioIo::new(TlsConnector::from(config).connect(name, stream).await?))
+        TlsConnector::from(config).connect(name, connect(address).await?).await
     }
+}
+
+/// Connects to a node, `host:port`, without TLS.
+pub(crate) async fn connect(address: Arc<str>) -> std::io::Result<TcpStream> {
+    let stream = connect_any(tokio::net::lookup_host(&*address).await?).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 /// Connects to the first address that answers.

@@ -9,6 +9,8 @@ pub mod backup;
 pub mod code;
 #[cfg(any(feature = "client", feature = "server"))]
 pub mod codec;
+#[cfg(any(feature = "client", feature = "server"))]
+pub mod corked;
 pub mod grant;
 pub mod id;
 pub mod level;

@@ -1,10 +1,10 @@
 //! Accepts connections, and does their TLS handshakes concurrently, so that a silent client does not delay others.
 
 use crate::net::tls::{Line, Port, Tls};
-use crate::serve::gate::corked::Corked;
 use crate::serve::gate::door::Door;
 use crate::serve::gate::line::{Guarded, Use};
 use futures::Stream;
+use moso_proto::corked::Corked;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,6 +14,9 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsStream;
+
+/// Small answers to one connection share a write of up to this size.
+const WRITE_BYTES: usize = 16 << 10;
 
 /// Concurrent handshakes at a port, about 40 KiB each. Further connections wait in the system's queue.
 const GREETINGS_MAX: usize = 1_024;
@@ -110,6 +113,6 @@ impl Stream for Incoming {
     type Item = io::Result<Corked<Guarded<Line>>>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.lines.poll_recv(context).map(|line| line.map(Corked::new).map(Ok))
+        self.lines.poll_recv(context).map(|line| line.map(|line| Ok(Corked::new(line, WRITE_BYTES))))
     }
 }

@@ -3,7 +3,6 @@
 //! ```text
 //! door.rs      limits connections, in all and from one address
 //! line.rs      closes silent, idle and slow connections
-//! corked.rs    joins small writes
 //! call.rs      limits the time and memory of a call
 //! framing.rs   finds the messages in a call's body
 //! pace.rs      makes connections take turns while the node is behind
@@ -15,7 +14,6 @@
 //! Under overload, submissions are refused first, then leases, then reads. Heartbeats and results of running jobs come last.
 
 pub mod call;
-pub mod corked;
 pub mod door;
 mod framing;
 pub mod http;

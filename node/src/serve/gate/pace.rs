@@ -140,12 +140,12 @@ pub async fn run(gate: Arc<Gate>, clock: Clock, taken: impl Fn() -> u64 + Send) 
             (false, false) => LOOK,
         };
         let due = if tick == IDLE_LOOK { clock.beat_after(tick).into_std() } else { Instant::now() + tick };
-        let work = Work::begin(due);
+        let (work, length) = (Work::begin(due), due.saturating_duration_since(Instant::now()));
         tokio::time::sleep_until(due.into()).await;
         let mut work_us = work.done_us();
         if tick == IDLE_LOOK {
             // As much as in a shorter time.
-            work_us /= (IDLE_LOOK.as_millis() / LOOK.as_millis()) as u64;
+            work_us /= (length.max(IDLE_LOOK).as_millis() / LOOK.as_millis()) as u64;
         }
         is_idle = work_us < IDLE_US;
         quota.after(work_us);

@@ -1,5 +1,5 @@
 //! Joins the frames of an HTTP/2 connection into few writes. `h2` writes and flushes each frame of more than a few hundred bytes
-//! alone, which costs a system call and a wake-up of the client for every job.
+//! alone, which costs a system call and a wake-up of the other side for every job.
 
 use bytes::{Buf, BytesMut};
 use std::io::{self, IoSlice};
@@ -8,21 +8,20 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-/// Most bytes that wait. Larger writes are not copied. An idle connection has no buffer.
-const BYTES_MAX: usize = 16 << 10;
-
 /// A flush that directly follows a write is put off until the next flush or read, for which the task is woken. So the owner
 /// must flush or read whenever it is polled, as `h2` does.
 pub struct Corked<IO> {
     io: IO,
     waiting: BytesMut,
+    bytes_max: usize,
     /// There was a write since the last flush.
     fresh: bool,
 }
 
 impl<IO: AsyncWrite + Unpin> Corked<IO> {
-    pub fn new(io: IO) -> Self {
-        Corked { io, waiting: BytesMut::new(), fresh: false }
+    /// At most `bytes_max` wait, and larger writes are not copied. An idle connection has no buffer.
+    pub fn new(io: IO, bytes_max: usize) -> Self {
+        Corked { io, waiting: BytesMut::new(), bytes_max, fresh: false }
     }
 
     fn drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -53,15 +52,15 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Corked<IO> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
-        if self.waiting.len() + bytes > BYTES_MAX {
+        if self.waiting.len() + bytes > self.bytes_max {
             ready!(self.drain(context))?;
         }
-        self.fresh = bytes <= BYTES_MAX;
+        self.fresh = bytes <= self.bytes_max;
         if !self.fresh {
             return Pin::new(&mut self.io).poll_write_vectored(context, parts);
         }
         if self.waiting.is_empty() {
-            self.waiting.reserve(BYTES_MAX);
+            self.waiting = BytesMut::with_capacity(self.bytes_max);
         }
         parts.iter().for_each(|part| self.waiting.extend_from_slice(part));
         Poll::Ready(Ok(bytes))
@@ -113,10 +112,12 @@ mod tests {
     use futures::FutureExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
+    const BYTES_MAX: usize = 16 << 10;
+
     #[tokio::test]
     async fn frames_leave_together_when_the_owner_has_no_more() {
         let (near, mut far) = duplex(1_024);
-        let (mut near, mut buffer) = (Corked::new(near), [0; 64]);
+        let (mut near, mut buffer) = (Corked::new(near, BYTES_MAX), [0; 64]);
         for by_read in [false, true] {
             for frame in [b"ab", b"cd"] {
                 near.write_all(frame).await.unwrap();
@@ -137,7 +138,7 @@ mod tests {
         let (near, mut far) = duplex(100);
         let frames =
             [7, BYTES_MAX, 1, 3 * BYTES_MAX, BYTES_MAX - 1, 2, 5].map(|bytes| vec![(bytes % 251) as u8; bytes]);
-        let (mut near, mut read) = (Corked::new(near), Vec::new());
+        let (mut near, mut read) = (Corked::new(near, BYTES_MAX), Vec::new());
         let write = async {
             for frame in &frames {
                 near.write_all(frame).await.unwrap();
