@@ -67,10 +67,10 @@ impl ClassKey {
     pub fn decode(get: &mut Get) -> Result<Self, Error> {
         let (queue, share) = (get.u32()?, get.u32()?);
         let (owner, group, label, resource_type) =
-            (get.str()?.into(), get.str()?.into(), get.str()?.into(), get.str()?.into());
+            (get.shared_str()?, get.shared_str()?, get.shared_str()?, get.shared_str()?);
         let (cores, memory_mib, disk_mib, wall_time_s) = (get.u32()?, get.u32()?, get.u32()?, get.u32()?);
         let head = get.u8()?;
-        let tags = (0..head & !AVOID).map(|_| get.str().map(Into::into)).collect::<Result<_, _>>()?;
+        let tags = (0..head & !AVOID).map(|_| get.shared_str()).collect::<Result<_, _>>()?;
         let avoid = if head & AVOID != 0 { get.u32()? } else { 0 };
         if head & AVOID != 0 && avoid == 0 {
             return Err(get.damaged());
@@ -124,8 +124,8 @@ pub struct ClassTable {
 impl ClassTable {
     /// Finds or creates a class, and counts one more reference. `true`: it is new and must be stored. `None`: the table
     /// is full.
-    pub fn intern(&mut self, key: ClassKey) -> Option<(ClassId, bool)> {
-        if let Some(&id) = self.by_key.get(&key) {
+    pub fn intern(&mut self, key: &ClassKey) -> Option<(ClassId, bool)> {
+        if let Some(&id) = self.by_key.get(key) {
             self.get_mut(id).refs += 1;
             return Some((id, false));
         }
@@ -133,12 +133,15 @@ impl ClassTable {
             return None;
         }
         let id = ClassId(self.free.pop_first().unwrap_or(self.classes.len() as u32));
-        self.insert(id, key, 1);
+        self.insert(id, key.clone(), 1);
         Some((id, true))
     }
 
     /// Whether there is room for all these classes, some of which may already exist.
     pub fn has_room_for<'a>(&self, keys: impl Iterator<Item = &'a ClassKey>) -> bool {
+        if keys.size_hint().1.is_some_and(|most| self.by_key.len() + most <= CLASSES_MAX) {
+            return true;
+        }
         let new: BTreeSet<&ClassKey> = keys.filter(|key| !self.by_key.contains_key(*key)).collect();
         self.by_key.len() + new.len() <= CLASSES_MAX
     }
@@ -225,15 +228,15 @@ mod tests {
     #[test]
     fn equal_keys_share_a_class_and_numbers_are_used_again() {
         let mut table = ClassTable::default();
-        let (a, new_a) = table.intern(key("a")).unwrap();
-        let (b, _) = table.intern(key("b")).unwrap();
-        let (again, new_again) = table.intern(key("a")).unwrap();
+        let (a, new_a) = table.intern(&key("a")).unwrap();
+        let (b, _) = table.intern(&key("b")).unwrap();
+        let (again, new_again) = table.intern(&key("a")).unwrap();
         assert_eq!((a, new_a, new_again), (again, true, false));
         assert_ne!(a, b);
         assert!(!table.release(a));
         assert!(table.release(a));
         assert!(table.find(a).is_none());
-        assert_eq!(table.intern(key("c")).unwrap(), (a, true));
+        assert_eq!(table.intern(&key("c")).unwrap(), (a, true));
     }
 
     #[test]
@@ -244,6 +247,6 @@ mod tests {
         let mut table = ClassTable::default();
         table.load(ClassId(3), bytes.into()).unwrap();
         assert_eq!(*table.get(ClassId(3)).key, failed);
-        assert_eq!(table.intern(key("y")).unwrap(), (ClassId(0), true));
+        assert_eq!(table.intern(&key("y")).unwrap(), (ClassId(0), true));
     }
 }

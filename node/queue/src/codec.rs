@@ -3,6 +3,7 @@
 
 use crate::error::Error;
 use bytes::Bytes;
+use std::sync::Arc;
 
 /// Appends values to a buffer.
 pub trait Put {
@@ -130,10 +131,18 @@ impl Get {
     }
 
     pub fn str(&mut self) -> Result<Box<str>, Error> {
+        self.text().map(Box::from)
+    }
+
+    pub fn shared_str(&mut self) -> Result<Arc<str>, Error> {
+        // The default needs no allocation.
+        self.text().map(|text| if text.is_empty() { Arc::default() } else { text.into() })
+    }
+
+    fn text(&mut self) -> Result<&str, Error> {
         let len = usize::from(self.u16()?);
         let slice = self.bytes.get(self.at..self.at + len).ok_or(Error::Damaged { what: self.what, at: self.at })?;
         let text = std::str::from_utf8(slice).map_err(|_| Error::Damaged { what: self.what, at: self.at })?;
-        let text = text.into();
         self.at += len;
         Ok(text)
     }

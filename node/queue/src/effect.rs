@@ -4,8 +4,11 @@
 
 use crate::class::ClassId;
 use crate::job::Reason;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use moso_proto::JobState;
+
+/// Records wait in blocks of this size, because thousands of small allocations are slow to free on another thread.
+const BLOCK_BYTES: usize = 8 << 10;
 
 /// A row of a job's status log. Its record only has the latest change.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,9 +50,9 @@ pub struct Effects {
     pub bodies_kept: Vec<(u64, u64)>,
     pub changes: Vec<Change>,
     /// Ended jobs: number, end time, record. If the record is empty, the job runs again, and its record is deleted.
-    pub ended_jobs: Vec<(u64, u64, Vec<u8>)>,
+    pub ended_jobs: Vec<(u64, u64, Bytes)>,
     /// The same for tasks.
-    pub ended_tasks: Vec<(u64, u64, Vec<u8>)>,
+    pub ended_tasks: Vec<(u64, u64, Bytes)>,
     /// Submissions to remember: id, record.
     pub submissions: Vec<([u8; 16], [u8; 16])>,
     /// Submissions with smaller ids are forgotten.
@@ -70,9 +73,26 @@ pub struct Effects {
     /// Number of jobs that are no longer ready, but are still in the ready index.
     pub unready: u64,
     pub signals: Vec<Signal>,
+    /// Where a record is encoded, and the room for more of them.
+    scratch: Vec<u8>,
+    block: BytesMut,
 }
 
 impl Effects {
+    /// Makes the record of an ended job or task.
+    pub(crate) fn record(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+        self.scratch.clear();
+        encode(&mut self.scratch);
+        if self.scratch.len() > BLOCK_BYTES {
+            return std::mem::take(&mut self.scratch).into();
+        }
+        if self.block.capacity() < self.scratch.len() {
+            self.block = BytesMut::with_capacity(BLOCK_BYTES);
+        }
+        self.block.extend_from_slice(&self.scratch);
+        self.block.split().freeze()
+    }
+
     /// Keeps the allocated memory.
     pub fn clear(&mut self) {
         self.jobs.clear();

@@ -363,14 +363,12 @@ impl EndedJob {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         self.job.encode(&self.worker, out);
-        let mut tail = Vec::with_capacity(128);
-        self.key.encode(&mut tail);
-        tail.put_u64(self.created_ms);
-        tail.put_u64(self.ended_ms);
-        self.report.encode(&mut tail);
         // The length of the first part is stored, so that each part can be decoded separately.
         let head = (out.len() - start) as u32;
-        out.extend_from_slice(&tail);
+        self.key.encode(out);
+        out.put_u64(self.created_ms);
+        out.put_u64(self.ended_ms);
+        self.report.encode(out);
         out.put_u32(head);
     }
 

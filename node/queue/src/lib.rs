@@ -21,6 +21,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod again;
+mod bodies;
 pub mod check;
 pub mod class;
 pub mod codec;

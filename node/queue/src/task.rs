@@ -381,9 +381,11 @@ pub struct EndedTask {
 
 impl EndedTask {
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let mut body = Vec::with_capacity(256);
-        self.task.encode(&mut body);
-        out.put_bytes(&body);
+        out.put_u32(0);
+        let start = out.len();
+        self.task.encode(out);
+        let length = (out.len() - start) as u32;
+        out[start - 4..start].copy_from_slice(&length.to_le_bytes());
         self.key.encode(out);
         if let Some(deps) = &self.task.deps {
             deps.encode(out);

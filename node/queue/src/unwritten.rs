@@ -3,11 +3,11 @@
 //! Writing them late loses nothing, because they are in the log. And what is created and deleted between two writes is
 //! never written at all. That is the case for most jobs of a busy queue: only their archive records are stored.
 
+use crate::bodies::Bodies;
 use crate::class::ClassId;
 use crate::effect::{Change, Effects};
 use crate::machine::{Machine, MetaRecord};
-use bytes::{Bytes, BytesMut};
-use std::collections::BTreeMap;
+use bytes::Bytes;
 use std::sync::{Arc, Weak};
 
 /// A record to write; `None`: to delete.
@@ -32,11 +32,6 @@ pub enum Record<'a> {
     SubmissionsBelow(&'a [u8; 16]),
 }
 
-/// Records wait in blocks of this size, because thousands of small allocations are slow to free on another thread.
-const BLOCK_BYTES: usize = 8 << 10;
-
-type Bodies = BTreeMap<u64, Bytes>;
-
 /// Changes since the last write. The records of live jobs and tasks are encoded when they are written.
 pub struct Unwritten {
     /// Changed jobs and tasks below `stored_below`. May contain duplicates.
@@ -47,8 +42,6 @@ pub struct Unwritten {
     /// The bodies of the last write, until the store has them.
     bodies_on_their_way: Weak<Bodies>,
     rows: Rows,
-    /// Room for more records of ended jobs and tasks.
-    block: BytesMut,
     /// Jobs and tasks from this number on were created after the last write, so the store does not know them.
     stored_below: u64,
     /// Live jobs and tasks at the last write.
@@ -74,10 +67,9 @@ impl Unwritten {
             jobs: Vec::new(),
             tasks: Vec::new(),
             classes: Vec::new(),
-            bodies: Bodies::new(),
+            bodies: Bodies::default(),
             bodies_on_their_way: Weak::new(),
             rows: Rows::default(),
-            block: BytesMut::new(),
             stored_below: machine.next_seq(),
             stored: machine.jobs.len() + machine.tasks.len(),
         }
@@ -90,32 +82,25 @@ impl Unwritten {
         self.jobs.extend(effects.jobs.drain(..).filter(is_stored));
         self.tasks.extend(effects.tasks.drain(..).filter(is_stored));
         self.classes.append(&mut effects.classes);
-        self.bodies.extend(effects.bodies.drain(..));
+        effects.bodies.drain(..).for_each(|(seq, body)| self.bodies.insert(seq, body));
         let rows = &mut self.rows;
         for seq in effects.bodies_dropped.drain(..) {
-            self.bodies.remove(&seq);
+            self.bodies.remove(seq);
             if is_stored(&seq) {
                 rows.bodies_dropped.push(seq);
             }
         }
         rows.bodies_kept.append(&mut effects.bodies_kept);
         rows.changes.append(&mut effects.changes);
-        let mut packed = |(seq, time, record): (u64, u64, Vec<u8>)| {
-            if self.block.capacity() < record.len() {
-                self.block = BytesMut::with_capacity(BLOCK_BYTES);
-            }
-            self.block.extend_from_slice(&record);
-            (seq, time, self.block.split().freeze())
-        };
-        rows.ended_jobs.extend(effects.ended_jobs.drain(..).map(&mut packed));
-        rows.ended_tasks.extend(effects.ended_tasks.drain(..).map(packed));
+        rows.ended_jobs.append(&mut effects.ended_jobs);
+        rows.ended_tasks.append(&mut effects.ended_tasks);
         rows.submissions.append(&mut effects.submissions);
         rows.submissions_below = rows.submissions_below.max(effects.submissions_below.take());
     }
 
     /// A body that may not be in the store yet.
     pub fn body(&self, seq: u64) -> Option<Bytes> {
-        self.bodies.get(&seq).cloned().or_else(|| self.bodies_on_their_way.upgrade()?.get(&seq).cloned())
+        self.bodies.get(seq).or_else(|| self.bodies_on_their_way.upgrade()?.get(seq))
     }
 
     /// About how many records [`Unwritten::detach`] would encode.
@@ -174,6 +159,13 @@ impl Changes {
         self.jobs.records.len() + self.tasks.records.len() + self.rows.ended_jobs.len() + self.rows.ended_tasks.len()
     }
 
+    /// About how large the records are with their keys.
+    pub fn bytes(&self) -> usize {
+        let ended = self.rows.ended_jobs.iter().chain(&self.rows.ended_tasks).map(|(.., record)| record);
+        let large: usize = ended.chain(self.bodies.iter().map(|(_, body)| body)).map(Bytes::len).sum();
+        large + self.jobs.bytes.len() + self.tasks.bytes.len() + 64 * self.count()
+    }
+
     /// Calls `put` for each record that differs between store and machine, once.
     pub fn records(&self, mut put: impl FnMut(Record<'_>)) {
         self.jobs.iter().for_each(|(seq, record)| put(Record::Job(seq, record)));
@@ -181,8 +173,8 @@ impl Changes {
         self.classes.iter().for_each(|(id, record)| put(Record::Class(ClassId(id as u32), record)));
         let rows = &self.rows;
         // In this order, because a job whose body was deleted may run again.
-        rows.bodies_dropped.iter().for_each(|&seq| put(Record::Body(seq, None)));
-        self.bodies.iter().for_each(|(&seq, body)| put(Record::Body(seq, Some(body))));
+        unique(rows.bodies_dropped.clone()).for_each(|seq| put(Record::Body(seq, None)));
+        self.bodies.iter().for_each(|(seq, body)| put(Record::Body(seq, Some(body))));
         rows.changes.iter().zip(0..).for_each(|(change, n)| put(Record::Change(n, change)));
         rows.ended_jobs.iter().for_each(|(seq, time, record)| put(Record::EndedJob(*seq, *time, record)));
         rows.ended_tasks.iter().for_each(|(seq, time, record)| put(Record::EndedTask(*seq, *time, record)));

@@ -357,7 +357,7 @@ impl Oracle {
     /// I3: a job ends once unless it runs again, and its archive record says how.
     fn check_ends(&mut self, env: &mut Env, command: &Command, effects: &Effects) -> Check {
         self.bodies.extend(effects.bodies.iter().cloned());
-        self.ended_tasks.extend(effects.ended_tasks.iter().map(|(seq, _, record)| (*seq, record.clone())));
+        self.ended_tasks.extend(effects.ended_tasks.iter().map(|(seq, _, record)| (*seq, record.to_vec())));
         for (seq, _, record) in &effects.ended_jobs {
             if record.is_empty() {
                 let end = self.ended.remove(seq);
@@ -366,9 +366,9 @@ impl Oracle {
                 env.cover.count("jobs that run again");
                 continue;
             }
-            let job = EndedJob::decode(*seq, record.clone().into()).map(|ended| ended.job);
+            let job = EndedJob::decode(*seq, record.clone()).map(|ended| ended.job);
             let job = job.map_err(|error| Violation { invariant: "archive readable", detail: error.to_string() })?;
-            let first = self.ended.insert(*seq, (job.state, job.attempt, record.clone())).is_none();
+            let first = self.ended.insert(*seq, (job.state, job.attempt, record.to_vec())).is_none();
             ensure_that!("I3 ended once", first && job.state.is_final(), "job {seq} ended again, as {job:?}");
             let before = self.jobs.get(seq);
             let same = job.attempt == before.map_or(0, |known| known.attempt);

@@ -62,7 +62,7 @@ impl Machine {
             return false;
         }
         task.class = self.intern(&key, effects);
-        effects.ended_tasks.push((task.seq, std::mem::take(&mut task.ended_ms), Vec::new()));
+        effects.ended_tasks.push((task.seq, std::mem::take(&mut task.ended_ms), Bytes::new()));
         if task.expired(self.now_ms) {
             task.expires_at_ms = 0;
         }
@@ -122,7 +122,7 @@ impl Machine {
             }
         }
         effects.jobs.push(old.seq);
-        effects.ended_jobs.push((old.seq, ended_ms, Vec::new()));
+        effects.ended_jobs.push((old.seq, ended_ms, Bytes::new()));
         true
     }
 

@@ -300,8 +300,8 @@ impl Machine {
     /// Ends a job, and handles the consequences for its task.
     fn end_job(&mut self, seq: u64, state: JobState, reason: Reason, report: Report, effects: &mut Effects) {
         debug_assert!(state.is_final());
-        let mut pending = vec![(seq, state, reason, report)];
-        while let Some((seq, state, reason, report)) = pending.pop() {
+        let (mut first, mut pending) = (Some((seq, state, reason, report)), Vec::new());
+        while let Some((seq, state, reason, report)) = first.take().or_else(|| pending.pop()) {
             let Some(task) = self.end_one(seq, state, reason, report, effects) else { continue };
             self.after_end(task, seq, state, &mut pending, effects);
         }
@@ -349,8 +349,7 @@ impl Machine {
         job.reason = reason;
         job.changed_ms = self.now_ms;
         let ended = EndedJob { job, key, created_ms, ended_ms: self.now_ms, worker, report };
-        let mut record = Vec::with_capacity(256);
-        ended.encode(&mut record);
+        let record = effects.record(|out| ended.encode(out));
         effects.ended_jobs.push((seq, self.now_ms, record));
         effects.jobs.push(seq);
         self.ended_jobs += 1;
@@ -458,8 +457,7 @@ impl Machine {
             effects.bodies_dropped.push(seq);
         }
         let ended = EndedTask { task, key };
-        let mut record = Vec::with_capacity(256);
-        ended.encode(&mut record);
+        let record = effects.record(|out| ended.encode(out));
         effects.ended_tasks.push((seq, self.now_ms, record));
     }
 

@@ -190,7 +190,7 @@ impl Machine {
 
     /// Finds or creates a class, and counts one more reference.
     pub(super) fn intern(&mut self, key: &ClassKey, effects: &mut Effects) -> ClassId {
-        let (class, new) = self.classes.intern(key.clone()).expect("the submission was checked for room");
+        let (class, new) = self.classes.intern(key).expect("the submission was checked for room");
         if new {
             effects.classes.push(class);
         }

@@ -164,7 +164,7 @@ fn archive(effects: &Effects) -> String {
             writeln!(out, "archive job {seq}: no more").unwrap();
             continue;
         }
-        let ended = EndedJob::decode(*seq, record.clone().into()).unwrap();
+        let ended = EndedJob::decode(*seq, record.clone()).unwrap();
         let job = &ended.job;
         write!(out, "archive job {seq}: {}{} #{}", job.state, why(job.reason), job.attempt).unwrap();
         if job.kill > 0 {
@@ -186,7 +186,7 @@ fn archive(effects: &Effects) -> String {
             writeln!(out, "archive task {seq}: no more").unwrap();
             continue;
         }
-        let ended = EndedTask::decode(*seq, record.clone().into()).unwrap();
+        let ended = EndedTask::decode(*seq, record.clone()).unwrap();
         writeln!(out, "archive {}", task_line(&ended.task)).unwrap();
     }
     for change in &effects.changes {

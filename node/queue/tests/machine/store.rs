@@ -61,18 +61,18 @@ impl Store {
                 drop(self.ended_jobs.remove(seq));
                 continue;
             }
-            let ended = EndedJob::decode(*seq, record.clone().into()).unwrap();
+            let ended = EndedJob::decode(*seq, record.clone()).unwrap();
             assert!(ended.job.state.is_final() && ended.ended_ms == *time);
-            assert!(self.ended_jobs.insert(*seq, record.clone().into()).is_none(), "job {seq} ended twice");
+            assert!(self.ended_jobs.insert(*seq, record.clone()).is_none(), "job {seq} ended twice");
         }
         for (seq, time, record) in &effects.ended_tasks {
             if record.is_empty() {
                 assert!(self.ended_tasks.remove(seq).is_some(), "task {seq} had not ended");
                 continue;
             }
-            let ended = EndedTask::decode(*seq, record.clone().into()).unwrap();
+            let ended = EndedTask::decode(*seq, record.clone()).unwrap();
             assert!(ended.task.state().is_final() && ended.task.ended_ms == *time);
-            assert!(self.ended_tasks.insert(*seq, record.clone().into()).is_none(), "task {seq} ended twice");
+            assert!(self.ended_tasks.insert(*seq, record.clone()).is_none(), "task {seq} ended twice");
         }
         self.submissions.extend(effects.submissions.iter().copied());
         if let Some(below) = effects.submissions_below {

@@ -255,7 +255,7 @@ fn ended_task(submit: Submit) -> Option<EndedTask> {
     entry.push_command(&kill);
     let (mut machine, mut effects) = (Machine::new(SHARD), Effects::default());
     machine.apply(entry.finish(20_000), &mut effects, &mut Vec::new()).unwrap();
-    effects.ended_tasks.pop().map(|(seq, _, record)| EndedTask::decode(seq, record.into()).unwrap())
+    effects.ended_tasks.pop().map(|(seq, _, record)| EndedTask::decode(seq, record).unwrap())
 }
 
 /// Mostly with records that do not fit the machine.
