@@ -18,9 +18,8 @@ pub const PEER_QUEUE_MESSAGES_MAX: usize = 16_384;
 pub const PEER_WRITE_BYTES_TARGET: usize = MIB;
 /// Raft messages in one frame. Bounds the number of small allocations at the receiver.
 pub const PEER_BATCH_MESSAGES_MAX: usize = 4_096;
-/// Bytes read from a socket at a time: enough for several small frames. The whole buffer stays in memory while one of
-/// them is in use.
-pub const PEER_READ_BYTES: usize = 64 * KIB;
+/// Buffer for reading from a peer. The rest of a larger frame is read directly into its own memory.
+pub const PEER_READ_BYTES: usize = 32 * KIB;
 /// First buffer size for a larger frame: a log entry of full size fits.
 pub const PEER_GROW_BYTES: usize = 256 * KIB;
 /// Calls in progress for one peer, and to one peer. Beyond this the caller must retry later.
@@ -35,7 +34,7 @@ pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const PEER_GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between pings, which reveal a dead connection when there is no other traffic.
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
-/// A connection that receives nothing for this long, five pings, is considered dead.
+/// A connection that receives nothing for this long, at least three pings, is considered dead.
 pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// A node counts as up for this long after its last message, even while the connection to it is being restored.
 pub const PEER_HEARD_WITHIN: Duration = Duration::from_secs(3);

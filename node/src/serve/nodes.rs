@@ -23,7 +23,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Messages up to this size are copied out of the read buffer.
+/// Messages up to this size are copied out of larger frames.
 const COPY_BYTES_MAX: usize = 32 << 10;
 
 pub struct Calls {
@@ -43,10 +43,10 @@ pub struct Handler {
 impl PeerHandler for Handler {
     fn raft(&self, from: u32, messages: Vec<(u16, Bytes)>) {
         let mut woken = vec![false; self.mailboxes.len()];
+        let large = messages.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > COPY_BYTES_MAX;
         for (shard, bytes) in messages {
-            // The log's cache keeps small messages. As slices, they would keep whole read buffers in memory, which took
-            // a fifth of the node's time.
-            let bytes = if bytes.len() <= COPY_BYTES_MAX { Bytes::copy_from_slice(&bytes) } else { bytes };
+            // The log's cache keeps small messages. As slices, they would keep large frames in memory.
+            let bytes = if large && bytes.len() <= COPY_BYTES_MAX { Bytes::copy_from_slice(&bytes) } else { bytes };
             let Ok(message) = wire::decode_message(bytes) else {
                 metrics::counter!("moso_raft_messages_malformed_total").increment(1);
                 continue;

@@ -78,6 +78,8 @@ pub enum ReadError {
     Malformed(&'static str),
 }
 
+const INCOMPLETE: ReadError = ReadError::Malformed("an incomplete frame");
+
 impl From<io::Error> for ReadError {
     fn from(_: io::Error) -> Self {
         ReadError::Closed
@@ -215,14 +217,17 @@ fn decode_messages(mut bytes: Bytes) -> Result<Vec<(u16, Bytes)>, &'static str> 
 /// Splits received bytes into frames.
 pub struct FrameReader<R> {
     reader: R,
+    /// Never shared, so that it is used again and stays in the CPU's cache.
     buffer: BytesMut,
+    /// The frame whose head is in the buffer, as far as it has arrived.
+    frame: Vec<u8>,
     bytes_max: usize,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// At first accepts only greetings, which are small.
     pub fn new(reader: R) -> Self {
-        FrameReader { reader, buffer: BytesMut::new(), bytes_max: PEER_GREETING_BYTES_MAX }
+        FrameReader { reader, buffer: BytesMut::new(), frame: Vec::new(), bytes_max: PEER_GREETING_BYTES_MAX }
     }
 
     /// Accepts frames of any size from now on, because the sender has identified itself.
@@ -232,15 +237,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// The next frame. Cancel-safe.
     pub async fn next(&mut self) -> Result<Frame, ReadError> {
-        self.fill(HEAD_BYTES).await?;
+        self.read_head().await?;
         let length = self.head(0) as usize;
         if length == 0 || length > self.bytes_max {
             return Err(ReadError::Malformed("an invalid frame length"));
         }
-        self.fill(HEAD_BYTES + length).await?;
         let crc = self.head(4);
-        self.buffer.advance(HEAD_BYTES);
-        let bytes = self.buffer.split_to(length).freeze();
+        let bytes = self.read_frame(length).await?;
         if crc32c::crc32c(&bytes) != crc {
             return Err(ReadError::Malformed("a wrong checksum"));
         }
@@ -249,30 +252,39 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
-        self.buffer.capacity()
+        self.buffer.capacity() + self.frame.capacity()
     }
 
     fn head(&self, at: usize) -> u32 {
         u32::from_le_bytes(self.buffer[at..at + 4].try_into().expect("four bytes of a head that is complete"))
     }
 
-    async fn fill(&mut self, bytes: usize) -> Result<(), ReadError> {
-        while self.buffer.len() < bytes {
-            // The buffer grows only as bytes arrive, so a large length alone takes no memory. The first step fits most
-            // frames, so that growing copies little.
-            let least = PEER_READ_BYTES.min(self.bytes_max);
-            if self.buffer.capacity() - self.buffer.len() < least {
-                let step = if self.buffer.len() < PEER_READ_BYTES { PEER_READ_BYTES } else { PEER_GROW_BYTES };
-                let missing = (bytes - self.buffer.len()).min(self.buffer.len().max(step));
-                self.buffer.reserve(missing.max(least));
-            }
+    async fn read_head(&mut self) -> Result<(), ReadError> {
+        while self.buffer.len() < HEAD_BYTES {
+            self.buffer.reserve(PEER_READ_BYTES.min(self.bytes_max) - self.buffer.len());
             if self.reader.read_buf(&mut self.buffer).await? == 0 {
-                return Err(match self.buffer.is_empty() {
-                    true => ReadError::Closed,
-                    false => ReadError::Malformed("an incomplete frame"),
-                });
+                return Err(if self.buffer.is_empty() { ReadError::Closed } else { INCOMPLETE });
             }
         }
         Ok(())
+    }
+
+    /// Gives the frame memory of its own, which grows only as bytes arrive: a large length alone takes little.
+    async fn read_frame(&mut self, length: usize) -> Result<Bytes, ReadError> {
+        let buffered = length.min(self.buffer.len() - HEAD_BYTES);
+        if self.frame.is_empty() {
+            self.frame.reserve_exact(length.min(PEER_GROW_BYTES));
+            self.frame.extend_from_slice(&self.buffer[HEAD_BYTES..][..buffered]);
+        }
+        while let missing @ 1.. = length - self.frame.len() {
+            if self.frame.len() == self.frame.capacity() {
+                self.frame.reserve_exact(missing.min(3 * self.frame.len()));
+            }
+            if self.reader.read_buf(&mut (&mut self.frame).limit(missing)).await? == 0 {
+                return Err(INCOMPLETE);
+            }
+        }
+        self.buffer.advance(HEAD_BYTES + buffered);
+        Ok(std::mem::take(&mut self.frame).into())
     }
 }

@@ -308,10 +308,11 @@ impl Link {
                 continue;
             }
             tokio::select! {
-                // Other tasks may be about to send something too.
-                () = self.wake.notified() => tokio::task::yield_now().await,
-                () = sleep_until(ping_at) => {}
-            }
+                            // Other tasks may be about to send something too.
+                            () = self.wake.notified() => tokio::task::yield_now().await,
+                            // A little late, because a ping that leaves with hints needs no wake-up of its own.
+            () = sleep_until(ping_at + PEER_PING_INTERVAL * 2 / 5) => {}
+                        }
         }
     }
 
@@ -344,7 +345,7 @@ impl Link {
             match item {
                 Item::Raft(shard, message) => {
                     let more = MESSAGE_HEAD_BYTES + length(&message);
-                    if bytes + more > BODY_BYTES_MAX || messages.len() == PEER_BATCH_MESSAGES_MAX {
+                    if bytes + more >= PEER_GROW_BYTES || messages.len() == PEER_BATCH_MESSAGES_MAX {
                         bytes = 0;
                         flush(&mut messages, out);
                     }
