@@ -12,8 +12,10 @@ use std::path::Path;
 const BLOCK: usize = 4_096;
 /// A new file is filled with zeros in steps of this size, because a sync that makes a file longer costs more writes.
 const FILL_BYTES: u64 = 256 << 10;
-/// Larger writes gain nothing.
-pub const DIRECT_BYTES_MAX: usize = 64 << 10;
+/// That is not worth writing everything twice if writes are larger than this on average.
+const FILL_BELOW: usize = 32 << 10;
+/// Limits the buffer.
+pub const DIRECT_BYTES_MAX: usize = 4 << 20;
 
 /// The file to which the log is written.
 pub struct Direct {
@@ -24,13 +26,15 @@ pub struct Direct {
     segment_bytes: u64,
     /// What stands in the block in which the next write begins.
     tail: Vec<u8>,
+    /// Average size of recent writes.
+    usual: usize,
     buffer: Vec<u8>,
 }
 
 impl Direct {
     /// `None`: nothing can be written this way.
     pub fn none() -> Direct {
-        Direct { file: None, filled: 0, segment_bytes: 0, tail: Vec::new(), buffer: Vec::new() }
+        Direct { file: None, filled: 0, usual: 0, segment_bytes: 0, tail: Vec::new(), buffer: Vec::new() }
     }
 
     /// Opens a file whose next write begins at a multiple of [`BLOCK`].
@@ -49,7 +53,8 @@ impl Direct {
         let Some(file) = self.file.as_ref().filter(|_| !space.is_limited()) else { return Ok(false) };
         let tail = self.tail.len();
         let (start, end) = (at - tail as u64, (at + bytes.len() as u64).next_multiple_of(BLOCK as u64));
-        if end > self.filled && !space.is_low() {
+        self.usual = (self.usual * 7 + bytes.len()) / 8;
+        if end > self.filled && self.usual.max(bytes.len() / 2) <= FILL_BELOW && !space.is_low() {
             let first = self.filled.next_multiple_of(BLOCK as u64);
             let filled = end.next_multiple_of(FILL_BYTES).min(self.segment_bytes).max(end);
             let zeros = aligned(&mut self.buffer, (filled - first) as usize);
