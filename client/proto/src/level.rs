@@ -6,7 +6,7 @@
 //! then on, nodes that do not support this level cannot run in it.
 
 /// Highest level that this version supports.
-pub const LEVEL: u32 = 6;
+pub const LEVEL: u32 = 7;
 
 /// Level of a cluster that has not recorded one.
 pub const FIRST: u32 = 1;
@@ -33,3 +33,6 @@ pub const PLANS: u32 = 5;
 /// Since this level, arrays have numbers left for more jobs, what users have used lately counts, and limits can
 /// hold for the jobs that start in a minute.
 pub const GROWTH: u32 = 6;
+
+/// Since this level, neighbouring jobs that end together share a row of the archive.
+pub const PACKS: u32 = 7;

@@ -12,6 +12,7 @@
 //! hist   day u16 | seq u64 | index u64 | n u32     n-th row of the status log made by the entry at index
 //!        day u16 | FF … FF or FF … FE | time u64 | n u32   numbers of the jobs or tasks that ended at this time, in order
 //! arch   day u16 | kind u8 | seq u64               kind 0: ended job, 1: ended task
+//!        day u16 | kind u8 | seq u64 | 00          a pack of them that ends with this one (`state/packs.rs`)
 //! ```
 //!
 //! A day counts from 1970-01-01, UTC, and is that on which the job ended or the row was made. It comes first, so that
@@ -102,7 +103,7 @@ pub fn is_order(seq: u64) -> bool {
 }
 
 /// What kind of record an archive key belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum EndedKind {
     Job = 0,
@@ -116,6 +117,13 @@ pub fn ended_key(day: u16, kind: EndedKind, seq: u64) -> [u8; ENDED_KEY_BYTES] {
     key[..2].copy_from_slice(&day.to_be_bytes());
     key[2] = kind as u8;
     key[3..].copy_from_slice(&seq.to_be_bytes());
+    key
+}
+
+/// Key of a pack whose last record has this number.
+pub fn pack_key(day: u16, kind: EndedKind, last: u64) -> [u8; ENDED_KEY_BYTES + 1] {
+    let mut key = [0; ENDED_KEY_BYTES + 1];
+    key[..ENDED_KEY_BYTES].copy_from_slice(&ended_key(day, kind, last));
     key
 }
 

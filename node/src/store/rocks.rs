@@ -84,7 +84,7 @@ impl SharedRocks {
         ColumnFamilyDescriptor::new(name, self.scanned.clone())
     }
 
-    /// A column family whose keys begin with the day, for reads by key.
+    /// A column family whose keys begin with the day.
     pub(super) fn filed(&self, name: &str) -> ColumnFamilyDescriptor {
         ColumnFamilyDescriptor::new(name, self.filed.clone())
     }
@@ -99,7 +99,7 @@ impl SharedRocks {
 /// table written before, and those with the day's ended tasks, which are sorted after its jobs. Small tables and a
 /// small first level keep such compactions short.
 fn filed_options(shared: &SharedOptions, cache: &Cache) -> Options {
-    let mut options = table_options(shared, cache, true);
+    let mut options = table_options(shared, cache, false);
     options.set_level_zero_file_num_compaction_trigger(12);
     options.set_target_file_size_base(8 * MIB as u64);
     options.set_target_file_size_multiplier(2);

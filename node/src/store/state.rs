@@ -19,6 +19,7 @@ mod archive;
 mod batch;
 mod checkpoint;
 mod offline;
+mod packs;
 mod scan;
 
 pub use archive::HistoryRow;
@@ -31,7 +32,9 @@ const HIST: &str = "hist";
 const ARCH: &str = "arch";
 
 /// Version of the format. Newer ones are refused.
-pub const STATE_FORMAT: u32 = 1;
+pub const STATE_FORMAT: u32 = 2;
+/// Version of a new store, which nodes of all versions can take over as a copy.
+const FIRST_FORMAT: u32 = 1;
 
 /// All column families, including RocksDB's mandatory one.
 fn families(shared: &SharedRocks) -> Vec<ColumnFamilyDescriptor> {
@@ -116,7 +119,7 @@ impl StateStore {
             None if has_data => Err(Error::damaged(self.shard, what, 0, "missing")),
             None => {
                 let mut writes = WriteBatch::default();
-                writes.put_cf(self.family(HOT), keys::FORMAT, STATE_FORMAT.to_be_bytes());
+                writes.put_cf(self.family(HOT), keys::FORMAT, FIRST_FORMAT.to_be_bytes());
                 self.write(writes)
             }
         }
@@ -161,6 +164,8 @@ impl StateStore {
         StateBatch {
             writes: WriteBatch::with_capacity_bytes(bytes),
             dedup_below: None,
+            run: None,
+            deleted: Default::default(),
             hot: self.family(HOT),
             body: self.family(BODY),
             hist: self.family(HIST),
@@ -173,9 +178,11 @@ impl StateStore {
     ///
     /// # Errors
     /// `Contract` if `applied` goes back or the first members are missing, `NoSpace` if the disk is full or the write
-    /// would have to wait for it: nothing was written. `Fatal`.
-    pub fn commit(&self, batch: StateBatch<'_>, applied: Applied, conf_state: Option<&ConfState>) -> Result<()> {
-        let StateBatch { mut writes, dedup_below, hot, .. } = batch;
+    /// would have to wait for it: nothing was written. `Damaged`, `Read`, `Fatal`.
+    pub fn commit(&self, mut batch: StateBatch<'_>, applied: Applied, conf_state: Option<&ConfState>) -> Result<()> {
+        batch.end_run();
+        let StateBatch { mut writes, dedup_below, deleted, hot, .. } = batch;
+        self.unpack(&deleted, &mut writes)?;
         let mut known = self.known.lock();
         match (&known.applied, conf_state) {
             (None, None) => {

@@ -27,6 +27,9 @@ pub trait Records: Machine<Changes: Send> + 'static {
     /// About how many records there are.
     fn count(changes: &Self::Changes) -> usize;
 
+    /// About how large they are.
+    fn bytes(changes: &Self::Changes) -> usize;
+
     /// Adds the changes to a batch.
     fn put(write: &Write<Self>, batch: &mut StateBatch<'_>);
 }
@@ -36,8 +39,19 @@ impl Records for Jobs {
         changes.count()
     }
 
+    fn bytes(changes: &Self::Changes) -> usize {
+        changes.bytes()
+    }
+
     fn put(write: &Write<Self>, batch: &mut StateBatch<'_>) {
-        write.changes.records(|record| put(batch, record, write.at));
+        let packs = write.changes.level >= level::PACKS;
+        if packs {
+            batch.put_packed(write.changes.ended_jobs(), write.changes.ended_tasks());
+        }
+        write.changes.records(|record| match record {
+            Record::EndedJob(..) | Record::EndedTask(..) if packs => {}
+            record => put(batch, record, write.at),
+        });
         if write.changes.level >= level::PLANS {
             put_order(batch, EndedKind::Job, write.changes.ended_jobs(), write.at.index);
             put_order(batch, EndedKind::Task, write.changes.ended_tasks(), write.at.index);
@@ -49,6 +63,10 @@ impl Records for Jobs {
 impl Records for Objects {
     fn count(changes: &Self::Changes) -> usize {
         changes.len()
+    }
+
+    fn bytes(changes: &Self::Changes) -> usize {
+        changes.values().flatten().map(|value| value.len()).sum()
     }
 
     fn put(write: &Write<Self>, batch: &mut StateBatch<'_>) {
@@ -107,7 +125,7 @@ fn commit<M: Records>(store: &StateStore, write: &Write<M>) -> Outcome {
         return Ok(false);
     }
     let start = Instant::now();
-    let mut batch = store.writer_for(write.log_bytes);
+    let mut batch = store.writer_for(M::bytes(&write.changes));
     M::put(write, &mut batch);
     store.commit(batch, Applied { index: write.at.index, term: write.at.term }, write.members.as_ref())?;
     metrics::histogram!("moso_stage_seconds", "stage" => "state").record(start.elapsed());

@@ -1,5 +1,6 @@
 //! The status log and the archive, whose records are stored by day, and deleted by whole days.
 
+use super::packs::Direction;
 use super::{ARCH, BODY, HIST, HOT, StateStore};
 use crate::model::clock::day_of;
 use crate::model::error::{Error, Result};
@@ -53,8 +54,7 @@ impl StateStore {
     /// Finds a job or task that ended within `days`. Returns the day and the record. Searches the newest days first.
     pub fn ended(&self, kind: EndedKind, seq: u64, days: RangeInclusive<u16>) -> Result<Option<(u16, Bytes)>> {
         for day in self.stored_days(ARCH, days)?.rev() {
-            let key = keys::ended_key(day, kind, seq);
-            if let Some(bytes) = self.get(ARCH, key, "archived record", seq, &ReadOptions::default())? {
+            if let Some((_, bytes)) = self.of_day((day, kind), seq..seq.saturating_add(1), Direction::Up, 1)?.pop() {
                 return Ok(Some((day, bytes)));
             }
         }
@@ -65,14 +65,7 @@ impl StateStore {
     pub fn ended_among(&self, jobs: Range<u64>) -> Result<Vec<(u64, Bytes)>> {
         let mut found = Vec::new();
         for day in self.stored_days(ARCH, 0..=u16::MAX)? {
-            let (first, end) = [jobs.start, jobs.end].map(|seq| keys::ended_key(day, EndedKind::Job, seq)).into();
-            let mut iter = self.iter(ARCH, &first, &end, ReadOptions::default());
-            iter.seek_to_first();
-            while let Some((key, value)) = iter.item() {
-                found.push((keys::be_u64(&key[3..]), Bytes::copy_from_slice(value)));
-                iter.next();
-            }
-            iter.status().map_err(|error| self.read_error("archive", jobs.start, error))?;
+            found.extend(self.of_day((day, EndedKind::Job), jobs.clone(), Direction::Up, usize::MAX)?);
         }
         Ok(found)
     }
@@ -113,45 +106,35 @@ impl StateStore {
     /// [`crate::model::limits::ROWS_READ_MAX`].
     pub fn scan_ended(&self, kind: EndedKind, after: Option<(u16, u64)>, limit: usize) -> Result<Vec<EndedRow>> {
         let (day, seq) = after.map_or((0, 0), |(day, seq)| (day, seq.saturating_add(1)));
-        self.read_ended(kind, (day, seq), limit, false)
+        self.read_ended(kind, (day, seq), limit, Direction::Up)
     }
 
     /// Like [`scan_ended`](Self::scan_ended), but backwards from the last day, before the position `before`.
     pub fn newest_ended(&self, kind: EndedKind, before: Option<(u16, u64)>, limit: usize) -> Result<Vec<EndedRow>> {
-        let (day, seq) = before.unwrap_or((u16::MAX, u64::MAX));
-        self.read_ended(kind, (day, seq.saturating_sub(1)), limit, true)
+        self.read_ended(kind, before.unwrap_or((u16::MAX, u64::MAX)), limit, Direction::Down)
     }
 
-    /// Reads from the position `from`, forwards or backwards. Each day's tasks are sorted after its jobs, so at a record
-    /// of the other kind it skips the rest of these.
-    fn read_ended(&self, kind: EndedKind, from: (u16, u64), limit: usize, back: bool) -> Result<Vec<EndedRow>> {
-        let mut iter = self.iter(ARCH, &[], &[u8::MAX; keys::ENDED_KEY_BYTES + 1], ReadOptions::default());
-        let (mut found, mut at) = (Vec::new(), Some(from));
-        while found.len() < rows(limit) {
-            match (at.take().map(|(day, seq)| keys::ended_key(day, kind, seq)), back) {
-                (Some(key), false) => iter.seek(key),
-                (Some(key), true) => iter.seek_for_prev(key),
-                (None, false) => iter.next(),
-                (None, true) => iter.prev(),
-            }
-            let Some((key, value)) = iter.item() else { break };
-            let parts = keys::ended_parts(key);
-            let (day, this, seq) = parts.ok_or_else(|| Error::damaged(self.shard, "archive key", 0, "wrong key"))?;
-            if this == kind {
-                found.push((day, seq, Bytes::copy_from_slice(value)));
-                continue;
-            }
-            at = match (this, back) {
-                (EndedKind::Job, false) => Some((day, 0)),
-                (EndedKind::Task, true) => Some((day, u64::MAX)),
-                (EndedKind::Task, false) => day.checked_add(1).map(|day| (day, 0)),
-                (EndedKind::Job, true) => day.checked_sub(1).map(|day| (day, u64::MAX)),
-            };
-            if at.is_none() {
+    /// Reads upwards from a position, or downwards from below it.
+    fn read_ended(
+        &self,
+        kind: EndedKind,
+        (first, seq): (u16, u64),
+        limit: usize,
+        direction: Direction,
+    ) -> Result<Vec<EndedRow>> {
+        let (days, seqs) = match direction {
+            Direction::Up => (first..=u16::MAX, seq..u64::MAX),
+            Direction::Down => (0..=first, 0..seq),
+        };
+        let mut found = Vec::new();
+        for day in self.archived_days(days, direction)? {
+            let seqs = if day == first { seqs.clone() } else { 0..u64::MAX };
+            let records = self.of_day((day, kind), seqs, direction, rows(limit) - found.len())?;
+            found.extend(records.into_iter().map(|(seq, record)| (day, seq, record)));
+            if found.len() == rows(limit) {
                 break;
             }
         }
-        iter.status().map_err(|error| self.read_error("archive", 0, error))?;
         Ok(found)
     }
 

@@ -1,12 +1,28 @@
 //! A batch of writes for one commit.
 
+use super::packs::Place;
 use crate::store::keys::{self, EndedKind};
 use rocksdb::{AsColumnFamilyRef, ColumnFamily, WriteBatch};
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+/// So many consecutive records are deleted as one range. Fewer are not worth it, because ranges slow down reads.
+const RANGE_MIN: u64 = 32;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Table {
+    Jobs,
+    Bodies,
+}
 
 /// Writes that take effect together.
 pub struct StateBatch<'a> {
     pub(super) writes: WriteBatch,
     pub(super) dedup_below: Option<[u8; 16]>,
+    /// Records of the archive that this batch deletes.
+    pub(super) deleted: BTreeSet<Place>,
+    /// Deletions that are not in `writes` yet, because the next one may continue them.
+    pub(super) run: Option<(Table, Range<u64>)>,
     pub(super) hot: &'a ColumnFamily,
     pub(super) body: &'a ColumnFamily,
     pub(super) hist: &'a ColumnFamily,
@@ -15,11 +31,11 @@ pub struct StateBatch<'a> {
 
 impl StateBatch<'_> {
     pub fn len(&self) -> usize {
-        self.writes.len()
+        self.writes.len() + usize::from(self.run.is_some())
     }
 
     pub fn is_empty(&self) -> bool {
-        self.writes.is_empty() && self.dedup_below.is_none()
+        self.writes.is_empty() && self.dedup_below.is_none() && self.run.is_none()
     }
 
     pub fn bytes(&self) -> usize {
@@ -27,11 +43,12 @@ impl StateBatch<'_> {
     }
 
     pub fn put_job(&mut self, seq: u64, bytes: &[u8]) {
+        self.end_run();
         self.put(self.hot, &keys::seq_key(keys::PREFIX_JOB, seq), bytes);
     }
 
     pub fn delete_job(&mut self, seq: u64) {
-        self.writes.delete_cf(self.hot, keys::seq_key(keys::PREFIX_JOB, seq));
+        self.delete(Table::Jobs, seq);
     }
 
     pub fn put_task(&mut self, seq: u64, bytes: &[u8]) {
@@ -61,11 +78,12 @@ impl StateBatch<'_> {
     }
 
     pub fn put_body(&mut self, seq: u64, bytes: &[u8]) {
+        self.end_run();
         self.put(self.body, &keys::body_key(seq), bytes);
     }
 
     pub fn delete_body(&mut self, seq: u64) {
-        self.writes.delete_cf(self.body, keys::body_key(seq));
+        self.delete(Table::Bodies, seq);
     }
 
     /// Stores a row of the status log under `day`: the `n`-th one of the log entry at `index`.
@@ -87,9 +105,10 @@ impl StateBatch<'_> {
     }
 
     /// An empty record deletes the one that is there: the job or task runs again.
-    fn put_ended(&mut self, day: u16, kind: EndedKind, seq: u64, bytes: &[u8]) {
+    pub(super) fn put_ended(&mut self, day: u16, kind: EndedKind, seq: u64, bytes: &[u8]) {
         let key = keys::ended_key(day, kind, seq);
         if bytes.is_empty() {
+            self.deleted.insert((day, kind, seq));
             self.writes.delete_cf(self.arch, key);
             self.writes.delete_cf(self.hot, keys::kept_key(day, seq));
         } else {
@@ -105,6 +124,31 @@ impl StateBatch<'_> {
     /// Stores a small record of the machine.
     pub fn put_meta(&mut self, kind: u8, bytes: &[u8]) {
         self.put(self.hot, &keys::meta_key(kind), bytes);
+    }
+
+    fn delete(&mut self, table: Table, seq: u64) {
+        match &mut self.run {
+            Some((of, seqs)) if *of == table && seqs.end == seq => seqs.end += 1,
+            _ => {
+                self.end_run();
+                self.run = Some((table, seq..seq + 1));
+            }
+        }
+    }
+
+    pub(super) fn end_run(&mut self) {
+        match self.run.take() {
+            Some((Table::Jobs, seqs)) => self.delete_all(self.hot, seqs, |seq| keys::seq_key(keys::PREFIX_JOB, seq)),
+            Some((Table::Bodies, seqs)) => self.delete_all(self.body, seqs, keys::body_key),
+            None => {}
+        }
+    }
+
+    fn delete_all<K: AsRef<[u8]>>(&mut self, family: &ColumnFamily, seqs: Range<u64>, key: impl Fn(u64) -> K) {
+        match seqs.end - seqs.start >= RANGE_MIN {
+            true => self.writes.delete_range_cf(family, key(seqs.start), key(seqs.end)),
+            false => seqs.for_each(|seq| self.writes.delete_cf(family, key(seq))),
+        }
     }
 
     fn put(&mut self, family: &impl AsColumnFamilyRef, key: &[u8], bytes: &[u8]) {

@@ -86,9 +86,8 @@ impl StateStore {
     /// Calls `f` with day, kind, number and record of everything in the archive, sorted by key.
     pub fn for_each_ended(&self, mut f: impl FnMut(u16, EndedKind, u64, &[u8]) -> Result<()>) -> Result<()> {
         self.walk(ARCH, "archived record", |key, value| {
-            let parts = keys::ended_parts(key);
-            let (day, kind, seq) = parts.ok_or_else(|| Error::damaged(self.shard, "archive key", 0, "wrong key"))?;
-            f(day, kind, seq, value)
+            let row = self.row(key, value)?;
+            row.records.iter().try_for_each(|(seq, record)| f(row.day, row.kind, *seq, record))
         })
     }
 

@@ -1,7 +1,8 @@
 //! Reads the task of an ended job, and the records for which the machine defines the keys (the meta group's).
 
+use super::packs::Direction;
 use super::{ARCH, HOT, StateBatch, StateStore};
-use crate::model::error::{Error, Result};
+use crate::model::error::Result;
 use crate::store::keys::{self, EndedKind};
 use bytes::Bytes;
 use rocksdb::ReadOptions;
@@ -12,18 +13,7 @@ impl StateStore {
     pub fn ended_task_before(&self, seq: u64, days: RangeInclusive<u16>) -> Result<Option<(u64, Bytes)>> {
         let mut best: Option<(u64, Bytes)> = None;
         for day in self.stored_days(ARCH, days)? {
-            let first = keys::ended_key(day, EndedKind::Task, 0);
-            let end = keys::ended_key(day, EndedKind::Task, seq);
-            let mut iter = self.iter(ARCH, &first, &end, ReadOptions::default());
-            iter.seek_to_last();
-            if let Some((key, value)) = iter.item() {
-                let (_, _, found) =
-                    keys::ended_parts(key).ok_or_else(|| Error::damaged(self.shard, "archive key", 0, "wrong key"))?;
-                if best.as_ref().is_none_or(|(seq, _)| *seq < found) {
-                    best = Some((found, Bytes::copy_from_slice(value)));
-                }
-            }
-            iter.status().map_err(|error| self.read_error("archive", 0, error))?;
+            best = best.max(self.of_day((day, EndedKind::Task), 0..seq, Direction::Down, 1)?.pop());
         }
         Ok(best)
     }

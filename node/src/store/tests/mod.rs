@@ -2,5 +2,6 @@ mod full_disk;
 mod identity;
 mod log;
 mod log_damage;
+mod packs;
 mod state;
 mod value;
