@@ -147,7 +147,7 @@ impl Dispatcher {
         let deadline = Instant::now() + ask.wait;
         self.offered(&ask.queues, &ask.capacity);
         // A request that finds work at once needs no place to wait, and has no wake-up to pass on.
-        if ask.queues.iter().any(|&queue| self.has_work_here(queue)) {
+        if ask.queues.iter().any(|&queue| self.has_work_in(queue)) {
             let Look { leased, .. } = self.try_once(ask).await?;
             if !leased.leases.is_empty() || leased.unsettled || ask.wait.is_zero() {
                 return Ok(leased);

@@ -4,8 +4,9 @@
 use crate::model::hints::{NodeHints, QueueHint};
 use arc_swap::{ArcSwap, Guard};
 use crossbeam::queue::ArrayQueue;
-use crossbeam_skiplist::{SkipMap, SkipSet};
-use std::collections::BTreeSet;
+use crossbeam_skiplist::SkipSet;
+use parking_lot::RwLock;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
@@ -91,7 +92,7 @@ impl News {
 pub struct Told {
     all: ArcSwap<NodeHints>,
     /// Changes since then, by queue and shard.
-    since: SkipMap<(u32, u16), QueueHint>,
+    since: RwLock<BTreeMap<(u32, u16), QueueHint>>,
 }
 
 impl Told {
@@ -104,7 +105,7 @@ impl Told {
     pub fn all(&self, mut hints: NodeHints) {
         hints.shards.iter_mut().for_each(|shard| shard.queues.sort_unstable_by_key(|hint| hint.queue));
         self.all.store(Arc::new(hints));
-        self.since.clear();
+        self.since.write().clear();
     }
 
     /// Whether a full report would say the same again.
@@ -116,30 +117,31 @@ impl Told {
 
     /// Whether there were no changes since the last full report.
     pub fn is_all(&self) -> bool {
-        self.since.is_empty()
+        self.since.read().is_empty()
     }
 
     pub fn news(&self, news: &[(u16, QueueHint)]) {
+        let mut since = self.since.write();
         for &(shard, hint) in news {
-            if self.since.len() < KEPT_MAX {
-                self.since.insert((hint.queue, shard), hint);
+            if since.len() < KEPT_MAX {
+                since.insert((hint.queue, shard), hint);
             }
         }
     }
 
     /// Calls `found` for each shard in which a queue has work.
     pub fn work(&self, queue: u32, mut found: impl FnMut(u16, QueueHint)) {
-        let changed: Vec<_> =
-            self.since.range((queue, 0)..=(queue, u16::MAX)).map(|entry| (entry.key().1, *entry.value())).collect();
+        let since = self.since.read();
         for shard in &self.all.load().shards {
             let number = shard.status.shard;
-            if changed.binary_search_by_key(&number, |(shard, _)| *shard).is_err()
+            if !since.contains_key(&(queue, number))
                 && let Ok(at) = shard.queues.binary_search_by_key(&queue, |hint| hint.queue)
             {
                 found(number, shard.queues[at]);
             }
         }
-        changed.into_iter().filter(|(_, hint)| hint.ready > 0).for_each(|(shard, hint)| found(shard, hint));
+        let changed = since.range((queue, 0)..=(queue, u16::MAX));
+        changed.filter(|(_, hint)| hint.ready > 0).for_each(|(key, hint)| found(key.1, *hint));
     }
 }
 

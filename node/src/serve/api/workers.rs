@@ -1,6 +1,7 @@
 //! The API for workers. Each stream belongs to a session. A worker's frame may contain results, heartbeats and a lease
 //! request, and replies that are ready at the same time share a frame.
 
+mod acks;
 mod progress;
 
 use super::caller::{caller, over_now};
@@ -16,6 +17,7 @@ use crate::serve::gate::line::Line;
 use crate::serve::gate::{Gate, Held, Reason, share};
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
+use acks::{HeldAcks, Serving};
 use moso_proto::object::kind;
 use moso_proto::pool::is_pool;
 use moso_proto::v1::{self, workers_server::Workers};
@@ -207,9 +209,9 @@ impl Session {
         pushed: &mut mpsc::Receiver<Push>,
         send: &mpsc::Sender<Out>,
     ) -> Result<(), Fault> {
-        let mut parts = InProgress::default();
+        let (mut parts, mut acks) = (InProgress::default(), HeldAcks::new());
         let mut leasing: Option<Leasing> = None;
-        let mut reading = self.take(first, &mut parts, &mut leasing)?;
+        let mut reading = self.take(first, &mut parts, &mut leasing, &mut acks)?;
         let mut over = std::pin::pin!(self.api.guard.over(&self.who));
         loop {
             let mut out = v1::NodeFrame::default();
@@ -222,11 +224,12 @@ impl Session {
                 // The caller's token has expired or they were locked out. Reconnecting checks that.
                 () = &mut over => return Err(over_now()),
                 frame = inbound.message(), if room => match frame {
-                    Ok(Some(frame)) => reading = self.take(frame, &mut parts, &mut leasing)?,
+                    Ok(Some(frame)) => reading = self.take(frame, &mut parts, &mut leasing, &mut acks)?,
                     Ok(None) => reading = false,
                     Err(_) => return Ok(()),
                 },
                 Some(part) = parts.next() => merge(&mut out, part),
+                () = acks.due() => {}
                 Some(push) = pushed.recv() => push_into(&mut out, push),
                 (reply, leased) = answer(&mut leasing) => {
                     leasing = None;
@@ -246,7 +249,9 @@ impl Session {
             while let Ok(push) = pushed.try_recv() {
                 push_into(&mut out, push);
             }
-            if out != v1::NodeFrame::default() && !self.give(out, leases, send).await {
+            if let Some(out) = acks.pass(out, reading)
+                && !self.give(out, leases, send).await
+            {
                 return Ok(());
             }
             if !reading && parts.parts.is_empty() {
@@ -300,6 +305,7 @@ impl Session {
         frame: v1::WorkerFrame,
         parts: &mut InProgress,
         leasing: &mut Option<Leasing>,
+        acks: &mut HeldAcks,
     ) -> Result<bool, Fault> {
         self.seen.heard(self.api.now_ms());
         if !frame.results.is_empty() {
@@ -320,7 +326,7 @@ impl Session {
                 parts.push(Box::pin(std::future::ready(v1::NodeFrame { lease, ..v1::NodeFrame::default() })), 0);
                 return Ok(!frame.drained);
             }
-            *leasing = Some(self.lease(request)?);
+            *leasing = Some(self.lease(request, acks.begin())?);
         }
         if frame.drained {
             *leasing = None;
@@ -340,13 +346,10 @@ impl Session {
             ));
         }
         self.may_take(&request)?;
-        let named: Vec<_> = request.queues.iter().map(|name| (kind::QUEUE, name.as_str())).collect();
-        let meta = self.api.router.meta_with(&named).await?;
-        let queue = |name: &String| meta.queue(name).map(|q| q.id).ok_or_else(|| unknown(kind::QUEUE, name));
+        let queues = self.queue_ids(&request.queues).await?;
         if let Some(pool) = request.queues.iter().find(|queue| is_pool(queue)) {
             return Err(invalid(format!("a worker belongs to queues, each with its own name, not to {pool:?}")));
         }
-        let queues: Vec<u32> = request.queues.iter().map(queue).collect::<Result<_, _>>()?;
         let mut tags: Vec<Box<str>> =
             request.tags.iter().map(|t| check::name("a tag", t).map(Box::from)).collect::<Result<_, _>>()?;
         tags.sort_unstable();
@@ -386,6 +389,16 @@ impl Session {
         })
     }
 
+    async fn queue_ids(&self, names: &[String]) -> Result<Vec<u32>, Fault> {
+        let meta = self.api.router.directory.meta.load_full();
+        if let Some(ids) = names.iter().map(|name| Some(meta.queue(name)?.id)).collect() {
+            return Ok(ids);
+        }
+        let named: Vec<_> = names.iter().map(|name| (kind::QUEUE, name.as_str())).collect();
+        let meta = self.api.router.meta_with(&named).await?;
+        names.iter().map(|name| meta.queue(name).map(|q| q.id).ok_or_else(|| unknown(kind::QUEUE, name))).collect()
+    }
+
     /// Checks that the caller may take jobs from all requested queues.
     fn may_take(&self, request: &v1::LeaseRequest) -> Result<(), Fault> {
         let (guard, who) = (&self.api.guard, &self.who);
@@ -400,7 +413,7 @@ impl Session {
     }
 
     /// Leases jobs in the background, once earlier requests have ended.
-    fn lease(&self, request: v1::LeaseRequest) -> Result<Leasing, Fault> {
+    fn lease(&self, request: v1::LeaseRequest, serving: Serving) -> Result<Leasing, Fault> {
         let too_many = |_| Fault {
             retry_after_ms: 1_000,
             ..Fault::new(Code::Busy, format!("more than {LEASINGS_MAX} lease requests replace each other"))
@@ -415,8 +428,16 @@ impl Session {
                 return;
             }
             let request_id = request.request_id;
+            let mut serving = Some(serving);
             let leased = match session.ask(request).await {
-                Ok(ask) => session.api.dispatcher.lease(&ask, send.closed()).await,
+                Ok(ask) => {
+                    // Polled only while the request waits for work.
+                    let gone = async {
+                        drop(serving.take());
+                        send.closed().await;
+                    };
+                    session.api.dispatcher.lease(&ask, gone).await
+                }
                 Err(fault) => Err(fault),
             };
             let (Leased { leases, unsettled }, fault) = match leased {
