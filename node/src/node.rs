@@ -34,6 +34,7 @@ use crate::shards::salvage::Salvage;
 use crate::shards::snapshot::receiver::Receiver;
 use crate::shards::snapshot::sender::Sender;
 use crate::shards::state_writer::StateWriter;
+use crate::shards::ticks::Ticks;
 use crate::shards::upkeep::{Flusher, Upkeep};
 use crate::store::damaged::{whole_node, write_down};
 use crate::store::disk::watch::Watch;
@@ -242,7 +243,7 @@ fn start_threads(
             ),
             data: config.data.clone(),
             clock,
-            tick_ms: config.raft_tick_ms,
+            ticks: Ticks::new(config.raft_tick_ms, config.heartbeat_ticks, config.election_ticks),
             policy_version: u64::MAX,
             due: BTreeMap::new(),
         };

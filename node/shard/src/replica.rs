@@ -284,6 +284,12 @@ impl Replica {
         let mut output = Output::default();
         let mut after_write = Vec::new();
         for message in ready.take_messages() {
+            if message.get_msg_type() == MessageType::MsgHeartbeat {
+                // It asks for everything that earlier ones did.
+                output
+                    .messages
+                    .retain(|earlier| (earlier.get_msg_type(), earlier.to) != (MessageType::MsgHeartbeat, message.to));
+            }
             let message = self.aligned(message);
             push_split(message, self.config.append_bytes_max, &mut output.messages);
         }

@@ -47,8 +47,12 @@ pub async fn run(residents: Arc<Residents>, router: Arc<Router>, failed: watch::
             return;
         }
         meet(&residents, &router, &view);
-        let (following, seen) = (residents.clone(), view.clone());
-        let followed = tokio::task::spawn_blocking(move || following.follow(&seen)).await;
+        let followed = match (residents.follow(&view), residents.clone()) {
+            (Ok(missing), opener) if !missing.is_empty() => {
+                tokio::task::spawn_blocking(move || opener.open_missing(missing)).await
+            }
+            (result, _) => Ok(result.map(|_| Vec::new())),
+        };
         match followed {
             Ok(Ok(lost)) => {
                 repair.round(&view, &lost).await;

@@ -6,7 +6,7 @@
 
 use moso_queue::meta::limits::DAY_MS;
 use nix::time::{ClockId, clock_gettime};
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Differences up to this are ignored, ms: they come from the time that messages take, and following them would move the
@@ -14,11 +14,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const NOISE_MS: i64 = 50;
 /// Differences up to this are drift, ms, and are corrected in steps. Larger ones are corrected at once.
 const DRIFT_MS: i64 = 500;
-/// Size of a step, ms. With a step about every 100 ms, this keeps up with a clock that runs 5 % too fast or slow.
+/// Size of a step, ms. With a step on every beat, this keeps up with a clock that runs 1.5 % too fast or slow.
 const STEP_MS: i64 = 5;
 
 /// Interval between beats, ms: the default tick of Raft.
 const BEAT_MS: u64 = 100;
+/// The same while the node rests: the default interval between Raft's heartbeats.
+pub const REST_BEAT_MS: u64 = 300;
+/// A node rests when its replicas have had no work for this long, ms.
+const REST_AFTER_MS: u64 = 1_000;
 
 /// The day of a Unix time in ms, by which the archive files its records.
 pub fn day_of(time_ms: u64) -> u16 {
@@ -31,13 +35,15 @@ pub struct Clock {
     start: Duration,
     /// Unix time at `start`, ms.
     base_ms: &'static AtomicI64,
+    /// When a replica last had work, ms since `start`.
+    worked_ms: &'static AtomicU64,
 }
 
 impl Default for Clock {
     /// Create only one in a process: it is never freed.
     fn default() -> Self {
         let start = uptime();
-        Clock { start, base_ms: Box::leak(Box::new(AtomicI64::new(system_ms()))) }
+        Clock { start, base_ms: Box::leak(Box::new(AtomicI64::new(system_ms()))), worked_ms: Box::leak(Box::default()) }
     }
 }
 
@@ -58,8 +64,18 @@ impl Clock {
 
     /// The beat nearest to `time` from now. Periodic tasks sleep until beats, so that an idle node wakes once for all of them.
     pub fn beat_after(&self, time: Duration) -> tokio::time::Instant {
-        let wanted_ms = self.mono_ms() + (time.as_millis() as u64).max(BEAT_MS);
-        tokio::time::Instant::now() + self.until((wanted_ms + BEAT_MS / 2) / BEAT_MS * BEAT_MS)
+        let beat_ms = if self.rests() { REST_BEAT_MS } else { BEAT_MS };
+        let wanted_ms = self.mono_ms() + (time.as_millis() as u64).max(beat_ms);
+        tokio::time::Instant::now() + self.until((wanted_ms + beat_ms / 2) / beat_ms * beat_ms)
+    }
+
+    /// Keeps the node from resting.
+    pub fn note_work(&self) {
+        self.worked_ms.store(self.elapsed().as_millis() as u64, Ordering::Relaxed);
+    }
+
+    pub fn rests(&self) -> bool {
+        self.elapsed().as_millis() as u64 >= self.worked_ms.load(Ordering::Relaxed) + REST_AFTER_MS
     }
 
     pub fn mono_us(&self) -> u64 {

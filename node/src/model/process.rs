@@ -3,7 +3,8 @@
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::statvfs::statvfs;
 use nix::sys::time::TimeVal;
-use std::fs;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 
 pub fn rss_bytes() -> u64 {
@@ -37,7 +38,10 @@ pub fn disk_free_bytes(path: &Path) -> u64 {
 
 /// The first number after `key` in a file with lines of `key number unit`.
 fn figure(file: &str, key: &str) -> u64 {
-    let text = fs::read_to_string(file).unwrap_or_default();
+    // One call, as these files come whole.
+    let mut buffer = [0; 8 << 10];
+    let length = File::open(file).and_then(|mut file| file.read(&mut buffer)).unwrap_or(0);
+    let text = String::from_utf8_lossy(&buffer[..length]);
     let number = text.lines().find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse().ok());
     number.unwrap_or(0)
 }

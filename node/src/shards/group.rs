@@ -195,6 +195,9 @@ impl<K: Kind> Group<K> {
             applied: self.core().replica_ref().applied_index() > before,
             restored: restored.is_some(),
         };
+        if turned.applied || proposed.is_some() || out.role.is_some() {
+            cx.clock.note_work();
+        }
         for (waiter, answer) in out.answers.drain(..) {
             K::answer(self, waiter, answer);
         }

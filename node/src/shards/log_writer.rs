@@ -118,13 +118,13 @@ impl LogWriter {
         }
     }
 
-    /// Begins to write what is queued: on the caller's event loop if that will be quick.
-    pub fn begin(&self, blocking: &Blocking) {
+    /// Begins to write what is queued: on the given event loop if that will be quick.
+    pub fn begin(&self, blocking: Option<&Blocking>) {
         if self.tasks.is_empty() {
             return;
         }
         let writer = self.clone();
-        if !(self.is_quick() && blocking.call(move || writer.write_here())) {
+        if !blocking.is_some_and(|blocking| self.is_quick() && blocking.call(move || writer.write_here())) {
             self.wake();
         }
     }

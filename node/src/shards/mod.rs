@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! local.rs lease.rs query.rs      access: commands and results; leases; queries
-//! reactor.rs mailbox.rs           a thread that owns replicas; its queues
+//! reactor.rs mailbox.rs ticks.rs  a task that owns replicas; its queues; its timer
 //! group.rs log_writer.rs outbound.rs upkeep.rs      a replica; log writes; messages; flushes, truncation, leaderships
 //! open.rs machine.rs salvage.rs founding.rs         loading from disk; damaged replicas; a new cluster's replicas
 //! replicas.rs snapshot/           opening and destroying replicas; snapshots from leader to follower
@@ -23,4 +23,5 @@ pub mod replicas;
 pub mod salvage;
 pub mod snapshot;
 pub mod state_writer;
+pub mod ticks;
 pub mod upkeep;

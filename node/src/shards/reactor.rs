@@ -11,17 +11,27 @@ use crate::shards::log_writer::LogWriter;
 use crate::shards::mailbox::{MESSAGES, Mailbox, Task};
 use crate::shards::outbound::Outbound;
 use crate::shards::state_writer::StateWriter;
+use crate::shards::ticks::Ticks;
 use crate::shards::upkeep::Upkeep;
 use futures::FutureExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A reactor is busy if its turns take this much of the time.
 const BUSY_PERMILLE: u64 = 50;
 /// A busy reactor yields this often between turns, because a request passes several tasks on its way from the socket.
 const YIELDS_BUSY: u32 = 3;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Load {
+    Light,
+    Busy,
+    /// The only node. It has no followers to wait for during a sync, so it leaves syncs to the log writer and goes on.
+    BusyAlone,
+}
 
 pub struct Reactor {
     pub groups: BTreeMap<u16, AnyGroup>,
@@ -37,8 +47,7 @@ pub struct Reactor {
     /// Flushes, log truncation and leadership transfers.
     pub upkeep: Upkeep,
     pub clock: Clock,
-    /// Duration of a Raft tick, ms.
-    pub tick_ms: u64,
+    pub ticks: Ticks,
     /// Version of the objects from which the groups' policy was derived.
     pub policy_version: u64,
     /// When groups have something to do although nothing happens, ms.
@@ -51,34 +60,35 @@ impl Reactor {
     /// # Errors
     /// The node must stop.
     pub async fn run(mut self) -> Result<(), Error> {
-        let mut next_tick = self.clock.mono_ms();
         let mut dirty: BTreeSet<u16> = self.groups.keys().copied().collect();
         let turn_time = metrics::histogram!("moso_stage_seconds", "stage" => "turn");
-        let (mut worked_us, mut yields) = (0, 1);
+        let (mut worked_us, mut load) = (0, Load::Light);
         let waker = self.mailbox.waker();
-        let (mut timer, mut timer_ms) = (pin!(tokio::time::sleep(self.clock.until(next_tick))), next_tick);
+        let (mut timer, mut timer_ms) = (pin!(tokio::time::sleep(Duration::ZERO)), 0);
         while !self.mailbox.is_stopped() {
             // This turn takes everything for which the reactor was woken so far.
             waker.notified().now_or_never();
             let start = self.clock.mono_us();
+            let (now, rests) = (self.clock.mono_ms(), self.clock.rests());
+            for _ in 0..self.ticks.take_slept(now, rests) {
+                self.groups.values_mut().for_each(|group| each_kind!(group, group => group.replica().tick()));
+            }
             self.run_tasks(&mut dirty);
             self.take_mail(&mut dirty);
             self.take_requests(&mut dirty);
-            let now = self.clock.mono_ms();
-            if now >= next_tick {
-                // At most one tick per turn: catching up after a stall with several ticks in a row would start
-                // elections while the leader's messages still wait in the mailbox.
-                next_tick = now + self.tick_ms;
-                // Drifts towards the beats of the clock, slowly enough for the leases of leaders.
-                next_tick -= (now % self.tick_ms).min(self.tick_ms / 25);
-                let busy = std::mem::take(&mut worked_us) >= self.tick_ms * BUSY_PERMILLE;
-                yields = if busy { YIELDS_BUSY } else { 1 };
+            if self.ticks.take_due(now, rests) {
+                let busy = std::mem::take(&mut worked_us) >= self.ticks.tick_ms * BUSY_PERMILLE;
+                load = match (busy, self.directory.hints.load().is_empty()) {
+                    (false, _) => Load::Light,
+                    (true, false) => Load::Busy,
+                    (true, true) => Load::BusyAlone,
+                };
                 self.tick(now)?;
                 dirty.extend(self.groups.keys());
             }
             dirty.extend(self.due.extract_if(.., |_, due| *due <= now).map(|(shard, _)| shard));
             if dirty.is_empty() {
-                let wake_ms = self.due.values().copied().fold(next_tick, u64::min);
+                let wake_ms = self.due.values().copied().fold(self.ticks.wake_ms(), u64::min);
                 if std::mem::replace(&mut timer_ms, wake_ms) != wake_ms || timer.is_elapsed() {
                     timer.as_mut().reset(tokio::time::Instant::now() + self.clock.until(wake_ms));
                 }
@@ -88,12 +98,13 @@ impl Reactor {
                     () = &mut timer => {}
                 }
             } else {
-                self.turn(&mut dirty)?;
+                self.turn(&mut dirty, load)?;
                 let took_us = self.clock.mono_us() - start;
                 worked_us += took_us;
                 turn_time.record(took_us as f64 / 1e6);
             }
             // The other tasks of this thread run first, so that their requests and messages share the next turn.
+            let yields = if load == Load::Busy { YIELDS_BUSY } else { 1 };
             for _ in 0..yields {
                 tokio::task::yield_now().await;
             }
@@ -151,6 +162,9 @@ impl Reactor {
         for group in self.groups.values_mut() {
             each_kind!(group, group => {
                 group.tick(self.clock, write_bytes);
+                if yields || group.replica().leader().is_none() {
+                    self.clock.note_work();
+                }
                 if yields {
                     crate::shards::upkeep::give_away(group.replica(), &self.directory, now);
                 }
@@ -242,7 +256,7 @@ impl Reactor {
         }
     }
 
-    fn turn(&mut self, dirty: &mut BTreeSet<u16>) -> Result<(), Error> {
+    fn turn(&mut self, dirty: &mut BTreeSet<u16>, load: Load) -> Result<(), Error> {
         let cx = Context {
             directory: &self.directory,
             outbound: &self.outbound,
@@ -260,7 +274,7 @@ impl Reactor {
             }
         }
         self.outbound.flush();
-        self.log.begin(&self.blocking);
+        self.log.begin((load != Load::BusyAlone).then_some(&self.blocking));
         Ok(())
     }
 }

@@ -37,15 +37,13 @@ pub struct Residents {
 }
 
 impl Residents {
-    /// Opens and destroys replicas to match the shard table. Returns the shards whose replica should be here but was
-    /// damaged or lost, and must be replaced by a new one. Blocks on the disk.
+    /// Destroys replicas to match the shard table. Returns id and shard of those that are missing here.
     ///
     /// # Errors
-    /// A state or the log cannot be opened or written.
-    pub fn follow(&self, view: &MetaView) -> Result<Vec<u16>, Error> {
-        let mut lost = Vec::new();
+    /// The table does not fit this node's configuration.
+    pub fn follow(&self, view: &MetaView) -> Result<Vec<(u64, u16)>, Error> {
         if view.version() == 0 {
-            return Ok(lost);
+            return Ok(Vec::new());
         }
         let table = view.shards();
         if table.replicas.len() != self.directory.shards.len() {
@@ -77,9 +75,19 @@ impl Residents {
                 }
             }
         }
+        Ok(wanted_here)
+    }
+
+    /// Opens missing replicas. Returns the shards whose replica was damaged or lost, and must be replaced by a new one. Blocks on
+    /// the disk.
+    ///
+    /// # Errors
+    /// A state or the log cannot be opened or written.
+    pub fn open_missing(&self, mut missing: Vec<(u64, u16)>) -> Result<Vec<u16>, Error> {
+        let mut lost = Vec::new();
         // In the order in which the incarnations were assigned: otherwise a lower one would count as used before.
-        wanted_here.sort_unstable();
-        for (peer, shard) in wanted_here {
+        missing.sort_unstable();
+        for (peer, shard) in missing {
             match self.incarnations.is_new(peer as u32)? {
                 true => self.open(shard, peer)?,
                 false => lost.push(shard),
