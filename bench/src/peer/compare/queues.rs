@@ -1,7 +1,7 @@
 //! The load of `lifecycle` on moso and on other queues.
 
-use super::folder;
 use super::table::Tables;
+use super::{folder, limits};
 use crate::args::{Common, Compare};
 use crate::meter::Meter;
 use crate::peer::servers::{Servers, bare, bare_alone, nats, postgres, rabbitmq, redis};
@@ -30,6 +30,9 @@ type Row = (&'static str, Server);
 
 const MOSO: Row = ("moso, three nodes", Server::Moso { nodes: 3 });
 const BARE: Row = ("a bare log, three nodes", Server::Other(bare, "--kind bare"));
+/// Rows that are no servers, but what all of them need.
+const STEPS: &str = "the messages and syncs alone, three nodes";
+const DISK: [(&str, usize); 2] = [("the disk alone, three copies", 3), ("the disk alone, one copy", 1)];
 /// Redis has its turn between those that are compared with it most closely.
 const ROWS: [Row; 8] = [
     MOSO,
@@ -43,7 +46,7 @@ const ROWS: [Row; 8] = [
 ];
 
 pub fn names() -> impl Iterator<Item = &'static str> {
-    ROWS.iter().map(|row| row.0)
+    ROWS.iter().map(|row| row.0).chain(DISK.map(|row| row.0)).chain([STEPS])
 }
 
 pub fn single(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()> {
@@ -58,10 +61,16 @@ pub fn batches(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
     let Some(peak) = peak(common, args, tables, "batches of 100", (100, args.jobs * 8))? else { return Ok(()) };
     let jobs = (peak * 2.5) as u32;
     let load = format!("--batch 100 --jobs {jobs} --rate {}", peak / 200.0);
+    let mut add = |name, p50, p99| {
+        tables.add("half of moso's peak in batches", name, &[("submit p50, ms", p50), ("p99, ms", p99)])
+    };
     for row in [MOSO, BARE].iter().filter(|row| args.wants(row.0)) {
         let run = run(common, row, &load, jobs / 10)?;
-        let (p50, p99) = (run.number("/latency_ms/submit/p50")?, run.number("/latency_ms/submit/p99")?);
-        tables.add("half of moso's peak in batches", row.0, &[("submit p50, ms", p50), ("p99, ms", p99)]);
+        add(row.0, run.number("/latency_ms/submit/p50")?, run.number("/latency_ms/submit/p99")?);
+    }
+    if args.wants(STEPS) {
+        let steps = limits::replicate(folder(common)?.path(), 100, peak / 200.0)?;
+        add(STEPS, steps.p50_ms, steps.p99_ms);
     }
     Ok(())
 }
@@ -81,6 +90,9 @@ fn peak(
         tables.add(title, row.0, &[("jobs/s", rate), (CPU, run.cpu_us()?)]);
         moso = moso.or((row.0 == MOSO.0).then_some(rate));
     }
+    for (name, copies) in DISK.into_iter().filter(|row| batch > 1 && args.wants(row.0)) {
+        tables.add(title, name, &[("jobs/s", limits::disk(folder(common)?.path(), copies)?)]);
+    }
     tables.relate(title, "jobs/s", "Redis");
     Ok(moso)
 }
@@ -93,6 +105,10 @@ pub fn quiet(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()>
         if let Ok(bytes) = run.number("/server/disk_bytes_per_job") {
             tables.add(title, row.0, &[("written per job, KB", bytes / 1e3)]);
         }
+    }
+    if args.wants(STEPS) {
+        let steps = limits::replicate(folder(common)?.path(), 1, 100.0)?;
+        tables.add(title, STEPS, &[(CPU, steps.servers_cpu_us), ("written per job, KB", steps.written_bytes / 1e3)]);
     }
     if args.wants(MOSO.0) {
         let percent = tokio::runtime::Handle::current().block_on(idle(folder(common)?.path()))?;
