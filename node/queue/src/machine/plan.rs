@@ -5,7 +5,7 @@ use crate::command::{Action, Reply, Target};
 use crate::effect::Effects;
 use crate::job::{Job, Reason, Report};
 use crate::plan::{Stage, Step};
-use moso_proto::JobState;
+use moso_proto::{JobState, level};
 use std::collections::BTreeSet;
 
 impl Machine {
@@ -32,6 +32,12 @@ impl Machine {
                     |job: &&Job| matches!(job.state, JobState::Waiting | JobState::Throttled) && job.attempt == 0;
                 let jobs = self.jobs_of(task_seq).filter(|job| job.seq >= first);
                 let closed: Vec<u64> = jobs.filter(waits).map(|job| job.seq).collect();
+                if self.level >= level::PACKS {
+                    // After a hold or a retry they wait for the scouts again, and nothing else would end that.
+                    let gated = self.gated(task_seq, Reason::Scouts);
+                    let spared: Vec<u64> = gated.filter(|job| closed.binary_search(job).is_err()).collect();
+                    spared.into_iter().for_each(|job| self.advance(job, Reason::NotBefore, effects));
+                }
                 let rest = self.end_rest(task_seq, JobState::Closed, 0, effects);
                 for job in closed {
                     self.end_job(job, JobState::Closed, Reason::ScoutsFailed, Report::default(), effects);
