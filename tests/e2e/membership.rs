@@ -116,12 +116,11 @@ async fn a_node_that_was_away_for_long_gets_snapshots() {
     // Large bodies, so that the log grows fast on a busy machine too.
     let load = Load::with_bodies(&cluster, 16 << 10).await;
     cluster.nodes.kill(3).unwrap();
+    let known = cluster.client.cluster().await.unwrap().shards.iter().map(|shard| shard.commit).max().unwrap();
     until("the log is truncated beyond what node 3 has", async || {
         load.progress(JOBS).await;
-        let folder = cluster.nodes.folder().join("node-1").join("log");
-        // Two MiB of log for each shard were written, after as many zeros, and truncated: the files are used again.
-        let written = cluster.metric(1, "moso_written_bytes").await;
-        written > (160 << 20) as f64 && std::fs::read_dir(folder).unwrap().count() < 8
+        // A log is truncated once it has 320 entries, with the next flush.
+        cluster.client.cluster().await.unwrap().shards.iter().any(|shard| shard.commit >= known + 500)
     })
     .await;
     cluster.nodes.restart(3).await.unwrap();
