@@ -108,6 +108,11 @@ impl Unwritten {
         self.jobs.len() + self.tasks.len() + (machine.jobs.len() + machine.tasks.len()).saturating_sub(self.stored)
     }
 
+    /// Records that wait for the archive.
+    pub fn ended(&self) -> usize {
+        self.rows.ended_jobs.len() + self.rows.ended_tasks.len()
+    }
+
     /// Takes all changes up to the machine's current state. The caller must keep them until they are in the store, and take no
     /// others before.
     pub fn detach(&mut self, machine: &Machine) -> Changes {

@@ -151,7 +151,9 @@ impl crate::Machine for Jobs {
     }
 
     fn has_many_changes(&self) -> bool {
-        self.unwritten.to_encode(&self.jobs) >= crate::limits::WRITE_RECORDS_TARGET
+        use crate::limits::{WRITE_ENDED_MIN, WRITE_ENDED_PER_LIVE, WRITE_RECORDS_TARGET};
+        let live = self.unwritten.to_encode(&self.jobs);
+        live >= WRITE_RECORDS_TARGET || self.unwritten.ended() >= WRITE_ENDED_MIN + live * WRITE_ENDED_PER_LIVE
     }
 
     fn lead(&mut self, now_ms: u64) {

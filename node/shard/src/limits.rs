@@ -85,6 +85,10 @@ pub const UNPERSISTED_MAX: usize = 2;
 pub const GATHER_MS_MAX: u64 = 10;
 /// The state is written once this many live records have changed, because the owner encodes them within a turn.
 pub const WRITE_RECORDS_TARGET: usize = 8_192;
+/// It is also written once this many records wait for the archive. Small writes reuse their memory, and take a core only briefly.
+pub const WRITE_ENDED_MIN: usize = 512;
+/// So many more must wait for each live record in that write, because a job that ends first is never written with its body.
+pub const WRITE_ENDED_PER_LIVE: usize = 32;
 /// Minimum jobs checked for timeouts in one step. A pass over all jobs takes a minute.
 pub const SWEEP_JOBS_MIN: usize = 1_000;
 /// Steps of a pass for timeouts, one per second.

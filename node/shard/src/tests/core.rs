@@ -5,8 +5,9 @@ use crate::core::{Answer, Core, CoreOutput, Rejected};
 use crate::jobs::leases::ExpiryPolicy;
 use crate::jobs::timeouts::TimeoutTable;
 use crate::jobs::{HeartbeatReply, Jobs, LeaseTo, Policy};
+use crate::limits::WRITE_ENDED_MIN;
 use crate::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_TARGET, INDEX_REBUILD_STALE_MIN, LEASE_LOOK_MS, PHASES_MAX};
-use crate::machine::Priority;
+use crate::machine::{Machine as _, Priority};
 use crate::{Append, ConfState, Message, MessageType, Position, Replica, ReplicaConfig, Role};
 use bytes::Bytes;
 use moso_proto::level::{AGAIN, FIRST};
@@ -47,6 +48,7 @@ struct One {
     wall: u64,
     writes: VecDeque<Append>,
     writes_at_once: bool,
+    writes_state: bool,
     answers: Vec<(u32, Answer<Reply>)>,
     reads: Vec<u64>,
     submissions: u8,
@@ -75,6 +77,7 @@ impl One {
             wall: 1_800_000_000_000,
             writes: VecDeque::new(),
             writes_at_once: true,
+            writes_state: true,
             answers: Vec::new(),
             reads: Vec::new(),
             submissions: 0,
@@ -87,7 +90,9 @@ impl One {
             self.core.flush(self.wall);
             let mut out = CoreOutput::default();
             self.core.turn(self.now, &mut out).unwrap();
-            self.core.take_write();
+            if self.writes_state {
+                self.core.take_write();
+            }
             self.writes.extend(out.appends);
             self.answers.extend(out.answers);
             self.reads.extend(out.reads);
@@ -200,6 +205,25 @@ fn nothing_is_answered_before_it_is_on_disk() {
     one.turn();
     assert!(matches!(one.answers[..], [(7, Answer::Reply(Reply::Submitted { jobs: 3, repeated: false, .. }))]));
     assert_eq!(one.ready(), 3);
+}
+
+#[test]
+fn ended_jobs_are_written_early_unless_many_live_ones_would_be_too() {
+    let mut one = One { writes_state: false, ..One::new() };
+    let finish = |one: &mut One, jobs| {
+        for _ in 0..jobs {
+            let lease = one.lease(5, 1)[0];
+            one.result(5, lease, Outcome::Finished);
+        }
+        one.core.machine.has_many_changes()
+    };
+    one.submit(10, 0);
+    assert!(!finish(&mut one, 10), "too few have ended");
+    one.submit(WRITE_ENDED_MIN + 100, 0);
+    assert!(!finish(&mut one, WRITE_ENDED_MIN), "a hundred are about to end");
+    assert!(finish(&mut one, 100));
+    assert_eq!(one.core.take_write().unwrap().changes.ended_jobs().len(), WRITE_ENDED_MIN + 110);
+    assert!(!one.core.machine.has_many_changes());
 }
 
 #[test]
