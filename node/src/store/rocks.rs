@@ -62,9 +62,7 @@ impl SharedRocks {
         database.set_write_buffer_manager(&memtables);
         database.set_max_open_files(options.open_files);
 
-        let mut scanned = table_options(options, &cache, false);
-        // Records live only for minutes. Compacting away deleted ones keeps scans at the start fast.
-        scanned.add_compact_on_deletion_collector_factory(4_096, 2_048, 0.5);
+        let scanned = scanned_options(options, &cache);
         let looked_up = table_options(options, &cache, true);
         let filed = filed_options(options, &cache);
         Ok(SharedRocks { database, scanned, looked_up, filed, memtables })
@@ -93,6 +91,20 @@ impl SharedRocks {
     pub(super) fn looked_up(&self, name: &str) -> ColumnFamilyDescriptor {
         ColumnFamilyDescriptor::new(name, self.looked_up.clone())
     }
+}
+
+/// Each new table spans all keys, from the applied position to the machine's counters, so its compaction rewrites the whole first
+/// level. That level is small, or each compaction would cost as much as the backlog is long. Many tables share one, because
+/// hardly anything reads them.
+fn scanned_options(shared: &SharedOptions, cache: &Cache) -> Options {
+    let mut options = table_options(shared, cache, false);
+    options.set_level_zero_file_num_compaction_trigger(24);
+    options.set_max_bytes_for_level_base(8 * MIB as u64);
+    options.set_target_file_size_base(MIB as u64 / 2);
+    options.set_target_file_size_multiplier(4);
+    // Records live only for minutes. Compacting away deleted ones keeps scans at the start fast.
+    options.add_compact_on_deletion_collector_factory(4_096, 2_048, 0.5);
+    options
 }
 
 /// Records with keys by day and number arrive nearly in order. A compaction of new tables then only involves the last
