@@ -1,5 +1,6 @@
 //! What a verification found: what is wrong, where, and what to do about it.
 
+use crate::model::error::Error;
 use std::fmt;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -17,6 +18,15 @@ pub enum Remedy {
     CheckDisk,
     /// The folder cannot be examined. The message says what to do.
     AsSaid,
+    /// A newer version wrote this, so it may be whole.
+    Upgrade,
+}
+
+impl Remedy {
+    /// This remedy, unless the error says nothing about damage.
+    pub fn unless_newer(self, error: &Error) -> Remedy {
+        if matches!(error, Error::NewerFormat { .. }) { Remedy::Upgrade } else { self }
+    }
 }
 
 impl fmt::Display for Remedy {
@@ -39,6 +49,9 @@ impl fmt::Display for Remedy {
             ),
             Remedy::CheckDisk => write!(f, "nothing is lost; check the disk and the memory, one of which is failing"),
             Remedy::AsSaid => write!(f, "correct this, then verify again"),
+            Remedy::Upgrade => {
+                write!(f, "change nothing, and verify again with the version of moso-node that wrote it")
+            }
         }
     }
 }
@@ -53,7 +66,8 @@ pub struct Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "DAMAGED {}: {}; {}", self.place, self.what, self.remedy)
+        let verdict = if self.remedy == Remedy::Upgrade { "NEWER" } else { "DAMAGED" };
+        write!(f, "{verdict} {}: {}; {}", self.place, self.what, self.remedy)
     }
 }
 

@@ -52,7 +52,7 @@ pub fn findings(folders: &[PathBuf], out: &mut dyn Write) -> io::Result<Vec<Find
             Err(error @ Error::Folder { .. }) if error.to_string().contains("is damaged") => {
                 report.finding("identity", error, Remedy::ReplaceNode);
             }
-            Err(error) => report.finding("folder", error, Remedy::AsSaid),
+            Err(error) => report.finding("folder", &error, Remedy::AsSaid.unless_newer(&error)),
         }
     }
     check_kin(&opened, &mut report);

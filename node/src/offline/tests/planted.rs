@@ -154,6 +154,24 @@ fn a_state_that_contradicts_itself_is_found() {
 }
 
 #[test]
+fn a_state_or_log_of_a_newer_version_is_not_called_damaged() {
+    let (_dir, path) = node();
+    let folder = store(&path, 1).dir().to_owned();
+    let db = rocksdb::DB::open_cf(&rocksdb::Options::default(), folder, ["hot", "body", "hist", "arch"]).unwrap();
+    db.put_cf(db.cf_handle("hot").unwrap(), crate::store::keys::FORMAT, 99_u32.to_be_bytes()).unwrap();
+    drop(db);
+    for segment in files(&path, "seg") {
+        // The version, in both copies of the head.
+        flip(&segment, 7);
+        flip(&segment, 4_096 + 7);
+    }
+    let (findings, printed) = verified(&[path]);
+    one(&findings, "shard 1", "format 99", Remedy::Upgrade);
+    one(&findings, "log", "format 17", Remedy::Upgrade);
+    assert!(!printed.contains("DAMAGED") && !printed.contains("replace"), "{printed}");
+}
+
+#[test]
 fn replicas_are_compared_where_they_stand_and_where_their_logs_lead() {
     let dir = tempfile::tempdir().unwrap();
     let folders: Vec<PathBuf> = [(1, ENTRIES), (2, ENTRIES), (3, ENTRIES - 20)]

@@ -22,7 +22,7 @@ pub fn verify(data: &Path, report: &mut Report<'_>) -> Option<SegmentLog> {
     let (files, missing) = match survey(&dir) {
         Ok(found) => found,
         Err(error) => {
-            report.finding("log", error, Remedy::CheckDisk);
+            report.finding("log", &error, Remedy::CheckDisk.unless_newer(&error));
             return None;
         }
     };

@@ -33,7 +33,7 @@ pub fn verify(
     let store = match StateStore::open_read_only(&replica.path, shard, shared) {
         Ok(store) => store,
         Err(error) => {
-            report.finding(place, error, remedy);
+            report.finding(place, &error, remedy.unless_newer(&error));
             return Vec::new();
         }
     };

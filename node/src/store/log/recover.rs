@@ -173,7 +173,7 @@ pub fn batch_behind(head: &Head, bytes: &[u8], end: u64) -> Option<u64> {
 }
 
 /// The error for a used file without a valid head.
-fn no_head(dir: &Path, slot: u32, bytes: &[u8]) -> Error {
+pub(super) fn no_head(dir: &Path, slot: u32, bytes: &[u8]) -> Error {
     match Head::newer_format(bytes) {
         Some(found) => {
             let what = format!("the Raft log in {}", dir.display());

@@ -43,6 +43,9 @@ pub fn survey(dir: &Path) -> Result<(Vec<Surveyed>, Vec<u64>)> {
         let path = slot_path(dir, slot);
         let bytes = std::fs::read(&path).map_err(|error| Error::io(format!("reading {}", path.display()), error))?;
         let (file, head) = look(path, &bytes);
+        if head.is_none() && Head::newer_format(&bytes).is_some() {
+            return Err(super::recover::no_head(dir, slot, &bytes));
+        }
         // If the first batch is incomplete, the segment does not count.
         if let Some(head) = head.filter(|_| file.end > HEAD_BYTES)
             && newest.as_ref().is_none_or(|(number, _)| *number < head.number)
