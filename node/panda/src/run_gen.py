@@ -67,7 +67,7 @@ def transfer(url, name, key=None):
                     if not key:
                         shutil.copyfileobj(answer, file)
                 return
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - any failure is worth another try
             say(f"{url}, try {number}: {error}")
             if number < TRIES:
                 time.sleep(5 * number)
@@ -81,8 +81,13 @@ def unpack(name, folder):
                 archive.extractall(folder, filter="data")
             else:
                 archive.extractall(folder)
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001 - each compression has its own errors
         end(EXIT_SANDBOX, f"the sandbox {name} cannot be unpacked: {error}")
+
+
+def literal(text: str) -> str:
+    """A replacement for `re.sub` that stands for exactly this text."""
+    return text.replace("\\", "\\\\")
 
 
 def as_list(text):
@@ -146,7 +151,7 @@ def keep_outputs(outputs, optional, run, top):
                     for path in made:
                         archive.add(path, os.path.relpath(path, run))
         else:
-            made = os.path.exists(os.path.join(run, name))
+            made = [name] if os.path.exists(os.path.join(run, name)) else []
             if made:
                 os.replace(os.path.join(run, name), os.path.join(top, target))
         if not made and target not in optional:
@@ -168,7 +173,7 @@ def run_command(command, run, variables):
     say(f"running: {command}")
     starts = {name: os.path.getsize(name) for name in PRINTED if os.path.exists(name)}
     environment = {**os.environ, **variables, "PATH": ".:" + os.environ.get("PATH", "")}
-    code = subprocess.run(["/bin/bash", "-c", command], cwd=run, env=environment).returncode
+    code = subprocess.run(["/bin/bash", "-c", command], cwd=run, env=environment, check=False).returncode
     if code != 0:
         # A signal has a negative number here. Shells add 128, and so do retry rules.
         code = code if code > 0 else 128 - code
@@ -229,7 +234,7 @@ def main():
     listings = dict(pair.split(":") for pair in given.get("--writeInputToTxt", "").split(",") if pair)
     for stream, names in streams.items():
         inputs = ",".join(find_inputs(names, given, top, run))
-        command = re.sub(rf"%{stream}\b", lambda _: inputs, command)
+        command = re.sub(rf"%{stream}\b", literal(inputs), command)
         if stream in listings:
             with open(os.path.join(run, listings[stream]), "w") as listing:
                 listing.write(inputs + "\n")
@@ -237,7 +242,7 @@ def main():
     if "--execWithRealFileNames" in given:
         for name in [name for name in outputs if "*" not in name and not name.startswith("regex|")]:
             real = outputs.pop(name)
-            command, count = re.subn(rf"(?<![^\s=\"'>]){re.escape(name)}(?![^\s\"',;])", lambda _: real, command)
+            command, count = re.subn(rf"(?<![^\s=\"'>]){re.escape(name)}(?![^\s\"',;])", literal(real), command)
             outputs[real if count else name] = real
 
     run_command(command, run, place_secrets(top, run))
