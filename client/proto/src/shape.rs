@@ -55,7 +55,7 @@ impl Shape for v1::WorkerFrame {
         list(&[2], 10_000, "results"),
         list(&[2, 5], 100_000, "errors of results"),
         list(&[4, 2], 10_000, "queues"),
-        list(&[4, 9], 1_000, "tags"),
+        list(&[4, 10], 1_000, "tags"),
     ];
 }
 
@@ -94,7 +94,8 @@ without_lists! {
 /// The first list of `M` that has too many items. Malformed messages are scanned up to the first error; decoding
 /// reports it.
 pub fn too_long<M: Shape>(bytes: &[u8]) -> Option<&'static List> {
-    M::LISTS.iter().find(|list| count(bytes, list.path, list.max) > list.max)
+    // An item takes at least two bytes.
+    M::LISTS.iter().find(|list| bytes.len() > 2 * list.max && count(bytes, list.path, list.max) > list.max)
 }
 
 /// Counts the items at the end of the path, and stops soon after `max`.
@@ -155,6 +156,37 @@ mod tests {
         let frame = |count| v1::SubmitFrame { submissions: (0..count).map(submission).collect() }.encode_to_vec();
         assert_eq!(too_long::<v1::SubmitFrame>(&frame(11)), None);
         assert_eq!(too_long::<v1::SubmitFrame>(&frame(12)).unwrap().name, "jobs");
+    }
+
+    #[test]
+    fn each_list_is_found_where_the_messages_have_it() {
+        fn refused<M: Shape + Message>(message: M) -> &'static List {
+            too_long::<M>(&message.encode_to_vec()).expect("a list is too long")
+        }
+        let texts = |count| vec![String::new(); count];
+        let lease = |lease| refused(v1::WorkerFrame { lease: Some(lease), ..Default::default() }).name;
+        assert_eq!(lease(v1::LeaseRequest { tags: texts(1_001), ..Default::default() }), "tags");
+        assert_eq!(lease(v1::LeaseRequest { queues: texts(10_001), ..Default::default() }), "queues");
+        let needs = Some(v1::Needs { tags: texts(TAGS_MAX + 1), ..Default::default() });
+        let task = Some(v1::TaskSpec { needs: needs.clone(), ..Default::default() });
+        let jobs = vec![v1::JobSpec { needs, ..Default::default() }];
+        let empty = v1::SubmitRequest::default;
+        for (request, name) in
+            [(v1::SubmitRequest { task, ..empty() }, "tags"), (v1::SubmitRequest { jobs, ..empty() }, "tags of jobs")]
+        {
+            assert_eq!(refused(request.clone()).name, name);
+            assert_eq!(refused(v1::PlanRequest { request: Some(request.clone()), plan: None }).name, name);
+            let submissions = vec![v1::NumberedSubmission { number: 1, request: Some(request) }];
+            assert_eq!(refused(v1::SubmitFrame { submissions }).name, name);
+        }
+        let plan = Some(v1::Plan { rules: vec![v1::RetryRule::default(); 1_001], ..Default::default() });
+        assert_eq!(refused(v1::PlanRequest { request: None, plan }).name, "rules");
+        let selector = || Some(v1::Selector { states: texts(1_001), ..Default::default() });
+        assert_eq!(refused(v1::ListRequest { selector: selector(), ..Default::default() }).name, "states");
+        assert_eq!(refused(v1::ActRequest { selector: selector(), ..Default::default() }).name, "states");
+        assert_eq!(refused(v1::AgainRequest { selector: selector(), ..Default::default() }).name, "states");
+        assert_eq!(refused(v1::CountRequest { selector: selector(), ..Default::default() }).name, "states");
+        assert_eq!(refused(v1::NotifyRequest { targets: texts(1_001), ..Default::default() }).name, "targets");
     }
 
     #[test]
