@@ -15,6 +15,7 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 /// Environment variable with the path of the node program.
 const BINARY_ENV: &str = "MOSO_NODE";
@@ -87,6 +88,7 @@ pub struct LocalCluster {
     // Declared before the folder, so that processes end before it is deleted.
     processes: Vec<Option<Process>>,
     record: Record,
+    ports: Vec<TcpSocket>,
     options: LocalOptions,
     credentials: Option<Credentials>,
     binary: PathBuf,
@@ -153,6 +155,7 @@ impl LocalCluster {
             Some(record) => matching(record, &options, &folder)?,
             None => new_record(&options)?,
         };
+        let ports = record.hold_ports();
         let credentials = match record.secure {
             true => {
                 let nodes = record.members.iter().map(|member| member.node);
@@ -164,6 +167,7 @@ impl LocalCluster {
         let cluster = LocalCluster {
             processes: record.members.iter().map(|_| None).collect(),
             record,
+            ports,
             options,
             credentials,
             binary,
@@ -223,6 +227,7 @@ impl LocalCluster {
     /// Starts one more node and returns its number. It waits to be admitted: see [`LocalCluster::object`].
     pub fn add_node(&mut self) -> Result<u32, LocalError> {
         let node = self.record.join()?;
+        self.ports.extend(self.record.hold_ports());
         if self.credentials.is_some() {
             Credentials::make(&self.folder, &self.record.cluster, std::iter::once(node))?;
         }

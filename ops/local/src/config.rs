@@ -6,6 +6,7 @@ use super::surroundings::Surroundings;
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use tokio::net::TcpSocket;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Member {
@@ -94,6 +95,17 @@ impl Record {
         let [api, peer, http, panda] = [0, 1, 2, 3].map(|at: usize| ports[at].to_string());
         self.members.push(Member { node, api, peer, http, panda, zone: format!("zone-{node}"), joined: true });
         Ok(node)
+    }
+
+    /// Keeps the system from giving these ports to others while their nodes are down. Nodes can still listen on them, because these
+    /// sockets never do. If a port is taken already, its node will say so.
+    pub fn hold_ports(&self) -> Vec<TcpSocket> {
+        let hold = |address: &String| {
+            let socket = TcpSocket::new_v4().ok()?;
+            socket.set_reuseaddr(true).ok()?;
+            socket.bind(address.parse().ok()?).ok().map(|()| socket)
+        };
+        self.members.iter().flat_map(|m| [&m.api, &m.peer, &m.http, &m.panda]).filter_map(hold).collect()
     }
 
     fn path(folder: &Path) -> PathBuf {
@@ -236,6 +248,18 @@ mod tests {
         let keys: Vec<_> = members[2].as_table().unwrap().keys().map(String::as_str).collect();
         assert_eq!(members.len(), 3);
         assert_eq!(keys.into_iter().collect::<BTreeSet<_>>(), ["api", "http", "node", "peer", "zone"].into());
+    }
+
+    #[test]
+    fn a_held_port_is_only_for_its_node() {
+        let record = Record::new("here", 1, 1, 1, false).unwrap();
+        let (held, api) = (record.hold_ports(), record.members[0].api.parse().unwrap());
+        assert_eq!(held.len(), 4);
+        assert!(TcpSocket::new_v4().unwrap().bind(api).is_err(), "the system counts it as taken");
+        for _restart in 0..2 {
+            assert!(std::net::TcpStream::connect(api).is_err());
+            let _node = TcpListener::bind(api).unwrap();
+        }
     }
 
     #[test]

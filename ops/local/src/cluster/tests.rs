@@ -67,6 +67,7 @@ async fn a_start_is_repeated_when_a_port_is_taken() {
 async fn nodes_are_killed_stopped_paused_and_started_again() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = LocalCluster {
+        ports: Vec::new(),
         processes: (0..3).map(|_| None).collect(),
         record: Record::new("test", 3, 6, 3, false).unwrap(),
         options: LocalOptions::default(),
