@@ -53,7 +53,7 @@ use tracing_subscriber::EnvFilter;
 
 /// The generator shares its cores with the servers, so it should take little of them.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// RabbitMQ's client logs an error when it asks whether a queue exists and it does not.
 const LOG: &str = "warn,lapin=off";

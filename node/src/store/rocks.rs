@@ -165,6 +165,8 @@ fn table_options(shared: &SharedOptions, cache: &Cache, point_reads: bool) -> Op
     options.set_block_based_table_factory(&table);
     options.set_write_buffer_size(shared.write_buffer_bytes);
     options.set_max_write_buffer_number(4);
+    // Each memtable takes a block with its first record, and most stay small.
+    options.set_arena_block_size(128 << 10);
     options.set_compression_type(DBCompressionType::Lz4);
     never_stall(&mut options);
     options
