@@ -3,25 +3,49 @@
 
 use bytes::{Buf, BytesMut};
 use std::io::{self, IoSlice};
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-/// A flush that directly follows a write is put off until the next flush or read, for which the task is woken. So the owner
-/// must flush or read whenever it is polled, as `h2` does.
+/// Puts off a flush until the other tasks that are ready have run, because they may have frames too. Then the task is woken, so
+/// the owner must flush or read whenever it is polled, as `h2` does.
 pub struct Corked<IO> {
     io: IO,
     waiting: BytesMut,
     bytes_max: usize,
-    /// There was a write since the last flush.
-    fresh: bool,
+    /// The flush that was put off.
+    later: Option<Arc<Later>>,
+}
+
+/// Tells the wake-up for a flush from those for more frames.
+struct Later {
+    due: AtomicBool,
+    task: Waker,
+}
+
+impl Later {
+    fn begin(task: &Waker) -> Arc<Later> {
+        let later = Arc::new(Later { due: AtomicBool::new(false), task: task.clone() });
+        // Unlike a task that wakes itself, one that yields is not stolen by an idle thread at once.
+        let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&later.clone().into()));
+        later
+    }
+}
+
+impl Wake for Later {
+    fn wake(self: Arc<Self>) {
+        self.due.store(true, Ordering::Release);
+        self.task.wake_by_ref();
+    }
 }
 
 impl<IO: AsyncWrite + Unpin> Corked<IO> {
     /// At most `bytes_max` wait, and larger writes are not copied. An idle connection has no buffer.
     pub fn new(io: IO, bytes_max: usize) -> Self {
-        Corked { io, waiting: BytesMut::new(), bytes_max, fresh: false }
+        Corked { io, waiting: BytesMut::new(), bytes_max, later: None }
     }
 
     fn drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -31,11 +55,18 @@ impl<IO: AsyncWrite + Unpin> Corked<IO> {
                 written => self.waiting.advance(written),
             }
         }
-        self.waiting = BytesMut::new();
+        (self.waiting, self.later) = (BytesMut::new(), None);
         Poll::Ready(Ok(()))
     }
 
     fn flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.waiting.is_empty() {
+            let later = self.later.get_or_insert_with(|| Later::begin(context.waker()));
+            // If another task owns the connection now, the wake-up would not reach it.
+            if !later.due.load(Ordering::Acquire) && later.task.will_wake(context.waker()) {
+                return Poll::Ready(Ok(()));
+            }
+        }
         ready!(self.drain(context))?;
         Pin::new(&mut self.io).poll_flush(context)
     }
@@ -55,8 +86,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Corked<IO> {
         if self.waiting.len() + bytes > self.bytes_max {
             ready!(self.drain(context))?;
         }
-        self.fresh = bytes <= self.bytes_max;
-        if !self.fresh {
+        if bytes > self.bytes_max {
             return Pin::new(&mut self.io).poll_write_vectored(context, parts);
         }
         if self.waiting.is_empty() {
@@ -71,10 +101,6 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Corked<IO> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if std::mem::take(&mut self.fresh) {
-            context.waker().wake_by_ref();
-            return Poll::Ready(Ok(()));
-        }
         self.flush(context)
     }
 
@@ -115,7 +141,7 @@ mod tests {
     const BYTES_MAX: usize = 16 << 10;
 
     #[tokio::test]
-    async fn frames_leave_together_when_the_owner_has_no_more() {
+    async fn frames_leave_together_when_other_tasks_have_run() {
         let (near, mut far) = duplex(1_024);
         let (mut near, mut buffer) = (Corked::new(near, BYTES_MAX), [0; 64]);
         for by_read in [false, true] {
@@ -123,14 +149,30 @@ mod tests {
                 near.write_all(frame).await.unwrap();
                 AsyncWriteExt::flush(&mut near).await.unwrap();
             }
+            assert!(futures::poll!(pin!(near.read(&mut buffer))).is_pending());
             assert!(far.read(&mut buffer).now_or_never().is_none());
+            tokio::task::yield_now().await;
             match by_read {
-                true => assert!(near.read(&mut buffer).now_or_never().is_none()),
+                true => assert!(futures::poll!(pin!(near.read(&mut buffer))).is_pending()),
                 false => AsyncWriteExt::flush(&mut near).await.unwrap(),
             }
             assert_eq!(far.read(&mut buffer).await.unwrap(), 4);
             assert_eq!(near.waiting.capacity(), 0);
         }
+    }
+
+    #[tokio::test]
+    async fn a_task_that_only_waits_for_the_answer_is_woken_to_flush() {
+        let (near, mut far) = duplex(1_024);
+        let asking = tokio::spawn(async move {
+            let mut near = Corked::new(near, BYTES_MAX);
+            near.write_u8(1).await.unwrap();
+            AsyncWriteExt::flush(&mut near).await.unwrap();
+            near.read_u8().await.unwrap()
+        });
+        assert_eq!(far.read_u8().await.unwrap(), 1);
+        far.write_u8(2).await.unwrap();
+        assert_eq!(asking.await.unwrap(), 2);
     }
 
     #[tokio::test]

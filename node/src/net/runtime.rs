@@ -97,11 +97,14 @@ fn run(
     began: watch::Sender<Option<Instant>>,
 ) {
     let mut next = async || {
-        tokio::select! {
+        let call = tokio::select! {
             biased;
             call = calls.recv() => call,
             _ = &mut stopped => None,
-        }
+        };
+        // Connections that have put off a flush must not wait for the call.
+        tokio::task::yield_now().await;
+        call
     };
     while let Some(call) = runtime.block_on(next()) {
         began.send_replace(Some(Instant::now()));

@@ -308,11 +308,11 @@ impl Link {
                 continue;
             }
             tokio::select! {
-                            // Other tasks may be about to send something too.
-                            () = self.wake.notified() => tokio::task::yield_now().await,
-                            // A little late, because a ping that leaves with hints needs no wake-up of its own.
-            () = sleep_until(ping_at + PEER_PING_INTERVAL * 2 / 5) => {}
-                        }
+                // Other tasks may be about to send something too.
+                () = self.wake.notified() => tokio::task::yield_now().await,
+                // A little late, because a ping that leaves with hints needs no wake-up of its own.
+                () = sleep_until(ping_at + PEER_PING_INTERVAL * 2 / 5) => {}
+            }
         }
     }
 

@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsStream;
 
 /// Small answers to one connection share a write of up to this size.
-const WRITE_BYTES: usize = 16 << 10;
+const WRITE_BYTES: usize = 32 << 10;
 
 /// Concurrent handshakes at a port, about 40 KiB each. Further connections wait in the system's queue.
 const GREETINGS_MAX: usize = 1_024;
