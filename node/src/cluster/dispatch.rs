@@ -1,11 +1,10 @@
 //! Answers lease requests: chooses a queue and a shard, and waits until there is work. The shard's log decides who gets
 //! a job.
 //!
-//! Queues are tried in the order in which the worker names them. Of the shards with work, one whose best job has the best
-//! share and priority is asked: preferably one led here, because that saves a hop, unless another one drawn at random has
-//! more than twice as many jobs. Every other request goes where somebody waits who runs far less than those who wait in other
-//! shards. Some requests go to any shard, so that none is passed over for ever, and take jobs by age alone. Within a
-//! shard the order is share and priority, then users take turns ([`moso_queue::ready`]).
+//! Queues are tried in the order in which the worker names them, and shards as [`choice`] says. Within a shard the order is share
+//! and priority, then users take turns ([`moso_queue::ready`]).
+
+mod choice;
 
 use crate::cluster::hints::hint;
 use crate::cluster::router::Router;
@@ -17,6 +16,7 @@ use crate::directory::{Directory, ShardSlot};
 use crate::model::calls::{LeaseAsk, call, pack, unpack};
 use crate::model::hints::QueueHint;
 use crate::shards::local::COMMAND_TIMEOUT;
+use choice::{Candidate, Demand, Draw, choose, merge};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use moso_proto::v1::Resources;
 use moso_proto::{Code, JobId, TaskId, setting, v1};
@@ -24,8 +24,6 @@ use moso_queue::Fault;
 use moso_queue::filter::WorkerOffer;
 use prost::Message as _;
 use rand::Rng;
-use rand::seq::IteratorRandom;
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::pin::pin;
@@ -36,9 +34,6 @@ use tokio::time::Instant;
 
 /// Shards on other nodes asked for one request and queue. Those led here are not limited.
 const SHARDS_ASKED: usize = 3;
-/// One choice in this many is an even draw among the best shards. Otherwise a shard with few jobs on another node would
-/// starve as long as those led here have work.
-const EVEN_ONE_IN: u32 = 16;
 /// Queues and pools for which a request waits where shards look when they get a job.
 const QUEUES_STOOD: usize = 16;
 /// Shortest pause of a request that found work, but none that fits its worker.
@@ -60,8 +55,6 @@ pub struct Ask {
     pub offer: WorkerOffer,
     /// What all leased jobs together may need.
     pub total: Resources,
-    /// What the worker offers while it runs no jobs.
-    pub capacity: WorkerOffer,
     /// Only jobs of this task.
     pub task: Option<TaskId>,
     pub session: u64,
@@ -82,26 +75,15 @@ impl Ask {
             task: self.task.map(TaskId::seq),
             session: self.session,
             request: self.request,
-            worker: self.worker.to_string(),
+            worker: self.worker.clone(),
             offer: (&self.offer).into(),
         }
     }
 }
 
-/// A shard that may have work.
-#[derive(Clone, Copy)]
-pub(super) struct Candidate {
-    shard: u16,
-    leader: u32,
-    pub ready: u64,
-    /// See [`crate::model::hints::place_of`].
-    pub place: i32,
-    /// See [`Turn::size`](crate::model::hints::Turn::size); 0: new, or as in the other shards.
-    size: u8,
-}
-
 pub struct Dispatcher {
     router: Arc<Router>,
+    demand: Demand,
 }
 
 /// Leases on their way to a worker. If this is dropped before they are [delivered](Leases::delivered), they go back to
@@ -130,7 +112,7 @@ struct Look {
 
 impl Dispatcher {
     pub fn new(router: Arc<Router>) -> Self {
-        Dispatcher { router }
+        Dispatcher { router, demand: Demand::default() }
     }
 
     pub(super) fn router(&self) -> &Router {
@@ -145,9 +127,8 @@ impl Dispatcher {
     /// `gone` completes when the caller has lost interest: that ends the wait, but not an attempt in progress.
     pub async fn lease(&self, ask: &Ask, gone: impl Future<Output = ()>) -> Result<Leased, Fault> {
         let deadline = Instant::now() + ask.wait;
-        self.offered(&ask.queues, &ask.capacity);
         // A request that finds work at once needs no place to wait, and has no wake-up to pass on.
-        if ask.queues.iter().any(|&queue| self.has_work_in(queue)) {
+        if ask.task.is_none() {
             let Look { leased, .. } = self.try_once(ask).await?;
             if !leased.leases.is_empty() || leased.unsettled || ask.wait.is_zero() {
                 return Ok(leased);
@@ -207,7 +188,7 @@ impl Dispatcher {
         }
     }
 
-    /// Waits for a job that a shard led here gives together with its submission.
+    /// Waits for jobs that a shard led here gives together with their submission.
     fn stand(&self, ask: &Ask, places: &[(u32, Place)]) -> Option<Standing<'_>> {
         if ask.task.is_some() || places.len() > QUEUES_STOOD {
             return None;
@@ -281,19 +262,28 @@ impl Dispatcher {
                 }
                 continue;
             }
-            let by_age = rand::rng().random_range(0..100) < meta.setting(&setting::SLOPPY_DISPATCH_PERCENT);
             let mut candidates = self.candidates(&self.sources(number));
-            look.unfit |= !candidates.is_empty();
-            let mut asked = 0;
+            if candidates.is_empty() {
+                continue;
+            }
+            look.unfit = true;
+            let by_age = rand::rng().random_range(0..100) < meta.setting(&setting::SLOPPY_DISPATCH_PERCENT);
+            let now_ms = self.directory().clock.mono_ms();
+            let (slack, mut asked) = (self.demand.lately(number, now_ms), 0);
             while asked < SHARDS_ASKED {
                 // The last one may be any shard: if the best have nothing that fits, the others must have their turn.
-                let any = by_age || asked + 1 == SHARDS_ASKED;
-                let Some(candidate) = choose(&mut candidates, self.directory().node, any) else { break };
+                let draw = match by_age {
+                    _ if asked + 1 == SHARDS_ASKED => Draw::Any,
+                    true => Draw::ByAge,
+                    false => Draw::Best,
+                };
+                let Some(candidate) = choose(&mut candidates, self.directory().node, draw, slack) else { break };
                 if candidate.leader != self.directory().node {
                     asked += 1;
                 }
                 let leases = self.ask_shard(candidate.shard, number, by_age, ask).await;
                 if look.found(leases)? {
+                    self.demand.note(number, look.leased.leases.len(), now_ms);
                     return Ok(look);
                 }
             }
@@ -475,46 +465,6 @@ fn shard_of(task: TaskId, directory: &Directory) -> Result<u16, Fault> {
 fn unfit_pause(waiting: usize) -> Duration {
     let each = UNFIT_PAUSE_EACH.saturating_mul(u32::try_from(waiting).unwrap_or(u32::MAX));
     each.clamp(UNFIT_PAUSE, UNFIT_PAUSE_MAX)
-}
-
-/// Makes one candidate of those with the same shard.
-fn merge(candidates: &mut Vec<Candidate>) {
-    candidates.sort_unstable_by_key(|candidate| candidate.shard);
-    candidates.dedup_by(|next, first| {
-        let same = next.shard == first.shard;
-        if same {
-            let order = |candidate: &Candidate| (candidate.place, Reverse(candidate.size));
-            let better = if order(next) > order(first) { *next } else { *first };
-            *first = Candidate { ready: first.ready + next.ready, ..better };
-        }
-        same
-    });
-}
-
-/// Removes and returns a candidate: any of them if `any`, else one whose best job comes first.
-fn choose(candidates: &mut Vec<Candidate>, node: u32, any: bool) -> Option<Candidate> {
-    let mut rng = rand::rng();
-    // Only every other time, or others would starve beside many short jobs.
-    let by_turn = rng.random_ratio(1, 2);
-    let order = |c: &Candidate| (c.place, Reverse(if by_turn { c.size } else { 0 }));
-    let top = candidates.iter().map(order).max()?;
-    let even = rng.random_ratio(1, EVEN_ONE_IN);
-    let mut draw = |eligible: &dyn Fn(&Candidate) -> bool| {
-        let eligible = candidates.iter().enumerate().filter(|(_, c)| eligible(c));
-        eligible.map(|(at, c)| (at, c.ready)).choose(&mut rng)
-    };
-    let best = |c: &Candidate| any || order(c) == top;
-    if any || even {
-        return draw(&best).map(|(at, _)| candidates.swap_remove(at));
-    }
-    // For a job led here, both the lease and the result save a hop.
-    let here = draw(&|c| best(c) && c.leader == node);
-    let other = [draw(&best), draw(&best)].into_iter().flatten().max_by_key(|&(_, ready)| ready);
-    let chosen = match (here, other) {
-        (Some(here), Some(other)) if other.1 <= here.1.saturating_mul(2) => Some(here),
-        (_, other) => other,
-    };
-    chosen.map(|(at, _)| candidates.swap_remove(at))
 }
 
 #[cfg(test)]

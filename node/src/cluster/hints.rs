@@ -295,7 +295,7 @@ pub async fn run(directory: Arc<Directory>, peers: Arc<Peers>, node: impl Fn() -
         let (now, changed) = (Instant::now(), directory.news.take());
         let everything = changed.is_none();
         let frame = match changed.filter(|_| now < all_at) {
-            Some(changed) if changed.is_empty() => None,
+            Some(changed) if changed.is_empty() || directory.hints.load().is_empty() => None,
             Some(changed) => Some(HintFrame::Work(collect_news(&directory, changed))),
             None => {
                 let hints = reports.next(&directory, &peers, &node, everything);

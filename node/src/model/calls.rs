@@ -8,6 +8,7 @@ use moso_queue::filter::WorkerOffer;
 use moso_queue::job::Used;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct LeaseAsk {
@@ -19,7 +20,7 @@ pub struct LeaseAsk {
     pub session: u64,
     /// Number of the session's request; it wraps around.
     pub request: u32,
-    pub worker: String,
+    pub worker: Arc<str>,
     pub offer: Offer,
 }
 

@@ -65,10 +65,10 @@ fn divided(counts: ClassCounts, meta: &MetaView, now_ms: u64) -> ClassCounts {
 
 /// Leases jobs of as many shards as it takes: one lease request brings those of a single shard.
 async fn lease(dispatcher: &Dispatcher, request: LeaseRequest) -> Result<Leases, Fault> {
+    dispatcher.offered(&[request.queue], &request.offer);
     let mut ask = Ask {
         queues: vec![request.queue],
         max: request.max,
-        capacity: request.offer.clone(),
         offer: request.offer,
         total: Resources::default(),
         task: request.task,

@@ -165,7 +165,7 @@ pub fn wish(directory: &Directory, ask: LeaseAsk, total: Resources) -> Option<(W
     let sources = meta.sources(queue.id, now_ms);
     let to = LeaseFor {
         session: ask.session,
-        worker: ask.worker.into(),
+        worker: ask.worker,
         ttl_ms: queue.queue.lease_ttl_ms,
         request: ask.request,
         total,

@@ -64,11 +64,15 @@ pub(super) fn worker(data: &[u8]) {
         lease.tags.iter().for_each(|tag| _ = fault(check::name("a tag", tag)));
         _ = fault(check::name("owner", &lease.owner));
     }
-    let results: Vec<_> = frame.results.into_iter().filter_map(|result| fault(frames::read(result))).collect();
+    let results: Vec<_> = frame
+        .results
+        .into_iter()
+        .filter_map(|result| Some((result.job_id as u16 % 3, fault(frames::read(result))?)))
+        .collect();
     let read = results.len();
     let parts = frames::split(results);
-    assert_eq!(parts.iter().map(Vec::len).sum::<usize>(), read, "a result is lost");
-    for results in parts {
+    assert_eq!(parts.iter().map(|(_, part)| part.len()).sum::<usize>(), read, "a result is lost");
+    for (_, results) in parts {
         assert!(!results.is_empty());
         let command = Command::Results { session: 7, results };
         let bytes = command.to_bytes();

@@ -296,7 +296,7 @@ impl MetaView {
 
     /// The share of jobs that name none: the owner's, or else that of the group, the label or everybody. Empty: none.
     pub fn share_of(&self, owner: &str, group: &str, label: &str) -> &str {
-        let names = [owner, &format!("group:{group}"), &format!("label:{label}")];
+        let names = [owner, &["group:", group].concat(), &["label:", label].concat()];
         let own = names.into_iter().filter_map(|name| Some(&self.users.by_name.get(name)?.user));
         let named = own.chain([&self.user_default]).map(|user| user.share.as_str());
         named.into_iter().find(|share| !share.is_empty() && self.share(share).is_some()).unwrap_or_default()

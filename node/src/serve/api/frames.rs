@@ -12,25 +12,26 @@ use moso_queue::job::{Report, Used};
 use moso_queue::limits::{ERRORS_MAX, OUTPUT_BYTES_MAX, TEXT_BYTES_MAX};
 use std::collections::BTreeMap;
 
-/// Splits results into parts, each small enough for one command.
-pub fn split(results: Vec<JobResult>) -> Vec<Vec<JobResult>> {
+/// Splits results by shard, into parts that are each small enough for one command.
+pub fn split(mut results: Vec<(u16, JobResult)>) -> Vec<(u16, Vec<JobResult>)> {
     let size = |r: &JobResult| {
         let report = r.report.as_ref();
         64 + report.map_or(0, |r| {
             r.output.len() + r.details.len() + r.errors.iter().map(|(a, _, b)| a.len() + b.len() + 8).sum::<usize>()
         })
     };
-    let mut parts: Vec<Vec<JobResult>> = Vec::new();
+    results.sort_by_key(|(shard, _)| *shard);
+    let mut parts: Vec<(u16, Vec<JobResult>)> = Vec::new();
     let mut bytes = 0;
-    for result in results {
+    for (shard, result) in results {
         let more = size(&result);
-        match parts.last_mut().filter(|_| bytes + more <= RESULTS_BYTES_MAX) {
-            Some(part) => {
+        match parts.last_mut().filter(|(of, _)| *of == shard && bytes + more <= RESULTS_BYTES_MAX) {
+            Some((_, part)) => {
                 part.push(result);
                 bytes += more;
             }
             None => {
-                parts.push(vec![result]);
+                parts.push((shard, vec![result]));
                 bytes = more;
             }
         }
@@ -229,10 +230,13 @@ mod tests {
             report: Some(Box::new(Report { output: vec![0; bytes].into(), ..Report::default() })),
             then: None,
         };
-        let parts = split((0..1_000).map(|seq| result(seq, 4_096)).collect());
-        assert!(parts.len() > 3 && parts.iter().all(|part| part.len() * 4_096 <= RESULTS_BYTES_MAX));
-        assert!(parts.concat().iter().map(|r| r.seq).eq(0..1_000));
-        assert_eq!(split(vec![result(1, RESULTS_BYTES_MAX + 1)]).len(), 1);
+        let parts = split((0..1_000).map(|seq| (seq as u16 % 2, result(seq, 4_096))).collect());
+        assert!(parts.len() > 3 && parts.iter().all(|(_, part)| part.len() * 4_096 <= RESULTS_BYTES_MAX));
+        let sent = parts.iter().flat_map(|(shard, part)| part.iter().map(|r| (*shard, r.seq)));
+        assert!(
+            sent.eq([0, 1].into_iter().flat_map(|shard| (shard..1_000).step_by(2).map(move |seq| (shard as u16, seq))))
+        );
+        assert_eq!(split(vec![(1, result(1, RESULTS_BYTES_MAX + 1))]).len(), 1);
         assert!(split(Vec::new()).is_empty());
     }
 }

@@ -10,6 +10,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::rights::Principal;
+use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -41,6 +42,7 @@ pub async fn serve(
     let mut out = v1::SubmitAnswers::default();
     // Since when answers have been waiting for the client.
     let mut since = Instant::now();
+    let (mut closed, mut stop) = (pin!(send.closed()), pin!(stops(&mut stopping)));
     loop {
         let waiting = !out.answers.is_empty();
         if !waiting {
@@ -48,8 +50,8 @@ pub async fn serve(
         }
         tokio::select! {
             // Submissions under way may still succeed. The client repeats them, which is safe.
-            () = send.closed() => return,
-            () = stops(&mut stopping), if reading => reading = false,
+            () = &mut closed => return,
+            () = &mut stop, if reading => reading = false,
             frame = inbound.message(), if reading && out.answers.len() < ANSWERS_MAX => match frame {
                 Ok(Some(frame)) if frame.submissions.len() > FRAME_SUBMISSIONS_MAX => {
                     let fault = invalid(format!("at most {FRAME_SUBMISSIONS_MAX} submissions in one frame"));

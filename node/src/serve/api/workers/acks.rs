@@ -2,10 +2,9 @@
 
 use crate::serve::api::frames::merge;
 use moso_proto::v1;
-use std::pin::Pin;
 use std::time::Duration;
 use tokio::sync::oneshot::{self, error::TryRecvError};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, sleep_until};
 
 /// Longest wait, for a lease whose shard does not answer.
 const HOLD_MAX: Duration = Duration::from_millis(20);
@@ -16,12 +15,13 @@ pub type Serving = oneshot::Sender<()>;
 pub struct HeldAcks {
     acks: Option<v1::ResultAck>,
     serving: Option<oneshot::Receiver<()>>,
-    timer: Pin<Box<Sleep>>,
+    /// When what is held must leave.
+    until: Instant,
 }
 
 impl HeldAcks {
     pub fn new() -> HeldAcks {
-        HeldAcks { acks: None, serving: None, timer: Box::pin(sleep(Duration::ZERO)) }
+        HeldAcks { acks: None, serving: None, until: Instant::now() }
     }
 
     /// Holds acknowledgements until the result is dropped.
@@ -35,8 +35,9 @@ impl HeldAcks {
     pub async fn due(&mut self) {
         let (Some(_), Some(ended)) = (&self.acks, &mut self.serving) else { return std::future::pending().await };
         tokio::select! {
+            biased;
             _ = ended => {}
-            () = &mut self.timer => {}
+            () = sleep_until(self.until) => {}
         }
         self.serving = None;
     }
@@ -52,7 +53,7 @@ impl HeldAcks {
             self.serving.take_if(|ended| ended.try_recv() != Err(TryRecvError::Empty));
             if plain && more && self.serving.is_some() {
                 if !held {
-                    self.timer.as_mut().reset(Instant::now() + HOLD_MAX);
+                    self.until = Instant::now() + HOLD_MAX;
                 }
                 self.acks = results;
                 return None;

@@ -2,10 +2,11 @@
 
 use crate::model::limits::STREAM_WINDOW_BYTES;
 use crate::serve::gate::{Gate, Held, Reason, share};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use moso_proto::{MESSAGE_BYTES_MAX, v1};
 use moso_queue::Fault;
-use std::pin::Pin;
 
 /// Frames of a session that are processed at once. Beyond this, its stream is not read.
 const FRAMES_MAX: usize = 64;
@@ -13,14 +14,11 @@ const FRAMES_MAX: usize = 64;
 /// at most this much of the node's memory and one frame more.
 const FRAMES_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 
-/// The work that a part of a frame causes, and its reply.
-pub type Part<T = v1::NodeFrame> = Pin<Box<dyn Future<Output = T> + Send>>;
-
 /// A session's frames in progress.
 #[derive(Default)]
 pub struct InProgress {
     /// Each returns its size in the frame, bytes.
-    pub parts: FuturesUnordered<Part<(v1::NodeFrame, usize)>>,
+    pub parts: FuturesUnordered<BoxFuture<'static, (v1::NodeFrame, usize)>>,
     bytes: usize,
     /// Memory for `parts`, both as received and as commands.
     held: Held,
@@ -29,9 +27,10 @@ pub struct InProgress {
 }
 
 impl InProgress {
-    pub fn push(&mut self, part: Part, bytes: usize) {
+    /// Adds the work that a part of a frame causes.
+    pub fn push(&mut self, part: impl Future<Output = v1::NodeFrame> + Send + 'static, bytes: usize) {
         self.bytes += bytes;
-        self.parts.push(Box::pin(async move { (part.await, bytes) }));
+        self.parts.push(Box::pin(part.map(move |reply| (reply, bytes))));
     }
 
     pub async fn next(&mut self) -> Option<v1::NodeFrame> {

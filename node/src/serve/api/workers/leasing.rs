@@ -1,0 +1,244 @@
+//! The lease requests of a session. The session's own task runs them, because a task for each would cost more than the lease.
+
+use super::Session;
+use super::acks::Serving;
+use super::woken::Woken;
+use crate::cluster::dispatch::{Ask, Leased, Leases};
+use crate::cluster::router::unknown;
+use crate::serve::api::check;
+use crate::serve::api::frames::fault_of;
+use crate::serve::status::invalid;
+use futures::future::BoxFuture;
+use moso_proto::object::kind;
+use moso_proto::pool::is_pool;
+use moso_proto::{Code, TaskId, v1};
+use moso_queue::Fault;
+use moso_queue::filter::WorkerOffer;
+use moso_queue::limits::{LEASE_JOBS_MAX, TAGS_MAX};
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, Semaphore, oneshot};
+
+/// Lease requests of a session that have not ended. One of them is active, and those that it replaced are ending.
+const LEASINGS_MAX: usize = 64;
+/// Longest wait of a lease request.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Queues in one lease request.
+const QUEUES_MAX: usize = 1_000;
+/// A request that repeats the last one is checked again after this time, ms. That also renews the worker's offer.
+const CHECKED_MS: u64 = 1_000;
+
+/// The reply to a lease request, with the leases apart.
+type Answer = (v1::LeaseReply, Leases);
+
+/// What the requests of a session share.
+pub struct Requests {
+    /// Locked by the active request, so that it begins only after those that it replaced have ended.
+    last: Mutex<Option<Checked>>,
+    places: Semaphore,
+}
+
+impl Default for Requests {
+    fn default() -> Self {
+        Requests { last: Mutex::default(), places: Semaphore::new(LEASINGS_MAX) }
+    }
+}
+
+/// Most workers ask for the same again and again.
+struct Checked {
+    /// Without its number.
+    request: v1::LeaseRequest,
+    ask: Ask,
+    /// Of the cluster's objects.
+    version: u64,
+    at_ms: u64,
+}
+
+/// The request whose answer the worker waits for.
+pub struct Leasing {
+    /// The request stops waiting for work when the sender is dropped.
+    active: Option<(BoxFuture<'static, Answer>, oneshot::Sender<()>)>,
+    woken: Woken,
+}
+
+impl Leasing {
+    pub fn new(woken: Woken) -> Leasing {
+        Leasing { active: None, woken }
+    }
+
+    /// Replaces the previous request.
+    pub fn begin(&mut self, session: Arc<Session>, request: v1::LeaseRequest, serving: Serving) -> Result<(), Fault> {
+        self.end();
+        if session.requests.places.available_permits() == 0 {
+            let text = format!("more than {LEASINGS_MAX} lease requests replace each other");
+            return Err(Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, text) });
+        }
+        let (wanted, replaced) = oneshot::channel();
+        let future = Box::pin(async move {
+            let request_id = request.request_id;
+            let (Leased { leases, unsettled }, fault) = match session.lease(request, serving, replaced).await {
+                Ok(leased) => (leased, None),
+                Err(fault) => (Leased::default(), Some(fault_of(&fault))),
+            };
+            (v1::LeaseReply { request_id, fault, unsettled, ..v1::LeaseReply::default() }, leases)
+        });
+        self.active = Some((future, wanted));
+        self.woken.set();
+        Ok(())
+    }
+
+    /// Ends the request. An attempt in progress completes in the background, and its leases go back.
+    pub fn end(&mut self) {
+        let Some((mut future, wanted)) = self.active.take() else { return };
+        drop(wanted);
+        // Polled once more, so that it keeps its turn before the next request.
+        if self.woken.force(|context| future.as_mut().poll(context)).is_pending() {
+            tokio::spawn(future);
+        }
+    }
+
+    /// Lets the request go on while the session waits for something else. It may have been woken for work that others wait for.
+    pub fn detach(&mut self) {
+        self.active = self.active.take().map(|(future, wanted)| {
+            let task = tokio::spawn(future);
+            let answer: BoxFuture<'static, Answer> = Box::pin(async move {
+                match task.await {
+                    Ok(answer) => answer,
+                    // The node is stopping.
+                    Err(_) => std::future::pending().await,
+                }
+            });
+            (answer, wanted)
+        });
+        self.woken.set();
+    }
+
+    /// Never ready without a request.
+    pub fn poll(&mut self) -> Poll<Answer> {
+        let Some((future, _)) = &mut self.active else { return Poll::Pending };
+        let answer = ready!(self.woken.poll(|context| future.as_mut().poll(context)));
+        self.active = None;
+        Poll::Ready(answer)
+    }
+}
+
+impl Drop for Leasing {
+    fn drop(&mut self) {
+        // Not polled here, because the runtime may be shutting down.
+        if let (Some((future, wanted)), Ok(runtime)) = (self.active.take(), Handle::try_current()) {
+            drop(wanted);
+            runtime.spawn(future);
+        }
+    }
+}
+
+impl Session {
+    /// Leases jobs, once earlier requests have ended.
+    async fn lease(
+        &self,
+        mut request: v1::LeaseRequest,
+        serving: Serving,
+        mut replaced: oneshot::Receiver<()>,
+    ) -> Result<Leased, Fault> {
+        // There is one: the session has checked that, and polls each request before it begins the next.
+        let _place = self.requests.places.try_acquire();
+        let mut last = self.requests.last.lock().await;
+        if replaced.try_recv() == Err(oneshot::error::TryRecvError::Closed) {
+            return Ok(Leased::default());
+        }
+        self.api.guard.still_welcome(&self.who)?;
+        let number = std::mem::take(&mut request.request_id) as u32;
+        let directory = &self.api.router.directory;
+        let (version, at_ms) = (directory.meta.load().version(), directory.clock.mono_ms());
+        last.take_if(|last| last.version != version || at_ms >= last.at_ms + CHECKED_MS || last.request != request);
+        let checked = match &mut *last {
+            Some(checked) => checked,
+            none => none.insert(Checked { ask: Box::pin(self.check(&request)).await?, request, version, at_ms }),
+        };
+        checked.ask.request = number;
+        // Polled only while the request waits for work.
+        let gone = async {
+            drop(serving);
+            let _ = replaced.await;
+        };
+        self.api.dispatcher.lease(&checked.ask, gone).await
+    }
+
+    async fn check(&self, request: &v1::LeaseRequest) -> Result<Ask, Fault> {
+        if request.queues.is_empty() {
+            return Err(invalid("a lease request must name at least one queue"));
+        }
+        if request.queues.len() > QUEUES_MAX || request.tags.len() > TAGS_MAX {
+            return Err(Fault::new(
+                Code::TooLarge,
+                format!("at most {QUEUES_MAX} queues and {TAGS_MAX} tags in one lease request"),
+            ));
+        }
+        self.may_take(request)?;
+        let queues = self.queue_ids(&request.queues).await?;
+        if let Some(pool) = request.queues.iter().find(|queue| is_pool(queue)) {
+            return Err(invalid(format!("a worker belongs to queues, each with its own name, not to {pool:?}")));
+        }
+        let mut tags: Vec<Box<str>> =
+            request.tags.iter().map(|t| check::name("a tag", t).map(Box::from)).collect::<Result<_, _>>()?;
+        tags.sort_unstable();
+        let total = request.total.unwrap_or_default();
+        let each = v1::Resources { cores: request.cores, memory_mib: request.memory_mib, disk_mib: request.disk_mib };
+        let v1::Resources { cores, memory_mib, disk_mib } = each.least(total);
+        let offer = WorkerOffer {
+            cores,
+            memory_mib,
+            disk_mib,
+            remaining_s: request.remaining_s,
+            resource_type: check::name("resource_type", &request.resource_type)?.into(),
+            tags,
+            label: check::name("label", &request.label)?.into(),
+            owner: check::name("owner", &request.owner)?.into(),
+        };
+        let capacity = match request.capacity {
+            Some(v1::Resources { cores, memory_mib, disk_mib }) => {
+                WorkerOffer { cores, memory_mib, disk_mib, ..offer.clone() }
+            }
+            None => offer.clone(),
+        };
+        let room =
+            v1::Resources { cores: capacity.cores, memory_mib: capacity.memory_mib, disk_mib: capacity.disk_mib };
+        self.seen.wants(&queues, room);
+        self.api.dispatcher.offered(&queues, &capacity);
+        Ok(Ask {
+            queues,
+            max: (request.max_jobs as usize).min(LEASE_JOBS_MAX),
+            offer,
+            total,
+            task: (request.task_id != 0).then_some(TaskId(request.task_id)),
+            session: self.number,
+            request: 0,
+            worker: self.worker.clone(),
+            wait: Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX),
+        })
+    }
+
+    async fn queue_ids(&self, names: &[String]) -> Result<Vec<u32>, Fault> {
+        let meta = self.api.router.directory.meta.load_full();
+        if let Some(ids) = names.iter().map(|name| Some(meta.queue(name)?.id)).collect() {
+            return Ok(ids);
+        }
+        let named: Vec<_> = names.iter().map(|name| (kind::QUEUE, name.as_str())).collect();
+        let meta = self.api.router.meta_with(&named).await?;
+        names.iter().map(|name| meta.queue(name).map(|q| q.id).ok_or_else(|| unknown(kind::QUEUE, name))).collect()
+    }
+
+    /// Checks that the caller may take jobs from all requested queues.
+    fn may_take(&self, request: &v1::LeaseRequest) -> Result<(), Fault> {
+        let (guard, who) = (&self.api.guard, &self.who);
+        match request.queues.iter().find(|queue| !who.may_work(queue)) {
+            None => Ok(()),
+            Some(queue) => {
+                let text = format!("user {} may not take jobs from the queue {queue:?}", who.user);
+                Err(guard.forbid(who, "queue", text))
+            }
+        }
+    }
+}
