@@ -3,7 +3,7 @@
 use crate::common::{Cluster, refusal, report, result, take, task, until};
 use moso_client::proto::id::shard_of_submission;
 use moso_client::proto::object::{LIMIT, Queue, User, kind};
-use moso_client::v1::{LeaseRequest, ListRequest, Needs, Outcome, TaskSpec};
+use moso_client::v1::{JobSpec, LeaseRequest, ListRequest, Needs, Outcome, TaskSpec};
 use moso_client::{Code, JobOutcome, SessionOptions, Submission, Turn, Worker};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -98,6 +98,62 @@ async fn a_job_for_which_a_worker_waits_is_leased_with_its_submission() {
     let entries = shards().await.iter().map(|shard| shard.commit).sum::<u64>() - before;
     // A submission, a lease and a result would each be one. Now and then, no request waits yet.
     assert!(entries < JOBS * 3 - JOBS / 3, "{entries} entries for {JOBS} jobs");
+}
+
+#[tokio::test]
+async fn a_whole_task_for_which_a_worker_waits_is_leased_with_its_submission() {
+    const TASKS: usize = 30;
+    let cluster = Cluster::start().await;
+    cluster.queue("Q").await;
+    let leased = Arc::new(AtomicUsize::new(0));
+    for node in 0..3 {
+        let options = SessionOptions { worker: "w".into(), node: Some(node.into()) };
+        let (mut session, leased) = (cluster.client.session(options).await.unwrap(), leased.clone());
+        tokio::spawn(async move {
+            while let Ok(leases) = session.lease(&["Q"], 5, Duration::from_secs(30)).await {
+                leased.fetch_add(leases.len(), Ordering::SeqCst);
+            }
+        });
+    }
+    let shards = async || cluster.client.cluster().await.unwrap().shards;
+    let before: u64 = shards().await.iter().map(|shard| shard.commit).sum();
+    for tasks in 1..=TASKS {
+        cluster.client.submit(Submission::new(task("Q")).jobs(vec![JobSpec::default(); 5])).await.unwrap();
+        until("its jobs are leased", async || leased.load(Ordering::SeqCst) == 5 * tasks).await;
+    }
+    until("the nodes have counted them", async || {
+        shards().await.iter().map(|shard| shard.leased).sum::<u64>() == 5 * TASKS as u64
+    })
+    .await;
+    let entries = shards().await.iter().map(|shard| shard.commit).sum::<u64>() - before;
+    // A submission and a lease would each be one, and the cluster makes a few of its own at the start.
+    assert!(entries < 2 * TASKS as u64, "{entries} entries for {TASKS} tasks");
+}
+
+#[tokio::test]
+async fn only_the_last_of_requests_that_replace_each_other_counts() {
+    let cluster = Cluster::start().await;
+    cluster.queue("Q").await;
+    let mut session = cluster.client.session(SessionOptions::default()).await.unwrap();
+    let asking = |tag: &str| {
+        let (queues, tags) = (vec!["Q".to_owned()], vec![tag.to_owned()]);
+        let lease = Some(LeaseRequest { queues, tags, max_jobs: 2, wait_ms: 30_000, ..LeaseRequest::default() });
+        Turn { lease, ..Turn::default() }
+    };
+    for tag in ["arm", "gpu"] {
+        for offered in ["x86", "x86", "power"].repeat(7).into_iter().chain([tag]) {
+            session.turn(asking(offered)).await.unwrap();
+        }
+        let needs = Some(Needs { tags: vec![tag.to_owned()], ..Needs::default() });
+        let job = cluster.client.submit(Submission::new(TaskSpec { needs, ..task("Q") }).job("")).await.unwrap();
+        let reply = loop {
+            let reply = session.next().await.unwrap().lease;
+            if let Some(reply) = reply.filter(|reply| reply.request_id == session.request_id()) {
+                break reply;
+            }
+        };
+        assert_eq!(reply.leases.iter().map(|lease| lease.job_id).collect::<Vec<_>>(), [job.first_job_id], "{reply:?}");
+    }
 }
 
 #[tokio::test]

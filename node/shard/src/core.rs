@@ -96,6 +96,8 @@ pub struct Core<M: Machine, T> {
     batch_bytes: usize,
     /// An entry that Raft had no room for.
     stuck: Option<(Bytes, Vec<Option<T>>)>,
+    /// No later entry has a command of low priority. `None`: one is not proposed yet.
+    low_until: Option<u64>,
     /// Bytes of entries that were applied but not written to the store.
     unwritten_bytes: usize,
     /// The store was not ready for a write when last asked.
@@ -129,6 +131,7 @@ impl<M: Machine, T> Core<M, T> {
             batches: VecDeque::new(),
             batch_bytes: 0,
             stuck: None,
+            low_until: Some(0),
             unwritten_bytes: 0,
             writes_wait: false,
             gathers: false,
@@ -163,9 +166,9 @@ impl<M: Machine, T> Core<M, T> {
         !self.batches.is_empty()
     }
 
-    /// Whether all commands so far are applied.
-    pub fn is_settled(&self) -> bool {
-        self.pending.is_empty() && self.batches.is_empty() && self.stuck.is_none()
+    /// Whether a command of low priority is not applied yet.
+    pub(crate) fn has_low(&self) -> bool {
+        self.low_until.is_none_or(|index| index > self.applied.index)
     }
 
     /// Whether anything was applied since [`Core::take_write`]. The write may be delayed, because the log has the changes.
@@ -214,8 +217,10 @@ impl<M: Machine, T> Core<M, T> {
     /// # Errors
     /// Returns the waiter, and why the command was refused.
     pub fn command(&mut self, command: &[u8], waiter: T) -> Result<(), (Rejected, T)> {
-        match self.room(M::priority(command)) {
+        let priority = M::priority(command);
+        match self.room(priority) {
             Ok(()) => {
+                self.low_until = self.low_until.filter(|_| priority != Priority::Low);
                 self.gather(command.len(), Some(waiter), |entry| entry.push(command));
                 Ok(())
             }
@@ -301,6 +306,9 @@ impl<M: Machine, T> Core<M, T> {
                     break;
                 }
             }
+        }
+        if self.batches.is_empty() && self.stuck.is_none() {
+            self.low_until = self.low_until.or(proposed);
         }
         proposed
     }
@@ -410,7 +418,7 @@ impl<M: Machine, T> Core<M, T> {
         self.pending.abort_all();
         let stuck = self.stuck.take().map(|(_, waiters)| waiters).unwrap_or_default();
         let gathered = self.batches.drain(..).flat_map(|batch| batch.waiters);
-        self.batch_bytes = 0;
+        (self.batch_bytes, self.low_until) = (0, Some(0));
         out.answers.extend(stuck.into_iter().chain(gathered).flatten().map(|waiter| (waiter, Answer::Unknown)));
         self.serves = false;
         self.machine.follow();

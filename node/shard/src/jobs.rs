@@ -21,6 +21,7 @@ use moso_queue::limits::ENTRY_COMMANDS_MAX;
 use moso_queue::ready::Popped;
 use moso_queue::unwritten::Changes;
 use moso_queue::{ClassId, Effects, Job, Machine, ReadyIndex, Unwritten};
+use std::ops::Range;
 use std::sync::Arc;
 use timeouts::TimeoutTable;
 
@@ -267,16 +268,17 @@ impl<T> Core<Jobs, T> {
         Ok(None)
     }
 
-    /// Number of the first job of the next submission. `None`: that depends on commands in progress.
+    /// Number of the first job of the next submission. `None`: that depends on submissions in progress.
     pub fn next_job(&self) -> Option<u64> {
         // Its task has the number before.
-        (self.serves() && self.is_settled()).then(|| self.machine.jobs.next_seq() + 1)
+        (self.serves() && !self.has_low()).then(|| self.machine.jobs.next_seq() + 1)
     }
 
-    /// Proposes the lease of a job whose submission was the last command, and whose number is that of [`Core::next_job`] before.
-    pub fn lease_next(&mut self, seq: u64, to: &LeaseTo<'_>, waiter: T) {
+    /// Proposes the lease of jobs whose submission was the last command, and whose numbers begin at [`Core::next_job`] before. If the
+    /// submission is refused or a repeat, no job has these numbers yet, and nothing is leased.
+    pub fn lease_next(&mut self, seqs: Range<u64>, to: &LeaseTo<'_>, waiter: T) {
         let &LeaseTo { session, worker, ttl_ms, request, queue } = to;
-        let lease = Command::Lease { session, worker: worker.into(), ttl_ms, request, queue, jobs: vec![seq] };
+        let lease = Command::Lease { session, worker: worker.into(), ttl_ms, request, queue, jobs: seqs.collect() };
         self.propose(&lease, Some(waiter));
     }
 

@@ -1,4 +1,4 @@
-//! Lease requests that wait for a single new job. A shard led here gives them one together with its submission: that takes one
+//! Lease requests that wait for new jobs. A shard led here gives them together with their submission: that takes one
 //! entry of the log instead of two.
 
 use crate::directory::request::{LeaseFor, LeaseReply, LeasedJobs, Wish};
@@ -53,6 +53,12 @@ impl Stands {
     /// Whether nobody waits.
     pub fn is_empty(&self) -> bool {
         self.len.load(Ordering::Relaxed) == 0
+    }
+
+    /// How many jobs the oldest request takes from this queue or pool; 0: none waits.
+    pub fn most(&self, source: u32) -> u32 {
+        let waiting = self.waiting.lock();
+        waiting.range((source, 0)..=(source, u64::MAX)).next().map_or(0, |(_, stand)| stand.ask.max)
     }
 
     /// Takes the oldest request that wants a job from this queue or pool. The caller must answer it.

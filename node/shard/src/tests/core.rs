@@ -1,5 +1,6 @@
 //! The core of a shard with one replica, driven by the test: how its leader handles commands, leases and time.
 
+mod giving;
 mod writes;
 
 use super::cluster::{Disk, Reader, SHARD};
@@ -192,27 +193,6 @@ impl One {
     fn state(&self, seq: u64) -> Option<JobState> {
         self.core.state().job(seq).map(|job| job.state)
     }
-}
-
-#[test]
-fn a_job_is_submitted_and_leased_in_one_entry() {
-    let mut one = One::new();
-    let first = one.submit(1, 0);
-    let (submission, index) = (one.submission(1, 0, 0).to_bytes(), one.core.replica_ref().last_index());
-    for (session, again) in [(5, false), (6, true)] {
-        let next = one.core.next_job().unwrap();
-        one.core.command(&submission, 7).unwrap();
-        assert_eq!(one.core.next_job(), None, "a command is in progress");
-        one.core.lease_next(next, &lease_to(session, 1), 8);
-        one.turn();
-        let Some((8, Answer::Reply(Reply::Leased(leased)))) = one.answers.pop() else { panic!("no lease") };
-        assert!(
-            matches!(one.answers.pop(), Some((7, Answer::Reply(Reply::Submitted { repeated, .. }))) if repeated == again)
-        );
-        assert_eq!(leased, if again { vec![] } else { vec![(next, 1)] }, "a repeated submission makes no job");
-    }
-    assert_eq!(one.core.replica_ref().last_index(), index + 2);
-    assert_eq!((one.ready(), one.state(first + 2)), (1, Some(JobState::Sent)), "only the first job is ready");
 }
 
 #[test]

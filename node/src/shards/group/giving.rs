@@ -1,4 +1,4 @@
-//! Gives a new job to a request that waits for it, in the entry that submits the job.
+//! Gives new jobs to a request that waits for them, in the entry that submits them.
 
 use super::jobs::{JobShard, Waiter};
 use super::picks::{lease_ms, needs};
@@ -10,24 +10,26 @@ use crate::model::caps::Capped;
 use crate::shards::lease::wish;
 use bytes::Bytes;
 use moso_proto::v1::Resources;
-use moso_queue::command::Command;
+use moso_queue::ClassKey;
+use moso_queue::command::{Command, Submit};
 use moso_shard::jobs::LeaseTo;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
 /// Larger submissions are not examined.
-const EXAMINED_BYTES_MAX: usize = 32 << 10;
+const EXAMINED_BYTES_MAX: usize = 512 << 10;
 
-/// A request that gets the job of the next submission.
+/// A request that gets the jobs of the next submission.
 pub(super) struct Taker {
-    seq: u64,
+    seqs: Range<u64>,
     to: LeaseFor,
     reply: LeaseReply,
 }
 
 impl Group<JobShard> {
-    /// Finds who takes the job of a submission. Only for a single job that can run at once, in a shard where nothing else waits:
-    /// otherwise its number would be unknown, or others would come first.
+    /// Finds who takes all jobs of a submission. Only if they can run at once, in a shard where nothing else waits:
+    /// otherwise their numbers would be unknown, or others would come first.
     pub(super) fn taker(&mut self, submission: &Bytes, cx: &Context<'_>) -> Option<Taker> {
         let stands = &cx.directory.stands;
         if stands.is_empty() || submission.len() > EXAMINED_BYTES_MAX {
@@ -35,8 +37,7 @@ impl Group<JobShard> {
         }
         let seq = self.raft.core_ref().next_job()?;
         let Ok(Command::Submit(submit)) = Command::decode(submission.clone()) else { return None };
-        let [job] = &submit.jobs[..] else { return None };
-        let class = job.class.as_deref().unwrap_or(&submit.class);
+        let (class, count) = (common_class(&submit)?, submit.jobs.len());
         let at_once = submit.plan.is_none() && submit.not_before_ms <= cx.clock.wall_ms();
         let index = self.raft.core_ref().index()?;
         let meta = cx.directory.meta.load();
@@ -45,20 +46,22 @@ impl Group<JobShard> {
         }
         let fits = |queue: u32, stand: &Stand| {
             let (wish, to) = wish(cx.directory, LeaseAsk { queue, ..stand.ask.clone() }, stand.total)?;
-            let room = to.total == Resources::default() || to.total.fits(&needs(class));
+            let room = count <= wish.max && have_room(to.total, needs(class), count);
             let fits = room && wish.sources.contains(&class.queue) && wish.fits(class);
             let free = !cx.directory.leaves(class, queue) && Capped::of(queue, class, &meta).is_empty();
             (fits && free).then_some((wish, to))
         };
-        let wanted = |stand: &Stand| stand.queues.iter().find_map(|&queue| fits(queue, stand));
+        // Unless the jobs wait in a pool, only one of the worker's queues can have them.
+        let may_have = |queue: &&u32| **queue == class.queue || meta.queues_of(class.queue).next().is_some();
+        let wanted = |stand: &Stand| stand.queues.iter().filter(may_have).find_map(|&queue| fits(queue, stand));
         let (to, reply) = stands.take(self.shard, class.queue, wanted)?;
         let inbox = cx.directory.shard(self.shard)?.inbox.load_full()?;
         let to = LeaseFor { ttl_ms: lease_ms(&submit.body_type, to.ttl_ms), ..to };
-        Some(Taker { seq, to, reply: reply.from(Arc::downgrade(&inbox)) })
+        Some(Taker { seqs: seq..seq + count as u64, to, reply: reply.from(Arc::downgrade(&inbox)) })
     }
 
     /// Proposes the lease, right after the submission.
-    pub(super) fn give(&mut self, Taker { seq, to, reply }: Taker, now: Instant) {
+    pub(super) fn give(&mut self, Taker { seqs, to, reply }: Taker, now: Instant) {
         let to = LeaseTo {
             session: to.session,
             worker: &to.worker,
@@ -66,6 +69,45 @@ impl Group<JobShard> {
             request: to.request,
             queue: to.queue,
         };
-        self.raft.core().lease_next(seq, &to, Waiter::Lease(reply, now, Vec::new()));
+        self.raft.core().lease_next(seqs, &to, Waiter::Lease(reply, now, Vec::new()));
+    }
+}
+
+/// The class of a submission's jobs, if they have the same and none waits for another.
+fn common_class(submit: &Submit) -> Option<&ClassKey> {
+    let first = submit.jobs.first()?;
+    let alike = submit.jobs.iter().all(|job| job.class == first.class && job.depends_on.is_empty());
+    alike.then(|| first.class.as_deref().unwrap_or(&submit.class))
+}
+
+/// Whether so many jobs with these needs can run at the same time.
+fn have_room(total: Resources, needs: Resources, count: usize) -> bool {
+    let left = (1..count).try_fold(total, |left, _| left.without(&needs).filter(|_| left.fits(&needs)));
+    left.is_some_and(|left| left.fits(&needs))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use moso_queue::command::SubmitJob;
+
+    #[test]
+    fn all_jobs_must_fit_the_worker_together() {
+        let of = |cores, memory_mib| Resources { cores, memory_mib, disk_mib: 0 };
+        assert!(have_room(of(0, 0), of(64, 9_000), 1_000));
+        assert!(have_room(of(8, 1_000), of(2, 250), 4));
+        assert!(!have_room(of(8, 0), of(2, 250), 5));
+        assert!(!have_room(of(8, 999), of(2, 250), 4));
+        assert!(!have_room(of(1, 0), of(2, 0), 1));
+    }
+
+    #[test]
+    fn jobs_that_differ_or_depend_on_each_other_are_not_given() {
+        let with = |second| Submit { jobs: vec![SubmitJob::default(), second], ..Submit::default() };
+        assert!(common_class(&with(SubmitJob::default())).is_some());
+        let class = Some(Box::new(ClassKey { cores: 8, ..ClassKey::default() }));
+        assert!(common_class(&with(SubmitJob { class, ..SubmitJob::default() })).is_none());
+        assert!(common_class(&with(SubmitJob { depends_on: vec![0], ..SubmitJob::default() })).is_none());
+        assert!(common_class(&Submit { array: 5, ..Submit::default() }).is_none());
     }
 }

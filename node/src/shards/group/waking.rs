@@ -4,8 +4,8 @@ use crate::directory::Directory;
 use moso_queue::{ClassId, Machine, ReadyIndex};
 use std::sync::Arc;
 
-/// Wakes one lease request that waits for the queue of this class. Other nodes hear of the work unless it is a single job, and
-/// a request waits here.
+/// Wakes one lease request that waits for the queue of this class. Other nodes hear of the work unless a request waits here that
+/// can take all of it.
 pub(super) fn wake_waiting(
     machine: &Machine,
     shard: u16,
@@ -14,11 +14,12 @@ pub(super) fn wake_waiting(
     directory: &Directory,
 ) {
     let Some(queue) = machine.classes().find(class).map(|class| class.key.queue) else { return };
-    let single = index.is_some_and(|index| index.ready(queue) <= 1);
-    if single {
+    let ready = index.map_or(u64::MAX, |index| index.ready(queue));
+    let little = ready <= 1 || ready <= directory.stands.most(queue).into();
+    if little {
         directory.news.keep(queue);
     }
-    if !directory.wake(queue) || !single {
+    if !directory.wake(queue) || !little {
         directory.news.queue(shard, queue);
     }
 }
