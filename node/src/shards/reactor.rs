@@ -90,7 +90,8 @@ impl Reactor {
             if dirty.is_empty() {
                 let wake_ms = self.due.values().copied().fold(self.ticks.wake_ms(), u64::min);
                 if std::mem::replace(&mut timer_ms, wake_ms) != wake_ms || timer.is_elapsed() {
-                    timer.as_mut().reset(tokio::time::Instant::now() + self.clock.until(wake_ms));
+                    // A timer that is reset to a later time still wakes the thread at the earlier one.
+                    timer.set(tokio::time::sleep(self.clock.until(wake_ms)));
                 }
                 tokio::select! {
                     biased;
