@@ -1,7 +1,7 @@
 //! Answers lease requests: chooses a queue and a shard, and waits until there is work. The shard's log decides who gets
 //! a job.
 //!
-//! Queues are tried in the order in which the worker names them, and shards as [`choice`] says. Within a shard the order is share
+//! Queues are tried in the order in which the worker names them, and shards as `choice.rs` says. Within a shard the order is share
 //! and priority, then users take turns ([`moso_queue::ready`]).
 
 mod choice;
