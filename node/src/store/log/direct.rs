@@ -48,13 +48,23 @@ impl Direct {
         direct
     }
 
-    /// Writes `bytes` at `at`, after those of the last call. `false`: nothing can be written this way.
-    pub fn write(&mut self, space: &Space, bytes: &[u8], at: u64) -> Result<bool> {
+    /// Empties a buffer for about `bytes` bytes. Returns where they must begin in it to be written without a copy.
+    pub fn prepare(&self, buffer: &mut Vec<u8>, bytes: usize) -> usize {
+        buffer.clear();
+        buffer.reserve(bytes + 3 * BLOCK);
+        buffer.resize(buffer.as_ptr().align_offset(BLOCK), 0);
+        buffer.extend_from_slice(&self.tail);
+        buffer.len()
+    }
+
+    /// Writes the bytes from `from` on of a prepared buffer at `at`, after those of the last call. `false`: nothing can be written
+    /// this way.
+    pub fn write(&mut self, space: &Space, buffer: &mut Vec<u8>, from: usize, at: u64) -> Result<bool> {
         let Some(file) = self.file.as_ref().filter(|_| !space.is_limited()) else { return Ok(false) };
-        let tail = self.tail.len();
-        let (start, end) = (at - tail as u64, (at + bytes.len() as u64).next_multiple_of(BLOCK as u64));
-        self.usual = (self.usual * 7 + bytes.len()) / 8;
-        if end > self.filled && self.usual.max(bytes.len() / 2) <= FILL_BELOW && !space.is_low() {
+        let (tail, bytes) = (self.tail.len(), buffer.len() - from);
+        let (start, end) = (at - tail as u64, (at + bytes as u64).next_multiple_of(BLOCK as u64));
+        self.usual = (self.usual * 7 + bytes) / 8;
+        if end > self.filled && self.usual.max(bytes / 2) <= FILL_BELOW && !space.is_low() {
             let first = self.filled.next_multiple_of(BLOCK as u64);
             let filled = end.next_multiple_of(FILL_BYTES).min(self.segment_bytes).max(end);
             let zeros = aligned(&mut self.buffer, (filled - first) as usize);
@@ -64,12 +74,17 @@ impl Direct {
                 self.filled = filled;
             }
         }
-        let blocks = aligned(&mut self.buffer, (end - start) as usize);
-        blocks[..tail].copy_from_slice(&self.tail);
-        blocks[tail..][..bytes.len()].copy_from_slice(bytes);
-        blocks[tail + bytes.len()..].fill(0);
-        space.write_at(file, blocks, start)?;
-        Ok(true)
+        buffer.resize(from - tail + (end - start) as usize, 0);
+        let mut blocks = &buffer[from - tail..];
+        // The buffer has moved if it had to grow.
+        if blocks.as_ptr().align_offset(BLOCK) > 0 {
+            let copy = aligned(&mut self.buffer, blocks.len());
+            copy.copy_from_slice(blocks);
+            blocks = copy;
+        }
+        let written = space.write_at(file, blocks, start);
+        buffer.truncate(from + bytes);
+        written.map(|()| true)
     }
 
     /// These bytes now end the file's data, at `end`, however they were written.
@@ -113,15 +128,26 @@ mod tests {
         let (buffered, mut direct) =
             (OpenOptions::new().write(true).open(&path).unwrap(), Direct::open(&path, 1 << 20));
         if direct.file.is_none() {
-            assert!(!direct.write(&Space::default(), &[1; 16], 2 * BLOCK as u64).unwrap(), "the caller must write");
+            assert!(
+                !direct.write(&Space::default(), &mut vec![1; 16], 0, 2 * BLOCK as u64).unwrap(),
+                "the caller must write"
+            );
             return;
         }
         let (mut at, mut wanted) = (2 * BLOCK as u64, vec![7; 2 * BLOCK]);
-        for (number, length) in [16, 480, 16, 1_600, 512, 32, 70_000, 48, 300_000, 16].into_iter().enumerate() {
+        for (number, length) in [16, 480, 16, 1_600, 512, 32, 70_000, 48, 300_000, 200_000, 16].into_iter().enumerate()
+        {
             let bytes: Vec<u8> = (0..length).map(|byte| (byte * 31 + number) as u8).collect();
             match number % 3 {
                 2 => buffered.write_all_at(&bytes, at).unwrap(),
-                _ => assert!(direct.write(&Space::default(), &bytes, at).unwrap()),
+                // Expected in time, or not.
+                expected => {
+                    let mut buffer = Vec::new();
+                    let from = direct.prepare(&mut buffer, length * expected);
+                    buffer.extend(&bytes);
+                    assert!(direct.write(&Space::default(), &mut buffer, from, at).unwrap());
+                    assert!(buffer[from..] == bytes);
+                }
             }
             wanted.extend(&bytes);
             at += length as u64;

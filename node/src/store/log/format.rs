@@ -101,6 +101,12 @@ impl Head {
 
     /// Fills in the head of a batch, for which `batch` begins with an empty one.
     pub fn seal(&self, at: u64, batch: &mut Vec<u8>) {
+        self.seal_from(at, batch, 0);
+    }
+
+    /// The same for a batch that begins at `from` in a buffer.
+    pub fn seal_from(&self, at: u64, buffer: &mut Vec<u8>, from: usize) {
+        let batch = &mut buffer[from..];
         let length = (batch.len() - BATCH_HEAD_BYTES) as u32;
         let crc = self.crc(at, &batch[BATCH_HEAD_BYTES..]);
         batch[..4].copy_from_slice(&MARKER.to_be_bytes());
@@ -108,7 +114,8 @@ impl Head {
         let length_crc = self.crc(at, &length.to_be_bytes());
         batch[8..12].copy_from_slice(&crc.to_be_bytes());
         batch[12..16].copy_from_slice(&length_crc.to_be_bytes());
-        batch.resize(batch.len().next_multiple_of(BATCH_HEAD_BYTES), 0);
+        let padded = batch.len().next_multiple_of(BATCH_HEAD_BYTES);
+        buffer.resize(from + padded, 0);
     }
 
     /// Size of the items that follow a batch's head at `at`; `None`: it does not belong to this segment.

@@ -64,7 +64,22 @@ struct Writer {
     next_slot: u32,
     /// Truncations to write with the next batch.
     cuts: BTreeSet<u16>,
+    /// The batch is gathered here, from `from` on.
     batch: Vec<u8>,
+    from: usize,
+}
+
+impl Writer {
+    /// Begins a batch of about `bytes` bytes.
+    fn begin_batch(&mut self, bytes: usize) {
+        self.from = self.direct.prepare(&mut self.batch, bytes + BATCH_HEAD_BYTES);
+        self.batch.resize(self.from + BATCH_HEAD_BYTES, 0);
+    }
+
+    /// Position in the segment at which the batch ends so far.
+    fn end(&self) -> u64 {
+        self.at + (self.batch.len() - self.from) as u64
+    }
 }
 
 /// Changes of the index after a batch is on disk.
@@ -104,8 +119,7 @@ impl SegmentLog {
         if writer.file.is_none() {
             return Ok(());
         }
-        writer.batch.clear();
-        writer.batch.resize(BATCH_HEAD_BYTES, 0);
+        writer.begin_batch(0);
         self.commit(&mut writer, Vec::new())
     }
 
@@ -121,6 +135,7 @@ impl SegmentLog {
             next_slot: found.next_slot,
             cuts: BTreeSet::new(),
             batch: Vec::new(),
+            from: 0,
         };
         SegmentLog {
             dir: dir.to_owned(),
@@ -199,8 +214,7 @@ impl SegmentLog {
         let segment = Segment { file: file.clone(), slot, end: HEAD_BYTES, live: 0 };
         index.segments.insert(writer.head.number, segment);
         writer.file = Some(file);
-        writer.batch.clear();
-        writer.batch.resize(BATCH_HEAD_BYTES, 0);
+        writer.begin_batch(0);
         for (&number, segment) in index.segments.iter().filter(|(_, segment)| segment.live > 0) {
             Item::Segment(number, segment.end).encode(0, &mut writer.batch);
         }
@@ -238,8 +252,7 @@ impl SegmentLog {
                 continue;
             };
             Item::Moved(at, &value).encode(shard, &mut writer.batch);
-            let end = writer.at + writer.batch.len() as u64;
-            let to = Place { segment: writer.head.number, at: end - u64::from(place.bytes), ..place };
+            let to = Place { segment: writer.head.number, at: writer.end() - u64::from(place.bytes), ..place };
             done.push(Done::Move(shard, at, to));
         }
         done
@@ -247,16 +260,16 @@ impl SegmentLog {
 
     /// Writes and syncs the batch, then updates the index.
     fn commit(&self, writer: &mut Writer, done: Vec<Done<'_>>) -> Result<()> {
-        let Writer { head, file, direct, at, batch, spares, retired, .. } = &mut *writer;
-        head.seal(*at, batch);
+        let Writer { head, file, direct, at, batch, from, spares, retired, .. } = &mut *writer;
+        head.seal_from(*at, batch, *from);
         let file = file.as_ref().expect("a segment is begun before a batch is gathered");
         // If the disk was full, this writes the same bytes to the same place again.
-        if batch.len() > DIRECT_BYTES_MAX || !direct.write(&self.space, batch, *at)? {
-            self.space.write_at(file, batch, *at)?;
+        if batch.len() > DIRECT_BYTES_MAX || !direct.write(&self.space, batch, *from, *at)? {
+            self.space.write_at(file, &batch[*from..], *at)?;
         }
         file.sync_data().map_err(|error| Error::fatal("syncing the Raft log", error))?;
-        *at += batch.len() as u64;
-        direct.wrote(batch, *at);
+        *at += (batch.len() - *from) as u64;
+        direct.wrote(&batch[*from..], *at);
         if batch.capacity() as u64 > self.segment_bytes {
             *batch = Vec::new();
         }
@@ -293,8 +306,7 @@ impl SegmentLog {
         if !begun || (bytes + BATCH_HEAD_BYTES) as u64 > room {
             return self.begin(writer);
         }
-        writer.batch.clear();
-        writer.batch.resize(BATCH_HEAD_BYTES, 0);
+        writer.begin_batch(bytes);
         let index = self.index.lock();
         for shard in std::mem::take(&mut writer.cuts) {
             if let Some(held) = index.shards.get(&shard) {
@@ -396,7 +408,7 @@ impl SegmentLog {
             for entry in append.entries {
                 let bytes = Item::encode_entry(shard, entry, &mut writer.batch)
                     .map_err(|reason| Error::contract(shard, format!("entry {}: {reason}", entry.index)))?;
-                let at = writer.at + (writer.batch.len() - bytes) as u64;
+                let at = writer.end() - bytes as u64;
                 let place = Place { segment: writer.head.number, at, bytes: bytes as u32, term: entry.term };
                 done.push(Done::Push(shard, place));
             }
