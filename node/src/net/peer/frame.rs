@@ -184,6 +184,19 @@ pub fn encode_raft<'a>(messages: impl Iterator<Item = (u16, &'a [Bytes])>, out: 
     });
 }
 
+/// Appends the beginning of a [`Frame::Raft`] with one message, whose parts must follow.
+pub fn encode_raft_head(shard: u16, parts: &[Bytes], out: &mut BytesMut) {
+    let (start, length) = (out.len(), parts.iter().map(Bytes::len).sum::<usize>());
+    out.put_u32_le((1 + MESSAGE_HEAD_BYTES + length) as u32);
+    out.put_u32_le(0);
+    out.put_u8(RAFT);
+    out.put_u16_le(shard);
+    out.put_u32_le(length as u32);
+    let (head, rest) = out[start..].split_at_mut(HEAD_BYTES);
+    let crc = parts.iter().fold(crc32c::crc32c(rest), |crc, part| crc32c::crc32c_append(crc, part));
+    head[4..].copy_from_slice(&crc.to_le_bytes());
+}
+
 fn frame(out: &mut BytesMut, kind: u8, body: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
     out.put_bytes(0, HEAD_BYTES);

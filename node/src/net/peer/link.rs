@@ -1,12 +1,13 @@
 //! This node's connection to another one, and its queue of outgoing frames.
 
 use super::CallError;
-use super::frame::{BODY_BYTES_MAX, Frame, FrameReader, MESSAGE_HEAD_BYTES, ReadError, encode_raft};
+use super::frame::{BODY_BYTES_MAX, Frame, FrameReader, ReadError};
+use super::outgoing::{Outgoing, length};
 use super::shared::Shared;
 use crate::model::limits::*;
 use crate::net::connect_any;
 use crate::net::tls::{ReadSide, WriteSide};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -55,7 +56,7 @@ struct Queue {
 #[derive(Default)]
 struct Socket {
     writer: Option<WriteSide>,
-    out: BytesMut,
+    out: Outgoing,
 }
 
 enum Item {
@@ -174,14 +175,13 @@ impl Link {
         let Socket { writer: Some(writer), out } = socket else { return Poll::Ready(()) };
         loop {
             if out.is_empty() {
-                empty(out);
                 self.take(out);
             }
             let writer = Pin::new(&mut *writer);
             let written = match out.is_empty() {
                 // TLS may still hold encrypted bytes.
                 true => writer.poll_flush(context).map_ok(|()| None),
-                false => writer.poll_write(context, out).map_ok(Some),
+                false => writer.poll_write_vectored(context, &out.slices()).map_ok(Some),
             };
             match written {
                 Poll::Ready(Ok(None)) => return Poll::Ready(()),
@@ -256,7 +256,7 @@ impl Link {
     }
 
     async fn talk(&self, reader: FrameReader<ReadSide>, writer: WriteSide) {
-        *self.socket.lock() = Socket { writer: Some(writer), out: BytesMut::new() };
+        *self.socket.lock() = Socket { writer: Some(writer), out: Outgoing::default() };
         self.blocked.store(false, Ordering::Release);
         self.broken.store(false, Ordering::Release);
         self.queue.lock().open = true;
@@ -326,8 +326,8 @@ impl Link {
         Poll::Ready(())
     }
 
-    /// Encodes about as much of the queue to `out` as one write should have. Consecutive messages share a frame.
-    fn take(&self, out: &mut BytesMut) {
+    /// Encodes about as much of the queue to `out` as one write should have.
+    fn take(&self, out: &mut Outgoing) {
         let mut taken = Vec::new();
         {
             let mut queue = self.queue.lock();
@@ -339,27 +339,12 @@ impl Link {
                 taken.push(item);
             }
         }
-        let mut messages = Vec::new();
-        let mut bytes = 0;
         for item in taken {
             match item {
-                Item::Raft(shard, message) => {
-                    let more = MESSAGE_HEAD_BYTES + length(&message);
-                    if bytes + more >= PEER_GROW_BYTES || messages.len() == PEER_BATCH_MESSAGES_MAX {
-                        bytes = 0;
-                        flush(&mut messages, out);
-                    }
-                    bytes += more;
-                    messages.push((shard, message));
-                }
-                Item::Other(frame) => {
-                    bytes = 0;
-                    flush(&mut messages, out);
-                    frame.encode(out);
-                }
+                Item::Raft(shard, message) => out.raft(shard, message),
+                Item::Other(frame) => out.frame(&frame),
             }
         }
-        flush(&mut messages, out);
     }
 }
 
@@ -385,26 +370,6 @@ struct Forget<'a> {
 impl Drop for Forget<'_> {
     fn drop(&mut self) {
         self.link.calls.lock().remove(&self.id);
-    }
-}
-
-fn length(parts: &[Bytes]) -> usize {
-    parts.iter().map(Bytes::len).sum()
-}
-
-fn flush(messages: &mut Vec<(u16, Vec<Bytes>)>, out: &mut BytesMut) {
-    if !messages.is_empty() {
-        encode_raft(messages.iter().map(|(shard, parts)| (*shard, &**parts)), out);
-        messages.clear();
-    }
-}
-
-/// Clears a written buffer, and frees it if a large frame made it large.
-pub(super) fn empty(out: &mut BytesMut) {
-    if out.capacity() > 2 * PEER_WRITE_BYTES_TARGET {
-        *out = BytesMut::new();
-    } else {
-        out.clear();
     }
 }
 

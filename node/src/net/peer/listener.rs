@@ -1,7 +1,8 @@
 //! Connections from other nodes.
 
 use super::frame::{BODY_BYTES_MAX, Frame, FrameReader, Greeting, ReadError};
-use super::link::{empty, in_time};
+use super::link::in_time;
+use super::outgoing::empty;
 use super::shared::Shared;
 use super::{ANSWER_BUSY, ANSWER_TOO_LARGE};
 use crate::model::limits::*;

@@ -10,6 +10,7 @@ mod counts;
 pub mod frame;
 mod link;
 mod listener;
+mod outgoing;
 mod shared;
 
 #[cfg(test)]
