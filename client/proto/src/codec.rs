@@ -6,9 +6,8 @@ use bytes::Buf;
 use prost::Message;
 use std::marker::PhantomData;
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder};
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataValue;
-use tonic_prost::ProstEncoder;
 
 /// Encodes `T` and decodes `U`.
 #[derive(Clone, Debug)]
@@ -27,15 +26,31 @@ where
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = ProstEncoder<T>;
+    type Encoder = Writer<T>;
     type Decoder = Reader<U>;
 
-    fn encoder(&mut self) -> ProstEncoder<T> {
-        ProstEncoder::default()
+    fn encoder(&mut self) -> Writer<T> {
+        Writer(PhantomData)
     }
 
     fn decoder(&mut self) -> Reader<U> {
         Reader(PhantomData)
+    }
+}
+
+/// Encodes messages.
+#[derive(Clone, Debug)]
+pub struct Writer<T>(PhantomData<T>);
+
+impl<T: Message> Encoder for Writer<T> {
+    type Item = T;
+    type Error = Status;
+
+    fn encode(&mut self, message: T, buf: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        // A buffer that grows step by step copies a large message once more.
+        buf.reserve(message.encoded_len());
+        message.encode_raw(buf);
+        Ok(())
     }
 }
 
