@@ -7,8 +7,14 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker, ready};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
+
+/// Longest wait of a flush for a task that blocks its thread. Long, because the timer costs a wake-up.
+const WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Puts off a flush until the other tasks that are ready have run, because they may have frames too. Then the task is woken, so
 /// the owner must flush or read whenever it is polled, as `h2` does.
@@ -18,6 +24,8 @@ pub struct Corked<IO> {
     bytes_max: usize,
     /// The flush that was put off.
     later: Option<Arc<Later>>,
+    /// Runs on after a flush, so that many share it.
+    limit: Option<Pin<Box<Sleep>>>,
 }
 
 /// Tells the wake-up for a flush from those for more frames.
@@ -45,7 +53,7 @@ impl Wake for Later {
 impl<IO: AsyncWrite + Unpin> Corked<IO> {
     /// At most `bytes_max` wait, and larger writes are not copied. An idle connection has no buffer.
     pub fn new(io: IO, bytes_max: usize) -> Self {
-        Corked { io, waiting: BytesMut::new(), bytes_max, later: None }
+        Corked { io, waiting: BytesMut::new(), bytes_max, later: None, limit: None }
     }
 
     fn drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -59,11 +67,21 @@ impl<IO: AsyncWrite + Unpin> Corked<IO> {
         Poll::Ready(Ok(()))
     }
 
+    /// Whether another thread must flush. A job that blocks its thread must not hold back the worker's heartbeats.
+    fn is_late(&mut self, context: &mut Context<'_>) -> bool {
+        let threads =
+            || Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() != RuntimeFlavor::CurrentThread);
+        if self.limit.is_none() && threads() {
+            self.limit = Some(Box::pin(sleep(WAIT_MAX)));
+        }
+        self.limit.take_if(|limit| limit.as_mut().poll(context).is_ready()).is_some()
+    }
+
     fn flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.waiting.is_empty() {
             let later = self.later.get_or_insert_with(|| Later::begin(context.waker()));
             // If another task owns the connection now, the wake-up would not reach it.
-            if !later.due.load(Ordering::Acquire) && later.task.will_wake(context.waker()) {
+            if !later.due.load(Ordering::Acquire) && later.task.will_wake(context.waker()) && !self.is_late(context) {
                 return Poll::Ready(Ok(()));
             }
         }
@@ -173,6 +191,25 @@ mod tests {
         assert_eq!(far.read_u8().await.unwrap(), 1);
         far.write_u8(2).await.unwrap();
         assert_eq!(asking.await.unwrap(), 2);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_task_that_blocks_its_thread_holds_no_frame_back() {
+        let ((near, mut far), (release, released)) = (duplex(1_024), std::sync::mpsc::channel::<()>());
+        tokio::spawn(async move {
+            let mut near = Corked::new(near, BYTES_MAX);
+            near.write_u8(1).await.unwrap();
+            AsyncWriteExt::flush(&mut near).await.unwrap();
+            // This thread runs it next.
+            tokio::spawn(async move { released.recv_timeout(Duration::from_secs(60)) });
+            near.read_u8().await
+        });
+        while far.read_u8().now_or_never().is_none() {
+            // Wakes the other thread, which then looks after the timers.
+            tokio::spawn(async {}).await.unwrap();
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        assert!(release.send(()).is_ok(), "the frame came only after the thread was free again");
     }
 
     #[tokio::test]
