@@ -105,7 +105,7 @@ pub struct Worker {
     slots: Option<usize>,
     machine: Resources,
     batch: usize,
-    prefetch: usize,
+    prefetch: prefetch::Rule,
     control: Arc<watch::Sender<Control>>,
 }
 
@@ -119,7 +119,7 @@ impl Worker {
             slots: None,
             machine: Resources::default(),
             batch: 100,
-            prefetch: 0,
+            prefetch: prefetch::Rule::up_to(0),
             control: Arc::new(watch::Sender::new(Control::Run)),
         }
     }
@@ -155,7 +155,14 @@ impl Worker {
     /// These jobs count as running for caps, and start before better ones that are submitted meanwhile. A job that cannot
     /// start within a second is [released](JobOutcome::released).
     pub fn prefetch(mut self, jobs: usize) -> Self {
-        self.prefetch = jobs;
+        self.prefetch = prefetch::Rule::up_to(jobs);
+        self
+    }
+
+    /// Like [`prefetch`](Self::prefetch), for a worker that may get any kind of job: only after 32 jobs in a row have succeeded
+    /// within 50 ms each, and at most 64, or as many as it runs in that time.
+    pub fn prefetch_cautiously(mut self) -> Self {
+        self.prefetch = prefetch::Rule::CAUTIOUS;
         self
     }
 

@@ -4,13 +4,31 @@ use crate::worker::job::Job;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// A worker prefetches as many jobs as have begun and ended within this time.
-const WINDOW: Duration = Duration::from_millis(250);
 /// A job that has not started after this time goes back, because another worker may be idle.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-pub(super) struct Prefetch {
+/// When a worker prefetches, and how much.
+#[derive(Clone, Copy)]
+pub(super) struct Rule {
     most: usize,
+    /// It prefetches as many jobs as have begun and ended within this time.
+    window: Duration,
+    /// But only once so many in a row have succeeded that quickly.
+    streak: u32,
+}
+
+impl Rule {
+    /// Jobs that fail at once, or short ones among long ones, make no streak.
+    pub const CAUTIOUS: Rule = Rule { most: 64, window: Duration::from_millis(50), streak: 32 };
+
+    pub fn up_to(most: usize) -> Rule {
+        Rule { most, window: Duration::from_millis(250), streak: 0 }
+    }
+}
+
+pub(super) struct Prefetch {
+    rule: Rule,
+    streak: u32,
     /// With their arrival times, the oldest first.
     jobs: VecDeque<(Job, Instant)>,
     /// When short jobs ended, the oldest first.
@@ -18,8 +36,8 @@ pub(super) struct Prefetch {
 }
 
 impl Prefetch {
-    pub fn new(most: usize) -> Prefetch {
-        Prefetch { most, jobs: VecDeque::new(), ends: VecDeque::new() }
+    pub fn new(rule: Rule) -> Prefetch {
+        Prefetch { rule, streak: 0, jobs: VecDeque::new(), ends: VecDeque::new() }
     }
 
     pub fn len(&self) -> usize {
@@ -27,23 +45,27 @@ impl Prefetch {
     }
 
     pub fn has_room(&self) -> bool {
-        self.jobs.len() < self.most
+        self.jobs.len() < self.rule.most
     }
 
     /// How many jobs to ask for. None until half are used up, so that requests are few and large.
     pub fn wanted(&self) -> usize {
-        if self.jobs.len() * 2 > self.ends.len() { 0 } else { self.ends.len() - self.jobs.len() }
+        let enough = self.streak < self.rule.streak || self.jobs.len() * 2 > self.ends.len();
+        if enough { 0 } else { self.ends.len() - self.jobs.len() }
     }
 
-    pub fn ended(&mut self, took: Duration, now: Instant) {
-        if took < WINDOW {
+    pub fn ended(&mut self, took: Duration, succeeded: bool, now: Instant) {
+        let short = took < self.rule.window;
+        if short {
             self.ends.push_back(now);
         }
+        self.streak = if short && succeeded { self.streak.saturating_add(1) } else { 0 };
         self.forget(now);
     }
 
     pub fn forget(&mut self, now: Instant) {
-        while self.ends.len() > self.most || self.ends.front().is_some_and(|end| *end + WINDOW < now) {
+        let Rule { most, window, .. } = self.rule;
+        while self.ends.len() > most || self.ends.front().is_some_and(|end| *end + window < now) {
             self.ends.pop_front();
         }
     }
@@ -51,6 +73,7 @@ impl Prefetch {
     /// The queues have no work, so the next jobs may be of any length.
     pub fn ran_dry(&mut self) {
         self.ends.clear();
+        self.streak = 0;
     }
 
     pub fn push(&mut self, job: Job, now: Instant) {
@@ -64,5 +87,40 @@ impl Prefetch {
     /// When the oldest job must go back.
     pub fn deadline(&self) -> Option<Instant> {
         self.jobs.front().map(|(_, arrived)| *arrived + WAIT_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TINY: Duration = Duration::from_millis(2);
+
+    #[test]
+    fn a_cautious_worker_prefetches_only_within_a_run_of_tiny_successes() {
+        let (mut prefetch, now) = (Prefetch::new(Rule::CAUTIOUS), Instant::now());
+        let breaks: [&dyn Fn(&mut Prefetch); 3] = [
+            &|prefetch| prefetch.ended(TINY, false, now),
+            &|prefetch| prefetch.ended(Duration::from_millis(60), true, now),
+            &Prefetch::ran_dry,
+        ];
+        for end_run in breaks {
+            for _ in 0..Rule::CAUTIOUS.streak {
+                assert_eq!(prefetch.wanted(), 0);
+                prefetch.ended(TINY, true, now);
+            }
+            assert!((32..=64).contains(&prefetch.wanted()));
+            end_run(&mut prefetch);
+            assert_eq!(prefetch.wanted(), 0);
+        }
+    }
+
+    #[test]
+    fn a_worker_that_was_told_to_prefetch_begins_with_the_first_short_job() {
+        let (mut prefetch, now) = (Prefetch::new(Rule::up_to(8)), Instant::now());
+        prefetch.ended(Duration::from_millis(200), false, now);
+        assert_eq!(prefetch.wanted(), 1);
+        prefetch.forget(now + Duration::from_secs(1));
+        assert_eq!(prefetch.wanted(), 0);
     }
 }

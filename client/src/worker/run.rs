@@ -470,7 +470,8 @@ where
             self.offers_more = true;
             self.lease_after = self.lease_after.max(self.asked_at + OFFER_AGAIN);
         }
-        self.prefetch.ended(Duration::from_millis(unix_ms().saturating_sub(ended.started_ms)), now);
+        let took = Duration::from_millis(unix_ms().saturating_sub(ended.started_ms));
+        self.prefetch.ended(took, outcome.outcome() == Outcome::Finished, now);
         if ended.stop == Some(Stop::Lost) {
             self.report.lost += 1;
             return;

@@ -39,9 +39,10 @@ pub struct WorkerArgs {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     slots: Option<u32>,
     /// While jobs take less than a quarter of a second, lease up to this many ahead, so that no slot waits for the cluster.
-    /// They count as running for caps, and go back to their queue if they cannot start within a second.
-    #[arg(long, value_name = "JOBS", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_000))]
-    prefetch: u32,
+    /// They count as running for caps, and go back to their queue if they cannot start within a second. Default: up to 64,
+    /// and only while jobs succeed within 50 ms.
+    #[arg(long, value_name = "JOBS", value_parser = clap::value_parser!(u32).range(0..=1_000))]
+    prefetch: Option<u32>,
     /// Name of this machine, for people. Default: the host name.
     #[arg(long, value_name = "NAME")]
     node_name: Option<String>,
@@ -89,7 +90,11 @@ impl WorkerArgs {
         if let Some(slots) = self.slots {
             worker = worker.slots(slots as usize);
         }
-        let worker = self.queues.into_iter().fold(worker.prefetch(self.prefetch as usize), Worker::queue);
+        let worker = match self.prefetch {
+            Some(jobs) => worker.prefetch(jobs as usize),
+            None => worker.prefetch_cautiously(),
+        };
+        let worker = self.queues.into_iter().fold(worker, Worker::queue);
         let (stopping, stopped) = watch::channel(false);
         let signals = tokio::spawn(end_on_signals(worker.handle(), stopping)?);
         let guard = Guard::start().context("cannot start the process that ends jobs if this worker is killed")?;

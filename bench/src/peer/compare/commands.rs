@@ -12,17 +12,16 @@ use tokio::process::Command;
 
 enum Runner {
     Xargs,
-    Moso {
-        prefetch: u32,
-    },
+    /// With these options of the worker.
+    Moso(&'static [&'static str]),
     /// By the name of its module. Slow ones run only one part in so many of the commands.
     Python(&'static str, u32),
 }
 
 const ROWS: [(&str, Runner); 6] = [
-    ("moso worker", Runner::Moso { prefetch: 0 }),
+    ("moso worker", Runner::Moso(&[])),
     ("xargs", Runner::Xargs),
-    ("moso worker --prefetch 200", Runner::Moso { prefetch: 200 }),
+    ("moso worker --prefetch 0", Runner::Moso(&["--prefetch", "0"])),
     ("HyperQueue", Runner::Python("hyperqueue", 1)),
     ("Dask", Runner::Python("distributed", 5)),
     ("Parsl", Runner::Python("parsl", 5)),
@@ -54,7 +53,7 @@ async fn rate(runner: &Runner, folder: &Path, mut jobs: u32, slots: u32) -> Resu
         Runner::Xargs => {
             timed(Command::new("sh").arg("-c").arg(format!("seq {jobs} | xargs -P{slots} -n1 true"))).await?
         }
-        Runner::Moso { prefetch } => moso(folder, jobs, slots, prefetch).await?,
+        Runner::Moso(options) => moso(folder, jobs, slots, options).await?,
         Runner::Python(module, part) => {
             let find = format!("import importlib.util as u; assert u.find_spec('{module}')");
             if output(Command::new("python3").args(["-c", &find])).await.is_err() {
@@ -71,7 +70,7 @@ async fn rate(runner: &Runner, folder: &Path, mut jobs: u32, slots: u32) -> Resu
     Ok(Some(f64::from(jobs) / seconds))
 }
 
-async fn moso(folder: &Path, jobs: u32, slots: u32, prefetch: u32) -> Result<f64> {
+async fn moso(folder: &Path, jobs: u32, slots: u32, options: &[&str]) -> Result<f64> {
     let mut cluster =
         LocalCluster::start(LocalOptions { data: Some(folder.into()), ..LocalOptions::default() }).await?;
     let (program, nodes) = (std::env::current_exe()?.with_file_name("moso"), cluster.addrs().join(","));
@@ -83,8 +82,8 @@ async fn moso(folder: &Path, jobs: u32, slots: u32, prefetch: u32) -> Result<f64
         moso
     };
     output(&mut moso("queue create bench")).await.context("`moso` must lie beside `moso-bench`")?;
-    let mut worker = moso(&format!("worker --queue bench --slots {slots} --prefetch {prefetch}"));
-    let mut worker = worker.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let mut worker = moso(&format!("worker --queue bench --slots {slots}"));
+    let mut worker = worker.args(options).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     // It fails unless all jobs have finished.
     let seconds = timed(&mut moso(&format!("submit --queue bench --count {jobs} --wait -- true"))).await?;
     worker.kill().await?;
