@@ -4,7 +4,6 @@ use crate::directory::Directory;
 use crate::directory::request::{Request, Snapshot};
 use crate::model::clock::day_of;
 use crate::model::error::{Error, Result, damaged_record};
-use crate::model::limits::ROWS_READ_MAX;
 use crate::model::views;
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::store::history;
@@ -22,6 +21,8 @@ use tokio::sync::oneshot;
 
 /// How often to look for jobs that ended.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Jobs read at a time. They fit the processor's cache.
+const PAGE_JOBS: usize = 1_000;
 /// Pause after each page of jobs, in multiples of what it took: a write uses at most a tenth of a core.
 const PAGE_PAUSE: u32 = 9;
 /// The same after a round, which includes these pauses: in the mean, it is a sixtieth.
@@ -142,7 +143,7 @@ fn save(
         let mut page = || {
             pause(begun.elapsed() * PAGE_PAUSE, goes_on)?;
             begun = Instant::now();
-            let rows = store.scan_ended(EndedKind::Job, after, ROWS_READ_MAX)?;
+            let rows = store.scan_ended(EndedKind::Job, after, PAGE_JOBS)?;
             let rows = rows.into_iter().take_while(|(of, ..)| *of == day);
             let jobs = rows.map(|(_, seq, bytes)| {
                 after = Some((day, seq));

@@ -18,8 +18,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Jobs written at a time. Each takes about 1 KiB of memory until then.
+/// Jobs written at a time. Each takes about 150 bytes of memory until then, and texts in which it differs from the one before.
 const GROUP_JOBS: usize = 50_000;
+/// Texts passed to the writer at a time.
+const TEXTS: usize = 1_024;
 
 enum Column {
     /// Many jobs have the same.
@@ -111,18 +113,16 @@ fn fill(
 ) -> Result<SystemTime> {
     let of_parquet = |error: ParquetError| failed(std::io::Error::other(error));
     let mut writer = SerializedFileWriter::new(file, schema(), properties()).map_err(of_parquet)?;
-    let mut jobs = Vec::new();
+    let mut group = Group::default();
     loop {
-        let more = page()?;
-        let last = more.is_empty();
-        jobs.extend(more);
-        if jobs.len() >= GROUP_JOBS || last && !jobs.is_empty() {
-            // Neighbours are then alike, because they are of the same task, and take less space.
-            jobs.sort_unstable_by_key(|job| (job.job_id, job.ended_ms));
-            group(&mut writer, &jobs).map_err(of_parquet)?;
-            jobs.clear();
+        let mut jobs = page()?;
+        // Neighbours are then alike, because they are of the same task, and take less space.
+        jobs.sort_unstable_by_key(|job| (job.job_id, job.ended_ms));
+        jobs.iter().for_each(|job| group.push(job));
+        if group.jobs >= GROUP_JOBS || jobs.is_empty() && group.jobs > 0 {
+            group.write(&mut writer).map_err(of_parquet)?;
         }
-        if last {
+        if jobs.is_empty() {
             break;
         }
     }
@@ -151,29 +151,61 @@ fn properties() -> Arc<WriterProperties> {
     Arc::new(properties.build())
 }
 
-fn group(writer: &mut SerializedFileWriter<File>, jobs: &[JobView]) -> parquet::errors::Result<()> {
-    let mut group = writer.next_row_group()?;
-    for (_, column) in &COLUMNS {
-        let mut out = group.next_column()?.expect("the schema has these columns");
-        match column {
-            Number(get) | Measure(get) => {
-                let values: Vec<i64> = jobs.iter().map(get).collect();
-                out.typed::<Int64Type>().write_batch(&values, None, None)?;
-            }
-            Time(get) => {
-                let levels: Vec<i16> = jobs.iter().map(|job| i16::from(get(job) > 0)).collect();
-                let values: Vec<i64> = jobs.iter().map(get).filter(|&time| time > 0).map(|time| time as i64).collect();
-                out.typed::<Int64Type>().write_batch(&values, Some(&levels), None)?;
-            }
-            Text(get) => {
-                let values: Vec<ByteArray> = jobs.iter().map(|job| get(job).into()).collect();
-                out.typed::<ByteArrayType>().write_batch(&values, None, None)?;
+/// The jobs of a row group that is not written yet, by column.
+#[derive(Default)]
+struct Group {
+    jobs: usize,
+    columns: [Values; COLUMNS.len()],
+}
+
+#[derive(Default)]
+struct Values {
+    numbers: Vec<i64>,
+    /// Each with the number of jobs in a row that have it.
+    texts: Vec<(ByteArray, usize)>,
+}
+
+impl Group {
+    fn push(&mut self, job: &JobView) {
+        self.jobs += 1;
+        for ((_, column), Values { numbers, texts }) in COLUMNS.iter().zip(&mut self.columns) {
+            match column {
+                Number(get) | Measure(get) => numbers.push(get(job)),
+                Time(get) => numbers.push(get(job) as i64),
+                Text(get) => match texts.last_mut() {
+                    Some((last, jobs)) if last.data() == get(job).as_bytes() => *jobs += 1,
+                    _ => texts.push((get(job).into(), 1)),
+                },
             }
         }
-        out.close()?;
     }
-    group.close()?;
-    Ok(())
+
+    /// Leaves the group empty.
+    fn write(&mut self, writer: &mut SerializedFileWriter<File>) -> parquet::errors::Result<()> {
+        let mut group = writer.next_row_group()?;
+        for ((_, column), Values { numbers, texts }) in COLUMNS.iter().zip(&mut self.columns) {
+            let mut out = group.next_column()?.expect("the schema has these columns");
+            match column {
+                Number(_) | Measure(_) => drop(out.typed::<Int64Type>().write_batch(numbers, None, None)?),
+                Time(_) => {
+                    let levels: Vec<i16> = numbers.iter().map(|time| i16::from(*time != 0)).collect();
+                    numbers.retain(|time| *time != 0);
+                    out.typed::<Int64Type>().write_batch(numbers, Some(&levels), None)?;
+                }
+                Text(_) => {
+                    let mut all = texts.drain(..).flat_map(|(text, jobs)| std::iter::repeat_n(text, jobs)).peekable();
+                    while all.peek().is_some() {
+                        let some: Vec<ByteArray> = all.by_ref().take(TEXTS).collect();
+                        out.typed::<ByteArrayType>().write_batch(&some, None, None)?;
+                    }
+                }
+            }
+            numbers.clear();
+            out.close()?;
+        }
+        self.jobs = 0;
+        group.close().map(drop)
+    }
 }
 
 #[cfg(test)]
@@ -191,6 +223,7 @@ mod tests {
             job_id,
             state: "finished".into(),
             queue: format!("Q{}", job_id % 50),
+            worker: format!("W{}", job_id / 3_001),
             created_ms: 1_893_456_000_000 + job_id,
             leased_ms: if job_id % 2 == 0 { 1_893_456_100_000 + job_id } else { 0 },
             ended_ms: 1_893_456_200_000 + job_id,
@@ -205,6 +238,11 @@ mod tests {
         let rows: Vec<_> = reader.get_row_iter(None).unwrap().take(2).map(|row| row.unwrap()).collect();
         assert_eq!((rows[1].get_long(0).unwrap(), &**rows[1].get_string(4).unwrap()), (1, "Q1"));
         assert!(rows[0].get_timestamp_millis(16).is_ok() && rows[1].get_timestamp_millis(16).is_err());
+        for (row, job_id) in reader.get_row_iter(None).unwrap().zip(0..) {
+            let (row, wanted) = (row.unwrap(), job(job_id));
+            assert_eq!((row.get_long(0).unwrap() as u64, row.get_string(9).unwrap()), (job_id, &wanted.worker));
+            assert_eq!(row.get_timestamp_millis(16).unwrap_or(0) as u64, wanted.leased_ms);
+        }
         assert!(path.metadata().unwrap().len() < 40 * 120_000);
 
         let broken = || Err(Error::Io { what: "a page".into(), source: std::io::ErrorKind::Other.into() });
