@@ -49,7 +49,8 @@ const QUICK_BYTES_MAX: usize = 64 << 10;
 /// Writes appends, on a thread of its own or on that of the caller.
 #[derive(Clone)]
 pub struct LogWriter {
-    tasks: Sender<LogTask>,
+    /// Boxed, because the channel has room for all of them from the start.
+    tasks: Sender<Box<LogTask>>,
     /// Wakes the thread.
     wake: Sender<()>,
     shared: Arc<Shared>,
@@ -63,7 +64,7 @@ struct Shared {
     clock: Clock,
     write_time: Histogram,
     /// Locked from taking tasks until they are reported, which keeps them in order.
-    tasks: Mutex<Receiver<LogTask>>,
+    tasks: Mutex<Receiver<Box<LogTask>>>,
     /// Bytes of entries in these tasks.
     bytes: AtomicUsize,
     /// Average duration of recent writes, µs.
@@ -111,7 +112,7 @@ impl LogWriter {
     /// Queues a task until [`LogWriter::begin`].
     pub fn queue(&self, task: LogTask) {
         self.shared.bytes.fetch_add(size(&task), Ordering::Relaxed);
-        if let Err(full) = self.tasks.try_send(task) {
+        if let Err(full) = self.tasks.try_send(Box::new(task)) {
             self.wake();
             // Sending cannot fail, because this handle keeps the receiver.
             let _ = self.tasks.send(full.into_inner());
@@ -155,13 +156,13 @@ impl LogWriter {
 
 impl Shared {
     /// Makes one write of the oldest tasks, and reports them. `false`: there are none.
-    fn write_next(&self, queued: &Receiver<LogTask>) -> bool {
+    fn write_next(&self, queued: &Receiver<Box<LogTask>>) -> bool {
         let (mut tasks, mut bytes) = (Vec::new(), 0);
         while bytes < WRITE_BYTES_MAX
             && let Ok(task) = queued.try_recv()
         {
             bytes += size(&task);
-            tasks.push(task);
+            tasks.push(*task);
         }
         if tasks.is_empty() {
             return false;
