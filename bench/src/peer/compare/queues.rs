@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use moso_client::Client;
 use moso_local::{LocalCluster, LocalOptions};
 use serde_json::Value;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ const IDLE: Duration = Duration::from_secs(10);
 enum Server {
     Moso {
         nodes: u32,
+        /// The node that `ops/optimise` builds.
+        optimised: bool,
     },
     /// With the options of `peer`.
     Other(fn(&Path) -> Result<Servers>, &'static str),
@@ -28,16 +30,20 @@ enum Server {
 
 type Row = (&'static str, Server);
 
-const MOSO: Row = ("moso, three nodes", Server::Moso { nodes: 3 });
+const MOSO: Row = ("moso, three nodes", Server::Moso { nodes: 3, optimised: false });
+const OPTIMISED: Row = ("moso, three nodes, optimised", Server::Moso { nodes: 3, optimised: true });
 const BARE: Row = ("a bare log, three nodes", Server::Other(bare, "--kind bare"));
 /// Rows that are no servers, but what all of them need.
 const STEPS: &str = "the messages and syncs alone, three nodes";
+const STEPS_BUSY: &str = "the same, while other work takes half of each core";
 const DISK: [(&str, usize); 2] = [("the disk alone, three copies", 3), ("the disk alone, one copy", 1)];
 /// Redis has its turn between those that are compared with it most closely.
-const ROWS: [Row; 8] = [
+const ROWS: [Row; 10] = [
     MOSO,
-    ("moso, one node", Server::Moso { nodes: 1 }),
+    OPTIMISED,
     ("Redis", Server::Other(redis, "--kind redis")),
+    ("moso, one node", Server::Moso { nodes: 1, optimised: false }),
+    ("moso, one node, optimised", Server::Moso { nodes: 1, optimised: true }),
     BARE,
     ("a bare log, one node", Server::Other(bare_alone, "--kind bare")),
     ("NATS JetStream, three nodes", Server::Other(nats, "--kind nats --replicas 3")),
@@ -47,6 +53,17 @@ const ROWS: [Row; 8] = [
 
 pub fn names() -> impl Iterator<Item = &'static str> {
     ROWS.iter().map(|row| row.0).chain(DISK.map(|row| row.0)).chain([STEPS])
+}
+
+fn optimised_node() -> Result<PathBuf> {
+    Ok(std::env::current_exe()?.with_file_name("../optimised/moso-node"))
+}
+
+/// Those that are wanted. Optimised nodes are left out unless they were built.
+fn chosen<'a>(rows: &'a [Row], args: &Compare) -> impl Iterator<Item = &'a Row> {
+    let built = optimised_node().is_ok_and(|node| node.exists());
+    let runs = move |row: &&Row| built || !matches!(row.1, Server::Moso { optimised: true, .. });
+    rows.iter().filter(|row| args.wants(row.0)).filter(runs)
 }
 
 pub fn single(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()> {
@@ -64,13 +81,15 @@ pub fn batches(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
     let mut add = |name, p50, p99| {
         tables.add("half of moso's peak in batches", name, &[("submit p50, ms", p50), ("p99, ms", p99)])
     };
-    for row in [MOSO, BARE].iter().filter(|row| args.wants(row.0)) {
+    for row in chosen(&[MOSO, OPTIMISED, BARE], args) {
         let run = run(common, row, &load, jobs / 10)?;
         add(row.0, run.number("/latency_ms/submit/p50")?, run.number("/latency_ms/submit/p99")?);
     }
     if args.wants(STEPS) {
-        let steps = limits::replicate(folder(common)?.path(), 100, peak / 200.0)?;
-        add(STEPS, steps.p50_ms, steps.p99_ms);
+        let replicate = || limits::replicate(folder(common)?.path(), 100, peak / 200.0);
+        for (name, steps) in [(STEPS, replicate()?), (STEPS_BUSY, limits::half_busy(replicate)?)] {
+            add(name, steps.p50_ms, steps.p99_ms);
+        }
     }
     Ok(())
 }
@@ -84,7 +103,7 @@ fn peak(
     (batch, jobs): (u32, u32),
 ) -> Result<Option<f64>> {
     let mut moso = None;
-    for row in ROWS.iter().filter(|row| args.wants(row.0)) {
+    for row in chosen(&ROWS, args) {
         let run = run(common, row, &format!("--batch {batch} --jobs {jobs}"), (jobs / 10).min(20_000))?;
         let rate = run.number("/jobs_per_s")?;
         tables.add(title, row.0, &[("jobs/s", rate), (CPU, run.cpu_us()?)]);
@@ -99,7 +118,7 @@ fn peak(
 
 pub fn quiet(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()> {
     let title = "100 jobs/s";
-    for row in ROWS.iter().filter(|row| args.wants(row.0)) {
+    for row in chosen(&ROWS, args) {
         let run = run(common, row, "--batch 1 --jobs 600 --rate 100", 0)?;
         tables.add(title, row.0, &[(CPU, run.cpu_us()?)]);
         if let Ok(bytes) = run.number("/server/disk_bytes_per_job") {
@@ -110,16 +129,17 @@ pub fn quiet(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()>
         let steps = limits::replicate(folder(common)?.path(), 1, 100.0)?;
         tables.add(title, STEPS, &[(CPU, steps.servers_cpu_us), ("written per job, KB", steps.written_bytes / 1e3)]);
     }
-    if args.wants(MOSO.0) {
-        let percent = tokio::runtime::Handle::current().block_on(idle(folder(common)?.path()))?;
-        tables.add("idle", MOSO.0, &[("CPU of each node, % of a core", percent)]);
+    for (name, _) in chosen(&[MOSO, OPTIMISED], args) {
+        let binary = (*name == OPTIMISED.0).then(optimised_node).transpose()?;
+        let percent = tokio::runtime::Handle::current().block_on(idle(folder(common)?.path(), binary))?;
+        tables.add("idle", name, &[("CPU of each node, % of a core", percent)]);
     }
     Ok(())
 }
 
-async fn idle(folder: &Path) -> Result<f64> {
+async fn idle(folder: &Path, binary: Option<PathBuf>) -> Result<f64> {
     let mut cluster =
-        LocalCluster::start(LocalOptions { data: Some(folder.into()), ..LocalOptions::default() }).await?;
+        LocalCluster::start(LocalOptions { data: Some(folder.into()), binary, ..LocalOptions::default() }).await?;
     let (client, mut meter) = (Client::connect(cluster.addrs()).await?, Meter::default());
     for pause in [SETTLED, IDLE] {
         tokio::time::sleep(pause).await;
@@ -156,7 +176,10 @@ fn run(common: &Common, (name, server): &Row, load: &str, warmup: u32) -> Result
     let mut bench = Command::new(std::env::current_exe()?);
     let mut servers = None;
     match server {
-        Server::Moso { nodes } => {
+        Server::Moso { nodes, optimised } => {
+            if *optimised {
+                bench.env("MOSO_NODE", optimised_node()?);
+            }
             bench.args(["lifecycle", "--nodes", &nodes.to_string(), "--settle", "700ms", "--data"]);
             bench.arg(folder.path().join("moso"));
         }
