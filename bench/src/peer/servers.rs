@@ -81,7 +81,14 @@ pub fn postgres(folder: &Path) -> Result<Servers> {
     for setting in ["max_connections=300", "shared_buffers=512MB", "max_wal_size=8GB", "autovacuum_naptime=5s"] {
         postgres.args(["-c", setting]);
     }
-    start(vec![postgres], &[port], format!("postgres://postgres@127.0.0.1:{port}/postgres"))
+    let started = start(vec![postgres], &[port], format!("postgres://postgres@127.0.0.1:{port}/postgres"))?;
+    // It listens before it accepts clients.
+    let until = Instant::now() + READY;
+    while !program("pg_isready", &["-q", "-d", &started.url]).status().context("pg_isready")?.success() {
+        ensure!(Instant::now() < until, "PostgreSQL accepts no connections on port {port} after {READY:?}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Ok(started)
 }
 
 /// RabbitMQ runs as the user that its package has made, if it may.
