@@ -49,6 +49,10 @@ impl Error {
     pub fn is_missing(&self) -> bool {
         matches!(self, Error::Refused { status: StatusCode::NOT_FOUND, .. })
     }
+
+    fn is_duplicate(&self) -> bool {
+        matches!(self, Error::Refused { text, .. } if text.contains("AlreadyExists") || text.contains("Duplicate"))
+    }
 }
 
 /// A file of a data set.
@@ -218,11 +222,7 @@ impl Rucio {
     /// Calls the server, which may have what is to be made.
     async fn make(&self, path: &[&str], body: &Value) -> Result<()> {
         match self.call(Method::POST, self.address(path, &[])?, Some(body)).await {
-            Err(Error::Refused { text, .. })
-                if ["AlreadyExists", "Duplicate"].iter().any(|word| text.contains(word)) =>
-            {
-                Ok(())
-            }
+            Err(error) if error.is_duplicate() => Ok(()),
             made => made.map(drop),
         }
     }
@@ -307,8 +307,34 @@ impl Rucio {
 
     /// Registers files and adds them to their data sets, in one step for each data set. Those that are there already stay.
     pub async fn attach(&self, attachments: &[Attachment]) -> Result<()> {
+        match self.attach_all(attachments).await {
+            // Somebody has registered one of the files at the same moment, and Rucio has undone the call for all of them.
+            Err(error) if error.is_duplicate() => {}
+            done => return done,
+        }
+        for Attachment { scope, name, rse, files } in attachments {
+            for file in files {
+                let (scope, name, rse) = (scope.clone(), name.clone(), rse.clone());
+                self.attach_one(Attachment { scope, name, rse, files: vec![file.clone()] }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn attach_one(&self, one: Attachment) -> Result<()> {
+        let file = &one.files[0];
+        match self.attach_all(std::slice::from_ref(&one)).await {
+            Err(error) if error.is_duplicate() && !self.addresses(&file.scope, &file.name).await?.is_empty() => {
+                let body = json!({ "dids": [{ "scope": file.scope, "name": file.name }] });
+                self.make(&["dids", &one.scope, &one.name, "dids"], &body).await
+            }
+            done => done,
+        }
+    }
+
+    async fn attach_all(&self, attachments: &[Attachment]) -> Result<()> {
         let body = json!({ "attachments": attachments, "ignore_duplicate": true });
-        self.make(&["dids", "attachments"], &body).await
+        self.call(Method::POST, self.address(&["dids", "attachments"], &[])?, Some(&body)).await.map(drop)
     }
 }
 
@@ -352,6 +378,50 @@ mod tests {
         assert_eq!(read_lines::<Addresses>("x", whole).unwrap().len(), 1);
         let half = format!("{whole}\n{}\n", r#"{"ExceptionClass": "DatabaseException", "ExceptionMessage": "busy"}"#);
         assert!(read_lines::<Addresses>("x", &half).unwrap_err().is_temporary());
+    }
+
+    /// Attaches files at a server that refuses every call with the file `raced`, which somebody else has registered, or with
+    /// `nowhere`, which has no replica. Also returns the files that reach the data set.
+    async fn attach(names: &[&str]) -> (Result<()>, Vec<String>) {
+        let (added, in_set) = std::sync::mpsc::channel();
+        let answer = async move |path: axum::http::Uri, axum::Json(body): axum::Json<Value>| {
+            let files = body.pointer("/attachments/0/dids").unwrap_or(&body["dids"]).as_array().unwrap();
+            let names: Vec<String> = files.iter().map(|file| file["name"].as_str().unwrap().to_owned()).collect();
+            match path.path() {
+                "/replicas/list" if names == ["raced"] => (StatusCode::OK, r#"{"rses": {"CERN": ["file:///x"]}}"#),
+                "/replicas/list" => (StatusCode::OK, ""),
+                "/dids/attachments" if names.iter().any(|name| name == "raced" || name == "nowhere") => {
+                    (StatusCode::CONFLICT, r#"{"ExceptionClass": "FileAlreadyExists"}"#)
+                }
+                _ => {
+                    names.into_iter().for_each(|name| added.send(name).unwrap());
+                    (StatusCode::CREATED, "")
+                }
+            }
+        };
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let settings = format!("[client]\nrucio_host = http://{}\nauth_token = t\n", listener.local_addr().unwrap());
+        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(answer)).into_future());
+        let file = |name: &&str| Replica {
+            scope: "s".into(),
+            name: (*name).into(),
+            bytes: 1,
+            adler32: String::new(),
+            meta: Value::Null,
+        };
+        let files = names.iter().map(file).collect();
+        let set = Attachment { scope: "s".into(), name: "set".into(), rse: "CERN".into(), files };
+        let result = Rucio::new(Settings::read(&settings)).unwrap().attach(&[set]).await;
+        (result, in_set.try_iter().collect())
+    }
+
+    #[tokio::test]
+    async fn a_duplicate_does_not_count_as_the_registration_of_other_files() {
+        let (result, in_set) = attach(&["a", "raced", "b"]).await;
+        result.unwrap();
+        assert_eq!(in_set, ["a", "raced", "b"]);
+        let (result, in_set) = attach(&["nowhere"]).await;
+        assert!(result.is_err() && in_set.is_empty());
     }
 
     #[test]
