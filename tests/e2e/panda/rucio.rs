@@ -5,7 +5,7 @@ use super::files::{acquired_at, update};
 use super::pilot::{Arguments, offered, start};
 use super::{panda_cluster_with, pilots};
 use crate::common::http::{get, post};
-use crate::common::{Cluster, Program, until};
+use crate::common::{Cluster, Program, eventually, until};
 use crate::data::{server, stores};
 use moso_client::proto::object::Queue;
 use moso_client::v1::Selector;
@@ -126,7 +126,8 @@ async fn prun_reads_writes_and_merges_data_sets() {
     }
     offered(&addresses, &["Q_CERN"], 1).await;
     let ready = Selector { states: vec!["activated".into()], ..Selector::default() };
-    let merge = grid.cluster.list(ready, 10).await.remove(0).job_id;
+    let merge =
+        eventually("the merge job is ready", async || grid.cluster.list(ready.clone(), 1).await.pop()).await.job_id;
     let merger = start(arguments(), &grid.cluster).await;
     merger.ends(&grid.cluster, merge, &["finished"]).await;
     until("the task is done", async || task_status(&addresses[2], task).await["status"] == "done").await;
