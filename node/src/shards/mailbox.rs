@@ -2,7 +2,7 @@
 
 use crate::shards::group::AnyGroup;
 use crate::shards::snapshot::Prepared;
-use crossbeam::queue::SegQueue;
+use crossbeam::queue::{ArrayQueue, SegQueue};
 use moso_shard::{CopyNews, Message};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,10 +42,9 @@ pub enum Task {
 }
 
 /// The queues of a reactor.
-#[derive(Default)]
 pub struct Mailbox {
-    /// Not a ring: one of that size would never be in the processor's cache.
-    pub(crate) messages: SegQueue<(u16, Message)>,
+    /// Boxed, because the queue has room for all of them from the start.
+    pub(crate) messages: ArrayQueue<(u16, Box<Message>)>,
     /// Appends on disk: shard and number. Bounded by the appends in flight.
     pub(crate) persisted: SegQueue<(u16, u64)>,
     /// Finished flushes: shard and durable applied index.
@@ -57,12 +56,25 @@ pub struct Mailbox {
     waker: Arc<Notify>,
 }
 
+impl Default for Mailbox {
+    fn default() -> Self {
+        Mailbox {
+            messages: ArrayQueue::new(MESSAGES),
+            persisted: SegQueue::new(),
+            flushed: SegQueue::new(),
+            unreachable: SegQueue::new(),
+            tasks: SegQueue::new(),
+            drain: AtomicBool::new(false),
+            stop: AtomicBool::new(false),
+            waker: Arc::default(),
+        }
+    }
+}
+
 impl Mailbox {
     /// Queues a message from another replica, or drops it if the queue is full. The caller must wake the reactor.
     pub fn message(&self, shard: u16, message: Message) {
-        if self.messages.len() < MESSAGES {
-            self.messages.push((shard, message));
-        } else {
+        if self.messages.push((shard, Box::new(message))).is_err() {
             metrics::counter!("moso_raft_messages_dropped_total").increment(1);
         }
     }

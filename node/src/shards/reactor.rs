@@ -124,7 +124,7 @@ impl Reactor {
         for _ in 0..MESSAGES {
             let Some((shard, message)) = self.mailbox.messages.pop() else { break };
             if let Some(group) = self.groups.get_mut(&shard) {
-                each_kind!(group, group => group.step(message));
+                each_kind!(group, group => group.step(*message));
                 dirty.insert(shard);
             }
         }
