@@ -11,7 +11,6 @@ use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const TITLE: &str = "one step alone";
@@ -25,8 +24,6 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 const STEPS: u32 = 200;
 /// A hundred jobs a second are two hundred commits.
 const REST: Duration = Duration::from_millis(5);
-/// Other work takes a core for this long at a time, about as the jobs of a batch do.
-const BURST: Duration = Duration::from_millis(1);
 
 pub fn measure(common: &Common, tables: &mut Tables) -> Result<()> {
     let folder = folder(common)?;
@@ -74,24 +71,6 @@ pub fn replicate(folder: &Path, batch: usize, per_s: f64) -> Result<Steps> {
     measure_steps(Duration::from_secs_f64(1.0 / per_s), || {
         let took = timed(|| submit.ask(|| Ok(())))?;
         finish.ask(|| Ok(())).map(|()| took)
-    })
-}
-
-/// Measures while a thread for each core works half of the time, as any server does at half of its peak.
-pub fn half_busy<T>(measure: impl FnOnce() -> T) -> T {
-    let done = AtomicBool::new(false);
-    let work = || {
-        while !done.load(Ordering::Relaxed) {
-            let start = Instant::now();
-            while start.elapsed() < BURST {}
-            std::thread::sleep(BURST);
-        }
-    };
-    std::thread::scope(|scope| {
-        (0..std::thread::available_parallelism().map_or(1, usize::from)).for_each(|_| drop(scope.spawn(work)));
-        let measured = measure();
-        done.store(true, Ordering::Relaxed);
-        measured
     })
 }
 

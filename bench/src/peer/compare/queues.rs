@@ -35,7 +35,6 @@ const OPTIMISED: Row = ("moso, three nodes, optimised", Server::Moso { nodes: 3,
 const BARE: Row = ("a bare log, three nodes", Server::Other(bare, "--kind bare"));
 /// Rows that are no servers, but what all of them need.
 const STEPS: &str = "the messages and syncs alone, three nodes";
-const STEPS_BUSY: &str = "the same, while other work takes half of each core";
 const DISK: [(&str, usize); 2] = [("the disk alone, three copies", 3), ("the disk alone, one copy", 1)];
 /// Redis has its turn between those that are compared with it most closely.
 const ROWS: [Row; 10] = [
@@ -86,10 +85,8 @@ pub fn batches(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
         add(row.0, run.number("/latency_ms/submit/p50")?, run.number("/latency_ms/submit/p99")?);
     }
     if args.wants(STEPS) {
-        let replicate = || limits::replicate(folder(common)?.path(), 100, peak / 200.0);
-        for (name, steps) in [(STEPS, replicate()?), (STEPS_BUSY, limits::half_busy(replicate)?)] {
-            add(name, steps.p50_ms, steps.p99_ms);
-        }
+        let steps = limits::replicate(folder(common)?.path(), 100, peak / 200.0)?;
+        add(STEPS, steps.p50_ms, steps.p99_ms);
     }
     Ok(())
 }
