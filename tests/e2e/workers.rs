@@ -1,6 +1,6 @@
 //! Workers: commands, killed workers, draining.
 
-use crate::common::{Cluster, Program, program, retry, task, until};
+use crate::common::{Cluster, Program, failure, program, report, retry, take_one, task, until};
 use moso_client::Command;
 use moso_client::v1::{Needs, Selector, TaskSpec};
 use moso_local::LocalOptions;
@@ -162,4 +162,17 @@ async fn a_worker_waits_for_its_cluster() {
     .await;
     cluster.nodes.restart(1).await.unwrap();
     cluster.job_in(job, "finished").await;
+}
+
+#[tokio::test]
+async fn a_lease_says_whether_another_attempt_may_follow() {
+    let cluster = Cluster::start().await;
+    cluster.queue("SPARE").await;
+    cluster.submit_one(TaskSpec { retry: retry(2, 1), ..task("SPARE") }).await;
+    let mut session = cluster.session("worker").await;
+    for spare in [true, false] {
+        let lease = take_one(&mut session, "SPARE").await;
+        assert_eq!(lease.spare_attempt, spare, "attempt {}", lease.attempt);
+        report(&mut session, vec![failure(&lease, 1, "failed")]).await;
+    }
 }

@@ -15,6 +15,7 @@ const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
 
 struct Entry {
     attempt: u32,
+    spare_attempt: bool,
     needs: Resources,
     ttl: Duration,
     heartbeat: Duration,
@@ -32,6 +33,7 @@ struct Entry {
 /// A job that has ended.
 pub(crate) struct Ended {
     pub started_ms: u64,
+    pub spare_attempt: bool,
     pub stop: Option<Stop>,
 }
 
@@ -91,6 +93,7 @@ impl Held {
         });
         let entry = Entry {
             attempt,
+            spare_attempt: lease.spare_attempt,
             needs: lease.needs.unwrap_or_default(),
             ttl: Duration::from_millis(lease.ttl_ms.into()),
             heartbeat: Duration::from_millis(lease.heartbeat_ms.into()).max(HEARTBEAT_MIN),
@@ -123,7 +126,7 @@ impl Held {
             self.fence = None;
         }
         let stop = *entry.stop.borrow();
-        Some(Ended { started_ms: entry.started_ms, stop })
+        Some(Ended { started_ms: entry.started_ms, spare_attempt: entry.spare_attempt, stop })
     }
 
     /// The shortest interval that a lease asks for; `None`: there are no jobs.

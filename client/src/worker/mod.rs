@@ -160,7 +160,7 @@ impl Worker {
     }
 
     /// Like [`prefetch`](Self::prefetch), for a worker that may get any kind of job: only after 32 jobs in a row have succeeded
-    /// within 50 ms each, and at most 64, or as many as it runs in that time.
+    /// within 50 ms each with an attempt to spare, and at most 64, or as many as it runs in that time.
     pub fn prefetch_cautiously(mut self) -> Self {
         self.prefetch = prefetch::Rule::CAUTIOUS;
         self

@@ -18,7 +18,7 @@ pub(super) struct Rule {
 }
 
 impl Rule {
-    /// Jobs that fail at once, or short ones among long ones, make no streak.
+    /// Jobs that fail at once or have only one attempt, and short ones among long ones, make no streak.
     pub const CAUTIOUS: Rule = Rule { most: 64, window: Duration::from_millis(50), streak: 32 };
 
     pub fn up_to(most: usize) -> Rule {
@@ -54,12 +54,13 @@ impl Prefetch {
         if enough { 0 } else { self.ends.len() - self.jobs.len() }
     }
 
-    pub fn ended(&mut self, took: Duration, succeeded: bool, now: Instant) {
+    /// `safe`: the job succeeded, and would have run again if this worker had died with it.
+    pub fn ended(&mut self, took: Duration, safe: bool, now: Instant) {
         let short = took < self.rule.window;
         if short {
             self.ends.push_back(now);
         }
-        self.streak = if short && succeeded { self.streak.saturating_add(1) } else { 0 };
+        self.streak = if short && safe { self.streak.saturating_add(1) } else { 0 };
         self.forget(now);
     }
 

@@ -471,7 +471,7 @@ where
             self.lease_after = self.lease_after.max(self.asked_at + OFFER_AGAIN);
         }
         let took = Duration::from_millis(unix_ms().saturating_sub(ended.started_ms));
-        self.prefetch.ended(took, outcome.outcome() == Outcome::Finished, now);
+        self.prefetch.ended(took, outcome.outcome() == Outcome::Finished && ended.spare_attempt, now);
         if ended.stop == Some(Stop::Lost) {
             self.report.lost += 1;
             return;

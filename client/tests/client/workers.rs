@@ -358,3 +358,28 @@ async fn prefetched_jobs_wait_for_a_slot_and_go_back_behind_a_long_job() {
     peer.accept_until_drained().await;
     assert_eq!(within(task).await.unwrap().unwrap().finished, next);
 }
+
+#[tokio::test]
+async fn a_cautious_worker_prefetches_only_jobs_that_would_survive_it() {
+    let mut node = Node::start().await;
+    let client = Client::connect([node.address.clone()]).await.unwrap();
+    let worker = Worker::new(&client).queue("q").prefetch_cautiously();
+    let task = tokio::spawn(worker.run(|_| async { JobOutcome::finished() }));
+    let mut peer = node.accept().await;
+    let mut asked_ahead = async |id, spare_attempt| {
+        let frame = peer.recv_when(|frame| frame.lease.is_some()).await;
+        let lease = moso_client::v1::Lease { spare_attempt, ..lease(id, LONG_MS, LONG_MS) };
+        peer.send(leases_for(&frame, vec![lease])).await;
+        frame.lease.unwrap().wait_ms == 0
+    };
+    for id in 1..=100 {
+        assert!(!asked_ahead(id, false).await, "before job {id}");
+    }
+    let mut id = 101;
+    while !asked_ahead(id, true).await {
+        id += 1;
+        assert!(id < 1_000, "jobs with an attempt to spare are never prefetched");
+    }
+    assert!(id > 132, "prefetches before job {id}");
+    task.abort();
+}

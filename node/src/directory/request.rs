@@ -35,6 +35,8 @@ pub struct LeasedJob {
     /// Position in its task.
     pub index: u32,
     pub attempt: u32,
+    /// Another attempt is allowed after this one.
+    pub spare_attempt: bool,
     pub body_type: Arc<str>,
     /// Longest run time, s; 0: unlimited.
     pub wall_time_s: u32,
@@ -268,7 +270,18 @@ pub(crate) mod tests {
     pub(crate) fn job(seq: u64) -> LeasedJob {
         let body = Body::Here(Bytes::new());
         let needs = Resources::default();
-        LeasedJob { seq, body, task: 1, index: 0, attempt: 2, body_type: "".into(), wall_time_s: 0, needs, queue: 1 }
+        LeasedJob {
+            seq,
+            body,
+            task: 1,
+            index: 0,
+            attempt: 2,
+            spare_attempt: false,
+            body_type: "".into(),
+            wall_time_s: 0,
+            needs,
+            queue: 1,
+        }
     }
 
     /// Session and jobs of the next request, if it gives leases of attempt 2 back.

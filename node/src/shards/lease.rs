@@ -203,6 +203,7 @@ fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry) -> v1::Le
         needs: Some(job.needs),
         task_id: ShardId(shard).id(job.task),
         index: job.index,
+        spare_attempt: job.spare_attempt,
     }
 }
 

@@ -31,6 +31,7 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
         task: task.seq,
         index: task.position(seq).unwrap_or(0),
         attempt,
+        spare_attempt: attempt < job.last_attempt,
         body_type: (*task.body_type).into(),
         wall_time_s: class.wall_time_s,
         needs: needs(class),
