@@ -35,7 +35,7 @@ const SOURCES: [(&str, &str); 7] = [
 
 /// The pilot's report, empty if there is none.
 pub fn details(view: &JobView) -> Map<String, Value> {
-    serde_json::from_slice(&view.details).unwrap_or_default()
+    report::with_guids(serde_json::from_slice(&view.details).unwrap_or_default(), view.job_id)
 }
 
 /// Describes a job. `debug`: its debug command, and the output.

@@ -244,7 +244,9 @@ impl Front {
                 adler32: spec::text(found, "adler32"),
                 meta: json!({ "guid": found.get("guid")? }),
             };
-            let rse = Some(spec::text(found, "endpoint")).filter(|rse| !rse.is_empty());
+            // Pilot 3.7 does not report the storage. It writes to the one that the job names.
+            let named = [spec::text(found, "endpoint"), spec::text(file, "destinationSE")];
+            let rse = named.into_iter().find(|rse| !rse.is_empty());
             Some(Written { set, rse: rse.unwrap_or_else(|| storage.clone()), file: replica })
         };
         // Without a storage that others know, the files are the site's own affair.

@@ -113,7 +113,7 @@ impl Front {
                 leases = self.node.lease(request).await?;
             }
         }
-        let endpoint = self.endpoint(&wanted.site);
+        let endpoint = self.default_storage(&wanted.site);
         let mut jobs = Vec::with_capacity(leases.len());
         for lease in &leases {
             let sent = self.sent.fetch_add(1, Ordering::Relaxed) + 1;
@@ -250,7 +250,7 @@ impl Front {
 
     /// Ends an attempt and returns the command for its pilot.
     async fn end(&self, shard: u16, id: JobId, attempt: u32, outcome: Outcome, args: &Args) -> Result<String, Fault> {
-        let written = self.written_by(id, &report::files(args)).await?;
+        let written = self.written_by(id, &report::files(args, id.0)).await?;
         let said = self.end_attempt(shard, id, attempt, outcome, args).await?;
         if let Some(catalogue) = self.catalogue.as_ref().filter(|_| said != KILL) {
             catalogue.add(written);

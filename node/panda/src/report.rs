@@ -1,7 +1,7 @@
 //! Makes the report that is stored when an attempt ends from the pilot's final update.
 
 use super::args::Args;
-use super::{spec, time};
+use super::{generate, spec, time};
 use bytes::Bytes;
 use moso_queue::codec::cut;
 use moso_queue::job::{Report, Used};
@@ -135,15 +135,25 @@ pub fn may_retry(args: &Args) -> bool {
     code < 0 || matches!(code, 1_200 | 1_201 | 1_213)
 }
 
-/// The update's report of outputs, as [`outputs`] reads it.
-pub fn files(args: &Args) -> Map<String, Value> {
+/// The report of outputs in an update of this job, as [`outputs`] reads it.
+pub fn files(args: &Args, job: u64) -> Map<String, Value> {
     let parsed = |value: &Value| match value {
         Value::String(text) => serde_json::from_str(text).unwrap_or_default(),
         value => value.clone(),
     };
-    args.get("job_output_report")
-        .map(|files| Map::from_iter([("job_output_report".into(), parsed(files))]))
-        .unwrap_or_default()
+    let report = args.get("job_output_report").map(|files| ("job_output_report".to_owned(), parsed(files)));
+    with_guids(report.into_iter().collect(), job)
+}
+
+/// Gives a GUID to each output that the pilot reported without one, as pilot 3.7 does. Rucio refuses such a file.
+/// The GUID depends only on the job and the file's name, so every node computes the same one from the stored report.
+pub fn with_guids(mut details: Map<String, Value>, job: u64) -> Map<String, Value> {
+    for (lfn, file) in details.get_mut("job_output_report").and_then(Value::as_object_mut).into_iter().flatten() {
+        if let Some(file) = file.as_object_mut().filter(|file| spec::text(file, "guid").is_empty()) {
+            file.insert("guid".into(), generate::guid(&format!("{job}.{lfn}")).into());
+        }
+    }
+    details
 }
 
 /// The files in a report of outputs, by name.
@@ -192,6 +202,21 @@ mod tests {
         assert_eq!(details["node"], "vm");
         assert!(details.get("meta_data").is_none() && details.get("job_id").is_none());
         assert_eq!(report(&args(json!({"jobId": 1}))), Report::default());
+    }
+
+    #[test]
+    fn an_output_without_a_guid_gets_one_of_its_own() {
+        let reported = json!({"a": {"guid": ""}, "b": {"guid": null}, "c": {}, "d": {"guid": "G"}, "odd": 1});
+        let update = args(json!({"xml": reported.to_string()}));
+        let guids = |files: Map<String, Value>| -> Vec<String> {
+            outputs(&files).map(|(_, file)| spec::text(file, "guid")).collect()
+        };
+        let (own, other) = (guids(files(&update, 7)), guids(files(&update, 8)));
+        assert_eq!(own[3], "G");
+        let made: std::collections::BTreeSet<_> = own[..3].iter().chain(&other[..3]).collect();
+        assert!(made.len() == 6 && made.iter().all(|guid| guid.len() == 36), "{made:?}");
+        let stored = serde_json::from_slice(&report(&update).details).unwrap();
+        assert_eq!(guids(with_guids(stored, 7)), own, "the stored report gives the same GUIDs");
     }
 
     #[test]

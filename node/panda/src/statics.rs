@@ -29,7 +29,7 @@ pub fn queue_data(front: &Front, queue: &QueueEntry) -> Map<String, Value> {
     // With a storage that Rucio knows, pilots read and write by Rucio.
     let (storage, tool) = match queue.queue.rse() {
         Some(rse) => (rse.to_owned(), "rucio"),
-        None => (format!("{name}_DATADISK"), "mv"),
+        None => (local_storage(name), "mv"),
     };
     let data = json!({
         "name": name, "nickname": name, "siteid": name, "site": name, "panda_site": name, "panda_resource": name,
@@ -49,6 +49,11 @@ pub fn queue_data(front: &Front, queue: &QueueEntry) -> Map<String, Value> {
         data.extend(own.clone());
     }
     data
+}
+
+/// The storage in the data of a queue for which the operator has named none.
+fn local_storage(queue: &str) -> String {
+    format!("{queue}_DATADISK")
 }
 
 /// `GET /cache/schedconfig/QUEUE.all.json`, also with other endings.
@@ -73,6 +78,14 @@ pub fn wrapper(name: &str) -> Response {
 }
 
 impl Front {
+    /// The storage that a job names for files that have none of their own. At a queue of the type `unified`, pilot 3.7
+    /// takes no default from the queue's data, and fails a job that names no storage.
+    pub fn default_storage(&self, queue: &str) -> String {
+        let endpoint = self.endpoint(queue);
+        let is_overridden = self.view().queue_data(queue).is_some_and(|data| data.contains_key("astorages"));
+        if endpoint.is_empty() && !is_overridden { local_storage(queue) } else { endpoint }
+    }
+
     /// Default storage for outputs of a queue's jobs. Empty: none that is known elsewhere.
     pub fn endpoint(&self, queue: &str) -> String {
         let view = self.view();

@@ -62,6 +62,20 @@ async fn a_second_attempt_has_files_of_its_own() {
 }
 
 #[tokio::test]
+async fn a_job_names_the_storage_of_its_queues_data() {
+    let cluster = panda_cluster().await;
+    let address = &cluster.nodes.panda_addrs()[0];
+    let parameters = json!({"taskName": "user.me.x/", "site": QUEUE, "noInput": true, "nEvents": 1, "nEventsPerJob": 1,
+        "log": {"dataset": "user.me.x.log/", "value": "log.tgz"},
+        "jobParameters": [{"type": "template", "param_type": "output", "value": "out", "dataset": "user.me.x_out/"}]});
+    let submitted = http::post(address, "/api/v1/task/submit", &json!({"task_parameters": parameters})).await.json();
+    assert_eq!(submitted["success"], true, "{submitted}");
+    let data = http::get(address, &format!("/cache/schedconfig/{QUEUE}.all.json")).await.json();
+    let storage = data["astorages"]["pw"][0].as_str().unwrap();
+    assert_eq!(acquired(address).await["ddmEndPointOut"], format!("{storage},{storage}"));
+}
+
+#[tokio::test]
 async fn slow_bodies_are_refused_and_old_uploads_deleted() {
     let env = [("MOSO_NODE_PANDA_BODY_S", "1"), ("MOSO_NODE_PANDA_UPLOAD_S", "8")];
     let env = env.map(|(key, value)| (key.to_owned(), value.to_owned())).to_vec();

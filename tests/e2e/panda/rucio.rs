@@ -141,7 +141,7 @@ async fn prun_reads_writes_and_merges_data_sets() {
 fn parameters(name: &str, input: &str) -> Value {
     json!({"task_parameters": {"taskName": name, "userName": "mock", "uniqueTaskName": true, "nFilesPerJob": 2, "jobParameters": [
         {"type": "template", "param_type": "input", "value": "-i \"${IN/T}\"", "dataset": input},
-        {"type": "template", "param_type": "output", "value": "${SN}.txt", "dataset": format!("{name}_x/")}]}})
+        {"type": "template", "param_type": "output", "value": "${SN}.txt", "dataset": format!("{name}_x/"), "destination": "BNL"}]}})
 }
 
 #[tokio::test]
@@ -172,8 +172,8 @@ async fn an_outage_of_rucio_delays_the_end_of_a_task() {
             grid.rucio.signal(Signal::SIGSTOP);
         }
         let name = job["outFiles"].as_str().unwrap();
-        let file = json!({name: {"guid": "11111111-1111-4111-8111-111111111111", "fsize": 5, "adler32": "0123abcd",
-            "surl": "x", "endpoint": "CERN"}});
+        // As pilot 3.7 reports a file: without a GUID, and without its storage.
+        let file = json!({name: {"guid": "", "fsize": 5, "adler32": "0123abcd", "surl": "x"}});
         let ended = json!({"job_status": "finished", "job_output_report": file.to_string()});
         update(&addresses[0], &job, ended).await;
     }
@@ -186,4 +186,6 @@ async fn an_outage_of_rucio_delays_the_end_of_a_task() {
     until("the task is done", async || task_status(&addresses[2], task).await["status"] == "done").await;
     let names = ["000001.txt", "000002.txt"].map(str::to_owned).to_vec();
     assert_eq!(grid.content("user.mock.late_x").await, (names, json!([false])));
+    let code = "out = [list(f['rses']) for f in c.list_replicas([{'scope': 'user.mock', 'name': 'user.mock.late_x'}])]";
+    assert_eq!(grid.python(code).await, json!([["BNL"], ["BNL"]]), "the files are where the task wanted them");
 }
