@@ -31,12 +31,26 @@ fn pilots() -> Queue {
     Queue { lease_ttl_ms: 3 * 3_600_000, heartbeat_ms: 30 * 60_000, ..Queue::default() }
 }
 
-/// The folder with PanDA's real programs. The first test has to make it.
+/// The folder with PanDA's real programs. The first test that needs them installs them.
 async fn programs() -> PathBuf {
+    programs_with(&[]).await
+}
+
+/// Like [`programs`], with these arguments for the script that installs them.
+async fn programs_with(arguments: &[&str]) -> PathBuf {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
-    let made = Program::start(&mut Command::new(script)).end_within(Duration::from_secs(300)).await;
+    let made = Program::start(Command::new(script).args(arguments)).end_within(Duration::from_secs(300)).await;
     assert_eq!(made.code, Some(0), "{script}: {}", made.stderr);
     made.stdout.trim_end().into()
+}
+
+/// The checkout of one of PanDA's programs that this variable names.
+fn checkout(variable: &str) -> PathBuf {
+    let folder = std::env::var_os(variable);
+    let folder =
+        folder.unwrap_or_else(|| panic!("this test needs the checkout that {variable} names: see tests/README.md"));
+    // Tests run in their package's folder, but users type paths at the root of the repository.
+    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).join(folder)
 }
 
 /// A configuration file of one of PanDA's programs with other values. An empty one removes the line.

@@ -14,7 +14,10 @@ use moso_client::v1::{
 };
 use moso_client::{Code, Error, Session, Turn};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
+use tokio::net::TcpSocket;
 
 /// Longest wait for anything. A busy machine with two cores needs a tenth of it.
 pub const DEADLINE: Duration = Duration::from_secs(90);
@@ -37,6 +40,16 @@ pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>)
 /// Waits until the condition is true.
 pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     eventually(what, async || condition().await.then_some(())).await;
+}
+
+/// An address that refuses connections. This process holds the port without listening, so no other program can get it.
+pub fn nowhere() -> SocketAddr {
+    static HELD: LazyLock<TcpSocket> = LazyLock::new(|| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        socket
+    });
+    HELD.local_addr().unwrap()
 }
 
 /// Unix time, ms.

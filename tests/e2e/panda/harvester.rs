@@ -1,8 +1,8 @@
 //! The real Harvester, unmodified, with the batch system that it brings for trials.
 
-use super::{QUEUE, configured, panda_cluster, programs};
+use super::{QUEUE, checkout, configured, panda_cluster, programs_with};
 use crate::common::http::{get, post};
-use crate::common::until;
+use crate::common::{nowhere, until};
 use serde_json::json;
 use std::path::Path;
 use std::process::Stdio;
@@ -58,7 +58,8 @@ fn configure(tree: &Path, at: &Path, address: &str) {
     let text = std::fs::read_to_string(tree.join("templates/panda/panda_harvester.cfg.rpmnew.template")).unwrap();
     std::fs::create_dir_all(at.join("etc/panda")).unwrap();
     std::fs::write(at.join("etc/panda/panda_harvester.cfg"), configured(&text, &values)).unwrap();
-    let log = "loghost = 127.0.0.1\nmonport-apache = 9\nmonurlprefix = /\nmethod = GET\nencoding = url";
+    let port = nowhere().port();
+    let log = format!("loghost = 127.0.0.1\nmonport-apache = {port}\nmonurlprefix = /\nmethod = GET\nencoding = url");
     std::fs::write(at.join("etc/panda/panda_common.cfg"), format!("[logger]\nlogdir = {}\n{log}\n", at.display()))
         .unwrap();
     let mut queue = json!({"prodSourceLabel": "user", "runMode": "self", "mapType": "NoJob", "siteName": QUEUE,
@@ -72,14 +73,14 @@ fn configure(tree: &Path, at: &Path, address: &str) {
 
 #[tokio::test]
 async fn a_real_harvester_reports_its_workers_and_obeys_commands() {
-    let (programs, folder) = (programs().await, tempfile::tempdir().unwrap());
-    let (tree, at) = (programs.join("harvester"), folder.path());
+    let (tree, folder) = (checkout("MOSO_HARVESTER"), tempfile::tempdir().unwrap());
+    let (programs, at) = (programs_with(&["harvester"]).await, folder.path());
     let cluster = panda_cluster().await;
     let addresses = cluster.nodes.panda_addrs();
     configure(&tree, at, &addresses[0]);
-    let packages = std::fs::read_dir(programs.join("venv/lib")).unwrap().next().unwrap().unwrap().path();
-    let places = [packages.join("site-packages/pandacommon"), tree.clone(), programs.join("pilot3")];
-    let mut command = Command::new(programs.join("venv/bin/python"));
+    let packages = std::fs::read_dir(programs.join("venv-harvester/lib")).unwrap().next().unwrap().unwrap().path();
+    let places = [packages.join("site-packages/pandacommon"), tree.clone(), programs.join("pilot")];
+    let mut command = Command::new(programs.join("venv-harvester/bin/python"));
     command.arg(tree.join("pandaharvester/harvesterbody/master.py")).arg("--foreground").current_dir(at);
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default()).env("HOME", at);
     command.env("PANDA_HOME", at).env("PYTHONPATH", std::env::join_paths(places).unwrap());

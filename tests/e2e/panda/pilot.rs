@@ -1,19 +1,19 @@
-//! The real pilot, unmodified. It ends every process of its user whose parent is process 1, so it runs in its own process
+//! The real pilot. It ends every process of its user whose parent is process 1, so it runs in its own process
 //! namespace.
 
 mod mended;
 
 use super::client::Venv;
-use super::{configured, panda_cluster, pilots, programs};
+use super::{checkout, configured, panda_cluster, pilots, programs};
 use crate::common::http::{get, post};
-use crate::common::{Cluster, until};
+use crate::common::{Cluster, nowhere, until};
 use futures::FutureExt as _;
 use moso_client::proto::object::kind;
 use moso_client::v1::JobView;
 use serde_json::{Value, json};
 use std::fs::File;
 use std::panic::AssertUnwindSafe;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -26,9 +26,26 @@ use tokio::process::{Child, Command};
 
 /// A pilot reports the end of a failed job two minutes late.
 const DEADLINE: Duration = Duration::from_secs(600);
-/// Nobody listens here. It stands for the hosts that a pilot must not reach.
-const NOWHERE: &str = "127.0.0.1:9";
+pub const START_PILOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../node/panda/start_pilot.py");
 const INPUT: &str = "some input\n";
+
+/// Which pilot a test runs.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Version {
+    /// The package `panda-pilot`, started by `start_pilot.py`. It makes the old calls, with curl.
+    Package,
+    /// A checkout of a newer pilot, unmodified. It sends JSON.
+    Newer,
+}
+
+impl Version {
+    pub async fn tree(self) -> PathBuf {
+        match self {
+            Version::Package => programs().await.join("pilot"),
+            Version::Newer => checkout("MOSO_PILOT"),
+        }
+    }
+}
 
 /// A running pilot, killed when dropped.
 pub struct Pilot {
@@ -38,6 +55,7 @@ pub struct Pilot {
 
 /// Arguments for a pilot.
 pub struct Arguments<'a> {
+    version: Version,
     address: String,
     queue: &'a str,
     /// Name of the storage for outputs.
@@ -55,10 +73,11 @@ pub struct Arguments<'a> {
 impl Arguments<'_> {
     fn of<'a>(address: &str, queue: &'a str) -> Arguments<'a> {
         Arguments {
+            version: Version::Package,
             address: address.to_owned(),
             queue,
             storage: format!("{queue}_DATADISK"),
-            rucio: format!("http://{NOWHERE}"),
+            rucio: format!("http://{}", nowhere()),
             env: Vec::new(),
             jobs: 1,
             token: true,
@@ -83,7 +102,8 @@ pub fn configuration(tree: &Path, folder: &Path, server: &str) -> String {
     let folder = folder.display();
     let queue_data = format!("{server}/cache/schedconfig/{{pandaqueue}}.all.json");
     let (queues, storages) = (format!("{folder}/{{pandaqueue}}.schedconf.json"), format!("{folder}/ddm.json"));
-    let (log, nowhere) = (format!("logstash;http://{NOWHERE}"), format!("http://{NOWHERE}"));
+    let nowhere = format!("http://{}", nowhere());
+    let log = format!("logstash;{nowhere}");
     let values = [
         ("pandaserver", server),
         ("iddsserver", server),
@@ -130,15 +150,14 @@ async fn credential(folder: &Path, token: bool, command: &mut Command) {
 }
 
 pub async fn start(arguments: Arguments<'_>, cluster: &Cluster) -> Pilot {
-    let programs = programs().await;
-    let tree = programs.join("pilot3");
+    let (programs, tree) = (programs().await, arguments.version.tree().await);
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path();
-    let Arguments { address, queue, storage: place, rucio, env, jobs, token, more } = arguments;
+    let Arguments { version, address, queue, storage: place, rucio, env, jobs, token, more } = arguments;
     std::fs::create_dir_all(at.join("run/w")).unwrap();
     std::fs::write(at.join("run/input.txt"), INPUT).unwrap();
     let configuration = configuration(&tree, at, &format!("http://{address}"));
-    let configuration = configuration.replace(&format!("\nhost = http://{NOWHERE}"), &format!("\nhost = {rucio}"));
+    let configuration = configuration.replace(&format!("\nhost = http://{}", nowhere()), &format!("\nhost = {rucio}"));
     std::fs::write(at.join("pilot.cfg"), configuration).unwrap();
     std::fs::write(at.join("ddm.json"), storage(queue, &place).to_string()).unwrap();
     let data = get(&address, &format!("/cache/schedconfig/{queue}.all.json")).await.json();
@@ -146,14 +165,18 @@ pub async fn start(arguments: Arguments<'_>, cluster: &Cluster) -> Pilot {
     let (host, port) = address.rsplit_once(':').unwrap();
     let mut command = Command::new("unshare");
     command.args(["--pid", "--fork", "--mount-proc", "--kill-child"]);
-    command.arg(programs.join("venv/bin/python")).arg(tree.join("pilot.py"));
+    command.arg(programs.join("venv/bin/python"));
+    match version {
+        Version::Package => command.arg(START_PILOT).arg(&tree),
+        Version::Newer => command.arg(tree.join("pilot.py")).args(["-b", "-y"]),
+    };
     command.args(["--pilot-user", "generic", "-q", queue, "-j", "user", "-i", "PR", "-w", "generic"]);
     command.args(["--url", &format!("http://{host}"), "-p", port]).arg("-a").arg(at.join("run/w"));
     command.args(["--queuedata-url", &format!("http://{address}/cache/schedconfig/{{pandaqueue}}.all.json")]);
     command.arg("--storagedata-url").arg(at.join("ddm.json"));
     let places = [&[address.clone()][..], &cluster.nodes.panda_addrs()].concat();
     let places: Vec<String> = places.iter().map(|place| format!("http://{place}")).collect();
-    command.args(["--baseurls", &places.join(","), "-b", "-t", "-y", "--use-https", "False"]);
+    command.args(["--baseurls", &places.join(","), "-t", "--use-https", "False"]);
     command.args(["--use-rucio-traces", "False", "--allow-same-user", "False", "--cleanup", "False"]);
     let jobs = jobs.to_string();
     command.args(["-v", &jobs, "-x", &jobs, "-l", "380", "-d"]).args(more);
@@ -263,16 +286,16 @@ async fn run(cluster: &Cluster, arguments: Arguments<'_>, command: &str, files: 
     start(arguments, cluster).await.ends(cluster, id, &[state]).await
 }
 
-async fn no_job(cluster: &Cluster) {
+async fn no_job(cluster: &Cluster, version: Version) {
     queue(cluster, "P_NONE").await;
-    let arguments = Arguments { token: false, ..Arguments::of(&cluster.nodes.panda_addrs()[0], "P_NONE") };
+    let arguments = Arguments { version, token: false, ..Arguments::of(&cluster.nodes.panda_addrs()[0], "P_NONE") };
     let mut pilot = start(arguments, cluster).await;
     tokio::time::timeout(DEADLINE, pilot.process.wait()).await.expect("the pilot ends").unwrap();
     assert!(pilot.said().contains("pilot has finished (exit code=0"), "{}", pilot.said());
 }
 
-async fn finished(cluster: &Cluster) {
-    let arguments = Arguments { token: false, ..Arguments::of(&cluster.nodes.panda_addrs()[1], "P_DONE") };
+async fn finished(cluster: &Cluster, version: Version) {
+    let arguments = Arguments { version, token: false, ..Arguments::of(&cluster.nodes.panda_addrs()[1], "P_DONE") };
     let command = "echo hello; sleep 2; echo done > out.txt";
     let job = run(cluster, arguments, command, &[output("out.txt")], "finished").await;
     let report = report(&job);
@@ -281,18 +304,18 @@ async fn finished(cluster: &Cluster) {
     assert_eq!(crate::common::logged(&job), ["defined", "activated", "sent", "running", "finished"]);
 }
 
-async fn failed(cluster: &Cluster) {
-    let arguments = Arguments::of(&cluster.nodes.panda_addrs()[2], "P_FAIL");
+async fn failed(cluster: &Cluster, version: Version) {
+    let arguments = Arguments { version, ..Arguments::of(&cluster.nodes.panda_addrs()[2], "P_FAIL") };
     let job = run(cluster, arguments, "echo going to fail; exit 3", &[], "failed").await;
     assert_eq!((job.exit_code, job.attempt), (3, 1), "{job:?}");
     assert!(job.errors.iter().any(|error| error.source == "pilot" && error.code > 0), "{:?}", job.errors);
 }
 
-async fn killed(cluster: &Cluster) {
+async fn killed(cluster: &Cluster, version: Version) {
     queue(cluster, "P_KILL").await;
     let id = submit(cluster, "P_KILL", "sleep 300", &[]).await;
     let addresses = cluster.nodes.panda_addrs();
-    let pilot = start(Arguments::of(&addresses[0], "P_KILL"), cluster).await;
+    let pilot = start(Arguments { version, ..Arguments::of(&addresses[0], "P_KILL") }, cluster).await;
     cluster.job_in(id, "running").await;
     let killed = post(&addresses[1], "/api/v1/job/kill", &json!({ "job_ids": [id] })).await.json();
     assert_eq!(killed["data"], json!([true]));
@@ -300,11 +323,11 @@ async fn killed(cluster: &Cluster) {
     assert!(job.errors.iter().any(|error| error.code == 1144), "{:?}", job.errors);
 }
 
-async fn debugged(cluster: &Cluster) {
+async fn debugged(cluster: &Cluster, version: Version) {
     queue(cluster, "P_DEBUG").await;
     let id = submit(cluster, "P_DEBUG", "sleep 600", &[]).await;
     let addresses = cluster.nodes.panda_addrs();
-    let _pilot = start(Arguments::of(&addresses[0], "P_DEBUG"), cluster).await;
+    let _pilot = start(Arguments { version, ..Arguments::of(&addresses[0], "P_DEBUG") }, cluster).await;
     cluster.job_in(id, "running").await;
     let asked = json!({"job_id": id, "command": "ls -l"});
     assert_eq!(post(&addresses[2], "/api/v1/job/set_command", &asked).await.json()["success"], true);
@@ -315,7 +338,7 @@ async fn debugged(cluster: &Cluster) {
     .await;
 }
 
-async fn with_input(cluster: &Cluster) {
+async fn with_input(cluster: &Cluster, version: Version) {
     let file = json!({"lfn": "input.txt", "type": "input", "fsize": INPUT.len(), "checksum": "ad:19dc040f",
         "GUID": "11111111-1111-4111-8111-111111111111"});
     let folder = tempfile::tempdir().unwrap();
@@ -323,23 +346,24 @@ async fn with_input(cluster: &Cluster) {
     std::fs::create_dir(&place).unwrap();
     std::fs::write(folder.path().join("input.txt"), INPUT).unwrap();
     let more = vec!["--input-destination-dir".into(), place.display().to_string()];
-    let arguments = Arguments { more, ..Arguments::of(&cluster.nodes.panda_addrs()[1], "P_INPUT") };
+    let arguments = Arguments { version, more, ..Arguments::of(&cluster.nodes.panda_addrs()[1], "P_INPUT") };
     let command = "cat input.txt > copy.txt; cat copy.txt";
     let job = run(cluster, arguments, command, &[file, output("copy.txt")], "finished").await;
     assert_eq!(report(&job)["job_output_report"]["copy.txt"]["fsize"], INPUT.len(), "{:?}", report(&job));
 }
 
-async fn two_jobs(cluster: &Cluster) {
+async fn two_jobs(cluster: &Cluster, version: Version) {
     queue(cluster, "P_TWO").await;
     let ids = [submit(cluster, "P_TWO", "echo one", &[]).await, submit(cluster, "P_TWO", "echo two", &[]).await];
-    let arguments = Arguments { jobs: 2, ..Arguments::of(&cluster.nodes.panda_addrs()[2], "P_TWO") };
+    let arguments = Arguments { version, jobs: 2, ..Arguments::of(&cluster.nodes.panda_addrs()[2], "P_TWO") };
     let pilot = start(arguments, cluster).await;
     for id in ids {
         pilot.ends(cluster, id, &["finished"]).await;
     }
 }
 
-async fn with_curl(cluster: &Cluster) {
+/// A queue's data can tell a newer pilot to use curl, as the older one always does.
+async fn with_curl(cluster: &Cluster, version: Version) {
     queue(cluster, "P_CURL").await;
     cluster.client.put_object(kind::PANDA_QUEUE, "P_CURL", &json!({"catchall": "curlgetjob"}), None).await.unwrap();
     let address = &cluster.nodes.panda_addrs()[0];
@@ -348,11 +372,11 @@ async fn with_curl(cluster: &Cluster) {
         data["catchall"] == "curlgetjob"
     })
     .await;
-    let arguments = Arguments { token: false, ..Arguments::of(address, "P_CURL") };
+    let arguments = Arguments { version, token: false, ..Arguments::of(address, "P_CURL") };
     run(cluster, arguments, "echo by curl", &[], "finished").await;
 }
 
-async fn from_prun(cluster: &Cluster) {
+async fn from_prun(cluster: &Cluster, version: Version) {
     let venv = Venv::make().await;
     queue(cluster, "P_PRUN").await;
     let addresses = cluster.nodes.panda_addrs();
@@ -364,29 +388,43 @@ async fn from_prun(cluster: &Cluster) {
     assert_eq!((ids.len(), ids[0]), (2, task + 1), "the build, and the job that waits for it");
     for id in ids {
         offered(&addresses, &["P_PRUN"], 1).await;
-        start(Arguments::of(&addresses[1], "P_PRUN"), cluster).await.ends(cluster, id, &["finished"]).await;
+        start(Arguments { version, ..Arguments::of(&addresses[1], "P_PRUN") }, cluster)
+            .await
+            .ends(cluster, id, &["finished"])
+            .await;
     }
     let shown = venv.run(&addresses[2], "pbook", &["show", &task.to_string()]).await;
     assert!(shown.stdout.contains("done") && shown.stdout.contains("100%"), "{shown:?}");
 }
 
+async fn runs_jobs(version: Version) {
+    let cluster = panda_cluster().await;
+    // Each case mostly waits, so all run at the same time. A failure does not stop the others.
+    let mut runs: Vec<Pin<Box<dyn Future<Output = ()> + '_>>> = vec![
+        Box::pin(no_job(&cluster, version)),
+        Box::pin(finished(&cluster, version)),
+        Box::pin(failed(&cluster, version)),
+        Box::pin(killed(&cluster, version)),
+        Box::pin(debugged(&cluster, version)),
+        Box::pin(with_input(&cluster, version)),
+        Box::pin(two_jobs(&cluster, version)),
+        Box::pin(from_prun(&cluster, version)),
+    ];
+    if version == Version::Newer {
+        runs.push(Box::pin(with_curl(&cluster, version)));
+    }
+    let ends = futures::future::join_all(runs.into_iter().map(|run| AssertUnwindSafe(run).catch_unwind())).await;
+    assert!(ends.iter().all(Result::is_ok), "the failures are printed above");
+}
+
 #[tokio::test]
 async fn a_real_pilot_runs_jobs() {
-    let cluster = panda_cluster().await;
-    // Each of them mostly waits, so they run at the same time. A failure does not stop the others.
-    let runs: [Pin<Box<dyn Future<Output = ()> + '_>>; 9] = [
-        Box::pin(no_job(&cluster)),
-        Box::pin(finished(&cluster)),
-        Box::pin(failed(&cluster)),
-        Box::pin(killed(&cluster)),
-        Box::pin(debugged(&cluster)),
-        Box::pin(with_input(&cluster)),
-        Box::pin(two_jobs(&cluster)),
-        Box::pin(with_curl(&cluster)),
-        Box::pin(from_prun(&cluster)),
-    ];
-    let ends = futures::future::join_all(runs.map(|run| AssertUnwindSafe(run).catch_unwind())).await;
-    assert!(ends.iter().all(Result::is_ok), "the failures are printed above");
+    runs_jobs(Version::Package).await;
+}
+
+#[tokio::test]
+async fn a_newer_pilot_runs_jobs() {
+    runs_jobs(Version::Newer).await;
 }
 
 /// A load balancer: each connection goes to the first node that accepts it. Also returns the number of the last one.

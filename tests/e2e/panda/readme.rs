@@ -1,6 +1,6 @@
 //! The commands of PanDA's README, as users type them, on a cluster with certificates.
 
-use super::pilot::{configuration, storage};
+use super::pilot::{START_PILOT, Version, configuration, storage};
 use super::programs;
 use crate::common::{Cluster, eventually, program, until};
 use crate::security::raw;
@@ -10,8 +10,22 @@ use std::fs;
 use std::process::Stdio;
 use tokio::process::Command;
 
+/// How the README starts the package's pilot, and what it says to type for a newer one.
+const PACKAGE: &str = "start_pilot.py panda-pilot-3.7.0.36";
+const NEWER: &str = "pilot3/pilot.py -b -y";
+
 #[tokio::test]
 async fn the_readmes_commands_run_a_task() {
+    run_a_task(Version::Package).await;
+}
+
+#[tokio::test]
+async fn a_newer_pilot_runs_the_readmes_task() {
+    run_a_task(Version::Newer).await;
+}
+
+async fn run_a_task(version: Version) {
+    let tree = version.tree().await;
     let (programs, folder) = (programs().await, tempfile::tempdir().unwrap());
     // `prun` asks before it takes all files of the home folder.
     let (at, home) = (folder.path(), folder.path().join("home"));
@@ -22,16 +36,21 @@ async fn the_readmes_commands_run_a_task() {
         raw::get(&credentials.ca, address, "/api/v1/system/is_alive", None).await.code == 200
     })
     .await;
-    fs::write(at.join("pilot.cfg"), configuration(&programs.join("pilot3"), at, &format!("https://{address}")))
-        .unwrap();
+    fs::write(at.join("pilot.cfg"), configuration(&tree, at, &format!("https://{address}"))).unwrap();
     fs::write(at.join("storages.json"), storage("SITE", "SITE_DATADISK").to_string()).unwrap();
-    std::os::unix::fs::symlink(programs.join("pilot3"), at.join("pilot3")).unwrap();
+    let name = if version == Version::Package { "panda-pilot-3.7.0.36" } else { "pilot3" };
+    std::os::unix::fs::symlink(&tree, at.join(name)).unwrap();
+    fs::copy(START_PILOT, at.join("start_pilot.py")).unwrap();
 
     let (_, text) = include_str!("../../../node/panda/README.md").split_once("## Start\n").unwrap();
     let text = text.split("\n## ").next().unwrap();
     let commands: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("    ")).collect();
     let venv = programs.join("venv");
-    let commands = commands.join("\n").replace("PREFIX", venv.to_str().unwrap());
+    let mut commands = commands.join("\n").replace("PREFIX", venv.to_str().unwrap());
+    if version == Version::Newer {
+        assert!(commands.contains(PACKAGE) && text.contains(NEWER), "{text}");
+        commands = commands.replace(PACKAGE, NEWER);
+    }
     let mut bash = Command::new("unshare");
     bash.args(["--pid", "--fork", "--mount-proc", "--kill-child", "bash", "-ec", &commands]).current_dir(at);
     let path = std::env::var("PATH").unwrap_or_default();
