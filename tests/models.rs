@@ -1,5 +1,5 @@
-//! The lock-free code under shuttle, which runs threads in random orders, and under loom, which tries all orders of small
-//! cases. Real threads run the real code as well.
+//! The lock-free code under shuttle, which runs threads in random orders, and under loom, which tries all orders of
+//! small cases. Real threads run the real code as well.
 
 mod inbox;
 mod index;
@@ -14,7 +14,7 @@ fn orders(runs: usize, model: impl Fn() + Send + Sync + Copy + 'static) {
     Runner::new(PctScheduler::new(3, runs), Config::default()).run(model);
 }
 
-/// Runs a wrong model in always the same orders, some of which show the mistake.
+/// Runs a deliberately wrong model in a fixed set of orders, some of which expose the mistake.
 fn found_out(model: impl Fn() + Send + Sync + 'static) {
     Runner::new(PctScheduler::new_from_seed(1, 3, 100_000), Config::default()).run(model);
 }

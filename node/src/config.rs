@@ -89,24 +89,25 @@ pub struct Config {
     /// Folder for the history of ended jobs, best one that all nodes share; empty: none is kept.
     #[serde(skip_serializing_if = "is_empty")]
     pub history: PathBuf,
-    /// Rucio's own configuration file, with a section `client`; empty: PanDA's tasks list their files, and outputs are not
-    /// registered.
+    /// Rucio's own configuration file, with a section `client`; empty: PanDA's tasks list their files, and outputs are
+    /// not registered.
     #[serde(skip_serializing_if = "is_empty")]
     pub rucio: PathBuf,
-    /// Where messages about tasks may go, separated by commas: servers such as `https://hooks.example.org`, and domains of mail
-    /// such as `@example.org`; empty: nowhere.
+    /// Allowed destinations of task notifications, separated by commas: servers such as `https://hooks.example.org`,
+    /// and mail domains such as `@example.org`; empty: none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub notify: String,
-    /// Server that sends mail, such as `smtp://relay.example.org` or, over TLS, `smtp://USER:PASSWORD@mail.example.org`.
+    /// Server that sends mail, such as `smtp://relay.example.org` or, over TLS,
+    /// `smtp://USER:PASSWORD@mail.example.org`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mail_server: String,
-    /// Address from which mail comes.
+    /// Sender address of mail.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mail_from: String,
     /// IP:port for PanDA's pilots, clients and Harvester; empty: not served.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub panda: String,
-    /// Time limit for the body of a PanDA request to arrive, s.
+    /// Timeout for the body of a PanDA request to arrive, s.
     pub panda_body_s: u64,
     /// How long files uploaded by PanDA's clients are kept, s. Must be the same on all nodes.
     pub panda_upload_s: u64,
@@ -141,16 +142,16 @@ pub struct Config {
     pub reactors: usize,
     /// Threads that serve clients and workers. Default: half of the cores.
     pub api_threads: usize,
-    /// Connections of clients and workers.
+    /// Maximum connections of clients and workers.
     pub api_connections: usize,
-    /// Connections from one address. Those from this machine are not counted.
+    /// Maximum connections from one address. Those from this machine are not counted.
     pub address_connections: usize,
-    /// Connections to the HTTP port.
+    /// Maximum connections to the HTTP port.
     pub http_connections: usize,
-    /// Memory for calls and replies in progress, MiB. Submissions are refused once half of it is in use, heartbeats and
-    /// results last.
+    /// Maximum memory for calls and replies in progress, MiB. Submissions are refused once half of it is in use,
+    /// heartbeats and results last.
     pub api_memory_mib: usize,
-    /// Unit of the next two, ms.
+    /// Length of a Raft tick, ms: the unit of `election_ticks` and `heartbeat_ticks`.
     pub raft_tick_ms: u64,
     /// A leader that is silent for this long, or up to twice as long, is replaced.
     pub election_ticks: u32,
@@ -164,9 +165,9 @@ pub struct Config {
     pub state_memory_mib: usize,
     /// Cache of blocks read from the states, MiB.
     pub block_cache_mib: usize,
-    /// Log kept for lagging replicas of each shard, MiB. A replica that lacks more gets a copy of the state.
+    /// Log kept for lagging replicas of each shard, MiB. A replica that lacks more gets a snapshot.
     pub log_keep_mib: u64,
-    /// Rate limit of each copy of a shard to another node or into a backup, MiB/s.
+    /// Rate limit of each snapshot of a shard to another node or into a backup, MiB/s.
     pub snapshot_mib_per_s: u64,
     /// Whether this node joins an existing cluster. Then `members` must list itself and some of the cluster's nodes.
     pub join: bool,
@@ -280,10 +281,10 @@ impl Config {
         Ok(config)
     }
 
-    /// Rucio, if the file names its configuration.
+    /// The Rucio client, if the key `rucio` names its configuration file.
     ///
     /// # Errors
-    /// `Config` if that cannot be read or lacks the server.
+    /// `Config` if that file cannot be read or names no server.
     pub fn catalogue(&self) -> Result<Option<Rucio>> {
         if is_empty(&self.rucio) {
             return Ok(None);
@@ -292,7 +293,7 @@ impl Config {
         rucio.map(Some).map_err(|error| Error::Config(vec![format!("rucio: {error}")]))
     }
 
-    /// As a TOML file.
+    /// The configuration as a TOML file.
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("numbers, strings and tables are TOML")
     }

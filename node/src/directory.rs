@@ -1,5 +1,6 @@
-//! The state that all threads of a node share: who leads each shard, the ready indexes of shards led here, the cluster's
-//! objects, and hints from other nodes. Reactors and the hint task write it, and nearly all of it is read without locks.
+//! The state that all threads of a node share: who leads each shard, the ready indexes of shards led here, the
+//! cluster's objects, and hints from other nodes. Reactors and the hint task write it, and nearly all of it is read
+//! without locks.
 
 pub mod crew;
 mod elsewhere;
@@ -64,11 +65,11 @@ pub struct ShardSlot {
     /// Only while the shard is led here, as is `status`.
     pub usage: ArcSwap<Usage>,
     pub status: ArcSwap<ShardStatus>,
-    /// The same: ready jobs by queue.
+    /// Ready jobs by queue; only while the shard is led here.
     pub ready: ArcSwap<BTreeMap<u32, u64>>,
     /// The last entry that was applied here.
     pub applied: AtomicU64,
-    /// Whether tasks of this shard, if it is led here, wait for others.
+    /// Whether any task of this shard waits for other tasks; only while the shard is led here.
     pub pending: AtomicBool,
     /// Index up to which the log may be truncated, according to the leader: every replica has these entries on disk, or
     /// is sent a snapshot.
@@ -109,7 +110,7 @@ impl ShardSlot {
 
 #[derive(Default)]
 pub struct Counters {
-    /// Counted for each job.
+    /// Heartbeats received, counted once for each job.
     pub heartbeats: AtomicU64,
     /// Results refused because the attempt was outdated, not the caller's, or had ended.
     pub refused: AtomicU64,
@@ -156,17 +157,17 @@ pub struct Directory {
     pub times: Mutex<BTreeMap<u32, i64>>,
     pub waiting: WaitRooms,
     pub stands: Stands,
-    /// Queues and pools that have work, and some that had.
+    /// Queues and pools that have work, and possibly some that no longer do.
     pub busy: SkipSet<u32>,
     pub offers: Offers,
-    /// Queues whose workers have asked any node for work lately.
+    /// Queues whose workers have asked any node for work recently.
     pub served: ArcSwap<BTreeSet<u32>>,
-    /// In which shards users have their turn.
+    /// The shards in which users are due for their fair share.
     pub turns: Turns,
-    /// How many jobs users have had running lately.
+    /// Each user's recent average of running jobs.
     pub past: ArcSwap<BTreeMap<String, u64>>,
     pub crew: Crew,
-    /// Where messages to people may go.
+    /// Sends notifications to the allowed destinations.
     pub post: Post,
     /// The disk of the data folder.
     pub disk: Arc<Disk>,
@@ -179,7 +180,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// The directory of a node that knows no other nodes and has no replica of the meta group.
+    /// The state of a node that knows no other nodes and has no replica of the meta group.
     pub fn new(node: u32, cluster: String, shards: Vec<ShardSlot>, clock: Clock, disk: Arc<Disk>) -> Self {
         Directory {
             node,
@@ -231,7 +232,7 @@ impl Directory {
         leader.into_iter().for_each(|leader| leader.store(node, Ordering::Relaxed));
     }
 
-    /// The replica of a shard here has ended.
+    /// Clears a shard's slot after its local replica has ended.
     pub fn forget(&self, shard: u16) {
         if let Some(slot) = self.shard(shard) {
             slot.inbox.store(None);
@@ -244,13 +245,13 @@ impl Directory {
         self.shards.iter().filter(|s| s.leader() == self.node)
     }
 
-    /// A queue or pool has work: wakes one lease request that waits for it. Returns whether one does.
+    /// Wakes one lease request that waits for a queue or pool that has work. Returns whether there was such a request.
     pub fn wake(&self, queue: u32) -> bool {
         self.busy.get_or_insert(queue);
         self.waiting.wake(queue)
     }
 
-    /// Ready jobs by queue in these shards.
+    /// Ready jobs by queue in the shards led here.
     pub fn queues_ready(&self) -> BTreeMap<u32, u64> {
         let mut sum = BTreeMap::new();
         for slot in self.led_here() {

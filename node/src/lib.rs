@@ -4,10 +4,10 @@
 //! A request goes down these layers, and no layer imports one above it (`layers.rs` checks that):
 //!
 //! ```text
-//! serve/       what comes in on a port, and who may: gRPC, pages, PanDA, other nodes
+//! serve/       ports and access control: gRPC, pages, PanDA, other nodes
 //! cluster/     which node and which shard: routing, dispatch, hints, placement
 //! offline/     a stopped node's folder: verify, dump, restore
-//! shards/      replicas, the threads that own them, and the door to them
+//! shards/      replicas, the threads that own them, and requests to them
 //! directory/   what all threads of a node share
 //! net/         TLS, and the connections between nodes
 //! store/       disk: log, states, data folder, free space

@@ -51,7 +51,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Changes of objects waiting for the meta group.
+/// Maximum object changes waiting for the meta group.
 const META_INBOX: usize = 1_024;
 /// How long a stopping node waits for its workers and leaderships to move away.
 const DRAIN: Duration = Duration::from_secs(3);
@@ -321,7 +321,7 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
     Ok(Built { mailboxes, directory, groups, log, shared })
 }
 
-/// Looks at the disk. A start needs room for one more file of the log and one memtable.
+/// Checks the disk. Starting needs space for one more log file and one memtable.
 fn open_disk(config: &Config, data: &std::path::Path) -> Result<Disk, Error> {
     let bytes = |mib: usize| (mib as u64) << 20;
     let limits = disk::Limits { low: bytes(config.disk_low_mib), reserve: bytes(config.reserve_mib) };
@@ -334,7 +334,7 @@ async fn run_reactor(reactor: Reactor, failed: watch::Sender<bool>) {
     let disk = reactor.directory.disk.clone();
     if let Err(error) = reactor.run().await {
         write_down(disk.folder(), disk.node(), &error);
-        tracing::error!(%error, "a reactor failed: the node ends");
+        tracing::error!(%error, "a reactor failed; stopping the node");
         let _ = failed.send(true);
     }
 }

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The steps of senders and of the reactor. Senders leave a message first, and then wake the reactor. The reactor sleeps
-/// only after it has found all boxes empty. An unpark before the park is kept, as a notification is by tokio.
+/// The steps of senders and of the reactor. Senders leave a message first, and then wake the reactor. The reactor
+/// sleeps only after it has found all boxes empty. An unpark before the park is kept, as a notification is by tokio.
 fn reactor<const SENDERS: usize, const EACH: usize>(leaves_first: bool) {
     let boxes: Arc<[Mutex<VecDeque<usize>>; SENDERS]> = Arc::new(std::array::from_fn(|_| Mutex::default()));
     let reader = thread::current();

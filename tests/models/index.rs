@@ -1,4 +1,5 @@
-//! The ready index: no job is taken twice or lost, a job that is put back comes first, and a closed index gives nothing.
+//! The ready index: no job is taken twice or lost, a job that is put back comes first, and a closed index gives
+//! nothing.
 
 use super::orders;
 use moso_queue::class::{ClassId, ClassKey};
@@ -119,8 +120,8 @@ fn removing_a_level_loses_nothing() {
     });
 }
 
-/// Two poppers, which are told of each push in turn, and pop once each time. Returns how many jobs each pop gave, and how
-/// many are left.
+/// Two poppers, which are told of each push in turn, and pop once each time. Returns how many jobs each pop gave, and
+/// how many are left.
 fn told(by_age: [bool; 2]) -> (Vec<usize>, u64) {
     let index = Arc::new(ReadyIndex::default());
     let poppers = by_age.map(|by_age| {
@@ -147,8 +148,8 @@ fn a_popper_that_is_told_of_a_push_finds_a_job() {
     orders(8_000, || assert_eq!(told([false, false]), (vec![1; 4], 0)));
 }
 
-/// A popper that goes by age may take another's job, and leave one where the other has already looked. The other then finds
-/// nothing, but the job is still counted, so that somebody is woken for it.
+/// A popper that goes by age may take another's job, and leave one where the other has already looked. The other then
+/// finds nothing, but the job is still counted, so that somebody is woken for it.
 #[test]
 fn a_job_that_was_overlooked_is_counted() {
     for by_age in [[false, true], [true, true]] {
@@ -177,7 +178,7 @@ fn a_job_that_is_put_back_is_the_first_of_its_class() {
     });
 }
 
-/// A pop under way may still take jobs, which the old leader then refuses to lease.
+/// A pop in progress may still take jobs, which the old leader then refuses to lease.
 #[test]
 fn a_closed_index_gives_nothing() {
     orders(5_000, || {

@@ -1,4 +1,4 @@
-//! Lease requests that wait: while there are jobs and requests for them, somebody is awake.
+//! Waiting lease requests: while there are jobs and requests for them, at least one request is awake.
 
 use super::{found_out, orders};
 use moso_node::directory::waiting::WaitRooms;
@@ -80,8 +80,8 @@ fn no_request_sleeps_beside_a_job() {
     orders(20_000, || requests::<3>(true));
 }
 
-/// The model can find the mistake: two notifications before anybody sleeps are kept as one. A request that does not pass it
-/// on leaves another one asleep beside a job.
+/// The model can find the mistake: two notifications before anybody sleeps are kept as one. A request that does not
+/// pass it on leaves another one asleep beside a job.
 #[test]
 #[should_panic(expected = "deadlock")]
 fn a_request_that_wakes_no_other_is_found() {
@@ -125,7 +125,7 @@ fn a_request_that_gives_up_passes_its_notification_on() {
     });
 }
 
-/// Two requests that create a room at the same time get the same one.
+/// Two requests that create a wait queue at the same time get the same one.
 #[test]
 fn a_room_is_created_once() {
     orders(1_000, || {
@@ -142,8 +142,8 @@ fn a_room_is_created_once() {
     });
 }
 
-/// All orders, with weakly ordered memory. As in the index, the store and the load are relaxed, so that only the fences of
-/// the room keep a request from missing the job.
+/// All orders, with weakly ordered memory. As in the index, the store and the load are relaxed, so that only the fences
+/// of the wait queue keep a request from missing the job.
 #[test]
 fn fences_keep_requests_from_missing_a_job() {
     use loom::sync::atomic::AtomicUsize;
@@ -173,7 +173,7 @@ fn real_look(index: &ReadyIndex) -> Option<u64> {
     out.first().map(|popped| popped.seq)
 }
 
-/// Real threads with the real index and rooms: many requests, and few jobs at a time.
+/// Real threads with the real index and wait queues: many requests, and few jobs at a time.
 #[test]
 fn real_requests_are_woken() {
     const JOBS: u64 = 20_000;

@@ -4,7 +4,8 @@ use crate::limits::ENTRY_OVERHEAD_BYTES;
 use raft::eraftpb::Entry;
 use std::collections::VecDeque;
 
-/// Bytes kept of entries that no replica lacks, as far as this one knows: a follower that becomes the leader needs them for the others.
+/// Maximum bytes kept of entries that every replica already has, as far as this one knows. A follower keeps some
+/// because it may become the leader and need them for the others.
 const SETTLED_BYTES_MAX: usize = 512 << 10;
 
 /// Caches the newest entries of the log, so that followers can be served and entries applied without reading the disk.

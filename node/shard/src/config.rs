@@ -6,7 +6,7 @@ use crate::limits::{APPEND_BYTES_MAX, ENTRY_BYTES_MAX};
 /// Settings of one replica. All replicas of a shard should have the same, except `peer`.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
-    /// Number of the shard, for messages to the operator.
+    /// Number of the shard, for error messages.
     pub shard: u16,
     /// This replica's id: not 0, and never reused. A replica that lost its data returns under a new id.
     pub peer: u64,

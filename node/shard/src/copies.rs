@@ -1,5 +1,5 @@
-//! Copies of a group's state: those being sent to followers, one that may replace the local state, and states that such
-//! a copy has replaced.
+//! The snapshots of a group: those being sent to followers, a received one that may replace the local state, and old
+//! states that a snapshot has replaced.
 
 use crate::ConfState;
 use crate::group::Store;
@@ -9,12 +9,12 @@ use crate::replica::Replica;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Progress of a copy for a follower.
+/// Progress of a snapshot transfer to a follower.
 #[derive(Clone, Debug)]
 pub enum CopyNews {
-    /// Created: the follower needs the log from this index on.
+    /// The snapshot was created: the follower needs the log from this index on.
     Made(u64),
-    /// The follower has all of it, at this position and with these members.
+    /// The follower has the whole snapshot, which is at this position and has these members.
     Copied(Position, ConfState),
     Failed,
 }
@@ -22,19 +22,19 @@ pub enum CopyNews {
 /// Indexes up to which the log may be truncated even if replicas still need it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Floors {
-    /// Below this, lagging followers get a copy instead of the log.
+    /// Followers that need entries below this index get a snapshot instead of the log.
     pub laggards: u64,
-    /// Below this, the log is not kept even for copies in progress.
+    /// Entries below this index are not kept even for snapshot transfers in progress.
     pub copies: u64,
 }
 
-/// The copies of a group. `C` is a store with a complete state.
+/// The snapshots of a group. `C` is a store with a complete state.
 pub(crate) struct Copies<C> {
-    /// Followers that are being sent a copy, with the first index that they need from the log, once known.
+    /// Followers that are being sent a snapshot, with the first index that they need from the log, once known.
     sending: BTreeMap<u64, Option<u64>>,
-    /// When the last copy for a follower failed.
+    /// When the last transfer to each follower failed.
     failed: BTreeMap<u64, u64>,
-    /// The copy that may replace the local state, and when it arrived.
+    /// The received snapshot that may replace the local state, and when it arrived.
     prepared: Option<(C, u64)>,
     /// Replaced states, each with the number of the append that makes the replacement durable.
     replaced: Vec<(C, u64)>,
@@ -45,7 +45,7 @@ impl<C> Copies<C> {
         Copies { sending: BTreeMap::new(), failed: BTreeMap::new(), prepared: None, replaced: Vec::new() }
     }
 
-    /// Followers that need truncated entries and are not being sent a copy yet.
+    /// Followers that need truncated entries and are not being sent a snapshot yet.
     pub(crate) fn wanted(&mut self, replica: &mut Replica, now_ms: u64, pause_ms: u64) -> Vec<u64> {
         self.failed.retain(|_, since_ms| now_ms < *since_ms + pause_ms);
         let mut begun = Vec::new();
@@ -75,7 +75,8 @@ impl<C> Copies<C> {
     }
 
     /// Index up to which the log may be truncated: every replica has it on disk, or lags so far behind that it gets a
-    /// copy. Entries needed after copies in progress are kept, also within a limit. `None` unless the replica leads.
+    /// snapshot. Entries that follow a snapshot in transfer are kept, also within a limit. `None` unless the replica
+    /// leads.
     pub(crate) fn cut_to(&self, replica: &Replica, floors: Floors) -> Option<u64> {
         let matched = replica.matched_by_all()?;
         let sending = self.sending.values().flatten().copied();
@@ -84,12 +85,12 @@ impl<C> Copies<C> {
         Some(matched.max(floors.laggards).min(needed))
     }
 
-    /// Stores a copy until its snapshot arrives. Returns the previous one.
+    /// Keeps a received snapshot until Raft's snapshot message arrives. Returns the previous one.
     pub(crate) fn keep(&mut self, copy: C, now_ms: u64) -> Option<C> {
         self.prepared.replace((copy, now_ms)).map(|(earlier, _)| earlier)
     }
 
-    /// Whether the prepared copy's snapshot did not arrive in time.
+    /// Whether Raft's message for the prepared snapshot did not arrive in time.
     pub(crate) fn is_forgotten(&self, now_ms: u64, kept_ms: u64) -> bool {
         self.prepared.as_ref().is_some_and(|(_, since_ms)| now_ms > since_ms + kept_ms)
     }
@@ -98,16 +99,16 @@ impl<C> Copies<C> {
         self.prepared.take().map(|(copy, _)| copy)
     }
 
-    /// Replaces the state with the prepared copy. The old state is kept until the log on disk has restarted after the
-    /// copy.
+    /// Replaces the state with the prepared snapshot. The old state is kept until the log on disk has restarted after
+    /// the snapshot.
     pub(crate) fn switch<M: Machine>(&mut self, store: &mut impl Store<M, Copy = C>, appends: &[Append]) {
-        let copy = self.take_prepared().expect("a copy was prepared before its snapshot was taken");
+        let copy = self.take_prepared().expect("a snapshot is prepared before Raft accepts its message");
         let restart = appends.iter().rev().find(|append| append.restart.is_some());
-        let number = restart.expect("a snapshot comes with the append that begins the log anew").number;
+        let number = restart.expect("a snapshot comes with the append that restarts the log").number;
         self.replaced.push((store.switch(copy), number));
     }
 
-    /// Appends up to this number are on disk. Returns the replaced states that no start can need.
+    /// Reports that appends up to this number are on disk. Returns the replaced states that a restart no longer needs.
     pub(crate) fn persisted(&mut self, number: u64) -> impl Iterator<Item = C> {
         let done = self.replaced.partition_point(|(_, with)| *with <= number);
         self.replaced.drain(..done).map(|(copy, _)| copy)

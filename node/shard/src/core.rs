@@ -38,16 +38,16 @@ pub struct CoreOutput<M: Machine, T> {
     pub messages: Vec<Message>,
     /// Changes to write to the log, in this order.
     pub appends: Vec<Append>,
-    /// Answers to waiting clients.
+    /// Replies to waiting clients.
     pub answers: Vec<(T, Answer<M::Reply>)>,
     /// Reads that may be served.
     pub reads: Vec<u64>,
     /// The new role, if it changed.
     pub role: Option<Role>,
-    /// The state was replaced by the copy given to [`Core::prepare`]. From here on the owner writes to that copy's
-    /// store, and only the appends of this output, which restart the log, may truncate the log.
+    /// The state was replaced by the snapshot given to [`Core::prepare`]. From here on the owner writes to that
+    /// snapshot's store, and only the appends of this output, which restart the log, may truncate the log.
     pub restored: Option<Position>,
-    /// What else applying the entries caused, besides the replies.
+    /// Other effects of the applied entries, besides the replies.
     pub events: M::Events,
 }
 
@@ -94,9 +94,9 @@ pub struct Core<M: Machine, T> {
     /// Batched commands for the next entries. The last batch is still open.
     batches: VecDeque<Batch<M::Entry, T>>,
     batch_bytes: usize,
-    /// An entry that Raft had no room for.
+    /// An entry that Raft refused because too much is uncommitted. It is proposed again before any other.
     stuck: Option<(Bytes, Vec<Option<T>>)>,
-    /// No later entry has a command of low priority. `None`: one is not proposed yet.
+    /// No entry after this index has a command of low priority. `None`: such a command is not proposed yet.
     low_until: Option<u64>,
     /// Bytes of entries that were applied but not written to the store.
     unwritten_bytes: usize,
@@ -105,7 +105,7 @@ pub struct Core<M: Machine, T> {
     /// Only full batches are proposed for now.
     pub(crate) gathers: bool,
     applied: Position,
-    /// A copy that may replace the state, and its position.
+    /// A received snapshot that may replace the state, and its position.
     prepared: Prepared<M::State>,
     conf_state: Option<ConfState>,
     /// Whether anything was applied since the last write.
@@ -171,7 +171,8 @@ impl<M: Machine, T> Core<M, T> {
         self.low_until.is_none_or(|index| index > self.applied.index)
     }
 
-    /// Whether anything was applied since [`Core::take_write`]. The write may be delayed, because the log has the changes.
+    /// Whether anything was applied since [`Core::take_write`]. The write may be delayed, because the log has the
+    /// changes.
     pub fn has_unwritten(&self) -> bool {
         self.ahead
     }
@@ -192,15 +193,15 @@ impl<M: Machine, T> Core<M, T> {
         })
     }
 
-    /// Accepts a copy of a leader's state at `at`, which replaces the local state when that leader's snapshot arrives.
-    /// Replaces an earlier copy. `false`: the earlier copy is already being restored, as the next turn will report, and
-    /// this one is dropped.
+    /// Accepts a snapshot of a leader's state at `at`, which replaces the local state when that leader's snapshot
+    /// message arrives. Replaces an earlier snapshot. `false`: the earlier one is already being restored, as the next
+    /// turn will report, and this one is dropped.
     #[must_use]
     pub fn prepare(&mut self, state: M::State, at: Position) -> bool {
         self.prepared.put(&mut self.replica, state, at)
     }
 
-    /// Drops the prepared copy. `false`: it is already being restored, as the next turn will report.
+    /// Drops the prepared snapshot. `false`: it is already being restored, as the next turn will report.
     #[must_use]
     pub fn unprepare(&mut self) -> bool {
         self.prepared.forget(&mut self.replica)
@@ -212,7 +213,7 @@ impl<M: Machine, T> Core<M, T> {
         M::tick(self, now_ms, wall_ms);
     }
 
-    /// Adds an encoded command to a batch. A later [`Core::turn`] returns the answer.
+    /// Adds an encoded command to a batch. A later [`Core::turn`] returns the reply.
     ///
     /// # Errors
     /// Returns the waiter, and why the command was refused.
@@ -270,7 +271,7 @@ impl<M: Machine, T> Core<M, T> {
         Some(context)
     }
 
-    /// Asks the quorum to extend this leader's lease, when it is time.
+    /// Asks the quorum to extend this leader's lease, if a probe is due.
     pub(crate) fn probe(&mut self, now_ms: u64) {
         if self.quorum.set_transferring(self.replica.is_transferring()) && self.replica.step_down() {
             return;

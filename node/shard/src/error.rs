@@ -47,7 +47,7 @@ pub enum Error {
     },
 
     /// The payload is empty or too large for an entry. The caller must change it.
-    #[error("entry of {bytes} bytes: 1 to {max} are allowed")]
+    #[error("invalid entry size: {bytes} bytes; the limits are 1 to {max}")]
     EntrySize { bytes: usize, max: usize },
 
     /// A peer sent something that no replica sends. It was dropped without other effects. Raft resends what matters.

@@ -4,7 +4,7 @@
 //! ```text
 //! messages, ticks, persisted appends, commands, reads
 //!         │
-//!     Group::turn ──► Store::switch    a snapshot's copy becomes the state
+//!     Group::turn ──► Store::switch    a received snapshot becomes the state
 //!         │      ├──► Log::send        messages that need no sync
 //!         │      ├──► Log::append      entries and votes; messages that depend on them wait for the sync
 //!         │      └──► Store::write     applied changes, before any client reads them
@@ -25,7 +25,7 @@ use crate::spare::Spares;
 use crate::{Error, Message, Result};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Reads wait this long for writes in the background to catch up, ms. Then the group itself waits for the store.
+/// Maximum time that reads wait for background writes to catch up, ms. After that, the group blocks on the store.
 const READS_WAIT_MS: u64 = 200;
 
 /// Where a group's messages and log entries go.
@@ -40,21 +40,22 @@ pub trait Log {
 }
 
 pub trait Store<M: Machine> {
-    /// A store with a complete state: the one in use, or a copy that may replace it.
+    /// A store with a complete state: the one in use, or a snapshot that may replace it.
     type Copy;
     /// A permanent write failure.
     type Error: From<Error>;
 
-    /// Begins to write one atomic batch, which need not be durable at once. The last one must be [`Progress::Done`].
+    /// Begins to write one atomic batch, which need not be durable at once. The previous write must be
+    /// [`Progress::Done`].
     fn write(&mut self, write: Write<M>);
 
-    /// How far the last write is. With `wait`, the answer is not [`Progress::Writing`].
+    /// Progress of the last write. With `wait`, the result is never [`Progress::Writing`].
     ///
     /// # Errors
     /// The state cannot be written: the node stops.
     fn progress(&mut self, wait: bool) -> std::result::Result<Progress, Self::Error>;
 
-    /// Switches to a copy, and abandons a write in progress. Returns the store that it replaces.
+    /// Switches to a snapshot, and abandons a write in progress. Returns the store that it replaces.
     fn switch(&mut self, copy: Self::Copy) -> Self::Copy;
 
     fn remove(&mut self, copy: Self::Copy);
@@ -69,7 +70,7 @@ pub enum Progress {
     Stalled,
 }
 
-/// When a group writes its state, truncates its log, and gives up copies.
+/// When a group writes its state, truncates its log, and discards snapshots.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
     /// Bytes of log after which the state is written. Jobs that are created and removed in between are never written.
@@ -80,9 +81,10 @@ pub struct GroupConfig {
     pub keep_entries: u64,
     /// The log is truncated only if at least this many entries can be removed.
     pub cut_entries_min: u64,
-    /// A copy is removed if its snapshot does not arrive within this time, because the leader that sent it is gone.
+    /// A received snapshot is removed if Raft's snapshot message does not arrive within this time, because the leader
+    /// that sent it is gone.
     pub copy_kept_ms: u64,
-    /// Pause after a copy for a follower failed: each one costs a flush of the state.
+    /// Pause after a snapshot transfer to a follower failed: each attempt costs a flush of the state.
     pub copy_pause_ms: u64,
 }
 
@@ -107,7 +109,7 @@ pub struct Now {
 
 /// A group's replica on this node. `T` identifies a waiting client, `Q` is a read, `C` a [`Store::Copy`].
 pub struct Group<M: Machine, T, Q, C> {
-    /// May change at any time.
+    /// The owner may change the settings at any time.
     pub config: GroupConfig,
     core: Core<M, T>,
     copies: Copies<C>,
@@ -115,11 +117,11 @@ pub struct Group<M: Machine, T, Q, C> {
     gather_until_ms: u64,
     /// Reads for which the next turn will ask the quorum.
     new_reads: Vec<Q>,
-    /// Reads that wait for the quorum's answer, by its context.
+    /// Reads that wait for the quorum's reply, by its context.
     asked_reads: BTreeMap<u64, Vec<Q>>,
     /// Reads that can be served once the store has everything.
     ready_reads: VecDeque<Q>,
-    /// Since when they wait for that, and when the store was last asked.
+    /// Since when `ready_reads` have waited for the store, and when its progress was last checked.
     reads_wait: Option<(u64, u64)>,
     /// Reads that another replica must serve.
     refused_reads: Vec<Q>,
@@ -240,7 +242,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         Ok(proposed)
     }
 
-    /// When the next turn is due although nothing happens, ms.
+    /// When the next turn is due even if no input arrives, ms.
     pub fn due_ms(&self) -> Option<u64> {
         let reads = self.reads_wait.map(|(_, asked_ms)| asked_ms + 1);
         let batch = (self.core.gathers && self.core.has_batches()).then_some(self.gather_until_ms);
@@ -283,7 +285,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         let wait = reads && now_ms >= reads_since + READS_WAIT_MS
             || out.answers.iter().any(|(_, answer)| leads_to_read(answer));
         if self.core.unwritten_bytes() > write_bytes && !self.core.writes_wait {
-            // There is memory for two writes, so the last one must end first.
+            // Memory suffices for only two writes, so the previous one must finish first.
             store.progress(true)?;
         }
         let progress = match wait || reads || many || now_ms >= self.written_ms + write_ms {
@@ -303,7 +305,8 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         Ok(())
     }
 
-    /// Passes applied changes to the store, if it has finished the last ones. [`Progress::Done`]: it has everything.
+    /// Passes applied changes to the store, if it has finished the previous write. [`Progress::Done`]: the store has
+    /// everything.
     ///
     /// # Errors
     /// See [`Store::progress`].
@@ -328,7 +331,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         self.flushable_bytes + self.core.unwritten_bytes() as u64
     }
 
-    /// Those of them that were passed to the store.
+    /// The part of [`Group::unflushed_bytes`] that was passed to the store.
     pub fn flushable_bytes(&self) -> u64 {
         self.flushable_bytes
     }
@@ -344,7 +347,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         let own = self.copies.cut_to(&self.core.replica, floors);
         self.cut_to = own.unwrap_or(self.cut_to);
         let cut_to = own.unwrap_or(told.max(floors.laggards));
-        // A copy that is being restored is not on disk yet.
+        // A snapshot that is being restored is not on disk yet.
         if durable > self.core.replica.applied_index() {
             return None;
         }
@@ -358,20 +361,20 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         self.cut_to
     }
 
-    /// Followers that need a copy of the state. The owner sends a copy to each, and reports the progress with
+    /// Followers that need a snapshot. The owner sends a snapshot to each, and reports the progress with
     /// [`Group::copy_news`].
     pub fn copies_wanted(&mut self, now_ms: u64) -> Vec<u64> {
         self.copies.wanted(&mut self.core.replica, now_ms, self.config.copy_pause_ms)
     }
 
-    /// Reports the progress of a follower's copy.
+    /// Reports the progress of a follower's snapshot.
     pub fn copy_news(&mut self, peer: u64, news: CopyNews, now_ms: u64) {
         self.copies.news(&mut self.core.replica, peer, news, now_ms);
     }
 
-    /// Accepts a complete copy of a leader's state, which replaces the local state when that leader's snapshot arrives.
-    /// Returns whether the leader may send the snapshot: the copy was kept, or this replica has already applied as
-    /// much, which the leader will learn from the answer. A copy that is not kept is removed.
+    /// Accepts a complete snapshot of a leader's state, which replaces the local state when that leader's snapshot
+    /// message arrives. Returns whether the leader may send that message: the snapshot was kept, or this replica has
+    /// already applied as much, which the leader will learn from the reply. A snapshot that is not kept is removed.
     pub fn prepare(
         &mut self,
         state: M::State,
@@ -387,7 +390,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         kept || !self.retired && !needed
     }
 
-    /// Removes a copy whose snapshot did not arrive.
+    /// Removes a received snapshot whose Raft message did not arrive.
     pub fn tidy_copies(&mut self, store: &mut impl Store<M, Copy = C>, now_ms: u64) {
         if self.copies.is_forgotten(now_ms, self.config.copy_kept_ms) && self.core.unprepare() {
             self.copies.take_prepared().into_iter().for_each(|copy| store.remove(copy));
@@ -427,12 +430,12 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         self.retired = true;
     }
 
-    /// Whether it is retired and has no appends left at the log writer.
+    /// Whether the replica is retired and has no appends left at the log writer.
     pub fn is_gone(&self) -> bool {
         self.retired && self.core.replica.appends_in_flight() == 0
     }
 
-    /// Ends the replica: refuses all reads, and removes all copies except the state in use.
+    /// Ends the replica: refuses all reads, and removes all snapshots except the state in use.
     pub fn end(&mut self, store: &mut impl Store<M, Copy = C>) {
         self.refuse_reads();
         self.refused_reads.append(&mut self.new_reads);

@@ -41,7 +41,7 @@ fn check_envelope(raft: &Raft<Storage>, message: &Message) -> Result<()> {
             | MsgTimeoutNow
             | MsgSnapshot
     );
-    // The members may have changed without this replica knowing. Answers are useful only from members it knows.
+    // The members may have changed without this replica knowing. Replies are useful only from members it knows.
     let from_later_members =
         matches!(message.get_msg_type(), MsgAppend | MsgHeartbeat | MsgSnapshot | MsgRequestVote | MsgRequestPreVote);
     let counters = [message.index, message.log_term, message.commit, message.commit_term, message.reject_hint];
@@ -134,7 +134,7 @@ fn has_repeats(members: &ConfState) -> bool {
     twice(&mut now) || twice(&mut before) || twice(&mut next) || strange || learns || now.contains(&0)
 }
 
-/// A leader trusts the index in a peer's answer, and reads its own log there.
+/// A leader trusts the index in a peer's reply, and reads its own log there.
 ///
 /// A peer never rejects entries after one that it acknowledged, so such a rejection is old and arrived late. raft-rs
 /// would go back to entries that may have been truncated since, and never send anything again.
@@ -161,7 +161,7 @@ fn check_heartbeat(raft: &Raft<Storage>, message: &Message) -> Result<()> {
             shard: raft.store().shard(),
             peer: raft.id,
             reason: format!(
-                "replica {} counts on entry {} here, but the log ends at {last}",
+                "replica {} expects entry {} here, but the log ends at {last}",
                 message.from, message.commit
             ),
         });

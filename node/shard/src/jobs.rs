@@ -51,9 +51,9 @@ pub struct LeaseTo<'a> {
     pub worker: &'a str,
     /// Duration of the lease without a heartbeat.
     pub ttl_ms: u32,
-    /// Number of the session's request that this answers; wraps around.
+    /// Number of the session's request that the lease is granted for; wraps around.
     pub request: u32,
-    /// Queue whose worker takes them; 0: that of the jobs.
+    /// The leasing worker's queue. The jobs move to it; 0 leaves them where they are.
     pub queue: u32,
 }
 
@@ -64,7 +64,7 @@ pub struct Events {
     pub ready: Vec<ClassId>,
     /// Messages to workers about their jobs.
     pub signals: Vec<Signal>,
-    /// Jobs that ended: queue, share, state and their number.
+    /// Jobs that ended, as (queue, share, state, count).
     pub outcomes: Vec<(u32, u32, JobState, u32)>,
 }
 
@@ -208,7 +208,7 @@ impl<T> Core<Jobs, T> {
         self.serves() && self.quorum.valid(now_ms)
     }
 
-    /// How often the breaker has stopped expiry under this leadership.
+    /// How often the circuit breaker has paused lease expiry under this leadership.
     pub fn breaks(&self) -> u64 {
         self.machine.leading.as_ref().map_or(0, |leading| leading.leases.breaks)
     }
@@ -228,26 +228,27 @@ impl<T> Core<Jobs, T> {
         self.machine.unwritten.body(seq)
     }
 
-    /// Whether tasks here wait for others.
+    /// Whether any task of this shard waits for other tasks.
     pub fn has_pending(&self) -> bool {
         self.machine.leading.as_ref().is_some_and(Leading::has_pending)
     }
 
-    /// Which tasks here wait for which others, while this replica serves.
+    /// The dependencies that this shard's tasks wait for. Empty unless this replica serves.
     pub fn waits(&mut self) -> Arc<Vec<Wait>> {
         let Jobs { jobs, leading, .. } = &mut self.machine;
         leading.as_mut().map_or_else(Arc::default, |leading| leading.waits(jobs))
     }
 
-    /// These waits are over. The next tick proposes that. If it is lost, the tasks are still among those that wait.
+    /// Records that these dependencies are satisfied; the next tick proposes that. If the proposal is lost, the tasks
+    /// are still listed as waiting.
     pub fn met(&mut self, waits: impl IntoIterator<Item = Wait>) {
         if let Some(leading) = &mut self.machine.leading {
             leading.met(waits);
         }
     }
 
-    /// Proposes a lease of jobs taken from the index. `Ok(Some(waiter))`: none of them was still ready, and nothing was
-    /// proposed.
+    /// Proposes a lease of jobs taken from the index. `Ok(Some(waiter))`: none of the jobs was still ready, and nothing
+    /// was proposed.
     ///
     /// # Errors
     /// The reason for the refusal. The jobs are back in the index.
@@ -257,7 +258,7 @@ impl<T> Core<Jobs, T> {
             return Err((rejected, waiter));
         }
         let Jobs { jobs: machine, leading, .. } = &mut self.machine;
-        let leading = leading.as_mut().expect("there is room only while it leads");
+        let leading = leading.as_mut().expect("only a leader accepts commands");
         let jobs: Vec<u64> = popped.iter().filter(|p| leading.claim(machine, p)).map(|p| p.seq).collect();
         leading.feed(machine);
         if jobs.is_empty() {
@@ -270,12 +271,13 @@ impl<T> Core<Jobs, T> {
 
     /// Number of the first job of the next submission. `None`: that depends on submissions in progress.
     pub fn next_job(&self) -> Option<u64> {
-        // Its task has the number before.
+        // The task takes the number before its first job.
         (self.serves() && !self.has_low()).then(|| self.machine.jobs.next_seq() + 1)
     }
 
-    /// Proposes the lease of jobs whose submission was the last command, and whose numbers begin at [`Core::next_job`] before. If the
-    /// submission is refused or a repeat, no job has these numbers yet, and nothing is leased.
+    /// Proposes a lease of the jobs that the previous command submitted. `seqs` begins at the value that
+    /// [`Core::next_job`] had before that command. If the submission is refused or a duplicate, no job has these
+    /// numbers yet, and nothing is leased.
     pub fn lease_next(&mut self, seqs: Range<u64>, to: &LeaseTo<'_>, waiter: T) {
         let &LeaseTo { session, worker, ttl_ms, request, queue } = to;
         let lease = Command::Lease { session, worker: worker.into(), ttl_ms, request, queue, jobs: seqs.collect() };
@@ -332,7 +334,7 @@ impl<T> Core<Jobs, T> {
         Some(reply)
     }
 
-    /// Records what running jobs have used, after their [`heartbeat`](Self::heartbeat).
+    /// Records the resource usage of running jobs, after their [`heartbeat`](Self::heartbeat).
     pub fn measured(&mut self, session: u64, measured: &[(u64, u32, Used)]) {
         let jobs = self.machine.jobs.jobs_volatile();
         for &(seq, attempt, used) in measured {

@@ -4,7 +4,7 @@
 //! | layer | what it does |
 //! |---|---|
 //! | [`lifecycle`] | which replicas a node opens and destroys |
-//! | [`group::Group`] | the turn: what happens to messages, log, state and answers, in which order |
+//! | [`group::Group`] | the turn: what happens to messages, log, state and replies, in which order |
 //! | [`core::Core`] | commands on their way into the log and to their replies; leadership |
 //! | [`Machine`] | the state: [`jobs`], or the operator's [`objects`] |
 //! | [`Replica`] | Raft, with checked messages and a log that is written asynchronously |

@@ -4,7 +4,8 @@
 //!
 //! - A node opens only replica ids that are greater than all ids its disk ever had, and that were assigned for this
 //!   disk. A replica that returned under its old id would have forgotten its votes.
-//! - A replica is destroyed only by a table that knows it. After a start, a node's view may be older than the replica.
+//! - A replica is destroyed only on the basis of a table that is at least as new as the replica. After a start, a
+//!   node's view may be older than the replica.
 //! - A replica that was removed from the table never returns to it, because it may be destroyed.
 //! - A leader follows a table only if it read the table after its term began. An older table may have been replaced,
 //!   the newer one applied, and the removed replicas destroyed.

@@ -38,8 +38,8 @@ pub const READS_PENDING_MAX: usize = 64;
 /// it has caught up; a busy shard always has hundreds in flight.
 pub const TRANSFER_LAG_MAX: u64 = 1_024;
 
-/// Unanswered probes that a quorum lease remembers. One is sent per heartbeat interval, and older ones could not extend
-/// the lease.
+/// Maximum unanswered probes that a quorum lease remembers. One is sent per heartbeat interval, and older ones could
+/// not extend the lease.
 pub const LEASE_PROBES_MAX: usize = 16;
 
 /// Memory of a cached entry besides its payload, bytes, rounded up.
@@ -52,9 +52,10 @@ pub const LEASE_BUCKET_MS: u64 = 250;
 pub const LEASE_LOOK_MS: u64 = 300_000;
 /// Leases that may expire per second even in a small shard. Larger shards may lose 2 % per second.
 pub const EXPIRIES_PER_SECOND_MIN: u64 = 100;
-/// The breaker counts silent workers within this window, ms.
+/// The circuit breaker counts silent workers within this window, ms.
 pub const EXPIRY_WINDOW_MS: u64 = 10_000;
-/// Fewer silent sessions than this are dead workers, not a network failure, whatever their percentage.
+/// Minimum number of silent sessions that trips the circuit breaker. Fewer are taken for dead workers, not a network
+/// failure, whatever their percentage.
 pub const EXPIRY_SESSIONS_MIN: u64 = 10;
 /// Maximum jobs of an array in the ready index: more than a worker's largest lease.
 pub const ARRAY_FEED_MAX: u32 = 2_048;
@@ -76,18 +77,20 @@ pub const ENTRY_BYTES_TARGET: usize = 256 << 10;
 /// Bytes of batched commands above which submissions are refused. Leases are refused above twice as many, and results
 /// above three times as many.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Maximum batched entries that are not proposed, with the same steps.
+/// Maximum batched entries that are not proposed. The same factors apply as for [`BATCH_BYTES_MAX`].
 pub const BATCHES_MAX: usize = 64;
 /// With this many appends not yet on disk, a leader batches commands instead of proposing them.
 pub const UNPERSISTED_MAX: usize = 2;
-/// While an entry is not committed, commands gather for the next one, but at most this long, ms: distant replicas must not
-/// cost them a second round trip.
+/// Maximum time that commands are batched while the previous entry is uncommitted, ms. Otherwise distant replicas would
+/// cost the commands a second round trip.
 pub const GATHER_MS_MAX: u64 = 10;
 /// The state is written once this many live records have changed, because the owner encodes them within a turn.
 pub const WRITE_RECORDS_TARGET: usize = 8_192;
-/// It is also written once this many records wait for the archive. Small writes reuse their memory, and take a core only briefly.
+/// The state is also written once this many records wait for the archive. Small writes reuse their memory, and occupy a
+/// core only briefly.
 pub const WRITE_ENDED_MIN: usize = 512;
-/// So many more must wait for each live record in that write, because a job that ends first is never written with its body.
+/// Each live record in such a write raises that threshold by this many records, because a job that ends before it is
+/// written never has its body written.
 pub const WRITE_ENDED_PER_LIVE: usize = 32;
 /// Minimum jobs checked for timeouts in one step. A pass over all jobs takes a minute.
 pub const SWEEP_JOBS_MIN: usize = 1_000;

@@ -44,7 +44,7 @@ pub trait Machine: Sized {
         replies: &mut Vec<Self::Reply>,
     ) -> Result<(), String>;
 
-    /// Changes since the last call, whose result must be in the store by now.
+    /// Changes since the last call. The changes returned by that call must be in the store by now.
     fn take_changes(&mut self) -> Self::Changes;
 
     /// Whether taking the changes any later would delay a turn too long.

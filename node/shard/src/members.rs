@@ -30,7 +30,7 @@ pub enum Step {
     GiveAway(u64),
 }
 
-/// The next step of the leader `own`. `progress` is that of the other members.
+/// The next step for the leader `own`. `progress` describes the other members.
 pub fn next(own: u64, now: &ConfState, wanted: &Members, progress: &[PeerProgress]) -> Step {
     if !now.voters_outgoing.is_empty() {
         return Step::Change(ConfChangeV2::default());

@@ -16,11 +16,11 @@ pub struct Position {
 pub enum Role {
     /// Leads in `term`. It may serve only once [`crate::Replica::serving_term`] says so.
     Leader {
-        /// The term it leads in.
+        /// The term in which the replica leads.
         term: u64,
     },
     Follower {
-        /// The term it is in.
+        /// The replica's current term.
         term: u64,
         /// The leader of that term, if this replica knows it.
         leader: Option<u64>,
@@ -34,8 +34,8 @@ pub struct Output {
     pub messages: Vec<Message>,
     /// Changes to write to the log.
     pub append: Option<Append>,
-    /// Replace the state with the copy announced by [`crate::Replica::expect_snapshot`], before applying anything else.
-    /// Nothing is committed until the append of the same output is on disk.
+    /// Replace the state with the snapshot announced by [`crate::Replica::expect_snapshot`], before applying anything
+    /// else. Nothing is committed until the append of the same output is on disk.
     pub restore: Option<Position>,
     /// Committed entries to apply in this order, without Raft's own empty ones.
     pub committed: Vec<Committed>,

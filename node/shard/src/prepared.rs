@@ -1,9 +1,9 @@
-//! A copy of a leader's state that may replace a replica's.
+//! A received snapshot of a leader's state, which may replace the replica's state.
 
 use crate::output::Position;
 use crate::replica::Replica;
 
-/// At most one copy, with its last applied entry.
+/// At most one snapshot, with its last applied entry.
 pub(crate) struct Prepared<M>(Option<(M, Position)>);
 
 impl<M> Prepared<M> {
@@ -11,7 +11,7 @@ impl<M> Prepared<M> {
         Prepared(None)
     }
 
-    /// Replaces the copy. `false`: the earlier one is being restored, and this one is dropped.
+    /// Replaces the snapshot. `false`: the earlier one is being restored, and this one is dropped.
     pub(crate) fn put(&mut self, replica: &mut Replica, machine: M, at: Position) -> bool {
         let free = !replica.takes_snapshot();
         if free {
@@ -21,7 +21,7 @@ impl<M> Prepared<M> {
         free
     }
 
-    /// Drops the copy. `false`: it is being restored.
+    /// Drops the snapshot. `false`: it is being restored.
     pub(crate) fn forget(&mut self, replica: &mut Replica) -> bool {
         let free = !replica.takes_snapshot();
         if free {
@@ -31,13 +31,13 @@ impl<M> Prepared<M> {
         free
     }
 
-    /// Removes and returns the copy at `at`, whose snapshot raft has accepted.
+    /// Removes and returns the snapshot at `at`, whose message raft has accepted.
     ///
     /// # Panics
-    /// If there is no copy or a different one: raft accepts only the snapshot of the prepared copy.
+    /// If no snapshot or a different one is prepared: raft accepts only the message of the prepared snapshot.
     pub(crate) fn take(&mut self, at: Position) -> M {
-        let (machine, prepared_at) = self.0.take().expect("only a snapshot whose copy is here is accepted");
-        assert_eq!(prepared_at, at, "only the snapshot of the copy that is here is accepted");
+        let (machine, prepared_at) = self.0.take().expect("raft accepts only a prepared snapshot");
+        assert_eq!(prepared_at, at, "raft accepts only the prepared snapshot");
         machine
     }
 }

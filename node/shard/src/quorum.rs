@@ -3,12 +3,12 @@
 use crate::limits::LEASE_PROBES_MAX;
 use std::collections::VecDeque;
 
-/// Longest interval between probes, ms.
+/// Maximum interval between probes, ms.
 const PROBE_MS: u64 = 400;
 
-/// How long a leader can be sure that no other replica leads, based on answers from its quorum.
+/// How long a leader can be sure that no other replica leads, based on replies from its quorum.
 ///
-/// A majority that answered a probe will not elect another leader within an election timeout of its answer, which was
+/// A majority that answered a probe will not elect another leader within an election timeout of its reply, which was
 /// sent after the probe. So the lease starts when a confirmed probe was *sent*, and lasts four fifths of the shortest
 /// election timeout. The rest allows for clocks of different speed.
 ///
@@ -94,8 +94,8 @@ impl QuorumLease {
     }
 
     /// Follows [`crate::Replica::is_transferring`]. During a transfer the chosen peer may campaign at any moment,
-    /// regardless of its voters' promises, so the lease is void. Returns whether the transfer was given up. The peer may
-    /// still receive the request to campaign, however late, so the leader must then stop leading in this term.
+    /// regardless of its voters' promises, so the lease is void. Returns whether the transfer was given up. The peer
+    /// may still receive the request to campaign, however late, so the leader must then stop leading in this term.
     pub fn set_transferring(&mut self, transferring: bool) -> bool {
         if transferring {
             self.void();

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, VecDeque};
 pub struct Replica {
     config: ReplicaConfig,
     raw: RawNode<Storage>,
-    /// As last reported to the owner.
+    /// The role last reported to the owner.
     role: Role,
     /// Numbers of the appends that were handed out but not reported persisted, in ascending order.
     in_flight: VecDeque<u64>,
@@ -36,14 +36,14 @@ pub struct Replica {
     promising_number: u64,
     /// Index up to which committed entries were handed out.
     handed_out: u64,
-    /// As last passed to the log writer.
+    /// The hard state last passed to the log writer.
     hard_state: HardState,
     /// End of the log when the members last changed, or when this leader first checked them. Later entries come from a
     /// leader that knew the change was committed, and followers write that commit index together with them.
     members_until: u64,
     /// Term of that leadership.
     members_term: u64,
-    /// Position of the copy of the state that the owner has prepared for a snapshot.
+    /// Position of the snapshot that the owner has received and prepared.
     expected: Option<Position>,
     /// A snapshot that is being written to the log.
     restoring: Option<Restoring>,
@@ -54,7 +54,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Opens a replica from its data on disk. At the first start, that is [`Durable::founding`] for founding replicas.
+    /// Opens a replica from its data on disk. At the first start, that is [`Durable::founding`] for bootstrap replicas.
     /// A replica that joins later has nothing, not even members.
     ///
     /// # Errors
@@ -123,12 +123,12 @@ impl Replica {
                 return Ok(());
             }
             MessageType::MsgAppend if self.is_joining() && message.index == 0 => {
-                return Err(Error::Refused("the beginning of a log, to a replica that joins"));
+                return Err(Error::Refused("a joining replica needs a snapshot, not the start of the log"));
             }
             MessageType::MsgSnapshot => self.check_expected(&message)?,
             _ => {}
         }
-        self.raw.step(message).map_err(|_| Error::Refused("raft did not take it"))
+        self.raw.step(message).map_err(|_| Error::Refused("raft rejected the message"))
     }
 
     /// Proposes a command. Returns the position that it will have if it is committed: compare index and term when that
@@ -169,7 +169,7 @@ impl Replica {
         if change.changes.iter().any(own) {
             return Err(Error::Refused("a leader cannot remove itself"));
         }
-        self.raw.propose_conf_change(Vec::new(), change).map_err(|_| self.busy("raft did not take the change"))?;
+        self.raw.propose_conf_change(Vec::new(), change).map_err(|_| self.busy("raft rejected the change"))?;
         Ok(self.last_proposed())
     }
 
@@ -201,8 +201,8 @@ impl Replica {
         Some(step)
     }
 
-    /// Asks a quorum whether this replica still leads. The answer is a [`Read`] with `context`, which must differ from
-    /// those still waiting. There is no answer if the leadership or messages are lost: the owner retries with a new
+    /// Asks a quorum whether this replica still leads. The reply is a [`Read`] with `context`, which must differ from
+    /// those still waiting. There is no reply if the leadership or messages are lost: the owner retries with a new
     /// context. One call can serve all reads of a turn.
     ///
     /// # Errors

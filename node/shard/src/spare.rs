@@ -1,46 +1,48 @@
-//! Appends that can wait. An entry is committed once a majority has it on disk, so a leader sends it at first only to as many
-//! followers as that takes. The others get it a little later, with what has followed, which saves them messages and syncs.
+//! Delayed appends for spare followers. An entry is committed once a majority has it on disk, so a leader sends it at
+//! first only to as many followers as a majority needs. The others get it a little later, together with the entries
+//! that followed, which saves them messages and syncs.
 //!
-//! If an entry is not committed soon, all followers get it at once, and those that have not answered come last from then on.
+//! If an entry is not committed soon, all followers get it at once, and those that have not answered come last from
+//! then on.
 
 use crate::Message;
 use crate::replica::Replica;
 use raft::eraftpb::MessageType;
 use std::collections::VecDeque;
 
-/// Appends wait until the next but one multiple of this time, ms. So those of all shards leave in one frame.
+/// Delayed appends are sent at the second next multiple of this time, ms, so that those of all shards share a frame.
 const ROUND_MS: u64 = 16;
-/// Shortest time after which an entry that is not committed goes to all followers, ms.
+/// Minimum timeout after which an uncommitted entry goes to all followers, ms.
 const PATIENCE_MS_MIN: u64 = 10;
-/// Longest such time, ms.
+/// Maximum of that timeout, ms.
 const PATIENCE_MS_MAX: u64 = 50;
-/// Most appends that wait: half of those that may be unanswered.
+/// Maximum delayed appends: half of those that may be unanswered.
 const HELD_MAX: usize = 32;
-/// Most bytes that wait. More are worth a message of their own.
+/// Maximum delayed bytes. More are worth a message of their own.
 const HELD_BYTES_MAX: usize = 512 << 10;
 
 struct Held {
     message: Message,
-    /// Index of its last entry.
+    /// Index of the message's last entry.
     last: u64,
     at_ms: u64,
 }
 
-/// The followers that can wait, and what waits for them.
+/// The followers that a majority does not need, and their delayed appends.
 #[derive(Default)]
 pub struct Spares {
     peers: Vec<u64>,
-    /// Term and number of voters for which they were chosen.
+    /// Term and number of voters for which the spare followers were chosen.
     chosen: (u64, usize),
     held: VecDeque<Held>,
     bytes: usize,
-    /// Sixteenths of a ms that commits take on average, and the last entry that counted for this.
+    /// Average commit latency in sixteenths of a ms, and the last entry that counted towards it.
     commit: u64,
     counted: u64,
 }
 
 impl Spares {
-    /// Removes from `messages` what can wait, and adds what has waited long enough.
+    /// Removes from `messages` the appends that can be delayed, and adds those that are due.
     pub fn sort(&mut self, replica: &Replica, messages: &mut Vec<Message>, now_ms: u64) {
         if !replica.leads() {
             // Messages of an earlier leadership are useless.
@@ -116,13 +118,13 @@ impl Spares {
         self.counted = held.last;
     }
 
-    /// Chooses the followers that can wait: those that do not answer, if there are any.
+    /// Chooses the spare followers, preferring those that do not reply.
     fn choose(&mut self, replica: &Replica) {
         let wanted = self.held.iter().map(|held| held.last).find(|last| *last > replica.committed_index()).unwrap_or(0);
         let answered = |peer: u64| replica.matched(peer) >= wanted;
         let mut followers: Vec<u64> = replica.voters().into_iter().filter(|peer| *peer != replica.peer()).collect();
         let majority = followers.len().div_ceil(2);
-        // Each node prefers the next one, for all its shards: so their entries share a message and a sync.
+        // Each node prefers the next node for all its shards, so that their entries share a message and a sync.
         followers.sort_by_key(|peer| peer.wrapping_sub(replica.peer()));
         followers.sort_by_key(|peer| (!answered(*peer), !self.peers.contains(peer)));
         self.peers = followers.split_off(majority);

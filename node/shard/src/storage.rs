@@ -24,14 +24,14 @@ pub trait LogReader: Send {
     fn term(&self, index: u64) -> io::Result<u64>;
 }
 
-/// The start of a group's log, as if one entry had been applied and truncated. The log alone does not name the founding
-/// members, so a replica that joins later always needs a snapshot.
+/// The start of a group's log, as if one entry had been applied and truncated. The log alone does not name the
+/// bootstrap members, so a replica that joins later always needs a snapshot.
 pub const FOUNDING: Position = Position { term: 1, index: 1 };
 
 /// A replica's data on disk when it is opened.
 #[derive(Clone, Debug, Default)]
 pub struct Durable {
-    /// As last written, or the default.
+    /// The hard state last written, or the default.
     pub hard_state: HardState,
     /// The configuration at `applied`. Empty for a joining replica without a snapshot.
     pub conf_state: ConfState,
@@ -44,8 +44,8 @@ pub struct Durable {
 }
 
 impl Durable {
-    /// The data of a founding replica whose state was never written. `log` describes its log, which is empty or has the
-    /// first entries.
+    /// The data of a bootstrap replica whose state was never written. `log` describes its log, which is empty or has
+    /// the first entries.
     pub fn founding(members: ConfState, log: Durable) -> Durable {
         let mut hard_state = log.hard_state;
         hard_state.term = hard_state.term.max(FOUNDING.term);
@@ -229,8 +229,7 @@ impl raft::Storage for Storage {
         Ok(self.terms.last().index)
     }
 
-    /// Called when a follower needs truncated entries. The follower waits until the owner has sent it a copy of the
-    /// state.
+    /// Called when a follower needs truncated entries. The follower waits until the owner has sent it a snapshot.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let first = request_index.max(self.terms.truncated().index);
         self.snapshots.give(to, first).ok_or(StorageError::SnapshotTemporarilyUnavailable.into())

@@ -42,7 +42,7 @@ impl Terms {
             terms.runs.push_back(run);
         }
         if run.term != last_term {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the term falls before entry {last}")));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the term decreases before entry {last}")));
         }
         Ok(terms)
     }

@@ -307,4 +307,4 @@ fn read_end(bytes: &impl Buf) -> Result<()> {
     if bytes.has_remaining() { Err(Error::Malformed("bytes after the end")) } else { Ok(()) }
 }
 
-const SHORT: Error = Error::Malformed("it ends too early");
+const SHORT: Error = Error::Malformed("the input is truncated");

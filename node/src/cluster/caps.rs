@@ -1,4 +1,4 @@
-//! Collects room under a cap for a shard that has none left: see [`crate::shards::group::rooms`].
+//! Collects unused quota under a cap for a shard that has none left: see [`crate::shards::group::rooms`].
 
 use crate::cluster::router::Router;
 use crate::model::caps::{Capped, RoomCall};
@@ -12,12 +12,12 @@ use tokio::time::Instant;
 
 /// After a collection that found nothing, the next one for the same cap waits this long.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Attempts, if other nodes collect at the same time.
+/// Maximum attempts when other nodes collect at the same time.
 const TRIES: u32 = 4;
-/// Longest pause between them, ms.
+/// Maximum pause between attempts, ms.
 const APART_MS: u64 = 8;
 
-/// The end of the last collection that found nothing. Locked during a collection.
+/// When the last collection that found nothing ended. Locked during a collection.
 type Turn = Arc<tokio::sync::Mutex<Option<Instant>>>;
 
 pub struct Collector {
@@ -26,18 +26,18 @@ pub struct Collector {
 }
 
 impl Collector {
-    /// Lets the node's shards collect.
+    /// Installs the collector with which this node's shards obtain quota.
     pub fn start(router: &Arc<Router>) {
         let collector = Arc::new(Collector { router: Arc::downgrade(router), turns: Mutex::default() });
         let collect = move |shard, capped| {
             let collector = collector.clone();
             async move { collector.collect(shard, capped).await }.boxed()
         };
-        // It is set only once.
+        // The collector is set only once, so this cannot fail.
         let _ = router.local.collector.set(Box::new(collect));
     }
 
-    /// Whether a shard led here may lease more jobs now.
+    /// Collects quota for a shard led here. Returns whether the shard may lease more jobs now.
     async fn collect(&self, shard: u16, capped: Capped) -> bool {
         let Some(router) = self.router.upgrade() else { return false };
         let turn = {

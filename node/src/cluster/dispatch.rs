@@ -1,8 +1,8 @@
 //! Answers lease requests: chooses a queue and a shard, and waits until there is work. The shard's log decides who gets
 //! a job.
 //!
-//! Queues are tried in the order in which the worker names them, and shards as `choice.rs` says. Within a shard the order is share
-//! and priority, then users take turns ([`moso_queue::ready`]).
+//! Queues are tried in the order in which the worker names them, and shards as `choice.rs` says. Within a shard the
+//! order is share and priority, then users take turns ([`moso_queue::ready`]).
 
 mod choice;
 
@@ -32,11 +32,11 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// Shards on other nodes asked for one request and queue. Those led here are not limited.
+/// Maximum shards on other nodes that are asked for one request and queue. Those led here are not limited.
 const SHARDS_ASKED: usize = 3;
-/// Queues and pools for which a request waits where shards look when they get a job.
+/// Maximum queues and pools for which a request is parked, so that shards can hand it new jobs directly.
 const QUEUES_STOOD: usize = 16;
-/// Shortest pause of a request that found work, but none that fits its worker.
+/// Minimum pause of a request that found work, but none that fits its worker.
 const UNFIT_PAUSE: Duration = Duration::from_millis(50);
 /// The pause grows by this with each request that waits for the queue, so that a job that fits nobody causes at most
 /// 2,000 attempts per second.
@@ -44,7 +44,7 @@ const UNFIT_PAUSE_EACH: Duration = Duration::from_micros(500);
 const UNFIT_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A waiting request tries again after this time even if it was not woken, because a hint may be lost.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// Longest wait for what other nodes know of a queue's workers.
+/// Timeout for other nodes' reports on a queue's workers.
 const ANSWER_SOON: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ pub struct Ask {
     pub queues: Vec<u32>,
     pub max: usize,
     pub offer: WorkerOffer,
-    /// What all leased jobs together may need.
+    /// Maximum resources of all leased jobs together.
     pub total: Resources,
     /// Only jobs of this task.
     pub task: Option<TaskId>,
@@ -66,7 +66,7 @@ pub struct Ask {
 }
 
 impl Ask {
-    /// The same for a single queue.
+    /// This request, restricted to a single queue.
     fn of(&self, queue: u32, by_age: bool) -> LeaseAsk {
         LeaseAsk {
             queue,
@@ -98,7 +98,7 @@ pub struct Leases {
 #[derive(Default)]
 pub struct Leased {
     pub leases: Leases,
-    /// A shard's answer was lost: it may have leased jobs to the session that are not in `leases`.
+    /// A shard's reply was lost: it may have leased jobs to the session that are not in `leases`.
     pub unsettled: bool,
 }
 
@@ -106,7 +106,7 @@ pub struct Leased {
 #[derive(Default)]
 struct Look {
     leased: Leased,
-    /// There was work, but none of it fits.
+    /// There was work, but none of it fits the worker.
     unfit: bool,
 }
 
@@ -123,11 +123,11 @@ impl Dispatcher {
         &self.router.directory
     }
 
-    /// Leases up to `ask.max` jobs. If there are none, waits for work, for at most `ask.wait`; the result is then empty.
-    /// `gone` completes when the caller has lost interest: that ends the wait, but not an attempt in progress.
+    /// Leases up to `ask.max` jobs. If there are none, waits for work, for at most `ask.wait`; the result is then
+    /// empty. `gone` completes when the caller has lost interest: that ends the wait, but not an attempt in progress.
     pub async fn lease(&self, ask: &Ask, gone: impl Future<Output = ()>) -> Result<Leased, Fault> {
         let deadline = Instant::now() + ask.wait;
-        // A request that finds work at once needs no place to wait, and has no wake-up to pass on.
+        // A request that finds work at once need not join a wait queue, and has no wake-up to pass on.
         if ask.task.is_none() {
             let Look { leased, .. } = self.try_once(ask).await?;
             if !leased.leases.is_empty() || leased.unsettled || ask.wait.is_zero() {
@@ -146,8 +146,8 @@ impl Dispatcher {
         let mut gone = pin!(gone);
         let mut places: Vec<(u32, Place)>;
         loop {
-            // Entered first, so that work that arrives during the attempt wakes this request. Anew each time, because queues open
-            // and pools are made meanwhile.
+            // Join the wait queues first, so that work that arrives during the attempt wakes this request. Join again
+            // in every round, because queues open and pools are created meanwhile.
             places = self.enter(&ask.queues);
             let look = self.try_once(ask).await;
             let now = Instant::now();
@@ -166,7 +166,7 @@ impl Dispatcher {
                 self.wake_next(&places.iter().map(|(source, _)| *source).collect::<Vec<_>>(), false, false);
                 pause = unfit_pause(places.iter().map(|(_, place)| place.room().waiting()).max().unwrap_or(0));
             }
-            // Where there is work that does not fit, more of it is no reason to look again.
+            // If a queue has only work that does not fit, more work in it is no reason to try again.
             let heard = places.iter().filter(|(source, _)| !unfit || !self.has_work_in(*source));
             let mut woken: FuturesUnordered<_> = heard.map(|(_, place)| place.woken()).collect();
             let mut standing = if unfit { None } else { self.stand(ask, &places) };
@@ -188,7 +188,7 @@ impl Dispatcher {
         }
     }
 
-    /// Waits for jobs that a shard led here gives together with their submission.
+    /// Parks the request, so that a shard led here can lease jobs to it together with their submission.
     fn stand(&self, ask: &Ask, places: &[(u32, Place)]) -> Option<Standing<'_>> {
         if ask.task.is_some() || places.len() > QUEUES_STOOD {
             return None;
@@ -206,7 +206,7 @@ impl Dispatcher {
         Ok(look.leased)
     }
 
-    /// A queue, and those of its pools whose work its workers may take now.
+    /// A queue, and those of its pools from which its workers may take work now.
     pub(super) fn sources(&self, queue: u32) -> Vec<u32> {
         let mut sources = self.directory().meta.load().sources(queue, self.directory().clock.wall_ms());
         sources.retain(|&source| source == queue || self.is_busy(source));
@@ -226,16 +226,16 @@ impl Dispatcher {
         busy.contains(&pool)
     }
 
-    /// Waits where work for any of these queues is announced.
+    /// Joins the wait queues of these queues and their pools.
     fn enter(&self, queues: &[u32]) -> Vec<(u32, Place)> {
         let (meta, now_ms) = (self.directory().meta.load(), self.directory().clock.wall_ms());
         let sources: BTreeSet<u32> = queues.iter().flat_map(|&queue| meta.sources(queue, now_ms)).collect();
         sources.into_iter().map(|source| (source, self.directory().waiting.room(source).enter())).collect()
     }
 
-    /// Wakes the next request if there is work left. Hints from other nodes count only if this request found work: outdated ones
-    /// would wake one request after the other for nothing. The other nodes hear of work that nobody here takes; `ended`: nor does
-    /// this request.
+    /// Wakes the next request if there is work left. Hints from other nodes count only if this request found work:
+    /// outdated ones would wake one request after the other for nothing. The other nodes are told of work that no
+    /// request here takes; `ended` means that this request will not take it either.
     fn wake_next(&self, sources: &[u32], hinted: bool, ended: bool) {
         let directory = self.directory();
         for &source in sources {
@@ -271,7 +271,8 @@ impl Dispatcher {
             let now_ms = self.directory().clock.mono_ms();
             let (slack, mut asked) = (self.demand.lately(number, now_ms), 0);
             while asked < SHARDS_ASKED {
-                // The last one may be any shard: if the best have nothing that fits, the others must have their turn.
+                // The last choice may be any shard: if the best ones have nothing that fits, the others must have their
+                // turn.
                 let draw = match by_age {
                     _ if asked + 1 == SHARDS_ASKED => Draw::Any,
                     true => Draw::ByAge,
@@ -291,7 +292,7 @@ impl Dispatcher {
         Ok(look)
     }
 
-    /// A worker has asked for work.
+    /// Records what a worker offered when it asked for work.
     pub fn offered(&self, queues: &[u32], offer: &WorkerOffer) {
         let now_ms = self.directory().clock.mono_ms();
         queues.iter().for_each(|&queue| self.directory().offers.note(queue, offer, now_ms));
@@ -341,7 +342,7 @@ impl Dispatcher {
         found
     }
 
-    /// The workers of a queue, as each node that answers soon knows them.
+    /// The workers of a queue, as reported by each node that replies in time.
     pub(super) async fn workers(&self, queue: u32) -> Vec<Workers> {
         let others = self.router.peers.others().into_iter().map(async |node| {
             let call = self.router.call(node, 0, call::WORKERS, pack(&queue));
@@ -387,8 +388,8 @@ impl Dispatcher {
             })?;
             Ok(Leases { leases: reply.leases, session, router })
         };
-        // In a task, which outlives this future: if that is dropped, the answer still arrives, and the leases in it go
-        // back.
+        // Run the call in a task, which outlives this future: if the future is dropped, the reply still arrives, and
+        // its leases are returned.
         tokio::spawn(call).await.unwrap_or_else(|_| Err(Fault::not_leader(shard)))
     }
 }
@@ -434,8 +435,7 @@ impl Drop for Leases {
 }
 
 impl Look {
-    /// Takes a shard's answer, and returns whether it contains leases. Faults that another shard may not have are
-    /// ignored.
+    /// Adds a shard's reply, and returns whether it contains leases. Ignores faults that may be specific to that shard.
     fn found(&mut self, leases: Result<Leases, Fault>) -> Result<bool, Fault> {
         match leases {
             Ok(leases) => self.leased.leases = leases,
@@ -448,7 +448,7 @@ impl Look {
     }
 }
 
-/// Completes when a shard has answered. Its answer is for [`Dispatcher::leave`].
+/// Completes when a shard has replied to the parked request. [`Dispatcher::leave`] takes the reply.
 async fn given(standing: &mut Option<Standing<'_>>) {
     match standing {
         Some(standing) => standing.answered().await,

@@ -1,5 +1,6 @@
-//! Why is my job not running? Asks what dispatch asks, with the same functions and in the same order: the job itself,
-//! [`offer_at`] for its queue, [`Capped`], and [`WorkerOffer::mismatch`] for each worker that lately asked for work.
+//! Explains why a job is not running. Checks what dispatch checks, with the same functions and in the same order: the
+//! job itself, [`offer_at`] for its queue, [`Capped`], and [`WorkerOffer::mismatch`] for each worker that recently
+//! asked for work.
 
 use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::successors;
@@ -16,9 +17,9 @@ use moso_queue::meta::{MetaView, QueueEntry};
 use moso_queue::{ClassKey, Reason};
 use std::cmp::Reverse;
 
-/// Why jobs wait because of their task's plan.
+/// Reasons for which a job waits because of its task's plan.
 const PLANNED: [Reason; 2] = [Reason::AfterTasks, Reason::Scouts];
-/// Queues of a pool whose workers are looked up at a time.
+/// Maximum queues of a pool whose workers are looked up concurrently.
 const QUEUES_AT_ONCE: usize = 32;
 
 pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
@@ -43,7 +44,7 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
     Explanation { job_id: job.job_id, state: job.state.clone(), gates, verdict }
 }
 
-/// What lets the job wait in its task's plan. The task says more.
+/// The conditions of the task's plan that hold the job back. The task's verdict has the details.
 async fn plan_gates(job: &JobView, dispatcher: &Dispatcher) -> [Gate; 2] {
     let why = if PLANNED.iter().any(|reason| job.reason == reason.text()) {
         let task = successors::task(dispatcher.router(), successors::place(job.task_id)).await;
@@ -58,7 +59,7 @@ async fn plan_gates(job: &JobView, dispatcher: &Dispatcher) -> [Gate; 2] {
     })
 }
 
-/// What lies between the job and the workers of a queue.
+/// The conditions that must hold before a queue's workers can lease the job.
 async fn queue_gates(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher) -> (Vec<Gate>, Fitting) {
     let directory = dispatcher.directory();
     let (meta, now_ms) = (directory.meta.load_full(), directory.clock.wall_ms());
@@ -72,7 +73,7 @@ async fn queue_gates(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher)
         gates.push(gate("elsewhere", !leaves, if leaves { next() } else { returns(job) }));
     }
     let caps = Capped::of(queue.id, &class, &meta);
-    // A worker that waits would have the job if enough could start.
+    // A fitting worker is waiting, so it would have the job unless the limit on starts prevented that.
     let taken = is_leased(job) || fitting.waiting == 0 || fitting.best.is_err();
     gates.extend(caps.into_iter().map(|cap| match cap {
         (Capped::Starts(name), cap) => {
@@ -149,7 +150,7 @@ fn job_gates(job: &JobView, now_ms: u64) -> [Gate; 4] {
 }
 
 fn queue_gate(queue: &QueueEntry, class: &ClassKey, fitting: &Fitting, in_pool: bool, now_ms: u64) -> Gate {
-    // A worker that takes everything else.
+    // A worker that fits the job in every other respect.
     let any = WorkerOffer { tags: class.tags.iter().map(|tag| (**tag).into()).collect(), ..WorkerOffer::default() };
     let gives = offer_at(queue, any, now_ms).is_some_and(|offer| offer.fits(class) || fitting.best.is_ok());
     let gives = gives && (!in_pool || queue.is_open(now_ms));
@@ -187,11 +188,12 @@ fn cap_gate((capped, cap): (Capped, u64), is_leased: bool, directory: &Directory
     gate(name, is_leased || running < cap, text)
 }
 
-/// The workers that asked for work lately.
+/// The workers that asked for work recently.
 struct Fitting {
     waiting: u64,
     offers: Vec<WorkerOffer>,
-    /// How long ago one asked that fits, ms; or the last condition that any of them fails. `None`: there are none.
+    /// Time since a fitting worker asked, ms; or else the last condition that any worker fails. `None`: there are no
+    /// workers.
     best: Result<u64, Option<Mismatch>>,
 }
 
@@ -200,7 +202,7 @@ impl Fitting {
         let seen = workers.iter().flat_map(|workers| &workers.offers);
         let seen = seen.filter_map(|(offer, age_ms)| Some((offer_at(queue, offer.clone().into(), now_ms)?, *age_ms)));
         let mut seen: Vec<(WorkerOffer, u64)> = seen.collect();
-        // What the operator said of them.
+        // The resources that the operator declared for the queue's workers.
         let declared = WorkerOffer::declared(&queue.queue, class);
         if (seen.is_empty() || in_pool) && !declared.fits(class) {
             seen = vec![(declared, 0)];
@@ -255,7 +257,7 @@ impl Fitting {
     }
 }
 
-/// Which jobs come first.
+/// Describes the job's position in the dispatch order.
 fn turn(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher) -> String {
     let shards = dispatcher.candidates(&dispatcher.sources(queue.id));
     let ready: u64 = shards.iter().map(|shard| shard.ready).sum();
@@ -284,7 +286,7 @@ fn ids(jobs: &[u64]) -> String {
     format!("{}{more}", shown.join(", "))
 }
 
-/// 64000 as 64,000.
+/// Formats 64000 as 64,000.
 fn grouped(number: u32) -> String {
     let digits = number.to_string();
     let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();

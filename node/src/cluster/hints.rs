@@ -1,6 +1,6 @@
 //! Hints between nodes: which shards have work, and how much is running. They only say where to ask first, so they may
-//! be late or lost without harm. A node sends all of them every 100 ms, or twice a second if nothing changes, and changes to a
-//! queue's work at once.
+//! be late or lost without harm. A node sends all of them every 100 ms, or twice a second if nothing changes, and
+//! changes to a queue's work at once.
 
 use crate::directory::Directory;
 use crate::directory::rejections::Rejections;
@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// A node spends at most one part in this many of its time on full reports. With very many queues and users, it sends
 /// fewer.
 const SHARE_OF_TIME: u32 = 50;
-/// Shortest pause between two messages.
+/// Minimum pause between two messages.
 const SPACING: Duration = Duration::from_millis(2);
 /// Interval at which the node's own figures are read from the system and sent.
 const FIGURES_EVERY: Duration = Duration::from_millis(500);
@@ -62,8 +62,8 @@ pub fn receive_news(directory: &Directory, from: u32, news: &[(u16, QueueHint)])
     }
 }
 
-/// On what a report depends: for each shard led here its figures and the last entry applied, the objects, whether this node drains, and
-/// the order of the shares.
+/// The inputs of a report: for each shard led here its figures and the last entry applied, the objects, whether this
+/// node drains, and the order of the shares.
 type State = (Vec<(ShardStatus, u64)>, u64, bool, Arc<ShareOrder>);
 
 fn state(directory: &Directory) -> State {
@@ -122,7 +122,7 @@ fn total(directory: &Directory, peers: &Peers) {
     }
     directory.live.add_told(&mut sum.user_live, |node| peers.is_up(node));
     let meta = directory.meta.load();
-    // Jobs without a share are no worse than the smallest share, unless an operator sets their target.
+    // Jobs without a share get the target of the smallest share, unless an operator sets their target.
     let whole = meta.shares().filter(|share| !share.name.contains('/'));
     let least = whole.map(|share| share.target).filter(|target| *target > 0.0).reduce(f64::min);
     let target = |share: &ShareEntry| match least {
@@ -192,7 +192,7 @@ fn tell_live(directory: &Directory, peers: &Peers, told: &mut bool) {
     directory.hints.load().keys().for_each(|&to| peers.send_hints(to, frame.clone()));
 }
 
-/// Lease requests that wait in the cluster, by queue. Pools have none of their own.
+/// Number of lease requests that wait in the cluster, by queue. Pools have none of their own.
 pub fn waiting(directory: &Directory, peers: &Peers) -> BTreeMap<u32, u64> {
     let mut sum = directory.waiting.waiting().into_iter().collect();
     directory.offers.add_waiting(&mut sum, |node| peers.is_up(node));
@@ -201,7 +201,7 @@ pub fn waiting(directory: &Directory, peers: &Peers) -> BTreeMap<u32, u64> {
     sum
 }
 
-/// Reports the lease requests that wait here, and the queues for which there were some lately. When there are none left, it
+/// Reports the lease requests that wait here, and the queues that recently had some. When there are none left, it
 /// reports that once.
 fn tell_waiting(directory: &Directory, peers: &Peers, told: &mut bool) {
     let asked = directory.offers.queues(directory.clock.mono_ms());
@@ -248,13 +248,13 @@ struct Reports {
     live: bool,
     waiting: bool,
     turns: Vec<Turn>,
-    /// On what the last report depended.
+    /// The inputs of the last report.
     state: Option<State>,
     reached: PeerCounts,
 }
 
 impl Reports {
-    /// Everything, unless the others know it. `new`: they may not.
+    /// The next full report, or `None` if the other nodes already know its content. `new` forces a report.
     fn next(
         &mut self,
         directory: &Directory,

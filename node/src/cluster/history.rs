@@ -1,4 +1,4 @@
-//! Writes the ended jobs of the shards led here to the history, if the node's file names a folder for it.
+//! Writes the ended jobs of the shards led here to the history, if the configuration file names a folder for it.
 
 use crate::directory::Directory;
 use crate::directory::request::{Request, Snapshot};
@@ -19,22 +19,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
-/// How often to look for jobs that ended.
+/// Interval between checks for newly ended jobs.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Jobs read at a time. They fit the processor's cache.
+/// Maximum jobs read at a time, so that they fit in the processor's cache.
 const PAGE_JOBS: usize = 1_000;
-/// Pause after each page of jobs, in multiples of what it took: a write uses at most a tenth of a core.
+/// Pause after each page of jobs, as a multiple of the time it took: a write uses at most a tenth of a core.
 const PAGE_PAUSE: u32 = 9;
-/// The same after a round, which includes these pauses: in the mean, it is a sixtieth.
+/// Pause after each round, as a multiple of its time including the page pauses: on average, writing uses a sixtieth of
+/// a core.
 const PAUSE: u32 = 5;
-/// How soon a write ends when the node stops or no longer leads the shard.
+/// Maximum delay until a write ends when the node stops or no longer leads the shard.
 const PAUSE_STEP: Duration = Duration::from_millis(50);
 /// A day's last jobs are in the store this long after its end, ms.
 const SETTLED_MS: u64 = 60_000;
 
-/// What the files of a shard have.
+/// What has been written to a shard's history files.
 struct Written {
-    /// Jobs that ended since the shard was created.
+    /// Number of jobs that ended since the shard was created.
     ended: u64,
     /// The newest day that was complete.
     day: u16,
@@ -46,7 +47,8 @@ struct Written {
 type Stamp = (PathBuf, SystemTime);
 
 impl Written {
-    /// A leader that was replaced while it stood still may go on, and put its older file in this one's place.
+    /// Whether the newest file is unchanged. A leader that was replaced while it was stalled may resume, and overwrite
+    /// the file with an older one.
     fn is_there(&self) -> bool {
         let time = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
         self.file.as_ref().is_none_or(|(path, written)| time(path) == Some(*written))
@@ -56,10 +58,10 @@ impl Written {
 /// Runs until the node stops.
 pub async fn run(folder: PathBuf, local: Arc<LocalShards>) {
     let mut written: BTreeMap<u16, Written> = BTreeMap::new();
-    // Gone when the node stops, which must not wait for a long write.
+    // Dropped when the node stops, which must not wait for a long write.
     let alive = Arc::new(());
     if let Err(error) = std::fs::create_dir_all(&folder) {
-        tracing::warn!(folder = %folder.display(), %error, "there is no folder for the history");
+        tracing::warn!(folder = %folder.display(), %error, "cannot create the history folder");
     }
     history::remove_unfinished(&folder, local.directory.node);
     loop {
@@ -83,12 +85,12 @@ pub async fn run(folder: PathBuf, local: Arc<LocalShards>) {
                 .await
             {
                 Ok(Ok(file)) => drop(written.insert(shard, Written { ended, day, file })),
-                Ok(Err(error)) => tracing::warn!(shard, %error, "the history was not written: trying again"),
+                Ok(Err(error)) => tracing::warn!(shard, %error, "cannot write the history; will retry"),
                 Err(_) => {}
             }
         }
         let next = Instant::now() + INTERVAL.max(start.elapsed() * PAUSE);
-        // A shard that was led elsewhere meanwhile is looked at soon, however long this round took.
+        // End the pause early if the leaderships here change, however long this round took.
         while Instant::now() < next && led == self::led(&local.directory) {
             tokio::time::sleep(INTERVAL).await;
         }
@@ -100,7 +102,7 @@ fn led(directory: &Directory) -> BTreeMap<u16, u64> {
     directory.led_here().map(|slot| (slot.shard, slot.status.load().term)).collect()
 }
 
-/// Jobs that have ended in a shard, and its store, which has them all. `None`: it is not led here.
+/// The number of jobs that have ended in a shard, and its store, which has them all. `None`: the shard is not led here.
 async fn state(local: &LocalShards, shard: u16) -> Option<(u64, Arc<StateStore>)> {
     let (reply, answer) = oneshot::channel();
     let query = move |snapshot: Option<Snapshot<'_>>| {
@@ -121,7 +123,8 @@ fn pause(length: Duration, goes_on: &dyn Fn() -> bool) -> Result<()> {
     Err(Error::Io { what: "the history".into(), source: std::io::ErrorKind::Interrupted.into() })
 }
 
-/// Writes the current day, and earlier ones whose file is missing or was written before the day ended. Returns the last file.
+/// Writes the current day, and earlier ones whose file is missing or was written before the day ended. Returns the last
+/// file.
 fn save(
     folder: &Path,
     store: &StateStore,
@@ -148,7 +151,7 @@ fn save(
             let jobs = rows.map(|(_, seq, bytes)| {
                 after = Some((day, seq));
                 let mut ended = EndedJob::decode(seq, bytes).map_err(|error| damaged_record(shard, seq, &error))?;
-                // The history has neither.
+                // The history stores neither output nor details.
                 (ended.report.output, ended.report.details) = Default::default();
                 Ok(views::ended_job(ShardId(shard), &ended, meta))
             });

@@ -28,7 +28,7 @@ pub struct ClusterInfo {
     pub clock: Clock,
 }
 
-/// The jobs that use each limit, and how many may.
+/// For each limit, the number of jobs that use it and the maximum.
 fn limits(meta: &MetaView, leased: &BTreeMap<String, u64>) -> Vec<LimitView> {
     let limits = meta.users().filter_map(|entry| Some((entry.name.strip_prefix(LIMIT)?, &entry.name)));
     let view = |(name, object): (&str, &String)| LimitView {

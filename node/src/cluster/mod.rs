@@ -1,4 +1,4 @@
-//! Which node and which shard a request goes to, and what nodes must know of each other for that.
+//! Routing of requests to nodes and shards, and the information that nodes exchange for it.
 
 pub mod caps;
 pub mod dispatch;

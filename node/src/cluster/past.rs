@@ -1,7 +1,8 @@
-//! What users have used lately, so that whoever has used little has more turns than others of the same share and priority.
+//! Users' recent usage, for fair share: a user who has used little gets more turns than others of the same share and
+//! priority.
 //!
-//! The node that leads the meta group averages each user's running jobs; after some hours (`past_use_hours`) a job counts half as
-//! much. It keeps the averages in an object of this group, from which all nodes read them.
+//! The node that leads the meta group averages each user's running jobs; after some hours (`past_use_hours`) a job
+//! counts half as much. It keeps the averages in an object of this group, from which all nodes read them.
 
 use super::router::Router;
 use crate::shards::query::MetaQueryCall;
@@ -21,21 +22,21 @@ const EVERY: Duration = Duration::from_secs(60);
 /// Pause after a failure, such as an election.
 const AGAIN: Duration = Duration::from_secs(5);
 const NAME: &str = "default";
-/// Users that are kept: those with the most. The others count as if they had used nothing.
+/// Maximum number of users kept, by highest usage. The others count as if they had used nothing.
 const USERS_MAX: usize = 1_000;
-/// Means below this are forgotten. A job that runs for a minute adds more to that of a day.
+/// Averages below this are dropped. A job that runs for a minute adds more than this to a day's average.
 const LEAST: f64 = 0.000_1;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Past {
-    /// When it was written, Unix ms.
+    /// When the averages were written, Unix ms.
     at_ms: u64,
-    /// Mean number of running jobs.
+    /// Average number of running jobs, by user.
     users: BTreeMap<String, f64>,
 }
 
 impl Past {
-    /// The means of now. If nobody has written them for long, nobody knows what ran meanwhile.
+    /// The averages, advanced to now. After a long gap between writes, it is unknown what ran meanwhile.
     fn advanced(mut self, now_ms: u64, running: &BTreeMap<String, u64>, half_life: Duration) -> Past {
         let age = Duration::from_millis(now_ms.saturating_sub(self.at_ms));
         let left = |age: Duration| 0.5_f64.powf(age.as_secs_f64() / half_life.as_secs_f64());

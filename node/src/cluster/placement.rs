@@ -25,7 +25,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const UP_ROUNDS: u32 = 6;
 /// Rounds for which a replica must be missing before it is replaced.
 const LOST_ROUNDS: u32 = 10;
-/// Named as the author of changes made here.
+/// The author recorded for changes made by this module.
 const AUTHOR: &str = "placement";
 
 /// Runs until the node stops. After an error, `failed` makes the node end.
@@ -59,7 +59,7 @@ pub async fn run(residents: Arc<Residents>, router: Arc<Router>, failed: watch::
                 directory.damaged.store(Arc::new(lost));
             }
             Ok(Err(error)) => {
-                tracing::error!(%error, "the replicas here cannot be changed as the cluster requires: stopping");
+                tracing::error!(%error, "cannot change the local replicas to match the shard table; stopping");
                 let _ = failed.send(true);
                 return;
             }
@@ -248,7 +248,7 @@ impl Controller {
             Change::Replace { shard, from, to } => table.replace(shard, from, to),
             Change::Prefer { shard, node } => table.prefer(shard, node),
         };
-        made.inspect_err(|error| tracing::warn!(error, "a planned change is not possible")).is_ok()
+        made.inspect_err(|error| tracing::warn!(error, "cannot apply a planned change to the shard table")).is_ok()
     }
 }
 

@@ -9,9 +9,9 @@ use moso_queue::Fault;
 use moso_queue::limits::NAME_BYTES_MAX;
 use moso_queue::meta::MetaCommand;
 
-/// Pools in a cluster. Each lease request looks at all pools of its queue.
+/// Maximum pools in a cluster, because each lease request looks at all pools of its queue.
 const POOLS_MAX: usize = 1_000;
-/// Queues named in a refusal.
+/// Maximum queues listed in an error message.
 const NAMES_MAX: usize = 20;
 
 impl Router {
@@ -52,7 +52,7 @@ impl Router {
         };
         match self.meta_command(put.encode().into()).await {
             Err(fault) if fault.code != Code::VersionMismatch => Err(fault),
-            // Or somebody else has just created it.
+            // Success, or another request has just created the pool.
             _ => Ok(()),
         }
     }

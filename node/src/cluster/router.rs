@@ -24,7 +24,7 @@ use tokio::time::Instant;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between retries while a shard has no leader.
 const PAUSE: Duration = Duration::from_millis(25);
-/// How long a request waits until this node has learned of an object that exists.
+/// Maximum time that a request waits for this node to learn of an object that exists.
 const BEHIND_MAX: Duration = Duration::from_millis(1_500);
 
 pub struct Router {
@@ -56,7 +56,7 @@ impl Router {
     }
 
     pub async fn call(&self, node: u32, shard: u16, kind: u8, body: Bytes) -> Result<Bytes, Fault> {
-        // Longer for leases: jobs whose answer comes too late are lost until their leases expire.
+        // Longer for leases: jobs whose reply comes too late are lost until their leases expire.
         let time = if kind == call::LEASE { COMMAND_TIMEOUT } else { CALL_TIMEOUT };
         match Box::pin(self.peers.call(node, shard, kind, body, time)).await {
             Ok(body) => Ok(body),
@@ -116,7 +116,7 @@ impl Router {
         unpack(&self.call(leader, shard, call::HEARTBEAT, call.pack()).await.ok()?).ok()?
     }
 
-    /// Takes a step of a collection of room to the shard's leader. `None`: it refuses, or there is none.
+    /// Sends one step of a quota collection to the shard's leader. `None`: the leader refuses, or there is none.
     pub async fn room(&self, shard: u16, call: &RoomCall) -> Option<Room> {
         let leader = self.leader(shard).ok()?;
         if leader == self.directory.node {
@@ -124,7 +124,7 @@ impl Router {
         }
         match self.call(leader, shard, call::ROOM, pack(call)).await {
             Ok(body) => unpack(&body).ok()?,
-            // A node of an older version, which leases by the cluster's figures.
+            // The leader runs an older version, which enforces caps from the cluster-wide usage.
             Err(fault) if fault.code == Code::Internal => {
                 let hints = self.directory.hints.load().get(&leader)?.load().usage.clone()?;
                 let leased = match &call.capped {

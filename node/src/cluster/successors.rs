@@ -1,7 +1,8 @@
-//! Starts tasks that wait for others. A shard's leader knows which of its tasks wait, but the others may live in any shard.
-//! So each node asks for these again and again, and tells its shards which have ended as wanted.
+//! Starts tasks that wait for other tasks. A shard's leader knows which of its tasks wait, but the awaited tasks may
+//! live in any shard. So each node polls the awaited tasks, and tells its shards which dependencies are satisfied.
 //!
-//! What ended otherwise is remembered until jobs of its shard run again, so the archive is read once for each task.
+//! A task that ended in another state is cached until jobs of its shard are rerun, so the archive is read once for each
+//! task.
 
 use crate::cluster::router::Router;
 use crate::directory::request::{JobRequest, Request};
@@ -20,29 +21,29 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Pause between two rounds: so many times as long as the last one took, to cost each node about a hundredth of a core.
+/// Pause between two rounds, as a multiple of the last round's time, so that polling costs about a hundredth of a core.
 const PAUSE_ROUNDS: u32 = 100;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// A shard that does not answer in time is asked again in the next round.
+/// Timeout for a shard's reply. The shard is asked again in the next round.
 const ANSWER_SOON: Duration = Duration::from_secs(1);
-/// Tasks in one call, which the other shard looks up in about a millisecond.
+/// Maximum tasks in one call. The other shard looks them up in about a millisecond.
 const CALL_TASKS: usize = 5_000;
-/// Tasks that a text names.
+/// Maximum tasks named in a verdict.
 const NAMED: usize = 3;
 
-/// Tasks that wait, as a shard led here has told.
+/// A shard led here, and the dependencies that it reported.
 type Told = (u16, Arc<Vec<Wait>>);
 
-/// What the last round has found.
+/// The results of the last round.
 #[derive(Default)]
 struct Found {
     told: Vec<Told>,
-    /// All of these, each with its shard, in the order of the tasks that must end.
+    /// All reported dependencies, each with its shard, ordered by awaited task.
     waits: Vec<(Wait, u16)>,
-    /// Those tasks, by shard.
+    /// The awaited tasks, by shard.
     awaited: BTreeMap<u16, Vec<u64>>,
-    /// The answers so far, by shard.
+    /// The replies so far, by shard.
     ended: BTreeMap<u16, Ended>,
 }
 
@@ -57,7 +58,7 @@ pub async fn run(router: Arc<Router>) {
     }
 }
 
-/// Asks once for all tasks for which others wait.
+/// Polls all awaited tasks once.
 async fn round(router: &Router, found: &mut Found) {
     let pending = router.directory.led_here().filter(|slot| slot.pending.load(Ordering::Relaxed));
     found.hear(join_all(pending.map(|slot| waits(router, slot.shard))).await);
@@ -67,14 +68,14 @@ async fn round(router: &Router, found: &mut Found) {
     });
     found.ended = join_all(asked.collect::<Vec<_>>()).await.into_iter().collect();
     for (shard, waits) in found.met() {
-        // If it has no room, the next round tells it again.
+        // If the shard's inbox is full, the next round sends this again.
         let _ = router.local.request(shard, Request::Own(JobRequest::Met(waits)));
     }
 }
 
 impl Found {
     fn hear(&mut self, told: Vec<Told>) {
-        // A shard tells the same list as long as nothing changes.
+        // A shard returns the same `Arc` as long as nothing changes.
         let same = |(old, new): (&Told, &Told)| old.0 == new.0 && Arc::ptr_eq(&old.1, &new.1);
         if told.len() == self.told.len() && self.told.iter().zip(&told).all(same) {
             return;
@@ -92,7 +93,7 @@ impl Found {
         self.told = told;
     }
 
-    /// The waits that are over, by shard.
+    /// The satisfied dependencies, by shard.
     fn met(&self) -> BTreeMap<u16, Vec<Wait>> {
         let mut met: BTreeMap<u16, Vec<Wait>> = BTreeMap::new();
         let ended = self.ended.iter().flat_map(|(&shard, ended)| {
@@ -109,14 +110,14 @@ impl Found {
     }
 }
 
-/// Whether a task that ended like this lets those go on that wait for it. `None`: the archive has forgotten it. It had
-/// days to be found finished, so it most likely was not, and its successors would lack what it should have made. So they
-/// wait until somebody decides, unless any end suffices.
+/// Whether a task that ended in this state satisfies a dependency. `None`: the task has left the archive. There were
+/// days in which to find it finished, so it most likely did not finish, and its successors would lack its output. So
+/// they wait for a user's decision, unless any final state suffices.
 fn is_met(any: bool, state: Option<TaskState>) -> bool {
     any || state == Some(TaskState::Done)
 }
 
-/// A task as people see it, by shard and number. If it waits for others, its verdict says how they are.
+/// The view of a task, by shard and number. If the task waits for others, its verdict describes their states.
 pub async fn task(router: &Router, at: (u16, u64)) -> Result<v1::TaskView, Fault> {
     let mut task = read(router, at).await?;
     if task.state == TaskState::Pending.name() {
@@ -126,7 +127,7 @@ pub async fn task(router: &Router, at: (u16, u64)) -> Result<v1::TaskView, Fault
     Ok(task)
 }
 
-/// Shard and number of a task that exists, or did.
+/// Shard and number of a task that exists or once existed.
 pub fn place(id: u64) -> (u16, u64) {
     (TaskId(id).shard().map_or(0, |shard| shard.0), TaskId(id).seq())
 }
@@ -166,7 +167,7 @@ fn named(tasks: &[String]) -> String {
     format!("{}{more}", tasks[..tasks.len() - others].join(", "))
 }
 
-/// What waits in a shard led here.
+/// The dependencies of the waiting tasks in a shard led here.
 async fn waits(router: &Router, shard: u16) -> Told {
     let (reply, answer) = oneshot::channel();
     if router.local.request(shard, Request::Own(JobRequest::Waits(reply))).is_err() {
@@ -175,11 +176,11 @@ async fn waits(router: &Router, shard: u16) -> Told {
     (shard, in_time(answer, ANSWER_SOON, shard).await.unwrap_or_default())
 }
 
-/// Asks a shard which of its tasks have ended, except those that are known to.
+/// Asks a shard which of these tasks have ended, skipping those already known to have ended.
 async fn ask(router: &Router, shard: u16, tasks: &[u64], mut known: Ended) -> Ended {
     known.tasks.retain(|task, _| tasks.binary_search(task).is_ok());
     let live: Vec<u64> = tasks.iter().copied().filter(|task| !known.tasks.contains_key(task)).collect();
-    // Even if there are none, to hear of jobs that run again.
+    // Ask even without live tasks, to learn of reruns.
     let parts = if live.is_empty() { vec![Vec::new()] } else { live.chunks(CALL_TASKS).map(<[u64]>::to_vec).collect() };
     for part in parts {
         let answer = timeout(ANSWER_SOON, router.query(shard, &QueryCall::Ended(part))).await;

@@ -5,7 +5,7 @@ use crate::model::limits::{CLUSTER_NAME_BYTES_MAX, MEMBERS_MAX};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// Length of a host name in DNS.
+/// Maximum length of a host name in DNS.
 const HOST_BYTES_MAX: usize = 253;
 
 pub(super) fn check(config: &Config) -> Result<(), Vec<String>> {

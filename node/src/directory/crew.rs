@@ -1,4 +1,4 @@
-//! The workers with a session at this node, and those that fell silent. For people only: leases end by their own time.
+//! The workers with a session at this node, and those that fell silent. Only for display: leases expire independently.
 
 use moso_proto::v1::Resources;
 use parking_lot::Mutex;
@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
 /// A worker with jobs is silent if it has sent nothing for this long, ms: four heartbeats of most queues.
 const SILENT_MS: u64 = 60_000;
-/// How long a worker that left without saying so is remembered, ms.
+/// How long a worker that disconnected without closing its session is remembered, ms.
 const KEEP_MS: u64 = 3_600_000;
-/// How many of them.
+/// Maximum number of such workers.
 const LEFT_MAX: usize = 1_000;
 
-/// A worker, as the node knows it to which it is or was connected.
+/// A worker, as seen by the node to which it is or was connected.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Member {
     pub session: u64,
@@ -24,7 +24,7 @@ pub struct Member {
     pub silent: bool,
     pub since_ms: u64,
     pub heard_ms: u64,
-    /// Jobs that it has.
+    /// Number of jobs that the worker holds.
     pub jobs: u32,
     pub wants: Wants,
 }
@@ -33,11 +33,11 @@ pub struct Member {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Wants {
     pub queues: Vec<u32>,
-    /// What it offers while it runs no jobs.
+    /// The resources that the worker offers while it runs no jobs.
     pub capacity: Resources,
 }
 
-/// A stream of a session, which notes here what it hears.
+/// The activity of one stream of a session.
 pub struct Seen {
     session: u64,
     name: Arc<str>,
@@ -61,7 +61,7 @@ impl Seen {
         self.jobs.fetch_add(jobs as u32, Relaxed);
     }
 
-    /// If it reports a job twice, its next heartbeat puts that right.
+    /// If the worker reports a job twice, its next heartbeat corrects the count.
     pub fn ends(&self, jobs: usize) {
         let less = |held: u32| Some(held.saturating_sub(jobs as u32));
         let _ = self.jobs.fetch_update(Relaxed, Relaxed, less);
@@ -96,12 +96,12 @@ impl Seen {
 
 #[derive(Default)]
 pub struct Crew {
-    /// By session.
+    /// Connected workers, by session.
     here: Mutex<BTreeMap<u64, Arc<Seen>>>,
     left: Mutex<VecDeque<Arc<Seen>>>,
 }
 
-/// Some workers, and how many there are in all.
+/// A page of workers, and the total counts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Roll {
     pub members: Vec<Member>,
@@ -127,7 +127,7 @@ impl Crew {
 
     pub fn goes(&self, seen: &Arc<Seen>) {
         let mut here = self.here.lock();
-        // It may have come back on another stream before this one ended.
+        // The worker may have reconnected on another stream before this one ended.
         if !here.get(&seen.session).is_some_and(|current| Arc::ptr_eq(current, seen)) {
             return;
         }
@@ -163,7 +163,7 @@ impl Roll {
         Roll { members, present, silent }
     }
 
-    /// What several nodes know. A worker that left one may be at another.
+    /// Merges the pages of several nodes. A worker that left one node may be connected to another.
     pub fn merge(rolls: Vec<Roll>, limit: usize) -> Roll {
         let (mut present, mut silent) = (0, 0);
         let mut latest: BTreeMap<u64, Member> = BTreeMap::new();

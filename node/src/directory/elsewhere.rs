@@ -1,4 +1,4 @@
-//! Where a job runs next that has just failed at a queue, and should run at another one.
+//! Decides where a job runs next after it failed at a queue that it should now avoid.
 
 use crate::directory::Directory;
 use crate::directory::offers::offer_at;
@@ -7,13 +7,13 @@ use moso_queue::filter::WorkerOffer;
 use moso_queue::meta::QueueEntry;
 
 impl Directory {
-    /// Whether workers of this queue leave such jobs to other queues.
+    /// Whether workers of this queue leave jobs of this class to other queues.
     pub fn leaves(&self, class: &ClassKey, queue: u32) -> bool {
         class.avoid == queue && self.has_another(class)
     }
 
-    /// Whether a job may run at a queue besides the one that it avoids: it is open, its settings suit the job, and its workers
-    /// have asked for work lately. Otherwise the job would wait for nobody.
+    /// Whether a job can run at a queue other than the one that it avoids: that queue is open, its settings suit the
+    /// job, and its workers have recently asked for work. Otherwise no worker would ever take the job.
     pub fn has_another(&self, class: &ClassKey) -> bool {
         let (meta, served, now_ms) = (self.meta.load(), self.served.load(), self.clock.wall_ms());
         let takes = |queue: &QueueEntry| {

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 use tokio::sync::Notify;
 
-/// Requests in order of arrival, with their arrival times. Memory is allocated only as it fills, because a node may have
-/// thousands of shards, most of them with empty inboxes.
+/// Requests in order of arrival, with their arrival times. Memory is allocated only as it fills, because a node may
+/// have thousands of shards, most of them with empty inboxes.
 struct Lane<R> {
     queue: SegQueue<(R, Instant)>,
     /// Includes requests that are being added.
@@ -85,7 +85,7 @@ impl<R> Inbox<R> {
     }
 }
 
-/// Requests waiting at a shard: a second's worth of single calls.
+/// Maximum requests waiting at a shard: a second's worth of single calls.
 pub const INBOX: usize = 8_192;
 
 #[cfg(test)]

@@ -2,17 +2,18 @@
 //!
 //! Each leader counts the live jobs of capped users in its shards every 200 ms, and nodes exchange these figures every
 //! 100 ms. So a node decides by figures up to 400 ms old, plus the jobs that it has admitted itself since. It does not
-//! know what other nodes admitted in that time: a user can exceed the cap by what they submit there within 400 ms. The
-//! opposite error is short: after a second only the figures count.
+//! know what other nodes admitted in that time: a user can exceed the cap by what they submit there within 400 ms. Jobs
+//! may also be counted twice, but only briefly: after a second only the figures count.
 
 use crate::model::hints::ByUser;
 use moso_queue::meta::MetaView;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Jobs just admitted are counted separately for one to two windows, ms, until the figures include them.
+/// Length of a window, ms. Newly admitted jobs are counted separately for one to two windows, until the figures include
+/// them.
 const WINDOW_MS: u64 = 500;
-/// Users whose recent submissions are counted. There are more only where callers can choose any name.
+/// Maximum users whose recent submissions are counted. It is reached only where callers can choose any name.
 const USERS_MAX: usize = 50_000;
 const NAME_BYTES_MAX: usize = moso_queue::limits::NAME_BYTES_MAX;
 

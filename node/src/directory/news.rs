@@ -1,5 +1,5 @@
-//! Which queues have work in which shards, as nodes report it to each other: everything from time to time, and changes at
-//! once. So a cluster with ten thousand queues pays only for those in which something happens.
+//! Which queues have work in which shards. Nodes send each other a full report periodically, and updates at once. So a
+//! cluster with ten thousand queues pays only for the queues that change.
 
 use crate::model::hints::{NodeHints, QueueHint};
 use arc_swap::{ArcSwap, Guard};
@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
-/// Changes waiting to be reported. Beyond this, everything is reported.
+/// Maximum changes waiting to be reported. Beyond this, a full report is sent.
 const CHANGES_MAX: usize = 8_192;
-/// Changes kept for each node until its next full report. Further ones are dropped, and learned from that report.
+/// Maximum changes kept for each node until its next full report. Further ones are dropped, and learned from that
+/// report.
 const KEPT_MAX: usize = 65_536;
 
 /// What this node must report to the others at once.
@@ -21,9 +22,9 @@ pub struct News {
     changed: ArrayQueue<(u16, u32)>,
     all: AtomicBool,
     told: Notify,
-    /// Queues with work of which the others were not told, because a request here was woken for it.
+    /// Queues whose work was not reported to the other nodes, because a request here was woken for it.
     kept: SkipSet<u32>,
-    /// What the others were told.
+    /// What was last reported to the other nodes.
     pub known: Told,
 }
 
@@ -48,7 +49,7 @@ impl News {
         self.told.notify_one();
     }
 
-    /// Reports that a queue has no work left in a shard, if the others believe that it has.
+    /// Reports that a queue has no work left in a shard, if the other nodes believe that it has some.
     pub fn emptied(&self, shard: u16, queue: u32) {
         let mut known = false;
         self.known.work(queue, |told, _| known |= told == shard);
@@ -57,17 +58,17 @@ impl News {
         }
     }
 
-    /// Notes that the others were not told of a queue's work.
+    /// Notes that a queue's work was not reported to the other nodes.
     pub fn keep(&self, queue: u32) {
         self.kept.get_or_insert(queue);
     }
 
-    /// Whether the others may not know of a queue's work. True only once.
+    /// Whether the other nodes may not know of a queue's work. Clears the note.
     pub fn take_kept(&self, queue: u32) -> bool {
         self.kept.remove(&queue).is_some()
     }
 
-    /// Reports everything, because much has changed.
+    /// Requests a full report, because much has changed.
     pub fn all(&self) {
         self.all.store(true, Ordering::Release);
         self.told.notify_one();
@@ -91,24 +92,24 @@ impl News {
 #[derive(Default)]
 pub struct Told {
     all: ArcSwap<NodeHints>,
-    /// Changes since then, by queue and shard.
+    /// Updates since the last full report, by queue and shard.
     since: RwLock<BTreeMap<(u32, u16), QueueHint>>,
 }
 
 impl Told {
-    /// Its last full report.
+    /// The node's last full report.
     pub fn load(&self) -> Guard<Arc<NodeHints>> {
         self.all.load()
     }
 
-    /// Takes a full report.
+    /// Stores a full report.
     pub fn all(&self, mut hints: NodeHints) {
         hints.shards.iter_mut().for_each(|shard| shard.queues.sort_unstable_by_key(|hint| hint.queue));
         self.all.store(Arc::new(hints));
         self.since.write().clear();
     }
 
-    /// Whether a full report would say the same again.
+    /// Whether `hints` repeats what was already reported.
     pub fn is(&self, hints: &NodeHints) -> bool {
         let last = self.all.load();
         let same = last.shards == hints.shards && last.usage == hints.usage && last.draining == hints.draining;

@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 
 /// Offers are forgotten after this time, ms.
 pub const KEEP_MS: u64 = 3_600_000;
-/// Different offers kept for each queue.
+/// Maximum distinct offers kept for each queue.
 const OFFERS_MAX: usize = 16;
 
 #[derive(Default)]
 pub struct Offers {
-    /// By queue. The latest come last.
+    /// Offers by queue, the latest last.
     seen: Mutex<BTreeMap<u32, Vec<(WorkerOffer, u64)>>>,
-    /// Lease requests that wait at each other node, by queue; 0: there were some lately.
+    /// Lease requests that wait at each other node, by queue; 0: none now, but there were some recently.
     waiting: Mutex<BTreeMap<u32, Vec<(u32, u64)>>>,
 }
 
@@ -40,7 +40,7 @@ impl Offers {
         }
         offers.retain(|(other, at_ms)| other != offer && at_ms + KEEP_MS > now_ms);
         if offers.len() >= OFFERS_MAX {
-            // Drops one that says less than another if there is one, or else the oldest.
+            // Drop an offer that another one covers, or else the oldest.
             let less = |(small, _): &(WorkerOffer, u64)| offers.iter().any(|(o, _)| o != small && covers(o, small));
             offers.remove(offers.iter().position(less).unwrap_or(0));
         }
@@ -61,7 +61,7 @@ impl Offers {
         }
     }
 
-    /// The queues for which there were offers lately.
+    /// The queues for which there were offers recently.
     pub fn queues(&self, now_ms: u64) -> Vec<u32> {
         let lately =
             |offers: &Vec<(WorkerOffer, u64)>| offers.last().is_some_and(|(_, at_ms)| at_ms + KEEP_MS > now_ms);
@@ -76,7 +76,7 @@ impl Offers {
     }
 }
 
-/// What a worker gets from a queue in its current state. `None`: nothing.
+/// The offer as restricted by the queue's current state. `None`: the worker gets nothing from the queue.
 pub fn offer_at(queue: &QueueEntry, offer: WorkerOffer, now_ms: u64) -> Option<WorkerOffer> {
     let in_test = queue.state_at(now_ms) == QueueState::Test;
     queue.gives_leases(now_ms).then(|| if in_test { offer.in_test_queue() } else { offer })

@@ -4,21 +4,21 @@ use moso_proto::view::Rejected;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Combinations of reason and user that are counted separately. Further users count as [`OTHERS`].
+/// Maximum combinations of reason and user that are counted separately. Further users count as [`OTHERS`].
 const PAIRS_MAX: usize = 200;
-/// Bytes of a user's name that are kept.
+/// Maximum bytes of a user's name that are kept.
 const NAME_BYTES_MAX: usize = 64;
 /// Stands for all users who are not counted separately.
 const OTHERS: &str = "(others)";
 
-/// Rows that each node reports to the others.
+/// Maximum rows that each node reports to the others.
 const ROWS_MAX: usize = 20;
 
 /// This node's counts since its start, and those reported by other nodes.
 #[derive(Debug, Default)]
 pub struct Rejections {
     counts: Mutex<BTreeMap<(&'static str, String), u64>>,
-    /// By node.
+    /// The other nodes' counts, by node.
     others: Mutex<BTreeMap<u32, Vec<Rejected>>>,
 }
 

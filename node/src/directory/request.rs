@@ -21,9 +21,9 @@ use tokio::sync::oneshot;
 /// A leased job's body.
 #[derive(Clone, Debug)]
 pub enum Body {
-    /// It is in the store under this number: the job's own, or that of the array's task.
+    /// The body is in the store under this number: the job's own, or that of the array's task.
     Stored(u64),
-    /// It is not written yet.
+    /// The body is not written to the store yet.
     Here(Bytes),
 }
 
@@ -38,7 +38,7 @@ pub struct LeasedJob {
     /// Another attempt is allowed after this one.
     pub spare_attempt: bool,
     pub body_type: Arc<str>,
-    /// Longest run time, s; 0: unlimited.
+    /// Maximum run time, s; 0: unlimited.
     pub wall_time_s: u32,
     pub needs: Resources,
     pub queue: u32,
@@ -46,13 +46,13 @@ pub struct LeasedJob {
 
 pub type CommandReply = oneshot::Sender<Result<Reply, Fault>>;
 
-/// Jobs that a shard has leased. Those in here when it is dropped go back to the shard.
+/// Jobs that a shard has leased. If this is dropped, the jobs still in it go back to the shard.
 #[derive(Debug, Default)]
 pub struct LeasedJobs {
     jobs: Vec<LeasedJob>,
     session: u64,
     inbox: Weak<Inbox<Request>>,
-    /// There are none because this cap leaves no room in the shard.
+    /// The cap that prevented a lease because the shard's quota is used up.
     pub short: Option<Capped>,
 }
 
@@ -75,13 +75,13 @@ impl Drop for LeasedJobs {
     fn drop(&mut self) {
         if let (false, Some(inbox)) = (self.jobs.is_empty(), self.inbox.upgrade()) {
             let bytes = release(self.session, self.jobs.iter().map(|job| (job.seq, job.attempt)));
-            // If there is no room, the leases run out by themselves.
+            // If the inbox is full, the leases simply expire.
             let _ = inbox.send_urgent(Request::Command { bytes, reply: oneshot::channel().0 });
         }
     }
 }
 
-/// The command by which a worker gives jobs (number, attempt) back unrun.
+/// The command by which a worker gives back jobs (number, attempt) without running them.
 pub fn release(session: u64, jobs: impl Iterator<Item = (u64, u32)>) -> Bytes {
     let released = |(seq, attempt)| JobResult { seq, attempt, outcome: Outcome::Released, report: None, then: None };
     Command::Results { session, results: jobs.map(released).collect() }.to_bytes().into()
@@ -91,12 +91,12 @@ pub fn release(session: u64, jobs: impl Iterator<Item = (u64, u32)>) -> Bytes {
 pub struct LeaseReply {
     answer: oneshot::Sender<Result<LeasedJobs, Fault>>,
     session: u64,
-    /// Weak, because the reply itself waits in there.
+    /// Weak, because the reply itself waits in this inbox.
     inbox: Weak<Inbox<Request>>,
 }
 
 impl LeaseReply {
-    /// The reply to a request of `session` to the shard of `inbox`, and where it is received.
+    /// Creates the reply to a request of `session` to the shard of `inbox`, and its receiver.
     pub fn new(session: u64, inbox: Weak<Inbox<Request>>) -> (Self, oneshot::Receiver<Result<LeasedJobs, Fault>>) {
         let (answer, receiver) = oneshot::channel();
         (LeaseReply { answer, session, inbox }, receiver)
@@ -112,7 +112,7 @@ impl LeaseReply {
         let _ = answer.send(jobs.map(|jobs| LeasedJobs { jobs, session, inbox, short: None }));
     }
 
-    /// No job may run because of this cap, if it is one.
+    /// Replies without jobs. `short` is the cap that prevented a lease, if any.
     pub fn none(self, short: Option<Capped>) {
         let mut none = LeasedJobs::default();
         none.short = short;
@@ -138,9 +138,9 @@ pub struct LeaseFor {
     pub ttl_ms: u32,
     /// Number of the session's request; it wraps around.
     pub request: u32,
-    /// What all jobs together may need.
+    /// Maximum resources of all leased jobs together.
     pub total: Resources,
-    /// Queue whose worker takes them; 0: that of the jobs.
+    /// The leasing worker's queue. The jobs move to it; 0 leaves them where they are.
     pub queue: u32,
 }
 
@@ -149,7 +149,7 @@ pub struct LeaseFor {
 pub struct Wish {
     /// The worker's queue.
     pub queue: QueueEntry,
-    /// The queue and those pools whose jobs it takes.
+    /// The queue, and those of its pools from which the worker takes jobs.
     pub sources: Vec<u32>,
     /// Only jobs of this task.
     pub task: Option<u64>,
@@ -159,7 +159,8 @@ pub struct Wish {
 }
 
 impl Wish {
-    /// Whether jobs of this class suit the worker, and those of pools also what its queue says of all its workers.
+    /// Whether jobs of this class fit the worker. Jobs of pools must also fit the resources that the queue declares for
+    /// its workers.
     pub fn fits(&self, class: &ClassKey) -> bool {
         let declared = || WorkerOffer::declared(&self.queue.queue, class);
         self.offer.fits(class) && (class.queue == self.queue.id || declared().fits(class))
@@ -224,11 +225,11 @@ pub enum JobRequest {
         /// `None`: this node does not lead the shard.
         reply: oneshot::Sender<Option<HeartbeatReply>>,
     },
-    /// Which tasks here wait for which others.
+    /// Asks for the dependencies that this shard's tasks wait for.
     Waits(oneshot::Sender<Arc<Vec<Wait>>>),
-    /// These waits are over.
+    /// These dependencies are satisfied.
     Met(Vec<Wait>),
-    /// Which of these tasks are not live. The answer begins with [`Machine::rounds`].
+    /// Asks which of these tasks are not live. The reply begins with [`Machine::rounds`].
     Gone {
         tasks: Vec<u64>,
         reply: oneshot::Sender<(u64, Vec<u64>)>,

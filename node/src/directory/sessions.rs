@@ -13,10 +13,10 @@ pub enum Push {
     Drain,
 }
 
-/// Messages queued for a worker's stream. More are dropped, and repeated in the reply to the next heartbeat.
+/// Maximum messages queued for a worker's stream. More are dropped, and repeated in the reply to the next heartbeat.
 pub const PUSHES: usize = 1_024;
 
-/// Open streams. Each is a worker or a pilot farm, and costs a task and about 10 KiB.
+/// Maximum open streams. Each is a worker or a pilot farm, and costs a task and about 10 KiB.
 pub const STREAMS_MAX: usize = 200_000;
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ struct Open {
     sessions: BTreeMap<u64, (u64, mpsc::Sender<Push>)>,
     /// Tickets issued so far.
     tickets: u64,
-    /// Several may belong to one session.
+    /// Number of open streams. Several may belong to one session.
     streams: usize,
     draining: bool,
 }
@@ -111,7 +111,7 @@ mod tests {
         sessions.close(7, second);
         assert!(!sessions.tell(&word(7)));
         let (third, mut new) = open();
-        // The first stream ends last of all: it is not the session's any more.
+        // The first stream ends last, when it no longer belongs to the session.
         sessions.close(7, first);
         assert!(sessions.tell(&word(7)));
         assert!(matches!(new.try_recv(), Ok(Push::Word(_))));

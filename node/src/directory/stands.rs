@@ -1,5 +1,5 @@
-//! Lease requests that wait for new jobs. A shard led here gives them together with their submission: that takes one
-//! entry of the log instead of two.
+//! Parked lease requests, which wait for new jobs. A shard led here leases jobs to them together with the submission,
+//! which takes one log entry instead of two.
 
 use crate::directory::request::{LeaseFor, LeaseReply, LeasedJobs, Wish};
 use crate::model::calls::LeaseAsk;
@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Requests that are asked whether they want a job. If there are thousands that do not, the job must not wait for all of them.
+/// Maximum requests examined for a new job. If thousands of requests do not fit, the job must not wait for all of them.
 const EXAMINED_MAX: usize = 16;
 
 pub struct Stand {
@@ -22,9 +22,9 @@ pub struct Stand {
     /// The request, for any of these queues.
     pub ask: LeaseAsk,
     pub total: Resources,
-    /// `None`: a shard has taken it, or the request has left.
+    /// `None`: a shard has taken the request, or the request has left.
     reply: Mutex<Option<LeaseReply>>,
-    /// The shard that has taken it, and for which queue.
+    /// The shard that has taken the request, and the queue it was taken for.
     taken: OnceLock<(u16, QueueEntry)>,
 }
 
@@ -32,13 +32,13 @@ pub struct Stand {
 #[derive(Default)]
 pub struct Stands {
     waiting: Mutex<BTreeMap<(u32, u64), Arc<Stand>>>,
-    /// Their number. Most submissions need no more than this.
+    /// Length of `waiting`, so that most submissions need not take the lock.
     len: AtomicUsize,
     next: AtomicU64,
 }
 
 impl Stands {
-    /// Waits for jobs of these queues and pools until a shard gives one, or the result is dropped.
+    /// Parks a request for jobs of these queues and pools, until a shard takes it or the result is dropped.
     pub fn enter(&self, sources: Vec<u32>, queues: Vec<u32>, ask: LeaseAsk, total: Resources) -> Standing<'_> {
         let (reply, answer) = LeaseReply::new(ask.session, Weak::new());
         let stand = Arc::new(Stand { queues, ask, total, reply: Mutex::new(Some(reply)), taken: OnceLock::new() });
@@ -50,12 +50,12 @@ impl Stands {
         Standing { stands: self, sources, stand, number, answer, given: None }
     }
 
-    /// Whether nobody waits.
+    /// Whether no request is parked.
     pub fn is_empty(&self) -> bool {
         self.len.load(Ordering::Relaxed) == 0
     }
 
-    /// How many jobs the oldest request takes from this queue or pool; 0: none waits.
+    /// Maximum jobs that the oldest request takes from this queue or pool; 0: no request is parked.
     pub fn most(&self, source: u32) -> u32 {
         let waiting = self.waiting.lock();
         waiting.range((source, 0)..=(source, u64::MAX)).next().map_or(0, |(_, stand)| stand.ask.max)
@@ -79,7 +79,7 @@ impl Stands {
     }
 }
 
-/// A request's place among the [`Stands`].
+/// Keeps a request in [`Stands`] until it is dropped.
 pub struct Standing<'a> {
     stands: &'a Stands,
     sources: Vec<u32>,
@@ -90,14 +90,15 @@ pub struct Standing<'a> {
 }
 
 impl Standing<'_> {
-    /// Completes when a shard has answered. [`Standing::leave`] returns the answer.
+    /// Completes when a shard has answered. [`Standing::leave`] returns the reply.
     pub async fn answered(&mut self) {
         if self.given.is_none() {
             self.given = Some((&mut self.answer).await.unwrap_or_else(|_| Err(Fault::not_leader(0))));
         }
     }
 
-    /// Leaves. If a shard was faster, returns its number, the queue and the answer, for which this waits at most `time`.
+    /// Withdraws the request. If a shard has already taken it, returns the shard's number, the queue and the reply, for
+    /// which this waits at most `time`.
     pub async fn leave(mut self, time: Duration) -> Option<(u16, QueueEntry, Result<LeasedJobs, Fault>)> {
         if self.stand.reply.lock().take().is_some() {
             return None;

@@ -1,5 +1,6 @@
-//! Users take turns within a shard. So that those with few jobs, all in one shard, need not wait for the jobs of others in all
-//! shards, nodes tell each other where somebody waits who runs far less than the others.
+//! Fair share across shards. Users take turns only within a shard, so a user with few jobs, all in one shard, would
+//! wait for other users' jobs in all shards. To avoid that, nodes tell each other in which shards a waiting user runs
+//! far fewer jobs than the rest.
 
 use crate::model::hints::Turn;
 use arc_swap::{ArcSwap, Guard};
@@ -22,7 +23,7 @@ impl Turns {
         self.told.lock().insert(from, turns);
     }
 
-    /// Combines what the nodes said last about the shards that they lead.
+    /// Combines the nodes' latest reports on the shards that they lead.
     pub fn update(&self, node: u32, own: Vec<Turn>, leads: impl Fn(u32, u16) -> bool) {
         let mut sizes = Sizes::new();
         let mut told = self.told.lock();
@@ -41,7 +42,7 @@ impl Turns {
     }
 }
 
-/// [`Turn::size`] of so many running jobs.
+/// [`Turn::size`] for this number of running jobs.
 pub fn size(running: u64) -> u8 {
     (u64::BITS - running.leading_zeros()).div_ceil(2) as u8
 }
@@ -55,7 +56,7 @@ mod tests {
         let turn = |queue, shard, running| Turn { queue, shard, size: size(running) };
         let turns = Turns::default();
         turns.heard(2, vec![turn(7, 3, 5), turn(8, 3, 5), turn(7, 1, 0)]);
-        // Shard 1 has a new leader. By hand: 100 is 1210 to the base of 4, 5 is 11, and 4 is 10.
+        // Shard 1 has a new leader. Expected sizes: in base 4, 100 is 1210, 5 is 11, and 4 is 10.
         turns.update(1, vec![turn(7, 1, 100), turn(8, 1, 4)], |node, shard| (node == 1) == (shard == 1));
         assert_eq!(**turns.load(), BTreeMap::from([(7, BTreeMap::from([(1, 4), (3, 2)]))]));
         turns.heard(2, Vec::new());

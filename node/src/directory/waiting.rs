@@ -1,5 +1,5 @@
-//! Lease requests that wait for work. New work wakes one of them, never all: a request that leaves work behind wakes the
-//! next.
+//! Lease requests that wait for work. New work wakes one of them, never all: a request that leaves work behind wakes
+//! the next.
 
 use super::sync::{ArcSwap, AtomicUsize, Notify, Ordering, fence};
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ pub struct WaitRoom {
 }
 
 impl WaitRoom {
-    /// Wakes one request, if one waits. Returns whether one does.
+    /// Wakes one waiting request. Returns whether there was one.
     pub fn wake_one(&self) -> bool {
         // The work is in the index already: a request that enters after this fence sees it.
         fence(Ordering::SeqCst);
@@ -28,7 +28,7 @@ impl WaitRoom {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    /// Takes a place, which is given up when the guard is dropped.
+    /// Joins the wait queue until the returned guard is dropped.
     pub fn enter(self: &Arc<Self>) -> Place {
         self.waiting.fetch_add(1, Ordering::AcqRel);
         fence(Ordering::SeqCst);
@@ -56,7 +56,7 @@ impl Drop for Place {
     }
 }
 
-/// The wait rooms of all queues, created on first use.
+/// The wait queues of all queues, created on first use.
 #[derive(Default)]
 pub struct WaitRooms {
     rooms: ArcSwap<BTreeMap<u32, Arc<WaitRoom>>>,

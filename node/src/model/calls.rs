@@ -25,7 +25,7 @@ pub struct LeaseAsk {
 }
 
 impl LeaseAsk {
-    /// `total`: what all leased jobs together may need. It comes last, where older nodes ignore it.
+    /// `total`: maximum resources of all leased jobs together. It is encoded last, where older nodes ignore it.
     pub fn pack(&self, total: Resources) -> Bytes {
         pack(&(self, total))
     }
@@ -35,7 +35,7 @@ impl LeaseAsk {
     }
 }
 
-/// A [`WorkerOffer`] in its form between nodes.
+/// The wire form of a [`WorkerOffer`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Offer {
     numbers: [u32; 4],
@@ -95,7 +95,8 @@ pub mod call {
     pub const ROOM: u8 = 10;
     /// The number of a queue, to be answered with [`crate::directory::offers::Workers`].
     pub const WORKERS: u8 = 11;
-    /// The number of a queue or `None`, and how many workers to name, to be answered with [`crate::directory::crew::Roll`].
+    /// The number of a queue or `None`, and the maximum number of workers to list, to be answered with
+    /// [`crate::directory::crew::Roll`].
     pub const ROLL: u8 = 12;
     /// The result of a worker without a session: an encoded [`moso_queue::command::Command::Results`] of session 0 with
     /// one result.
@@ -106,10 +107,10 @@ pub mod call {
     pub const SANDBOX_GET: u8 = 22;
 }
 
-/// Status of an answer: success.
+/// Status of a reply: success.
 pub const OK: u8 = 0;
 
-/// Status of an answer: the body is a [`Fault`].
+/// Status of a reply: the body is a [`Fault`].
 pub const FAULT: u8 = 1;
 
 /// Heartbeats of a session for one shard.
@@ -117,16 +118,15 @@ pub const FAULT: u8 = 1;
 pub struct HeartbeatCall {
     pub session: u64,
     pub beats: Vec<(u64, u32, u8)>,
-    /// Of the leases that answered requests up to this one, the session knows only the jobs in `beats`. The number
-    /// wraps around.
+    /// The session holds only the jobs in `beats` from its requests up to this one. The number wraps around.
     pub settled: Option<u32>,
-    /// What jobs in `beats` have used, as far as their worker says.
+    /// Resource usage of jobs in `beats`, as reported by their worker.
     #[serde(skip)]
     pub measured: Vec<(u64, u32, Used)>,
 }
 
 impl HeartbeatCall {
-    /// What jobs have used comes last, where older nodes ignore it.
+    /// The resource usage is encoded last, where older nodes ignore it.
     pub fn pack(&self) -> Bytes {
         pack(&(self, &self.measured))
     }
@@ -148,7 +148,7 @@ pub fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
     postcard::from_bytes(bytes).map_err(unreadable)
 }
 
-/// Decodes a message, and what newer nodes add after it.
+/// Decodes a message, and the fields that newer nodes append to it.
 fn unpack_with<T: DeserializeOwned, More: DeserializeOwned + Default>(bytes: &[u8]) -> Result<(T, More), Fault> {
     let (value, rest) = postcard::take_from_bytes(bytes).map_err(unreadable)?;
     Ok((value, if rest.is_empty() { More::default() } else { unpack(rest)? }))

@@ -11,7 +11,7 @@ pub enum Capped {
     Queue(u32),
     /// A user, or a [limit](LIMIT) that jobs share.
     User(String),
-    /// The same limit, for the jobs that start within a minute.
+    /// A limit that jobs share, applied to the jobs that start within a minute.
     Starts(String),
 }
 
@@ -38,7 +38,7 @@ impl Capped {
         }
     }
 
-    /// Whether jobs of this class count.
+    /// Whether jobs of this class count towards the cap.
     pub fn counts(&self, class: &ClassKey) -> bool {
         match self {
             Capped::Queue(id) => class.queue == *id,
@@ -50,23 +50,23 @@ impl Capped {
     }
 }
 
-/// When a collection of room began, Unix ms, and the node that runs it.
+/// When a quota collection began, Unix ms, and the node that runs it.
 pub type Ticket = (u64, u32);
 
-/// Asks a shard to give up room, or tells it its new room.
+/// Asks a shard to give up unused quota, or sets its new quota.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RoomCall {
     pub capped: Capped,
     pub cap: u64,
     pub ticket: Ticket,
-    /// The shard's new room, in the last step. Otherwise the shard gives up what it can.
+    /// The shard's new quota, in the last step. Otherwise the shard gives up half of its unused quota.
     pub size: Option<u64>,
 }
 
-/// A shard's room for jobs under a cap.
+/// A shard's part of a cap on running jobs.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Room {
-    /// At least the number of jobs that are leased.
+    /// The quota, which is at least the number of leased jobs.
     pub size: u64,
     pub free: u64,
 }

@@ -1,16 +1,16 @@
 //! The only reader of time in a node.
 //!
-//! A system clock can be hours off, and a wrong time that a leader writes into the log cannot be taken back: it would end
-//! jobs that have just begun, and reject new submissions as too old. So a node's wall time advances with its monotonic
-//! clock, and is set to what most nodes of the cluster agree on.
+//! A system clock can be hours off, and a wrong time that a leader writes into the log cannot be taken back: it would
+//! end jobs that have just begun, and reject new submissions as too old. So a node's wall time advances with its
+//! monotonic clock, and is set to what most nodes of the cluster agree on.
 
 use moso_queue::meta::limits::DAY_MS;
 use nix::time::{ClockId, clock_gettime};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Differences up to this are ignored, ms: they come from the time that messages take, and following them would move the
-/// clock back and forth.
+/// Differences up to this are ignored, ms: they come from the time that messages take, and following them would move
+/// the clock back and forth.
 const NOISE_MS: i64 = 50;
 /// Differences up to this are drift, ms, and are corrected in steps. Larger ones are corrected at once.
 const DRIFT_MS: i64 = 500;
@@ -19,9 +19,9 @@ const STEP_MS: i64 = 5;
 
 /// Interval between beats, ms: the default tick of Raft.
 const BEAT_MS: u64 = 100;
-/// The same while the node rests: the default interval between Raft's heartbeats.
+/// Interval between beats while the node is idle, ms: the default interval between Raft's heartbeats.
 pub const REST_BEAT_MS: u64 = 300;
-/// A node rests when its replicas have had no work for this long, ms.
+/// A node is idle when its replicas have had no work for this long, ms.
 const REST_AFTER_MS: u64 = 1_000;
 
 /// The day of a Unix time in ms, by which the archive files its records.
@@ -29,7 +29,7 @@ pub fn day_of(time_ms: u64) -> u16 {
     (time_ms / DAY_MS) as u16
 }
 
-/// Monotonic and wall clock. Copies share the same time.
+/// Monotonic and wall clock. Clones share the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     start: Duration,
@@ -62,14 +62,15 @@ impl Clock {
         Duration::from_millis(mono_ms.saturating_sub(1_000_000)).saturating_sub(self.elapsed())
     }
 
-    /// The beat nearest to `time` from now. Periodic tasks sleep until beats, so that an idle node wakes once for all of them.
+    /// The beat nearest to `time` from now. Periodic tasks sleep until beats, so that an idle node wakes once for all
+    /// of them.
     pub fn beat_after(&self, time: Duration) -> tokio::time::Instant {
         let beat_ms = if self.rests() { REST_BEAT_MS } else { BEAT_MS };
         let wanted_ms = self.mono_ms() + (time.as_millis() as u64).max(beat_ms);
         tokio::time::Instant::now() + self.until((wanted_ms + beat_ms / 2) / beat_ms * beat_ms)
     }
 
-    /// Keeps the node from resting.
+    /// Records work, so that the node does not count as idle.
     pub fn note_work(&self) {
         self.worked_ms.store(self.elapsed().as_millis() as u64, Ordering::Relaxed);
     }
@@ -108,8 +109,8 @@ impl Clock {
     }
 }
 
-/// The new base of a clock whose base is `now`. Of two medians the nearer one counts: with only two nodes, nobody knows
-/// which one is wrong, and it is best to change nothing.
+/// The new base of a clock whose base is `now`. Of two medians the nearer one counts: with only two nodes it is unknown
+/// which one is wrong, so it is best to change nothing.
 fn agreed(now: i64, mut bases: Vec<i64>) -> i64 {
     bases.sort_unstable();
     let middle = bases.len() / 2;

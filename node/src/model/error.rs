@@ -17,7 +17,7 @@ pub enum Error {
     Fatal { what: &'static str, reason: String },
     /// The disk is full, or much too slow, and nothing was written. The data is still in the log, and will be written
     /// later.
-    #[error("{what}: the disk takes no more: {reason}")]
+    #[error("{what}: the disk is full or too slow: {reason}")]
     NoSpace { what: &'static str, reason: String },
     /// The disk could not be read. Nothing is known to be lost. The operator must check the disk.
     #[error("{what} cannot be read: {reason}")]
@@ -91,7 +91,7 @@ impl From<Error> for io::Error {
 }
 
 impl Error {
-    /// The answer to a caller: the operator finds the rest in the node's log.
+    /// The fault for the caller. The details go to the node's log.
     pub fn into_fault(self) -> Fault {
         tracing::error!(error = %self, "a request failed because of an error in this node");
         Fault::new(Code::Internal, format!("{self}; see the node's log"))

@@ -1,4 +1,4 @@
-//! What nodes tell each other unasked: which shards have work, how much is running, who is connected.
+//! Unsolicited messages between nodes: which shards have work, how much is running, and who is connected.
 
 use bytes::Bytes;
 use moso_proto::view::{NodeView, Rejected};
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub struct QueueHint {
     pub queue: u32,
     pub ready: u64,
-    /// The [place](place_of) of the best job. Named as in the first version, which sent its priority alone.
+    /// The [rank](place_of) of the best job. The name dates from the first version, which sent only the priority.
     pub top_priority: i32,
 }
 
@@ -18,13 +18,13 @@ pub struct QueueHint {
 const PRIORITY_MAX: i32 = 10_000;
 const PRIORITIES: i32 = 2 * PRIORITY_MAX + 1;
 
-/// Orders jobs over all shards: the highest comes first. The share counts before the priority.
+/// A job's rank across all shards: the highest comes first. The share counts before the priority.
 pub fn place_of(share_rank: u32, priority: i32) -> i32 {
     let before = i32::try_from(share_rank).unwrap_or(i32::MAX).saturating_mul(PRIORITIES);
     priority.saturating_sub(before)
 }
 
-/// The priority of a job with this place.
+/// The priority of a job with this rank.
 pub fn priority_at(place: i32) -> i32 {
     (i64::from(place) + i64::from(PRIORITY_MAX)).rem_euclid(i64::from(PRIORITIES)) as i32 - PRIORITY_MAX
 }
@@ -46,12 +46,13 @@ pub struct WorkerWord {
     pub gone: bool,
 }
 
-/// Of the users with a queue's best jobs in a shard, how much the one runs who runs the least.
+/// For fair share: how many jobs the least active user runs, among those with a queue's best jobs in a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Turn {
     pub queue: u32,
     pub shard: u16,
-    /// Digits of the number of running jobs to the base of 4: users with about as many take turns within shards only.
+    /// Number of base-4 digits of that job count. It is coarse, so that users with similar counts take turns only
+    /// within shards.
     pub size: u8,
 }
 
@@ -142,7 +143,7 @@ pub struct ShardStatus {
     pub term: u64,
     pub commit: u64,
     pub applied: u64,
-    /// Entries that the slowest replica is behind.
+    /// Number of entries by which the slowest replica lags.
     pub lag: u64,
     /// Index up to which every replica may truncate its log.
     pub matched: u64,
@@ -153,7 +154,7 @@ pub struct ShardStatus {
     pub leased: u64,
     /// Jobs that have ended since the shard was created.
     pub ended: u64,
-    /// Memory of its jobs.
+    /// Memory used by the shard's jobs.
     pub job_bytes: u64,
 }
 

@@ -135,7 +135,7 @@ pub fn ended_job(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobVi
     view.details = details.clone();
     view.cpu_ms = *cpu_ms;
     view.memory_peak_kib = *memory_peak_kib;
-    // A heartbeat may have reported the start late. The worker knows better, if its clock is right.
+    // A heartbeat may have reported the start late. Prefer the worker's own time if it is plausible.
     if view.started_ms == 0 || (view.leased_ms..=view.ended_ms).contains(started_ms) {
         view.started_ms = *started_ms;
     }
@@ -171,7 +171,7 @@ fn task_view(shard: ShardId, task: &Task, class: &ClassKey, meta: &MetaView) -> 
     }
 }
 
-/// What led to the plan's stage, and what to do about it.
+/// The reason for the plan's stage, and what the user can do about it.
 fn verdict(plan: &Plan, task: u64) -> String {
     match plan.stage {
         Stage::Paused => format!("{}: `moso release --task {task}` goes on", plan.verdict),
@@ -194,7 +194,7 @@ pub fn ended_task(shard: ShardId, ended: &EndedTask, meta: &MetaView) -> v1::Tas
 
 /// The job's status log: stored rows, and the latest ones, which follow from its record.
 pub fn status_log(view: &v1::JobView, stored: &[Change]) -> Vec<v1::StatusChange> {
-    // Rows of one moment are in the order of attempts. Between those are odd numbers.
+    // Rows with the same time are ordered by attempt. Odd keys sort between attempts.
     let mut rows: Vec<(u32, v1::StatusChange)> = stored
         .iter()
         .map(|c| {

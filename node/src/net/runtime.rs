@@ -1,5 +1,5 @@
-//! An event loop: a thread that runs tasks, and between them short blocking calls such as a sync of the log. Handing such a
-//! call to another thread costs two wake-ups, which is more than the call itself.
+//! An event loop: a thread that runs tasks, and between them short blocking calls such as a sync of the log. Handing
+//! such a call to another thread costs two wake-ups, which is more than the call itself.
 //!
 //! If a call hangs, a standby thread runs the tasks until it returns. So a node whose disk hangs still answers.
 
@@ -12,16 +12,16 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Longest wait for tasks when the node stops.
+/// Maximum wait for tasks when the node stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// A blocking call hangs after this time.
+/// A blocking call counts as hanging after this time.
 const HANGS_AFTER: Duration = Duration::from_millis(20);
-/// How often the standby thread checks for that, while there are calls.
+/// How often the standby thread checks for a hanging call, while there are calls.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
-/// Tasks that run before sockets and timers are polled again. A task that yields waits for as many, so the requests of one
-/// read reach the log together.
+/// Tasks that run before sockets and timers are polled again. A task that yields waits for as many, so the requests of
+/// one read reach the log together.
 const TASKS_PER_POLL: u32 = 1_024;
-/// As much as a main thread has.
+/// Stack size, the same as that of a main thread.
 const STACK_BYTES: usize = 8 << 20;
 
 type Call = Box<dyn FnOnce() + Send>;

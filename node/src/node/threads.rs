@@ -1,5 +1,5 @@
-//! Which threads serve clients, other nodes and shards. Parts that have one thread each share it: on a small machine, waking
-//! each other would cost them more than their work.
+//! Which threads serve clients, other nodes and shards. Parts that have one thread each share it: on a small machine,
+//! waking each other would cost them more than their work.
 
 use crate::config::Config;
 use crate::model::error::Error;
@@ -32,7 +32,7 @@ impl Threads {
         self.peers.as_ref().unwrap_or(&self.reactors[0]).handle()
     }
 
-    /// Ends their tasks and waits for them.
+    /// Ends the threads' tasks and waits for them.
     pub async fn stop(self) {
         futures::future::join_all(self.reactors.into_iter().chain(self.peers).map(EventLoop::stop)).await;
     }

@@ -18,12 +18,12 @@ pub enum Remedy {
     CheckDisk,
     /// The folder cannot be examined. The message says what to do.
     AsSaid,
-    /// A newer version wrote this, so it may be whole.
+    /// A newer version wrote this, so it may be intact.
     Upgrade,
 }
 
 impl Remedy {
-    /// This remedy, unless the error says nothing about damage.
+    /// This remedy, unless the error does not indicate damage.
     pub fn unless_newer(self, error: &Error) -> Remedy {
         if matches!(error, Error::NewerFormat { .. }) { Remedy::Upgrade } else { self }
     }

@@ -55,7 +55,7 @@ impl StoppedFolder {
     }
 
     /// Keeps one folder for each replica: the one that a start would open. There are two if the node crashed while it
-    /// replaced a state with a copy from another node.
+    /// replaced a state with a snapshot from another node.
     pub fn choose_states(&mut self, shared: &SharedRocks) {
         let mut seen = BTreeSet::new();
         if self.replicas.iter().all(|replica| seen.insert((replica.shard, replica.peer))) {
@@ -74,7 +74,7 @@ impl StoppedFolder {
     }
 }
 
-/// Shard and replica of a state's folder: `S-P`, or `S-P.I` if it is a copy from another node, up to entry I.
+/// Shard and replica of a state's folder: `S-P`, or `S-P.I` if it is a snapshot from another node, up to entry I.
 fn replica_of(name: &str) -> Option<(u16, u64)> {
     let (replica, copy) = name.split_once('.').map_or((name, None), |(replica, copy)| (replica, Some(copy)));
     let (shard, peer) = replica.split_once('-')?;

@@ -70,7 +70,7 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
     })
 }
 
-/// Reads the list of a backup.
+/// Reads the manifest of a backup.
 pub fn read(dir: &Path) -> Result<Backup> {
     let path = dir.join(LIST);
     let refuse = |reason: String| Error::Backup { path: path.clone(), reason };
@@ -120,7 +120,7 @@ fn hard_state(part: &BackupShard) -> HardState {
     HardState { term: part.term, commit: part.index, ..HardState::default() }
 }
 
-/// Copies a shard's files durably, and compares them with the list.
+/// Copies a shard's files durably, and compares them with the manifest.
 fn copy_files(from: &Path, to: &Path, part: &BackupShard) -> Result<()> {
     fs::create_dir_all(to).map_err(|error| Error::io(format!("making {}", to.display()), error))?;
     part.files.iter().try_for_each(|file| copy_file(from, to, file))?;
@@ -173,7 +173,7 @@ impl Place<'_> {
         Error::Backup { path: self.from.to_owned(), reason }
     }
 
-    /// Opens a state, compares it with the list, and replaces its members.
+    /// Opens a state, compares it with the manifest, and replaces its members.
     fn take_over(&self, config: &Config, part: &BackupShard, backup: &Backup, members: &ConfState) -> Result<()> {
         let shard = part.shard;
         let store = StateStore::open(self.to, shard, self.shared)?;

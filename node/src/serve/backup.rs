@@ -1,4 +1,4 @@
-//! Makes a copy of a shard's state for a backup, and streams it to the operator.
+//! Makes a snapshot of a shard's state for a backup, and streams it to the operator.
 //!
 //! Each shard is copied at a different index. A task is in one shard, so it is consistent with its jobs and counts, but
 //! two tasks may be as far apart in time as the backup took. The meta group comes last: jobs refer to queues, shares
@@ -29,11 +29,11 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Copies that a node makes at the same time. Each loads a shard's state a second time.
+/// Maximum snapshots that a node makes for backups at the same time. Each loads a shard's state a second time.
 const BACKUPS_MAX: usize = 2;
-/// Bytes in a part.
+/// Maximum bytes in a part.
 const PART_BYTES: usize = 1 << 20;
-/// Parts queued for the network, so that the disk is read while others are sent.
+/// Maximum parts queued for the network, so that the disk is read while others are sent.
 const PARTS_WAITING: usize = 2;
 /// Clients that do not take a part within this time are disconnected.
 const TAKEN_WITHIN: Duration = Duration::from_secs(60);
@@ -48,7 +48,7 @@ pub struct BackupSource {
     pub shared: Arc<SharedRocks>,
     pub clock: Clock,
     pub guard: Arc<Guard>,
-    /// Rate of a copy, MiB/s.
+    /// Maximum transfer rate of a snapshot, MiB/s.
     pub mib_per_s: u64,
 }
 
@@ -58,7 +58,7 @@ pub struct BackupsApi {
     permits: Arc<Semaphore>,
 }
 
-/// Folder of a copy, deleted when dropped. After a crash, the next start deletes it.
+/// Folder of a snapshot, deleted when dropped. After a crash, the next start deletes it.
 struct Outgoing {
     dir: PathBuf,
     _permit: OwnedSemaphorePermit,
@@ -69,7 +69,7 @@ impl Drop for Outgoing {
         if let Err(error) = std::fs::remove_dir_all(&self.dir)
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            tracing::warn!(dir = %self.dir.display(), %error, "cannot delete a copy; the next start will");
+            tracing::warn!(dir = %self.dir.display(), %error, "cannot delete a snapshot; will retry at the next start");
         }
     }
 }
@@ -79,12 +79,12 @@ impl BackupsApi {
         BackupsApi { source: Arc::new(source), permits: Arc::new(Semaphore::new(BACKUPS_MAX)) }
     }
 
-    /// Begins a copy, whose parts arrive at the receiver.
+    /// Begins a snapshot, whose parts arrive at the receiver.
     async fn begin(&self, shard: u32) -> Result<mpsc::Receiver<Result<v1::BackupPart, Status>>, Fault> {
         let shard = self.source.led_here(shard)?;
         let permit = self.permits.clone().try_acquire_owned().map_err(|_| Fault {
             retry_after_ms: 2_000,
-            ..Fault::new(Code::Busy, format!("this node already makes {BACKUPS_MAX} copies for backups"))
+            ..Fault::new(Code::Busy, format!("this node already makes {BACKUPS_MAX} snapshots for backups"))
         })?;
         let store = self.source.confirmed(shard).await?;
         let dir = store::outgoing_dir(&self.source.data).join(format!("backup-{shard}-{:016x}", rand::random::<u64>()));
@@ -100,9 +100,9 @@ impl BackupsApi {
                 () = send.closed() => Err(went_away()),
             };
             match result {
-                Ok(bytes) => tracing::info!(shard, bytes, took = ?start.elapsed(), "sent a copy for a backup"),
+                Ok(bytes) => tracing::info!(shard, bytes, took = ?start.elapsed(), "sent a snapshot for a backup"),
                 Err(fault) => {
-                    tracing::warn!(shard, error = %fault.message, "cannot send a copy for a backup");
+                    tracing::warn!(shard, error = %fault.message, "cannot send a snapshot for a backup");
                     let status = status(fault, &source.local.directory.meta.load());
                     let _ = tokio::time::timeout(TAKEN_WITHIN, send.send(Err(status))).await;
                 }
@@ -168,7 +168,7 @@ impl BackupSource {
         }
     }
 
-    /// Makes the copy and sends it; returns the bytes of its files.
+    /// Makes the snapshot and sends it; returns the bytes of its files.
     async fn run(&self, shard: u16, store: Arc<StateStore>, outgoing: Outgoing, send: &Parts) -> Result<u64, Fault> {
         let (shared, time_ms) = (self.shared.clone(), self.clock.wall_ms());
         let made = on_disk(move || {
@@ -234,7 +234,7 @@ async fn send_file(number: u32, file: Arc<File>, bytes: u64, send: &Parts, pace:
         let source = file.clone();
         let data = on_disk(move || {
             let mut data = vec![0; length as usize];
-            source.read_exact_at(&mut data, at).map_err(|error| Error::io("reading a copy for a backup", error))?;
+            source.read_exact_at(&mut data, at).map_err(|error| Error::io("reading a snapshot for a backup", error))?;
             Ok(data)
         });
         let data = data.await?;

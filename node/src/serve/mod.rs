@@ -1,4 +1,4 @@
-//! Everything that comes in on a port: who calls, whether there is room for it, and what becomes of it.
+//! Everything that arrives on a port: authentication, admission control, and the services.
 
 pub mod api;
 pub mod backup;

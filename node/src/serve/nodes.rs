@@ -141,7 +141,7 @@ impl Calls {
         }
     }
 
-    /// Handles a part of a copy of a state, on a thread that may wait for the disk.
+    /// Handles a part of a snapshot of a state, on a thread that may wait for the disk.
     async fn copy(&self, shard: u16, kind: u8, body: Bytes) -> Result<Bytes, Fault> {
         let (receiver, directory) = (self.receiver.clone(), self.local.directory.clone());
         let work = move || match kind {
@@ -153,7 +153,7 @@ impl Calls {
                 Ok(pack(&receiver.offer(shard, local, unpack(&body)?)?))
             }
             call::SNAPSHOT_CHUNK => {
-                let short = || Fault::new(Code::Internal, "incomplete part of a copy");
+                let short = || Fault::new(Code::Internal, "incomplete part of a snapshot");
                 let (&length, rest) = body.split_first().ok_or_else(short)?;
                 let (head, bytes) = rest.split_at_checked(usize::from(length)).ok_or_else(short)?;
                 receiver.chunk(shard, unpack(head)?, bytes)?;

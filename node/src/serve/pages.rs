@@ -190,7 +190,7 @@ fn render(state: &HttpState) -> String {
     page
 }
 
-/// Adds what waits and runs in the shards led here, by queue and share.
+/// Adds the waiting and running jobs of the shards led here, by queue and share.
 fn of_queues(page: &mut String, directory: &Directory) {
     let meta = directory.meta.load();
     let (mut usage, mut ready) = (Usage::default(), BTreeMap::<u32, u64>::new());
@@ -200,7 +200,7 @@ fn of_queues(page: &mut String, directory: &Directory) {
     }
     let mut rows = |name, help, label, figures: BTreeMap<u32, u64>, known: &dyn Fn(u32) -> Option<String>| {
         let rows = figures.into_iter().filter_map(|(id, figure)| {
-            // A text in JSON has the quotes and escapes that Prometheus expects.
+            // A JSON string has the quotes and escapes that Prometheus expects.
             Some((format!("{{{label}={}}}", serde_json::to_string(&known(id)?).ok()?), figure as f64))
         });
         add(page, name, help, rows);
@@ -212,7 +212,7 @@ fn of_queues(page: &mut String, directory: &Directory) {
     rows("moso_share_leased_cores", "cores of jobs that workers have", "share", usage.share_cores, &share);
 }
 
-/// Adds a metric in Prometheus' text format. The exporter would show a shard for ever, also once it has moved, and has
+/// Adds a metric in Prometheus' text format. The exporter would show a shard forever, also once it has moved, and has
 /// no counters with fractions.
 fn add(page: &mut String, name: &str, help: &str, rows: impl IntoIterator<Item = (String, f64)>) {
     let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
@@ -229,7 +229,7 @@ mod tests {
     use std::fs::read_to_string;
     use std::path::Path;
 
-    /// Names of metrics in a text, without the endings that Prometheus adds to a histogram's.
+    /// Names of metrics in a text, without the suffixes that Prometheus adds to a histogram's.
     fn names(text: &str) -> BTreeSet<String> {
         let word = |c: char| c.is_ascii_lowercase() || c == '_';
         let found = text.match_indices("moso_").map(|(at, _)| {

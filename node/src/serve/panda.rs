@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The answer to a chunk of an uploaded file if the receiver has the whole file.
+/// The reply to a chunk of an uploaded file if the receiver has the whole file.
 pub const COMPLETE: &[u8] = b"here";
 
 /// This node, for PanDA's API.
@@ -43,8 +43,8 @@ impl PandaNode {
     }
 }
 
-/// Counts the jobs of each pool as jobs of its open queues, a part each, so that Harvester sends pilots to all of them, and not too
-/// many. Where the odd jobs are counted changes each minute, in case a queue's pilots never start.
+/// Divides the jobs of each pool evenly among its open queues, so that Harvester sends pilots to all of them, but not
+/// too many. The queues that get the remainder change each minute, in case one queue's pilots never start.
 fn divided(counts: ClassCounts, meta: &MetaView, now_ms: u64) -> ClassCounts {
     let mut all = ClassCounts::new();
     for (queue, resource_type, label, states) in counts {
@@ -63,7 +63,7 @@ fn divided(counts: ClassCounts, meta: &MetaView, now_ms: u64) -> ClassCounts {
     all
 }
 
-/// Leases jobs of as many shards as it takes: one lease request brings those of a single shard.
+/// Leases jobs from as many shards as needed: one lease request returns jobs of a single shard.
 async fn lease(dispatcher: &Dispatcher, request: LeaseRequest) -> Result<Leases, Fault> {
     dispatcher.offered(&[request.queue], &request.offer);
     let mut ask = Ask {

@@ -56,7 +56,7 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Binds them for the runtime that will serve them.
+    /// Binds the ports for the runtime that will serve them.
     pub async fn bind(config: &Config, runtime: &Handle) -> Result<Self, Error> {
         let bind = async |what: &str, address: &str| listen(runtime, what, address).await;
         Ok(Listeners {

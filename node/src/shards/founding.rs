@@ -1,4 +1,4 @@
-//! The initial placement of replicas in a new cluster.
+//! Bootstrap: the initial placement of replicas in a new cluster.
 
 use crate::config::Config;
 use moso_proto::object::Node;
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 /// Maximum voters of the meta group. The other nodes are learners.
 const META_VOTERS: usize = 5;
 
-/// The id of a node's founding replica, of any shard or the meta group.
+/// The id of a node's bootstrap replica, of any shard or the meta group.
 pub fn peer_of(node: u32) -> u64 {
     replica_id(node, FOUNDING_INCARNATION)
 }
@@ -48,12 +48,12 @@ pub fn bootstrap(config: &Config) -> Bootstrap {
     Bootstrap { cluster: config.cluster.clone(), nodes, shards: shard_table(config) }
 }
 
-/// The founding members of a shard.
+/// The bootstrap members of a shard.
 pub fn founders(nodes: &[u32]) -> ConfState {
     ConfState { voters: nodes.iter().map(|&node| peer_of(node)).collect(), ..ConfState::default() }
 }
 
-/// The founding members of the meta group. Every node has a replica, so that all nodes know the objects.
+/// The bootstrap members of the meta group. Every node has a replica, so that all nodes know the objects.
 pub fn meta_founders(config: &Config) -> ConfState {
     let voting = meta_voters(config);
     let learners = config.members.iter().filter(|m| !voting.contains(&m.node)).map(|m| peer_of(m.node)).collect();
@@ -70,7 +70,7 @@ pub fn meta_voters(config: &Config) -> Vec<u32> {
 }
 
 /// The voters and learners that the meta group should have. Voters keep their vote while their node is a member, up to
-/// an odd number of them; the nodes with the lowest numbers fill free places. A draining node gives up its vote if
+/// an odd number of them; the nodes with the lowest numbers fill vacancies. A draining node gives up its vote if
 /// another node can take it.
 pub fn meta_members(view: &MetaView, now: &ConfState) -> Members {
     let all: Vec<u32> = view.nodes().keys().copied().collect();

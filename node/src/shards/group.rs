@@ -1,4 +1,4 @@
-//! A replica on its reactor: runs turns of [`moso_shard::group`] with this node's log, store, clients and directory.
+//! A replica on its reactor: runs turns of [`moso_shard::group`] with this node's log, store, clients and shared state.
 
 mod giving;
 pub mod jobs;
@@ -31,7 +31,7 @@ use moso_shard::{Append, ConfState, Floors, Machine, Message, Position, Replica,
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Time limit for serving reads in one turn. The others wait for the next turn.
+/// Maximum time spent on reads in one turn. The remaining reads wait for the next turn.
 const READS_PER_TURN: Duration = Duration::from_micros(500);
 
 /// The differences between a shard of jobs and the meta group on this node.
@@ -69,8 +69,8 @@ pub trait Kind: Send + Sized + 'static {
     /// Whether to flush the state, `age_ms` after the last flush, if `keep_bytes` of log may be kept.
     fn needs_flush(group: &Group<Self>, age_ms: u64, keep_bytes: u64) -> bool;
 
-    /// Up to where the log may be truncated even if replicas still need it. `by_bytes` follows from the size of the
-    /// log.
+    /// Indexes up to which the log may be truncated even if replicas still need it. `by_bytes` follows from the size of
+    /// the log.
     fn floors(by_bytes: Floors, _durable: u64) -> Floors {
         by_bytes
     }
@@ -119,7 +119,7 @@ pub struct Group<K: Kind> {
     store: GroupStore,
     out: CoreOutput<K::Machine, K::Waiter>,
     kind: K,
-    /// Missing acknowledged entries were reported.
+    /// Whether the loss of acknowledged entries has been reported.
     damaged: bool,
 }
 
@@ -186,7 +186,7 @@ impl<K: Kind> Group<K> {
         }
         let restored = out.restored.take();
         if let Some(at) = restored {
-            tracing::info!(shard = self.shard, index = at.index, "took over a copy of the state");
+            tracing::info!(shard = self.shard, index = at.index, "installed a snapshot");
         }
         let turned = Turned {
             start,
@@ -210,7 +210,7 @@ impl<K: Kind> Group<K> {
         Ok(())
     }
 
-    /// Writes applied changes to the store, or without `wait` begins to.
+    /// Writes applied changes to the store. Without `wait`, only begins the write.
     ///
     /// # Errors
     /// See [`StateStore::commit`].

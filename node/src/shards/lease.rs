@@ -19,11 +19,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
-/// Maximum bytes of bodies in one answer. Jobs whose bodies do not fit are returned to the shard.
+/// Maximum bytes of bodies in one reply. Jobs whose bodies do not fit are returned to the shard.
 const BODIES_BYTES_MAX: usize = 6 << 20;
-/// Bodies read at a time, to limit reads of bodies that do not fit.
+/// Maximum bodies read at a time, to limit reads of bodies that do not fit.
 const BODIES_STEP: usize = 32;
-/// Immediate retries while all entries taken from the ready index turn out to be stale.
+/// Maximum immediate retries while all entries taken from the ready index turn out to be stale.
 const STALE_TRIES: usize = 100;
 
 impl LocalShards {
@@ -36,7 +36,7 @@ impl LocalShards {
         self.hand_out(shard, jobs, &wish.queue)
     }
 
-    /// Leased jobs, as their worker gets them.
+    /// Converts leased jobs to the leases that their worker gets.
     pub fn hand_out(&self, shard: u16, jobs: LeasedJobs, queue: &QueueEntry) -> Result<Vec<v1::Lease>, Fault> {
         if jobs.is_empty() {
             return Ok(Vec::new());
@@ -45,7 +45,7 @@ impl LocalShards {
         self.with_bodies(shard, jobs, queue)
     }
 
-    /// Tries again if the jobs found are not ready any more, or if more room can be collected under a cap.
+    /// Tries again if the jobs found are no longer ready, or if more quota can be collected under a cap.
     async fn lease_jobs(&self, shard: u16, wish: &Wish, to: LeaseFor) -> Result<LeasedJobs, Fault> {
         let mut full = Vec::new();
         for _ in 0..STALE_TRIES {
@@ -80,7 +80,7 @@ impl LocalShards {
         }
     }
 
-    /// Takes part in a collection of room. `None`: not now.
+    /// Takes part in a quota collection. `None`: the shard cannot take part now.
     pub async fn room(&self, shard: u16, call: RoomCall) -> Option<Room> {
         let (reply, answer) = oneshot::channel();
         self.request(shard, Request::Own(JobRequest::Room { call, reply })).ok()?;
@@ -99,7 +99,7 @@ impl LocalShards {
         in_time(answer, COMMAND_TIMEOUT, shard).await?
     }
 
-    /// Takes jobs from the ready index, but none that count for the caps in `full`.
+    /// Takes jobs from the ready index, but none that count towards the caps in `full`.
     fn pop(&self, shard: u16, wish: &Wish, full: &[Capped]) -> Vec<Popped> {
         let Some(index) = self.directory.shard(shard).and_then(|s| s.index.load_full()) else { return Vec::new() };
         let (order, past) = (self.directory.order.load(), self.directory.past.load());
@@ -125,7 +125,7 @@ impl LocalShards {
         popped
     }
 
-    /// Adds the bodies, which only this node is sure to have. Jobs whose bodies do not fit in one answer or cannot be
+    /// Adds the bodies, which only this node is sure to have. Jobs whose bodies do not fit in one reply or cannot be
     /// read return to the shard when `jobs` is dropped.
     fn with_bodies(&self, shard: u16, jobs: LeasedJobs, queue: &QueueEntry) -> Result<Vec<v1::Lease>, Fault> {
         let store = self.directory.shard(shard).and_then(|s| s.store.load_full());
@@ -156,7 +156,7 @@ impl LocalShards {
     }
 }
 
-/// What a worker takes, if its queue gives leases now.
+/// The filter and recipient for a lease request. `None`: its queue grants no leases now.
 pub fn wish(directory: &Directory, ask: LeaseAsk, total: Resources) -> Option<(Wish, LeaseFor)> {
     let meta = directory.meta.load();
     let now_ms = directory.clock.wall_ms();

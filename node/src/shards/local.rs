@@ -1,4 +1,4 @@
-//! Access to the shards led by this node: puts requests into their inboxes and waits for the answers. Fails with
+//! Access to the shards led by this node: puts requests into their inboxes and waits for the replies. Fails with
 //! [`Code::NotLeader`] if another node leads; [`crate::cluster::router`] finds that node.
 
 use crate::directory::request::{JobRequest, Request};
@@ -23,10 +23,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Time limit of a command. The caller may retry.
+/// Timeout of a command. The caller may retry.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit of a heartbeat. The worker sends the next one soon.
+/// Timeout of a heartbeat. The worker sends the next one soon.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry interval after a refusal for lack of disk space, ms. Long, because an operator must free space first.
 const DISK_RETRY_MS: u32 = 10_000;
@@ -37,17 +37,19 @@ const ENDED: ResultStatus = ResultStatus::Refused(Code::AlreadyEnded);
 /// Sends requests to this node's shards and meta group.
 pub struct LocalShards {
     pub directory: Arc<Directory>,
-    /// Duration of commands from the inbox to the answer. What other stages do not cover is the answer's way back.
+    /// Duration of commands from the inbox to the reply. The time beyond the other stages is spent delivering the
+    /// reply.
     whole: Histogram,
-    /// Average body size in recent leases, used to avoid leasing more jobs than fit in an answer.
+    /// Average body size in recent leases, used to avoid leasing more jobs than fit in a reply.
     pub(crate) body_bytes: AtomicUsize,
-    /// Collects room under a cap for a shard led here. Returns whether there is any. Set once other nodes can be asked.
+    /// Collects quota under a cap for a shard led here, and returns whether the shard has any. Set once other nodes can
+    /// be asked.
     pub collector: OnceLock<Collect>,
 }
 
 type Collect = Box<dyn Fn(u16, Capped) -> BoxFuture<'static, bool> + Send + Sync>;
 
-/// Waits for a reactor's answer.
+/// Waits for a reactor's reply.
 pub async fn in_time<T>(answer: oneshot::Receiver<T>, time: Duration, shard: u16) -> Result<T, Fault> {
     match tokio::time::timeout(time, answer).await {
         Ok(answer) => answer.map_err(|_| Fault::not_leader(shard)),
@@ -93,8 +95,8 @@ impl LocalShards {
         Ok(reply)
     }
 
-    /// Refuses commands too large for a log entry, and submissions while the disk is nearly full. Results and leases are
-    /// still accepted then, so that running jobs can end.
+    /// Refuses commands too large for a log entry, and submissions while the disk is nearly full. Results and leases
+    /// are still accepted then, so that running jobs can end.
     fn admit(&self, command: &Bytes) -> Result<(), Fault> {
         if command.len() + ENTRY_HEAD_BYTES > ENTRY_BYTES_MAX {
             let bytes = command.len();

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
-/// Queue limit. Each shard has few appends in flight, so the queue fills only if the disk hangs. Reactors then block,
-/// and other nodes take over their leaderships.
+/// Maximum queued tasks. Each shard has few appends in flight, so the queue fills only if the disk hangs. Reactors then
+/// block, and other nodes take over their leaderships.
 const QUEUE: usize = 65_536;
 /// Maximum bytes of entries in one write. More would delay the first of them.
 const WRITE_BYTES_MAX: usize = 8 << 20;
@@ -41,15 +41,15 @@ pub enum LogTask {
     Remove { shard: u16 },
 }
 
-/// Above this usual duration of a write and its sync, µs, no event loop waits for one.
+/// Maximum average duration of a write and its sync, µs, at which an event loop still makes the write itself.
 const QUICK_US: u64 = 1_500;
-/// Nor for more bytes.
+/// Maximum bytes of such a write.
 const QUICK_BYTES_MAX: usize = 64 << 10;
 
 /// Writes appends, on a thread of its own or on that of the caller.
 #[derive(Clone)]
 pub struct LogWriter {
-    /// Boxed, because the channel has room for all of them from the start.
+    /// Boxed, because the channel allocates its full capacity from the start.
     tasks: Sender<Box<LogTask>>,
     /// Wakes the thread.
     wake: Sender<()>,
@@ -130,7 +130,7 @@ impl LogWriter {
         }
     }
 
-    /// Never on a disk that may fill up, because then a write waits.
+    /// Whether the write may block an event loop. Never on a disk that may fill up, because a write then waits.
     fn is_quick(&self) -> bool {
         let Shared { tasks, bytes, usual_us, disk, .. } = &*self.shared;
         usual_us.load(Ordering::Relaxed) <= QUICK_US
@@ -183,7 +183,7 @@ impl Shared {
         let start = Instant::now();
         self.disk.pulse.begin(self.clock.mono_ms());
         if let Err(error) = write(&self.log, tasks) {
-            tracing::error!(%error, "the log could not be written: this node ends, so that it keeps its promises");
+            tracing::error!(%error, "the log could not be written; stopping the node, because the disk's content is unknown");
             std::process::abort();
         }
         self.disk.pulse.end();

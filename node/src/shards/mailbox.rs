@@ -43,7 +43,7 @@ pub enum Task {
 
 /// The queues of a reactor.
 pub struct Mailbox {
-    /// Boxed, because the queue has room for all of them from the start.
+    /// Boxed, because the queue allocates its full capacity from the start.
     pub(crate) messages: ArrayQueue<(u16, Box<Message>)>,
     /// Appends on disk: shard and number. Bounded by the appends in flight.
     pub(crate) persisted: SegQueue<(u16, u64)>,

@@ -36,7 +36,7 @@ impl LogReader for ShardLog {
     }
 }
 
-/// What opening a replica takes.
+/// The resources needed to open a replica.
 pub struct Opener<'a> {
     pub config: &'a Config,
     /// The data folder.
@@ -114,7 +114,7 @@ impl Opener<'_> {
     }
 }
 
-/// Turns an empty state into that of a founding replica.
+/// Turns an empty state into that of a bootstrap replica.
 fn found(shard: u16, store: &StateStore, log: &SegmentLog, members: &ConfState) -> Result<(), Error> {
     let Position { index, term } = FOUNDING;
     if store.applied().is_none() {
@@ -164,7 +164,7 @@ pub fn open_store(
     }
     opened.sort_by_key(|(applied, _)| *applied);
     let most = opened.last().map_or(0, |(applied, _)| *applied);
-    // Right after the founding, the log has a truncation point although nothing was applied.
+    // Right after the bootstrap, the log has a truncation point although nothing was applied.
     let place = opened.iter().position(|(applied, _)| *applied >= cut || cut <= FOUNDING.index);
     let Some(place) = place else {
         let reason = format!("the log was truncated at {cut}, but the state reaches only {most}");

@@ -37,15 +37,15 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Live jobs examined in one step on the reactor, which takes about a millisecond.
+/// Maximum live jobs examined in one step on the reactor, which takes about a millisecond.
 const STEP_JOBS: usize = 20_000;
-/// Jobs or tasks returned by one step on the reactor, which takes about a millisecond.
+/// Maximum jobs or tasks returned by one step on the reactor, which takes about a millisecond.
 const STEP_VIEWS: usize = 500;
-/// Jobs looked up by id in one call, because a call between nodes must finish within 5 s.
+/// Maximum jobs looked up by id in one call, because a call between nodes must finish within 5 s.
 const STEP_IDS: usize = 250;
 /// Maximum bytes of ended jobs in one page: they include their output, and frames between nodes are limited.
 const STEP_BYTES: usize = 2 << 20;
-/// Status-log rows returned for one job.
+/// Maximum status-log rows returned for one job.
 const LOG_ROWS_MAX: usize = 1_000;
 /// Archive records examined for one page: the most that the store returns at once. If it returns fewer, there are no
 /// more.
@@ -70,7 +70,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// `home`: the pool from which the queue has the job, or 0.
+    /// `home`: the pool from which the job came to its queue, or 0.
     fn class(&self, class: &moso_queue::ClassKey, home: u32) -> bool {
         self.queue.is_none_or(|q| q == class.queue || q == home)
             && self.share.is_none_or(|s| s == class.share)
@@ -119,9 +119,9 @@ impl Filter {
 /// Position in a listing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum From {
-    /// Among the live ones, from this number.
+    /// Among the live jobs or tasks, from this number.
     Live(u64),
-    /// Among the ended ones, after this day and number if given.
+    /// Among the ended jobs or tasks, after this day and number if given.
     Ended(Option<(u16, u64)>),
     #[default]
     Start,
@@ -139,24 +139,25 @@ pub enum QueryCall {
     Tasks { filter: Filter, from: From, limit: usize },
     /// Finds live jobs to act on. Returns [`Targets`].
     Targets { filter: Filter, from: u64, limit: usize },
-    /// The same for jobs that the caller may act on. Returns [`RightfulTargets`].
+    /// Like `Targets`, but only jobs that the caller may act on. Returns [`RightfulTargets`].
     RightfulTargets { filter: Filter, right: Right, from: u64, limit: usize },
     /// Counts live jobs by class and state. Returns [`ClassCounts`].
     Counts,
-    /// The newest jobs or tasks first. Returns a [`Page`] of their encoded views, the only one.
+    /// The newest jobs or tasks first. Returns a single [`Page`] of their encoded views.
     Newest { filter: Filter, tasks: bool, limit: usize },
-    /// Runs ended jobs of a task again. Returns [`AgainReply`].
+    /// Reruns ended jobs of a task. Returns [`AgainReply`].
     Again(AgainCall),
-    /// What this encoded [`moso_queue::Command::Act`] would do. Returns its [`moso_queue::command::Reply`].
+    /// Dry run of this encoded [`moso_queue::Command::Act`]. Returns its [`moso_queue::command::Reply`].
     WouldAct(Vec<u8>),
     /// Which of these tasks have ended, and how. Returns [`Ended`].
     Ended(Vec<u64>),
     /// Counts live jobs. Returns a list of [`Group`]s with their [`Counts`].
     Live { filter: Filter, by: By },
-    /// Carries out this encoded [`Command::Extend`], which does not know whether the task has ended. Returns its
+    /// Carries out this encoded [`Command::Extend`], whose sender need not know whether the task has ended. Returns its
     /// [`moso_queue::command::Reply`].
     Extend(Vec<u8>),
-    /// Jobs or tasks in the order in which they ended, after the first `skip` of those from `from_ms` on. Returns [`Ends`].
+    /// Jobs or tasks in the order in which they ended, after the first `skip` of those from `from_ms` on. Returns
+    /// [`Ends`].
     Order { tasks: bool, from_ms: u64, skip: u32, limit: usize },
 }
 
@@ -266,12 +267,12 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
             Ok(Command::Act { action, targets, .. }) => {
                 Ok(pack(&on_reactor(local, shard, move |s| s.machine.would_act(&action, &targets)).await?))
             }
-            _ => Err(Fault::new(Code::Internal, "another node asked for something else than an action")),
+            _ => Err(Fault::new(Code::Internal, "another node sent a command that is not an action")),
         },
         QueryCall::Again(call) => Ok(pack(&again::run(local, shard, call).await?)),
         QueryCall::Extend(command) => match Command::decode(command.into()) {
             Ok(Command::Extend(extend)) => Ok(pack(&extend::run(local, shard, *extend).await?)),
-            _ => Err(Fault::new(Code::Internal, "another node asked for something else than more jobs")),
+            _ => Err(Fault::new(Code::Internal, "another node sent a command that is not an extension")),
         },
         QueryCall::Order { tasks, from_ms, skip, limit } => {
             let kind = if tasks { EndedKind::Task } else { EndedKind::Job };
@@ -289,7 +290,7 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
     }
 }
 
-/// A query to a shard led here, and the objects that its answer names.
+/// A query to a shard led here, and the objects that its reply names.
 struct ShardQuery<'a> {
     local: &'a LocalShards,
     shard: u16,
@@ -452,7 +453,7 @@ impl Archive {
             rows.collect::<Result<Vec<_>, _>>().map_err(damaged)
         };
         let mut rows = rows_of(seq)?;
-        // What happened to an array before this job had a record of its own.
+        // Add the array's rows from before this job had a record of its own.
         let leased = (view.leased_ms > 0).then_some(view.leased_ms);
         let made_ms = rows.iter().map(|row| row.time_ms).chain(leased).min().unwrap_or(u64::MAX);
         rows.extend(rows_of(TaskId(view.task_id).seq())?.into_iter().filter(|row| row.time_ms < made_ms));

@@ -29,7 +29,8 @@ const YIELDS_BUSY: u32 = 3;
 enum Load {
     Light,
     Busy,
-    /// The only node. It has no followers to wait for during a sync, so it leaves syncs to the log writer and goes on.
+    /// Busy, on the only node. With no followers to wait for during a sync, the reactor leaves syncs to the log writer
+    /// and continues.
     BusyAlone,
 }
 
@@ -50,7 +51,7 @@ pub struct Reactor {
     pub ticks: Ticks,
     /// Version of the objects from which the groups' policy was derived.
     pub policy_version: u64,
-    /// When groups have something to do although nothing happens, ms.
+    /// When each group needs a turn even without input, ms.
     pub due: BTreeMap<u16, u64>,
 }
 

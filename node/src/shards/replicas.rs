@@ -78,8 +78,8 @@ impl Residents {
         Ok(wanted_here)
     }
 
-    /// Opens missing replicas. Returns the shards whose replica was damaged or lost, and must be replaced by a new one. Blocks on
-    /// the disk.
+    /// Opens missing replicas. Returns the shards whose replica was damaged or lost, and must be replaced by a new one.
+    /// Blocks on the disk.
     ///
     /// # Errors
     /// A state or the log cannot be opened or written.
@@ -104,7 +104,7 @@ impl Residents {
         }
         let opener = Opener { config: &self.config, data: &self.config.data, shared: &self.shared, log: &self.log };
         let (store, group) = opener.group(shard, peer, None)?;
-        tracing::info!(shard, peer, "a replica joins here");
+        tracing::info!(shard, peer, "opened a joining replica");
         let mailbox = &self.mailboxes[reactor_of(shard, self.mailboxes.len())];
         let Some(slot) = self.directory.shard(shard) else { return Ok(()) };
         slot.store.store(Some(store));
@@ -132,7 +132,7 @@ pub fn destroy(
             std::thread::sleep(Duration::from_millis(20));
         }
         if let Err(error) = rename_gone(&dir) {
-            tracing::error!(shard, %error, "a retired replica cannot be removed; the next start will try again");
+            tracing::error!(shard, %error, "cannot remove a retired replica; will retry at the next start");
             return;
         }
         writer.write(LogTask::Remove { shard });
@@ -141,7 +141,7 @@ pub fn destroy(
             std::thread::sleep(Duration::from_millis(20));
         }
         if let Err(error) = remove_rest(&data, shard, peer, &gone_path(&dir)) {
-            tracing::warn!(shard, %error, "a replica's folder is left for the next start to remove");
+            tracing::warn!(shard, %error, "cannot remove the replica's folder; will retry at the next start");
         }
         tracing::info!(shard, "a retired replica was removed from this node");
         if let Some(slot) = directory.shard(shard) {
@@ -149,7 +149,7 @@ pub fn destroy(
         }
     };
     if let Err(error) = std::thread::Builder::new().name("remover".into()).spawn(work) {
-        tracing::error!(shard, %error, "the files of a retired replica are left for the next start to remove");
+        tracing::error!(shard, %error, "cannot remove a retired replica's files; will retry at the next start");
     }
 }
 

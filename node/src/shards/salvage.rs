@@ -13,7 +13,7 @@ use crate::store::{DamagedReplicas, StateStore};
 use moso_shard::ConfState;
 use std::sync::Arc;
 
-/// What is reported as damaged if log and state contradict each other.
+/// The subject of the `Damaged` error if log and state contradict each other.
 const REPLICA: &str = "replica";
 
 pub struct Salvage<'a> {
@@ -41,7 +41,7 @@ impl<'a> Salvage<'a> {
     ) -> Result<Option<(Arc<StateStore>, Group<JobShard>)>> {
         if self.damaged.contains(shard, peer) {
             self.damaged.move_aside(shard, peer)?;
-            tracing::error!(shard, "its replica here was set aside as damaged: it must be replaced by a new one");
+            tracing::error!(shard, "the local replica was set aside as damaged: it must be replaced by a new one");
             return Ok(None);
         }
         match self.opener.group(shard, peer, founders) {

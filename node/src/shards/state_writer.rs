@@ -1,11 +1,11 @@
-//! Writes large batches to the shards' states on a thread of its own, so that reactors go on answering.
+//! Writes large batches to the shards' states on a thread of its own, so that reactors keep replying.
 
 use crate::model::error::Error;
 use crossbeam::channel::{Sender, bounded};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Queue limit. Each shard has at most one write in progress.
+/// Maximum queued writes. Each shard has at most one write in progress.
 const QUEUE: usize = 8_192;
 
 /// `Ok(false)`: the store takes no writes at the moment.
@@ -17,9 +17,9 @@ type Commit = Box<dyn Fn() -> Outcome + Send>;
 pub struct StateWrite(Arc<Mutex<Attempts>>);
 
 struct Attempts {
-    /// `None` once it has succeeded, or failed for good.
+    /// `None` once the write has succeeded, or failed permanently.
     commit: Option<Commit>,
-    /// Of the last attempt, until the owner takes it.
+    /// Result of the last write attempt, until the reactor collects it.
     outcome: Option<Outcome>,
 }
 
@@ -28,7 +28,7 @@ impl StateWrite {
         StateWrite(Arc::new(Mutex::new(Attempts { commit: Some(Box::new(commit)), outcome: None })))
     }
 
-    /// Makes an attempt if one is still needed after that of another thread.
+    /// Attempts the write, unless another thread's attempt has made that unnecessary.
     pub fn attempt(&self) {
         self.0.lock().attempt();
     }

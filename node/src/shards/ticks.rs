@@ -1,14 +1,14 @@
-//! When a reactor ticks. A node that rests wakes only as often as its leaders send heartbeats, and counts the ticks in between
-//! afterwards. Times are monotonic, ms.
+//! When a reactor ticks. An idle node wakes only as often as its leaders send heartbeats, and accounts for the skipped
+//! ticks afterwards. Times are monotonic, ms.
 
 use crate::model::clock::REST_BEAT_MS;
 
 pub struct Ticks {
     pub tick_ms: u64,
-    /// Ticks from one wake-up to the next during a rest.
+    /// Ticks from one wake-up to the next while the node is idle.
     stride: u64,
     next_ms: u64,
-    /// So many of the next ticks need no wake-up.
+    /// Number of upcoming ticks that need no wake-up.
     passive: u64,
 }
 
@@ -23,8 +23,8 @@ impl Ticks {
         self.next_ms + self.passive * self.tick_ms
     }
 
-    /// Ticks that have passed in sleep. The caller counts them before it reads messages: afterwards they would shorten the time
-    /// for which a follower has just promised to vote for nobody else.
+    /// Ticks that passed while the reactor slept. The caller must count them before it reads messages: afterwards they
+    /// would shorten the time for which a follower has just promised to vote for no other replica.
     pub fn take_slept(&mut self, now_ms: u64, rests: bool) -> u64 {
         let slept = ((now_ms + self.tick_ms).saturating_sub(self.next_ms) / self.tick_ms).min(self.passive);
         self.next_ms += slept * self.tick_ms;
@@ -32,8 +32,8 @@ impl Ticks {
         slept
     }
 
-    /// Whether to tick now. Ticks that were missed in a stall are dropped: several in a row would start elections while the
-    /// leader's messages are still unread.
+    /// Whether to tick now. Ticks that were missed in a stall are dropped: several in a row would start elections while
+    /// the leader's messages are still unread.
     pub fn take_due(&mut self, now_ms: u64, rests: bool) -> bool {
         if now_ms < self.wake_ms() {
             return false;

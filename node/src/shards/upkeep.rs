@@ -37,9 +37,9 @@ const BALANCE_MS: u64 = 5_000;
 const BALANCE_AGAIN_MS: u64 = 500;
 /// Interval at which the preferred node of a group without a leader campaigns, ms.
 const CAMPAIGN_MS: u64 = 500;
-/// Bytes of log that are worth a flush without the latest changes.
+/// Minimum bytes of log that justify a flush without first writing the latest changes.
 const FLUSH_WORTH_BYTES: u64 = 16 << 20;
-/// Flushes remembered. Older ones are merged into the oldest.
+/// Maximum flushes remembered. Older ones are merged into the oldest.
 const FLUSHES_MAX: usize = 256;
 
 struct FlushTask {
@@ -49,7 +49,7 @@ struct FlushTask {
     write: Option<StateWrite>,
     /// Jobs that ended before this day are removed.
     keep_from_day: u16,
-    /// Largest number of bodies kept of jobs that ended later.
+    /// Maximum bodies kept for jobs that ended on that day or later.
     keep_bodies: usize,
 }
 
@@ -85,7 +85,7 @@ impl Flusher {
                     }
                     Err(error) => {
                         crate::store::damaged::write_down(disk.folder(), disk.node(), &error);
-                        tracing::error!(shard = task.shard, %error, "the state could not be flushed: this node ends");
+                        tracing::error!(shard = task.shard, %error, "the state could not be flushed; stopping the node");
                         std::process::abort();
                     }
                 }

@@ -1,5 +1,5 @@
-//! Remembers this node's damaged replicas. They must never run again under their ids, because nobody knows what they
-//! promised.
+//! Remembers this node's damaged replicas. They must never run again under their ids, because their votes and
+//! acknowledgements may be lost.
 
 use super::identity::{FOLDER_FORMAT, read_sealed, write_sealed};
 use crate::model::error::{Error, Result};
@@ -90,7 +90,9 @@ impl DamagedReplicas {
         let parent = from.parent().unwrap_or(&self.folder).to_owned();
         let name = format!("{PREFIX}{shard}-{peer}");
         let mut names = std::iter::once(name.clone()).chain((1..).map(|n| format!("{name}.{n}")));
-        let to = names.find_map(|name| Some(parent.join(name)).filter(|to| !to.exists())).expect("numbers do not end");
+        let to = names
+            .find_map(|name| Some(parent.join(name)).filter(|to| !to.exists()))
+            .expect("the sequence of names is infinite");
         fs::rename(from, &to)
             .and_then(|()| File::open(&parent)?.sync_all())
             .map_err(|error| Error::io(format!("moving {} to {}", from.display(), to.display()), error))

@@ -15,7 +15,7 @@ pub fn replica_dir(data: &Path, shard: u16, peer: u64) -> PathBuf {
     data.join("shards").join(format!("{shard}-{peer}"))
 }
 
-/// The folder of a copy of a replica's state, up to the entry at `index`.
+/// The folder of a snapshot of a replica's state, up to the entry at `index`.
 pub fn copy_dir(data: &Path, shard: u16, peer: u64, index: u64) -> PathBuf {
     data.join("shards").join(format!("{shard}-{peer}.{index}"))
 }
@@ -25,12 +25,12 @@ pub fn sandboxes_dir(data: &Path) -> PathBuf {
     data.join("sandboxes")
 }
 
-/// The folder of the copies that are being sent.
+/// The folder of the snapshots that are being sent.
 pub fn outgoing_dir(data: &Path) -> PathBuf {
     data.join("outgoing")
 }
 
-/// The folders of states on disk, by shard and replica. What is left of copies that did not arrive is removed.
+/// The folders of states on disk, by shard and replica. Removes the remains of incomplete snapshots.
 pub fn replicas_on_disk(data: &Path) -> Result<BTreeMap<(u16, u64), Vec<PathBuf>>, Error> {
     let dir = data.join("shards");
     let io = |error| Error::io(format!("reading {}", dir.display()), error);

@@ -18,15 +18,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Jobs written at a time. Each takes about 150 bytes of memory until then, and texts in which it differs from the one before.
+/// Maximum jobs in a row group. Until it is written, each job takes about 150 bytes of memory, plus the strings in
+/// which it differs from the previous job.
 const GROUP_JOBS: usize = 50_000;
-/// Texts passed to the writer at a time.
+/// Maximum strings passed to the writer at a time.
 const TEXTS: usize = 1_024;
 
 enum Column {
-    /// Many jobs have the same.
+    /// A number that many jobs share.
     Number(fn(&JobView) -> i64),
-    /// Hardly two jobs have the same.
+    /// A number that hardly any two jobs share.
     Measure(fn(&JobView) -> i64),
     /// Unix ms; 0: none.
     Time(fn(&JobView) -> u64),
@@ -74,14 +75,14 @@ pub fn path(folder: &Path, day: u16, shard: u16) -> PathBuf {
     folder.join(format!("day={}", &time.to_string()[..10])).join(format!("shard-{shard}.parquet"))
 }
 
-/// Writes the jobs of all pages as one file, in place of an earlier one. Returns when. Nodes may share the folder, so each
-/// writes under a name of its own until the file is complete.
+/// Writes the jobs of all pages as one file, replacing an earlier one. Returns the time of writing. Nodes may share the
+/// folder, so each writes under a temporary name of its own until the file is complete.
 pub fn write(path: &Path, node: u32, page: impl FnMut() -> Result<Vec<JobView>>) -> Result<SystemTime> {
     let failed = |source| Error::Io { what: format!("the history file {}", path.display()), source };
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder).map_err(failed)?;
     }
-    // Hidden, because readers of the whole folder would stumble over it.
+    // The name is hidden, because readers of the whole folder would fail on an incomplete file.
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     let unfinished = path.with_file_name(format!(".{name}.{}", unfinished(node)));
     let written = File::create(&unfinished).map_err(failed).and_then(|file| fill(file, &failed, page));
@@ -116,7 +117,7 @@ fn fill(
     let mut group = Group::default();
     loop {
         let mut jobs = page()?;
-        // Neighbours are then alike, because they are of the same task, and take less space.
+        // Sorting puts jobs of the same task next to each other, which compresses better.
         jobs.sort_unstable_by_key(|job| (job.job_id, job.ended_ms));
         jobs.iter().for_each(|job| group.push(job));
         if group.jobs >= GROUP_JOBS || jobs.is_empty() && group.jobs > 0 {
@@ -161,7 +162,7 @@ struct Group {
 #[derive(Default)]
 struct Values {
     numbers: Vec<i64>,
-    /// Each with the number of jobs in a row that have it.
+    /// Run-length encoded: each string with the number of consecutive jobs that have it.
     texts: Vec<(ByteArray, usize)>,
 }
 
@@ -180,7 +181,7 @@ impl Group {
         }
     }
 
-    /// Leaves the group empty.
+    /// Writes the row group, and leaves it empty.
     fn write(&mut self, writer: &mut SerializedFileWriter<File>) -> parquet::errors::Result<()> {
         let mut group = writer.next_row_group()?;
         for ((_, column), Values { numbers, texts }) in COLUMNS.iter().zip(&mut self.columns) {

@@ -153,7 +153,7 @@ impl DataFolder {
         &self.identity
     }
 
-    /// The incarnations of this node's replicas. Those with which a cluster is created count as present.
+    /// The incarnations of this node's replicas. The incarnation of the bootstrap replicas counts as used.
     pub fn incarnations(&self) -> Result<Incarnations> {
         let stored = read_sealed::<IncarnationsFile>(&self.path, REPLICAS)?;
         let highest = stored.map_or(FOUNDING_INCARNATION, |file| file.highest);
@@ -246,7 +246,7 @@ fn refuse(path: &Path, reason: String) -> Error {
     Error::Folder { path: path.to_owned(), reason }
 }
 
-/// Gives a folder to a node.
+/// Assigns an empty folder to a node.
 fn found(path: &Path, cluster: &str, node: u32) -> Result<Identity> {
     let store = StoreId(rand::random());
     let identity = Identity { format: FOLDER_FORMAT, cluster: cluster.to_owned(), node, store };

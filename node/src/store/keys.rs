@@ -10,7 +10,7 @@
 //!        07 | day u16 | seq u64 ended job or array whose body is kept, because it may run again
 //! body   seq u64                body of a job or of an array's task
 //! hist   day u16 | seq u64 | index u64 | n u32     n-th row of the status log made by the entry at index
-//!        day u16 | FF … FF or FF … FE | time u64 | n u32   numbers of the jobs or tasks that ended at this time, in order
+//!        day u16 | FF … FF or FF … FE | time u64 | n u32   numbers of jobs or tasks that ended then, in order
 //! arch   day u16 | kind u8 | seq u64               kind 0: ended job, 1: ended task
 //!        day u16 | kind u8 | seq u64 | 00          a pack of them that ends with this one (`state/packs.rs`)
 //! ```
@@ -91,8 +91,8 @@ pub fn history_row(key: &[u8]) -> Option<(u64, u32)> {
     Some((be_u64(&key[10..18]), be_u32(&key[18..])))
 }
 
-/// The row that lists which jobs or tasks ended at a time. It is in the status log, under a number that no job has. `n` puts the
-/// rows of one time in order.
+/// The row that lists which jobs or tasks ended at a time. It is in the status log, under a number that no job has. `n`
+/// puts the rows of one time in order.
 pub fn order_key(day: u16, kind: EndedKind, time_ms: u64, n: u32) -> [u8; HISTORY_KEY_BYTES] {
     history_key(day, u64::MAX - kind as u64, time_ms, n)
 }

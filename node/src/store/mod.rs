@@ -10,10 +10,10 @@
 //!   RESERVE      space reserved for when the disk is full          ../disk/reserve.rs
 //!   log/         the Raft log of all shards: segments              log/
 //!   shards/S-P/  state of shard S in its replica P: a RocksDB      state.rs
-//!   shards/S-P.I/  the same, if it is a copy from another node up to entry I
+//!   shards/S-P.I/  the same, if it is a snapshot from another node up to entry I
 //!   shards/damaged-S-P/  the state of a damaged replica            damaged.rs
 //!   sandboxes/   files uploaded by PanDA's clients                 moso-panda
-//!   outgoing/    copies being sent to other nodes; deleted at each start
+//!   outgoing/    snapshots being sent to other nodes; deleted at each start
 //! ```
 //!
 //! The log is synced before anything is acknowledged, but the state is not. After a crash, it contains the effects of a

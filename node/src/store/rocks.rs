@@ -19,7 +19,7 @@ pub struct SharedOptions {
     pub memtable_bytes: usize,
     /// Memtable of a column family. Up to four may wait to be flushed.
     pub write_buffer_bytes: usize,
-    /// Open files of a store, so that a node with many shards stays below its limit.
+    /// Maximum open files of a store, so that a node with many shards stays below its limit.
     pub open_files: i32,
 }
 
@@ -93,9 +93,9 @@ impl SharedRocks {
     }
 }
 
-/// Each new table spans all keys, from the applied position to the machine's counters, so its compaction rewrites the whole first
-/// level. That level is small, or each compaction would cost as much as the backlog is long. Many tables share one, because
-/// hardly anything reads them.
+/// Each new table spans all keys, from the applied position to the machine's counters, so its compaction rewrites the
+/// whole first level. That level is kept small, or the cost of each compaction would grow with the backlog. Many tables
+/// are compacted together, because hardly anything reads them.
 fn scanned_options(shared: &SharedOptions, cache: &Cache) -> Options {
     let mut options = table_options(shared, cache, false);
     options.set_level_zero_file_num_compaction_trigger(24);
@@ -143,7 +143,7 @@ fn never_stall(options: &mut Options) {
     options.set_hard_pending_compaction_bytes_limit(2 << 40);
 }
 
-/// For writes by a reactor, which must not wait for a flush either: they fail instead, and are done again.
+/// Options for writes by a reactor, which must not wait for a flush either: such a write fails instead, and is retried.
 pub(super) fn at_once() -> WriteOptions {
     let mut options = WriteOptions::default();
     options.set_no_slowdown(true);
@@ -219,7 +219,7 @@ pub(super) fn rows(limit: usize) -> usize {
     limit.min(limits::ROWS_READ_MAX)
 }
 
-/// What a replica's damage is called where RocksDB found it.
+/// The subject of the `Damaged` error if RocksDB found the damage.
 pub const STATE_STORE: &str = "state store";
 
 #[cfg(test)]
@@ -242,7 +242,7 @@ mod tests {
         let mut options = base_options(&env);
         options.set_write_buffer_size(64 << 10);
         let store = DB::open(&options, folder.path()).unwrap();
-        // Nobody flushes any more.
+        // Stop all flushes.
         env.set_background_threads(0);
         env.set_high_priority_background_threads(0);
         let error = (0_u32..10_000).find_map(|key| store.put_opt(key.to_be_bytes(), [0; 1_024], &at_once()).err());

@@ -33,7 +33,7 @@ const ARCH: &str = "arch";
 
 /// Version of the format. Newer ones are refused.
 pub const STATE_FORMAT: u32 = 2;
-/// Version of a new store, which nodes of all versions can take over as a copy.
+/// Format of a new store, which nodes of all versions can install as a snapshot.
 const FIRST_FORMAT: u32 = 1;
 
 /// All column families, including RocksDB's mandatory one.
@@ -130,7 +130,7 @@ impl StateStore {
         self.known.lock().applied.clone()
     }
 
-    /// The position after a crash at this moment. The log may be truncated up to here.
+    /// The position that would survive a crash at this moment. The log may be truncated up to here.
     pub fn durable_applied(&self) -> Result<Option<Applied>> {
         let mut options = ReadOptions::default();
         // Without WAL, this reads only what has been flushed.
@@ -316,7 +316,7 @@ impl StateStore {
         self.db.raw_iterator_cf_opt(self.family(family), options)
     }
 
-    /// Whether RocksDB takes no writes until it has flushed some.
+    /// Whether RocksDB refuses writes until a flush has finished.
     pub fn is_stopped(&self) -> bool {
         matches!(self.db.property_int_value(properties::IS_WRITE_STOPPED), Ok(Some(1..)))
     }

@@ -12,14 +12,14 @@ use moso_queue::{Effects, Machine, ReadyIndex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A task that waits for another one.
+/// A dependency of one task on another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Wait {
-    /// Id of the other one, in any shard.
+    /// Id of the awaited task, which may be in any shard.
     pub after: u64,
-    /// Its own number.
+    /// Number of the waiting task.
     pub task: u64,
-    /// Whether it suffices that the other one ends.
+    /// Whether any final state of the awaited task satisfies the dependency.
     pub any: bool,
 }
 
@@ -46,7 +46,7 @@ pub struct Leading {
     pub settlements: Settlements,
     /// Job at which the search for timeouts continues.
     pub sweep_from: u64,
-    /// The same for arrays with jobs that have no record: the task.
+    /// Task at which the search for timeouts continues among array jobs that have no record.
     pub sweep_arrays_from: u64,
     /// The shard's time, Unix ms: see [`super::periodic::tick`].
     pub time_ms: u64,
@@ -56,13 +56,13 @@ pub struct Leading {
     pub second_ms: u64,
     /// When submissions were last pruned.
     pub pruned_ms: u64,
-    /// Tasks some of whose scouts have ended since they were last judged.
+    /// Tasks with scouts that have ended since the task was last judged.
     scouted: BTreeSet<u64>,
-    /// Tasks that wait for others. Those that no longer do are removed by [`Leading::waits`].
+    /// Tasks that wait for other tasks. [`Leading::waits`] removes those that no longer do.
     pending: BTreeSet<u64>,
-    /// What these wait for, until one of them changes.
+    /// Cached dependencies of `pending`; cleared when one of these tasks changes.
     waits: Option<Arc<Vec<Wait>>>,
-    /// What they waited for and has ended as wanted, by task. Not proposed yet.
+    /// Satisfied dependencies that are not proposed yet, by waiting task.
     met: BTreeMap<u64, Vec<u64>>,
     stale: u64,
 }
@@ -119,7 +119,7 @@ impl Leading {
         self.feed(machine);
     }
 
-    /// Replaces an index with more stale entries than live ones.
+    /// Rebuilds the ready index if it has more stale entries than live ones.
     pub fn rebuild_if_stale(&mut self, machine: &Machine) {
         if self.stale < INDEX_REBUILD_STALE_MIN {
             return;
@@ -251,7 +251,7 @@ impl Leading {
         !self.pending.is_empty()
     }
 
-    /// Which tasks wait for which others. The same list as before if nothing has changed.
+    /// The dependencies of waiting tasks. Returns the same `Arc` as before if nothing has changed.
     pub fn waits(&mut self, machine: &Machine) -> Arc<Vec<Wait>> {
         if let Some(waits) = &self.waits {
             return waits.clone();
@@ -266,13 +266,13 @@ impl Leading {
         self.waits.insert(Arc::new(waits)).clone()
     }
 
-    /// These waits are over, and are proposed with the next tick.
+    /// Records satisfied dependencies, which are proposed with the next tick.
     pub fn met(&mut self, waits: impl IntoIterator<Item = Wait>) {
         self.waits = None;
         waits.into_iter().for_each(|wait| self.met.entry(wait.task).or_default().push(wait.after));
     }
 
-    /// Decides on the tasks whose scouts have shown enough, and on those that waited for others.
+    /// The next plan steps for tasks whose scouts allow a verdict, and for tasks with satisfied dependencies.
     pub fn judge(&mut self, machine: &Machine) -> Vec<(u64, Step)> {
         let judged = std::mem::take(&mut self.scouted).into_iter().filter_map(|seq| {
             let task = machine.task(seq)?;

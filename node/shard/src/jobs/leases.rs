@@ -32,13 +32,13 @@ pub struct LeaseTable {
     buckets: BTreeMap<u64, Vec<(u64, u32)>>,
     /// (time, session) of recent expiries, for the breaker.
     recent: VecDeque<(u64, u64)>,
-    /// When the breaker allows expiry again.
+    /// When the circuit breaker allows expiry again.
     held_until_ms: u64,
     /// Sessions whose expiry was postponed, and until when. Each gets one more lease duration, and only one.
     held: BTreeMap<u64, u64>,
     budget: u64,
     budget_ms: u64,
-    /// How often the breaker has stopped expiry.
+    /// How often the circuit breaker has paused expiry.
     pub breaks: u64,
 }
 

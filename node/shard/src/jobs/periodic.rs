@@ -11,8 +11,8 @@ use moso_queue::limits::{COMMAND_JOBS_MAX, DEDUP_WINDOW_MS};
 
 /// Called with every tick, on followers too. `now_ms` is monotonic, `wall_ms` Unix time.
 ///
-/// The shard's time never goes back, so it stays ahead after a wall clock was. It then runs at half speed until the
-/// wall clock has caught up: if it stood still, every job waiting for a time would be stuck.
+/// The shard's time never goes back, so a wall clock that was ahead leaves it ahead. The shard's time then runs at half
+/// speed until the wall clock has caught up: if it stood still, every job waiting for a time would be stuck.
 pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
     let stalled = core.quorum.turn(now_ms);
     let Jobs { jobs, leading, .. } = &mut core.machine;

@@ -1,9 +1,9 @@
 //! Finds leases that never reached their worker.
 //!
-//! The answer to a lease request can be lost with the node that forwarded it, or with the leader that granted the
-//! lease. No worker runs such a job, and each new leader extends its lease again. So after reconnecting, a worker
-//! reports which of its requests are settled (answered, or given up for good), and which leases it holds. A lease from
-//! a settled request that the worker does not hold can be revoked.
+//! The reply to a lease request can be lost with the node that forwarded it, or with the leader that granted the lease.
+//! No worker runs such a job, and each new leader extends its lease again. So after reconnecting, a worker reports
+//! which of its requests are settled (answered, or given up for good), and which leases it holds. A lease from a
+//! settled request that the worker does not hold can be revoked.
 //!
 //! A late report is harmless: a lease from a request that was settled by then was either held by then or never will be,
 //! and a job that was leased again belongs to a later request.
@@ -20,7 +20,7 @@ struct Settlement {
     held: Vec<(u64, u32)>,
 }
 
-/// Reports of sessions. The next pass over the jobs compares them all at once.
+/// Pending reports of sessions. The next pass over the jobs checks all of them at once.
 #[derive(Default)]
 pub struct Settlements {
     sessions: BTreeMap<u64, Settlement>,

@@ -62,7 +62,7 @@ impl TimeoutTable {
     pub fn check(&self, machine: &Machine, job: &Job, now_ms: u64) -> Option<TimedOut> {
         let begun_ms = match job.state.is_leased() {
             true => job.leased_ms,
-            // While others must end first, only the time in its state counts.
+            // For a job with unmet dependencies, only the time in its current state counts.
             false if job.unmet > 0 => job.changed_ms,
             false => job.ready_ms.min(job.changed_ms),
         };
@@ -100,7 +100,8 @@ impl TimeoutTable {
         0
     }
 
-    /// The consequence for a job of this class that changed its state and became ready, or started, at these times.
+    /// The timeout, if any, for a job of this class, given when it last changed state and when it became ready or
+    /// started.
     fn late(
         &self,
         class: &ClassKey,

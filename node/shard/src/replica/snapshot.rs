@@ -8,7 +8,7 @@ use raft::eraftpb::{ConfState, Message, Snapshot};
 use raft::{ProgressState, SnapshotStatus, StateRole};
 use std::collections::BTreeSet;
 
-/// Time limit for a follower's answer to a snapshot, in election timeouts. It has the copy already.
+/// Timeout for a follower's reply to a snapshot message, in election timeouts. The follower already has the data.
 const ANSWER_TIMEOUTS: u32 = 2;
 
 /// A restored snapshot whose log record is being written.
@@ -20,35 +20,35 @@ pub(super) struct Restoring {
 }
 
 impl Replica {
-    /// Followers for which Raft has requested a copy of the state since the last call. The owner sends each of them one
-    /// copy at a time, and calls [`Replica::stage_snapshot`].
+    /// Followers for which Raft has requested a snapshot since the last call. The owner sends each of them one snapshot
+    /// at a time, and calls [`Replica::stage_snapshot`].
     pub fn take_snapshots_wanted(&mut self) -> BTreeSet<u64> {
         let wanted = self.raw.mut_store().snapshots.take_wanted();
         if self.raw.raft.state == StateRole::Leader { wanted } else { BTreeSet::new() }
     }
 
-    /// Reports that `peer` has a complete copy of the state at `at`, with the members at that entry, or has already
-    /// applied as much. Raft sends it the snapshot as soon as the follower is heard from again, and learns its progress
-    /// from the answer.
+    /// Reports that `peer` has received a complete snapshot at `at`, with the members at that entry, or has already
+    /// applied as much. Raft sends its snapshot message as soon as the follower is heard from again, and learns the
+    /// follower's progress from the reply.
     pub fn stage_snapshot(&mut self, peer: u64, at: Position, members: ConfState) {
         if self.raw.raft.state == StateRole::Leader {
             self.raw.mut_store().snapshots.stage(peer, at, members);
         }
     }
 
-    /// Index of the copy that `peer` has but has not restored yet. The log after it must be kept.
+    /// Index of the snapshot that `peer` has but has not restored yet. The log after it must be kept.
     pub fn staged_snapshot(&self, peer: u64) -> Option<u64> {
         self.raw.store().snapshots.staged(peer)
     }
 
-    /// Announces that the owner has a complete copy of the state at `at`, ready to replace this replica's. `None`: it
-    /// has none. Only a leader's snapshot of that position is accepted.
+    /// Announces that the owner has a complete snapshot at `at`, ready to replace this replica's state. `None`: it has
+    /// none. A leader's snapshot message is accepted only for that position.
     pub fn expect_snapshot(&mut self, at: Option<Position>) {
         self.expected = at;
     }
 
-    /// Whether Raft has accepted the expected snapshot, as the next output will report. The copy must be kept until
-    /// then.
+    /// Whether Raft has accepted the message for the expected snapshot, as the next output will report. The snapshot
+    /// must be kept until then.
     pub fn takes_snapshot(&self) -> bool {
         self.raw.raft.raft_log.unstable.snapshot.is_some()
     }
@@ -62,9 +62,9 @@ impl Replica {
         let offered = position(message.get_snapshot());
         match self.expected {
             Some(expected) if expected == offered => Ok(()),
-            // It changes nothing, but Raft's answer tells the leader how far this replica is.
+            // The message changes nothing, but Raft's reply tells the leader how far this replica is.
             _ if offered.index <= self.committed_index() => Ok(()),
-            _ => Err(Error::Refused("a snapshot whose copy is not here")),
+            _ => Err(Error::Refused("a snapshot whose data has not been received")),
         }
     }
 

@@ -95,7 +95,7 @@ pub struct Node {
     pub committed: Vec<Committed>,
     pub reads: Vec<Read>,
     pub roles: Vec<Role>,
-    /// A copy of another node's state, with its disk.
+    /// A snapshot of another node's state, with its disk.
     pub copy: Option<(Vec<Committed>, Disk)>,
 }
 

@@ -544,7 +544,7 @@ fn a_leader_waits_for_a_majority_and_says_unknown_when_it_loses_the_leadership()
     assert_eq!(one.core.replica_ref().conf_state(), ConfState { voters: vec![1, 2, 3], ..ConfState::default() });
 }
 
-/// Raft accepts a snapshot in one turn and reports it in the next output. In between, its copy must be kept.
+/// Raft accepts a snapshot message in one turn and reports it in the next output. In between, the data must be kept.
 #[test]
 fn a_copy_that_is_being_taken_up_is_neither_replaced_nor_removed() {
     let mut one = One::among(&[1, 2, 3]);

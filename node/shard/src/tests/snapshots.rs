@@ -46,7 +46,7 @@ fn a_snapshot_without_its_copy_is_refused() {
     cluster.replica(3).expect_snapshot(None);
     cluster.tick(6);
     assert!(cluster.node(3).commands().is_empty());
-    // The leader stops waiting, and requests another copy.
+    // The leader stops waiting, and requests another snapshot.
     cluster.tick(40);
     assert_eq!(cluster.replica(1).take_snapshots_wanted().into_iter().collect::<Vec<_>>(), [3]);
 }
@@ -81,7 +81,7 @@ fn a_replica_that_joins_gets_a_snapshot_then_a_vote() {
     let wanted = members(&[1, 2, 4], &[]);
     assert!(matches!(cluster.replica(1).reconcile(&wanted), Some(Step::Change(_))));
     cluster.settle();
-    // The log is complete, but does not name the founding members: it must be truncated for the new replica.
+    // The log is complete, but does not name the bootstrap members: it must be truncated for the new replica.
     cluster.cut_log(1);
     cluster.tick(6);
     assert_eq!(cluster.replica(1).take_snapshots_wanted().into_iter().collect::<Vec<_>>(), [4]);
@@ -181,7 +181,7 @@ fn members_are_settled_only_when_a_restart_does_not_bring_the_earlier_ones_back(
     assert_eq!(cluster.leaders(), [1]);
 }
 
-/// Its acknowledgement was lost, and the leader has truncated the entries that it would send to find out.
+/// The follower's acknowledgement was lost, and the leader has truncated the entries with which it would probe.
 #[test]
 fn a_follower_that_has_all_answers_a_snapshot_without_a_copy() {
     let mut cluster = Cluster::led_by_1();

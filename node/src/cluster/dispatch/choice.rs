@@ -1,9 +1,9 @@
-//! Which shard a lease request asks.
+//! Chooses the shard that a lease request asks.
 //!
-//! Of the shards with work, one whose best job has the best share and priority is asked. Every other request goes where somebody
-//! waits who runs far less than those who wait in other shards. Among equals, a shard led here saves a hop for lease and result, so it
-//! is preferred unless another one drawn at random has far more jobs. Some requests go to any shard, so that none is passed over for
-//! ever.
+//! Of the shards with work, one whose best job has the best share and priority is asked. For fair share, every second
+//! request prefers a shard with a waiting user who runs far fewer jobs than the waiting users of other shards. Among
+//! equals, a shard led here saves a hop for lease and result, so it is preferred unless another one drawn at random has
+//! far more jobs. Some requests go to any shard, so that none is passed over forever.
 
 use parking_lot::Mutex;
 use rand::Rng;
@@ -11,12 +11,12 @@ use rand::seq::IteratorRandom;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// One choice in this many is an even draw among the best shards. Otherwise a shard with few jobs on another node would
-/// starve as long as those led here have work.
+/// One in this many choices is a uniform draw among the best shards. Otherwise a shard with few jobs on another node
+/// would starve as long as those led here have work.
 const EVEN_ONE_IN: u64 = 16;
-/// A busy node needs a smaller part of its choices for that, but at least one in this many.
+/// A busy node draws uniformly less often, but at least once in this many choices.
 const EVEN_ONE_IN_MAX: u64 = 128;
-/// Differences between shards that workers take in this time are not worth a hop, ms.
+/// Window for measuring demand, ms. A difference between shards that workers consume within it is not worth a hop.
 const WINDOW_MS: u64 = 250;
 
 /// A shard that may have work.
@@ -31,18 +31,19 @@ pub struct Candidate {
     pub size: u8,
 }
 
-/// Among which shards a request chooses.
+/// The shards among which a request chooses.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Draw {
-    /// Those whose best job comes first.
+    /// The shards whose best job comes first.
     Best,
-    /// All, for a request that takes jobs by age alone.
+    /// All shards, for a request that takes jobs by age alone.
     ByAge,
-    /// All, evenly.
+    /// All shards, with equal probability.
     Any,
 }
 
-/// Jobs that this node's workers took from each queue: the number of a window, the jobs in it, and those in the one before.
+/// Jobs that this node's workers took from each queue: the number of a window, the jobs in it, and those in the one
+/// before.
 #[derive(Default)]
 pub struct Demand(Mutex<BTreeMap<u32, (u64, u64, u64)>>);
 
@@ -68,7 +69,7 @@ impl Demand {
     }
 }
 
-/// Makes one candidate of those with the same shard.
+/// Merges candidates that have the same shard.
 pub fn merge(candidates: &mut Vec<Candidate>) {
     candidates.sort_unstable_by_key(|candidate| candidate.shard);
     candidates.dedup_by(|next, first| {
@@ -82,10 +83,10 @@ pub fn merge(candidates: &mut Vec<Candidate>) {
     });
 }
 
-/// Removes and returns a candidate. `slack`: what [`Demand::lately`] says of the queue.
+/// Removes and returns a candidate. `slack` is the queue's [`Demand::lately`].
 pub fn choose(candidates: &mut Vec<Candidate>, node: u32, draw: Draw, slack: u64) -> Option<Candidate> {
     let mut rng = rand::rng();
-    // Only every other time, or others would starve beside many short jobs.
+    // Apply fair share only to half of the choices, or other users would starve beside one with many short jobs.
     let by_turn = rng.random_ratio(1, 2);
     let order = |c: &Candidate| (c.place, Reverse(if by_turn { c.size } else { 0 }));
     let top = candidates.iter().map(order).max()?;
@@ -141,7 +142,7 @@ mod tests {
                 || choose(&mut vec![of(1, 1, 10), of(2, 2, other), of(3, 2, other)], 1, Draw::Best, 0).unwrap().shard;
             (0..1_000).filter(|_| chosen() == 1).count()
         };
-        // 958 in the mean: the others have their turn, or they would starve while this one is never empty.
+        // 958 on average: the other shards have their turn, or they would starve while this one is never empty.
         assert!((900..1_000).contains(&first(1)), "{}", first(1));
         assert!((900..1_000).contains(&first(20)), "{}", first(20));
         // Only when nothing else is drawn.
@@ -185,7 +186,7 @@ mod tests {
             (0..20_000).filter(|_| chosen() == 2).count()
         };
         for draw in [Draw::Best, Draw::ByAge] {
-            // 86 in the mean.
+            // 86 on average.
             assert!((1..200).contains(&elsewhere(of(2, 2, 120, 0), draw)));
             assert!(elsewhere(of(2, 2, 121, 0), draw) > 10_000, "more than the workers here take soon");
         }

@@ -32,7 +32,7 @@ pub const PROTOCOL: u16 = 1;
 const HEAD_BYTES: usize = 8;
 /// Bytes of a Raft message's header within its frame.
 pub const MESSAGE_HEAD_BYTES: usize = 6;
-/// Largest body that fits in a frame of any kind.
+/// Maximum size of a body, which fits in a frame of any kind.
 pub const BODY_BYTES_MAX: usize = PEER_FRAME_BYTES_MAX - 16;
 
 const HELLO: u8 = 1;
@@ -230,7 +230,7 @@ fn decode_messages(mut bytes: Bytes) -> Result<Vec<(u16, Bytes)>, &'static str> 
 /// Splits received bytes into frames.
 pub struct FrameReader<R> {
     reader: R,
-    /// Never shared, so that it is used again and stays in the CPU's cache.
+    /// Never shared, so that it is reused and stays in the CPU's cache.
     buffer: BytesMut,
     /// The frame whose head is in the buffer, as far as it has arrived.
     frame: Vec<u8>,
@@ -238,7 +238,7 @@ pub struct FrameReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    /// At first accepts only greetings, which are small.
+    /// At first accepts only handshakes, which are small.
     pub fn new(reader: R) -> Self {
         FrameReader { reader, buffer: BytesMut::new(), frame: Vec::new(), bytes_max: PEER_GREETING_BYTES_MAX }
     }

@@ -111,13 +111,13 @@ impl Link {
 
     pub(super) fn send_hints(&self, body: Bytes) {
         if body.len() <= BODY_BYTES_MAX {
-            // If it does not fit, newer hints follow soon.
+            // If the queue is full, newer hints follow soon.
             let _ = self.push(Item::Other(Frame::Hints(body)));
             self.wake.notify_one();
         }
     }
 
-    /// Makes a call and returns the answer's status and body. Dropping the future abandons the call.
+    /// Makes a call and returns the reply's status and body. Dropping the future abandons the call.
     pub(super) async fn call(&self, shard: u16, kind: u8, body: Bytes) -> Result<(u8, Bytes), CallError> {
         if body.len() > BODY_BYTES_MAX {
             return Err(CallError::TooLarge);
@@ -295,7 +295,7 @@ impl Link {
         let mut ping_at = Instant::now() + PEER_PING_INTERVAL;
         loop {
             if Instant::now() >= ping_at {
-                // If it does not fit, there is enough traffic already.
+                // If the queue is full, there is enough traffic already.
                 let _ = self.push(Item::Other(Frame::Ping));
                 ping_at = Instant::now() + PEER_PING_INTERVAL;
             }
@@ -326,7 +326,7 @@ impl Link {
         Poll::Ready(())
     }
 
-    /// Encodes about as much of the queue to `out` as one write should have.
+    /// Encodes about one write's worth of the queue to `out`.
     fn take(&self, out: &mut Outgoing) {
         let mut taken = Vec::new();
         {

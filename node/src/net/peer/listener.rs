@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-/// Answers queued for the writer. Half of the room is for calls, which count as running until their answer is queued,
-/// and half for pongs and refusals.
+/// Maximum replies queued for the writer. Half are for calls, which count as running until their reply is queued, and
+/// half for pongs and refusals.
 const ANSWERS_MAX: usize = 2 * PEER_CALLS_MAX;
 
 /// Accepts connections from other nodes.
@@ -46,7 +46,7 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
 }
 
 /// If too many connections have not identified themselves, closes the oldest of them. Real nodes identify themselves at
-/// once, so they can connect however many silent strangers there are.
+/// once, so they can connect however many unidentified connections stay silent.
 fn make_room(shared: &Shared, strangers: &mut VecDeque<(Arc<AtomicBool>, AbortHandle)>) {
     strangers.retain(|(stranger, connection)| stranger.load(Relaxed) && !connection.is_finished());
     if strangers.len() >= PEER_STRANGERS_MAX
@@ -143,7 +143,7 @@ async fn receive(shared: &Arc<Shared>, from: u32, mut reader: FrameReader<ReadSi
         match frame {
             Frame::Raft(messages) => shared.handler.raft(from, messages),
             Frame::Hints(body) => shared.handler.hints(from, body),
-            // If it does not fit, there is enough traffic already.
+            // If the queue is full, there is enough traffic already.
             Frame::Ping => drop(answers.try_send(Frame::Pong)),
             Frame::Call { id, kind, ref body, .. }
                 if calls.len() * 100 >= PEER_CALLS_MAX * shared.handler.calls_percent(kind, body) =>

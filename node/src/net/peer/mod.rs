@@ -1,7 +1,7 @@
 //! Communication between nodes: Raft messages, calls and hints, over one TCP connection in each direction.
 //!
 //! Each node connects to every other one. On its own connection it sends messages, calls and hints, and receives the
-//! answers to its calls. Any message may be lost without notice: Raft repeats those that matter, and calls time out.
+//! replies to its calls. Any message may be lost without notice: Raft repeats those that matter, and calls time out.
 //! Both sides identify themselves by certificates, unless the node is `insecure`; then the connections are in plain
 //! text and must stay on one machine.
 
@@ -34,11 +34,11 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-/// Status of an answer: success. Handlers define the other statuses, except for the two below.
+/// Status of a reply: success. Handlers define the other statuses, except for the two below.
 pub const ANSWER_OK: u8 = 0;
-/// Status of an answer: the body does not fit in a frame.
+/// Status of a reply: the body does not fit in a frame.
 pub const ANSWER_TOO_LARGE: u8 = 254;
-/// Status of an answer: too many calls are running. Retry later.
+/// Status of a reply: too many calls are running. Retry later.
 pub const ANSWER_BUSY: u8 = 255;
 
 /// This node, as it identifies itself to the others.
@@ -55,7 +55,7 @@ pub struct PeerConfig {
     pub tls: Option<Arc<Tls>>,
 }
 
-/// A handler's answer to a call: status and body.
+/// A handler's reply to a call: status and body.
 pub type Answer = Pin<Box<dyn Future<Output = (u8, Bytes)> + Send>>;
 
 /// Handles what other nodes send. Only the future of [`PeerHandler::call`] may wait, because nothing else is received
@@ -66,8 +66,8 @@ pub trait PeerHandler: Send + Sync {
     fn raft(&self, from: u32, messages: Vec<(u16, Bytes)>);
     /// A call. The future is dropped if the connection is lost.
     fn call(&self, from: u32, shard: u16, kind: u8, body: Bytes) -> Answer;
-    /// A call of this kind is refused if more of the possible calls are running, percent. This keeps room for more
-    /// important ones.
+    /// A call of this kind is refused if more than this percentage of the maximum number of calls is running. This
+    /// reserves capacity for more important calls.
     fn calls_percent(&self, _kind: u8, _body: &Bytes) -> usize {
         100
     }
@@ -88,7 +88,7 @@ pub enum CallError {
     /// The call may have taken effect.
     #[error("no answer in time")]
     Timeout,
-    /// The call or its answer does not fit in a frame.
+    /// The call or its reply does not fit in a frame.
     #[error("the message is too large")]
     TooLarge,
     /// The status was not [`ANSWER_OK`].
@@ -178,7 +178,7 @@ impl Peers {
         }
     }
 
-    /// Calls another node, and waits for the answer for at most `timeout`.
+    /// Calls another node, and waits for the reply for at most `timeout`.
     pub async fn call(
         &self,
         to: u32,

@@ -6,12 +6,12 @@ use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-/// A message of this size gets a frame of its own.
+/// A message of at least this size gets a frame of its own.
 const ALONE_BYTES_MIN: usize = 32 << 10;
 
 #[derive(Default)]
 pub(super) struct Outgoing {
-    /// These come before the buffer. None is empty.
+    /// Parts that are written before the buffer. None of them is empty.
     parts: VecDeque<Bytes>,
     buffer: BytesMut,
     /// Consecutive messages that will share a frame, and their size in it.

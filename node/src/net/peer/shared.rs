@@ -25,7 +25,7 @@ pub(super) struct Shared {
     started: Instant,
     /// When each node was last heard from, ms since the start plus 1; 0: never.
     heard: ArcSwap<BTreeMap<u32, Arc<AtomicU64>>>,
-    /// Ends the connection that a node has made to this one.
+    /// By node: a sender that ends the node's incoming connection when dropped.
     connections: Mutex<BTreeMap<u32, oneshot::Sender<()>>>,
     logged: Mutex<BTreeSet<String>>,
 }
@@ -91,7 +91,7 @@ impl Shared {
         Greeting { protocol: PROTOCOL, cluster: cluster.clone(), node, store, to, level }
     }
 
-    /// Checks that the greeting comes from a node of this cluster, that it is for this node, and that the node still
+    /// Checks that the handshake comes from a node of this cluster, that it is for this node, and that the node still
     /// has the data folder with which it was first met.
     pub(super) async fn check(&self, greeting: &Greeting) -> Result<(), String> {
         let Greeting { protocol, cluster, node, store, to, level } = greeting;
@@ -116,7 +116,7 @@ impl Shared {
         }
         self.levels.lock().insert(*node, *level);
         let (seen, node, store) = (own.seen.clone(), *node, *store);
-        // The first meeting is written to disk.
+        // The first contact with a node is recorded on disk.
         let met = tokio::task::spawn_blocking(move || seen.meet(node, store)).await;
         match met {
             Ok(met) => met.map_err(|error| error.to_string()),

@@ -16,7 +16,7 @@ use tonic::transport::server::Connected;
 pub struct Caller {
     /// `None` if it disconnected at once.
     pub address: Option<SocketAddr>,
-    /// The names in the client's verified certificate; `Err` if moso does not know such names.
+    /// The names in the client's verified certificate; `Err` if they are not valid moso names.
     pub certificate: Option<Result<Arc<Named>, Arc<str>>>,
 }
 

@@ -14,7 +14,7 @@ use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Size limit of a file, bytes. Enough for hundreds of certificates.
+/// Maximum size of a file, bytes. Enough for hundreds of certificates.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) struct Loaded {

@@ -222,7 +222,7 @@ fn a_state_that_came_from_another_node_is_verified() {
     fs::rename(&state, copy_dir(&path, 1, peer_of(1), 20)).unwrap();
     let (findings, printed) = verified(std::slice::from_ref(&path));
     assert!(findings.is_empty() && printed.contains("shard 1: replica"), "{printed}");
-    // A crash while the copy replaces the old state leaves both. Only one of them counts.
+    // A crash while the snapshot replaces the old state leaves both. Only one of them counts.
     fs::rename(replica_dir(&other, 1, peer_of(1)), &state).unwrap();
     let (findings, printed) = verified(&[path]);
     assert!(findings.is_empty() && printed.matches("shard 1: replica").count() == 1, "{printed}");

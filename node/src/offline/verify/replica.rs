@@ -10,7 +10,7 @@ use moso_queue::Machine;
 use moso_queue::meta::MetaView;
 use std::collections::BTreeSet;
 
-/// Records of one kind that are reported individually.
+/// Maximum records of one kind that are reported individually.
 const NAMED_MAX: usize = 5;
 
 /// A replica's digest at one position.

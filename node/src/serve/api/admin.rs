@@ -20,13 +20,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// Entries of the audit log on a page, by default and at most.
+/// Default and maximum number of audit log entries on a page.
 const AUDIT_PAGE: u32 = 100;
 const AUDIT_PAGE_MAX: u32 = 1_000;
-/// Workers in a list, by default and at most.
+/// Default and maximum number of workers in a list.
 const WORKERS: u32 = 100;
 const WORKERS_MAX: u32 = 10_000;
-/// Longest wait for what other nodes know of workers.
+/// Timeout for other nodes' reports on workers.
 const ANSWER_SOON: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -122,7 +122,7 @@ impl AdminApi {
         let queue = meta.queue(&queue).map(|queue| queue.id);
         let ask = async |node| {
             let answer = self.router.call(node, 0, call::ROLL, pack(&(queue, limit)));
-            // A node that is silent or of an older version cannot say.
+            // A node that does not reply, or runs an older version, is left out.
             unpack::<Roll>(&tokio::time::timeout(ANSWER_SOON, answer).await.ok()?.ok()?).ok()
         };
         let told = futures::future::join_all(self.router.peers.others().into_iter().map(ask)).await;

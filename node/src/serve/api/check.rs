@@ -149,7 +149,7 @@ pub fn submit(request: v1::SubmitRequest, queue: u32, share: u32, body_bytes_max
     })
 }
 
-/// `None`: it has no conditions.
+/// Checks and converts a plan. `None`: the plan has no conditions.
 pub fn plan(plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
     let v1::Plan { mut after, after_any, scouts, rules, goal_permille: goal, pause_permille, pause_after } = plan;
     after.sort_unstable();
@@ -160,12 +160,12 @@ pub fn plan(plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
         ("rules: rules", rules.len(), RULES_MAX),
     ] {
         if count > max {
-            return Err(too_large(format!("{field} are at most {max}, not {count}")));
+            return Err(too_large(format!("too many {field}: {count}; the maximum is {max}")));
         }
     }
     for (field, part) in [("goal_permille", goal), ("pause_permille", pause_permille)] {
         if part > 1_000 {
-            return Err(invalid(format!("{field} {part} is above 1000, which are all jobs")));
+            return Err(invalid(format!("{field} {part} is above 1000, which means all jobs")));
         }
     }
     let rules: Vec<Rule> = rules.into_iter().map(rule).collect::<Result<_, _>>()?;
@@ -210,8 +210,8 @@ fn counts(jobs: &[v1::JobSpec], array: u32) -> Result<(), Fault> {
     }
 }
 
-/// Encodes the command with a fingerprint of its content. By it, a shard distinguishes a repeated submission from a different
-/// one with the same id.
+/// Encodes the command with a fingerprint of its content. The fingerprint lets a shard distinguish a repeated
+/// submission from a different one with the same id.
 pub fn encode(submit: &Submit) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(512 + submit.jobs.iter().map(|j| j.body.len() + 16).sum::<usize>());
     moso_queue::command::encode_submit(submit, &mut bytes);

@@ -39,7 +39,7 @@ pub fn split(mut results: Vec<(u16, JobResult)>) -> Vec<(u16, Vec<JobResult>)> {
     parts
 }
 
-/// Adds a shard's answer to the acknowledgement of results.
+/// Adds a shard's reply to the acknowledgement of results.
 pub fn settle(
     counters: &Counters,
     shard: u16,
@@ -73,10 +73,10 @@ pub fn settle(
     }
 }
 
-/// What running jobs have used, by shard.
+/// Resource usage of running jobs, by shard.
 pub type Measured = BTreeMap<u16, Vec<(u64, u32, Used)>>;
 
-/// Reads what a worker says that its running jobs have used.
+/// Reads the resource usage that a worker reports for its running jobs.
 pub fn measured(measures: Option<v1::Measures>) -> Result<Measured, Fault> {
     let v1::Measures { jobs, attempts, cpu_ms, memory_peak_kib } = measures.unwrap_or_default();
     if [attempts.len(), cpu_ms.len(), memory_peak_kib.len()] != [jobs.len(); 3] {
@@ -105,7 +105,7 @@ pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
     if result.output.len() > OUTPUT_BYTES_MAX || result.errors.len() > ERRORS_MAX {
         return Err(Fault::new(
             Code::TooLarge,
-            format!("a result has at most {OUTPUT_BYTES_MAX} bytes of output and {ERRORS_MAX} errors"),
+            format!("result too large: the limits are {OUTPUT_BYTES_MAX} bytes of output and {ERRORS_MAX} errors"),
         ));
     }
     let report = Report {

@@ -44,7 +44,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Largest number of jobs on a page.
+/// Maximum number of jobs on a page.
 pub(crate) const PAGE_MAX: u32 = 10_000;
 /// Default number of jobs on a page.
 const PAGE: u32 = 100;
@@ -54,7 +54,7 @@ pub(crate) const NEWEST: &str = "newest";
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// How often to check a watched task for changes.
 const WATCH: Duration = Duration::from_millis(100);
-/// Tasks watched at the same time through this node. Each costs ten reads per second.
+/// Maximum tasks watched at the same time through this node. Each costs ten reads per second.
 const WATCHES_MAX: usize = 1_000;
 
 #[derive(Clone)]
@@ -120,7 +120,7 @@ impl JobsApi {
         decode(bytes)
     }
 
-    /// The job, without what the caller may not see.
+    /// The job, without the fields that the caller may not see.
     async fn job_for(&self, who: &Principal, id: u64, body: bool) -> Result<v1::JobView, Fault> {
         let mut job = self.job(id, body).await?;
         if !who.may_read(&job.owner, &job.group) {
@@ -269,7 +269,7 @@ impl JobsApi {
                 tally.refuse(ENDED, 1, ShardId(shard).id(seq));
             }
             if act.dry_run && self.meta().level() < level::AGAIN {
-                // Older nodes cannot tell.
+                // Older nodes do not report how many jobs changed.
                 tally.changed += count;
             } else if count > 0 {
                 for targets in found.targets().chunks(COMMAND_JOBS_MAX) {
@@ -303,14 +303,14 @@ impl JobsApi {
 fn made(call: Option<Arc<Call>>, page: &Result<(Vec<Vec<u8>>, String), Fault>) {
     let items = page.as_ref().map_or(0, |(items, _)| items.iter().map(Vec::len).sum::<usize>());
     if let Some(call) = call {
-        // As items, as messages, and as the encoded reply.
+        // The page is in memory three times: as items, as messages, and as the encoded reply.
         call.made(3 * items);
     }
 }
 
 const EMPTY: &str = "the selector is empty: name jobs, tasks, a queue, an owner, or states";
 
-/// An action and who wants it.
+/// An action and the caller's right to it.
 #[derive(Clone)]
 struct Act {
     /// `None`: without authentication, everybody may do everything.
@@ -361,7 +361,7 @@ fn selected(selector: &v1::Selector) -> String {
     given.map(|(field, value)| format!("{field} {value}")).collect::<Vec<_>>().join(", ")
 }
 
-/// Removes what only the owner and their group may see.
+/// Removes the fields that only the owner and their group may see.
 fn hide(job: &mut v1::JobView) {
     job.output = Bytes::new();
     job.details = Bytes::new();

@@ -8,9 +8,9 @@ use moso_queue::Fault;
 use moso_queue::meta::MetaView;
 use std::collections::BTreeMap;
 
-/// Ids in one selector.
+/// Maximum ids in one selector.
 const IDS_MAX: usize = 10_000;
-/// States in one selector. There are fewer.
+/// Maximum states in one selector: more than exist.
 const STATES_MAX: usize = 64;
 
 /// The shards to ask.

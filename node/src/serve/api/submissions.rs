@@ -1,4 +1,4 @@
-//! Submissions on a stream. Each gets its own answer; answers that are ready at the same time share a frame.
+//! Submissions on a stream. Each gets its own reply; replies that are ready at the same time share a frame.
 
 use super::caller::over_now;
 use super::frames::fault_of;
@@ -16,20 +16,20 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-/// Submissions of one stream under way; more are refused as busy. Many, so that those that wait for a shard without leader do
-/// not hold up the others, but no stream may take more than half of what the node allows.
+/// Maximum submissions of one stream in progress; more are refused as busy. The limit is high, so that submissions that
+/// wait for a leaderless shard do not hold up the others, but no stream may take more than half of the node's limit.
 const UNDER_WAY_MAX: usize = SUBMISSIONS_MAX / 2;
-/// Submissions in one frame.
+/// Maximum submissions in one frame.
 const FRAME_SUBMISSIONS_MAX: usize = 4_096;
-/// Unread answers, beyond which nothing more is read from the client.
+/// Maximum unread replies. Beyond this, nothing more is read from the client.
 const ANSWERS_MAX: usize = 4_096;
-/// Frames waiting to be sent.
+/// Maximum frames waiting to be sent.
 pub const SEND_QUEUE: usize = 16;
 
 type Answers = mpsc::Sender<Result<v1::SubmitAnswers, Status>>;
 
-/// Serves a stream until the client ends it, disconnects, or reads too slowly, or until the node stops. A stopping node still
-/// answers what it has read, and the client goes on with another node.
+/// Serves a stream until the client ends it, disconnects, or reads too slowly, or until the node stops. A stopping node
+/// still answers what it has read, and the client goes on with another node.
 pub async fn serve(
     api: JobsApi,
     who: Arc<Principal>,
@@ -40,7 +40,7 @@ pub async fn serve(
     let mut under_way = FuturesUnordered::new();
     let mut reading = true;
     let mut out = v1::SubmitAnswers::default();
-    // Since when answers have been waiting for the client.
+    // Since when replies have been waiting for the client.
     let mut since = Instant::now();
     let (mut closed, mut stop) = (pin!(send.closed()), pin!(stops(&mut stopping)));
     loop {
@@ -49,7 +49,7 @@ pub async fn serve(
             since = Instant::now();
         }
         tokio::select! {
-            // Submissions under way may still succeed. The client repeats them, which is safe.
+            // Submissions in progress may still succeed. The client repeats them, which is safe.
             () = &mut closed => return,
             () = &mut stop, if reading => reading = false,
             frame = inbound.message(), if reading && out.answers.len() < ANSWERS_MAX => match frame {

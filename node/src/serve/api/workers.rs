@@ -39,10 +39,10 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 use woken::Woken;
 
-/// Frames queued for a worker. Each may contain the bodies of many jobs. The session ends if the worker does not read
-/// them.
+/// Maximum frames queued for a worker. Each may contain the bodies of many jobs. The session ends if the worker does
+/// not read them.
 const SEND_QUEUE: usize = 4;
-/// Jobs in one heartbeat.
+/// Maximum jobs in one heartbeat.
 const BEATS_MAX: usize = 100_000;
 
 /// A frame to a worker.

@@ -1,5 +1,5 @@
-//! Limits a single call. It is admitted by name before its body is read. The body must arrive in time, and memory is reserved
-//! as it does. The client must read the reply in time.
+//! Limits a single call. It is admitted by name before its body is read. The body must arrive in time, and memory is
+//! reserved as it does. The client must read the reply in time.
 
 use super::framing::Framing;
 use super::line::{Line, time_for};
@@ -22,9 +22,9 @@ use tower::{Layer, Service};
 /// How a call is admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Kind {
-    /// The call is refused if more of the memory would be in use, percent.
+    /// The call is refused if more than this percentage of the memory would be in use.
     share: usize,
-    /// Reserved at least, bytes.
+    /// Minimum reservation, bytes.
     bytes: usize,
     /// The body is a stream of messages that are handled one by one.
     stream: bool,
@@ -116,8 +116,8 @@ fn head_bytes(fields: &HeaderMap) -> usize {
     fields.iter().map(|(name, value)| name.as_str().len() + value.len()).sum()
 }
 
-/// A call under way, and the memory reserved for it until both its body and its reply are dropped. Services find it in the
-/// request's extensions.
+/// A call in progress, and the memory reserved for it until both its body and its reply are dropped. Services find it
+/// in the request's extensions.
 pub struct Call {
     gate: Arc<Gate>,
     line: Option<Arc<Line>>,
@@ -220,8 +220,8 @@ impl http_body::Body for RequestBody {
     }
 }
 
-/// The body of a reply. The connection asks for the next part only once the client has room for it, so a late request means
-/// that the client reads too slowly. Then [`Line`] closes the connection.
+/// The body of a reply. The connection asks for the next part only once the client has room for it, so a late request
+/// means that the client reads too slowly. Then [`Line`] closes the connection.
 struct ReplyBody {
     body: Body,
     call: Arc<Call>,

@@ -1,4 +1,4 @@
-//! Limits the connections of a port, in all and from one address.
+//! Limits the connections of a port, in total and per address.
 
 use super::line::{Guarded, Line, Use};
 use super::{Gate, Reason};
@@ -55,7 +55,8 @@ impl Door {
         self.open.lock().all
     }
 
-    /// Admits a connection from this address, or counts the refusal. Connections from this machine have no limit of their own.
+    /// Admits a connection from this address, or counts the refusal. Connections from this machine have no limit of
+    /// their own.
     pub fn enter(self: &Arc<Self>, address: Option<IpAddr>) -> Result<Place, Reason> {
         let address = address.map(|address| address.to_canonical()).filter(|address| !address.is_loopback());
         let mut open = self.open.lock();
@@ -77,8 +78,8 @@ impl Door {
         Ok(Place { door: self.clone(), address })
     }
 
-    /// The next connection that is admitted. While the node is behind, connections take turns, so that a flood of them does
-    /// not keep it from its work.
+    /// The next connection that is admitted. While the node is overloaded, connections take turns, so that a flood of
+    /// them does not keep it from its work.
     pub async fn accept(self: &Arc<Self>, listener: &TcpListener) -> (TcpStream, Place) {
         loop {
             self.gate.pace.turn().await;
@@ -105,7 +106,8 @@ impl Door {
     }
 }
 
-/// Whether nobody can connect for now, most likely for lack of file descriptors. Other errors concern a single connection.
+/// Whether the error prevents all connections for now, most likely for lack of file descriptors. Other errors concern a
+/// single connection.
 fn affects_all(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     !matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)

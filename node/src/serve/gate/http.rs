@@ -13,13 +13,14 @@ use tokio::task::JoinSet;
 
 /// Limits for the heads of requests.
 pub struct Heads {
-    /// Time for a head to arrive.
+    /// Timeout for a head to arrive.
     pub time: Duration,
     pub bytes: usize,
     pub fields: usize,
 }
 
-/// Serves `routes` until `stopping`, then finishes the requests under way. Handlers find the caller as `ConnectInfo<Caller>`.
+/// Serves `routes` until `stopping`, then finishes the requests in progress. Handlers find the caller as
+/// `ConnectInfo<Caller>`.
 pub async fn serve(mut incoming: Incoming, routes: Router, heads: Heads, mut stopping: watch::Receiver<bool>) {
     let mut connections = JoinSet::new();
     let mut server = http1::Builder::new();

@@ -15,14 +15,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsStream;
 
-/// Small answers to one connection share a write of up to this size.
+/// Small replies to one connection share a write of up to this size.
 const WRITE_BYTES: usize = 32 << 10;
 
-/// Concurrent handshakes at a port, about 40 KiB each. Further connections wait in the system's queue.
+/// Maximum concurrent handshakes at a port, about 40 KiB each. Further connections wait in the system's queue.
 const GREETINGS_MAX: usize = 1_024;
-/// Time limit of a handshake, which takes a few round trips and a signature on a busy node.
+/// Timeout of a handshake, which takes a few round trips and a signature on a busy node.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Connections that wait to be served after their handshake.
+/// Maximum connections that wait to be served after their handshake.
 const WAITING_MAX: usize = 16;
 
 /// Handshakes that did not succeed.
@@ -61,7 +61,7 @@ impl Incoming {
         tokio::spawn(async move {
             let places = Arc::new(Semaphore::new(GREETINGS_MAX));
             loop {
-                let greeting = places.clone().acquire_owned().await.expect("nobody closes it");
+                let greeting = places.clone().acquire_owned().await.expect("the semaphore is never closed");
                 let (stream, place) = tokio::select! {
                     accepted = door.accept(&listener) => accepted,
                     () = send.closed() => return,

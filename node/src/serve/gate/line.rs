@@ -36,13 +36,13 @@ pub struct Line {
     kind: Use,
     caller: Caller,
     opened: Instant,
-    /// Calls under way.
+    /// Calls in progress.
     calls: AtomicU32,
     /// All calls so far.
     begun: AtomicU64,
     /// When the last call ended or bytes were last transferred, ms since the connection was opened.
     quiet_since_ms: AtomicU64,
-    /// It carries the session of a worker that holds jobs, and need not wait for turns.
+    /// The connection carries the session of a worker that holds jobs, and need not wait for turns.
     earned: AtomicBool,
     /// For each call: when the last part of its reply must have been read.
     untaken: Mutex<BTreeMap<u64, Instant>>,
@@ -101,7 +101,7 @@ impl Line {
         self.quiet_since_ms.store(self.opened.elapsed().as_millis() as u64, Relaxed);
     }
 
-    /// Why to close the connection, or when to check again.
+    /// `Err`: the reason to close the connection. `Ok`: when to check again.
     fn look(&self, now: Instant) -> Result<Instant, Reason> {
         let quiet_since = self.opened + Duration::from_millis(self.quiet_since_ms.load(Relaxed));
         let (reason, until) = match self.kind {

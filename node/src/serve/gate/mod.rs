@@ -1,17 +1,18 @@
 //! Protects the node from overload: limits for connections, calls and their memory.
 //!
 //! ```text
-//! door.rs      limits connections, in all and from one address
+//! door.rs      limits connections, in total and per address
 //! line.rs      closes silent, idle and slow connections
 //! call.rs      limits the time and memory of a call
 //! framing.rs   finds the messages in a call's body
-//! pace.rs      makes connections take turns while the node is behind
+//! pace.rs      backpressure: connections take turns while the node is overloaded
 //! memory.rs    limits the memory of all calls
 //! refusals.rs  counts refusals, and says when to retry
 //! http.rs      the HTTP/1 server of the pages and of PanDA's API
 //! ```
 //!
-//! Under overload, submissions are refused first, then leases, then reads. Heartbeats and results of running jobs come last.
+//! Under overload, submissions are refused first, then leases, then reads. Heartbeats and results of running jobs come
+//! last.
 
 pub mod call;
 pub mod door;
@@ -35,7 +36,7 @@ use refusals::Refusals;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// How much of the memory for calls may be in use for each kind of call to be admitted, percent.
+/// For each kind of call, the maximum percentage of the memory for calls that may be in use if it is to be admitted.
 pub mod share {
     /// Lowest, so that lists that nobody reads do not keep others from submitting.
     pub const LISTS: usize = 35;
@@ -66,7 +67,7 @@ impl Gate {
         })
     }
 
-    /// Admits a submission, unless too many are under way.
+    /// Admits a submission, unless too many are in progress.
     pub fn submission(&self) -> Result<OwnedSemaphorePermit, Fault> {
         self.submissions.clone().try_acquire_owned().map_err(|_| self.refuse(Reason::Submissions))
     }

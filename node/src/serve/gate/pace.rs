@@ -1,6 +1,7 @@
-//! While the threads that serve calls are behind, connections take turns to read, as many in each tick as keep the run queue
-//! short. Connections of workers that hold jobs need no turn. So a heartbeat waits a few ms at most, whatever else arrives, and
-//! other callers still get an answer, if only when to retry.
+//! Backpressure. While the threads that serve calls are behind, connections take turns to read, and each tick grants
+//! only as many turns as keep the run queue short. Connections of workers that hold jobs need no turn. So a heartbeat
+//! waits a few ms at most, whatever else arrives, and other callers still get a reply, even if it only says when to
+//! retry.
 
 use super::Gate;
 use crate::model::clock::Clock;
@@ -13,14 +14,15 @@ use tokio::sync::Semaphore;
 
 /// How often turns are given while the node is behind.
 const TICK: Duration = Duration::from_millis(2);
-/// How often to check whether the node is behind, and while it has next to nothing to do.
+/// Interval between checks whether the node is behind. The second one applies while the node is idle.
 const LOOK: Duration = Duration::from_millis(10);
 const IDLE_LOOK: Duration = Duration::from_millis(100);
 /// A node that works less than this between two checks is idle.
 const IDLE_US: u64 = 1_500;
-/// The node is behind if it works longer than this between two ticks. A heartbeat may wait that long at each of its steps.
+/// The node is behind if it works longer than this between two ticks. A heartbeat may wait that long at each of its
+/// steps.
 const BEHIND_US: u64 = 8_000;
-/// Fewest and most turns in a tick. The fewest are some ms of work, the most always exceed [`BEHIND_US`].
+/// Minimum and maximum turns in a tick. The minimum is a few ms of work, and the maximum always exceeds [`BEHIND_US`].
 const TURNS: (usize, usize) = (8, 512);
 /// The node has caught up after this many ticks with less than half of [`BEHIND_US`]: half a second.
 const CALM_TICKS: u32 = 250;
@@ -66,7 +68,7 @@ impl Pace {
         self.falls.load(Relaxed)
     }
 
-    /// Sets the number of turns. Unused ones are not added up.
+    /// Sets the number of turns. Unused turns do not accumulate.
     fn give(&self, behind: bool, turns: usize) {
         if behind && !self.behind.swap(behind, Relaxed) {
             self.falls.fetch_add(1, Relaxed);
@@ -108,7 +110,8 @@ impl Quota {
     }
 }
 
-/// Measures how much the current thread works. If the task has moved to another thread, it takes its own delay instead.
+/// Measures how much the current thread works. If the task has moved to another thread, the task's own delay is used
+/// instead.
 struct Work {
     thread: ThreadId,
     cpu_us: u64,
@@ -144,7 +147,7 @@ pub async fn run(gate: Arc<Gate>, clock: Clock, taken: impl Fn() -> u64 + Send) 
         tokio::time::sleep_until(due.into()).await;
         let mut work_us = work.done_us();
         if tick == IDLE_LOOK {
-            // As much as in a shorter time.
+            // Scale the work down to the usual interval.
             work_us /= (length.max(IDLE_LOOK).as_millis() / LOOK.as_millis()) as u64;
         }
         is_idle = work_us < IDLE_US;

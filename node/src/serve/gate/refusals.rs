@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
-/// Shortest and longest time before a retry, ms.
+/// Minimum and maximum time before a retry, ms.
 const RETRY_MS: (u64, u64) = (250, 10_000);
 
 /// Why a connection or a call was refused or ended.
@@ -20,7 +20,7 @@ pub enum Reason {
     SlowRequest,
     /// The memory for calls is in use.
     Memory,
-    /// Too many submissions are under way.
+    /// Too many submissions are in progress.
     Submissions,
 }
 
@@ -93,8 +93,8 @@ impl Refusals {
         self.retry_ms.load(Relaxed)
     }
 
-    /// Called every second to update the time before a retry: refused divided by accepted submissions, in seconds. That is how
-    /// long the node needs for those that it refused in the last second.
+    /// Called every second to update the time before a retry: refused divided by accepted submissions, in seconds. That
+    /// is how long the node needs for those that it refused in the last second.
     pub fn second(&self, taken: u64) {
         let refused = self.counted(Reason::Submissions) + self.counted(Reason::Memory);
         let [refused_before, taken_before] = &self.before;

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Entries waiting to be written. Further ones are only in the node's own log.
+/// Maximum entries waiting to be written. Further ones are only in the node's own log.
 const WORDS_MAX: usize = 4_096;
 /// A user's refused attempts are recorded at most this often, ms. Those in between are counted.
 const TRIES_EVERY_MS: u64 = 10_000;
-/// Users whose attempts are counted separately.
+/// Maximum users whose attempts are counted separately.
 const USERS_MAX: usize = 1_000;
 /// Pause before a failed write is repeated.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -67,7 +67,7 @@ impl AuditTrail {
     }
 }
 
-/// Writes entries to the audit log until the node stops. If an answer is lost, an entry may be written twice.
+/// Writes entries to the audit log until the node stops. If a reply is lost, an entry may be written twice.
 pub async fn run(mut waiting: mpsc::Receiver<AuditWord>, router: Arc<Router>) {
     while let Some(first) = waiting.recv().await {
         let mut words = vec![first];

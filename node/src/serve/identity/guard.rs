@@ -279,14 +279,14 @@ impl Guard {
         self.within(&self.submissions, "submitted jobs", principal, per_s, jobs)
     }
 
-    /// Checks whether a user may give jobs of a group this priority.
+    /// Checks whether a user may give this priority to jobs of a group.
     ///
     /// # Errors
-    /// `Forbidden`, with the highest that they may use.
+    /// `Forbidden`, with the maximum that the user may use.
     pub fn may_prefer(&self, principal: &Principal, group: &str, priority: i32) -> std::result::Result<(), Fault> {
         let meta = self.directory.meta.load();
         let most = principal.max_priority(group, |name| meta.user(name).max_priority);
-        // Before, no operator could allow more.
+        // Below this feature level, operators cannot raise the maximum, so it is not enforced.
         if priority <= most || meta.level() < level::PLANS {
             return Ok(());
         }

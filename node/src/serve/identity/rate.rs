@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// Buckets in memory. Full ones are dropped first, which changes nothing.
+/// Maximum buckets in memory. Full ones are dropped first, which changes nothing.
 const BUCKETS_MAX: usize = 50_000;
 /// A bucket holds as much as arrives in this time, s, so that a burst after a pause is served.
 const BURST_S: u64 = 2;
@@ -12,7 +12,7 @@ const UNIT: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
-    /// What is left, in thousandths of a call.
+    /// Remaining tokens, in thousandths of a call.
     left: u64,
     at_ms: u64,
 }
@@ -44,7 +44,7 @@ impl Rates {
             }
             buckets.insert(user.to_owned(), Bucket { left: full, at_ms: now_ms });
         }
-        let bucket = buckets.get_mut(user).expect("it was just looked for");
+        let bucket = buckets.get_mut(user).expect("the bucket exists or was just inserted");
         *bucket = filled(*bucket);
         match bucket.left.checked_sub(cost) {
             Some(left) => {

@@ -12,7 +12,7 @@ use ring::hmac;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// Keys in the file: the current one, the previous one, and a few to spare.
+/// Maximum keys in the file: the current one, the previous one, and a few to spare.
 const KEYS_MAX: usize = 8;
 /// Digits of a key: 32 bytes in hexadecimal.
 const KEY_HEX: usize = 64;

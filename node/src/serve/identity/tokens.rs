@@ -12,23 +12,23 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Groups in a token. More are a mistake of the issuer.
+/// Maximum groups in a token. More are a mistake of the issuer.
 const GROUPS_MAX: usize = 1_000;
 
 /// A trusted token issuer (OpenID Connect), as configured.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Issuer {
-    /// Its name, exactly as in its tokens.
+    /// The issuer's name, exactly as in its tokens.
     pub issuer: String,
     /// A token must have one of these audiences.
     pub audience: Vec<String>,
     /// Signature algorithms that its tokens may use.
     #[serde(default = "rs256")]
     pub algorithms: Vec<String>,
-    /// Its public keys (JWKS): a file, relative to the one that names it, which is checked for changes every few seconds;
-    /// or an `https://` URL, from which keys are fetched every hour and when a token names an unknown key. By default, the
-    /// URL is taken from the discovery document of the issuer, whose name must then be an `https://` URL.
+    /// Its public keys (JWKS): a file, relative to the one that names it, which is checked for changes every few
+    /// seconds; or an `https://` URL, from which keys are fetched every hour and when a token names an unknown key. By
+    /// default, the URL is taken from the discovery document of the issuer, whose name must then be an `https://` URL.
     #[serde(default)]
     pub keys: Option<String>,
     /// File with certificates (PEM) to verify the server of fetched keys. Default: those that the system trusts.
@@ -37,7 +37,7 @@ pub struct Issuer {
     /// Claim with the user's name: `sub`, or a readable one if the issuer never gives a name to two users.
     #[serde(default = "sub")]
     pub user_claim: String,
-    /// Put before each user's name, to keep users of several issuers apart.
+    /// Prefix for each user's name, to keep users of several issuers apart.
     #[serde(default)]
     pub user_prefix: String,
     #[serde(default = "wlcg_groups")]
@@ -45,7 +45,7 @@ pub struct Issuer {
     /// Renames the issuer's groups. Groups that are not listed keep their names.
     #[serde(default)]
     pub groups: BTreeMap<String, String>,
-    /// A group with this ending grants the production role for the group before it.
+    /// A group with this suffix grants the production role for the group without the suffix.
     #[serde(default = "production")]
     pub production_suffix: String,
     /// The issuer's groups whose members are operators.
@@ -183,7 +183,7 @@ impl Tokens {
         })
     }
 
-    /// Takes over the keys that `old` has fetched from the same places.
+    /// Takes over the keys that `old` has fetched from the same sources.
     pub(super) fn adopt(&mut self, old: &Tokens) {
         for trusted in self.issuers.values_mut() {
             if let Keys::Remote(new) = &mut trusted.keys
@@ -233,7 +233,8 @@ fn sound(granted: Granted) -> Result<Granted, TokenError> {
 }
 
 impl Foreign {
-    /// Whether the token allows to submit jobs. By the WLCG token profile, one that has capabilities grants nothing else.
+    /// Whether the token allows submitting jobs. By the WLCG token profile, a token that has capabilities grants
+    /// nothing else.
     ///
     /// # Errors
     /// `Claims` if its capabilities allow nothing that changes jobs, or its version of the profile is unknown.
@@ -346,7 +347,7 @@ impl<T: Clone> Checked<T> {
             tokens.retain(|_, (expires_s, _)| now_s < *expires_s);
         }
         if tokens.len() >= TOKENS_CACHED_MAX {
-            // Tokens in use come back at the cost of one signature each.
+            // Tokens still in use are cached again at the cost of one signature check each.
             tokens.clear();
         }
         tokens.insert(digest, (expires_s, value));
@@ -361,5 +362,5 @@ impl<T: Clone> Checked<T> {
 /// The digest by which a token is remembered.
 pub(super) fn digest(token: &str) -> [u8; 32] {
     let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
-    digest.as_ref().try_into().expect("it has 32 bytes")
+    digest.as_ref().try_into().expect("a digest has 32 bytes")
 }

@@ -1,4 +1,4 @@
-//! Gives new jobs to a request that waits for them, in the entry that submits them.
+//! Leases new jobs to a parked request, in the entry that submits them.
 
 use super::jobs::{JobShard, Waiter};
 use super::picks::{lease_ms, needs};
@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Larger submissions are not examined.
+/// Maximum size of a submission that is examined for this.
 const EXAMINED_BYTES_MAX: usize = 512 << 10;
 
 /// A request that gets the jobs of the next submission.
@@ -28,8 +28,8 @@ pub(super) struct Taker {
 }
 
 impl Group<JobShard> {
-    /// Finds who takes all jobs of a submission. Only if they can run at once, in a shard where nothing else waits:
-    /// otherwise their numbers would be unknown, or others would come first.
+    /// Finds a parked request that takes all jobs of a submission. The jobs must be able to run at once, in a shard
+    /// where nothing else waits: otherwise their numbers would be unknown, or other jobs would come first.
     pub(super) fn taker(&mut self, submission: &Bytes, cx: &Context<'_>) -> Option<Taker> {
         let stands = &cx.directory.stands;
         if stands.is_empty() || submission.len() > EXAMINED_BYTES_MAX {
@@ -73,14 +73,14 @@ impl Group<JobShard> {
     }
 }
 
-/// The class of a submission's jobs, if they have the same and none waits for another.
+/// The class of a submission's jobs, if they all have the same one and no dependencies.
 fn common_class(submit: &Submit) -> Option<&ClassKey> {
     let first = submit.jobs.first()?;
     let alike = submit.jobs.iter().all(|job| job.class == first.class && job.depends_on.is_empty());
     alike.then(|| first.class.as_deref().unwrap_or(&submit.class))
 }
 
-/// Whether so many jobs with these needs can run at the same time.
+/// Whether `count` jobs with these needs fit in `total` at the same time.
 fn have_room(total: Resources, needs: Resources, count: usize) -> bool {
     let left = (1..count).try_fold(total, |left, _| left.without(&needs).filter(|_| left.fits(&needs)));
     left.is_some_and(|left| left.fits(&needs))

@@ -34,7 +34,7 @@ const REQUESTS_PER_TURN: usize = 4_096;
 const WORK_PER_TURN: usize = 20_000;
 /// Interval for summing up resource usage over all classes, ms.
 const USAGE_MS: u64 = 200;
-/// The same if nothing was applied. An operator may have changed which users have caps.
+/// The interval if nothing was applied, ms. An operator may still have changed which users have caps.
 const USAGE_IDLE_MS: u64 = 2_000;
 /// The state is flushed after this many bytes of log, which take about a second to replay after a crash.
 const FLUSH_BYTES: u64 = 24 << 20;
@@ -44,7 +44,7 @@ const FLUSH_MS: u64 = 300_000;
 /// Where to send the reply to a command, and when the shard received it.
 pub enum Waiter {
     Command(CommandReply, Instant),
-    /// The last field says what was taken from the shard's rooms.
+    /// The last field is what was charged to the shard's quotas.
     Lease(LeaseReply, Instant, Vec<(Capped, u64)>),
 }
 
@@ -52,7 +52,7 @@ pub enum Waiter {
 #[derive(Default)]
 pub struct JobShard {
     usage_ms: u64,
-    /// What was applied then, and whether this replica led.
+    /// The applied index at the last summing of usage, and whether this replica led.
     usage_at: (u64, bool),
     stages: Stages,
     rooms: Rooms,
@@ -156,7 +156,7 @@ impl Kind for JobShard {
                 false => Usage::default(),
             }));
             let ready = if leads { ready(group.core().state()) } else { Default::default() };
-            // Work also comes back, or from arrays, without waking anybody.
+            // Jobs also become ready without a wake-up: when they are put back, or fed from arrays.
             ready.keys().for_each(|&queue| drop(cx.directory.busy.get_or_insert(queue)));
             slot.ready.store(Arc::new(ready));
             slot.status.store(Arc::new(group.status(leads)));
@@ -272,7 +272,7 @@ impl Group<JobShard> {
         Command::Results { session, results: vec![result] }.to_bytes()
     }
 
-    /// Leases those jobs that may run at once. Returns the others.
+    /// Leases the jobs that may run at the same time. Returns the others.
     fn lease(
         &mut self,
         popped: Vec<Popped>,

@@ -73,7 +73,7 @@ impl Kind for MetaGroup {
         });
     }
 
-    /// Creates the cluster as well if this node is its first leader.
+    /// Also bootstraps the cluster if this node is its first leader.
     fn publish(group: &mut Group<Self>, turned: &Turned, changed: &mut Changed, cx: &Context<'_>) -> Result<(), Error> {
         if std::mem::take(&mut changed.0) || turned.restored {
             group.publish_objects(cx.directory)?;

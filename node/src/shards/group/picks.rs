@@ -18,7 +18,7 @@ use moso_shard::core::Core;
 use moso_shard::jobs::Jobs;
 use std::collections::BTreeMap;
 
-/// A leased job as sent to its worker. `None`: it has ended since.
+/// A leased job as sent to its worker. `None`: the job has ended since.
 pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<LeasedJob> {
     let machine = core.state();
     let job = machine.job(seq)?;
@@ -39,13 +39,14 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
     })
 }
 
-/// How long to lease jobs of a queue with leases of `queues_ms`. PanDA's pilots rarely report, so the default is not for them.
+/// The lease duration for these jobs, in a queue whose duration is `queues_ms`. PanDA's pilots rarely report, so the
+/// default does not apply to them.
 pub(super) fn ttl_ms(machine: &Machine, popped: &[Popped], queues_ms: u32) -> u32 {
     let task = popped.first().and_then(|job| machine.task_of(job.seq));
     task.map_or(queues_ms, |task| lease_ms(&task.body_type, queues_ms))
 }
 
-/// The same for jobs with bodies of this type.
+/// Like [`ttl_ms`], for jobs with bodies of this type.
 pub(super) fn lease_ms(body_type: &str, queues_ms: u32) -> u32 {
     let for_pilot = *body_type == *BODY_TYPE;
     if for_pilot && queues_ms == Queue::default().lease_ttl_ms { PILOT_LEASE_MS } else { queues_ms }
@@ -76,15 +77,15 @@ pub(super) fn within_total(machine: &Machine, popped: Vec<Popped>, total: Resour
 #[derive(Default)]
 pub(super) struct Admitted {
     pub allowed: Vec<Popped>,
-    /// There is no room for these.
+    /// Jobs that exceed a quota.
     pub over: Vec<Popped>,
-    /// What was taken of the shard's rooms.
+    /// What was charged to the shard's quotas.
     pub taken: Vec<(Capped, u64)>,
-    /// A cap that leaves no room.
+    /// A cap whose quota is used up.
     pub short: Option<Capped>,
 }
 
-/// Takes jobs as far as their caps leave room for them. `queue`: where they will run; 0: in their own.
+/// Admits jobs as far as the quotas of their caps allow. `queue`: where they will run; 0: in their own queue.
 pub(super) fn within_caps(
     machine: &Machine,
     popped: &[Popped],
@@ -116,7 +117,7 @@ pub(super) fn within_caps(
     admitted
 }
 
-/// Leased jobs that count for a cap.
+/// Number of leased jobs that count towards a cap.
 pub(super) fn leased_under(machine: &Machine, capped: &Capped) -> u64 {
     let classes = machine.classes().iter().filter(|(_, class)| capped.counts(&class.key));
     classes.map(|(_, class)| class.leased()).sum()

@@ -1,17 +1,18 @@
-//! Keeps the caps on running jobs, of a queue or a user, over all shards.
+//! Enforces the caps on running jobs, of a queue or a user, across all shards.
 //!
-//! A shard leases only as many jobs as it has room for, and the rooms of all shards together never exceed the cap. A
-//! shard without room collects what others do not use ([`crate::cluster::caps`]): it reads the rooms of all others, which
-//! give up half of what is free, and takes the rest of the cap. Each collection has a ticket. A shard that has seen a
-//! newer one refuses older ones, so of two collections at the same time at most one succeeds.
+//! A shard leases only as many jobs as its quota allows, and the quotas of all shards together never exceed the cap. A
+//! shard without free quota collects what others do not use ([`crate::cluster::caps`]): it reads the quotas of all
+//! others, which give up half of what is free, and takes the rest of the cap. Each collection has a ticket. A shard
+//! that has seen a newer one refuses older ones, so of two collections at the same time at most one succeeds.
 //!
-//! Nothing of this is stored. A new leader has room for the jobs that are leased, and no more until it collects. It does not know
-//! which jobs have started lately, so that after a change of leaders a little more may start in a minute than a limit allows.
+//! None of this is stored. A new leader has a quota for just the jobs that are leased, and no more until it collects.
+//! It does not know which jobs have started recently, so after a change of leaders slightly more jobs may start in a
+//! minute than a limit allows.
 
 use crate::model::caps::{Capped, Room, RoomCall, Ticket};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Shortest time between two counts of leased jobs for one cap, ms: a count examines all classes.
+/// Minimum time between two counts of leased jobs for one cap, ms: a count examines all classes.
 const COUNT_MS: u64 = 10;
 const MINUTE_MS: u64 = 60_000;
 
@@ -24,7 +25,7 @@ pub struct Rooms {
 
 #[derive(Default)]
 struct Kept {
-    /// Most jobs that may be leased here. It was lent under this cap, and ends with it.
+    /// The quota: maximum jobs that may be leased here. It was granted under `cap`, and is void once the cap changes.
     size: u64,
     cap: u64,
     /// Jobs leased at the last count, and all taken since.
@@ -33,7 +34,7 @@ struct Kept {
     proposed: u64,
     counted_ms: u64,
     ticket: Ticket,
-    /// Jobs taken in the last minute, with the time, if they are what counts.
+    /// Jobs taken in the last minute, with the time. Only for caps on starts.
     started: VecDeque<(u64, u64)>,
 }
 
@@ -59,12 +60,12 @@ impl Kept {
 }
 
 impl Rooms {
-    /// This replica leads from now on.
+    /// Resets all quotas, because this replica has become the leader.
     pub fn begin(&mut self, wall_ms: u64) {
         *self = Rooms { rooms: BTreeMap::new(), since: (wall_ms, 0) };
     }
 
-    /// How many more jobs may be leased. `leased` counts those that are.
+    /// How many more jobs may be leased. `leased` counts the jobs that are leased now.
     pub fn free(&mut self, capped: &Capped, cap: u64, now_ms: u64, leased: impl FnOnce() -> u64) -> u64 {
         let kept = self.rooms.entry(capped.clone()).or_default();
         if kept.cap != cap {
@@ -77,7 +78,7 @@ impl Rooms {
         kept.free()
     }
 
-    /// Jobs will be leased.
+    /// Charges jobs whose lease is about to be proposed.
     pub fn take(&mut self, capped: &Capped, jobs: u64, now_ms: u64) {
         let kept = self.rooms.entry(capped.clone()).or_default();
         kept.used += jobs;
@@ -87,7 +88,7 @@ impl Rooms {
         }
     }
 
-    /// These jobs are leased, or never will be.
+    /// Reports that the proposed lease of these jobs was applied or has failed.
     pub fn settled(&mut self, taken: &[(Capped, u64)]) {
         for (capped, jobs) in taken {
             if let Some(kept) = self.rooms.get_mut(capped) {
@@ -128,7 +129,7 @@ mod tests {
         leased: u64,
     }
 
-    /// A collection of room. Its steps arrive one at a time, and some are lost.
+    /// A quota collection. Its steps arrive one at a time, and some are lost.
     struct Collection {
         ticket: Ticket,
         shard: usize,

@@ -1,5 +1,5 @@
-//! Applies the operator's retry rules to results before they are proposed. Only the shard's leader knows the queue and label
-//! of every job, and the log records its decisions.
+//! Applies the operator's retry rules to results before they are proposed. Only the shard's leader knows the queue and
+//! label of every job, and the log records its decisions.
 
 use bytes::Bytes;
 use moso_proto::level::PLANS;
@@ -9,12 +9,12 @@ use moso_queue::command::{Command, JobResult, Outcome, has_results};
 use moso_queue::meta::MetaView;
 use moso_queue::plan::Then;
 
-/// Adds to the failed attempts in an encoded command what follows.
+/// Adds the retry decision to each failed attempt in an encoded command.
 pub fn add_to(command: Bytes, jobs: &Machine, meta: &MetaView) -> Bytes {
     if !has_results(&command) || jobs.level() < PLANS || meta.rules().rows.is_empty() {
         return command;
     }
-    // One that cannot be read is refused when it is applied.
+    // A command that cannot be decoded is refused when it is applied.
     let Ok(Command::Results { session, mut results }) = Command::decode(command.clone()) else { return command };
     for result in results.iter_mut().filter(|result| result.outcome == Outcome::Failed) {
         result.then = then(result, jobs, meta);

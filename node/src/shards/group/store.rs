@@ -24,10 +24,10 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// A machine whose changes are stored as records.
 pub trait Records: Machine<Changes: Send> + 'static {
-    /// About how many records there are.
+    /// Approximate number of records.
     fn count(changes: &Self::Changes) -> usize;
 
-    /// About how large they are.
+    /// Approximate size of the records.
     fn bytes(changes: &Self::Changes) -> usize;
 
     /// Adds the changes to a batch.
@@ -84,9 +84,9 @@ pub struct GroupStore {
     current: Arc<StateStore>,
     /// The write in progress.
     write: Option<StateWrite>,
-    /// When to pass it to the writer's thread; `None`: that is done.
+    /// When to pass the write to the writer's thread; `None`: it has been passed.
     begin_at: Option<Instant>,
-    /// An attempt of it has failed.
+    /// An attempt at the write has failed.
     stalled: bool,
     /// The last attempt failed because the disk was full.
     full: bool,
@@ -105,7 +105,7 @@ impl GroupStore {
         self.write.clone()
     }
 
-    /// Passes on a write that waits. Returns whether one has found the disk full since the last call.
+    /// Passes a waiting write to the writer. Returns whether a write has found the disk full since the last call.
     pub fn hand_over(&mut self, writer: &StateWriter) -> bool {
         if let Some(write) = &self.write
             && self.begin_at.take_if(|at| *at <= Instant::now()).is_some()
@@ -184,18 +184,18 @@ pub fn remove(store: Arc<StateStore>) {
             std::thread::sleep(Duration::from_millis(50));
         }
         if let Err(error) = std::fs::remove_dir_all(&dir) {
-            tracing::warn!(dir = %dir.display(), %error, "an old state could not be removed");
+            tracing::warn!(dir = %dir.display(), %error, "cannot remove an old state");
         }
     };
     let thread = std::thread::Builder::new().name("remover".into()).spawn(wait_and_remove);
     if let Err(error) = thread {
-        tracing::warn!(%error, "an old state is left for the next start to remove");
+        tracing::warn!(%error, "cannot remove an old state; will retry at the next start");
     }
 }
 
-/// Adds in which order jobs or tasks ended.
+/// Adds the order in which jobs or tasks ended.
 fn put_order(batch: &mut StateBatch<'_>, kind: EndedKind, ended: &[(u64, u64, Bytes)], index: u64) {
-    // Empty records are of those that run again.
+    // Empty records belong to jobs or tasks that are rerun.
     let ends: Vec<(u64, u64)> =
         ended.iter().filter(|end| !end.2.is_empty()).map(|&(seq, time, _)| (time, seq)).collect();
     for same in ends.chunk_by(|a, b| a.0 == b.0) {

@@ -4,8 +4,8 @@ use crate::directory::Directory;
 use moso_queue::{ClassId, Machine, ReadyIndex};
 use std::sync::Arc;
 
-/// Wakes one lease request that waits for the queue of this class. Other nodes hear of the work unless a request waits here that
-/// can take all of it.
+/// Wakes one lease request that waits for the queue of this class. Other nodes hear of the work unless a request waits
+/// here that can take all of it.
 pub(super) fn wake_waiting(
     machine: &Machine,
     shard: u16,

@@ -1,5 +1,5 @@
-//! Runs ended jobs again. The leader reads them in the archive and proposes them as a command. If others did the same
-//! in the meantime, the command changes nothing, and the caller repeats the call.
+//! Reruns ended jobs. The leader reads them from the archive and proposes them as a command. If another rerun came in
+//! between, the command changes nothing, and the caller repeats the call.
 
 use super::{on_disk, on_reactor, store_of};
 use crate::model::clock::day_of;
@@ -18,11 +18,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Which ended jobs of a task run again.
+/// Selects the ended jobs of a task to rerun.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct AgainCall {
     pub task: u64,
-    /// Only these; empty: all.
+    /// Only these jobs; empty: all.
     pub jobs: BTreeSet<u64>,
     /// Only those in these states; empty: all.
     pub states: Vec<JobState>,
@@ -40,15 +40,15 @@ pub struct AgainCall {
 /// What one step has done.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct AgainReply {
-    /// Jobs that run again, or would.
+    /// Jobs that are rerun, or would be in a dry run.
     pub jobs: Vec<u64>,
-    /// Jobs that do not, because others on which they depend have failed.
+    /// Jobs that are not rerun, because jobs on which they depend have failed.
     pub blocked: Vec<u64>,
     /// Jobs whose bodies are no longer kept.
     pub gone: BTreeSet<u64>,
-    /// Time of the step, Unix ms. Jobs that end later are not meant by this call.
+    /// Time of the step, Unix ms. This call does not cover jobs that end later.
     pub now_ms: u64,
-    /// Where to go on; `None`: all was done.
+    /// Position at which to continue; `None`: the task is done.
     pub next: Option<u32>,
 }
 
@@ -62,7 +62,7 @@ impl AgainCall {
     }
 }
 
-/// What the shard's table says about a task.
+/// The part of a task that is in the shard's memory.
 struct Live {
     round: u64,
     now_ms: u64,
@@ -90,7 +90,7 @@ fn past(store: &StateStore, live: Live, call: &AgainCall, whole: impl Fn(u64) ->
     for (seq, record) in records.map_err(Error::into_fault)? {
         jobs.insert((seq - first) as u32, EndedJob::decode(seq, record).map_err(damaged)?);
     }
-    // If the archive has lost a day of the task, nobody knows which array jobs had a record.
+    // If the archive has dropped a day of the task, it is unknown which array jobs had a record.
     let all = if whole(task.task.created_ms) { step } else { 0..0 };
     let known: BTreeSet<u32> = jobs.keys().copied().collect();
     let unmade = all.filter(|at| !known.contains(at) && !live.jobs.contains(&(first + u64::from(*at))));
@@ -148,7 +148,7 @@ fn plan(store: &StateStore, live: Live, call: AgainCall, kept: u64) -> Result<(A
         }
         reply.jobs.truncate(count);
         if let Some(&next) = chosen.jobs.get(count) {
-            // The rest of a task whose jobs may depend on each other is chosen anew.
+            // In a task whose jobs may depend on each other, the next step selects from the start again.
             reply.next = Some(if task.array { next } else { 0 });
             if !task.array {
                 (reply.blocked, reply.gone) = Default::default();

@@ -1,4 +1,4 @@
-//! Which tasks have ended, for those that wait for them.
+//! Reports which tasks have ended, for the tasks that wait for them.
 
 use super::{damaged, on_disk, store_of, written};
 use crate::directory::request::{JobRequest, Request};
@@ -15,13 +15,13 @@ use tokio::sync::oneshot;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Ended {
-    /// [`moso_queue::Machine::rounds`]. As long as it is the same, none of these tasks lives again.
+    /// [`moso_queue::Machine::rounds`]. While it is unchanged, none of these tasks has been rerun.
     pub rounds: u64,
-    /// `None`: the archive has forgotten how. One that has reached its goal counts as done.
+    /// Final states; `None`: the task has left the archive. A task that has reached its goal counts as done.
     pub tasks: BTreeMap<u64, Option<TaskState>>,
 }
 
-/// Live tasks are looked up in memory, without a round of the quorum or a write of the state: this is asked again and again.
+/// Live tasks are looked up in memory, without a quorum read or a write of the state, because this query is polled.
 pub async fn run(local: &LocalShards, shard: u16, tasks: Vec<u64>) -> Result<Ended, Fault> {
     let (reply, answer) = oneshot::channel();
     local.request(shard, Request::Own(JobRequest::Gone { tasks, reply }))?;
@@ -33,7 +33,7 @@ pub async fn run(local: &LocalShards, shard: u16, tasks: Vec<u64>) -> Result<End
     let (store, today) = (store_of(local, shard)?, day_of(local.directory.clock.wall_ms()));
     on_disk(move || {
         let state = |seq| {
-            // A day more, because the shard's clock may be ahead.
+            // Search one more day, because the shard's clock may be ahead.
             let found = store.ended(EndedKind::Task, seq, 0..=today.saturating_add(1)).map_err(Error::into_fault)?;
             let ended = found.map(|(_, bytes)| EndedTask::decode(seq, bytes).map_err(damaged)).transpose()?;
             let state = |task: &Task| if task.has_succeeded() { TaskState::Done } else { task.state() };

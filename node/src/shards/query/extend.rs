@@ -1,4 +1,4 @@
-//! Adds jobs to a task. If it has ended, the leader reads it in the archive, as it does to run jobs again.
+//! Adds jobs to a task. If the task has ended, the leader reads it from the archive, as for a rerun.
 
 use super::{damaged, not_found, on_disk, on_reactor, store_of};
 use crate::model::error::Error;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// By what to count.
+/// The fields to group by.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct By {
     pub queue: bool,
@@ -14,10 +14,10 @@ pub struct By {
     pub owner: bool,
 }
 
-/// Queue, share and owner. Those by which nobody asked to count are 0 or empty.
+/// Queue, share and owner. Fields that are not grouped by are 0 or empty.
 pub type Group = (u32, u32, Arc<str>);
 
-/// Jobs of a group that wait, are ready and run, and the cores of those that run.
+/// A group's waiting, ready and running jobs, and the cores of the running ones.
 pub type Counts = [u64; 4];
 
 pub(super) fn count(machine: &Machine, filter: &Filter, by: By) -> Vec<(Group, Counts)> {

@@ -1,4 +1,4 @@
-//! The newest jobs or tasks of a shard, for people who look at lists: live ones first, then those that ended last.
+//! The newest jobs or tasks of a shard, for display: live ones first, then those that ended last.
 
 use super::{
     ARCHIVE_STEP, Archive, Filter, Page, STEP_BYTES, STEP_JOBS, STEP_VIEWS, ShardQuery, live_jobs, on_disk, on_reactor,
@@ -9,7 +9,7 @@ use moso_queue::meta::MetaView;
 use moso_queue::{Fault, Machine};
 use prost::Message as _;
 
-/// Archive records examined for one answer, which takes about 50 ms. Older ones are not found.
+/// Maximum archive records examined for one reply, which takes about 50 ms. Older ones are not found.
 const LOOK_BACK: usize = 5 * ARCHIVE_STEP;
 
 impl ShardQuery<'_> {

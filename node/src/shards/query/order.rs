@@ -11,14 +11,14 @@ use moso_queue::task::EndedTask;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-/// A time, and how many of those that ended then were read. It means the same at every replica.
+/// A cursor: a time, and how many records with that end time were read. It is valid at every replica.
 pub type Place = (u64, u32);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Ends {
     /// Encoded views.
     pub items: Vec<Vec<u8>>,
-    /// Where to go on.
+    /// Where to continue.
     pub next: Place,
 }
 
@@ -51,7 +51,7 @@ impl ShardQuery<'_> {
 }
 
 impl Archive {
-    /// The view of what ended at this time. `None`: it ran again.
+    /// The view of the job or task that ended at this time. `None`: it has been rerun since.
     fn end(&self, kind: EndedKind, time_ms: u64, seq: u64) -> Result<Option<Vec<u8>>, Fault> {
         let day = crate::model::clock::day_of(time_ms);
         let found = self.store.ended(kind, seq, day..=day).map_err(error::Error::into_fault)?;

@@ -22,7 +22,7 @@ pub struct Right {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RightfulTargets {
     pub targets: Targets,
-    /// How many of them belong to other users.
+    /// Number of targets that belong to other users.
     pub foreign: u64,
     /// How many were left out because the caller may not act on them.
     pub forbidden: u64,

@@ -9,7 +9,7 @@ use moso_queue::{ClassKey, Machine};
 pub struct Asked<'a> {
     pub class: &'a ClassKey,
     pub id: u64,
-    /// 1, or the jobs of an array without a record.
+    /// Number of jobs: 1, or that of an array's jobs without a record.
     pub jobs: u32,
 }
 

@@ -28,7 +28,7 @@ use moso_shard::{ConfState, Position};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Bytes of a chunk. A few of them saturate a connection, and none delays Raft's messages on it for long.
+/// Maximum bytes of a chunk. A few of them saturate a connection, and none delays Raft's messages on it for long.
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// Maximum snapshots that a node sends, and that it receives, at a time.
 pub const COPIES_MAX: usize = 2;

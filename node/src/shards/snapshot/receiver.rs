@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 
 /// A snapshot that received nothing for this long may be replaced by another.
 const IDLE: Duration = Duration::from_secs(10);
-/// Free bytes that a snapshot must leave on the disk.
+/// Minimum free bytes that a snapshot must leave on the disk.
 const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// A snapshot being received.
@@ -35,7 +35,7 @@ struct Incoming {
     part: PathBuf,
     files: Vec<Part>,
     touched: Instant,
-    /// It was passed to the reactor.
+    /// The snapshot was passed to the reactor.
     prepared: bool,
 }
 
@@ -43,7 +43,7 @@ impl Incoming {
     /// Bytes received of each file.
     fn held(&self) -> Vec<u64> {
         match self.prepared {
-            // The sender repeats its offer if the answer to `done` was lost.
+            // The sender repeats its offer if the reply to `done` was lost.
             true => self.offer.files.iter().map(|(_, bytes)| *bytes).collect(),
             false => self.files.iter().map(|part| part.held).collect(),
         }
@@ -79,7 +79,7 @@ impl Receiver {
             return Err(Fault::new(Code::NotLeader, reason));
         }
         if !offer.is_sound() {
-            return Err(Fault::new(Code::Invalid, "a copy with invalid names or sizes of files"));
+            return Err(Fault::new(Code::Invalid, "a snapshot with invalid file names or sizes"));
         }
         let mut all = self.incoming.lock();
         all.retain(|_, copy| copy.try_lock().is_none_or(|copy| copy.touched.elapsed() < IDLE || copy.prepared));
@@ -90,13 +90,13 @@ impl Receiver {
                 return Ok(copy.held());
             }
             if !copy.prepared && copy.touched.elapsed() < IDLE {
-                return Err(busy(format!("another copy of shard {shard} is arriving")));
+                return Err(busy(format!("another snapshot of shard {shard} is arriving")));
             }
         }
         let arriving =
             all.iter().filter(|(other, copy)| **other != shard && !copy.try_lock().is_some_and(|c| c.prepared));
         if arriving.count() >= COPIES_MAX {
-            return Err(busy("other copies arrive".into()));
+            return Err(busy("too many snapshots are being received".into()));
         }
         self.check_room(&offer)?;
         let copy = self.begin(shard, offer).map_err(Error::into_fault)?;
@@ -108,7 +108,8 @@ impl Receiver {
     fn check_room(&self, offer: &Offer) -> Result<(), Fault> {
         let free = crate::model::process::disk_free_bytes(&self.data);
         if free < offer.bytes().saturating_add(FREE_BYTES_MIN) {
-            let reason = format!("the disk has {free} bytes free, the copy has {}: make room", offer.bytes());
+            let reason =
+                format!("the disk has {free} bytes free, but the snapshot needs {}: free some space", offer.bytes());
             return Err(busy(reason));
         }
         Ok(())
@@ -131,7 +132,7 @@ impl Receiver {
     fn copy(&self, shard: u16, id: u128) -> Result<Arc<Mutex<Incoming>>, Fault> {
         let copy = self.incoming.lock().get(&shard).cloned();
         copy.filter(|copy| copy.lock().offer.id == id)
-            .ok_or_else(|| busy("no such copy is being received: offer it again".into()))
+            .ok_or_else(|| busy("no such snapshot is being received: offer it again".into()))
     }
 
     /// Appends a chunk to a file. It must start where the received bytes end.
@@ -152,7 +153,7 @@ impl Receiver {
         if bytes.len() as u64 > most - part.held {
             return Err(Fault::new(Code::Invalid, "more bytes of a file than were offered"));
         }
-        part.file.write_all_at(bytes, head.at).map_err(|error| Error::io("writing a copy", error).into_fault())?;
+        part.file.write_all_at(bytes, head.at).map_err(|error| Error::io("writing a snapshot", error).into_fault())?;
         part.held += bytes.len() as u64;
         Ok(())
     }
@@ -187,7 +188,7 @@ impl Receiver {
     }
 
     fn finish(&self, shard: u16, copy: &mut Incoming, checksums: &[u32]) -> Result<(), Error> {
-        let damaged = |reason: String| Error::Damaged { shard, what: "copy", at: copy.offer.index, reason };
+        let damaged = |reason: String| Error::Damaged { shard, what: "snapshot", at: copy.offer.index, reason };
         for (at, part) in copy.files.iter().enumerate() {
             let (name, bytes) = &copy.offer.files[at];
             if part.held != *bytes {
@@ -197,7 +198,7 @@ impl Receiver {
             if checksums.get(at) != Some(&crc) {
                 return Err(damaged(format!("{name} has a wrong checksum")));
             }
-            part.file.sync_all().map_err(|error| Error::io(format!("syncing {name} of a copy"), error))?;
+            part.file.sync_all().map_err(|error| Error::io(format!("syncing {name} of a snapshot"), error))?;
         }
         let whole = store::copy_dir(&self.data, shard, copy.offer.to, copy.offer.index);
         let _ = std::fs::remove_dir_all(&whole);
@@ -216,7 +217,7 @@ impl Receiver {
         let found = store.applied().map(|(applied, conf)| (applied.index, applied.term, conf));
         if found != Some((offer.index, offer.term, offer.conf_state())) {
             let reason = format!("it holds {found:?}, not what was offered");
-            return Err(Error::Damaged { shard, what: "copy", at: offer.index, reason });
+            return Err(Error::Damaged { shard, what: "snapshot", at: offer.index, reason });
         }
         let at = Position { index: offer.index, term: offer.term };
         open::load(shard, Arc::new(store), at)
@@ -229,7 +230,7 @@ impl Receiver {
         mailbox.task(Task::Prepared { shard, copy, taken });
         match answer.blocking_recv() {
             Ok(true) => Ok(()),
-            _ => Err(Error::Contract { shard, reason: "the replica has no use for the copy".into() }),
+            _ => Err(Error::Contract { shard, reason: "the replica does not need the snapshot".into() }),
         }
     }
 }
@@ -248,7 +249,7 @@ fn put_in_place(part: &Path, whole: &Path) -> Result<(), Error> {
             None => Ok(()),
         }
     };
-    put().map_err(|error| Error::io(format!("renaming a copy to {}", whole.display()), error))
+    put().map_err(|error| Error::io(format!("renaming a snapshot to {}", whole.display()), error))
 }
 
 fn checksum(path: &Path) -> Result<u32, Error> {

@@ -20,9 +20,9 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// Time limit for the answer to an offer or a chunk.
+/// Timeout for the reply to an offer or a chunk.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time limit for the answer after the last chunk: the follower reads every record and loads the machine.
+/// Timeout for the reply after the last chunk: the follower reads every record and loads the machine.
 const DONE_TIMEOUT: Duration = Duration::from_secs(900);
 /// Pause before a snapshot is offered again.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -77,7 +77,7 @@ impl Sender {
                 }
                 Err(error) => {
                     metrics::counter!("moso_snapshots_failed_total").increment(1);
-                    tracing::warn!(shard, peer, %error, "a copy of the state did not arrive");
+                    tracing::warn!(shard, peer, %error, "cannot send a snapshot");
                     CopyNews::Failed
                 }
             };
@@ -102,7 +102,7 @@ impl Sender {
             let _ = std::fs::remove_dir_all(&target);
             store.checkpoint(&target, &shared)
         });
-        let checkpoint = made.await.map_err(|_| gone("the copy's thread"))??;
+        let checkpoint = made.await.map_err(|_| gone("the snapshot's thread"))??;
         self.tell(shard, peer, CopyNews::Made(checkpoint.applied.index));
         let offer = Offer {
             id: rand::random(),
@@ -124,7 +124,7 @@ impl Sender {
                 (best, since) = (transfer.sent, Instant::now());
             }
             if since.elapsed() > STUCK || !is_passing(&error) {
-                return Err(Error::Read { what: "a copy's receiver", reason: error.to_string() });
+                return Err(Error::Read { what: "a snapshot's receiver", reason: error.to_string() });
             }
             tokio::time::sleep(PAUSE).await;
         }

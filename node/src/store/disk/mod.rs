@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
-/// How often a write is repeated once the reserve is gone: for a minute, in which leaderships move away and the
+/// Maximum retries of a write once the reserve is gone. They take a minute, in which leaderships move away and the
 /// operator may free space.
 const TRIES_MAX: u32 = 120;
 const TRY_EVERY: Duration = Duration::from_millis(500);
@@ -132,7 +132,7 @@ impl Disk {
         let free = process::disk_free_bytes(&self.folder);
         let (before, after) = (self.level(), self.limits.level(self.level(), free));
         let changed = self.level.compare_exchange(before as u8, after as u8, Ordering::Relaxed, Ordering::Relaxed);
-        // If a write found the disk full in the meantime, that counts.
+        // If a write found the disk full in the meantime, that takes precedence.
         if before == after || changed.is_err() {
             return;
         }
@@ -178,7 +178,7 @@ impl Disk {
         }
     }
 
-    /// RocksDB found no space. It keeps saying so for some seconds after space was freed.
+    /// Called when RocksDB found no space. RocksDB keeps reporting that for some seconds after space was freed.
     pub fn store_found_full(&self) {
         if process::disk_free_bytes(&self.folder) < self.limits.low {
             self.found_full();

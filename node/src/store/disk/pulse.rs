@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// After this time, ms, a write will not complete any more, and the process must end.
+/// A write that has hung for this long, ms, is not expected to complete, and the process must end.
 pub const HOPELESS_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

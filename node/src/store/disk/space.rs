@@ -1,4 +1,5 @@
-//! Levels of free space. A level is left at a higher threshold than it is entered, so that it does not keep changing.
+//! Levels of free space, with hysteresis: a level is left at a higher threshold than it is entered, so that it does not
+//! flap.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
@@ -30,8 +31,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The level that follows `before` with `free` bytes free. A full disk must have room for the reserve as well to
-    /// change.
+    /// The level that follows `before` with `free` bytes free. To leave `Full`, the disk must also have space for the
+    /// reserve.
     pub fn level(&self, before: Level, free: u64) -> Level {
         let enough = self.low + self.low / 8;
         match before {

@@ -1,5 +1,6 @@
-//! Writes past the page cache, which has less to do then. They have whole blocks of 4 KiB, as disks write them: with less, a disk
-//! would read a block, change it and write it back, and a power failure could take what was acknowledged before in that block.
+//! Direct I/O, which saves the work of the page cache. Writes consist of whole blocks of 4 KiB, as disks write them:
+//! for a smaller write, a disk would read a block, change it and write it back, and a power failure could destroy
+//! acknowledged data in that block.
 
 use super::space::Space;
 use crate::model::error::Result;
@@ -8,23 +9,23 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-/// Unit of such writes.
+/// Block size of direct writes.
 const BLOCK: usize = 4_096;
 /// A new file is filled with zeros in steps of this size, because a sync that makes a file longer costs more writes.
 const FILL_BYTES: u64 = 256 << 10;
-/// That is not worth writing everything twice if writes are larger than this on average.
+/// Filling writes everything twice, so it is done only while the average write is smaller than this.
 const FILL_BELOW: usize = 32 << 10;
-/// Limits the buffer.
+/// Maximum bytes of a direct write, to limit the buffer.
 pub const DIRECT_BYTES_MAX: usize = 4 << 20;
 
 /// The file to which the log is written.
 pub struct Direct {
-    /// `None`: the file system or the disk does not allow it.
+    /// `None`: the file system or the disk does not support direct I/O.
     file: Option<File>,
     /// Length of the file, and how long it usually becomes.
     filled: u64,
     segment_bytes: u64,
-    /// What stands in the block in which the next write begins.
+    /// The content so far of the block in which the next write begins.
     tail: Vec<u8>,
     /// Average size of recent writes.
     usual: usize,
@@ -32,7 +33,7 @@ pub struct Direct {
 }
 
 impl Direct {
-    /// `None`: nothing can be written this way.
+    /// An instance that makes no direct writes.
     pub fn none() -> Direct {
         Direct { file: None, filled: 0, usual: 0, segment_bytes: 0, tail: Vec::new(), buffer: Vec::new() }
     }
@@ -41,7 +42,7 @@ impl Direct {
     pub fn open(path: &Path, segment_bytes: u64) -> Direct {
         let mut direct = Direct { segment_bytes, ..Direct::none() };
         let file = OpenOptions::new().read(true).write(true).custom_flags(O_DIRECT).open(path);
-        // Some file systems open the file, but refuse this.
+        // Some file systems open the file, but refuse direct reads.
         let reads = |file: &File, buffer: &mut Vec<u8>| file.read_at(aligned(buffer, BLOCK), 0).is_ok();
         direct.file = file.ok().filter(|file| reads(file, &mut direct.buffer));
         direct.filled = direct.file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |file| file.len());
@@ -57,8 +58,8 @@ impl Direct {
         buffer.len()
     }
 
-    /// Writes the bytes from `from` on of a prepared buffer at `at`, after those of the last call. `false`: nothing can be written
-    /// this way.
+    /// Writes the bytes of a prepared buffer, starting at `from`, to the file at `at`, after those of the last call.
+    /// `false`: direct I/O is not possible.
     pub fn write(&mut self, space: &Space, buffer: &mut Vec<u8>, from: usize, at: u64) -> Result<bool> {
         let Some(file) = self.file.as_ref().filter(|_| !space.is_limited()) else { return Ok(false) };
         let (tail, bytes) = (self.tail.len(), buffer.len() - from);
@@ -87,7 +88,7 @@ impl Direct {
         written.map(|()| true)
     }
 
-    /// These bytes now end the file's data, at `end`, however they were written.
+    /// Records that these bytes now end the file's data, at `end`, whether they were written directly or not.
     pub fn wrote(&mut self, bytes: &[u8], end: u64) {
         let tail = end as usize % BLOCK;
         if bytes.len() >= tail {
@@ -98,7 +99,7 @@ impl Direct {
     }
 }
 
-/// The beginning of the buffer, from where its address is a multiple of a block.
+/// The first part of the buffer whose address is aligned to a block.
 fn aligned(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
     if buffer.len() < bytes + BLOCK {
         buffer.resize(bytes + BLOCK, 0);
@@ -107,7 +108,7 @@ fn aligned(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
     &mut buffer[skipped..skipped + bytes]
 }
 
-/// What a file of the log contains, without the zeros that fill it.
+/// The content of a log file, without its padding of zeros.
 #[cfg(test)]
 pub fn written(path: &Path) -> Vec<u8> {
     let mut bytes = std::fs::read(path).unwrap();

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! head    two copies, in different pages: magic 8 | number u64 | salt u64 | crc32c u32
-//! batch   marker u32 | length u32 | crc32c u32 of the items | crc32c u32 of the length | items | zeros up to a multiple of 16
+//! batch   marker u32 | length u32 | crc32c u32 of the items | crc32c u32 of the length | items
+//!         | zeros up to a multiple of 16
 //!
 //! items   kind u8 | shard u16 | …
 //!         1 hard state   term u64 | vote u64 | commit u64
@@ -104,7 +105,7 @@ impl Head {
         self.seal_from(at, batch, 0);
     }
 
-    /// The same for a batch that begins at `from` in a buffer.
+    /// Like [`Head::seal`], for a batch that begins at `from` in a buffer.
     pub fn seal_from(&self, at: u64, buffer: &mut Vec<u8>, from: usize) {
         let batch = &mut buffer[from..];
         let length = (batch.len() - BATCH_HEAD_BYTES) as u32;
@@ -195,7 +196,7 @@ impl Item<'_> {
         Ok(bytes)
     }
 
-    /// Takes off the first item. Returns it with its shard; `None`: these are not items.
+    /// Removes the first item. Returns it with its shard; `None`: the bytes are not a valid item.
     pub fn decode<'a>(rest: &mut &'a [u8]) -> Option<(u16, Item<'a>)> {
         fn bytes<'a>(rest: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
             let (taken, left) = rest.split_at_checked(count)?;

@@ -194,7 +194,7 @@ const WHAT_TO_DO: &str = "entries that this node acknowledged are lost, so it mu
 
 /// The older segments listed in the first batch of the newest one, with their ends.
 ///
-/// `None`: the batch contains something else than items.
+/// `None`: the batch contains something other than items.
 pub fn needed(newest: &Head, bytes: &[u8]) -> Option<BTreeMap<u64, u64>> {
     let items = newest.batch(bytes, HEAD_BYTES).map_or(&[][..], |(items, _)| items);
     let ends = decode(items)?.into_iter().filter_map(|(_, item)| match item {

@@ -28,7 +28,7 @@ use std::sync::Arc;
 /// With more files than this in use, of which less than half is needed, the oldest entries are copied to the newest
 /// segment. Otherwise idle shards would keep the files of all others.
 const SPARSE_SEGMENTS: u64 = 8;
-/// Copied with one batch, as a fraction of a segment.
+/// One batch moves at most a segment's size divided by this.
 const MOVED_PART: u64 = 4;
 
 /// The Raft log of all shards of a node.
@@ -82,7 +82,7 @@ impl Writer {
     }
 }
 
-/// Changes of the index after a batch is on disk.
+/// Changes to make to the index once a batch is on disk.
 enum Done<'a> {
     Drop(u16, u64),
     Push(u16, Place),
@@ -108,7 +108,7 @@ impl SegmentLog {
         Ok(SegmentLog { read_only: true, ..log })
     }
 
-    /// Sets who can free space when the disk is full.
+    /// Sets the hook that frees space when the disk is full.
     pub fn with_relief(self, relief: Arc<dyn Relief>) -> SegmentLog {
         SegmentLog { space: Space::new(relief), ..self }
     }
@@ -425,8 +425,7 @@ impl SegmentLog {
         self.index.lock().shards.get(&shard).map_or_else(LogState::none, |held| held.state())
     }
 
-    /// The entries from `low` to before `high`, which must exist. Returns at least one, and as many as have `bytes_max`
-    /// of payload.
+    /// Reads entries `low..high`, which must exist, up to `bytes_max` of payload but at least one.
     ///
     /// # Errors
     /// `Contract` if they do not exist; `Damaged`, `Read`.

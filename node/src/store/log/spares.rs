@@ -6,13 +6,13 @@ use std::sync::Arc;
 /// A file, and the number in its name.
 type Spare = (u32, Arc<File>);
 
-/// Always kept.
+/// Minimum number of files kept.
 const KEPT_MIN: usize = 4;
-/// Largest number of files kept: 1 GiB with segments of 16 MiB.
+/// Maximum number of files kept: 1 GiB with segments of 16 MiB.
 const KEPT_MAX: usize = 64;
 /// The number of files to keep is adjusted each time this many segments have begun.
 const LOOK_SEGMENTS: u32 = 64;
-/// Files deleted at a time.
+/// Maximum files deleted at a time.
 const REMOVED_MAX: usize = 2;
 
 /// The unused files. The log's size varies by several hundred MiB as shards flush, so recently needed files are kept:

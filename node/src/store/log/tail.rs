@@ -11,12 +11,13 @@ const BLOCK: usize = 512;
 /// Polynomial of CRC-32C, with reversed bits.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// Whether the batch at `at` would be valid if one bit were different. By chance this is so for one in 2³² / bits of
-/// the batch. Then the node refuses to start, which is safe.
+/// Whether the batch at `at` would be valid if one bit were different. For an incomplete batch of n bits, this is true
+/// by chance with probability n / 2³². Then the node refuses to start, which is safe.
 pub fn is_one_bit_off(head: &Head, file: &[u8], at: u64) -> bool {
     let from = at as usize;
     let Some(bytes) = file.get(from..).filter(|bytes| bytes.len() >= BATCH_HEAD_BYTES) else { return false };
-    let mut batch_head: [u8; BATCH_HEAD_BYTES] = bytes[..BATCH_HEAD_BYTES].try_into().expect("as many were cut");
+    let mut batch_head: [u8; BATCH_HEAD_BYTES] =
+        bytes[..BATCH_HEAD_BYTES].try_into().expect("the slice has this length");
     for bit in 0..8 * BATCH_HEAD_BYTES {
         batch_head[bit / 8] ^= 1 << (bit % 8);
         if let Some((items, crc)) = items(head, &batch_head, bytes, at)

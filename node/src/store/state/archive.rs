@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rocksdb::{ReadOptions, WriteBatch};
 use std::ops::{Range, RangeInclusive};
 
-/// Bodies deleted at once. Commits wait meanwhile.
+/// Maximum bodies deleted at once. Commits wait meanwhile.
 const DROPPED_AT_ONCE: usize = 1_000;
 
 /// Day, number and record of an ended job or task.
@@ -70,8 +70,8 @@ impl StateStore {
         Ok(found)
     }
 
-    /// Deletes bodies that were kept of jobs and arrays: of those that ended before `day`, and the oldest of the others
-    /// if there are more than `most`.
+    /// Deletes kept bodies of jobs and arrays that ended before `day`, and the oldest of the rest if there are more
+    /// than `most`.
     ///
     /// # Errors
     /// `NoSpace`: try again; `Fatal`.

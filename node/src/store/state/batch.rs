@@ -6,7 +6,8 @@ use rocksdb::{AsColumnFamilyRef, ColumnFamily, WriteBatch};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// So many consecutive records are deleted as one range. Fewer are not worth it, because ranges slow down reads.
+/// Minimum number of consecutive records that are deleted as one range. Fewer are not worth it, because ranges slow
+/// down reads.
 const RANGE_MIN: u64 = 32;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -104,7 +105,7 @@ impl StateBatch<'_> {
         self.put_ended(day, EndedKind::Task, seq, bytes);
     }
 
-    /// An empty record deletes the one that is there: the job or task runs again.
+    /// Stores an ended job or task. An empty record deletes the stored one, for a rerun.
     pub(super) fn put_ended(&mut self, day: u16, kind: EndedKind, seq: u64, bytes: &[u8]) {
         let key = keys::ended_key(day, kind, seq);
         if bytes.is_empty() {

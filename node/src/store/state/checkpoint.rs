@@ -1,4 +1,5 @@
-//! Copies of a replica's state. They are made with hard links, sent to another node, and verified there.
+//! Checkpoints: snapshots of a replica's state. They are made with hard links, sent to another node, and verified
+//! there.
 
 use super::{ARCH, Applied, BODY, HIST, HOT, StateStore};
 use crate::model::error::{Error, Result};
@@ -7,7 +8,7 @@ use raft::eraftpb::ConfState;
 use rocksdb::checkpoint::Checkpoint as RocksCheckpoint;
 use std::path::{Path, PathBuf};
 
-/// A copy of a state in its own folder. Its files never change.
+/// A snapshot of a state in its own folder. Its files never change.
 #[derive(Debug)]
 pub struct Checkpoint {
     pub dir: PathBuf,
@@ -36,7 +37,7 @@ impl StateStore {
         Ok(Checkpoint { dir: dir.to_owned(), applied, members, files: files(dir)? })
     }
 
-    /// Opens a copy for reading, without changing its files.
+    /// Opens a snapshot for reading, without changing its files.
     ///
     /// # Errors
     /// The same as [`StateStore::open`]; `Contract` if nothing was ever committed.
@@ -44,7 +45,7 @@ impl StateStore {
         let store = StateStore::open_read_only(dir, shard, shared)?;
         match store.applied() {
             Some(_) => Ok(store),
-            None => Err(Error::contract(shard, "a copy of a state to which nothing was ever committed")),
+            None => Err(Error::contract(shard, "a snapshot of a state to which nothing was ever committed")),
         }
     }
 

@@ -1,11 +1,12 @@
-//! Packs: rows of the archive with the records of several jobs or tasks, because a row costs RocksDB far more than its bytes.
+//! Packs: rows of the archive with the records of several jobs or tasks, because a row costs RocksDB far more than its
+//! bytes.
 //!
 //! ```text
 //! pack    { seq u64 | length u32 | record }+      in ascending order; the key has the last number
 //! ```
 //!
-//! A pack skips only numbers of the other kind, so no later row falls inside it. A record is therefore in the first row at or
-//! after its own key.
+//! A pack skips only numbers of the other kind, so no later row falls inside it. A record is therefore in the first row
+//! at or after its own key.
 
 use super::{ARCH, StateBatch, StateStore};
 use crate::model::clock::day_of;

@@ -38,7 +38,7 @@ pub(super) fn copy_files(from: &Path, to: &Path) {
     }
 }
 
-/// What a walk over the records of a kind meets.
+/// The records that a walk over one kind visits.
 fn met<K>(walk: impl FnOnce(&mut dyn FnMut(K, &[u8]) -> Result<(), Error>) -> Result<(), Error>) -> Vec<(K, Vec<u8>)> {
     let mut found = Vec::new();
     let mut add = |key, bytes: &[u8]| {

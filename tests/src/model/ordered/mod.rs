@@ -1,4 +1,4 @@
-//! What loom checks: the wait rooms, which rely on fences.
+//! What loom checks: the wait queues, which rely on fences.
 
 #[path = "../arc_swap.rs"]
 mod arc_swap;

@@ -1,4 +1,4 @@
-//! What shuttle checks: the ready index and the wait rooms.
+//! What shuttle checks: the ready index and the wait queues.
 
 #[path = "../arc_swap.rs"]
 mod arc_swap;

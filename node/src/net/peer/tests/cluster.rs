@@ -13,7 +13,7 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 
 pub(super) const CLUSTER: &str = "grid";
 
-/// A call whose answer has its kind as status, and its body reversed.
+/// A call whose reply has its kind as status, and its body reversed.
 pub(super) const REVERSE: u8 = 0;
 /// A call that is never answered.
 pub(super) const HANG: u8 = 9;
@@ -132,7 +132,7 @@ pub(super) fn connected(node: &TestNode, to: u32) -> bool {
     node.peers.links.load()[&to].is_connected()
 }
 
-/// Waits for a condition, until the test runner's time-out.
+/// Waits for a condition, until the test runner's timeout.
 pub(super) async fn until(condition: impl Fn() -> bool) {
     while !condition() {
         tokio::time::sleep(Duration::from_millis(2)).await;

@@ -1,4 +1,4 @@
-//! Runs jobs again that ended without success, task by task.
+//! Reruns jobs that ended without success, task by task.
 
 use super::tally::{ENDED, Tally};
 use super::{Act, EMPTY, JobsApi, PAGE_MAX, decode_all, selected};
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// States of jobs that ended without success.
 const FAILED: [JobState; 3] = [JobState::Failed, JobState::Cancelled, JobState::Closed];
-/// How often a step is repeated if other jobs of its shard run again at the same time, and after what pause.
+/// Maximum attempts of a step if other reruns in its shard interfere, and the pause between them.
 const TRIES: usize = 100;
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -57,7 +57,7 @@ impl JobsApi {
         let mut done = Done::default();
         if error.is_none() && from_ms == 0 && to_ms == 0 {
             self.again_live(&selector, &act, &mut done).await?;
-            // Those that have ended come next.
+            // Jobs that have ended are handled next.
             done.tally.refused.remove(ENDED);
         }
         let mut ended_ms = from_ms..if to_ms == 0 { u64::MAX } else { to_ms };
@@ -104,7 +104,8 @@ impl JobsApi {
         Ok(())
     }
 
-    /// Gives more attempts to jobs that have not ended. With 0, makes those ready that wait for their next one.
+    /// Gives more attempts to jobs that have not ended. With 0, jobs that wait for their next attempt become ready at
+    /// once.
     async fn again_live(&self, selector: &v1::Selector, act: &Act, done: &mut Done) -> Result<(), Fault> {
         let defined = JobState::Defined.name().to_owned();
         if act.action != Action::Retry(0) {
@@ -156,7 +157,8 @@ impl JobsApi {
         Ok(tasks.into_values().collect())
     }
 
-    /// Asks a shard to change what has ended, again if others have done so since it looked.
+    /// Asks a shard to change ended jobs or tasks. Retries if another such change came between its read and its
+    /// command.
     pub(super) async fn revive(&self, shard: u16, call: &QueryCall) -> Result<Bytes, Fault> {
         for _ in 0..TRIES {
             match self.router.query(shard, call).await {
@@ -194,7 +196,7 @@ impl JobsApi {
             let changed = jobs.len() as u64;
             let room = (PAGE_MAX as usize).saturating_sub(again.len());
             again.extend(jobs.iter().take(room).map(|&seq| ShardId(shard).id(seq)));
-            // What ends from now on was started by this call, or is another matter.
+            // Jobs that end from now on were rerun by this call, or are unrelated to it.
             call.ended_ms.end = call.ended_ms.end.min(now_ms + 1);
             tally.changed += changed;
             tally.matched += changed + (blocked.len() + gone.len()) as u64;

@@ -1,4 +1,4 @@
-//! Lists what has ended, for programs that follow it.
+//! Lists ended jobs and tasks in order, for programs that follow them.
 
 use super::{JobsApi, PAGE_MAX, decode_all, hide};
 use crate::model::calls::unpack;
@@ -9,11 +9,11 @@ use moso_proto::{Code, level, v1};
 use moso_queue::Fault;
 use moso_queue::rights::Principal;
 
-/// Default number on a page, and how many a shard returns at least.
+/// Default page size, which is also the minimum requested from a shard.
 const PAGE: u32 = 1_000;
 const SHARD_PAGE_MIN: usize = 10;
 
-/// The place in each shard: a time, and how many that ended then were read.
+/// Parses the position in each shard: a time, and how many records with that end time were read.
 fn read_cursor(cursor: &str, shards: usize) -> Option<Vec<(u64, u32)>> {
     let place = |text: &str| text.split_once('.').and_then(|(ms, read)| Some((ms.parse().ok()?, read.parse().ok()?)));
     let places: Option<Vec<_>> = cursor.split(',').map(place).collect();
@@ -43,7 +43,7 @@ impl JobsApi {
                     items.extend(ends.items);
                     (*place, answered) = (ends.next, Ok(()));
                 }
-                // Its ends follow once it has a leader.
+                // The shard's records follow in a later page, once it has a leader.
                 Err(fault) if answered.is_err() => answered = Err(fault),
                 Err(_) => {}
             }

@@ -41,7 +41,7 @@ impl JobsApi {
         }
         let body_max = meta.setting(&setting::BODY_BYTES_MAX) as usize;
         if body.len() > body_max {
-            return Err(invalid(format!("the body has {} bytes, it may have {body_max}", body.len())));
+            return Err(invalid(format!("the body has {} bytes, the maximum is {body_max}", body.len())));
         }
         let queue = meta.queue(&view.queue).ok_or_else(|| unknown(kind::QUEUE, &view.queue))?;
         self.takes_jobs(&meta, queue, &view.owner)?;

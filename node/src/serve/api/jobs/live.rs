@@ -11,9 +11,9 @@ use moso_queue::Fault;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Shards asked at the same time.
+/// Maximum shards queried concurrently.
 const SHARDS: usize = 8;
-/// Rows in a reply.
+/// Maximum rows in a reply.
 const ROWS_MAX: usize = 10_000;
 
 impl JobsApi {

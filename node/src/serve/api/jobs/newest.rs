@@ -10,7 +10,7 @@ use moso_proto::v1;
 use moso_queue::Fault;
 use std::cmp::Reverse;
 
-/// Shards asked at the same time.
+/// Maximum shards queried concurrently.
 const SHARDS: usize = 8;
 
 pub async fn list(router: &Router, scope: Scope, of: Of, limit: usize) -> Result<(Vec<Vec<u8>>, String), Fault> {

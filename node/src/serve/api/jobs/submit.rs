@@ -25,7 +25,7 @@ impl JobsApi {
     /// Admits a submission and reserves memory for it, because it must wait here while its shard has no leader.
     pub(super) fn admit(&self, bytes: usize) -> Result<(OwnedSemaphorePermit, Held), Fault> {
         let admitted = self.gate.submission().and_then(|place| {
-            // As received, and as a command.
+            // The submission is in memory twice: as received, and as a command.
             let held = self.gate.hold(2 * bytes, share::SUBMISSIONS)?;
             Ok((place, held))
         });
@@ -51,7 +51,7 @@ impl JobsApi {
         if is_pool(&spec.queue) {
             Box::pin(self.router.make_pool(&spec.queue)).await?;
         }
-        // Not a guard: a thread has only a few fast ones, and many submissions wait at once.
+        // Not an `ArcSwap` guard: a thread has only a few fast ones, and many submissions wait at once.
         let known = self.router.directory.meta.load_full();
         let named = [&spec.share, known.share_of(&spec.owner, &spec.group, &spec.label)];
         let share_name = named.into_iter().find(|share| !share.is_empty()).unwrap_or(SHARE_UNDEFINED);
@@ -92,7 +92,7 @@ impl JobsApi {
         }
     }
 
-    /// Refuses jobs that use a limit which nobody has set.
+    /// Refuses jobs that use an undefined limit.
     async fn know_limits(&self, request: &v1::SubmitRequest) -> Result<(), Fault> {
         let needs = request.task.iter().flat_map(|task| &task.needs);
         let needs = needs.chain(request.jobs.iter().flat_map(|job| &job.needs));

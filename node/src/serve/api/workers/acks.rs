@@ -1,4 +1,5 @@
-//! Acknowledgements of results that wait for the worker's next jobs, because a frame costs both sides more than its content.
+//! Delays acknowledgements of results until the worker's next jobs are sent, because a frame costs both sides more than
+//! its content.
 
 use crate::serve::api::frames::merge;
 use moso_proto::v1;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::{Instant, sleep_until};
 
-/// Longest wait, for a lease whose shard does not answer.
+/// Maximum delay, in case the lease's shard does not reply.
 const HOLD_MAX: Duration = Duration::from_millis(20);
 
 /// Exists while a lease request is being served, but not while it waits for work.
@@ -15,7 +16,7 @@ pub type Serving = oneshot::Sender<()>;
 pub struct HeldAcks {
     acks: Option<v1::ResultAck>,
     serving: Option<oneshot::Receiver<()>>,
-    /// When what is held must leave.
+    /// When the delayed acknowledgements must be sent.
     until: Instant,
 }
 
@@ -24,14 +25,14 @@ impl HeldAcks {
         HeldAcks { acks: None, serving: None, until: Instant::now() }
     }
 
-    /// Holds acknowledgements until the result is dropped.
+    /// Delays acknowledgements until the returned guard is dropped.
     pub fn begin(&mut self) -> Serving {
         let (serving, ended) = oneshot::channel();
         self.serving = Some(ended);
         serving
     }
 
-    /// Completes when what is held must leave.
+    /// Completes when the delayed acknowledgements must be sent.
     pub async fn due(&mut self) {
         let (Some(_), Some(ended)) = (&self.acks, &mut self.serving) else { return std::future::pending().await };
         tokio::select! {
@@ -42,7 +43,8 @@ impl HeldAcks {
         self.serving = None;
     }
 
-    /// Adds what was held to a frame, and returns it unless it can wait. `more`: the session goes on.
+    /// Adds the delayed acknowledgements to a frame, and returns the frame unless it can wait. `more`: the session
+    /// continues.
     pub fn pass(&mut self, mut frame: v1::NodeFrame, more: bool) -> Option<v1::NodeFrame> {
         let held = self.acks.is_some();
         let newer = std::mem::replace(&mut frame.results, self.acks.take());

@@ -1,4 +1,5 @@
-//! The lease requests of a session. The session's own task runs them, because a task for each would cost more than the lease.
+//! The lease requests of a session. The session's own task runs them, because a task for each would cost more than the
+//! lease.
 
 use super::Session;
 use super::acks::Serving;
@@ -21,16 +22,17 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, oneshot};
 
-/// Lease requests of a session that have not ended. One of them is active, and those that it replaced are ending.
+/// Maximum lease requests of a session that have not ended. One of them is active, and those that it replaced are
+/// ending.
 const LEASINGS_MAX: usize = 64;
-/// Longest wait of a lease request.
+/// Maximum wait of a lease request.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Queues in one lease request.
+/// Maximum queues in one lease request.
 const QUEUES_MAX: usize = 1_000;
 /// A request that repeats the last one is checked again after this time, ms. That also renews the worker's offer.
 const CHECKED_MS: u64 = 1_000;
 
-/// The reply to a lease request, with the leases apart.
+/// The reply to a lease request, and separately its leases.
 type Answer = (v1::LeaseReply, Leases);
 
 /// What the requests of a session share.
@@ -46,17 +48,17 @@ impl Default for Requests {
     }
 }
 
-/// Most workers ask for the same again and again.
+/// The last request that was checked. Most workers repeat the same request.
 struct Checked {
-    /// Without its number.
+    /// The request, without its number.
     request: v1::LeaseRequest,
     ask: Ask,
-    /// Of the cluster's objects.
+    /// Version of the cluster's objects at the check.
     version: u64,
     at_ms: u64,
 }
 
-/// The request whose answer the worker waits for.
+/// The request whose reply the worker waits for.
 pub struct Leasing {
     /// The request stops waiting for work when the sender is dropped.
     active: Option<(BoxFuture<'static, Answer>, oneshot::Sender<()>)>,
@@ -99,7 +101,8 @@ impl Leasing {
         }
     }
 
-    /// Lets the request go on while the session waits for something else. It may have been woken for work that others wait for.
+    /// Lets the request go on while the session waits for something else. It may have been woken for work that others
+    /// wait for.
     pub fn detach(&mut self) {
         self.active = self.active.take().map(|(future, wanted)| {
             let task = tokio::spawn(future);
@@ -115,7 +118,7 @@ impl Leasing {
         self.woken.set();
     }
 
-    /// Never ready without a request.
+    /// Polls the active request. Never ready without one.
     pub fn poll(&mut self) -> Poll<Answer> {
         let Some((future, _)) = &mut self.active else { return Poll::Pending };
         let answer = ready!(self.woken.poll(|context| future.as_mut().poll(context)));
@@ -142,7 +145,7 @@ impl Session {
         serving: Serving,
         mut replaced: oneshot::Receiver<()>,
     ) -> Result<Leased, Fault> {
-        // There is one: the session has checked that, and polls each request before it begins the next.
+        // A permit is free: the session has checked that, and polls each request before it begins the next.
         let _place = self.requests.places.try_acquire();
         let mut last = self.requests.last.lock().await;
         if replaced.try_recv() == Err(oneshot::error::TryRecvError::Closed) {

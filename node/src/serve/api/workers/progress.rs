@@ -1,4 +1,4 @@
-//! The frames of a session that a node works on.
+//! The frames of a session that the node is processing.
 
 use crate::model::limits::STREAM_WINDOW_BYTES;
 use crate::serve::gate::{Gate, Held, Reason, share};
@@ -8,16 +8,16 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use moso_proto::{MESSAGE_BYTES_MAX, v1};
 use moso_queue::Fault;
 
-/// Frames of a session that are processed at once. Beyond this, its stream is not read.
+/// Maximum frames of a session that are processed at once. Beyond this, its stream is not read.
 const FRAMES_MAX: usize = 64;
-/// Bytes of frames of a session that are processed at once. Beyond this, its stream is not read, so that a worker holds
-/// at most this much of the node's memory and one frame more.
+/// Maximum bytes of frames of a session that are processed at once. Beyond this, its stream is not read, so that a
+/// worker holds at most this much of the node's memory and one frame more.
 const FRAMES_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 
 /// A session's frames in progress.
 #[derive(Default)]
 pub struct InProgress {
-    /// Each returns its size in the frame, bytes.
+    /// Each future also returns the size of its part of the frame, bytes.
     pub parts: FuturesUnordered<BoxFuture<'static, (v1::NodeFrame, usize)>>,
     bytes: usize,
     /// Memory for `parts`, both as received and as commands.
@@ -46,8 +46,8 @@ impl InProgress {
             && self.bytes < FRAMES_BYTES
     }
 
-    /// Reserves memory for what arrives while the stream is not read. If there is none, the session ends, and the worker
-    /// reconnects.
+    /// Reserves memory for what arrives while the stream is not read. If there is none, the session ends, and the
+    /// worker reconnects.
     pub fn keep_window(&mut self, unread: bool, gate: &Gate) -> Result<(), Fault> {
         let bytes = if unread { STREAM_WINDOW_BYTES as usize } else { 0 };
         match self.window.set(&gate.memory, bytes, share::RUNNING) {

@@ -1,11 +1,12 @@
-//! A task that waits for several things polls all of them whenever one is ready. This spares those whose polls are costly.
+//! Avoids needless polls. A task that waits for several futures polls all of them whenever one is ready; this skips a
+//! costly future that has not woken the task.
 
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// Whether one of the things for which a task waits has woken it. Only that task may use this.
+/// Whether one particular future has woken its task. Only that task may use this.
 pub struct Woken {
     flag: Arc<Flag>,
     waker: Waker,
@@ -34,7 +35,7 @@ impl Woken {
         Woken { waker: flag.clone().into(), flag }
     }
 
-    /// Call this when there is something else to poll.
+    /// Forces the next poll. Call this when the future is replaced.
     pub fn set(&self) {
         self.flag.set.store(true, Ordering::Release);
     }
