@@ -1,53 +1,19 @@
 //! moso-bench: load, measurements, replays of traces and chaos against a moso cluster. It reaches the cluster only through
 //! `moso-client`, and checks by its own ledger and by the cluster's counts that every job ended exactly once.
 
-mod account;
 mod args;
-#[cfg(feature = "peers")]
-mod bare;
 mod chaos;
-mod check;
-mod choice;
-mod cluster;
-mod counter;
-mod failover;
-mod fault_kind;
-mod flow;
-mod growth;
-mod histogram;
-mod holder;
-mod http;
-mod latency;
-mod lease_check;
-mod ledger;
-mod lifecycle;
-mod load;
-mod mark;
-mod meter;
-mod monitor;
-mod outcome;
-mod overload;
-mod pace;
-mod pages;
-mod panda;
-mod peer;
-mod picture;
-mod plans;
-mod replay;
-mod report;
-mod run;
-mod running;
-mod scale;
-mod shares;
-mod soak;
-mod upkeep;
-mod worker;
+mod compare;
+mod harness;
+mod scenarios;
 
 use anyhow::{Context, Result};
 use args::{Cli, Command};
 use clap::Parser;
-use cluster::until_interrupted;
-use moso_bench::{swf, workload};
+use harness::cluster::until_interrupted;
+use scenarios::{
+    growth, latency, lifecycle, overload, pages, panda, plans, replay, running, scale, shares, soak, upkeep,
+};
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
 
@@ -87,9 +53,9 @@ async fn run(cli: &Cli) -> Result<bool> {
         Command::Shares(args) => shares::run(common, args).await,
         Command::Pages(args) => pages::run(args).await,
         Command::Panda(args) => panda::run(common, args).await,
-        Command::Peer(args) => peer::run(common, args).await,
-        Command::Compare(args) => until_interrupted(peer::compare(common, args)).await,
-        Command::BareNode(args) => peer::bare_node(args).await,
+        Command::Peer(args) => compare::peer(common, args).await,
+        Command::Compare(args) => until_interrupted(compare::run(common, args)).await,
+        Command::BareNode(args) => compare::bare_node(args).await,
         Command::Chaos(args) => until_interrupted(chaos::run(common, args)).await,
         Command::Growth(args) => until_interrupted(growth::run(common, args)).await,
         Command::Upkeep(args) => until_interrupted(upkeep::run(common, args)).await,

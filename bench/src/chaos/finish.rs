@@ -2,7 +2,7 @@
 
 use super::history::{History, SubmissionId, What};
 use super::site::Site;
-use crate::check::list;
+use crate::harness::check::list;
 use anyhow::{Context, Result};
 use moso_client::Client;
 use moso_client::v1::{JobView, TaskView};

@@ -3,13 +3,12 @@
 //! | module | contents |
 //! |---|---|
 //! | `tools`, `faults` | what each kind of fault needs, and how it is made |
-//! | `site`, `links`, `clock`, `disk` | the cluster, and the links, clocks and disk of its nodes |
+//! | `site`, `links`, `disk` | the cluster, and the links and disk of its nodes |
 //! | `load`, `submitter`, `worker` | its clients |
 //! | `history`, `checker` | what the clients did and were told, and whether it is consistent |
 //! | `gaps`, `report`, `finish` | the end of a run, and its report |
 
 mod checker;
-pub(crate) mod clock;
 mod disk;
 mod faults;
 mod finish;
@@ -20,12 +19,11 @@ mod load;
 mod report;
 mod site;
 mod submitter;
-pub(crate) mod tools;
+mod tools;
 mod worker;
 
-use crate::args::{Chaos, Common};
-use crate::fault_kind::FaultKind;
-use crate::report::write_json;
+use crate::args::{Chaos, Common, FaultKind};
+use crate::harness::report::write_json;
 use anyhow::{Context, Result};
 use history::History;
 use load::{Load, Phase};

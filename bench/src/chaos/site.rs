@@ -1,12 +1,11 @@
 //! The cluster under faults, with the links between its nodes, their clocks and a small disk.
 
-use super::clock::Clocks;
 use super::disk::SmallDisk;
 use super::history::{History, What};
 use super::links::Links;
 use super::tools::Tools;
-use crate::args::Chaos;
-use crate::fault_kind::FaultKind;
+use crate::args::{Chaos, FaultKind};
+use crate::harness::clock::Clocks;
 use anyhow::{Context, Result, anyhow};
 use moso_local::{LocalCluster, LocalOptions, Surroundings};
 use rand::Rng;

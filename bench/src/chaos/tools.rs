@@ -1,17 +1,11 @@
 //! The tools for faults that this machine has.
 
-use crate::fault_kind::FaultKind;
+use crate::args::FaultKind;
+use crate::harness::clock::faketime;
 use anyhow::{Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Path of libfaketime, if it is not where distributions install it.
-const FAKETIME_ENV: &str = "MOSO_FAKETIME";
-/// `*` stands for one folder.
-const FAKETIME_FOLDERS: [&str; 4] =
-    ["/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime"];
-/// The variant for programs with threads.
-const FAKETIME_LIBRARY: &str = "libfaketimeMT.so.1";
 const PTRACE_SCOPE: &str = "/proc/sys/kernel/yama/ptrace_scope";
 
 /// Whether each tool works, or why not.
@@ -78,24 +72,6 @@ fn may_trace() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     line.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok()).is_some_and(|bits| bits & (1 << 19) != 0)
-}
-
-pub(crate) fn faketime() -> Result<PathBuf, String> {
-    if let Some(named) = std::env::var_os(FAKETIME_ENV).map(PathBuf::from) {
-        let missing = || format!("{FAKETIME_ENV} names {}, which is not a file", named.display());
-        return if named.is_file() { Ok(named) } else { Err(missing()) };
-    }
-    let found = FAKETIME_FOLDERS.iter().flat_map(|folder| expand(folder)).map(|folder| folder.join(FAKETIME_LIBRARY));
-    found.into_iter().find(|path| path.is_file()).ok_or_else(|| {
-        format!("{FAKETIME_LIBRARY} is needed: install the package libfaketime, or set {FAKETIME_ENV} to its path")
-    })
-}
-
-/// Expands a path in which one component may be `*`.
-fn expand(folder: &str) -> Vec<PathBuf> {
-    let Some((before, after)) = folder.split_once("/*/") else { return vec![folder.into()] };
-    let entries = std::fs::read_dir(before).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path().join(after)).collect()
 }
 
 fn may_mount(scratch: &Path) -> Result<(), String> {

@@ -1,8 +1,8 @@
 //! An operator changes the cluster's members under load. These are not faults, but nothing may be lost by them either.
 
+use crate::args::FaultKind;
 use crate::chaos::site::Site;
-use crate::cluster::{set_drain, shard_table};
-use crate::fault_kind::FaultKind;
+use crate::harness::cluster::{set_drain, shard_table};
 use anyhow::Result;
 use moso_client::proto::object::kind;
 use moso_client::{Client, ClientOptions, Code, Error};

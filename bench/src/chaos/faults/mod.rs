@@ -6,7 +6,7 @@ mod sync;
 
 use super::links::LinkState;
 use super::site::Site;
-use crate::fault_kind::FaultKind;
+use crate::args::FaultKind;
 use anyhow::{Context, Result};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;

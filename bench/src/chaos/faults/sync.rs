@@ -1,7 +1,7 @@
 //! strace delays a node's disk syncs, or makes them fail.
 
+use crate::args::FaultKind;
 use crate::chaos::site::Site;
-use crate::fault_kind::FaultKind;
 use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

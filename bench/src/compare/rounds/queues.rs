@@ -1,0 +1,194 @@
+//! The load of `lifecycle` on moso and on other queues.
+
+use super::table::Tables;
+use super::{folder, limits};
+use crate::args::{Common, Compare};
+use crate::compare::servers::{Servers, bare, bare_alone, nats, postgres, rabbitmq, redis};
+use crate::harness::meter::Meter;
+use anyhow::{Context, Result, ensure};
+use moso_client::Client;
+use moso_local::{LocalCluster, LocalOptions};
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+const CPU: &str = "servers' CPU per job, µs";
+/// A new cluster has nothing left to do after this time.
+const SETTLED: Duration = Duration::from_secs(3);
+const IDLE: Duration = Duration::from_secs(10);
+
+enum Server {
+    Moso {
+        nodes: u32,
+        /// The node that `ops/optimise` builds.
+        optimised: bool,
+    },
+    /// With the options of `peer`.
+    Other(fn(&Path) -> Result<Servers>, &'static str),
+}
+
+type Row = (&'static str, Server);
+
+const MOSO: Row = ("moso, three nodes", Server::Moso { nodes: 3, optimised: false });
+const OPTIMISED: Row = ("moso, three nodes, optimised", Server::Moso { nodes: 3, optimised: true });
+const BARE: Row = ("a bare log, three nodes", Server::Other(bare, "--kind bare"));
+/// Rows that are no servers, but what all of them need.
+const STEPS: &str = "the messages and syncs alone, three nodes";
+const DISK: [(&str, usize); 2] = [("the disk alone, three copies", 3), ("the disk alone, one copy", 1)];
+/// Redis has its turn between those that are compared with it most closely.
+const ROWS: [Row; 10] = [
+    MOSO,
+    OPTIMISED,
+    ("Redis", Server::Other(redis, "--kind redis")),
+    ("moso, one node", Server::Moso { nodes: 1, optimised: false }),
+    ("moso, one node, optimised", Server::Moso { nodes: 1, optimised: true }),
+    BARE,
+    ("a bare log, one node", Server::Other(bare_alone, "--kind bare")),
+    ("NATS JetStream, three nodes", Server::Other(nats, "--kind nats --replicas 3")),
+    ("PostgreSQL", Server::Other(postgres, "--kind postgres")),
+    ("RabbitMQ, quorum queues", Server::Other(rabbitmq, "--kind rabbitmq")),
+];
+
+pub fn names() -> impl Iterator<Item = &'static str> {
+    ROWS.iter().map(|row| row.0).chain(DISK.map(|row| row.0)).chain([STEPS])
+}
+
+fn optimised_node() -> Result<PathBuf> {
+    Ok(std::env::current_exe()?.with_file_name("../optimised/moso-node"))
+}
+
+/// Those that are wanted. Optimised nodes are left out unless they were built.
+fn chosen<'a>(rows: &'a [Row], args: &Compare) -> impl Iterator<Item = &'a Row> {
+    let built = optimised_node().is_ok_and(|node| node.exists());
+    let runs = move |row: &&Row| built || !matches!(row.1, Server::Moso { optimised: true, .. });
+    rows.iter().filter(|row| args.wants(row.0)).filter(runs)
+}
+
+pub fn single(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()> {
+    let title = "one job per call";
+    peak(common, args, tables, title, (1, args.jobs))?;
+    tables.relate(title, "jobs/s", "NATS");
+    Ok(())
+}
+
+/// As many as the servers take, then half of what moso took.
+pub fn batches(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()> {
+    let Some(peak) = peak(common, args, tables, "batches of 100", (100, args.jobs * 8))? else { return Ok(()) };
+    let jobs = (peak * 2.5) as u32;
+    let load = format!("--batch 100 --jobs {jobs} --rate {}", peak / 200.0);
+    let mut add = |name, p50, p99| {
+        tables.add("half of moso's peak in batches", name, &[("submit p50, ms", p50), ("p99, ms", p99)])
+    };
+    for row in chosen(&[MOSO, OPTIMISED, BARE], args) {
+        let run = run(common, row, &load, jobs / 10)?;
+        add(row.0, run.number("/latency_ms/submit/p50")?, run.number("/latency_ms/submit/p99")?);
+    }
+    if args.wants(STEPS) {
+        let steps = limits::replicate(folder(common)?.path(), 100, peak / 200.0)?;
+        add(STEPS, steps.p50_ms, steps.p99_ms);
+    }
+    Ok(())
+}
+
+/// Returns the jobs/s of moso on three nodes.
+fn peak(
+    common: &Common,
+    args: &Compare,
+    tables: &mut Tables,
+    title: &str,
+    (batch, jobs): (u32, u32),
+) -> Result<Option<f64>> {
+    let mut moso = None;
+    for row in chosen(&ROWS, args) {
+        let run = run(common, row, &format!("--batch {batch} --jobs {jobs}"), (jobs / 10).min(20_000))?;
+        let rate = run.number("/jobs_per_s")?;
+        tables.add(title, row.0, &[("jobs/s", rate), (CPU, run.cpu_us()?)]);
+        moso = moso.or((row.0 == MOSO.0).then_some(rate));
+    }
+    for (name, copies) in DISK.into_iter().filter(|row| batch > 1 && args.wants(row.0)) {
+        tables.add(title, name, &[("jobs/s", limits::disk(folder(common)?.path(), copies)?)]);
+    }
+    tables.relate(title, "jobs/s", "Redis");
+    Ok(moso)
+}
+
+pub fn quiet(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()> {
+    let title = "100 jobs/s";
+    for row in chosen(&ROWS, args) {
+        let run = run(common, row, "--batch 1 --jobs 600 --rate 100", 0)?;
+        tables.add(title, row.0, &[(CPU, run.cpu_us()?)]);
+        if let Ok(bytes) = run.number("/server/disk_bytes_per_job") {
+            tables.add(title, row.0, &[("written per job, KB", bytes / 1e3)]);
+        }
+    }
+    if args.wants(STEPS) {
+        let steps = limits::replicate(folder(common)?.path(), 1, 100.0)?;
+        tables.add(title, STEPS, &[(CPU, steps.servers_cpu_us), ("written per job, KB", steps.written_bytes / 1e3)]);
+    }
+    for (name, _) in chosen(&[MOSO, OPTIMISED], args) {
+        let binary = (*name == OPTIMISED.0).then(optimised_node).transpose()?;
+        let percent = tokio::runtime::Handle::current().block_on(idle(folder(common)?.path(), binary))?;
+        tables.add("idle", name, &[("CPU of each node, % of a core", percent)]);
+    }
+    Ok(())
+}
+
+async fn idle(folder: &Path, binary: Option<PathBuf>) -> Result<f64> {
+    let mut cluster =
+        LocalCluster::start(LocalOptions { data: Some(folder.into()), binary, ..LocalOptions::default() }).await?;
+    let (client, mut meter) = (Client::connect(cluster.addrs()).await?, Meter::default());
+    for pause in [SETTLED, IDLE] {
+        tokio::time::sleep(pause).await;
+        meter.observe(&client.cluster().await?);
+    }
+    cluster.stop().await?;
+    Ok(100.0 * meter.used().cpu_us as f64 / IDLE.as_micros() as f64 / meter.nodes() as f64)
+}
+
+struct Run {
+    report: Value,
+    /// CPU time of another server, µs, which includes the warm-up.
+    used_us: Option<f64>,
+    warmup: u32,
+}
+
+impl Run {
+    fn number(&self, pointer: &str) -> Result<f64> {
+        self.report.pointer(pointer).and_then(Value::as_f64).with_context(|| format!("a report lacks {pointer}"))
+    }
+
+    fn cpu_us(&self) -> Result<f64> {
+        match self.used_us {
+            Some(us) => Ok(us / (self.number("/jobs")? + f64::from(self.warmup))),
+            None => self.number("/server/cpu_us_per_job"),
+        }
+    }
+}
+
+fn run(common: &Common, (name, server): &Row, load: &str, warmup: u32) -> Result<Run> {
+    eprintln!("{name}: {load}");
+    let folder = folder(common)?;
+    let report = folder.path().join("report.json");
+    let mut bench = Command::new(std::env::current_exe()?);
+    let mut servers = None;
+    match server {
+        Server::Moso { nodes, optimised } => {
+            if *optimised {
+                bench.env("MOSO_NODE", optimised_node()?);
+            }
+            bench.args(["lifecycle", "--nodes", &nodes.to_string(), "--settle", "700ms", "--data"]);
+            bench.arg(folder.path().join("moso"));
+        }
+        Server::Other(start, options) => {
+            let started = servers.insert(start(folder.path()).context(*name)?);
+            bench.args(["peer", "--url", &started.url]).args(options.split(' '));
+        }
+    }
+    bench.args(load.split(' ')).args(["--warmup", &warmup.to_string(), "--json"]).arg(&report);
+    let before = servers.as_ref().map_or(0.0, Servers::cpu_s);
+    let done = bench.stdout(Stdio::null()).output()?;
+    ensure!(done.status.success(), "{name}, {load}: {}", String::from_utf8_lossy(&done.stderr));
+    let used_us = servers.map(|servers| (servers.cpu_s() - before) * 1e6);
+    Ok(Run { report: serde_json::from_slice(&std::fs::read(&report)?)?, used_us, warmup })
+}

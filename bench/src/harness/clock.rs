@@ -1,0 +1,115 @@
+//! Adjustable wall clocks for the nodes: libfaketime, loaded into each node, reads an offset from a file. Monotonic
+//! time is unaffected.
+
+use anyhow::{Context, Result};
+use moso_local::Surroundings;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// Path of libfaketime, if it is not where distributions install it.
+const FAKETIME_ENV: &str = "MOSO_FAKETIME";
+/// `*` stands for one folder.
+const FAKETIME_FOLDERS: [&str; 4] =
+    ["/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime"];
+/// The variant for programs with threads.
+const FAKETIME_LIBRARY: &str = "libfaketimeMT.so.1";
+/// Where libfaketime keeps memory shared by a process's threads. A killed process leaves it behind.
+const SHARED_MEMORY: &str = "/dev/shm";
+
+/// Dropping it removes what killed nodes left in shared memory.
+#[derive(Debug)]
+pub struct Clocks {
+    library: PathBuf,
+    folder: PathBuf,
+    pids: Mutex<BTreeSet<u32>>,
+}
+
+impl Clocks {
+    pub fn new(library: PathBuf, folder: &Path, nodes: u32) -> Result<Clocks> {
+        let clocks = Clocks { library, folder: folder.to_owned(), pids: Mutex::default() };
+        (1..=nodes).try_for_each(|node| clocks.set(node, 0))?;
+        Ok(clocks)
+    }
+
+    /// The node notices within a second.
+    pub fn set(&self, node: u32, offset_s: i64) -> Result<()> {
+        let path = self.file(node);
+        let new = path.with_extension("new");
+        // Renamed, so that a half-written offset is never read.
+        let written = std::fs::write(&new, format!("{offset_s:+}\n")).and_then(|()| std::fs::rename(&new, &path));
+        written.with_context(|| format!("{} cannot be written", path.display()))
+    }
+
+    /// Remembers a node's process, whose shared memory may have to be removed.
+    pub fn saw(&self, pid: u32) {
+        self.pids.lock().insert(pid);
+    }
+
+    fn file(&self, node: u32) -> PathBuf {
+        self.folder.join(format!("clock-{node}"))
+    }
+}
+
+impl Surroundings for Clocks {
+    /// The environment that loads the clock into a node.
+    fn env(&self, node: u32) -> Vec<(String, String)> {
+        let text = |path: &Path| path.display().to_string();
+        [
+            ("LD_PRELOAD", text(&self.library)),
+            ("FAKETIME_TIMESTAMP_FILE", text(&self.file(node))),
+            ("FAKETIME_CACHE_DURATION", "1".to_owned()),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+        ]
+        .map(|(name, value)| (name.to_owned(), value))
+        .to_vec()
+    }
+}
+
+impl Drop for Clocks {
+    fn drop(&mut self) {
+        for pid in std::mem::take(&mut *self.pids.lock()) {
+            // Usually they do not exist: a node that ends properly removes its own.
+            for name in [format!("faketime_shm_{pid}"), format!("sem.faketime_sem_{pid}")] {
+                let _ = std::fs::remove_file(Path::new(SHARED_MEMORY).join(name));
+            }
+        }
+    }
+}
+
+pub fn faketime() -> Result<PathBuf, String> {
+    if let Some(named) = std::env::var_os(FAKETIME_ENV).map(PathBuf::from) {
+        let missing = || format!("{FAKETIME_ENV} names {}, which is not a file", named.display());
+        return if named.is_file() { Ok(named) } else { Err(missing()) };
+    }
+    let found = FAKETIME_FOLDERS.iter().flat_map(|folder| expand(folder)).map(|folder| folder.join(FAKETIME_LIBRARY));
+    found.into_iter().find(|path| path.is_file()).ok_or_else(|| {
+        format!("{FAKETIME_LIBRARY} is needed: install the package libfaketime, or set {FAKETIME_ENV} to its path")
+    })
+}
+
+/// Expands a path in which one component may be `*`.
+fn expand(folder: &str) -> Vec<PathBuf> {
+    let Some((before, after)) = folder.split_once("/*/") else { return vec![folder.into()] };
+    let entries = std::fs::read_dir(before).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path().join(after)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offsets_are_written_with_their_sign() {
+        let folder = tempfile::tempdir().unwrap();
+        let clocks = Clocks::new("/lib/fake.so".into(), folder.path(), 2).unwrap();
+        let read = |node| std::fs::read_to_string(folder.path().join(format!("clock-{node}"))).unwrap();
+        assert_eq!(read(2), "+0\n");
+        clocks.set(1, -3_600).unwrap();
+        assert_eq!((read(1), read(2)), ("-3600\n".to_owned(), "+0\n".to_owned()));
+        clocks.set(1, 3_600).unwrap();
+        assert_eq!(read(1), "+3600\n");
+        let file = folder.path().join("clock-1").display().to_string();
+        assert!(clocks.env(1).contains(&("FAKETIME_TIMESTAMP_FILE".to_owned(), file)));
+    }
+}

@@ -1,0 +1,195 @@
+//! The cluster that a command runs against: a running one, or local processes started for it.
+
+use crate::args::Common;
+use crate::harness::counter::Counter;
+use anyhow::{Context, Result, anyhow};
+use moso_client::{Client, ClientOptions, Code, Error, TlsOptions, Token};
+use moso_local::{LocalCluster, LocalOptions};
+use moso_proto::object::{Node, ShardTable, kind};
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use std::path::Path;
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// How long a killed node stays down.
+const DOWN: Duration = Duration::from_secs(2);
+
+/// Ctrl-C and SIGTERM end the command with an error.
+pub async fn until_interrupted<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
+    let mut terminate = signal(SignalKind::terminate()).context("signal")?;
+    tokio::select! {
+        done = command => done,
+        signal = tokio::signal::ctrl_c() => Err(signal.map_or_else(Into::into, |()| anyhow!("interrupted"))),
+        _ = terminate.recv() => Err(anyhow!("terminated")),
+    }
+}
+
+/// Runs a command on the cluster named with `--connect`, or on one that is started for it and stopped afterwards.
+pub async fn on_cluster(common: &Common, command: impl AsyncFnOnce(&Target) -> Result<bool>) -> Result<bool> {
+    let target = Target::open(common).await?;
+    let done = until_interrupted(command(&target)).await;
+    let closed = target.close(common.keep && done.is_ok()).await;
+    let ok = done?;
+    closed.map(|()| ok)
+}
+
+/// Options of a client that waits as long as the run itself, so that submissions are repeated and not lost.
+pub fn client_options(common: &Common) -> ClientOptions {
+    ClientOptions { retry_budget: common.patience, author: "moso-bench".to_owned(), ..ClientOptions::default() }
+}
+
+pub struct Target {
+    addresses: Vec<String>,
+    own: Option<Mutex<LocalCluster>>,
+    options: ClientOptions,
+    pub kills: Counter,
+}
+
+impl Target {
+    pub async fn open(common: &Common) -> Result<Target> {
+        let options = ClientOptions {
+            tls: common.ca.clone().map(|ca| TlsOptions { ca, ..TlsOptions::default() }),
+            token: common.token_file.clone().map(Token::File),
+            ..client_options(common)
+        };
+        let mut target = Target { addresses: common.connect.clone(), own: None, options, kills: Counter::default() };
+        if common.connect.is_empty() {
+            let (nodes, shards) = common.size()?;
+            let options = LocalOptions {
+                nodes,
+                shards,
+                data: common.data.clone(),
+                cluster: "bench".to_owned(),
+                secure: common.tls,
+                ..LocalOptions::default()
+            };
+            let cluster = LocalCluster::start(options).await.context("local cluster")?;
+            target.options = cluster.client_options(target.options);
+            target.addresses = cluster.addrs();
+            target.own = Some(Mutex::new(cluster));
+        }
+        Ok(target)
+    }
+
+    /// PanDA's ports, if the cluster was started here.
+    pub async fn fronts(&self) -> Vec<String> {
+        match &self.own {
+            Some(own) => own.lock().await.panda_addrs(),
+            None => Vec::new(),
+        }
+    }
+
+    pub async fn client(&self) -> Result<Client> {
+        let addresses = self.addresses.iter().cloned();
+        let client = Client::connect_with(addresses, self.options.clone()).await;
+        client.context("cluster")
+    }
+
+    pub fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    pub fn is_own(&self) -> bool {
+        self.own.is_some()
+    }
+
+    pub async fn nodes(&self) -> Result<u64> {
+        let cluster = self.client().await?.cluster().await?;
+        Ok(cluster.nodes.len() as u64)
+    }
+
+    pub fn describe(&self) -> String {
+        match &self.own {
+            Some(_) => format!("{} local nodes", self.addresses.len()),
+            None => self.addresses.join(","),
+        }
+    }
+
+    /// Until `until`, kills a random node at regular intervals and restarts it. If it is dropped a node may be down: call
+    /// [`restore`](Self::restore).
+    pub async fn kill_nodes(&self, every: Duration, until: Instant, seed: u64, say: impl Fn(String)) -> Result<()> {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut next = Instant::now() + every;
+        while next < until {
+            sleep_until(next).await;
+            next = Instant::now() + every;
+            let node = rng.random_range(1..=self.addresses.len() as u32);
+            self.kill(&[node]).await?;
+            say(format!("node {node} killed"));
+            sleep(DOWN).await;
+            self.restore().await?;
+            say(format!("node {node} restarted"));
+        }
+        Ok(())
+    }
+
+    pub async fn kill(&self, nodes: &[u32]) -> Result<()> {
+        let own = self
+            .own
+            .as_ref()
+            .context("nodes can only be killed in a cluster started by moso-bench, not with --connect")?;
+        let mut cluster = own.lock().await;
+        nodes.iter().try_for_each(|&node| cluster.kill(node)).context("local cluster")?;
+        self.kills.add(nodes.len() as u64);
+        Ok(())
+    }
+
+    /// Starts the nodes that are down, and waits until all are ready.
+    pub async fn restore(&self) -> Result<()> {
+        let Some(own) = &self.own else {
+            return Ok(());
+        };
+        let mut cluster = own.lock().await;
+        for node in 1..=cluster.nodes() {
+            if cluster.pid(node).is_none() {
+                cluster.start_node(node)?;
+            }
+        }
+        cluster.wait_ready().await.context("local cluster")
+    }
+
+    /// Stops the cluster if it was started here; with `keep` only after Ctrl-C.
+    pub async fn close(self, keep: bool) -> Result<()> {
+        let Some(own) = self.own else {
+            return Ok(());
+        };
+        if keep {
+            println!("the cluster keeps running at {}; press Ctrl-C to stop it", self.addresses.join(","));
+            tokio::signal::ctrl_c().await.context("signal")?;
+        }
+        own.into_inner().stop().await.context("local cluster")
+    }
+}
+
+pub async fn shard_table(client: &Client) -> Result<(ShardTable, u64)> {
+    let object = client.get_object(kind::SHARDS, "table").await.context("shard table")?;
+    Ok((serde_json::from_str(&object.json)?, object.version))
+}
+
+/// Drains a node, or takes it back.
+pub async fn set_drain(client: &Client, node: u32, drain: bool) -> Result<()> {
+    for _ in 0..20 {
+        let object = client.get_object(kind::NODE, &node.to_string()).await?;
+        let known: Node = serde_json::from_str(&object.json)?;
+        let put =
+            client.put_object(kind::NODE, &node.to_string(), &Node { drain, ..known }, Some(object.version)).await;
+        match put {
+            Err(Error::Refused { code: Code::VersionMismatch, .. }) => {}
+            other => return other.map(drop).map_err(Into::into),
+        }
+    }
+    Err(anyhow!("the settings of node {node} kept changing during the update"))
+}
+
+/// The size of all files in a folder. Files that disappear meanwhile are ignored.
+pub fn bytes_in(folder: &Path) -> u64 {
+    let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
+    let size = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => bytes_in(&entry.path()),
+        Ok(found) => found.len(),
+        Err(_) => 0,
+    };
+    entries.flatten().map(size).sum()
+}

@@ -1,0 +1,205 @@
+//! Closed loops: submitters send the next batch once the last is acknowledged, workers report a batch and request the
+//! next in one frame.
+
+use crate::args::QUEUES_SERVED;
+use crate::harness::account::{Account, LEASE_WAIT_MS};
+use crate::harness::ledger::Ending;
+use crate::harness::mark::{Bodies, Mark};
+use crate::harness::run::{Jobs, Run};
+use crate::harness::worker::{Work, drive, lease_request};
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use moso_client::v1::{JobResult, JobSpec, LeaseReply, ResultAck, TaskSpec};
+use moso_client::{NodeRef, Session, SessionOptions, Submission, Turn};
+use moso_proto::object::{Queue, kind};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+const MAKING: usize = 64;
+
+pub struct Load {
+    pub queues: Vec<String>,
+    pub jobs: u32,
+    /// Jobs of one task.
+    pub batch: u32,
+    pub bodies: Bodies,
+    next: AtomicU32,
+    ahead_ms: AtomicU64,
+    /// Batches a second, counted from the first; `None`: as fast as they are acknowledged.
+    rate: Option<f64>,
+    started: OnceLock<Instant>,
+}
+
+impl Load {
+    pub fn new(queues: Vec<String>, jobs: u32, batch: u32, bodies: Bodies) -> Arc<Load> {
+        Load::at_rate(None, queues, jobs, batch, bodies)
+    }
+
+    pub fn at_rate(rate: Option<f64>, queues: Vec<String>, jobs: u32, batch: u32, bodies: Bodies) -> Arc<Load> {
+        let (next, ahead_ms, started) = (AtomicU32::new(0), AtomicU64::new(0), OnceLock::new());
+        Arc::new(Load { queues, jobs, batch, bodies, next, ahead_ms, rate, started })
+    }
+
+    pub fn batches(&self) -> u32 {
+        self.jobs.div_ceil(self.batch)
+    }
+
+    /// The next batch, once it is due.
+    pub async fn take(&self) -> Option<u32> {
+        let batch = self.next.fetch_add(1, Relaxed);
+        if batch >= self.batches() {
+            return None;
+        }
+        if let Some(rate) = self.rate {
+            let started = *self.started.get_or_init(Instant::now);
+            sleep_until(started + Duration::from_secs_f64(f64::from(batch) / rate)).await;
+        }
+        Some(batch)
+    }
+
+    /// A batch as one task. Its bodies contain the time at which it is due.
+    pub fn submission(&self, run: u32, batch: u32, intended_us: u64) -> Jobs {
+        let bodies = self.make(run, batch, intended_us);
+        let count = bodies.len() as u32;
+        let jobs = bodies.into_iter().map(|body| JobSpec { body, ..JobSpec::default() });
+        let submission = Submission::new(task(&self.queues[self.queue_of(batch)])).jobs(jobs.collect());
+        let id = later(submission.id(), self.ahead_ms.load(Relaxed));
+        (submission.with_id(id), count)
+    }
+
+    pub fn make(&self, run: u32, batch: u32, intended_us: u64) -> Vec<Bytes> {
+        let count = self.batch.min(self.jobs - batch * self.batch);
+        self.bodies.make(Mark { run, record: batch, intended_us }, count)
+    }
+
+    /// Tells how far the nodes' clocks are ahead, ms. Submission ids contain the time, and must match those clocks.
+    pub fn set_ahead(&self, ms: u64) {
+        self.ahead_ms.store(ms, Relaxed);
+    }
+
+    pub fn queue_of(&self, batch: u32) -> usize {
+        batch as usize % self.queues.len()
+    }
+}
+
+/// Moves the time in a submission's id: its first six bytes are Unix time in ms, big endian.
+fn later(mut id: [u8; 16], ms: u64) -> [u8; 16] {
+    let mut time = [0; 8];
+    time[2..].copy_from_slice(&id[..6]);
+    let time = u64::from_be_bytes(time).wrapping_add(ms).to_be_bytes();
+    id[..6].copy_from_slice(&time[2..]);
+    id
+}
+
+pub fn task(queue: &str) -> TaskSpec {
+    TaskSpec {
+        name: "bench".to_owned(),
+        queue: queue.to_owned(),
+        owner: "bench".to_owned(),
+        group: "bench".to_owned(),
+        label: "managed".to_owned(),
+        priority: 1_000,
+        body_type: "bench".to_owned(),
+        ..TaskSpec::default()
+    }
+}
+
+/// `prefix-1`, `prefix-2`, …
+pub fn queue_names(prefix: &str, count: u32) -> Vec<String> {
+    (1..=count).map(|n| format!("{prefix}-{n}")).collect()
+}
+
+/// Creates the queues, or changes those that exist.
+pub async fn make_queues(run: &Run, names: &[String], queue: &Queue) -> Result<()> {
+    let make = async |name: &String| {
+        run.client.put_object(kind::QUEUE, name, queue, None).await.with_context(|| format!("queue {name}"))
+    };
+    futures::stream::iter(names).map(make).buffer_unordered(MAKING).try_for_each(|_| async { Ok(()) }).await
+}
+
+/// The queues that one of `sessions` worker sessions serves: all, if they are few.
+pub fn served(queues: &[String], index: usize, sessions: usize) -> &[String] {
+    if queues.len() <= QUEUES_SERVED as usize {
+        return queues;
+    }
+    let first = index * queues.len() / sessions;
+    // With more sessions than needed, neighbours share queues.
+    &queues[first..(first + QUEUES_SERVED as usize).min(queues.len())]
+}
+
+pub async fn submit_all(run: Arc<Run>, load: Arc<Load>) -> Result<()> {
+    while let Some(batch) = load.take().await {
+        if run.is_stopped() {
+            break;
+        }
+        let now_us = run.now_us();
+        run.submit(load.submission(run.number, batch, now_us), now_us).await?;
+    }
+    Ok(())
+}
+
+/// Leases up to `max_jobs` jobs, reports them finished with the next request, and so on until the run stops.
+pub async fn finish_all(run: Arc<Run>, index: usize, mut queues: Vec<String>, max_jobs: u32) -> Result<()> {
+    let shift = index % queues.len();
+    queues.rotate_left(shift);
+    let options = SessionOptions { worker: format!("bench-{index}"), node: Some(NodeRef::Index(index)) };
+    let mut session = run.client.session(options).await.context("session")?;
+    let (account, results) = (Account::new(run.clone()), Vec::new());
+    let mut finisher = Finisher { run: run.clone(), account, queues, max_jobs, results };
+    drive(&mut session, &mut finisher, run.stopped()).await?;
+    // The run does not depend on it.
+    let _ = session.close().await;
+    Ok(())
+}
+
+/// A worker whose jobs end as soon as they are leased.
+struct Finisher {
+    run: Arc<Run>,
+    account: Account,
+    queues: Vec<String>,
+    max_jobs: u32,
+    results: Vec<JobResult>,
+}
+
+impl Work for Finisher {
+    fn turn(&mut self, session: &Session) -> Turn {
+        if session.awaits_lease() {
+            return self.account.settle(session, 0, std::iter::empty()).unwrap_or_default();
+        }
+        let lease = Some(lease_request(&self.queues, self.max_jobs, LEASE_WAIT_MS));
+        Turn { results: std::mem::take(&mut self.results), lease, ..Turn::default() }
+    }
+
+    fn wakes_at(&self, session: &Session) -> Option<Instant> {
+        self.account.settles_at(session)
+    }
+
+    fn on_leases(&mut self, session: &Session, reply: LeaseReply) -> Result<()> {
+        let held = self.account.on_leases(session, reply, &mut self.results)?.unwrap_or_default();
+        let now_us = self.run.now_us();
+        self.results.extend(held.iter().map(|job| self.account.report(job, Ending::Finished, now_us)));
+        Ok(())
+    }
+
+    fn on_results(&mut self, _: &Session, ack: ResultAck) {
+        self.account.on_results(ack);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_queue_is_served() {
+        for (queues, sessions) in [(1, 16), (8, 16), (11, 16), (100, 16), (1_000, 100), (1_003, 101)] {
+            let names = queue_names("q", queues);
+            let all: std::collections::BTreeSet<&String> =
+                (0..sessions).flat_map(|index| served(&names, index, sessions)).collect();
+            assert_eq!(all.len(), names.len(), "{queues} queues, {sessions} sessions");
+        }
+    }
+}

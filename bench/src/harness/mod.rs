@@ -1,0 +1,24 @@
+//! What the commands share: the cluster under test, submitters and workers, the ledger of jobs, measurements and
+//! reports.
+
+pub mod account;
+pub mod check;
+pub mod clock;
+pub mod cluster;
+pub mod counter;
+pub mod flow;
+pub mod histogram;
+pub mod holder;
+pub mod http;
+pub mod lease_check;
+pub mod ledger;
+pub mod load;
+pub mod mark;
+pub mod meter;
+pub mod monitor;
+pub mod outcome;
+pub mod pace;
+pub mod picture;
+pub mod report;
+pub mod run;
+pub mod worker;

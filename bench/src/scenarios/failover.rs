@@ -1,0 +1,120 @@
+//! Measures how held jobs fare when nodes are killed: how long no lease is granted, when all leases are confirmed
+//! again, and whether any was lost.
+
+use crate::harness::cluster::Target;
+use crate::harness::lease_check::Checks;
+use crate::harness::load::{Load, finish_all, make_queues};
+use crate::harness::mark::Bodies;
+use crate::harness::report::{Failover, Report};
+use crate::harness::run::Run;
+use anyhow::{Context, Result, bail, ensure};
+use moso_proto::object::Queue;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+/// The queue for jobs that are submitted during the faults.
+pub const QUEUE: &str = "bench-probe-1";
+/// Single jobs submitted per second, so that every shard has some to lease.
+const PROBES_PER_S: u64 = 300;
+/// Submissions to shards without a leader block their streams; the others need streams of their own.
+const STREAMS: u32 = 2_048;
+const WORKERS: usize = 16;
+/// Time before each fault.
+const CALM: Duration = Duration::from_secs(3);
+/// How long a killed node stays down after the cluster has recovered without it.
+const DOWN: Duration = Duration::from_secs(2);
+const LOOK: Duration = Duration::from_millis(5);
+const BODY: usize = 64;
+
+pub struct FailoverTest<'a> {
+    pub target: &'a Target,
+    pub run: &'a Arc<Run>,
+    pub patience: Duration,
+    pub checks: &'a Checks,
+    /// Workers that hold jobs.
+    pub holders: u32,
+}
+
+impl FailoverTest<'_> {
+    /// Kills the node that leads most shards, and later all nodes at once. Returns the number of jobs submitted
+    /// meanwhile.
+    pub async fn measure(self, report: &mut Report, say: impl Fn(String)) -> Result<u64> {
+        let run = self.run;
+        let queues = vec![QUEUE.to_owned()];
+        make_queues(run, &queues, &Queue::default()).await?;
+        for index in 0..WORKERS {
+            run.spawn(finish_all(run.clone(), index, queues.clone(), 10));
+        }
+        let load = Load::new(queues, u32::MAX, 1, Bodies::new(report.seed, BODY));
+        let (stop, sent) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
+        let probes = {
+            let (number, begin_us, stop, sent) = (run.number, run.now_us(), stop.clone(), sent.clone());
+            let probes = (0..u32::MAX).take_while(move |_| !stop.load(Relaxed)).map(move |batch| {
+                sent.fetch_add(1, Relaxed);
+                let due_us = begin_us + u64::from(batch) * 1_000_000 / PROBES_PER_S;
+                (due_us, load.submission(number, batch, due_us))
+            });
+            run.submit_when_due(STREAMS, probes)
+        };
+        let view = run.client.cluster().await.context("cluster")?;
+        let shards = 1..=view.shards.iter().map(|shard| shard.shard).max().unwrap_or(0);
+        let leads = |node: u32| view.shards.iter().filter(|shard| shard.leader == node).count();
+        let all: Vec<u32> = view.nodes.iter().map(|node| node.id).collect();
+        let leader = all.iter().copied().max_by_key(|&node| leads(node)).context("no node")?;
+        let first = format!("leader of {} killed", leads(leader));
+        for (killed, nodes) in [(first, vec![leader]), ("all nodes killed".to_owned(), all)] {
+            say(format!("{killed}: nodes {nodes:?}"));
+            report.failovers.push(self.fail(killed, &nodes, shards.clone()).await?);
+        }
+        stop.store(true, Relaxed);
+        let ended = run.wait_until(self.patience, |_| Arc::strong_count(&probes) == 1).await;
+        ensure!(ended, "submissions are still under way after {:?}", self.patience);
+        Ok(u64::from(sent.load(Relaxed)))
+    }
+
+    async fn fail(&self, killed: String, nodes: &[u32], shards: RangeInclusive<u16>) -> Result<Failover> {
+        let run = self.run;
+        tokio::time::sleep(CALM).await;
+        let (lost, passed) = (run.leases_lost.get(), self.checks.passed.get());
+        let all = nodes.len() > 1;
+        let (began, began_us) = (Instant::now(), run.now_us());
+        run.flow.begin(began_us);
+        self.target.kill(nodes).await?;
+        self.checks.start();
+        let mut ready_s = if all { self.restart().await? } else { 0.0 };
+        let mut leases_live_s = None;
+        while leases_live_s.is_none() || !run.flow.all_came(shards.clone(), began_us) {
+            let live = self.checks.passed.get() - passed;
+            if live >= u64::from(self.holders) {
+                leases_live_s.get_or_insert_with(|| began.elapsed().as_secs_f64());
+            }
+            ensure!(!run.is_stopped(), "the load ended");
+            if began.elapsed() > self.patience {
+                let silent_s = run.flow.silence_s(shards, run.now_us()).1;
+                bail!(
+                    "{killed}: not recovered within {:?}: the leases of {live} of {} workers are confirmed, a shard gave no \
+                     lease for {silent_s:.1} s",
+                    self.patience,
+                    self.holders
+                );
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        let (no_lease_any_s, no_lease_worst_s) = run.flow.silence_s(shards, run.now_us());
+        if !all {
+            tokio::time::sleep(DOWN).await;
+            ready_s = self.restart().await?;
+        }
+        let leases_lost = run.leases_lost.get() - lost;
+        let leases_live_s = leases_live_s.unwrap_or_default();
+        Ok(Failover { killed, no_lease_any_s, no_lease_worst_s, leases_live_s, ready_s, leases_lost })
+    }
+
+    async fn restart(&self) -> Result<f64> {
+        let started = Instant::now();
+        self.target.restore().await?;
+        Ok(started.elapsed().as_secs_f64())
+    }
+}

@@ -1,0 +1,18 @@
+//! The commands that measure a moso cluster, one module each. `choice` and `failover` are options of `replay` and
+//! `running`.
+
+pub mod choice;
+mod failover;
+pub mod growth;
+pub mod latency;
+pub mod lifecycle;
+pub mod overload;
+pub mod pages;
+pub mod panda;
+pub mod plans;
+pub mod replay;
+pub mod running;
+pub mod scale;
+pub mod shares;
+pub mod soak;
+pub mod upkeep;

@@ -1,0 +1,270 @@
+//! `overload`: offers many times the load that a cluster carries, from thousands of connections, while workers hold
+//! jobs.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `caller`, `crowd` | the connections that make the load |
+//! | `nodes`, `tally`, `report` | what is measured, and whether it is acceptable |
+
+mod caller;
+mod crowd;
+mod nodes;
+mod report;
+mod tally;
+
+use crate::args::{Common, Overload};
+use crate::harness::cluster::client_options;
+use crate::harness::histogram::Step;
+use crate::harness::holder::{Plan as HolderPlan, hold};
+use crate::harness::ledger::Ending;
+use crate::harness::load::{Load, submit_all};
+use crate::harness::mark::{Bodies, MARK_BYTES};
+use crate::harness::report::write_json;
+use crate::harness::run::Run;
+use anyhow::{Context, Result, ensure};
+use caller::{Answer, Ask, Caller, answer};
+use crowd::{Behaviour, Crowd, Plan};
+use moso_client::Client;
+use moso_client::proto::object::{Queue, kind};
+use moso_local::LocalCluster;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use report::Report;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use tally::Tally;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch;
+
+const HELD_QUEUE: &str = "held";
+const FLOOD_QUEUE: &str = "flood";
+/// Connections that measure the carried load: enough that their waiting does not limit it.
+const CALM_CONNECTIONS: usize = 256;
+/// Jobs of one submission for the workers, and of one heartbeat.
+const HELD_BATCH: u32 = 500;
+const HEARTBEAT_JOBS: usize = 10_000;
+/// Longest wait for the workers' jobs, and for the acknowledgement of their results.
+const PATIENCE: Duration = Duration::from_secs(90);
+const FOREVER_US: u64 = 1 << 50;
+const LOOK: Duration = Duration::from_millis(200);
+/// Submissions to each node, one after the other, that must be as fast as before the load.
+const PROBES: usize = 20;
+/// How much slower than the slowest before the load a submission may be. Faster than [`PROBE_LEAST`] is always fast
+/// enough.
+const PROBE_FACTOR: u32 = 3;
+const PROBE_LEAST: Duration = Duration::from_millis(100);
+/// Share of the earlier load that the cluster must carry again: the machine also runs the generator.
+const CARRIED_PART: f64 = 0.5;
+const PROBE_TIME: Duration = Duration::from_millis(500);
+
+/// `true`: no lease was lost, memory stayed within its limit, refusals named a time to retry after, and the cluster was
+/// soon back to normal.
+pub async fn run(common: &Common, args: &Overload) -> Result<bool> {
+    descriptors(args.connections as usize)?;
+    let report = measure(common, args).await?;
+    print!("{}", report.text());
+    write_json(common, &report)?;
+    Ok(report.ok)
+}
+
+/// Each connection needs a file descriptor.
+fn descriptors(connections: usize) -> Result<()> {
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("limit of open files")?;
+    let need = connections as u64 + 1_000;
+    ensure!(
+        hard >= need,
+        "{connections} connections need {need} open files, but the limit is {hard}: raise it with ulimit -n"
+    );
+    if soft < need {
+        setrlimit(Resource::RLIMIT_NOFILE, hard, hard).context("limit of open files")?;
+    }
+    Ok(())
+}
+
+struct Stage {
+    cluster: LocalCluster,
+    client: Client,
+    nodes: Vec<SocketAddr>,
+    ask: Ask,
+    /// Threads of the crowd, so that it does not slow the workers down within this process.
+    crowd: Option<Runtime>,
+}
+
+impl Drop for Stage {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.crowd.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+async fn measure(common: &Common, args: &Overload) -> Result<Report> {
+    let mut stage = Stage::open(common, args).await?;
+    let mut report = Report {
+        command: "overload",
+        nodes: stage.nodes.len() as u32,
+        connections: args.connections as usize,
+        held: args.held.into(),
+        ..Report::default()
+    };
+    let run = Run::new(stage.client.clone(), None);
+    let (release, released) = watch::channel(false);
+    stage.hold(common, args, &run, released).await?;
+    report.capacity_per_s = stage.carried(args.calibrate, CALM_CONNECTIONS).await?;
+    let calm = stage.probe().await?.context("a submission was refused although the cluster had no other load")?;
+    report.heartbeats_before = run.heartbeats.spread();
+    report.asked_per_s = args.factor * report.capacity_per_s;
+    println!("the cluster carries {:.0} submissions/s; offering {:.0}/s", report.capacity_per_s, report.asked_per_s);
+
+    let tally = Arc::new(Tally::default());
+    let (began, plan) = (Instant::now(), stage.plan(args, report.asked_per_s));
+    let crowd = stage.start(plan, &tally);
+    while began.elapsed() < Duration::from_secs(args.seconds) {
+        tokio::time::sleep(LOOK).await;
+        report.open_peak = report.open_peak.max(Arc::strong_count(&tally.open) as u64 - 1);
+        stage.cluster.check().context("a node ended under the load")?;
+        run.check()?;
+    }
+    report.seconds = began.elapsed().as_secs_f64();
+    report.take(&tally);
+    stage.stop(crowd).await?;
+    let over = Instant::now();
+    report.normal_after_s = stage.recover(args.recover, calm, report.capacity_per_s, over).await?;
+    release.send_replace(true);
+    let held = u64::from(args.held);
+    let ended = run.wait_ended(PATIENCE, held).await;
+    run.end().await?;
+    ensure!(ended, "the results of the held jobs were not acknowledged within {PATIENCE:?}");
+    report.heartbeats = run.heartbeats.spread();
+    report.results = run.latencies.of(Step::Finish).spread();
+    report.leases_lost = run.leases_lost.get() + run.ledger.balance().fenced;
+    report.streams_broken = run.reconnects.get();
+    report.memory = nodes::memory(&stage.cluster).await?;
+    report.refused = nodes::refused(&stage.cluster).await?;
+    stage.cluster.check().context("a node ended after the load")?;
+    report.judge(args.recover.as_secs_f64());
+    stage.cluster.stop().await.context("local cluster")?;
+    Ok(report)
+}
+
+impl Stage {
+    async fn open(common: &Common, args: &Overload) -> Result<Stage> {
+        let cluster = LocalCluster::start(common.own_cluster("overload")?).await.context("local cluster")?;
+        let client = Client::connect_with(cluster.addrs(), client_options(common)).await.context("cluster")?;
+        let lease_ms = args.lease.as_millis() as u32;
+        let held = Queue { lease_ttl_ms: lease_ms, heartbeat_ms: lease_ms / 4, ..Queue::default() };
+        client.put_object(kind::QUEUE, HELD_QUEUE, &held, None).await.context("queue")?;
+        client.put_object(kind::QUEUE, FLOOD_QUEUE, &Queue::default(), None).await.context("queue")?;
+        let nodes = cluster.addrs().iter().map(|address| address.parse()).collect::<Result<_, _>>()?;
+        let threads = Builder::new_multi_thread().worker_threads(common.threads.max(1)).enable_all().build();
+        let ask = Ask::new(FLOOD_QUEUE, args.batch, args.body);
+        Ok(Stage { cluster, client, nodes, ask, crowd: Some(threads.context("tokio")?) })
+    }
+
+    /// Starts workers that hold the jobs until `release`. Each reports one with every heartbeat.
+    async fn hold(
+        &self,
+        common: &Common,
+        args: &Overload,
+        run: &Arc<Run>,
+        release: watch::Receiver<bool>,
+    ) -> Result<()> {
+        let bodies = Bodies::new(common.seed, MARK_BYTES);
+        let load = Load::new(vec![HELD_QUEUE.to_owned()], args.held, HELD_BATCH, bodies);
+        submit_all(run.clone(), load).await.context("jobs to hold")?;
+        let heartbeat_us = (args.lease / 10).as_micros() as u64;
+        let each = args.held.div_ceil(args.workers);
+        let wanted = Arc::new(AtomicI64::new(args.held.into()));
+        for index in 0..args.workers as usize {
+            let given = AtomicU64::new(0);
+            let job = move |_: &_| match given.fetch_add(1, Relaxed) + 1 {
+                // One job is held to the end, so that there are heartbeats however long the load lasts.
+                last if last >= u64::from(each) => (FOREVER_US, Ending::Finished),
+                position => (position * heartbeat_us, Ending::Finished),
+            };
+            let plan = HolderPlan {
+                lease_jobs: each.min(1_000),
+                heartbeat_jobs: HEARTBEAT_JOBS,
+                heartbeat_us,
+                wanted: Some(wanted.clone()),
+                ..HolderPlan::new(vec![HELD_QUEUE.to_owned()], Arc::new(job), release.clone())
+            };
+            run.spawn(hold(run.clone(), index, plan));
+        }
+        let all = u64::from(args.held);
+        let leased = run.wait_until(PATIENCE, |run| run.running() + run.ledger.ended.get() >= all).await;
+        run.check()?;
+        ensure!(leased, "the workers did not get all {all} jobs within {PATIENCE:?}");
+        Ok(())
+    }
+
+    fn plan(&self, args: &Overload, rate: f64) -> Plan {
+        let all = args.connections as usize;
+        let part = |percent: usize| (all * percent).div_ceil(100);
+        let odd = [
+            (Behaviour::Unread, part(2)),
+            (Behaviour::Half, part(2)),
+            (Behaviour::Eager, part(6)),
+            (Behaviour::Closed, part(30)),
+        ];
+        let rest = all.saturating_sub(odd.iter().map(|(_, count)| count).sum());
+        let members = odd.into_iter().chain([(Behaviour::Open, rest)]).collect();
+        Plan { nodes: self.nodes.clone(), ask: self.ask.clone(), members, rate }
+    }
+
+    fn start(&self, plan: Plan, tally: &Arc<Tally>) -> Crowd {
+        let _entered = self.crowd.as_ref().map(Runtime::enter);
+        Crowd::start(plan, tally.clone())
+    }
+
+    async fn stop(&self, crowd: Crowd) -> Result<()> {
+        let runtime = self.crowd.as_ref().context("the crowd's threads have ended")?;
+        runtime.spawn(crowd.stop()).await.context("the crowd")
+    }
+
+    /// Submissions carried per second when submitters wait for their answers.
+    async fn carried(&self, time: Duration, connections: usize) -> Result<f64> {
+        let tally = Arc::new(Tally::default());
+        let members = vec![(Behaviour::Eager, connections)];
+        let plan = Plan { nodes: self.nodes.clone(), ask: self.ask.clone(), members, rate: f64::MAX };
+        let crowd = self.start(plan, &tally);
+        tokio::time::sleep(time / 5).await;
+        let (began, before) = (Instant::now(), tally.carried.get());
+        tokio::time::sleep(time).await;
+        let carried = (tally.carried.get() - before) as f64 / began.elapsed().as_secs_f64();
+        self.stop(crowd).await?;
+        Ok(carried)
+    }
+
+    /// The slowest of some submissions, one after the other, to all nodes; `None` if one was refused.
+    async fn probe(&self) -> Result<Option<Duration>> {
+        let mut slowest = Duration::ZERO;
+        let mut ask = self.ask.clone();
+        for node in &self.nodes {
+            let mut caller = Caller::open(*node, IpAddr::V4(Ipv4Addr::LOCALHOST), 64 << 10).await?;
+            for _ in 0..PROBES {
+                let sent = Instant::now();
+                if answer(caller.submit(&mut ask)?).await != Answer::Carried {
+                    return Ok(None);
+                }
+                slowest = slowest.max(sent.elapsed());
+            }
+        }
+        Ok(Some(slowest))
+    }
+
+    /// How long the cluster took to be back to normal, s; `None`: longer than `time`.
+    async fn recover(&self, time: Duration, calm: Duration, capacity: f64, over: Instant) -> Result<Option<f64>> {
+        let usual = (PROBE_FACTOR * calm).max(PROBE_LEAST);
+        while over.elapsed() < time {
+            let at = over.elapsed();
+            let quick = matches!(self.probe().await, Ok(Some(slowest)) if slowest <= usual);
+            if quick && self.carried(PROBE_TIME, CALM_CONNECTIONS).await? >= CARRIED_PART * capacity {
+                return Ok(Some(at.as_secs_f64()));
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        Ok(None)
+    }
+}

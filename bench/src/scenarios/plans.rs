@@ -1,0 +1,159 @@
+//! `plans`: what tasks cost that wait for each other, how soon jobs leave a queue that closes, and what a large task takes.
+
+use crate::args::{Common, Plans};
+use crate::harness::cluster::{Target, on_cluster};
+use crate::harness::load::task;
+use crate::harness::report::write_json;
+use anyhow::{Result, ensure};
+use futures::future::try_join_all;
+use moso_client::v1::act_request::Action;
+use moso_client::v1::{ActRequest, JobSpec, Move, Plan, Selector};
+use moso_client::{Client, SessionOptions, Submission};
+use moso_proto::level;
+use moso_proto::object::{Queue, QueueState, kind};
+use serde::Serialize;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+const QUEUES: [&str; 2] = ["plans-a", "plans-b"];
+const POOL: &str = "plans-a,plans-b";
+/// Tasks that are submitted at a time, each after the last of its chain.
+const CHAINS: u32 = 256;
+const TASK_JOBS: u32 = 10;
+/// Jobs in a submission.
+const BATCH: usize = 5_000;
+const LOOK: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Default, Serialize)]
+struct Report {
+    tasks: u32,
+    submit_s: f64,
+    /// Cores that all nodes use when nothing changes: without tasks, and with them.
+    idle_cores: f64,
+    cores: f64,
+    /// Memory of a node for each task, and for one with many jobs.
+    task_bytes: u64,
+    large_jobs: u32,
+    large_bytes: u64,
+    waiting: u32,
+    /// Until all jobs that could run at a queue which closes are left to the other one.
+    left_s: f64,
+    /// Until all jobs of a queue were moved to the other one.
+    moved_s: f64,
+}
+
+pub async fn run(common: &Common, args: &Plans) -> Result<bool> {
+    on_cluster(common, async |target| measure(common, args, target).await).await
+}
+
+async fn measure(common: &Common, args: &Plans, target: &Target) -> Result<bool> {
+    let client = target.client().await?;
+    while client.cluster().await?.feature_level < level::PLANS {
+        sleep(LOOK).await;
+    }
+    for queue in QUEUES {
+        client.put_object(kind::QUEUE, queue, &Queue::default(), None).await?;
+    }
+    let mut report = Report { tasks: args.tasks, large_jobs: args.large, waiting: args.waiting, ..Report::default() };
+    let empty = job_bytes(common, &client).await?;
+    report.idle_cores = cores(&client, args.seconds).await?;
+    let started = Instant::now();
+    let first = submit(&client, QUEUES[0], 1, Plan::default()).await?;
+    try_join_all(
+        (0..CHAINS)
+            .map(|chain| submit_chain(&client, first, args.tasks / CHAINS + u32::from(chain < args.tasks % CHAINS))),
+    )
+    .await?;
+    report.submit_s = started.elapsed().as_secs_f64();
+    let full = job_bytes(common, &client).await?;
+    report.task_bytes = full.saturating_sub(empty) / u64::from(args.tasks.max(1));
+    report.cores = cores(&client, args.seconds).await?;
+    submit(&client, QUEUES[0], args.large, Plan { after: vec![first], ..Plan::default() }).await?;
+    report.large_bytes = job_bytes(common, &client).await?.saturating_sub(full);
+    (report.left_s, report.moved_s) = (leave(&client, args.waiting).await?, move_all(&client, args.waiting).await?);
+    println!("{}", report.text());
+    write_json(common, &report)?;
+    Ok(report.cores - report.idle_cores < 0.05 && report.left_s.max(report.moved_s) < 10.0)
+}
+
+async fn submit(client: &Client, queue: &str, jobs: u32, plan: Plan) -> Result<u64> {
+    Ok(client.submit(Submission::new(task(queue)).array(jobs).plan(plan)).await?.task_id)
+}
+
+async fn submit_chain(client: &Client, mut last: u64, tasks: u32) -> Result<()> {
+    for _ in 0..tasks {
+        last = submit(client, QUEUES[0], TASK_JOBS, Plan { after: vec![last], ..Plan::default() }).await?;
+    }
+    Ok(())
+}
+
+/// Submits jobs that differ, so each has a record of its own.
+async fn fill(client: &Client, queue: &str, jobs: u32) -> Result<()> {
+    for start in (0..jobs).step_by(BATCH) {
+        let batch = vec![JobSpec::default(); BATCH.min((jobs - start) as usize)];
+        client.submit(Submission::new(task(queue)).jobs(batch)).await?;
+    }
+    Ok(())
+}
+
+/// Closes a queue, and waits until its workers get none of the jobs that could run there, and those of the other queue do.
+async fn leave(client: &Client, jobs: u32) -> Result<f64> {
+    fill(client, POOL, jobs).await?;
+    let mut session = client.session(SessionOptions::default()).await?;
+    ensure!(!session.lease(&QUEUES[..1], 1, Duration::from_secs(30)).await?.is_empty(), "no job came");
+    let started = Instant::now();
+    let offline = Queue { state: QueueState::Offline, ..Queue::default() };
+    client.put_object(kind::QUEUE, QUEUES[0], &offline, None).await?;
+    while !session.lease(&QUEUES[..1], 1, Duration::ZERO).await?.is_empty() {}
+    ensure!(!session.lease(&QUEUES[1..], 1, Duration::from_secs(30)).await?.is_empty(), "no job came");
+    Ok(started.elapsed().as_secs_f64())
+}
+
+/// Moves all jobs of a queue.
+async fn move_all(client: &Client, jobs: u32) -> Result<f64> {
+    fill(client, QUEUES[1], jobs).await?;
+    let selector = Some(Selector { queue: QUEUES[1].to_owned(), ..Selector::default() });
+    let action = Some(Action::Move(Move { queue: QUEUES[0].to_owned() }));
+    let started = Instant::now();
+    let moved = client.act(ActRequest { selector, action, ..ActRequest::default() }).await?.changed;
+    ensure!(moved >= u64::from(jobs), "only {moved} of {jobs} jobs moved");
+    Ok(started.elapsed().as_secs_f64())
+}
+
+/// Cores that all nodes use.
+async fn cores(client: &Client, seconds: u32) -> Result<f64> {
+    let used =
+        async || Ok::<_, anyhow::Error>(client.cluster().await?.nodes.iter().map(|node| node.cpu_us).sum::<u64>());
+    let (before, started) = (used().await?, Instant::now());
+    sleep(Duration::from_secs(seconds.into())).await;
+    Ok((used().await? - before) as f64 / 1e6 / started.elapsed().as_secs_f64())
+}
+
+/// Memory of tasks and jobs on the fullest node, once all have reported it.
+async fn job_bytes(common: &Common, client: &Client) -> Result<u64> {
+    sleep(common.settle).await;
+    Ok(client.cluster().await?.nodes.iter().map(|node| node.job_bytes).max().unwrap_or_default())
+}
+
+impl Report {
+    fn text(&self) -> String {
+        let Report {
+            tasks,
+            submit_s,
+            idle_cores,
+            cores,
+            task_bytes,
+            large_jobs,
+            large_bytes,
+            waiting,
+            left_s,
+            moved_s,
+        } = self;
+        format!(
+            "{tasks} tasks of {TASK_JOBS} jobs, each after another one, submitted in {submit_s:.0} s: {cores:.3} cores of all \
+             nodes when nothing changes, {idle_cores:.3} without them; {task_bytes} B for each\n\
+             a task of {large_jobs} jobs: {large_bytes} B\n\
+             {waiting} waiting jobs: left to the other queue {left_s:.2} s after theirs closed; moved by hand in {moved_s:.2} s"
+        )
+    }
+}

@@ -1,0 +1,192 @@
+//! `running`: workers hold jobs with heartbeats, to measure what they cost the nodes.
+
+use crate::args::{Common, Running};
+use crate::harness::cluster::Target;
+use crate::harness::holder::{Plan, hold};
+use crate::harness::lease_check::Checks;
+use crate::harness::ledger::Ending;
+use crate::harness::load::{Load, finish_all, make_queues, queue_names, submit_all};
+use crate::harness::mark::Bodies;
+use crate::harness::monitor::Monitor;
+use crate::harness::outcome::{Outcome, conclude, report_on};
+use crate::harness::report::Report;
+use crate::harness::run::Run;
+use crate::scenarios::failover::{self, FailoverTest};
+use crate::scenarios::lifecycle::rate;
+use anyhow::{Result, ensure};
+use moso_proto::object::Queue;
+use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+const BATCH: u32 = 100;
+const BEAT_JOBS: usize = 100;
+const LEASE_JOBS: u32 = 1_000;
+const SUBMITTERS: u32 = 16;
+/// Far beyond any run.
+const FOREVER_US: u64 = 1 << 50;
+
+/// A queue whose leases survive three lost heartbeats.
+fn queue_for(heartbeat: Duration) -> Queue {
+    let heartbeat_ms = heartbeat.as_millis().clamp(1_000, 21_600_000) as u32;
+    Queue { heartbeat_ms, lease_ttl_ms: (heartbeat_ms * 4).clamp(60_000, 86_400_000), ..Queue::default() }
+}
+
+pub async fn run(common: &Common, args: &Running) -> Result<bool> {
+    let Running { jobs, seconds, workers, through, heartbeat, .. } = args;
+    let heartbeats = if args.flood { "as fast as answered".to_owned() } else { format!("every {heartbeat:?}") };
+    let title = format!(
+        "running: {jobs} jobs held for {seconds} s by {workers} workers, heartbeats {heartbeats}, {through} jobs passing \
+         through"
+    );
+    report_on(common, &title, async |target| command(common, args, target).await).await
+}
+
+pub async fn command(common: &Common, args: &Running, target: &Target) -> Result<Outcome> {
+    ensure!(target.is_own() || !args.failover, "--failover kills nodes, which is not possible with --connect");
+    let (held, through) = (u64::from(args.jobs), u64::from(args.through));
+    let jobs = held + through;
+    let queues = queue_names("bench-held", args.queues);
+    let passing = queue_names("bench-through", 1);
+    let run = Run::new(target.client().await?, None);
+    make_queues(&run, &queues, &queue_for(args.heartbeat)).await?;
+    make_queues(&run, &passing, &Queue::default()).await?;
+    let monitor = Monitor::start(common, &run, "running", jobs).await;
+    let mut report = Report::new("running", common.seed, jobs);
+    report.batch = Some(BATCH);
+    report.body_bytes = Some(args.body);
+
+    let (release, released) = watch::channel(false);
+    let stage = Stage {
+        common,
+        args,
+        run: &run,
+        monitor: &monitor,
+        idle_cores: idle_cores(common, &monitor).await,
+        checks: Checks::new(),
+    };
+    let good = stage.fill(&queues, released, &mut report).await;
+    if good {
+        stage.watch(&passing, &mut report).await;
+    }
+    let mut all: Vec<String> = queues.into_iter().chain(passing).collect();
+    let mut jobs = jobs;
+    if good && args.failover {
+        let checks = &stage.checks;
+        let failing = FailoverTest { target, run: &run, patience: common.patience, checks, holders: args.workers };
+        jobs += failing.measure(&mut report, |line| monitor.say(line)).await?;
+        all.push(failover::QUEUE.to_owned());
+        report.jobs = jobs;
+    }
+    release.send_replace(true);
+    let drain = Instant::now();
+    if run.wait_ended(common.patience, jobs).await {
+        report.phases.drain_per_s = Some(rate(held, drain));
+    }
+    let mut outcome = conclude(run, monitor, report, &all).await?;
+    // These are meaningless over a run that mostly waits.
+    outcome.report.jobs_per_s = None;
+    outcome.report.server.cpu_us_per_job = None;
+    Ok(outcome)
+}
+
+struct Stage<'a> {
+    common: &'a Common,
+    args: &'a Running,
+    run: &'a Arc<Run>,
+    monitor: &'a Monitor,
+    idle_cores: f64,
+    checks: Checks,
+}
+
+async fn idle_cores(common: &Common, monitor: &Monitor) -> f64 {
+    let before = monitor.settle().await;
+    let started = Instant::now();
+    tokio::time::sleep(common.settle * 2).await;
+    let used = monitor.settle().await.since(before);
+    used.cpu_us as f64 / 1e6 / started.elapsed().as_secs_f64()
+}
+
+impl Stage<'_> {
+    /// Submits the jobs, leases them all, and measures the memory of a held job.
+    async fn fill(&self, queues: &[String], released: watch::Receiver<bool>, report: &mut Report) -> bool {
+        let (run, args) = (self.run, self.args);
+        let held = u64::from(args.jobs);
+        let before = self.monitor.read(|m| (m.rss_bytes(), m.job_bytes()));
+        let bodies = Bodies::new(self.common.seed, args.body);
+        let load = Load::new(queues.to_vec(), args.jobs, BATCH, bodies);
+        let started = Instant::now();
+        for _ in 0..SUBMITTERS {
+            run.spawn(submit_all(run.clone(), load.clone()));
+        }
+        if !run.wait_submitted(self.common.patience, held).await {
+            return false;
+        }
+        report.phases.submit_per_s = Some(rate(held, started));
+
+        let started = Instant::now();
+        let plan = self.plan(queues, released);
+        for index in 0..args.workers as usize {
+            let mut plan = plan.clone();
+            let shift = index % plan.queues.len();
+            plan.queues.rotate_left(shift);
+            run.spawn(hold(run.clone(), index, plan));
+        }
+        let leased = |run: &Run| run.running() >= held;
+        if !run.wait_until(self.common.patience, leased).await {
+            return false;
+        }
+        report.phases.lease_per_s = Some(rate(held, started));
+
+        self.monitor.settle().await;
+        let (nodes, rss, counted) = self.monitor.read(|m| (m.nodes().max(1), m.rss_bytes(), m.job_bytes()));
+        let each = |now: u64, before: u64| Some(now.saturating_sub(before) as f64 / (held * nodes) as f64);
+        report.server.bytes_per_running_job = each(rss, before.0);
+        report.server.counted_bytes_per_running_job = each(counted, before.1);
+        self.monitor.say(format!("{held} jobs are held"));
+        true
+    }
+
+    /// Holds the jobs for the time asked and measures the cost of their heartbeats, then passes other jobs through.
+    async fn watch(&self, passing: &[String], report: &mut Report) {
+        let (run, args) = (self.run, self.args);
+        let before = self.monitor.settle().await;
+        let started = Instant::now();
+        tokio::select! {
+            () = tokio::time::sleep(Duration::from_secs(args.seconds)) => {}
+            () = run.stopped() => return,
+        }
+        let used = self.monitor.settle().await.since(before);
+        let seconds = started.elapsed().as_secs_f64();
+        report.server.heartbeats_per_s = Some(used.heartbeats as f64 / seconds);
+        let cores = used.cpu_us as f64 / 1e6 / seconds;
+        report.server.heartbeat_cpu_cores = Some((cores - self.idle_cores).max(0.0));
+        if args.through == 0 {
+            return;
+        }
+        let bodies = Bodies::new(self.common.seed, args.body);
+        let load = Load::new(passing.to_vec(), args.through, BATCH, bodies);
+        let started = Instant::now();
+        for index in 0..SUBMITTERS as usize {
+            run.spawn(submit_all(run.clone(), load.clone()));
+            run.spawn(finish_all(run.clone(), index, passing.to_vec(), BATCH));
+        }
+        let through = u64::from(args.through);
+        if run.wait_ended(self.common.patience, through).await {
+            report.server.through_per_s = Some(rate(through, started));
+        }
+    }
+
+    fn plan(&self, queues: &[String], release: watch::Receiver<bool>) -> Plan {
+        Plan {
+            lease_jobs: LEASE_JOBS.min(self.args.jobs.div_ceil(self.args.workers)),
+            heartbeat_jobs: BEAT_JOBS,
+            heartbeat_us: self.args.heartbeat.as_micros() as u64,
+            flood: self.args.flood,
+            wanted: Some(Arc::new(AtomicI64::new(self.args.jobs.into()))),
+            checks: Some(self.checks.clone()),
+            ..Plan::new(queues.to_vec(), Arc::new(|_| (FOREVER_US, Ending::Finished)), release)
+        }
+    }
+}
