@@ -1,5 +1,5 @@
-//! moso-bench: load, measurements, replays of traces and chaos against a moso cluster. It reaches the cluster only through
-//! `moso-client`, and checks by its own ledger and by the cluster's counts that every job ended exactly once.
+//! moso-bench: load, measurements, replays of traces and chaos against a moso cluster. It reaches the cluster only
+//! through `moso-client`, and checks by its own ledger and by the cluster's counts that every job ended exactly once.
 
 mod args;
 mod chaos;
@@ -12,7 +12,7 @@ use args::{Cli, Command};
 use clap::Parser;
 use harness::cluster::until_interrupted;
 use scenarios::{
-    growth, latency, lifecycle, overload, pages, panda, plans, replay, running, scale, shares, soak, upkeep,
+    growth, latency, lifecycle, maintenance, overload, pages, panda, plans, replay, running, scale, shares, soak,
 };
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
@@ -58,7 +58,7 @@ async fn run(cli: &Cli) -> Result<bool> {
         Command::BareNode(args) => compare::bare_node(args).await,
         Command::Chaos(args) => until_interrupted(chaos::run(common, args)).await,
         Command::Growth(args) => until_interrupted(growth::run(common, args)).await,
-        Command::Upkeep(args) => until_interrupted(upkeep::run(common, args)).await,
+        Command::Maintenance(args) => until_interrupted(maintenance::run(common, args)).await,
         Command::Soak(args) => until_interrupted(soak::run(common, args)).await,
         Command::Overload(args) => until_interrupted(overload::run(common, args)).await,
         Command::Scale(args) => until_interrupted(scale::run(common, args)).await,

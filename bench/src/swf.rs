@@ -1,8 +1,8 @@
 //! Reads traces in the Standard Workload Format of the Parallel Workloads Archive.
 //!
 //! Each job is a line of 18 numbers; some logs have more columns behind them. Comments start with `;` and name, among
-//! others, the partitions, which stand for sites. Lines that are not jobs are counted and skipped; if they are more than
-//! one in a hundred, the file is something else.
+//! others, the partitions, which stand for sites. Lines that are not jobs are counted and skipped; if they are more
+//! than one in a hundred, the file is something else.
 
 use crate::workload::{Record, Workload};
 use anyhow::{Context, Result, bail};
@@ -13,9 +13,9 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
 const FIELDS: usize = 18;
-/// Far more than 18 numbers or a comment need.
+/// Maximum length of a line: far more than 18 numbers or a comment need.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// All jobs are held in memory.
+/// Maximum number of jobs in a trace, because all are held in memory.
 const RECORDS_MAX: usize = 20_000_000;
 const BROKEN_SHOWN: usize = 5;
 
@@ -56,7 +56,7 @@ pub fn read(name: &str, mut from: impl BufRead) -> Result<Trace> {
             bail!("line {number} is longer than {LINE_BYTES_MAX} bytes: this is not a trace");
         }
         if number == 1 && (line.starts_with(&[0xff, 0xfe]) || line.starts_with(&[0xfe, 0xff])) {
-            bail!("it is UTF-16 text; save it as UTF-8");
+            bail!("the file is UTF-16 text; save it as UTF-8");
         }
         // Editors on Windows put a byte-order mark before the first line.
         builder.add(number, String::from_utf8_lossy(&line).trim_start_matches('\u{feff}').trim())?;
@@ -91,7 +91,7 @@ impl Builder {
             }
         }
         if self.records.len() > RECORDS_MAX {
-            bail!("the trace has more than {RECORDS_MAX} jobs");
+            bail!("the trace has more than the maximum of {RECORDS_MAX} jobs: shorten the file");
         }
         Ok(())
     }
@@ -121,16 +121,16 @@ impl Builder {
             );
         }
         if jobs == 0 {
-            bail!("it contains no job");
+            bail!("the trace contains no job");
         }
         self.records.sort_by_key(|(_, record)| record.submit_s);
         let first = self.records[0].1.submit_s;
         let used: BTreeSet<u32> = self.records.iter().map(|(site, _)| *site).collect();
         if used.len() > usize::from(u16::MAX) {
-            bail!("it has {} sites; at most {} are supported", used.len(), u16::MAX);
+            bail!("the trace has {} sites; the maximum is {}", used.len(), u16::MAX);
         }
         let position: BTreeMap<u32, u16> = used.iter().copied().zip(0..).collect();
-        let place = |(site, record): &(u32, Record)| Record {
+        let renumber = |(site, record): &(u32, Record)| Record {
             site: position[site],
             submit_s: record.submit_s - first,
             ..*record
@@ -139,7 +139,7 @@ impl Builder {
             workload: Workload {
                 name: name.to_owned(),
                 sites: site_names(&used, &self.partitions),
-                records: self.records.iter().map(place).collect(),
+                records: self.records.iter().map(renumber).collect(),
             },
             broken: self.broken,
         })

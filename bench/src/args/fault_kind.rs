@@ -1,3 +1,5 @@
+//! The values of `chaos --kinds`.
+
 use crate::args::name_of;
 use clap::ValueEnum;
 use std::fmt;
@@ -15,9 +17,9 @@ pub enum FaultKind {
     KillAll,
     /// Stop one node after the other (SIGTERM), each restarted once it has exited
     RollingRestart,
-    /// Destroy a shard's replica; a new one is built by copy, learner and joint consensus
+    /// Destroy a shard's replica; a new one is built by snapshot, learner and joint consensus
     ReplaceReplica,
-    /// Drain a node, and take it back
+    /// Drain a node, and later end the drain
     Drain,
     /// Halt one node (SIGSTOP) for 1 to 60 s
     Stop,

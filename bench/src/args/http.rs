@@ -8,10 +8,10 @@ use std::time::Duration;
 pub struct Pages {
     /// The address that `moso web` prints, with its key
     pub address: String,
-    /// People who look at the same time, each at a page that refreshes itself
+    /// Concurrent readers, each of a page that refreshes itself
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub readers: u32,
-    /// Length of the measurement with readers, and of that without, s
+    /// Length of each of the two measurements, with and without readers, s
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     pub seconds: u64,
 }
@@ -19,8 +19,8 @@ pub struct Pages {
 #[derive(Clone, Debug, Args)]
 pub struct Panda {
     /// Addresses of the PanDA ports of the cluster named with --connect
-    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT")]
-    pub fronts: Vec<String>,
+    #[arg(long = "fronts", value_delimiter = ',', value_name = "HOST:PORT")]
+    pub panda_addresses: Vec<String>,
     /// Jobs to run through the cycle
     #[arg(long, default_value_t = 60_000)]
     pub jobs: u32,

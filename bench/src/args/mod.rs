@@ -12,7 +12,7 @@ pub use peers::Kind;
 #[cfg(feature = "peers")]
 pub use peers::Part;
 pub use peers::{BareNode, Compare, Peer};
-pub use sizes::{Axis, Growth, Plans, Shares, Soak, Upkeep, name_of};
+pub use sizes::{Axis, Growth, Maintenance, Plans, Shares, Soak, name_of};
 
 use clap::{Args, Parser, Subcommand};
 use moso_local::LocalOptions;
@@ -72,9 +72,9 @@ pub struct Common {
     /// Threads of the load generator
     #[arg(long, global = true, default_value_t = 2)]
     pub threads: usize,
-    /// Give up when nothing has happened for this long
-    #[arg(long, global = true, default_value = "180s", value_parser = duration)]
-    pub patience: Duration,
+    /// Timeout: give up when no job has made progress for this long
+    #[arg(long = "patience", value_name = "PATIENCE", global = true, default_value = "180s", value_parser = duration)]
+    pub timeout: Duration,
     /// Wait before the nodes' counters are read: nodes report them to each other with a delay
     #[arg(long, global = true, default_value = "1500ms", value_parser = duration)]
     pub settle: Duration,
@@ -101,7 +101,7 @@ impl Common {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Pass as many jobs through submit, lease and finish as the cluster takes
+    /// Measure throughput: pass jobs through submit, lease and finish as fast as possible
     Lifecycle(Lifecycle),
     /// Hold leased jobs with heartbeats and measure what they cost
     Running(Running),
@@ -113,8 +113,10 @@ pub enum Command {
     Chaos(Chaos),
     /// Repeat the life cycle while shards, queues, sessions, bodies or the backlog grow
     Growth(Growth),
-    /// Time what an operator does to a cluster with many jobs, and what its users notice
-    Upkeep(Upkeep),
+    /// Time maintenance (restarts, replacing a node, backup, restore) of a cluster with many jobs, and what its users
+    /// notice
+    #[command(name = "upkeep")]
+    Maintenance(Maintenance),
     /// Keep up the same load for an hour: memory, disk use and latency must not grow
     Soak(Soak),
     /// Offer many times the load a cluster can carry while workers hold jobs: no lease may be lost
@@ -125,12 +127,12 @@ pub enum Command {
     Peer(Peer),
     /// Compare moso with other servers, which it starts itself and loads in turns
     Compare(Compare),
-    /// A node of the log that `compare` starts
+    /// A node of the bare replicated log that `compare` starts
     #[command(hide = true)]
     BareNode(BareNode),
-    /// Measure what tasks cost that wait for each other, and how soon jobs leave a queue that closes
+    /// Measure the cost of tasks that depend on each other, and how soon jobs leave a queue that closes
     Plans(Plans),
-    /// Measure whether each share of a full grid gets its part, and how soon a new target counts
+    /// Measure fair share: whether each share of a full grid gets its target, and how soon a new target takes effect
     Shares(Shares),
     /// Play PanDA's pilots: get a job, report it running, report it finished, one HTTP request each
     Panda(Panda),
@@ -169,7 +171,7 @@ pub struct Lifecycle {
     pub rate: Option<f64>,
 }
 
-/// Most queues that one worker session serves.
+/// Maximum number of queues that one worker session serves.
 pub const QUEUES_SERVED: u32 = 10;
 
 impl Lifecycle {
@@ -178,7 +180,7 @@ impl Lifecycle {
         asked.unwrap_or((1_600 / self.batch).clamp(16, 64)).max(1)
     }
 
-    /// Enough sessions for all queues, as each serves ten at most, like a pilot that serves one or a few.
+    /// Enough sessions for all queues: each serves a maximum of ten, like a pilot that serves one or a few.
     pub fn sessions(&self) -> u32 {
         self.parallel(self.workers).max(self.queues.div_ceil(QUEUES_SERVED))
     }
@@ -218,7 +220,7 @@ pub struct Overload {
     /// Jobs held by workers throughout
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub held: u32,
-    /// Workers that hold them
+    /// Workers that hold these jobs
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     pub workers: u32,
     /// Lease time of the held jobs; workers send a heartbeat every tenth of it
@@ -261,7 +263,8 @@ pub struct Running {
     /// Jobs that pass through another queue while the others are held
     #[arg(long, default_value_t = 50_000)]
     pub through: u32,
-    /// Then kill the node that leads most shards, and later all nodes at once, and time until all leases are confirmed
+    /// Afterwards, kill the node that leads most shards, and later all nodes at once, and time until all leases are
+    /// confirmed
     #[arg(long)]
     pub failover: bool,
 }
@@ -274,7 +277,7 @@ pub struct Latency {
     /// Length of the measurement, s
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
     pub seconds: u64,
-    /// Time before it that is not measured, s
+    /// Time before the measurement that is not counted, s
     #[arg(long, default_value_t = 3)]
     pub warmup: u64,
     /// Jobs per submission
@@ -286,7 +289,7 @@ pub struct Latency {
     /// Queues the jobs are spread over
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub queues: u32,
-    /// Most submissions in flight; later ones start late, but are timed from when they were due
+    /// Maximum number of submissions in flight; later ones start late, but are timed from when they were due
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..))]
     pub submitters: u32,
     /// Worker sessions that wait for work
@@ -311,14 +314,14 @@ pub struct Replay {
     /// Kill a random node this often while the trace lasts, and restart it 2 s later (only with a started cluster)
     #[arg(long, value_parser = duration)]
     pub kill_every: Option<Duration>,
-    /// Compare how long jobs wait if each has a site, and if it runs where there is room first: replays the trace twice with shuffled
-    /// sites that have little spare room, half of them closed for the first day
+    /// Compare how long jobs wait if each is bound to one site, and if each may run at any site. Replays the trace
+    /// twice with shuffled sites that have little spare room, half of them closed for the first day
     #[arg(long, conflicts_with_all = ["kill_every", "workers"])]
     pub choice: bool,
     /// Bytes of a job's body
     #[arg(long, default_value_t = 256, value_parser = body_bytes)]
     pub body: usize,
-    /// Most submissions in flight
+    /// Maximum number of submissions in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub submitters: u32,
     /// Worker sessions; each serves some sites
@@ -331,7 +334,7 @@ pub struct Chaos {
     /// How long faults are injected, min; a fault under way is brought to its end
     #[arg(long, default_value_t = 10.0, value_parser = positive)]
     pub minutes: f64,
-    /// Number of faults to inject instead, however long it takes
+    /// Number of faults to inject, however long that takes; replaces --minutes
     #[arg(long)]
     pub faults: Option<u32>,
     /// Kinds of faults; by default all that this machine has the tools for
@@ -343,13 +346,13 @@ pub struct Chaos {
     /// Only check a history written earlier
     #[arg(long, value_name = "FILE", conflicts_with_all = ["history", "kinds", "faults"])]
     pub check: Option<PathBuf>,
-    /// Mean calm time before each fault
+    /// Mean pause before each fault
     #[arg(long, default_value = "6s", value_parser = duration)]
     pub calm: Duration,
-    /// Longest duration of a fault
+    /// Maximum duration of a fault
     #[arg(long, default_value = "60s", value_parser = duration)]
     pub hold_max: Duration,
-    /// Operations per second that must be answered, over all calm times
+    /// Minimum number of operations answered per second, averaged over the times between faults
     #[arg(long, default_value_t = 50.0, value_parser = not_negative)]
     pub min_rate: f64,
     /// Time within which the cluster must recover from a fault, and all jobs must end after the last one
@@ -364,7 +367,7 @@ pub struct Chaos {
     /// Jobs kept ready for workers
     #[arg(long, default_value_t = 300)]
     pub backlog: u64,
-    /// Run time of the longest job
+    /// Maximum run time of a job
     #[arg(long, default_value = "30s", value_parser = duration)]
     pub job_max: Duration,
 }
@@ -428,13 +431,13 @@ pub struct Scale {
     /// Batches under way at the highest rate; by default as many as the shards need
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub in_flight: Option<u32>,
-    /// Nodes that each node sends its hints to: to try out a remedy
+    /// Maximum number of nodes that each node sends its hints to, to model a change of design
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub hint_receivers: u32,
-    /// Shortest time between two hints of a node: to try out a remedy
+    /// Minimum time between two hints of a node, to model a change of design
     #[arg(long, default_value = "2ms", value_parser = duration)]
     pub hint_spacing: Duration,
-    /// Spread the shards that a node leads evenly over its reactors: to try out a remedy
+    /// Spread the shards that a node leads evenly over its reactors, to model a change of design
     #[arg(long)]
     pub spread_reactors: bool,
     /// Costs of single steps as JSON; those that the file does not name keep their defaults

@@ -22,10 +22,10 @@ pub enum Kind {
 /// The same load on other servers.
 #[derive(Clone, Debug, Args)]
 pub struct Compare {
-    /// How often each server has its turn
+    /// Number of rounds; each server is measured once per round
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub rounds: u32,
-    /// Jobs of a run with one job per call; in batches, eight times as many; commands, a fifth
+    /// Jobs of a run with one job per call; runs in batches have eight times as many, runs of commands a fifth
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u32).range(1_000..=100_000_000))]
     pub jobs: u32,
     /// Only servers with these texts in their names, such as redis or 'one node'
@@ -49,7 +49,7 @@ pub enum Part {
     Single,
     /// Batches of 100, and the latency at half of that load
     Batches,
-    /// 100 jobs a second, and none
+    /// 100 jobs a second, and an idle cluster
     Quiet,
     /// A wake-up, a message and a sync, each alone
     Limits,
@@ -57,15 +57,15 @@ pub enum Part {
     Commands,
 }
 
-/// A node of the log that `compare` starts.
+/// A node of the bare replicated log that `compare` starts.
 #[derive(Clone, Debug, Args)]
 pub struct BareNode {
     #[arg(long)]
     pub listen: String,
-    /// Folder of its log
+    /// Folder of the node's log
     #[arg(long)]
     pub file: PathBuf,
-    /// Addresses of the followers; without them it is one
+    /// Addresses of the followers; without them, this node is a follower
     #[arg(long, value_delimiter = ',')]
     pub followers: Vec<String>,
     /// Lead without followers

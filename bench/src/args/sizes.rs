@@ -73,13 +73,13 @@ pub struct Shares {
     /// Length of the measurement before a target changes, s
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..))]
     pub seconds: u32,
-    /// Draw what shares have and should have as SVG
+    /// Draw the shares' cores and targets as SVG
     #[arg(long, value_name = "FILE")]
     pub picture: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct Upkeep {
+pub struct Maintenance {
     /// Jobs that the cluster holds
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub jobs: u32,
@@ -124,10 +124,10 @@ pub struct Soak {
     /// Queues the jobs are spread over
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub queues: u32,
-    /// Most submissions in flight; later ones start late, but are timed from when they were due
+    /// Maximum number of submissions in flight; later ones start late, but are timed from when they were due
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub submitters: u32,
-    /// Worker sessions; with fewer than submissions, the backlog of a stall is never worked off
+    /// Worker sessions; with fewer than --submitters, the backlog of a stall is never worked off
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub workers: u32,
     /// Time between two lines of the report

@@ -8,7 +8,7 @@ use moso_client::Client;
 use moso_client::v1::{JobView, TaskView};
 use std::time::{Duration, Instant};
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL: Duration = Duration::from_millis(250);
 
 /// Waits until no job is live on any shard and no replica lags. Returns how long it took, or what was left after
 /// `bound`.
@@ -23,7 +23,7 @@ pub(super) async fn drain(site: &mut Site, bound: Duration) -> Result<Result<Dur
         if started.elapsed() > bound {
             return Ok(Err(why));
         }
-        site.pass(LOOK).await?;
+        site.pass(POLL).await?;
     }
 }
 

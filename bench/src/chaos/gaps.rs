@@ -13,7 +13,7 @@ pub(super) struct Impact {
     pub detail: String,
     /// Time since the start of the run.
     pub at_s: f64,
-    /// Time until its cause was gone.
+    /// Time until the fault's cause was gone.
     pub lasted_ms: f64,
     /// Time from then until all nodes were ready and saw a leader for every shard.
     pub recovered_ms: f64,
@@ -33,8 +33,8 @@ pub(super) struct KindImpact {
     pub recovered_longest_ms: f64,
 }
 
-/// A gap is the longest time between two answers with leases. It starts when the fault begins at the earliest, and ends
-/// with the first such answer after the cluster's recovery at the latest.
+/// A gap is the longest time between two replies with leases. It starts when the fault begins at the earliest, and ends
+/// with the first such reply after the cluster's recovery at the latest.
 pub(super) fn impacts(events: &[Event]) -> Vec<Impact> {
     let leases = Leases::of(events);
     let mut faults: Vec<Impact> = Vec::new();
@@ -107,7 +107,7 @@ fn median(sorted: &[f64]) -> f64 {
     }
 }
 
-/// When answers with leases were read, ascending.
+/// When replies with leases were read, ascending.
 #[derive(Default)]
 struct Leases {
     all: Vec<u64>,

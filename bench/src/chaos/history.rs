@@ -43,7 +43,7 @@ pub struct Leased {
     pub attempt: u32,
     pub task: u64,
     pub index: u32,
-    /// As named by its body.
+    /// The submission that the job's body names.
     pub submission: SubmissionId,
     pub ttl_ms: u32,
 }
@@ -66,7 +66,7 @@ pub enum Outcome {
 pub enum What {
     // A submission is sent, possibly again.
     SubmitInvoke { submission: SubmissionId, jobs: u32 },
-    // Its jobs have consecutive ids.
+    // The task's jobs have consecutive ids.
     SubmitOk { submission: SubmissionId, task: u64, first_job: u64, jobs: u32, repeated: bool },
     SubmitFail { submission: SubmissionId, code: String },
     // The call was abandoned or not answered.
@@ -80,7 +80,7 @@ pub enum What {
     BeatInvoke { session: u64, seq: u64, held: Vec<(u64, u32)> },
     // Jobs in neither list are kept; `unknown` are those whose leader did not answer.
     BeatOk { session: u64, seq: u64, lost: Vec<u64>, unknown: Vec<u64> },
-    // The session repeats it until it is answered.
+    // The session repeats the result until it is answered.
     ResultInvoke { session: u64, job: u64, attempt: u32, outcome: Outcome },
     ResultOk { session: u64, job: u64, attempt: u32, outcome: Outcome },
     ResultFail { session: u64, job: u64, attempt: u32, code: String },

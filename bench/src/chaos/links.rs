@@ -1,7 +1,7 @@
 //! The links between nodes: one TCP proxy for each ordered pair, so that each direction can be cut, slowed or reset.
 //! Nodes are given the proxies' addresses instead of each other's.
 //!
-//! On a connection that node A dials to B, A's messages flow forward and B's answers flow back. So whatever A sends to
+//! On a connection that node A dials to B, A's messages flow forward and B's replies flow back. So whatever A sends to
 //! B passes the proxy A→B forward and the proxy B→A backward.
 
 use anyhow::{Context, Result};
@@ -18,12 +18,12 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 const READ_BYTES: usize = 64 * 1024;
-/// Chunks under way on a slow link. Beyond that the reader waits, as with a full window.
+/// Maximum number of chunks in transit on a slow link. Beyond that the reader waits, as with a full window.
 const PIECES_MAX: usize = 1_024;
 /// Time limit for connecting to a node that is down. On loopback, that usually fails at once.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after the listener failed, for example because too many files were open.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The state of one direction of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(super) struct LinkState {
     pub delay: Duration,
 }
 
-/// Dropping it ends the proxies.
+/// The proxies between all nodes. Dropping the value ends them.
 #[derive(Debug)]
 pub(super) struct Links {
     nodes: u32,
@@ -77,7 +77,7 @@ impl Links {
     }
 
     /// Connects the proxy for `from` and `to` to the real address, and returns the address to dial.
-    pub fn lead(&self, from: u32, to: u32, real: &str) -> String {
+    pub fn route(&self, from: u32, to: u32, real: &str) -> String {
         let Some(proxy) = self.proxies.get(&(from, to)) else { return real.to_owned() };
         *proxy.link.target.lock() = real.to_owned();
         proxy.address.to_string()
@@ -86,14 +86,14 @@ impl Links {
 
 #[derive(Debug, Default)]
 struct Link {
-    /// Where connections lead; empty until it is known.
+    /// The node's real address; empty until it is known.
     target: Mutex<String>,
     forward: watch::Sender<LinkState>,
     back: watch::Sender<LinkState>,
     reset: watch::Sender<u64>,
 }
 
-/// Makes a connection to the other node for each that it accepts. Dropping it ends them all.
+/// Forwards each connection that it accepts to the other node. Dropping the proxy ends all its connections.
 #[derive(Debug)]
 struct Proxy {
     address: SocketAddr,
@@ -126,7 +126,7 @@ async fn listen(listener: TcpListener, link: Arc<Link>) {
     loop {
         match listener.accept().await {
             Ok((near, _)) => drop(tokio::spawn(serve(near, link.clone()))),
-            Err(_) => tokio::time::sleep(ACCEPT_AGAIN).await,
+            Err(_) => tokio::time::sleep(ACCEPT_RETRY_PAUSE).await,
         }
     }
 }
@@ -232,7 +232,7 @@ mod tests {
 
     async fn dial() -> (Links, TcpStream) {
         let links = Links::open(2).await.unwrap();
-        let stream = TcpStream::connect(links.lead(1, 2, &node().await.0)).await.unwrap();
+        let stream = TcpStream::connect(links.route(1, 2, &node().await.0)).await.unwrap();
         (links, stream)
     }
 
@@ -249,20 +249,20 @@ mod tests {
     async fn what_a_node_says_is_cut_on_both_connections_and_nothing_else() {
         let links = Links::open(2).await.unwrap();
         let ((one, heard_by_one), (two, heard_by_two)) = (node().await, node().await);
-        let mut to_two = TcpStream::connect(links.lead(1, 2, &two)).await.unwrap();
-        let mut to_one = TcpStream::connect(links.lead(2, 1, &one)).await.unwrap();
+        let mut to_two = TcpStream::connect(links.route(1, 2, &two)).await.unwrap();
+        let mut to_one = TcpStream::connect(links.route(2, 1, &one)).await.unwrap();
         assert!(answered(&mut to_two, LONG).await && answered(&mut to_one, LONG).await);
         links.set(1, 2, LinkState { cut: true, ..LinkState::default() });
         assert!(!answered(&mut to_two, WHILE).await, "what 1 says on its own connection");
         assert!(!answered(&mut to_one, WHILE).await, "what 1 answers on that of 2");
         assert_eq!((heard_by_one.load(SeqCst), heard_by_two.load(SeqCst)), (2, 1), "1 still hears 2");
-        let mut new = TcpStream::connect(links.lead(1, 2, &two)).await.unwrap();
+        let mut new = TcpStream::connect(links.route(1, 2, &two)).await.unwrap();
         assert!(!answered(&mut new, WHILE).await, "a new connection");
         links.mend();
         for stream in [&mut to_two, &mut to_one, &mut new] {
             assert!(matches!(tokio::time::timeout(LONG, stream.read_u8()).await, Ok(Ok(2))));
         }
-        assert_eq!(links.lead(3, 1, "x:1"), "x:1", "no link");
+        assert_eq!(links.route(3, 1, "x:1"), "x:1", "no link");
     }
 
     #[tokio::test]
@@ -291,7 +291,7 @@ mod tests {
     async fn a_node_that_is_down_refuses() {
         let links = Links::open(2).await.unwrap();
         let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        let mut stream = TcpStream::connect(links.lead(1, 2, &free.to_string())).await.unwrap();
+        let mut stream = TcpStream::connect(links.route(1, 2, &free.to_string())).await.unwrap();
         assert!(stream.read_u8().await.is_err());
     }
 }

@@ -14,14 +14,14 @@ use tokio::sync::watch;
 
 /// More attempts than any run needs, so that every job can succeed.
 const ATTEMPTS: u32 = 1_000;
-/// Bytes of a body after the submission's id.
+/// Maximum number of bytes of a body after the submission's id.
 const BODY_MAX: usize = 512;
 const TASK_JOBS_MAX: u32 = 10;
 
 /// Share of the submissions whose last job waits for the first.
 const WAITS: f64 = 0.2;
-/// How often the cluster is asked how many jobs are ready, and how long its answer counts.
-const READY_LOOK: Duration = Duration::from_millis(100);
+/// How often the cluster is asked how many jobs are ready, and how long its reply counts.
+const READY_POLL: Duration = Duration::from_millis(100);
 const READY_OLD: Duration = Duration::from_millis(600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +48,7 @@ impl Operations {
 }
 
 pub(super) struct Load {
-    /// Gives up soon, so that submitters and workers see unknown outcomes.
+    /// This client has short timeouts, so that submitters and workers see unknown outcomes.
     pub client: Client,
     pub history: Arc<History>,
     pub operations: Mutex<Operations>,
@@ -56,7 +56,7 @@ pub(super) struct Load {
     /// Submitters pause while this many jobs are ready.
     pub backlog: u64,
     pub job_max: Duration,
-    /// Jobs ready according to the cluster's latest answer, and when it was asked, ns since the run began.
+    /// Jobs ready according to the cluster's latest reply, and when it was asked, ns since the run began.
     ready: AtomicU64,
     ready_ns: AtomicU64,
     phase: watch::Sender<Phase>,
@@ -101,20 +101,20 @@ impl Load {
                 self.ready.store(cluster.shards.iter().map(|shard| shard.ready).sum(), Relaxed);
                 self.ready_ns.store(asked_ns, Relaxed);
             }
-            tokio::time::sleep(READY_LOOK).await;
+            tokio::time::sleep(READY_POLL).await;
         }
     }
 
-    /// Whether enough jobs are ready. An old answer does not count, as all may have been leased since.
+    /// Whether enough jobs are ready. An old reply does not count, as all may have been leased since.
     pub fn is_full(&self) -> bool {
         let age_ns = self.history.now_ns().saturating_sub(self.ready_ns.load(Relaxed));
         age_ns < READY_OLD.as_nanos() as u64 && self.ready.load(Relaxed) >= self.backlog
     }
 
-    /// Records an answer that no cluster may give.
+    /// Records a reply that no cluster may give.
     pub fn problem(&self, problem: String) {
         let mut problems = self.problems.lock();
-        // Recorded once: the same defect may answer many calls.
+        // Each problem is recorded once: the same defect may show in many replies.
         if !problems.contains(&problem) && problems.len() < 100 {
             println!("           PROBLEM: {problem}");
             problems.push(problem);

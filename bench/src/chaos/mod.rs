@@ -118,13 +118,13 @@ async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<L
         Client::connect_with(site.cluster.addrs(), options)
     };
     let queue = Queue { lease_ttl_ms: LEASE_MS, heartbeat_ms: HEARTBEAT_MS, ..Queue::default() };
-    let patient = client(args.bound).await.context("cluster")?;
-    patient.put_object(object_kind::QUEUE, QUEUE, &queue, None).await.context("queue")?;
+    let operator = client(args.bound).await.context("cluster")?;
+    operator.put_object(object_kind::QUEUE, QUEUE, &queue, None).await.context("queue")?;
     let client = client(RETRY_BUDGET).await.context("cluster")?;
     Ok(Load::new(client, history, QUEUE, args.backlog, args.job_max))
 }
 
-/// Dropping it ends the submitters and workers.
+/// The submitters and workers. Dropping the value ends them.
 struct Crowd {
     submitters: JoinSet<()>,
     workers: JoinSet<()>,

@@ -118,7 +118,7 @@ operations  {all} ({submits} submissions, {leases} leases, {heartbeats} heartbea
 calm        {times} times, {calm_seconds:.1} s: {per_s:.1} operations/s, {slowest_per_s:.1} in the slowest
 jobs        {jobs} acknowledged, {jobs_unacknowledged} more of abandoned submissions
 successes   {successes} acknowledged, {successes_unseen} recorded but never acknowledged; {leases_again} repeated leases
-no answer   {submits_unknown} submissions, {leases_unknown} lease requests, {results_unknown} results; {workers_died} workers died
+no reply   {submits_unknown} submissions, {leases_unknown} lease requests, {results_unknown} results; {workers_died} workers died
 refused     submissions {submits_refused:?}, results {results_refused:?}
 drained     every job ended {drain_seconds:.1} s after the load
 "

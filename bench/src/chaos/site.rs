@@ -7,25 +7,25 @@ use super::tools::Tools;
 use crate::args::{Chaos, FaultKind};
 use crate::harness::clock::Clocks;
 use anyhow::{Context, Result, anyhow};
-use moso_local::{LocalCluster, LocalOptions, Surroundings};
+use moso_local::{Hooks, LocalCluster, LocalOptions};
 use rand::Rng;
 use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_millis(100);
 /// Size of the small disk, MiB: enough for a node's log, and for the jobs that end within a minute.
 const DISK_MIB: u64 = 832;
 const DISK_MIB_PER_MINUTE: u64 = 16;
 
-/// Dropping it ends the nodes first, then the proxies, then the mounts.
+/// The cluster under faults. Dropping it ends the nodes first, then the proxies, then the mounts.
 pub(super) struct Site {
     pub cluster: LocalCluster,
-    around: Arc<Around>,
+    hooks: Arc<FaultHooks>,
     pub disk: Option<SmallDisk>,
     history: Arc<History>,
-    /// Longest duration of a fault, and of the recovery from one.
+    /// Maximum duration of a fault, and of the recovery from one.
     hold_max: Duration,
     recovery_max: Duration,
     problems: Vec<String>,
@@ -35,14 +35,14 @@ pub(super) struct Site {
 }
 
 #[derive(Debug)]
-struct Around {
+struct FaultHooks {
     links: Links,
     clocks: Option<Clocks>,
 }
 
-impl Surroundings for Around {
+impl Hooks for FaultHooks {
     fn peer_address(&self, from: u32, to: u32, real: &str) -> String {
-        self.links.lead(from, to, real)
+        self.links.route(from, to, real)
     }
 
     fn env(&self, node: u32) -> Vec<(String, String)> {
@@ -77,12 +77,12 @@ impl Site {
             }
             _ => None,
         };
-        let around = Arc::new(Around { links: Links::open(options.nodes).await?, clocks });
+        let hooks = Arc::new(FaultHooks { links: Links::open(options.nodes).await?, clocks });
         (options.data, options.ready_timeout) = (Some(folder), args.bound);
-        options.surroundings = around.clone();
+        options.hooks = hooks.clone();
         Ok(Site {
             cluster: LocalCluster::start(options).await.context("local cluster")?,
-            around,
+            hooks,
             disk,
             history,
             hold_max: args.hold_max,
@@ -95,11 +95,11 @@ impl Site {
     }
 
     pub fn links(&self) -> &Links {
-        &self.around.links
+        &self.hooks.links
     }
 
     pub fn clocks(&self) -> Result<&Clocks> {
-        self.around.clocks.as_ref().context("the nodes' clocks cannot be set: libfaketime is not loaded")
+        self.hooks.clocks.as_ref().context("the nodes' clocks cannot be set: libfaketime is not loaded")
     }
 
     pub fn draw_node(&self, rng: &mut StdRng) -> u32 {
@@ -119,7 +119,7 @@ impl Site {
         Duration::from_secs_f64(least_s * (most / least_s).powf(exponent))
     }
 
-    /// The node that leads most shards, or with the rest of the probability any.
+    /// Draws the node that leads most shards with this probability, and otherwise any node.
     pub async fn draw_leader(&self, rng: &mut StdRng, probability: f64) -> u32 {
         // Drawn even if it is not used, so that the seed's later draws do not shift.
         let any = self.draw_node(rng);
@@ -127,7 +127,7 @@ impl Site {
         leader.unwrap_or(any)
     }
 
-    /// According to the others; `None` if no shard has a known leader.
+    /// The node that leads most shards, as seen by the first node that knows; `None` if no shard has a known leader.
     async fn busiest_leader(&self) -> Option<u32> {
         for node in 1..=self.cluster.nodes() {
             let Some(view) = self.cluster.view(node).await else { continue };
@@ -174,7 +174,7 @@ impl Site {
                 self.problem(problem);
                 break;
             }
-            self.pass(LOOK).await?;
+            self.pass(POLL).await?;
             for node in 1..=self.cluster.nodes() {
                 if self.cluster.pid(node).is_none() {
                     self.cluster.start_node(node)?;
@@ -207,7 +207,7 @@ impl Site {
         let end = tokio::time::Instant::now() + time;
         loop {
             let now = tokio::time::Instant::now();
-            tokio::time::sleep_until(end.min(now + LOOK)).await;
+            tokio::time::sleep_until(end.min(now + POLL)).await;
             for node in 1..=self.cluster.nodes() {
                 self.note_exit(node)?;
             }
@@ -218,7 +218,7 @@ impl Site {
     }
 
     fn note_exit(&mut self, node: u32) -> Result<()> {
-        if let (Some(clocks), Some(pid)) = (&self.around.clocks, self.cluster.pid(node)) {
+        if let (Some(clocks), Some(pid)) = (&self.hooks.clocks, self.cluster.pid(node)) {
             clocks.saw(pid);
         }
         if let Some(status) = self.cluster.take_ended(node)? {

@@ -13,12 +13,12 @@ const ABANDON: f64 = 0.08;
 const ABANDON_MS: f64 = 30.0;
 const FORGET: f64 = 0.15;
 /// Share of the acknowledged submissions that are repeated.
-const AGAIN: f64 = 0.05;
+const REPEAT: f64 = 0.05;
 /// Pause between submissions, as the known number of ready jobs may be out of date.
 const PACE: Duration = Duration::from_millis(40);
 const FULL_WAIT: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_millis(200);
-/// Each call takes some seconds before it gives up.
+/// Maximum number of attempts of a submission. Each takes some seconds before it times out.
 const TRIES_MAX: u32 = 200;
 
 enum Try {
@@ -48,14 +48,14 @@ async fn submit(load: &Load, submission: Submission, jobs: u32, rng: &mut StdRng
         let abandoned = rng.random_bool(ABANDON);
         let outcome = match abandoned {
             true => {
-                let patience = Duration::from_secs_f64(rng.random_range(0.0..ABANDON_MS) / 1e3);
-                let answer = tokio::time::timeout(patience, load.client.submit(submission.clone())).await;
-                answer.map_or_else(|_| unknown(load, id, "abandoned".to_owned()), |answer| take(load, id, answer))
+                let timeout = Duration::from_secs_f64(rng.random_range(0.0..ABANDON_MS) / 1e3);
+                let reply = tokio::time::timeout(timeout, load.client.submit(submission.clone())).await;
+                reply.map_or_else(|_| unknown(load, id, "abandoned".to_owned()), |reply| take(load, id, reply))
             }
             false => take(load, id, load.client.submit(submission.clone()).await),
         };
         match outcome {
-            Try::Acknowledged if rng.random_bool(AGAIN) => {}
+            Try::Acknowledged if rng.random_bool(REPEAT) => {}
             Try::Acknowledged | Try::Refused => return,
             Try::Unknown if abandoned && rng.random_bool(FORGET) => return,
             Try::Unknown => tokio::time::sleep(PAUSE).await,
@@ -63,8 +63,8 @@ async fn submit(load: &Load, submission: Submission, jobs: u32, rng: &mut StdRng
     }
 }
 
-fn take(load: &Load, id: SubmissionId, answer: moso_client::Result<moso_client::v1::SubmitReply>) -> Try {
-    match answer {
+fn take(load: &Load, id: SubmissionId, reply: moso_client::Result<moso_client::v1::SubmitReply>) -> Try {
+    match reply {
         Ok(reply) => {
             load.operations.lock().submits += 1;
             load.history.add(What::SubmitOk {

@@ -19,9 +19,9 @@ const SLOTS: usize = 8;
 const BEAT_EVERY: Duration = Duration::from_secs(3);
 const SETTLE_EVERY: Duration = Duration::from_secs(1);
 const LEASE_WAIT_MS: u32 = 2_000;
-/// Pause after an empty answer.
+/// Pause after an empty reply.
 const EMPTY_PAUSE: Duration = Duration::from_millis(50);
-/// A node that has not answered a heartbeat for this long is left.
+/// Maximum wait for the reply to a heartbeat; then the worker changes to another node.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
 /// Mean life of a worker, mean time until it falls silent, and how long it then is: up to two lease times, s.
 const LIFE_S: f64 = 60.0;
@@ -76,7 +76,7 @@ async fn live(load: Arc<Load>, mut session: Session, seed: u64) {
         }
         if load.phase() == Phase::Over {
             worker.end(&session);
-            // The run does not depend on it.
+            // A failure to close the session does not affect the result.
             let _ = session.close().await;
             return;
         }
@@ -88,7 +88,7 @@ async fn live(load: Arc<Load>, mut session: Session, seed: u64) {
         }
         if load.phase() == Phase::Load && now >= silent_at {
             silent_at = now + Duration::from_secs_f64(SILENT_AFTER_S);
-            // Neither reads nor sends; its jobs run on, and are reported late.
+            // The worker neither reads nor sends; its jobs run on, and are reported late.
             sleep(Duration::from_secs_f64(worker.rng.random_range(SILENT_S.0..SILENT_S.1))).await;
             worker.beats.clear();
         }
@@ -99,7 +99,7 @@ struct Held {
     attempt: u32,
     outcome: Outcome,
     due: Instant,
-    /// The cluster said that it is lost; it is reported anyway.
+    /// The cluster said that the lease is lost, but the worker reports the job anyway.
     lost: bool,
 }
 
@@ -107,7 +107,7 @@ struct Worker {
     load: Arc<Load>,
     rng: StdRng,
     held: BTreeMap<u64, Held>,
-    /// Results without an answer: attempt and outcome.
+    /// Results without a reply: attempt and outcome.
     pending: HashMap<u64, (u32, Outcome)>,
     beats: VecDeque<(u64, Instant)>,
     beat_at: Instant,
@@ -133,14 +133,14 @@ impl Work for Worker {
         let lease = (!session.awaits_lease() && self.held.len() < SLOTS).then_some(self.lease_at);
         let silence = self.beats.front().map(|(_, sent)| *sent + SILENCE_MAX);
         let next = [due, lease, silence].into_iter().flatten().fold(self.beat_at, Instant::min);
-        // A time that is just past must not make it spin.
+        // A time that has just passed must not cause a busy loop.
         Some(next.max(Instant::now() + Duration::from_millis(2)))
     }
 
     fn on_results(&mut self, session: &Session, ack: ResultAck) {
         let session = session.number();
         for job in ack.accepted {
-            // Otherwise it was answered before.
+            // A result that is not pending was acknowledged before.
             if let Some((attempt, outcome)) = self.pending.remove(&job) {
                 self.load.history.add(What::ResultOk { session, job, attempt, outcome });
                 self.load.operations.lock().results += 1;
@@ -189,7 +189,7 @@ impl Work for Worker {
                 submission: submission_of(&lease.body).unwrap_or(SubmissionId([0; 16])),
                 ttl_ms: lease.ttl_ms,
             });
-            // While a result of an earlier attempt is under way, its answer would not say which attempt it is for: this
+            // While a result of an earlier attempt is under way, its reply would not say which attempt it is for: this
             // lease is left to run out.
             if !self.pending.contains_key(&lease.job_id) {
                 let (outcome, due) = (self.draw_outcome(), now + self.draw_time());
@@ -239,7 +239,7 @@ impl Worker {
         }
     }
 
-    /// Whatever is under way will never be answered.
+    /// Records that the open requests will never be answered.
     fn end(&mut self, session: &Session) {
         for (job, (attempt, _)) in self.pending.drain() {
             self.load.history.add(What::ResultUnknown { session: session.number(), job, attempt });
@@ -314,12 +314,12 @@ impl Worker {
 }
 
 fn result_of(job_id: u64, attempt: u32, outcome: Outcome) -> JobResult {
-    use moso_client::v1::Outcome as Word;
-    let word = match outcome {
-        Outcome::Finished => Word::Finished,
-        Outcome::Failed => Word::Failed,
-        Outcome::Released => Word::Released,
+    use moso_client::v1::Outcome as Reported;
+    let reported = match outcome {
+        Outcome::Finished => Reported::Finished,
+        Outcome::Failed => Reported::Failed,
+        Outcome::Released => Reported::Released,
     };
     let exit_code = i32::from(outcome == Outcome::Failed);
-    JobResult { job_id, attempt, outcome: word.into(), exit_code, ..JobResult::default() }
+    JobResult { job_id, attempt, outcome: reported.into(), exit_code, ..JobResult::default() }
 }

@@ -1,7 +1,7 @@
 //! A replicated log without any logic: see [`crate::compare::bare_node`].
 
 use super::drive::{Leased, Peer, Submitter, Worker};
-use crate::args::Peer as Asked;
+use crate::args::Peer as PeerArgs;
 use crate::compare::bare_node::{FINISH, LEASE, LEFT, SUBMIT, receive, send};
 use crate::harness::report::PeerServer;
 use anyhow::{Context, Result};
@@ -12,24 +12,24 @@ pub struct Bare {
     address: String,
 }
 
-pub struct Line {
+pub struct Connection {
     stream: TcpStream,
     queue: u8,
 }
 
 impl Bare {
-    pub fn open(args: &Asked) -> (Bare, PeerServer) {
+    pub fn open(args: &PeerArgs) -> (Bare, PeerServer) {
         (Bare { address: args.url.clone() }, PeerServer::new("bare log", String::new(), []))
     }
 
-    async fn line(&self, queue: u32) -> Result<Line> {
+    async fn connect(&self, queue: u32) -> Result<Connection> {
         let stream = TcpStream::connect(&self.address).await.with_context(|| format!("--url {}", self.address))?;
         stream.set_nodelay(true)?;
-        Ok(Line { stream, queue: queue as u8 })
+        Ok(Connection { stream, queue: queue as u8 })
     }
 }
 
-impl Line {
+impl Connection {
     async fn call(&mut self, kind: u8, queue: u8, parts: &[&[u8]]) -> Result<Bytes> {
         let head = [kind, queue];
         let parts: Vec<&[u8]> = [&head[..]].into_iter().chain(parts.iter().copied()).collect();
@@ -39,19 +39,19 @@ impl Line {
 }
 
 impl Peer for Bare {
-    type Submitter = Line;
-    type Worker = Line;
+    type Submitter = Connection;
+    type Worker = Connection;
 
-    async fn submitter(&self) -> Result<Line> {
-        self.line(0).await
+    async fn submitter(&self) -> Result<Connection> {
+        self.connect(0).await
     }
 
-    async fn worker(&self, _: u32, queue: u32) -> Result<Line> {
-        self.line(queue).await
+    async fn worker(&self, _: u32, queue: u32) -> Result<Connection> {
+        self.connect(queue).await
     }
 
     async fn left(&self) -> Result<u64> {
-        let left = self.line(0).await?.call(LEFT, 0, &[]).await?;
+        let left = self.connect(0).await?.call(LEFT, 0, &[]).await?;
         Ok(u64::from_le_bytes(left[..].try_into()?))
     }
 
@@ -60,7 +60,7 @@ impl Peer for Bare {
     }
 }
 
-impl Submitter for Line {
+impl Submitter for Connection {
     async fn submit(&mut self, queue: u32, bodies: &[Bytes]) -> Result<()> {
         let lengths: Vec<[u8; 4]> = bodies.iter().map(|body| (body.len() as u32).to_le_bytes()).collect();
         let parts: Vec<&[u8]> =
@@ -69,7 +69,7 @@ impl Submitter for Line {
     }
 }
 
-impl Worker for Line {
+impl Worker for Connection {
     type Receipt = ();
 
     async fn lease(&mut self, max: u32) -> Result<Vec<Leased<()>>> {

@@ -1,5 +1,6 @@
-//! `bare-node`: a replicated log that knows nothing of jobs. It keeps what clients send on the disks of a majority before it
-//! answers, as moso does, and does nothing else, on one thread. `compare` shows by it what this machine allows.
+//! `bare-node`: a replicated log that knows nothing of jobs. The log keeps what clients send on the disks of a majority
+//! before it answers, as moso does, and does nothing else, on one thread. `compare` uses it to show what this machine
+//! allows.
 
 use crate::args::BareNode;
 use anyhow::{Context, Result, ensure};
@@ -14,7 +15,7 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, oneshot, watch};
 
-/// The file is written again and again.
+/// Size of the log file, which is overwritten from its start when it is full.
 const FILE_BYTES: usize = 64 << 20;
 const FRAME_BYTES_MAX: u32 = 16 << 20;
 
@@ -33,7 +34,7 @@ pub async fn send(to: &mut (impl AsyncWrite + Unpin), parts: &[&[u8]]) -> std::i
 
 pub async fn receive(from: &mut (impl AsyncRead + Unpin)) -> Result<Bytes> {
     let length = from.read_u32_le().await?;
-    ensure!(length <= FRAME_BYTES_MAX, "a frame of {length} bytes");
+    ensure!(length <= FRAME_BYTES_MAX, "frame too large: {length} bytes, the maximum is {FRAME_BYTES_MAX}");
     let mut frame = vec![0; length as usize];
     from.read_exact(&mut frame).await?;
     Ok(frame.into())
@@ -86,11 +87,11 @@ async fn follow(listener: &TcpListener, mut log: Log) -> Result<bool> {
     }
 }
 
-/// What clients wait for.
+/// The next entry of the log, and the clients that wait for it.
 #[derive(Default)]
 struct Open {
     entry: Vec<u8>,
-    answers: Vec<oneshot::Sender<()>>,
+    replies: Vec<oneshot::Sender<()>>,
 }
 
 #[derive(Default)]
@@ -103,7 +104,7 @@ struct Leader {
 
 async fn lead(listener: &TcpListener, log: Log, followers: &[String]) -> Result<bool> {
     let leader = Rc::new(Leader::default());
-    let mut lines = Vec::new();
+    let mut connections = Vec::new();
     for address in followers {
         let stream = TcpStream::connect(address).await.with_context(|| address.clone())?;
         stream.set_nodelay(true)?;
@@ -114,9 +115,9 @@ async fn lead(listener: &TcpListener, log: Log, followers: &[String]) -> Result<
                 count.send_modify(|count| *count += 1);
             }
         });
-        lines.push((writes, acks));
+        connections.push((writes, acks));
     }
-    tokio::task::spawn_local(write(leader.clone(), log, lines));
+    tokio::task::spawn_local(write(leader.clone(), log, connections));
     loop {
         let (client, _) = listener.accept().await?;
         client.set_nodelay(true)?;
@@ -126,22 +127,26 @@ async fn lead(listener: &TcpListener, log: Log, followers: &[String]) -> Result<
 }
 
 /// Writes everything that has gathered, and answers once one of the followers has it too.
-async fn write(leader: Rc<Leader>, mut log: Log, mut lines: Vec<(OwnedWriteHalf, watch::Receiver<u64>)>) -> Result<()> {
+async fn write(
+    leader: Rc<Leader>,
+    mut log: Log,
+    mut connections: Vec<(OwnedWriteHalf, watch::Receiver<u64>)>,
+) -> Result<()> {
     for number in 1.. {
-        while leader.open.borrow().answers.is_empty() {
+        while leader.open.borrow().replies.is_empty() {
             leader.opened.notified().await;
         }
-        let Open { entry, answers } = leader.open.take();
-        for (writes, _) in &mut lines {
+        let Open { entry, replies } = leader.open.take();
+        for (writes, _) in &mut connections {
             send(writes, &[&entry]).await?;
         }
         log.write(&entry)?;
-        if !lines.is_empty() {
-            let first = lines.iter_mut().map(|(_, acks)| Box::pin(acks.wait_for(move |count| *count >= number)));
+        if !connections.is_empty() {
+            let first = connections.iter_mut().map(|(_, acks)| Box::pin(acks.wait_for(move |count| *count >= number)));
             futures::future::select_all(first).await.0?;
         }
-        for answer in answers {
-            let _ = answer.send(());
+        for reply in replies {
+            let _ = reply.send(());
         }
     }
     Ok(())
@@ -166,11 +171,11 @@ async fn serve(leader: &Leader, mut client: TcpStream) -> Result<()> {
             send(&mut client, &[&(left as u64).to_le_bytes()]).await?;
             continue;
         }
-        let (answer, answered) = oneshot::channel();
+        let (reply, answered) = oneshot::channel();
         {
             let mut open = leader.open.borrow_mut();
             open.entry.extend_from_slice(&frame);
-            open.answers.push(answer);
+            open.replies.push(reply);
         }
         leader.opened.notify_one();
         answered.await?;

@@ -1,6 +1,6 @@
 //! The load on another server: the closed loops of `lifecycle`, with one connection per submitter and worker.
 
-use crate::args::{Common, Lifecycle, Peer as Asked};
+use crate::args::{Common, Lifecycle, Peer as PeerArgs};
 use crate::harness::cluster::until_interrupted;
 use crate::harness::histogram::Step;
 use crate::harness::ledger::Ending;
@@ -81,11 +81,11 @@ impl Counted for NoCounters {
 }
 
 /// Runs the life cycle on an open server, and leaves the server as it was.
-pub async fn command(common: &Common, args: &Asked, (peer, about): (impl Peer, PeerServer)) -> Result<bool> {
+pub async fn command(common: &Common, args: &PeerArgs, (peer, about): (impl Peer, PeerServer)) -> Result<bool> {
     let title = format!("peer: {}", args.load.describe());
     println!("{title} on {about}");
     let outcome = lifecycle(common, &args.load, &peer, &about).await;
-    let removed = within(common.patience, peer.remove()).await;
+    let removed = within(common.timeout, peer.remove()).await;
     let outcome = outcome?;
     publish(common, &outcome, &title)?;
     removed.context("clean-up failed; use --replace for the next run")?;
@@ -134,7 +134,7 @@ async fn measure(common: &Common, args: &Lifecycle, peer: &impl Peer, title: &st
         Err(interrupted) => run.fail(interrupted),
     }
     let seen = end(&run, monitor, &mut report).await?;
-    let left = within(common.patience, peer.left()).await.context("jobs left on the server")?;
+    let left = within(common.timeout, peer.left()).await.context("jobs left on the server")?;
     report.checked_peer(&run.ledger.balance(), left);
     Ok(Outcome { report, seen, run })
 }
@@ -153,8 +153,8 @@ async fn connect<P: Peer>(args: &Lifecycle, peer: &P) -> Result<(Vec<P::Submitte
     Ok((submitters, workers))
 }
 
-async fn within<T>(patience: Duration, answer: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::time::timeout(patience, answer).await.context("the server does not answer")?
+async fn within<T>(timeout: Duration, reply: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(timeout, reply).await.context("the server does not answer")?
 }
 
 async fn submit_all(run: Arc<Run<NoCounters>>, load: Arc<Load>, mut submitter: impl Submitter) -> Result<()> {
@@ -187,7 +187,7 @@ async fn finish_all(run: Arc<Run<NoCounters>>, batch: u32, mut worker: impl Work
             jobs.push(mark.context("a queue holds a job that was not submitted by moso-bench")?);
             receipts.push(receipt);
         }
-        // Those that another run left behind are finished, but not counted.
+        // Jobs that another run left behind are finished, but not counted.
         let ours = |mark: &Mark| mark.run == run.number;
         let count = jobs.iter().filter(|(mark, _)| ours(mark)).count() as u64;
         jobs.iter().for_each(|(mark, _)| run.latencies.record(Step::Dispatch, mark.intended_us, now_us));

@@ -1,7 +1,7 @@
 //! The loops, the ledger and the report against a server in memory that may do one thing wrong.
 
 use super::drive::{self, Leased, Peer, Submitter, Worker};
-use crate::args::{self, Cli, Command, Common, Peer as Asked};
+use crate::args::{self, Cli, Command, Common, Peer as PeerArgs};
 use crate::harness::report::{PeerServer, Report};
 use anyhow::{Result, bail};
 use bytes::Bytes;
@@ -116,7 +116,7 @@ fn about() -> PeerServer {
     PeerServer::new("fake", "1".to_owned(), [])
 }
 
-fn parse(args: &str) -> (Common, Asked) {
+fn parse(args: &str) -> (Common, PeerArgs) {
     match args::parse(&format!("peer --kind postgres --url none {args}")).expect("a valid command line") {
         Cli { common, command: Command::Peer(peer) } => (common, peer),
         other => panic!("{other:?}"),

@@ -22,7 +22,7 @@ mod rounds;
 #[cfg(feature = "peers")]
 mod servers;
 
-use crate::args::{BareNode, Common, Compare, Peer as Asked};
+use crate::args::{BareNode, Common, Compare, Peer as PeerArgs};
 use anyhow::Result;
 
 #[cfg(not(feature = "peers"))]
@@ -34,7 +34,7 @@ fn not_built<T>(what: impl std::fmt::Debug) -> Result<T> {
 }
 
 #[cfg(not(feature = "peers"))]
-pub async fn peer(_: &Common, args: &Asked) -> Result<bool> {
+pub async fn peer(_: &Common, args: &PeerArgs) -> Result<bool> {
     not_built(args.kind)
 }
 
@@ -50,7 +50,7 @@ pub async fn bare_node(_: &BareNode) -> Result<bool> {
 
 /// `true`: every job ended exactly once.
 #[cfg(feature = "peers")]
-pub async fn peer(common: &Common, args: &Asked) -> Result<bool> {
+pub async fn peer(common: &Common, args: &PeerArgs) -> Result<bool> {
     use crate::args::Kind;
     match args.kind {
         Kind::Postgres => drive::command(common, args, postgres::Postgres::open(args).await?).await,

@@ -2,7 +2,7 @@
 //! acknowledgements.
 
 use super::drive::{LEASE, Leased, Peer, Submitter, Worker};
-use crate::args::Peer as Asked;
+use crate::args::Peer as PeerArgs;
 use crate::harness::report::PeerServer;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_nats::jetstream::consumer::{AckPolicy, PullConsumer, pull};
@@ -18,7 +18,7 @@ const CONSUMER: &str = "workers";
 const WAIT: Duration = Duration::from_secs(1);
 /// How long a batch may take to fill after an empty lease.
 const LINGER: Duration = Duration::from_millis(20);
-/// Jobs that may be leased and unacknowledged.
+/// Maximum number of jobs that are leased and unacknowledged.
 const PENDING_MAX: i64 = 1_000_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -37,7 +37,7 @@ fn subject(queue: u32) -> String {
 }
 
 impl Nats {
-    pub async fn open(args: &Asked) -> Result<(Nats, PeerServer)> {
+    pub async fn open(args: &PeerArgs) -> Result<(Nats, PeerServer)> {
         let client = connect(&args.url).await?;
         let settings = [("storage", "file".to_owned()), ("replicas", args.replicas.to_string())];
         let about = PeerServer::new("nats", client.server_info().version, settings);

@@ -1,7 +1,7 @@
 //! PostgreSQL: one table, leased with `FOR UPDATE SKIP LOCKED`. Each step is one statement and one transaction.
 
 use super::drive::{LEASE, Leased, Peer, Submitter, Worker};
-use crate::args::Peer as Asked;
+use crate::args::Peer as PeerArgs;
 use crate::harness::report::PeerServer;
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
@@ -47,7 +47,7 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    pub async fn open(args: &Asked) -> Result<(Postgres, PeerServer)> {
+    pub async fn open(args: &PeerArgs) -> Result<(Postgres, PeerServer)> {
         let mut config: Config = args.url.parse().context("--url: postgres://USER:PASSWORD@HOST:PORT/DATABASE")?;
         config.application_name("moso-bench");
         if config.get_connect_timeout().is_none() {
@@ -70,7 +70,7 @@ impl Postgres {
         }
     }
 
-    async fn line(&self) -> Result<Client> {
+    async fn new_client(&self) -> Result<Client> {
         let client = connect(&self.config).await?;
         // The table grows faster than its statistics: a plan made while it was small must not scan it.
         client.batch_execute("set enable_seqscan = off").await.context("set enable_seqscan")?;
@@ -131,13 +131,13 @@ impl Peer for Postgres {
     type Worker = Jobs;
 
     async fn submitter(&self) -> Result<Submissions> {
-        let client = self.line().await?;
+        let client = self.new_client().await?;
         let submit = client.prepare(SUBMIT).await.context("prepare")?;
         Ok(Submissions { client, submit })
     }
 
     async fn worker(&self, _: u32, queue: u32) -> Result<Jobs> {
-        let client = self.line().await?;
+        let client = self.new_client().await?;
         let lease = client.prepare(LEASE_JOBS).await.context("prepare")?;
         let finish = client.prepare(FINISH).await.context("prepare")?;
         Ok(Jobs { client, lease, finish, queue: queue as i32, idle: 0 })

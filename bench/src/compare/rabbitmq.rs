@@ -1,8 +1,8 @@
 //! RabbitMQ: quorum queues, publisher confirms, a prefetch of one batch, manual acknowledgements. The server does not
-//! answer those: they are done once written, and jobs that remain are counted at the end.
+//! confirm those: they are done once written, and jobs that remain are counted at the end.
 
 use super::drive::{Leased, Peer, Submitter, Worker};
-use crate::args::Peer as Asked;
+use crate::args::Peer as PeerArgs;
 use crate::harness::report::PeerServer;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 const DELIVERY_MODE: u8 = 2;
 /// How long an incomplete batch waits for more, as messages are pushed one by one.
 const LINGER: Duration = Duration::from_millis(2);
-/// The queues' counters are up to date after this.
+/// Maximum wait for the queues' counters to be up to date.
 const SETTLE: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,7 +36,7 @@ fn name(queue: u32) -> lapin::types::ShortString {
 }
 
 impl Rabbitmq {
-    pub async fn open(args: &Asked) -> Result<(Rabbitmq, PeerServer)> {
+    pub async fn open(args: &PeerArgs) -> Result<(Rabbitmq, PeerServer)> {
         let connection = connect(&args.url).await?;
         let settings = [("queue type", "quorum".to_owned()), ("replicas", args.replicas.to_string())];
         let about = PeerServer::new("rabbitmq", String::new(), settings);

@@ -2,7 +2,7 @@
 //! `appendfsync`). There are no attempt numbers: if a worker's lease ran out, its acknowledgement removes nothing.
 
 use super::drive::{LEASE, Leased, Peer, Submitter, Worker};
-use crate::args::Peer as Asked;
+use crate::args::Peer as PeerArgs;
 use crate::harness::report::PeerServer;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -30,7 +30,7 @@ fn key(queue: u32) -> String {
 }
 
 impl Redis {
-    pub async fn open(args: &Asked) -> Result<(Redis, PeerServer)> {
+    pub async fn open(args: &PeerArgs) -> Result<(Redis, PeerServer)> {
         let client = Client::open(args.url.as_str()).context("--url: redis://[USER:PASSWORD@]HOST:PORT[/DB]")?;
         let mut connection = connect(&client).await?;
         let about = about(&mut connection).await?;
@@ -83,7 +83,7 @@ async fn about(connection: &mut MultiplexedConnection) -> Result<PeerServer> {
     let version = info.lines().find_map(|line| line.strip_prefix("redis_version:"));
     about.version = version.unwrap_or_default().to_owned();
     for name in ["appendonly", "appendfsync"] {
-        // Hosted servers may not reveal them.
+        // Hosted servers may not reveal these settings.
         let value: redis::RedisResult<Vec<String>> =
             redis::cmd("CONFIG").arg("GET").arg(name).query_async(connection).await;
         let value = value.ok().and_then(|pair| pair.into_iter().nth(1));
@@ -181,7 +181,7 @@ impl Worker for Jobs {
         let (acked, _deleted): (usize, usize) =
             pipeline.query_async(&mut self.connection).await.context("XACK and XDEL")?;
         if acked != jobs.len() {
-            // The answer is only a number, so the lost jobs cannot be identified.
+            // The reply is only a number, so the lost jobs cannot be identified.
             bail!(
                 "only {acked} of {} jobs still belonged to this worker: the leases of {LEASE:?} had run out",
                 jobs.len()

@@ -12,7 +12,7 @@ const READY: Duration = Duration::from_secs(30);
 /// How long a cluster of NATS needs to find its leader.
 const NATS_SETTLES: Duration = Duration::from_secs(4);
 
-/// Processes that end with this.
+/// Server processes, which are stopped when this value is dropped.
 pub struct Servers {
     processes: Vec<Child>,
     pub url: String,
@@ -82,7 +82,7 @@ pub fn postgres(folder: &Path) -> Result<Servers> {
         postgres.args(["-c", setting]);
     }
     let started = start(vec![postgres], &[port], format!("postgres://postgres@127.0.0.1:{port}/postgres"))?;
-    // It listens before it accepts clients.
+    // PostgreSQL listens before it accepts clients.
     let until = Instant::now() + READY;
     while !program("pg_isready", &["-q", "-d", &started.url]).status().context("pg_isready")?.success() {
         ensure!(Instant::now() < until, "PostgreSQL accepts no connections on port {port} after {READY:?}");
@@ -118,7 +118,7 @@ pub fn rabbitmq(folder: &Path) -> Result<Servers> {
     }
     rabbit.arg("/usr/lib/rabbitmq/bin/rabbitmq-server");
     let command = if root { as_user("rabbitmq", &rabbit) } else { rabbit };
-    // Otherwise RabbitMQ starts one that never ends.
+    // Otherwise RabbitMQ starts its own port mapper, which never exits.
     let mut epmd = Command::new("epmd");
     epmd.args(["-port", &names.to_string(), "-address", "127.0.0.1"]);
     start(vec![epmd, command], &[port], format!("amqp://guest:guest@127.0.0.1:{port}"))
@@ -156,7 +156,7 @@ pub fn bare(folder: &Path) -> Result<Servers> {
     servers[0].args(["--followers", &followers]);
     let leader = servers.remove(0);
     let mut started = start(servers, &[], address(&ports[0]))?;
-    // Their files are made first.
+    // The followers create their files before they listen.
     std::thread::sleep(Duration::from_secs(1));
     let mut first = start(vec![leader], &ports[..1], String::new())?;
     started.processes.append(&mut first.processes);

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-/// With more jobs than this no complete heartbeat is sent: leases lost on their way run out instead.
+/// Maximum number of jobs in a complete heartbeat. A worker with more sends none, and leases lost in transit expire.
 const SETTLE_JOBS_MAX: usize = 50_000;
 const SETTLE_INTERVAL_US: u64 = 1_000_000;
 pub const LEASE_WAIT_MS: u32 = 5_000;
@@ -23,7 +23,7 @@ pub struct Held {
     pub job_id: u64,
     pub attempt: u32,
     pub mark: Mark,
-    /// The interval that the cluster asks for.
+    /// The heartbeat interval that the cluster asks for.
     pub heartbeat_ms: u32,
 }
 
@@ -71,8 +71,8 @@ impl Account {
         }
     }
 
-    /// The jobs of an answer; `None` if it answers a request that was replaced. Jobs that another run left behind are
-    /// reported finished through `results` and not counted.
+    /// The jobs of a reply; `None` if the reply belongs to a request that was replaced. Jobs that another run left
+    /// behind are reported finished through `results` and not counted.
     pub fn on_leases(
         &mut self,
         session: &Session,

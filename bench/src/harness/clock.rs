@@ -2,7 +2,7 @@
 //! time is unaffected.
 
 use anyhow::{Context, Result};
-use moso_local::Surroundings;
+use moso_local::Hooks;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ const FAKETIME_LIBRARY: &str = "libfaketimeMT.so.1";
 /// Where libfaketime keeps memory shared by a process's threads. A killed process leaves it behind.
 const SHARED_MEMORY: &str = "/dev/shm";
 
-/// Dropping it removes what killed nodes left in shared memory.
+/// The nodes' clocks. Dropping them removes what killed nodes left in shared memory.
 #[derive(Debug)]
 pub struct Clocks {
     library: PathBuf,
@@ -32,7 +32,7 @@ impl Clocks {
         Ok(clocks)
     }
 
-    /// The node notices within a second.
+    /// Sets the offset of a node's clock. The node notices within a second.
     pub fn set(&self, node: u32, offset_s: i64) -> Result<()> {
         let path = self.file(node);
         let new = path.with_extension("new");
@@ -51,7 +51,7 @@ impl Clocks {
     }
 }
 
-impl Surroundings for Clocks {
+impl Hooks for Clocks {
     /// The environment that loads the clock into a node.
     fn env(&self, node: u32) -> Vec<(String, String)> {
         let text = |path: &Path| path.display().to_string();
@@ -69,7 +69,7 @@ impl Surroundings for Clocks {
 impl Drop for Clocks {
     fn drop(&mut self) {
         for pid in std::mem::take(&mut *self.pids.lock()) {
-            // Usually they do not exist: a node that ends properly removes its own.
+            // Usually these files do not exist: a node that ends properly removes its own.
             for name in [format!("faketime_shm_{pid}"), format!("sem.faketime_sem_{pid}")] {
                 let _ = std::fs::remove_file(Path::new(SHARED_MEMORY).join(name));
             }

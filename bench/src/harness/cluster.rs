@@ -37,7 +37,7 @@ pub async fn on_cluster(common: &Common, command: impl AsyncFnOnce(&Target) -> R
 
 /// Options of a client that waits as long as the run itself, so that submissions are repeated and not lost.
 pub fn client_options(common: &Common) -> ClientOptions {
-    ClientOptions { retry_budget: common.patience, author: "moso-bench".to_owned(), ..ClientOptions::default() }
+    ClientOptions { retry_budget: common.timeout, author: "moso-bench".to_owned(), ..ClientOptions::default() }
 }
 
 pub struct Target {
@@ -74,7 +74,7 @@ impl Target {
     }
 
     /// PanDA's ports, if the cluster was started here.
-    pub async fn fronts(&self) -> Vec<String> {
+    pub async fn panda_addresses(&self) -> Vec<String> {
         match &self.own {
             Some(own) => own.lock().await.panda_addrs(),
             None => Vec::new(),
@@ -107,8 +107,8 @@ impl Target {
         }
     }
 
-    /// Until `until`, kills a random node at regular intervals and restarts it. If it is dropped a node may be down: call
-    /// [`restore`](Self::restore).
+    /// Until `until`, kills a random node at regular intervals and restarts it. If the future is dropped, a node may be
+    /// down: call [`restore`](Self::restore).
     pub async fn kill_nodes(&self, every: Duration, until: Instant, seed: u64, say: impl Fn(String)) -> Result<()> {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut next = Instant::now() + every;
@@ -168,7 +168,7 @@ pub async fn shard_table(client: &Client) -> Result<(ShardTable, u64)> {
     Ok((serde_json::from_str(&object.json)?, object.version))
 }
 
-/// Drains a node, or takes it back.
+/// Starts or ends the drain of a node.
 pub async fn set_drain(client: &Client, node: u32, drain: bool) -> Result<()> {
     for _ in 0..20 {
         let object = client.get_object(kind::NODE, &node.to_string()).await?;

@@ -1,3 +1,5 @@
+//! A counter that threads share.
+
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! How long no lease was given, by any shard and by each.
+//! Measures the gaps between leases, over all shards and for each shard.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

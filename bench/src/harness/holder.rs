@@ -21,9 +21,9 @@ const TICK_US: u64 = 2_000;
 const CHECK_TICK_US: u64 = 20_000;
 const SLEEP_MAX_US: u64 = 1_000_000;
 const RESULTS_MAX: usize = 1_000;
-/// With more unacknowledged reports than this, further jobs wait for their end.
+/// Maximum number of unacknowledged reports. Further jobs keep running until there is room.
 const UNACKED_MAX: usize = 50_000;
-/// Unanswered heartbeats of a worker that floods.
+/// Maximum number of unanswered heartbeats of a worker that floods.
 const FLOOD_OPEN: usize = 4;
 
 /// How long a leased job runs (µs), and how it ends.
@@ -31,13 +31,13 @@ pub type JobPlan = Arc<dyn Fn(&Mark) -> (u64, Ending) + Send + Sync>;
 
 #[derive(Clone)]
 pub struct Plan {
-    /// Each is asked first in turn.
+    /// The queues take turns at being first in a lease request.
     pub queues: Vec<String>,
     pub job: JobPlan,
-    /// Once it is true, every job ends at once.
+    /// When this becomes true, every job ends at once.
     pub release: watch::Receiver<bool>,
     pub lease_jobs: u32,
-    /// Jobs that it holds at once.
+    /// Maximum number of jobs that the worker holds at once.
     pub slots: usize,
     pub heartbeat_jobs: usize,
     /// How often each job is named in a heartbeat, µs; 0: as the lease says.
@@ -67,7 +67,7 @@ struct Slot {
 #[derive(Default)]
 struct Jobs {
     slots: BTreeMap<u64, Slot>,
-    /// Ends, µs, and jobs.
+    /// End time (µs) and id of each job, the earliest first.
     ends: BTreeSet<(u64, u64)>,
 }
 
@@ -113,7 +113,7 @@ struct Holder {
     cursor: u64,
     next_beat_us: u64,
     beat_interval_us: u64,
-    /// Heartbeats without an answer: their numbers and when they were sent.
+    /// Heartbeats without a reply: their numbers and when they were sent.
     beats: VecDeque<(u64, u64)>,
     check: LeaseCheck,
 }
@@ -137,7 +137,7 @@ pub async fn hold(run: Arc<Run>, index: usize, plan: Plan) -> Result<()> {
     };
     drive(&mut session, &mut holder, run.stopped()).await?;
     run.release(holder.jobs.slots.len() as u64);
-    // The run does not depend on it.
+    // A failure to close the session does not affect the result.
     let _ = session.close().await;
     Ok(())
 }
@@ -191,7 +191,7 @@ impl Work for Holder {
     }
 
     fn on_heartbeat(&mut self, _: &Session, reply: HeartbeatReply) {
-        // Answers that are ready together come as one, with the number of the last.
+        // Replies that are ready together come as one, with the number of the last.
         while let Some((_, sent_us)) = self.beats.pop_front_if(|(seq, _)| *seq <= reply.seq) {
             self.record_beat(sent_us);
         }
@@ -210,7 +210,7 @@ impl Work for Holder {
     }
 
     fn on_broken(&mut self, _: &Session) {
-        // Heartbeats on the old stream stay without an answer; the time they waited counts.
+        // Heartbeats on the old stream stay without a reply; the time they waited counts.
         while let Some((_, sent_us)) = self.beats.pop_front() {
             self.record_beat(sent_us);
         }

@@ -8,13 +8,13 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const REPLY_BYTES_MAX: usize = 16 << 20;
 
 pub struct Connection {
     address: String,
     /// Sent with each call.
     pub bearer: Option<String>,
-    /// Whether answers may be compressed. They are returned as they come.
+    /// Whether replies may be compressed. `call` does not decompress them.
     pub gzip: bool,
     send: SendRequest<Full<Bytes>>,
 }
@@ -24,7 +24,7 @@ impl Connection {
         let stream = TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
         stream.set_nodelay(true).context("socket")?;
         let (send, connection) = handshake(TokioIo::new(stream)).await.context("connection")?;
-        // Its errors are those of the calls.
+        // The connection's errors show up in the calls.
         tokio::spawn(async move { drop(connection.await) });
         Ok(Connection { address: address.to_owned(), bearer: None, gzip: false, send })
     }
@@ -41,7 +41,7 @@ impl Connection {
         self.send.ready().await.with_context(|| format!("{} hung up", self.address))?;
         let response = self.send.send_request(request).await.with_context(|| format!("call to {}", self.address))?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+        let body = Limited::new(response.into_body(), REPLY_BYTES_MAX).collect().await;
         let body = body.map_err(|error| anyhow!("{path}: {error}"))?.to_bytes();
         ensure!(status == StatusCode::OK, "{path} was answered with {status}: {}", String::from_utf8_lossy(&body));
         Ok(body)

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 const HEARTBEAT_JOBS: usize = 1_000;
-/// A heartbeat without an answer for this long was lost with its stream.
+/// A heartbeat without a reply for this long was lost with its stream.
 const LOST_US: u64 = 1_000_000;
 /// Pause before leases whose leader did not answer are asked about again.
-const AGAIN_US: u64 = 20_000;
+const RETRY_US: u64 = 20_000;
 
 /// Starts checks on all holders, and counts those that have passed.
 #[derive(Clone, Debug)]
@@ -78,11 +78,11 @@ impl LeaseCheck {
         Some(heartbeat)
     }
 
-    /// Takes the answer to a heartbeat; `unknown` are the jobs whose leader did not answer. `true`: the check is passed.
+    /// Takes the reply to a heartbeat; `unknown` are the jobs whose leader did not answer. `true`: the check is passed.
     pub fn answered(&mut self, seq: u64, unknown: &[u64]) -> bool {
         let Some(asked) = self.asked.take_if(|asked| asked.seq == seq) else { return false };
         if !unknown.is_empty() {
-            self.not_before_us = asked.at_us + AGAIN_US;
+            self.not_before_us = asked.at_us + RETRY_US;
             self.todo.extend(asked.jobs.into_iter().filter(|job| unknown.contains(&job.0)));
         }
         let passed = self.open && self.todo.is_empty();
@@ -102,13 +102,13 @@ mod tests {
         check.start((1..=1_500).map(|job| (job, 1)));
         assert_eq!(check.heartbeat(7, 10).unwrap().jobs.len(), 1_000);
         assert!(check.heartbeat(8, 20).is_none(), "one at a time");
-        assert!(!check.answered(6, &[]), "the answer to another heartbeat");
+        assert!(!check.answered(6, &[]), "the reply to another heartbeat");
         assert!(!check.answered(7, &[3, 4]));
         assert!(check.heartbeat(8, 30).is_none(), "not again at once");
-        assert_eq!(check.heartbeat(8, AGAIN_US + 10).unwrap().jobs.len(), 502);
+        assert_eq!(check.heartbeat(8, RETRY_US + 10).unwrap().jobs.len(), 502);
         // Its stream broke.
-        assert!(check.heartbeat(9, AGAIN_US + LOST_US).is_none());
-        let again = check.heartbeat(9, AGAIN_US + LOST_US + 11).unwrap();
+        assert!(check.heartbeat(9, RETRY_US + LOST_US).is_none());
+        let again = check.heartbeat(9, RETRY_US + LOST_US + 11).unwrap();
         assert_eq!((again.jobs[0], again.jobs.len()), (3, 502));
         assert!(check.answered(9, &[]));
         assert!(check.heartbeat(10, u64::MAX).is_none() && !check.answered(9, &[]));

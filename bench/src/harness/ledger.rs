@@ -13,7 +13,7 @@ const SPLIT: usize = 64;
 const SUBMITTED: u8 = 1;
 const FINISHED: u8 = 2;
 const FAILED: u8 = 4;
-/// The cluster said that the job has ended, but the answer to the report never arrived.
+/// The cluster said that the job has ended, but the reply to the report never arrived.
 const ENDED_UNSEEN: u8 = 8;
 const ENDED: u8 = FINISHED | FAILED | ENDED_UNSEEN;
 
@@ -77,7 +77,7 @@ impl Ledger {
         Ledger { parts: (0..SPLIT).map(|_| Mutex::default()).collect(), ..Ledger::default() }
     }
 
-    /// Repeats are counted once.
+    /// Records submitted jobs. A repeated submission is counted once.
     pub fn submit(&self, first: u64, jobs: u32) {
         let mut new = 0;
         for job in first..first + u64::from(jobs) {
@@ -86,7 +86,8 @@ impl Ledger {
         self.submitted.add(new);
     }
 
-    /// Call it once per report: a repeated acknowledgement of the same report is not a second end.
+    /// Records an accepted report. Call this once per report: a repeated acknowledgement of the same report is not a
+    /// second end.
     pub fn accepted(&self, job: u64, ending: Ending) {
         let flag = match ending {
             Ending::Finished => FINISHED,
@@ -100,7 +101,7 @@ impl Ledger {
         }
     }
 
-    /// Returns whether the job has ended anyway.
+    /// Records a refused report, and returns whether the job has ended anyway.
     pub fn refused(&self, job: u64, code: &str) -> bool {
         match code.parse() {
             Ok(Code::AlreadyEnded) => {
@@ -122,7 +123,7 @@ impl Ledger {
         }
     }
 
-    /// Changes whenever anything happens.
+    /// A number that grows whenever a job makes progress.
     pub fn progress(&self) -> u64 {
         let counters = [&self.submitted, &self.leases, &self.ended, &self.stale];
         counters.into_iter().map(Counter::get).sum()
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_before_the_answer_to_its_submission_counts_once() {
+    fn an_end_before_the_reply_to_its_submission_counts_once() {
         let ledger = Ledger::new();
         ledger.accepted(id(3, 9), Ending::Finished);
         assert_eq!(ledger.balance().unasked, 1);
@@ -225,7 +226,7 @@ mod tests {
         let balance = ledger.balance();
         assert_eq!((balance.lost, balance.stale, balance.refused), (1, 2, 1));
         assert_eq!(ledger.ended.get(), 1);
-        // The accepted report whose answer was late is still the first.
+        // The accepted report whose reply was late is still the first.
         ledger.accepted(id(1, 2), Ending::Finished);
         assert_eq!((ledger.balance().doubled, ledger.ended.get()), (0, 1));
     }

@@ -75,7 +75,7 @@ impl Load {
         self.bodies.make(Mark { run, record: batch, intended_us }, count)
     }
 
-    /// Tells how far the nodes' clocks are ahead, ms. Submission ids contain the time, and must match those clocks.
+    /// Sets how far the nodes' clocks are ahead, ms. Submission ids contain the time, and must match those clocks.
     pub fn set_ahead(&self, ms: u64) {
         self.ahead_ms.store(ms, Relaxed);
     }
@@ -150,7 +150,7 @@ pub async fn finish_all(run: Arc<Run>, index: usize, mut queues: Vec<String>, ma
     let (account, results) = (Account::new(run.clone()), Vec::new());
     let mut finisher = Finisher { run: run.clone(), account, queues, max_jobs, results };
     drive(&mut session, &mut finisher, run.stopped()).await?;
-    // The run does not depend on it.
+    // A failure to close the session does not affect the result.
     let _ = session.close().await;
     Ok(())
 }

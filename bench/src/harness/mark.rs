@@ -56,7 +56,7 @@ pub struct Bodies {
 
 impl Bodies {
     pub fn new(seed: u64, bytes: usize) -> Bodies {
-        // Twice the window, so that each body can start at another place.
+        // Twice the window, so that each body can start at another offset.
         let mut noise = vec![0; 2 * bytes.max(64 * 1024)];
         StdRng::seed_from_u64(seed).fill_bytes(&mut noise);
         Bodies { noise, bytes }

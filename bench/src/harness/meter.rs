@@ -33,7 +33,7 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Counters that went back reveal a restart if the uptime has at least halved.
+    /// Adds a reading of the nodes' counters. Lower counters mean a restart only if the uptime has at least halved.
     pub fn observe(&mut self, cluster: &Cluster) {
         for node in cluster.nodes.iter().filter(|n| n.up && n.cpu_us > 0) {
             let fresh = NodeView::default();

@@ -18,7 +18,7 @@ const OBSERVE: Duration = Duration::from_secs(1);
 
 /// A server whose counters can be read.
 pub trait Counted: Send + Sync + 'static {
-    /// `Ok(None)`: it has none.
+    /// `Ok(None)`: the server has no counters.
     fn counters(&self) -> impl Future<Output = moso_client::Result<Option<Cluster>>> + Send;
 }
 

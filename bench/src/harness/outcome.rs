@@ -51,7 +51,7 @@ pub fn publish<C>(common: &Common, outcome: &Outcome<C>, title: &str) -> Result<
     Ok(())
 }
 
-/// Ends the run and completes the report, once the last job has ended or patience has run out.
+/// Ends the run and completes the report, once the last job has ended or the run has timed out.
 pub async fn conclude(run: Arc<Run>, monitor: Monitor, mut report: Report, queues: &[String]) -> Result<Outcome> {
     let seen = end(&run, monitor, &mut report).await?;
     let count = check::count(&run, queues).await?;

@@ -1,12 +1,13 @@
-//! The clock of open loops. Its thread sleeps for all submitters, because tokio's timers are up to two milliseconds late,
-//! which would be charged to the cluster: many submissions take no longer.
+//! The clock of open loops. Its thread sleeps for all submitters, because tokio's timers are up to two milliseconds
+//! late, which would be charged to the cluster: many submissions take no longer.
 
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, mpsc};
 
-/// Items that are due and not taken yet. Beyond that the thread waits; later items leave late, but keep their times.
+/// Maximum number of items that are due and not taken yet. Beyond that the thread waits; later items leave late, but
+/// keep their times.
 const OPEN_MAX: usize = 64;
 
 /// Hands out items when they are due, each with its time.

@@ -16,7 +16,7 @@ pub struct Panel {
     name: String,
     /// Position on the horizontal axis, and the figure.
     points: Vec<(f64, f64)>,
-    /// What it should be, in grey.
+    /// The figure's target, drawn in grey.
     beside: Vec<(f64, f64)>,
 }
 

@@ -31,7 +31,7 @@ pub struct Report {
     pub seed: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes: Option<u64>,
-    /// Set if it is not a moso cluster.
+    /// Set if the server is not a moso cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<PeerServer>,
     pub jobs: u64,
@@ -64,7 +64,7 @@ pub struct Report {
     #[serde(skip_serializing_if = "is_default")]
     pub server: Server,
     pub generator: Generator,
-    /// Most jobs held by workers at once.
+    /// Peak number of jobs held by workers at once.
     pub peak_running: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kills: Option<u64>,

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-const LOOK: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(20);
 
 /// A submission and its number of jobs.
 pub type Jobs = (Submission, u32);
@@ -26,7 +26,7 @@ pub struct Run<C = Client> {
     pub client: C,
     pub ledger: Ledger,
     pub latencies: Latencies,
-    /// Times from sending a heartbeat to its answer.
+    /// Times from sending a heartbeat to its reply.
     pub heartbeats: Times,
     pub flow: Flow,
     /// Distinguishes this run's jobs from those left by another.
@@ -86,7 +86,7 @@ impl<C> Run<C> {
         (self.started + Duration::from_micros(at_us)).into()
     }
 
-    /// Call it when the end of a job was accepted. `due_us`: when its report was due.
+    /// Records that the end of a job was accepted. `due_us`: when its report was due.
     pub fn ended(&self, job: u64, mark: &Mark, ending: Ending, due_us: u64, now_us: u64) {
         self.latencies.record(Step::Finish, due_us, now_us);
         self.latencies.record(Step::Whole, mark.intended_us, now_us);
@@ -172,34 +172,34 @@ impl<C> Run<C> {
         self.check()
     }
 
-    /// Waits for `done`. `false`: the run failed, or nothing happened for `patience`.
-    pub async fn wait_until(&self, patience: Duration, done: impl Fn(&Self) -> bool) -> bool {
+    /// Waits for `done`. `false`: the run failed, or nothing happened for `timeout`.
+    pub async fn wait_until(&self, timeout: Duration, done: impl Fn(&Self) -> bool) -> bool {
         let (mut seen, mut since) = (self.ledger.progress(), Instant::now());
         while !done(self) {
             if self.is_stopped() {
                 return false;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
             let now = self.ledger.progress();
             if now != seen {
                 (seen, since) = (now, Instant::now());
-            } else if since.elapsed() > patience {
-                tracing::error!("nothing happened for {patience:?}: giving up");
+            } else if since.elapsed() > timeout {
+                tracing::error!("no job has made progress for {timeout:?} (--patience): giving up");
                 return false;
             }
         }
         true
     }
 
-    pub async fn wait_submitted(&self, patience: Duration, jobs: u64) -> bool {
-        self.wait_until(patience, |run| run.ledger.submitted.get() >= jobs).await
+    pub async fn wait_submitted(&self, timeout: Duration, jobs: u64) -> bool {
+        self.wait_until(timeout, |run| run.ledger.submitted.get() >= jobs).await
     }
 
-    pub async fn wait_ended(&self, patience: Duration, jobs: u64) -> bool {
-        self.wait_until(patience, |run| run.ledger.ended.get() >= jobs).await
+    pub async fn wait_ended(&self, timeout: Duration, jobs: u64) -> bool {
+        self.wait_until(timeout, |run| run.ledger.ended.get() >= jobs).await
     }
 
-    /// Returns the error that ended the run, once.
+    /// Takes the error that ended the run, if there is one.
     pub fn check(&self) -> Result<()> {
         self.failure.lock().take().map_or(Ok(()), Err)
     }
@@ -212,8 +212,8 @@ impl<C> Run<C> {
 }
 
 impl Run {
-    /// Submits at fixed times, whatever the cluster does. When all `streams` are busy a submission leaves late, which its
-    /// latency shows. The streams hold clones of the result until they end.
+    /// Submits at fixed times, whatever the cluster does. When all `streams` are busy a submission leaves late, which
+    /// its latency shows. The streams hold clones of the result until they end.
     pub fn submit_when_due(
         self: &Arc<Self>,
         streams: u32,

@@ -1,6 +1,6 @@
-//! The loop of a worker session: it sends what is due, hands over what the node answers, and opens a new stream when one
-//! breaks. `moso_client::Worker` runs a task per job; here one [`Work`] decides for all of them, so that a load generator
-//! can hold a million.
+//! The loop of a worker session: it sends what is due, hands over what the node answers, and opens a new stream when
+//! one breaks. `moso_client::Worker` runs a task per job; here one [`Work`] decides for all of them, so that a load
+//! generator can hold a million.
 
 use anyhow::{Context, Result};
 use moso_client::v1::{Heartbeat, HeartbeatReply, LeaseReply, LeaseRequest, NodeFrame, ResultAck};
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// Phase that heartbeats report for a running job.
 const RUNNING: u32 = 2;
-/// Pause before a refused request or an undecided result is sent again, and its ceiling when a node names a time.
+/// Pause before a refused request or an undecided result is sent again, and the maximum pause when a node names a time.
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -20,7 +20,7 @@ pub trait Work: Send {
     /// A stream that does not take a frame for this long is given up.
     const SEND_MAX: Duration = Duration::MAX;
 
-    /// What is due now. When it is empty the worker waits for an answer.
+    /// What is due to be sent now. When the turn is empty, the worker waits for a reply.
     fn turn(&mut self, session: &Session) -> Turn;
 
     fn wakes_at(&self, session: &Session) -> Option<Instant>;
@@ -30,7 +30,7 @@ pub trait Work: Send {
         false
     }
 
-    /// Also called for the answer to a request that was replaced, and for a refusal (`fault`).
+    /// Also called for the reply to a request that was replaced, and for a refusal (`fault`).
     fn on_leases(&mut self, session: &Session, reply: LeaseReply) -> Result<()>;
 
     fn on_results(&mut self, session: &Session, ack: ResultAck);
@@ -48,7 +48,7 @@ pub trait Work: Send {
         Err(error).context("worker session")
     }
 
-    /// Ends a wait early. Must lose nothing when it is dropped.
+    /// Ends a wait early. The future must be cancel-safe.
     fn woken(&mut self) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }

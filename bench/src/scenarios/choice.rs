@@ -1,4 +1,5 @@
-//! `replay --choice`: how long jobs wait in a grid without spare room if each belongs to a site, and if each may run at any.
+//! `replay --choice`: how long jobs wait in a grid without spare room if each belongs to a site, and if each may run at
+//! any.
 
 use crate::args::{Common, Replay};
 use crate::harness::histogram::Step;
@@ -17,7 +18,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// A site has this many times the slots that its jobs keep busy on average.
 const ROOM: f64 = 1.5;
 const DAY_MS: f64 = 86_400_000.0;
-/// By so much, percent, a choice must shorten the wait.
+/// Minimum reduction of the wait, in percent, that a choice of sites must bring.
 const GAIN: f64 = 20.0;
 
 /// A grid in which jobs have to wait.

@@ -25,13 +25,13 @@ const WORKERS: usize = 16;
 const CALM: Duration = Duration::from_secs(3);
 /// How long a killed node stays down after the cluster has recovered without it.
 const DOWN: Duration = Duration::from_secs(2);
-const LOOK: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(5);
 const BODY: usize = 64;
 
 pub struct FailoverTest<'a> {
     pub target: &'a Target,
     pub run: &'a Arc<Run>,
-    pub patience: Duration,
+    pub timeout: Duration,
     pub checks: &'a Checks,
     /// Workers that hold jobs.
     pub holders: u32,
@@ -69,8 +69,8 @@ impl FailoverTest<'_> {
             report.failovers.push(self.fail(killed, &nodes, shards.clone()).await?);
         }
         stop.store(true, Relaxed);
-        let ended = run.wait_until(self.patience, |_| Arc::strong_count(&probes) == 1).await;
-        ensure!(ended, "submissions are still under way after {:?}", self.patience);
+        let ended = run.wait_until(self.timeout, |_| Arc::strong_count(&probes) == 1).await;
+        ensure!(ended, "submissions are still under way after {:?}", self.timeout);
         Ok(u64::from(sent.load(Relaxed)))
     }
 
@@ -91,16 +91,16 @@ impl FailoverTest<'_> {
                 leases_live_s.get_or_insert_with(|| began.elapsed().as_secs_f64());
             }
             ensure!(!run.is_stopped(), "the load ended");
-            if began.elapsed() > self.patience {
+            if began.elapsed() > self.timeout {
                 let silent_s = run.flow.silence_s(shards, run.now_us()).1;
                 bail!(
                     "{killed}: not recovered within {:?}: the leases of {live} of {} workers are confirmed, a shard gave no \
                      lease for {silent_s:.1} s",
-                    self.patience,
+                    self.timeout,
                     self.holders
                 );
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
         let (no_lease_any_s, no_lease_worst_s) = run.flow.silence_s(shards, run.now_us());
         if !all {

@@ -16,9 +16,9 @@ use tokio::task::JoinSet;
 
 /// The queue of sessions that never get a job.
 const IDLE_QUEUE: &str = "bench-idle";
-/// The longest wait that a request may ask for.
+/// The maximum wait that a lease request may ask for.
 const IDLE_WAIT: Duration = Duration::from_secs(30);
-/// Bytes of bodies that one submission may have.
+/// Maximum bytes of bodies in one submission.
 const BATCH_BYTES_MAX: u32 = 4 << 20;
 const OPENING: usize = 64;
 
@@ -54,7 +54,7 @@ pub async fn run(common: &Common, args: &Growth) -> Result<bool> {
 
 async fn step(common: &Common, args: &Growth, at: u64) -> Result<Step> {
     let (mut common, mut load) = (common.clone(), args.load.clone());
-    let size = u32::try_from(at).context("too large")?;
+    let size = u32::try_from(at).context("the size is too large: the maximum is 4294967295")?;
     match args.axis {
         Axis::Shards => common.shards = vec![u16::try_from(at).context("too many shards")?],
         Axis::Queued => load = Lifecycle { jobs: size, phases: true, ..load },
@@ -79,7 +79,7 @@ async fn step(common: &Common, args: &Growth, at: u64) -> Result<Step> {
     ensure!(report.ok, "{}", report.text());
     Ok(Step {
         at,
-        jobs_per_s: report.jobs_per_s.context("nothing ended")?,
+        jobs_per_s: report.jobs_per_s.context("no job has ended")?,
         cpu_us_per_job: report.server.cpu_us_per_job.context("the nodes report no CPU time")?,
         disk_bytes_per_job: report.server.disk_bytes_per_job.unwrap_or(0.0),
     })

@@ -13,7 +13,7 @@ use anyhow::{Result, ensure};
 use moso_proto::object::Queue;
 use std::sync::Arc;
 
-/// µs after the first submission.
+/// When a submission is due, in µs after the first one.
 fn due_us(submission: u32, rate: f64) -> u64 {
     (f64::from(submission) * 1e6 / rate) as u64
 }
@@ -46,17 +46,20 @@ pub async fn command(common: &Common, args: &Latency, target: &Target) -> Result
     submit_at_rate(&run, &load, args.submitters, args.rate);
     tokio::time::sleep_until(run.moment(begin_us + args.warmup * 1_000_000)).await;
     run.latencies.reset();
-    run.wait_ended(common.patience, jobs).await;
+    run.wait_ended(common.timeout, jobs).await;
     let mut report = Report::new("latency", common.seed, jobs);
     report.batch = Some(args.batch);
     report.body_bytes = Some(args.body);
     conclude(run, monitor, report, &queues).await
 }
 
-/// Rounds up.
+/// Converts a number of jobs to an integer, rounding up.
 pub fn job_count(jobs: f64) -> Result<u32> {
     let max = u32::MAX;
-    ensure!(jobs < f64::from(max), "one run can have at most {max} jobs, not {jobs}: lower the rate or the time");
+    ensure!(
+        jobs < f64::from(max),
+        "too many jobs for one run: {jobs}, the maximum is {max}; lower the rate or the time"
+    );
     Ok(jobs.ceil() as u32)
 }
 

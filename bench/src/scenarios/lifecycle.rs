@@ -51,7 +51,7 @@ pub fn report(command: &str, common: &Common, args: &Lifecycle) -> Report {
     report
 }
 
-/// Starts submitters and workers, and waits until all jobs have ended, the run fails or patience runs out.
+/// Starts submitters and workers, and waits until all jobs have ended, the run fails or it times out.
 pub async fn pass<C, S, W>(
     run: &Arc<Run<C>>,
     common: &Common,
@@ -69,7 +69,7 @@ where
     let started = Instant::now();
     submitters.for_each(|submitter| run.spawn(submitter));
     if args.phases {
-        let good = run.wait_submitted(common.patience, jobs).await;
+        let good = run.wait_submitted(common.timeout, jobs).await;
         phases.submit_per_s = Some(rate(jobs, started));
         if !good {
             return phases;
@@ -77,10 +77,10 @@ where
     }
     let drain = Instant::now();
     workers.for_each(|worker| run.spawn(worker));
-    if !args.phases && run.wait_submitted(common.patience, jobs).await {
+    if !args.phases && run.wait_submitted(common.timeout, jobs).await {
         phases.submit_per_s = Some(rate(jobs, started));
     }
-    if run.wait_ended(common.patience, jobs).await && args.phases {
+    if run.wait_ended(common.timeout, jobs).await && args.phases {
         phases.drain_per_s = Some(rate(jobs, drain));
     }
     phases

@@ -26,7 +26,7 @@ impl Site<'_> {
         Ok(connection)
     }
 
-    /// As a browser loads pages.
+    /// Opens a connection that accepts compressed pages, as a browser does.
     async fn browser(&self) -> Result<Connection> {
         let mut connection = self.open().await?;
         connection.gzip = true;

@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const STEPS: [&str; 3] = ["acquire", "running", "finished"];
 
 struct Bench {
-    fronts: Vec<String>,
+    addresses: Vec<String>,
     old: bool,
     calls: Counter,
     finished: Counter,
@@ -49,23 +49,23 @@ struct Job {
 }
 
 impl Bench {
-    fn front(&self, pilot: u32) -> &str {
-        &self.fronts[pilot as usize % self.fronts.len()]
+    fn address(&self, pilot: u32) -> &str {
+        &self.addresses[pilot as usize % self.addresses.len()]
     }
 
     async fn call(&self, connection: &mut Connection, call: &str, body: &Value) -> Result<Value> {
         self.calls.add(1);
         let mut bytes = body.to_string().into_bytes();
         if !self.old {
-            let answer = connection.call(Method::POST, &format!("/api/v1/pilot/{call}"), bytes).await?;
-            return serde_json::from_slice(&answer).context("an answer that is not JSON");
+            let reply = connection.call(Method::POST, &format!("/api/v1/pilot/{call}"), bytes).await?;
+            return serde_json::from_slice(&reply).context("a reply that is not JSON");
         }
         let mut gzip = GzEncoder::new(Vec::with_capacity(bytes.len()), Compression::fast());
         gzip.write_all(&bytes).context("gzip")?;
         bytes = gzip.finish().context("gzip")?;
         let name = if call == "acquire_jobs" { "getJob" } else { "updateJob" };
-        let answer = connection.call(Method::POST, &format!("/server/panda/{name}"), bytes).await?;
-        let pairs = form_urlencoded::parse(&answer);
+        let reply = connection.call(Method::POST, &format!("/server/panda/{name}"), bytes).await?;
+        let pairs = form_urlencoded::parse(&reply);
         Ok(Value::Object(pairs.map(|(key, value)| (key.into_owned(), Value::from(value.into_owned()))).collect()))
     }
 
@@ -79,8 +79,8 @@ impl Bench {
         }
         let body = json!({"site_name": queue, "prod_source_label": "user", "node": "bench", "memory": 2000,
             "disk_space": 0, "n_jobs": jobs});
-        let answer = self.call(connection, "acquire_jobs", &body).await?;
-        Ok(answer["data"]["jobs"].as_array().into_iter().flatten().filter_map(job).collect())
+        let reply = self.call(connection, "acquire_jobs", &body).await?;
+        Ok(reply["data"]["jobs"].as_array().into_iter().flatten().filter_map(job).collect())
     }
 
     async fn update(&self, connection: &mut Connection, job: Job, state: &str) -> Result<bool> {
@@ -91,13 +91,13 @@ impl Bench {
             json!({"job_id": job.id, "job_status": state, "attempt_nr": job.attempt, "site_name": CYCLES,
                 "node": "bench", "pilot_id": "bench|PR|3", "core_count": 1})
         };
-        let answer = self.call(connection, "update_job", &body).await?;
-        let command = if self.old { &answer["command"] } else { &answer["data"]["command"] };
+        let reply = self.call(connection, "update_job", &body).await?;
+        let command = if self.old { &reply["command"] } else { &reply["data"]["command"] };
         Ok(command == "NULL")
     }
 
     async fn cycles(self: Arc<Self>, pilot: u32, jobs: u64) -> Result<()> {
-        let mut connection = Connection::open(self.front(pilot)).await?;
+        let mut connection = Connection::open(self.address(pilot)).await?;
         while self.finished.get() < jobs {
             let since = Instant::now();
             let Some(&job) = self.acquire(&mut connection, CYCLES, 1).await?.first() else {
@@ -121,7 +121,7 @@ impl Bench {
     async fn idle(self: Arc<Self>, pilot: u32, every: Duration) -> Result<()> {
         tokio::time::sleep(every.mul_f64(rand::random::<f64>())).await;
         while !self.stop.load(Ordering::Relaxed) {
-            let mut connection = Connection::open(self.front(pilot)).await?;
+            let mut connection = Connection::open(self.address(pilot)).await?;
             self.acquire(&mut connection, EMPTY, 1).await?;
             drop(connection);
             tokio::time::sleep(every.mul_f64(0.5 + rand::random::<f64>())).await;
@@ -131,7 +131,7 @@ impl Bench {
 
     /// Takes jobs and reports each as running once per `every`, one request at a time.
     async fn hold(self: Arc<Self>, pilot: u32, jobs: u32, every: Duration, ready: Arc<Counter>) -> Result<()> {
-        let mut connection = Connection::open(self.front(pilot)).await?;
+        let mut connection = Connection::open(self.address(pilot)).await?;
         let mut held: Vec<Job> = Vec::with_capacity(jobs as usize);
         while held.len() < jobs as usize {
             let more = self.acquire(&mut connection, RUNNING, BULK.min(jobs - held.len() as u32)).await?;
@@ -199,10 +199,10 @@ pub async fn run(common: &Common, args: &Panda) -> Result<bool> {
 
 async fn cycles_on(common: &Common, args: &Panda, target: &Target) -> Result<bool> {
     let client = target.client().await?;
-    let own = target.fronts().await;
-    let fronts = if args.fronts.is_empty() { own } else { args.fronts.clone() };
+    let own = target.panda_addresses().await;
+    let addresses = if args.panda_addresses.is_empty() { own } else { args.panda_addresses.clone() };
     ensure!(
-        fronts.iter().all(|f| !f.is_empty()) && !fronts.is_empty(),
+        addresses.iter().all(|f| !f.is_empty()) && !addresses.is_empty(),
         "--fronts must name the PanDA ports of the cluster"
     );
     let queue = Queue { lease_ttl_ms: 3 * 3_600_000, heartbeat_ms: 30 * 60_000, ..Queue::default() };
@@ -210,7 +210,7 @@ async fn cycles_on(common: &Common, args: &Panda, target: &Target) -> Result<boo
         client.put_object(kind::QUEUE, name, &queue, None).await.context("queue")?;
     }
     let bench = Arc::new(Bench {
-        fronts,
+        addresses,
         old: args.old,
         calls: Counter::default(),
         finished: Counter::default(),
@@ -231,9 +231,9 @@ async fn measure(common: &Common, args: &Panda, client: &Client, bench: &Arc<Ben
         let jobs = args.running / holders + u32::from(holder < args.running % holders);
         others.spawn(bench.clone().hold(holder, jobs, args.heartbeat, ready.clone()));
     }
-    let patience = Instant::now() + common.patience;
+    let deadline = Instant::now() + common.timeout;
     while ready.get() < u64::from(args.running) {
-        ensure!(Instant::now() < patience, "the running jobs were not leased in time");
+        ensure!(Instant::now() < deadline, "the running jobs were not leased in time");
         tokio::time::sleep(PAUSE).await;
     }
     for pilot in 0..args.idle_pilots {

@@ -1,4 +1,5 @@
-//! `plans`: what tasks cost that wait for each other, how soon jobs leave a queue that closes, and what a large task takes.
+//! `plans`: the cost of tasks that depend on each other, how soon jobs leave a queue that closes, and the memory of a
+//! large task.
 
 use crate::args::{Common, Plans};
 use crate::harness::cluster::{Target, on_cluster};
@@ -22,7 +23,7 @@ const CHAINS: u32 = 256;
 const TASK_JOBS: u32 = 10;
 /// Jobs in a submission.
 const BATCH: usize = 5_000;
-const LOOK: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default, Serialize)]
 struct Report {
@@ -36,9 +37,9 @@ struct Report {
     large_jobs: u32,
     large_bytes: u64,
     waiting: u32,
-    /// Until all jobs that could run at a queue which closes are left to the other one.
+    /// Time from closing a queue until only the other queue hands out the jobs that could run at both.
     left_s: f64,
-    /// Until all jobs of a queue were moved to the other one.
+    /// Time until all jobs of a queue were moved to the other one.
     moved_s: f64,
 }
 
@@ -49,7 +50,7 @@ pub async fn run(common: &Common, args: &Plans) -> Result<bool> {
 async fn measure(common: &Common, args: &Plans, target: &Target) -> Result<bool> {
     let client = target.client().await?;
     while client.cluster().await?.feature_level < level::PLANS {
-        sleep(LOOK).await;
+        sleep(POLL).await;
     }
     for queue in QUEUES {
         client.put_object(kind::QUEUE, queue, &Queue::default(), None).await?;
@@ -96,16 +97,23 @@ async fn fill(client: &Client, queue: &str, jobs: u32) -> Result<()> {
     Ok(())
 }
 
-/// Closes a queue, and waits until its workers get none of the jobs that could run there, and those of the other queue do.
+/// Closes a queue, and waits until its workers get none of the jobs that could run there, and those of the other queue
+/// do.
 async fn leave(client: &Client, jobs: u32) -> Result<f64> {
     fill(client, POOL, jobs).await?;
     let mut session = client.session(SessionOptions::default()).await?;
-    ensure!(!session.lease(&QUEUES[..1], 1, Duration::from_secs(30)).await?.is_empty(), "no job came");
+    ensure!(
+        !session.lease(&QUEUES[..1], 1, Duration::from_secs(30)).await?.is_empty(),
+        "no job was leased within 30 s"
+    );
     let started = Instant::now();
     let offline = Queue { state: QueueState::Offline, ..Queue::default() };
     client.put_object(kind::QUEUE, QUEUES[0], &offline, None).await?;
     while !session.lease(&QUEUES[..1], 1, Duration::ZERO).await?.is_empty() {}
-    ensure!(!session.lease(&QUEUES[1..], 1, Duration::from_secs(30)).await?.is_empty(), "no job came");
+    ensure!(
+        !session.lease(&QUEUES[1..], 1, Duration::from_secs(30)).await?.is_empty(),
+        "no job was leased within 30 s"
+    );
     Ok(started.elapsed().as_secs_f64())
 }
 

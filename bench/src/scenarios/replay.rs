@@ -46,7 +46,7 @@ pub async fn run(common: &Common, args: &Replay) -> Result<bool> {
     if args.choice {
         return choice::compare(common, args).await;
     }
-    // Read it before a cluster is started, so that a mistake is reported at once.
+    // The trace is read before a cluster is started, so that a mistake is reported at once.
     let workload = Arc::new(workload(common, args)?);
     let measure = async |target: &Target| command(common, args, target, workload.clone(), None).await;
     report_on(common, &title(args, &workload), measure).await
@@ -88,7 +88,7 @@ pub async fn command(
     start(common, args, &run, &workload, grid, released);
     // During a quiet stretch of the trace nothing happens.
     let quiet = Duration::from_secs_f64(f64::from(workload.quiet_s()) / args.speedup);
-    let all_ended = run.wait_ended(common.patience + quiet, jobs);
+    let all_ended = run.wait_ended(common.timeout + quiet, jobs);
     let mut report = Report::new("replay", common.seed, jobs);
     report.body_bytes = Some(args.body);
     match args.kill_every {

@@ -24,7 +24,7 @@ const BATCH: u32 = 100;
 const BEAT_JOBS: usize = 100;
 const LEASE_JOBS: u32 = 1_000;
 const SUBMITTERS: u32 = 16;
-/// Far beyond any run.
+/// A run time far beyond the length of any run.
 const FOREVER_US: u64 = 1 << 50;
 
 /// A queue whose leases survive three lost heartbeats.
@@ -74,18 +74,18 @@ pub async fn command(common: &Common, args: &Running, target: &Target) -> Result
     let mut jobs = jobs;
     if good && args.failover {
         let checks = &stage.checks;
-        let failing = FailoverTest { target, run: &run, patience: common.patience, checks, holders: args.workers };
+        let failing = FailoverTest { target, run: &run, timeout: common.timeout, checks, holders: args.workers };
         jobs += failing.measure(&mut report, |line| monitor.say(line)).await?;
         all.push(failover::QUEUE.to_owned());
         report.jobs = jobs;
     }
     release.send_replace(true);
     let drain = Instant::now();
-    if run.wait_ended(common.patience, jobs).await {
+    if run.wait_ended(common.timeout, jobs).await {
         report.phases.drain_per_s = Some(rate(held, drain));
     }
     let mut outcome = conclude(run, monitor, report, &all).await?;
-    // These are meaningless over a run that mostly waits.
+    // These figures are meaningless over a run that mostly waits.
     outcome.report.jobs_per_s = None;
     outcome.report.server.cpu_us_per_job = None;
     Ok(outcome)
@@ -120,7 +120,7 @@ impl Stage<'_> {
         for _ in 0..SUBMITTERS {
             run.spawn(submit_all(run.clone(), load.clone()));
         }
-        if !run.wait_submitted(self.common.patience, held).await {
+        if !run.wait_submitted(self.common.timeout, held).await {
             return false;
         }
         report.phases.submit_per_s = Some(rate(held, started));
@@ -134,7 +134,7 @@ impl Stage<'_> {
             run.spawn(hold(run.clone(), index, plan));
         }
         let leased = |run: &Run| run.running() >= held;
-        if !run.wait_until(self.common.patience, leased).await {
+        if !run.wait_until(self.common.timeout, leased).await {
             return false;
         }
         report.phases.lease_per_s = Some(rate(held, started));
@@ -173,7 +173,7 @@ impl Stage<'_> {
             run.spawn(finish_all(run.clone(), index, passing.to_vec(), BATCH));
         }
         let through = u64::from(args.through);
-        if run.wait_ended(self.common.patience, through).await {
+        if run.wait_ended(self.common.timeout, through).await {
             report.server.through_per_s = Some(rate(through, started));
         }
     }

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-const LOOK: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 const WORKERS: usize = 10;
 /// The target of the share that changes grows by this factor.
 const CHANGE: f64 = 5.0;
@@ -38,10 +38,11 @@ struct Report {
     users: u32,
     queues: u32,
     slots: u32,
-    /// How far shares are from their parts once a mean run time has passed, in percent of all cores: on average, and most.
+    /// Mean and largest distance of the shares from their targets once a mean run time has passed, in percent of all
+    /// cores.
     mean_off: f64,
     most_off: f64,
-    /// Until a share with a new target has a fifth more cores.
+    /// Time until a share with a new target has a fifth more cores.
     follows_s: f64,
 }
 
@@ -96,7 +97,7 @@ async fn measure(common: &Common, args: &Shares, target: &Target) -> Result<bool
         let until = Instant::now() + Duration::from_secs(seconds.into());
         while Instant::now() < until {
             samples.push((started.elapsed().as_secs_f64(), cores(&run.client).await?));
-            sleep(LOOK).await;
+            sleep(POLL).await;
         }
         anyhow::Ok(())
     };
@@ -152,7 +153,7 @@ async fn cores(client: &Client) -> Result<BTreeMap<String, u64>> {
     Ok(counts.into_iter().map(|count| (count.share, count.cores)).collect())
 }
 
-/// Percent of all that each has.
+/// Each amount as a percentage of their sum.
 fn parts(of: impl Iterator<Item = (String, f64)>) -> BTreeMap<String, f64> {
     let all: Vec<(String, f64)> = of.collect();
     let sum: f64 = all.iter().map(|(_, amount)| amount).sum();
@@ -173,7 +174,7 @@ fn off(targets: &BTreeMap<String, f64>, samples: &[Sample]) -> (f64, f64) {
     (sum / f64::from(count.max(1)), most)
 }
 
-/// `targets`: from when on they hold.
+/// Draws the shares' cores. `targets`: each set of targets, with the time from which it holds.
 fn draw(
     path: &std::path::Path,
     samples: &[Sample],

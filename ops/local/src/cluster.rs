@@ -2,10 +2,10 @@
 
 use super::LocalError;
 use super::config::{Record, config_path, log_path};
+use super::hooks::{Hooks, NoHooks};
 use super::node::{Process, tail};
 use super::probe::{is_ready, view};
 use super::secure::Credentials;
-use super::surroundings::{Plain, Surroundings};
 use moso_client::ClientOptions;
 use moso_proto::object::Node;
 use moso_proto::view::Cluster;
@@ -21,9 +21,9 @@ use tokio::net::TcpSocket;
 const BINARY_ENV: &str = "MOSO_NODE";
 /// How often to ask a starting node whether it is ready.
 const POLL: Duration = Duration::from_millis(25);
-/// Attempts to start while other processes take the chosen ports first.
+/// Maximum number of attempts to start a cluster whose ports other processes have taken.
 const STARTS_MAX: u32 = 3;
-/// A node that was asked to stop is killed after this.
+/// Maximum time for a node to exit after SIGTERM; then it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
@@ -32,24 +32,24 @@ pub struct LocalOptions {
     pub nodes: u32,
     /// Number of shards, 1..=4095; cannot be changed later. Default 6.
     pub shards: u16,
-    /// Replicas of each shard, at most the number of nodes. Default 3, or 1 with fewer than three nodes.
+    /// Replicas of each shard; the maximum is the number of nodes. Default 3, or 1 with fewer than three nodes.
     pub replicas: Option<u32>,
     /// Cluster name. Default `local`.
     pub cluster: String,
-    /// Folder for data and logs, which is kept. If it already holds a cluster, that one is started again on its old ports.
-    /// `None`: a temporary folder, deleted at the end.
+    /// Folder for data and logs, which is kept. If it already holds a cluster, that one is started again on its old
+    /// ports. `None`: a temporary folder, deleted at the end.
     pub data: Option<PathBuf>,
     /// The node program. `None`: `$MOSO_NODE`, or `moso-node` next to the running program.
     pub binary: Option<PathBuf>,
     /// Environment variables for the nodes, in addition to those of this process.
     pub env: Vec<(String, String)>,
     /// Hooks that disturb the nodes. Default: none.
-    pub surroundings: Arc<dyn Surroundings>,
+    pub hooks: Arc<dyn Hooks>,
     /// Use TLS and tokens, created in the cluster's folder, instead of plain text without authentication. Default: no.
     pub secure: bool,
     /// First of four consecutive ports for each node of a new cluster. `None`: ports that are free.
     pub port: Option<u16>,
-    /// Longest time to wait for readiness. Default 60 s.
+    /// Maximum time to wait until the nodes are ready. Default 60 s.
     pub ready_timeout: Duration,
 }
 
@@ -63,7 +63,7 @@ impl Default for LocalOptions {
             data: None,
             binary: None,
             env: Vec::new(),
-            surroundings: Arc::new(Plain),
+            hooks: Arc::new(NoHooks),
             secure: false,
             port: None,
             ready_timeout: Duration::from_secs(60),
@@ -163,7 +163,7 @@ impl LocalCluster {
             }
             false => None,
         };
-        record.write(&folder, &*options.surroundings, credentials.as_ref())?;
+        record.write(&folder, &*options.hooks, credentials.as_ref())?;
         let cluster = LocalCluster {
             processes: record.members.iter().map(|_| None).collect(),
             record,
@@ -189,7 +189,7 @@ impl LocalCluster {
         let index = self.index(node)?;
         let config = config_path(&self.folder, node);
         let log = log_path(&self.folder, node);
-        let env = [self.options.env.clone(), self.options.surroundings.env(node)].concat();
+        let env = [self.options.env.clone(), self.options.hooks.env(node)].concat();
         let process = Process::spawn(&self.binary, node, &config, log, &env)?;
         self.processes[index] = Some(process);
         Ok(())
@@ -231,7 +231,7 @@ impl LocalCluster {
         if self.credentials.is_some() {
             Credentials::make(&self.folder, &self.record.cluster, std::iter::once(node))?;
         }
-        self.record.write(&self.folder, &*self.options.surroundings, self.credentials.as_ref())?;
+        self.record.write(&self.folder, &*self.options.hooks, self.credentials.as_ref())?;
         self.processes.push(None);
         self.spawn(node)?;
         Ok(node)

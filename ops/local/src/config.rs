@@ -1,8 +1,8 @@
 //! The files of a local cluster: each node's configuration, and the record from which the cluster is started again.
 
 use super::LocalError;
+use super::hooks::Hooks;
 use super::secure::{Credentials, NodeFiles};
-use super::surroundings::Surroundings;
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ pub(super) struct Member {
     /// HTTP for PanDA's programs; empty: not served.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub panda: String,
-    /// It joined after the cluster was created.
+    /// The node joined after the cluster was created.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
 }
@@ -97,8 +97,8 @@ impl Record {
         Ok(node)
     }
 
-    /// Keeps the system from giving these ports to others while their nodes are down. Nodes can still listen on them, because these
-    /// sockets never do. If a port is taken already, its node will say so.
+    /// Keeps the system from giving these ports to others while their nodes are down. Nodes can still listen on them,
+    /// because these sockets never do. If a port is taken already, its node will say so.
     pub fn hold_ports(&self) -> Vec<TcpSocket> {
         let hold = |address: &String| {
             let socket = TcpSocket::new_v4().ok()?;
@@ -126,38 +126,27 @@ impl Record {
     }
 
     /// Writes the record and each node's configuration. The configuration lists the other nodes at the addresses that
-    /// `surroundings` gives.
-    pub fn write(
-        &self,
-        folder: &Path,
-        surroundings: &dyn Surroundings,
-        credentials: Option<&Credentials>,
-    ) -> Result<(), LocalError> {
+    /// `hooks` give.
+    pub fn write(&self, folder: &Path, hooks: &dyn Hooks, credentials: Option<&Credentials>) -> Result<(), LocalError> {
         for member in &self.members {
             let data = node_folder(folder, member.node);
             std::fs::create_dir_all(&data).map_err(LocalError::io(data.display().to_string()))?;
             let files = credentials.map(|credentials| credentials.node(member.node)).transpose()?;
-            write(&config_path(folder, member.node), &self.node_config(member, &data, surroundings, files.as_ref()))?;
+            write(&config_path(folder, member.node), &self.node_config(member, &data, hooks, files.as_ref()))?;
         }
         // Written last, so that a folder with a record is complete.
         let text = toml::to_string(self).expect("strings, numbers and tables are TOML");
         write(&Self::path(folder), &text)
     }
 
-    fn node_config(
-        &self,
-        member: &Member,
-        data: &Path,
-        surroundings: &dyn Surroundings,
-        files: Option<&NodeFiles>,
-    ) -> String {
+    fn node_config(&self, member: &Member, data: &Path, hooks: &dyn Hooks, files: Option<&NodeFiles>) -> String {
         // Nodes that joined later are not part of the list that a cluster is created from.
         let known = self.members.iter().filter(|other| !other.joined || other.node == member.node);
         let members = known
             .map(|other| {
                 let peer = match other.node == member.node {
                     true => other.peer.clone(),
-                    false => surroundings.peer_address(member.node, other.node, &other.peer),
+                    false => hooks.peer_address(member.node, other.node, &other.peer),
                 };
                 Member { peer, panda: String::new(), joined: false, ..other.clone() }
             })
@@ -208,21 +197,21 @@ fn free_ports(count: usize) -> std::io::Result<Vec<SocketAddr>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::surroundings::Plain;
+    use crate::hooks::NoHooks;
     use std::collections::BTreeSet;
 
     /// Gives every pair of nodes an address of its own.
     #[derive(Debug)]
     struct Labels;
 
-    impl Surroundings for Labels {
+    impl Hooks for Labels {
         fn peer_address(&self, from: u32, to: u32, real: &str) -> String {
             format!("{from}-{to}-{real}")
         }
     }
 
     #[test]
-    fn a_configuration_lists_other_nodes_at_the_addresses_of_the_surroundings() {
+    fn a_configuration_lists_other_nodes_at_the_addresses_of_the_hooks() {
         let record = Record::new("here", 3, 6, 3, false).unwrap();
         let text = record.node_config(&record.members[1], Path::new("/data/node-2"), &Labels, None);
         let config: toml::Table = text.parse().unwrap();
@@ -236,7 +225,7 @@ mod tests {
     #[test]
     fn a_configuration_describes_the_node_and_all_members() {
         let record = Record::new("here", 3, 6, 3, false).unwrap();
-        let text = record.node_config(&record.members[1], Path::new("/data/node-2"), &Plain, None);
+        let text = record.node_config(&record.members[1], Path::new("/data/node-2"), &NoHooks, None);
         let config: toml::Table = text.parse().unwrap();
         assert_eq!(config["cluster"].as_str(), Some("here"));
         assert_eq!(config["node"].as_integer(), Some(2));
@@ -276,7 +265,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(Record::read(folder.path()).unwrap(), None);
         let record = Record::new("here", 2, 4, 1, false).unwrap();
-        record.write(folder.path(), &Plain, None).unwrap();
+        record.write(folder.path(), &NoHooks, None).unwrap();
         assert_eq!(Record::read(folder.path()).unwrap(), Some(record));
         assert!(config_path(folder.path(), 2).exists());
         std::fs::write(Record::path(folder.path()), "cluster = 7").unwrap();

@@ -4,14 +4,14 @@
 pub mod ca;
 mod cluster;
 mod config;
+mod hooks;
 mod node;
 mod probe;
 mod secure;
-mod surroundings;
 
 pub use cluster::{LocalCluster, LocalOptions};
+pub use hooks::Hooks;
 pub use secure::Credentials;
-pub use surroundings::Surroundings;
 
 use std::path::PathBuf;
 use std::process::ExitStatus;
@@ -19,25 +19,25 @@ use std::process::ExitStatus;
 /// What went wrong with a local cluster. Each variant says who must act.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
-    /// The caller: build the program, or name it with `MOSO_NODE`.
+    /// The caller must build the program, or name it with `MOSO_NODE`.
     #[error(
         "no program moso-node at {}: build it with `cargo build --release --bin moso-node`, or give its path in MOSO_NODE",
         .0.display()
     )]
     NoBinary(PathBuf),
-    /// The caller: the options contradict each other or the cluster that the folder holds.
+    /// The caller must change the options: they contradict each other or the cluster that the folder holds.
     #[error("{0}")]
     Options(String),
-    /// The operator of the machine: a file, folder or process of the cluster cannot be used.
+    /// The machine's operator must act: a file, folder or process of the cluster cannot be used.
     #[error("{what}: {error}")]
     Io { what: String, error: std::io::Error },
-    /// The operator: the log says why.
+    /// A node exited. The operator finds the reason in its log.
     #[error("node {node} ended unexpectedly ({status}); the end of its log {}:\n{tail}", .log.display())]
     Died { node: u32, status: ExitStatus, log: PathBuf, tail: String },
-    /// The operator: the machine is too slow, or a node hangs.
+    /// The operator must act: the machine is too slow, or a node hangs.
     #[error("node {node} is not ready after {seconds} s; the end of its log {}:\n{tail}", .log.display())]
     NotReady { node: u32, seconds: u64, log: PathBuf, tail: String },
-    /// The caller: there is no node of this number.
+    /// The caller named a node that does not exist or is not running.
     #[error("there is no node {0}")]
     NoNode(u32),
 }

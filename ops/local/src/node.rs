@@ -23,8 +23,8 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Starts the node with its output appended to `log`. It gets its own process group, so that Ctrl-C does not reach it:
-    /// we stop it ourselves.
+    /// Starts the node with its output appended to `log`. It gets its own process group, so that Ctrl-C does not reach
+    /// it: we stop it ourselves.
     pub fn spawn(
         binary: &Path,
         node: u32,
@@ -52,12 +52,12 @@ impl Process {
         self.child.id()
     }
 
-    /// Its exit status, if it has ended.
+    /// The process's exit status, if it has ended.
     pub fn status(&mut self) -> Result<Option<ExitStatus>, LocalError> {
         self.child.try_wait().map_err(LocalError::io(format!("node {}", self.node)))
     }
 
-    /// Fails if it has ended.
+    /// Fails if the process has ended.
     pub fn check(&mut self) -> Result<(), LocalError> {
         match self.status()? {
             None => Ok(()),
@@ -121,7 +121,7 @@ pub(super) fn tail(log: &Path) -> String {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // If it has already been reaped, both calls return at once.
+        // If the process has already been reaped, both calls return at once.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

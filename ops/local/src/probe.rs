@@ -10,7 +10,7 @@ use tokio_rustls::TlsConnector;
 
 /// A node that takes longer to answer is not ready.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// A view of 4,095 shards and 1,000 nodes takes about a tenth of this.
+/// Maximum size of a view. One of 4,095 shards and 1,000 nodes takes about a tenth of this.
 const VIEW_BYTES_MAX: u64 = 16 << 20;
 
 /// Whether `GET /readyz` is answered with 200.
@@ -18,21 +18,21 @@ pub(super) async fn is_ready(address: &str, credentials: Option<&Credentials>) -
     matches!(tokio::time::timeout(TIMEOUT, status(address, credentials)).await, Ok(Ok(200)))
 }
 
-/// The answer to `GET /v1/cluster`; `None` if there was none or it cannot be parsed.
+/// The reply to `GET /v1/cluster`; `None` if there was none or it cannot be parsed.
 pub(super) async fn view(address: &str, credentials: Option<&Credentials>) -> Option<Cluster> {
     let read = async {
         let mut stream = get(address, credentials, "/v1/cluster").await?;
-        let mut answer = Vec::new();
-        let read = (&mut stream).take(VIEW_BYTES_MAX).read_to_end(&mut answer).await;
-        // Some servers close without TLS's close_notify. A truncated answer is detected as invalid JSON.
+        let mut reply = Vec::new();
+        let read = (&mut stream).take(VIEW_BYTES_MAX).read_to_end(&mut reply).await;
+        // Some servers close without TLS's close_notify. A truncated reply is detected as invalid JSON.
         match read {
             Err(error) if error.kind() != std::io::ErrorKind::UnexpectedEof => Err(error),
-            _ => std::io::Result::Ok(answer),
+            _ => std::io::Result::Ok(reply),
         }
     };
-    let answer = tokio::time::timeout(TIMEOUT, read).await.ok()?.ok()?;
-    let head_end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n")?;
-    serde_json::from_slice(&answer[head_end + 4..]).ok()
+    let reply = tokio::time::timeout(TIMEOUT, read).await.ok()?.ok()?;
+    let head_end = reply.windows(4).position(|bytes| bytes == b"\r\n\r\n")?;
+    serde_json::from_slice(&reply[head_end + 4..]).ok()
 }
 
 /// A connection, encrypted or not.
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
     use tokio::net::TcpListener;
 
-    async fn answered_with(answer: &'static str) -> bool {
+    async fn answered_with(reply: &'static str) -> bool {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let server = tokio::spawn(async move {
@@ -78,7 +78,7 @@ mod tests {
             let mut request = [0; 12];
             stream.read_exact(&mut request).await.unwrap();
             assert_eq!(&request, b"GET /readyz ");
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.write_all(reply.as_bytes()).await.unwrap();
         });
         let ready = is_ready(&address, None).await;
         server.await.unwrap();

@@ -4,7 +4,7 @@ use super::{KEPT_PART, Rule, Verdict};
 use crate::chaos::history::{Leased, Outcome, SubmissionId};
 use std::fmt;
 
-/// The submission that a job belongs to, by the answer to it.
+/// The submission that a job belongs to, by the reply to it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Owner {
     pub submission: SubmissionId,
@@ -66,10 +66,10 @@ struct Report {
 #[derive(Debug, Default)]
 pub(super) struct JobRecord {
     leases: Vec<Lease>,
-    /// When the latest heartbeat was sent whose answer kept the lease, by attempt.
+    /// When the latest heartbeat was sent whose reply kept the lease, by attempt.
     kept: Vec<(Attempt, u64)>,
     reports: Vec<Report>,
-    /// Accepted results, timed by their answers.
+    /// Accepted results, timed by their replies.
     accepted: Vec<Report>,
     pub found: Vec<Found>,
 }
@@ -135,7 +135,7 @@ impl JobRecord {
         }
     }
 
-    /// Attempts must rise, and each belongs to one session and one answer.
+    /// Attempts must rise, and each belongs to one session and one reply.
     fn check_attempts(&self, job: u64, verdict: &mut Verdict) {
         for (at, lease) in self.leases.iter().enumerate() {
             for earlier in &self.leases[..at] {
@@ -143,7 +143,7 @@ impl JobRecord {
                     let text = format!("job {job} was leased twice: {earlier}; {lease}");
                     verdict.broke(Rule::AttemptReused, lease.answered_ns, text);
                 } else if earlier.attempt.number > lease.attempt.number && earlier.answered_ns < lease.asked_ns {
-                    // Answers may overtake each other, but a request sent after an answer was read is later for sure.
+                    // Replies may overtake each other, but a request sent after a reply was read is later for sure.
                     let text = format!("the attempts of job {job} fell: {earlier}; {lease}");
                     verdict.broke(Rule::AttemptFell, lease.answered_ns, text);
                 }
@@ -152,12 +152,12 @@ impl JobRecord {
     }
 
     /// A lease kept by a heartbeat must not go to another worker. The heartbeat took effect when it was sent at the
-    /// earliest, the next lease was given when its answer was read at the latest.
+    /// earliest, the next lease was given when its reply was read at the latest.
     fn check_kept(&self, job: u64, verdict: &mut Verdict) {
         for lease in &self.leases {
             let earlier = self.kept.iter().filter(|(kept, _)| kept.number < lease.attempt.number);
             for (kept, sent_ns) in earlier.filter(|(_, sent_ns)| sent_ns + lease.protected_ns() > lease.answered_ns) {
-                // The holder gave it back, or may have.
+                // The holder returned the job, or may have.
                 let mut reports = self.reports.iter().filter(|report| report.attempt == *kept);
                 if !reports.any(|report| report.ns < lease.answered_ns) {
                     let sent_s = seconds(*sent_ns);
@@ -203,7 +203,7 @@ impl JobRecord {
                 if sent_ns.is_some_and(|sent_ns| lease.answered_ns < sent_ns) {
                     verdict.broke(Rule::StaleAccepted, *ns, text);
                 } else if *outcome == Outcome::Finished {
-                    // Whichever answer was read first: a job that has succeeded is not leased again, and an attempt
+                    // Whichever reply was read first: a job that has succeeded is not leased again, and an attempt
                     // cannot succeed once the job is leased again.
                     verdict.broke(Rule::LeasedAfterEnd, lease.answered_ns, text);
                 }

@@ -1,7 +1,7 @@
 //! Checks a history. Pure: events in, verdict out.
 //!
 //! The rules rely only on real-time order: whatever the cluster did happened between the sending of a request and the
-//! reading of its answer. So a slow answer, a halted node or a lost message breaks no rule.
+//! reading of its reply. So a slow reply, a halted node or a lost message breaks no rule.
 
 mod job;
 mod submission;
@@ -18,7 +18,7 @@ use submission::SubmissionRecord;
 /// Share of the lease time for which an answered heartbeat protects a lease; the rest allows for clock drift.
 const KEPT_PART: f64 = 0.9;
 
-/// What must hold. Each variant names a breach.
+/// The rules of the checker, each named after its violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rule {
@@ -26,7 +26,7 @@ pub enum Rule {
     Lost,
     /// A job or task exists that nobody submitted, or whose submission was refused.
     Phantom,
-    /// A submission id created more than one task, or got two different answers.
+    /// A submission id created more than one task, or got two different replies.
     SubmissionDoubled,
     /// A job is listed twice, or has two accepted successes.
     Doubled,
@@ -61,7 +61,7 @@ impl fmt::Display for Rule {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Violation {
     pub rule: Rule,
-    /// When it was noticed, since the run began.
+    /// When the violation was noticed, since the run began.
     pub ns: u64,
     pub text: String,
 }
@@ -97,7 +97,7 @@ pub fn check(events: &[Event]) -> Verdict {
     checker.finish()
 }
 
-/// A heartbeat without an answer: when it was sent, and the jobs and attempts it named.
+/// A heartbeat without a reply: when it was sent, and the jobs and attempts it named.
 type Beat = (u64, Vec<(u64, u32)>);
 
 #[derive(Default)]
@@ -117,8 +117,8 @@ impl Checker {
         match &event.what {
             What::SubmitInvoke { submission, jobs } => self.submission(*submission).invoked(*jobs),
             What::SubmitOk { submission, task, first_job, jobs, repeated } => {
-                let answer = submission::Answer { ns, task: *task, first: *first_job, jobs: *jobs, new: !repeated };
-                self.submission(*submission).answers.push(answer);
+                let reply = submission::Reply { ns, task: *task, first: *first_job, jobs: *jobs, new: !repeated };
+                self.submission(*submission).replies.push(reply);
             }
             What::SubmitFail { submission, .. } => self.submission(*submission).failed += 1,
             What::LeaseInvoke { session, request } => drop(self.asked.insert((*session, *request), ns)),
@@ -126,8 +126,8 @@ impl Checker {
                 // Nobody sent this request: its leases may date from any time since the run began.
                 let asked_ns = self.asked.remove(&(*session, *request)).unwrap_or(0);
                 for lease in leases {
-                    let book = self.jobs.entry(lease.job).or_default();
-                    book.leased(lease, *session, asked_ns, ns);
+                    let record = self.jobs.entry(lease.job).or_default();
+                    record.leased(lease, *session, asked_ns, ns);
                 }
             }
             What::LeaseUnknown { session, request } => drop(self.asked.remove(&(*session, *request))),
@@ -171,27 +171,27 @@ impl Checker {
     fn found_task(&mut self, submission: Option<SubmissionId>, found: submission::Found) {
         let known = submission.and_then(|id| self.submissions.get_mut(&id));
         match known {
-            Some(book) => book.found.push(found),
+            Some(record) => record.found.push(found),
             None => self.verdict.broke(Rule::Phantom, found.ns, format!("nobody submitted task {}", found.task)),
         }
     }
 
     fn finish(mut self) -> Verdict {
         let mut owners = BTreeMap::new();
-        for (id, book) in &self.submissions {
-            book.check(*id, &mut self.verdict);
-            for (job, index, task) in book.jobs() {
-                owners.insert(job, job::Owner { submission: *id, task, index, acknowledged: book.is_acknowledged() });
+        for (id, record) in &self.submissions {
+            record.check(*id, &mut self.verdict);
+            for (job, index, task) in record.jobs() {
+                owners.insert(job, job::Owner { submission: *id, task, index, acknowledged: record.is_acknowledged() });
             }
         }
         for (job, owner) in &owners {
-            if self.jobs.get(job).is_none_or(|book| book.found.is_empty()) {
+            if self.jobs.get(job).is_none_or(|record| record.found.is_empty()) {
                 let text = format!("job {job} of submission {} is missing at the end", owner.submission);
                 self.verdict.broke(Rule::Lost, 0, text);
             }
         }
-        for (job, book) in &self.jobs {
-            book.check(*job, owners.get(job), &mut self.verdict);
+        for (job, record) in &self.jobs {
+            record.check(*job, owners.get(job), &mut self.verdict);
         }
         self.verdict
     }

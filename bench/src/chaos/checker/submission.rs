@@ -4,7 +4,7 @@ use super::{Rule, Verdict};
 use crate::chaos::history::SubmissionId;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Answer {
+pub(super) struct Reply {
     pub ns: u64,
     pub task: u64,
     pub first: u64,
@@ -28,7 +28,7 @@ pub(super) struct SubmissionRecord {
     jobs: u32,
     tries: u32,
     pub failed: u32,
-    pub answers: Vec<Answer>,
+    pub replies: Vec<Reply>,
     pub found: Vec<Found>,
 }
 
@@ -39,12 +39,12 @@ impl SubmissionRecord {
     }
 
     pub fn is_acknowledged(&self) -> bool {
-        !self.answers.is_empty()
+        !self.replies.is_empty()
     }
 
     /// Jobs, their positions and their task, as first acknowledged, or else as listed.
     pub fn jobs(&self) -> impl Iterator<Item = (u64, u32, u64)> {
-        let answered = self.answers.first().map(|a| (a.task, a.first, a.jobs));
+        let answered = self.replies.first().map(|a| (a.task, a.first, a.jobs));
         let (task, first, jobs) =
             answered.or(self.found.first().map(|f| (f.task, f.first, f.jobs))).unwrap_or_default();
         (0..jobs).map(move |index| (first + u64::from(index), index, task))
@@ -52,7 +52,7 @@ impl SubmissionRecord {
 
     pub fn check(&self, id: SubmissionId, verdict: &mut Verdict) {
         verdict.submissions += u64::from(self.is_acknowledged());
-        self.check_answers(id, verdict);
+        self.check_replies(id, verdict);
         if self.found.len() > 1 {
             let tasks: Vec<u64> = self.found.iter().map(|found| found.task).collect();
             verdict.broke(
@@ -78,19 +78,19 @@ impl SubmissionRecord {
         }
     }
 
-    fn check_answers(&self, id: SubmissionId, verdict: &mut Verdict) {
-        let Some(first) = self.answers.first() else { return };
+    fn check_replies(&self, id: SubmissionId, verdict: &mut Verdict) {
+        let Some(first) = self.replies.first() else { return };
         if first.jobs != self.jobs {
             let text = format!("submission {id} asked for {} jobs, {} were acknowledged", self.jobs, first.jobs);
             verdict.broke(Rule::WrongJob, first.ns, text);
         }
-        for answer in &self.answers[1..] {
-            if (answer.task, answer.first, answer.jobs) != (first.task, first.first, first.jobs) {
-                let text = format!("submission {id} was answered with task {} and task {}", first.task, answer.task);
-                verdict.broke(Rule::SubmissionDoubled, answer.ns, text);
+        for reply in &self.replies[1..] {
+            if (reply.task, reply.first, reply.jobs) != (first.task, first.first, first.jobs) {
+                let text = format!("submission {id} was answered with task {} and task {}", first.task, reply.task);
+                verdict.broke(Rule::SubmissionDoubled, reply.ns, text);
             }
         }
-        let mut new = self.answers.iter().filter(|answer| answer.new).skip(1);
+        let mut new = self.replies.iter().filter(|reply| reply.new).skip(1);
         if let Some(second) = new.next() {
             let text = format!("submission {id} was answered twice as new");
             verdict.broke(Rule::SubmissionDoubled, second.ns, text);

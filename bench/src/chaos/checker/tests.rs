@@ -47,8 +47,8 @@ impl Story {
 
     fn beat(self, session: u64, seq: u64, attempt: u32) -> Self {
         let held = vec![(JOB, attempt)];
-        let answer = What::BeatOk { session, seq, lost: Vec::new(), unknown: Vec::new() };
-        self.then(What::BeatInvoke { session, seq, held }).then(answer)
+        let reply = What::BeatOk { session, seq, lost: Vec::new(), unknown: Vec::new() };
+        self.then(What::BeatInvoke { session, seq, held }).then(reply)
     }
 
     fn send(self, session: u64, attempt: u32, outcome: Outcome) -> Self {
@@ -199,10 +199,10 @@ fn an_attempt_is_given_once() {
 }
 
 #[test]
-fn attempts_rise_unless_their_answers_overtake() {
+fn attempts_rise_unless_their_replies_overtake() {
     let fallen = Story::submitted().lease(A, 2).silence().lease(B, 1).finish(A, 2).found(2, A);
     assert_eq!(fallen.broken(), [Rule::AttemptFell]);
-    // The request for attempt 1 was sent before attempt 2 was answered, and its answer came late.
+    // The request for attempt 1 was sent before attempt 2 was answered, and its reply came late.
     let story = Story::submitted().then(What::LeaseInvoke { session: B, request: 9 }).silence().lease(A, 2);
     assert_eq!(story.then(lease_ok(B, 9, 1)).finish(A, 2).found(2, A).broken(), []);
 }
@@ -232,8 +232,8 @@ fn an_ended_job_is_not_given_out() {
 #[test]
 fn a_lease_kept_by_heartbeats_is_not_given_away() {
     let held = || Story::submitted().lease(A, 1).at(20, What::BeatInvoke { session: A, seq: 1, held: vec![(JOB, 1)] });
-    let answer = |lost: Vec<u64>, unknown: Vec<u64>| What::BeatOk { session: A, seq: 1, lost, unknown };
-    let kept = || held().then(answer(Vec::new(), Vec::new()));
+    let reply = |lost: Vec<u64>, unknown: Vec<u64>| What::BeatOk { session: A, seq: 1, lost, unknown };
+    let kept = || held().then(reply(Vec::new(), Vec::new()));
     let given = |story: Story, seconds| {
         let story = story.at(seconds, What::LeaseInvoke { session: B, request: 9 }).then(lease_ok(B, 9, 2));
         story.finish(B, 2).found(2, B).broken()
@@ -241,8 +241,8 @@ fn a_lease_kept_by_heartbeats_is_not_given_away() {
     // The heartbeat was sent at 20 s and protects the lease for 0.9 of 15 s.
     assert_eq!(given(kept(), 31), [Rule::LeaseBroken]);
     assert_eq!(given(kept(), 33), []);
-    assert_eq!(given(held().then(answer(vec![JOB], Vec::new())), 24), [], "told that it is lost");
-    assert_eq!(given(held().then(answer(Vec::new(), vec![JOB])), 24), [], "no leader answered");
+    assert_eq!(given(held().then(reply(vec![JOB], Vec::new())), 24), [], "told that it is lost");
+    assert_eq!(given(held().then(reply(Vec::new(), vec![JOB])), 24), [], "no leader answered");
     assert_eq!(given(held(), 24), [], "not answered");
     let given_back = kept().send(A, 1, Outcome::Released);
     assert_eq!(given(given_back, 24), [], "given back");

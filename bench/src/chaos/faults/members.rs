@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 const DONE_MAX: Duration = Duration::from_secs(120);
 /// How long a node stays without leaderships, s.
 const DRAINED_S: (f64, f64) = (2.0, 15.0);
-const LOOK: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(200);
 
 async fn client(site: &Site) -> Result<Client> {
     let options = ClientOptions { retry_budget: DONE_MAX, author: "chaos".into(), ..ClientOptions::default() };
     Ok(Client::connect_with(site.cluster.addrs(), options).await?)
 }
 
-/// Destroys a shard's replica in place; a new one is built from a copy.
+/// Destroys a shard's replica in place; a new one is built from a snapshot.
 pub(super) async fn replace(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     let node = site.draw_node(rng);
     let client = client(site).await?;
@@ -37,12 +37,12 @@ pub(super) async fn replace(site: &mut Site, rng: &mut StdRng) -> Result<()> {
         if !asked && table.replace(shard, Some(node), Some(node)).is_ok() {
             asked = match client.put_object(kind::SHARDS, "table", &table, Some(version)).await {
                 Ok(_) => true,
-                // Another change came first, or the answer to this one was lost.
+                // Another change came first, or the reply to this one was lost.
                 Err(Error::Refused { code: Code::VersionMismatch, .. }) => false,
                 Err(error) => return Err(error.into()),
             };
         }
-        site.pass(LOOK).await?;
+        site.pass(POLL).await?;
     }
     site.problem(format!("shard {shard} has no new replica on node {node} after {DONE_MAX:?}"));
     Ok(())

@@ -1,5 +1,5 @@
 //! Makes one fault: its parameters are drawn, it is announced with `Site::begin` and caused, and whatever `Site::heal`
-//! does not undo is undone here. To add a kind, see `fault_kind.rs`.
+//! does not undo is undone here. To add a kind, see `args/fault_kind.rs`.
 
 mod members;
 mod sync;
@@ -27,11 +27,11 @@ const CLOCK_OFF_S: (f64, f64) = (3.0, 30.0);
 const DISK_FULL_S: (f64, f64) = (3.0, 30.0);
 /// Interval at which space freed by the node is filled again.
 const FILL_EVERY: Duration = Duration::from_millis(250);
-/// A node that exits because of the full disk has done so this long after there is space again.
+/// How long to watch for a node to exit because of the full disk, once there is space again.
 const DISK_END_AFTER: Duration = Duration::from_secs(2);
-/// Longest time until a restarted node is ready, before the next one is stopped.
+/// Maximum wait for a restarted node to be ready, before the next one is stopped.
 const READY_MAX: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 
 /// Afterwards nodes may be down and links impaired until [`Site::heal`] is called. Errors mean that the fault could not
 /// be made; a cluster that takes it badly is recorded as a problem.
@@ -93,7 +93,7 @@ async fn restart(site: &mut Site) -> Result<()> {
                 site.problem(format!("node {node} is not ready {READY_MAX:?} after its restart"));
                 break;
             }
-            site.pass(LOOK).await?;
+            site.pass(POLL).await?;
         }
     }
     Ok(())
@@ -142,7 +142,7 @@ async fn reset(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     let every = Duration::from_millis(rng.random_range(RESET_EVERY_MS.0..=RESET_EVERY_MS.1));
     let time = site.draw_hold(rng, RESET_S);
     site.begin_for(FaultKind::ResetLinks, format!("a pair about every {} ms", every.as_millis()), time);
-    // As many draws as fit into the time: they must not shift those of later faults.
+    // The number of draws depends on timing, so they get their own generator and do not shift later faults' draws.
     let mut rng = StdRng::seed_from_u64(rng.random());
     let end = tokio::time::Instant::now() + time;
     while tokio::time::Instant::now() < end {
@@ -171,7 +171,7 @@ async fn fill_disk(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     // A write that failed last may still end the node.
     let end = tokio::time::Instant::now() + DISK_END_AFTER;
     while !ended && tokio::time::Instant::now() < end {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
         ended |= site.cluster.take_ended(node)?.is_some();
     }
     println!("           node {node} {}", if ended { "exited" } else { "kept running" });

@@ -15,11 +15,11 @@ use tokio::process::{Child, Command};
 /// How long syncs are slow, s, and by how much, ms.
 const SLOW_S: (f64, f64) = (2.0, 20.0);
 const SLOW_MS: (f64, f64) = (50.0, 1_000.0);
-/// A node with a failing disk must have exited after this, if it tried to sync.
+/// Maximum time until a node with a failing disk must exit, if it tried to sync.
 const END_MAX: Duration = Duration::from_secs(20);
 const DOWN_S: (f64, f64) = (0.1, 10.0);
-const LOOK: Duration = Duration::from_millis(50);
-/// strace has detached from all threads after this.
+const POLL: Duration = Duration::from_millis(50);
+/// Maximum wait for strace to detach from all threads.
 const DETACH_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn slow(site: &mut Site, rng: &mut StdRng) -> Result<()> {
@@ -47,7 +47,7 @@ pub(super) async fn error(site: &mut Site, rng: &mut StdRng) -> Result<()> {
         if started.elapsed() > END_MAX {
             break None;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
     };
     let failed = tracer.injected();
     tracer.detach().await;
@@ -98,7 +98,7 @@ impl Tracer {
     /// Ends strace, and waits until it has detached.
     async fn detach(mut self) {
         if let Some(pid) = self.child.id() {
-            // It may have ended with the node.
+            // strace may have ended with the node.
             let _ = kill(Pid::from_raw(pid as i32), Signal::SIGTERM);
         }
         if tokio::time::timeout(DETACH_MAX, self.child.wait()).await.is_err() {

@@ -12,9 +12,9 @@ use tokio::process::Command;
 
 enum Runner {
     Xargs,
-    /// With these options of the worker.
+    /// moso's worker, with these options.
     Moso(&'static [&'static str]),
-    /// By the name of its module. Slow ones run only one part in so many of the commands.
+    /// A Python task runner: its module, and by how much the number of commands is divided because it is slow.
     Python(&'static str, u32),
 }
 
@@ -84,7 +84,7 @@ async fn moso(folder: &Path, jobs: u32, slots: u32, options: &[&str]) -> Result<
     output(&mut moso("queue create bench")).await.context("`moso` must lie beside `moso-bench`")?;
     let mut worker = moso(&format!("worker --queue bench --slots {slots}"));
     let mut worker = worker.args(options).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    // It fails unless all jobs have finished.
+    // The command fails unless all jobs have finished.
     let seconds = timed(&mut moso(&format!("submit --queue bench --count {jobs} --wait -- true"))).await?;
     worker.kill().await?;
     cluster.stop().await?;

@@ -1,4 +1,5 @@
-//! What the steps cost that no replicated queue can avoid, each alone. The machine rests between them, as it does at low rates.
+//! What the steps cost that no replicated queue can avoid, each alone. The machine rests between them, as it does at
+//! low rates.
 
 use super::folder;
 use super::table::{Tables, quantile};
@@ -18,7 +19,7 @@ const BLOCK: usize = 4_096;
 const BODY: usize = 1_024;
 /// Jobs that the submitters of batches have sent and not had acknowledged.
 const IN_FLIGHT: usize = 1_600;
-/// So many submissions share a sync of the third copy.
+/// Number of submissions that share a sync of the third replica.
 const THIRD_EVERY: usize = 4;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 const STEPS: u32 = 200;
@@ -34,13 +35,13 @@ pub fn measure(common: &Common, tables: &mut Tables) -> Result<()> {
         tables.add(TITLE, name, &[("CPU, µs", cpu_us - wake_us), ("p50, ms", p50_ms), ("p99, ms", p99_ms)]);
     };
     let mut peer = Peer::start(BODY, || Ok(()))?;
-    add("a message of 1 KiB and its answer", repeat(REST, || peer.ask(|| Ok(())))?);
+    add("a message of 1 KiB and its reply", repeat(REST, || peer.ask(|| Ok(())))?);
     let mut alone = log("alone", BLOCK)?;
     add("a sync of 4 KiB", repeat(REST, || alone.append())?);
     for kib in [1, 100] {
         let (mut own, mut other) = (log("own", kib << 10)?, log("other", kib << 10)?);
         let mut peer = Peer::start(kib << 10, move || other.append())?;
-        let name = format!("a commit of {kib} KiB: a message, two syncs, an answer");
+        let name = format!("a commit of {kib} KiB: a message, two syncs, a reply");
         add(&name, repeat(REST, || peer.ask(|| own.append()))?);
     }
     let mut kept = Vec::new();
@@ -52,8 +53,8 @@ pub fn measure(common: &Common, tables: &mut Tables) -> Result<()> {
     Ok(())
 }
 
-/// Only the messages and syncs of jobs on three nodes: a commit for each submission, and one for its results. The latency is that
-/// of submissions.
+/// Only the messages and syncs of jobs on three nodes: a commit for each submission, and one for its results. The
+/// latency is that of submissions.
 pub fn replicate(folder: &Path, batch: usize, per_s: f64) -> Result<Steps> {
     let leader = |name: &str, bytes: usize, mut third: Option<Peer>| -> Result<Peer> {
         let mut own = Log::create(&folder.join(format!("{name}-1")), bytes)?;
@@ -86,7 +87,7 @@ pub fn disk(folder: &Path, copies: usize) -> Result<f64> {
 }
 
 pub struct Steps {
-    /// Of all threads, for a step and the rest before it.
+    /// CPU time of all threads, for a step and the pause before it.
     cpu_us: f64,
     /// The same without the caller's thread.
     pub servers_cpu_us: f64,
@@ -130,7 +131,7 @@ fn measure_steps(every: Duration, mut step: impl FnMut() -> io::Result<Duration>
 /// A file that is written in the cheapest durable way: in place, and past the page cache.
 struct Log {
     file: File,
-    /// A block longer than a write, so that it can be aligned.
+    /// One block longer than a write, so that the write can be aligned.
     buffer: Vec<u8>,
     at: u64,
 }

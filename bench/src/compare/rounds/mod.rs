@@ -11,10 +11,14 @@ use clap::ValueEnum as _;
 use table::Tables;
 use tempfile::TempDir;
 
-/// Blocks. `true`: every run passed its own checks.
+/// Runs the comparison, and blocks the thread meanwhile. `true`: every run passed its own checks.
 pub fn run(common: &Common, args: &Compare) -> Result<bool> {
     let names: Vec<&str> = queues::names().chain(commands::names()).collect();
-    ensure!(names.iter().any(|name| args.wants(name)), "--only names none of: {}", names.join("; "));
+    ensure!(
+        names.iter().any(|name| args.wants(name)),
+        "--only matches no server; the servers are: {}",
+        names.join("; ")
+    );
     let parts = if args.tables.is_empty() { Part::value_variants() } else { &args.tables };
     let mut tables = Tables::default();
     let measured = (1..=args.rounds).try_for_each(|round| {

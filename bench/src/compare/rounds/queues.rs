@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 const CPU: &str = "servers' CPU per job, µs";
-/// A new cluster has nothing left to do after this time.
+/// Time that a new cluster needs to become idle.
 const SETTLED: Duration = Duration::from_secs(3);
 const IDLE: Duration = Duration::from_secs(10);
 
@@ -24,7 +24,7 @@ enum Server {
         /// The node that `ops/optimise` builds.
         optimised: bool,
     },
-    /// With the options of `peer`.
+    /// Another server: how to start it, and the options of `peer`.
     Other(fn(&Path) -> Result<Servers>, &'static str),
 }
 
@@ -58,7 +58,7 @@ fn optimised_node() -> Result<PathBuf> {
     Ok(std::env::current_exe()?.with_file_name("../optimised/moso-node"))
 }
 
-/// Those that are wanted. Optimised nodes are left out unless they were built.
+/// The rows that `--only` selects. Optimised nodes are left out unless they were built.
 fn chosen<'a>(rows: &'a [Row], args: &Compare) -> impl Iterator<Item = &'a Row> {
     let built = optimised_node().is_ok_and(|node| node.exists());
     let runs = move |row: &&Row| built || !matches!(row.1, Server::Moso { optimised: true, .. });
@@ -72,7 +72,7 @@ pub fn single(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()
     Ok(())
 }
 
-/// As many as the servers take, then half of what moso took.
+/// Measures the peak rate in batches, then the latency at half of moso's peak.
 pub fn batches(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()> {
     let Some(peak) = peak(common, args, tables, "batches of 100", (100, args.jobs * 8))? else { return Ok(()) };
     let jobs = (peak * 2.5) as u32;

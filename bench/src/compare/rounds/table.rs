@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// In the order in which they were first named.
+/// Named values, in the order in which they were first added.
 type Named<T> = Vec<(String, T)>;
 
 /// Values by table, row and column.

@@ -15,29 +15,29 @@ use tokio::task::JoinHandle;
 
 pub const SUBMIT: &str = "/moso.v1.Jobs/Submit";
 const CONNECT: Duration = Duration::from_secs(10);
-pub const ANSWER: Duration = Duration::from_secs(30);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Six bytes of Unix time in ms, then random ones.
 const ID_BYTES: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Reply {
     Carried,
     /// Refused, with a time to retry after.
     Later,
-    /// Refused without one.
+    /// Refused without a time to retry after.
     Refused,
-    /// The connection broke, or no answer came.
+    /// The connection broke, or no reply came.
     Lost,
 }
 
 #[derive(Clone, Debug)]
-pub struct Ask {
+pub struct Requests {
     request: SubmitRequest,
 }
 
-impl Ask {
-    pub fn new(queue: &str, jobs: u32, body: usize) -> Ask {
+impl Requests {
+    pub fn new(queue: &str, jobs: u32, body: usize) -> Requests {
         let task = TaskSpec {
             queue: queue.to_owned(),
             owner: "overload".to_owned(),
@@ -46,7 +46,9 @@ impl Ask {
             ..TaskSpec::default()
         };
         let job = JobSpec { body: vec![b'x'; body].into(), ..JobSpec::default() };
-        Ask { request: SubmitRequest { task: Some(task), jobs: vec![job; jobs as usize], ..SubmitRequest::default() } }
+        Requests {
+            request: SubmitRequest { task: Some(task), jobs: vec![job; jobs as usize], ..SubmitRequest::default() },
+        }
     }
 
     pub fn next(&mut self) -> Bytes {
@@ -76,7 +78,7 @@ impl Drop for Caller {
 }
 
 impl Caller {
-    /// `from`: an address of this machine. `window`: bytes of an answer that the connection accepts.
+    /// `from`: an address of this machine. `window`: bytes of a reply that the connection accepts.
     pub async fn open(node: SocketAddr, from: IpAddr, window: u32) -> Result<Caller> {
         let socket = TcpSocket::new_v4().context("socket")?;
         socket.bind(SocketAddr::new(from, 0)).context("source address")?;
@@ -94,7 +96,7 @@ impl Caller {
         self.connection.is_finished()
     }
 
-    /// Does not wait for the answer.
+    /// Sends a call, and does not wait for the reply.
     pub fn call(&mut self, path: &str, message: Bytes) -> Result<ResponseFuture> {
         Ok(self.begin(path, message, true)?.0)
     }
@@ -112,21 +114,21 @@ impl Caller {
         Ok((response, body))
     }
 
-    pub fn submit(&mut self, ask: &mut Ask) -> Result<ResponseFuture> {
-        self.call(SUBMIT, ask.next())
+    pub fn submit(&mut self, requests: &mut Requests) -> Result<ResponseFuture> {
+        self.call(SUBMIT, requests.next())
     }
 
     pub async fn ready(&mut self) -> bool {
         let ready = std::future::poll_fn(|context| self.send.poll_ready(context));
-        matches!(tokio::time::timeout(ANSWER, ready).await, Ok(Ok(())))
+        matches!(tokio::time::timeout(REPLY_TIMEOUT, ready).await, Ok(Ok(())))
     }
 }
 
-pub async fn answer(response: ResponseFuture) -> Answer {
-    tokio::time::timeout(ANSWER, read(response)).await.ok().and_then(Result::ok).unwrap_or(Answer::Lost)
+pub async fn read_reply(response: ResponseFuture) -> Reply {
+    tokio::time::timeout(REPLY_TIMEOUT, read(response)).await.ok().and_then(Result::ok).unwrap_or(Reply::Lost)
 }
 
-async fn read(response: ResponseFuture) -> Result<Answer> {
+async fn read(response: ResponseFuture) -> Result<Reply> {
     let response = response.await?;
     if response.headers().contains_key("grpc-status") {
         return Ok(verdict(response.headers()));
@@ -136,13 +138,13 @@ async fn read(response: ResponseFuture) -> Result<Answer> {
         let bytes = data?.remaining();
         body.flow_control().release_capacity(bytes)?;
     }
-    Ok(body.trailers().await?.map_or(Answer::Lost, |trailers| verdict(&trailers)))
+    Ok(body.trailers().await?.map_or(Reply::Lost, |trailers| verdict(&trailers)))
 }
 
-fn verdict(fields: &http::HeaderMap) -> Answer {
+fn verdict(fields: &http::HeaderMap) -> Reply {
     match fields.get("grpc-status").map(|status| status.as_bytes()) {
-        Some(b"0") => Answer::Carried,
-        _ if fields.contains_key(META_RETRY_AFTER) => Answer::Later,
-        _ => Answer::Refused,
+        Some(b"0") => Reply::Carried,
+        _ if fields.contains_key(META_RETRY_AFTER) => Reply::Later,
+        _ => Reply::Refused,
     }
 }

@@ -1,7 +1,7 @@
-//! Thousands of connections: submitters that wait for answers and some that do not, none of which respects a time to
+//! Thousands of connections: submitters that wait for replies and some that do not, none of which respects a time to
 //! retry after, clients that do not read, and clients that send half a call.
 
-use super::caller::{Ask, Caller, SUBMIT, answer, message};
+use super::caller::{Caller, Requests, SUBMIT, message, read_reply};
 use super::tally::Tally;
 use anyhow::Result;
 use rand::Rng;
@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Most unanswered submissions of a connection that does not wait for answers.
+/// Maximum number of unanswered submissions of a connection that does not wait for replies.
 const OPEN_MAX: usize = 16;
 /// An address has about 28,000 ports.
 const PER_ADDRESS: usize = 8_000;
 /// Connections opened at a time, as the backlog of a listening socket is limited.
 const CONNECTING: usize = 256;
 /// Pause before a connection that failed or was closed is opened again.
-const AGAIN: Duration = Duration::from_secs(1);
-/// Bytes of answers that a normal client accepts.
+const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
+/// Bytes of replies that a normal client accepts.
 const WINDOW: u32 = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub enum Behaviour {
 #[derive(Clone)]
 pub struct Plan {
     pub nodes: Vec<SocketAddr>,
-    pub ask: Ask,
+    pub requests: Requests,
     pub members: Vec<(Behaviour, usize)>,
     /// Submissions per second of all members that send at fixed times.
     pub rate: f64,
@@ -54,7 +54,7 @@ struct Shared {
     stop: AtomicBool,
 }
 
-/// Dropping it closes the connections.
+/// The connections that make the load. Dropping the value closes them.
 pub struct Crowd {
     shared: Arc<Shared>,
     members: JoinSet<()>,
@@ -86,18 +86,18 @@ impl Crowd {
 async fn member(shared: Arc<Shared>, index: usize, behaviour: Behaviour) {
     let node = shared.plan.nodes[index % shared.plan.nodes.len()];
     let from = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 1 + (index / PER_ADDRESS) as u8));
-    let mut ask = shared.plan.ask.clone();
+    let mut requests = shared.plan.requests.clone();
     while !shared.stop.load(Relaxed) {
         let connected = match behaviour {
             Behaviour::Open | Behaviour::Closed | Behaviour::Eager => {
-                submit(&shared, behaviour, node, from, &mut ask).await
+                submit(&shared, behaviour, node, from, &mut requests).await
             }
             Behaviour::Unread => unread(&shared, node, from).await,
-            Behaviour::Half => half(&shared, node, from, &mut ask).await,
+            Behaviour::Half => half(&shared, node, from, &mut requests).await,
         };
         let counter = if connected.is_ok() { &shared.tally.ended } else { &shared.tally.unconnected };
         counter.add(1);
-        let pause = AGAIN.mul_f64(rand::rng().random_range(0.5..1.5));
+        let pause = RECONNECT_PAUSE.mul_f64(rand::rng().random_range(0.5..1.5));
         tokio::time::sleep(pause).await;
     }
 }
@@ -109,10 +109,16 @@ impl Shared {
     }
 }
 
-async fn submit(shared: &Shared, behaviour: Behaviour, node: SocketAddr, from: IpAddr, ask: &mut Ask) -> Result<()> {
+async fn submit(
+    shared: &Shared,
+    behaviour: Behaviour,
+    node: SocketAddr,
+    from: IpAddr,
+    requests: &mut Requests,
+) -> Result<()> {
     let mut caller = shared.connect(node, from, WINDOW).await?;
     let _open = shared.tally.open.clone();
-    let mut answers = JoinSet::new();
+    let mut replies = JoinSet::new();
     // The first submissions of all connections are spread over the interval.
     let mut due = tokio::time::Instant::now() + shared.interval.mul_f64(rand::rng().random_range(0.0..1.0));
     while !caller.is_broken() && (behaviour == Behaviour::Open || caller.ready().await) {
@@ -121,19 +127,19 @@ async fn submit(shared: &Shared, behaviour: Behaviour, node: SocketAddr, from: I
             // A generator that lags does not catch up.
             due = (due + shared.interval).max(tokio::time::Instant::now());
         }
-        while answers.try_join_next().is_some() {}
-        if answers.len() >= OPEN_MAX {
+        while replies.try_join_next().is_some() {}
+        if replies.len() >= OPEN_MAX {
             continue;
         }
         shared.tally.offered.add(1);
-        let Ok(response) = caller.submit(ask) else {
+        let Ok(response) = caller.submit(requests) else {
             shared.tally.lost.add(1);
             break;
         };
         let (tally, sent) = (shared.tally.clone(), Instant::now());
-        let answered = async move { tally.answered(answer(response).await, sent.elapsed()) };
+        let answered = async move { tally.answered(read_reply(response).await, sent.elapsed()) };
         match behaviour {
-            Behaviour::Open => drop(answers.spawn(answered)),
+            Behaviour::Open => drop(replies.spawn(answered)),
             _ => answered.await,
         }
     }
@@ -154,20 +160,20 @@ async fn unread(shared: &Shared, node: SocketAddr, from: IpAddr) -> Result<()> {
         }
     }
     while !caller.is_broken() {
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RECONNECT_PAUSE).await;
     }
     drop(responses);
     Ok(())
 }
 
 /// Sends half a submission, and waits until the node closes the connection.
-async fn half(shared: &Shared, node: SocketAddr, from: IpAddr, ask: &mut Ask) -> Result<()> {
+async fn half(shared: &Shared, node: SocketAddr, from: IpAddr, requests: &mut Requests) -> Result<()> {
     let mut caller = shared.connect(node, from, WINDOW).await?;
     let _open = shared.tally.open.clone();
-    let message = ask.next();
+    let message = requests.next();
     let _call = caller.begin(SUBMIT, message.slice(..message.len() / 2), false)?;
     while !caller.is_broken() {
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RECONNECT_PAUSE).await;
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ use crate::harness::mark::{Bodies, MARK_BYTES};
 use crate::harness::report::write_json;
 use crate::harness::run::Run;
 use anyhow::{Context, Result, ensure};
-use caller::{Answer, Ask, Caller, answer};
+use caller::{Caller, Reply, Requests, read_reply};
 use crowd::{Behaviour, Crowd, Plan};
 use moso_client::Client;
 use moso_client::proto::object::{Queue, kind};
@@ -44,10 +44,10 @@ const CALM_CONNECTIONS: usize = 256;
 /// Jobs of one submission for the workers, and of one heartbeat.
 const HELD_BATCH: u32 = 500;
 const HEARTBEAT_JOBS: usize = 10_000;
-/// Longest wait for the workers' jobs, and for the acknowledgement of their results.
-const PATIENCE: Duration = Duration::from_secs(90);
+/// Maximum wait for the workers' jobs, and for the acknowledgement of their results.
+const TIMEOUT: Duration = Duration::from_secs(90);
 const FOREVER_US: u64 = 1 << 50;
-const LOOK: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(200);
 /// Submissions to each node, one after the other, that must be as fast as before the load.
 const PROBES: usize = 20;
 /// How much slower than the slowest before the load a submission may be. Faster than [`PROBE_LEAST`] is always fast
@@ -86,7 +86,7 @@ struct Stage {
     cluster: LocalCluster,
     client: Client,
     nodes: Vec<SocketAddr>,
-    ask: Ask,
+    requests: Requests,
     /// Threads of the crowd, so that it does not slow the workers down within this process.
     crowd: Option<Runtime>,
 }
@@ -121,7 +121,7 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
     let (began, plan) = (Instant::now(), stage.plan(args, report.asked_per_s));
     let crowd = stage.start(plan, &tally);
     while began.elapsed() < Duration::from_secs(args.seconds) {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
         report.open_peak = report.open_peak.max(Arc::strong_count(&tally.open) as u64 - 1);
         stage.cluster.check().context("a node ended under the load")?;
         run.check()?;
@@ -133,9 +133,9 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
     report.normal_after_s = stage.recover(args.recover, calm, report.capacity_per_s, over).await?;
     release.send_replace(true);
     let held = u64::from(args.held);
-    let ended = run.wait_ended(PATIENCE, held).await;
+    let ended = run.wait_ended(TIMEOUT, held).await;
     run.end().await?;
-    ensure!(ended, "the results of the held jobs were not acknowledged within {PATIENCE:?}");
+    ensure!(ended, "the results of the held jobs were not acknowledged within {TIMEOUT:?}");
     report.heartbeats = run.heartbeats.spread();
     report.results = run.latencies.of(Step::Finish).spread();
     report.leases_lost = run.leases_lost.get() + run.ledger.balance().fenced;
@@ -158,8 +158,8 @@ impl Stage {
         client.put_object(kind::QUEUE, FLOOD_QUEUE, &Queue::default(), None).await.context("queue")?;
         let nodes = cluster.addrs().iter().map(|address| address.parse()).collect::<Result<_, _>>()?;
         let threads = Builder::new_multi_thread().worker_threads(common.threads.max(1)).enable_all().build();
-        let ask = Ask::new(FLOOD_QUEUE, args.batch, args.body);
-        Ok(Stage { cluster, client, nodes, ask, crowd: Some(threads.context("tokio")?) })
+        let requests = Requests::new(FLOOD_QUEUE, args.batch, args.body);
+        Ok(Stage { cluster, client, nodes, requests, crowd: Some(threads.context("tokio")?) })
     }
 
     /// Starts workers that hold the jobs until `release`. Each reports one with every heartbeat.
@@ -193,9 +193,9 @@ impl Stage {
             run.spawn(hold(run.clone(), index, plan));
         }
         let all = u64::from(args.held);
-        let leased = run.wait_until(PATIENCE, |run| run.running() + run.ledger.ended.get() >= all).await;
+        let leased = run.wait_until(TIMEOUT, |run| run.running() + run.ledger.ended.get() >= all).await;
         run.check()?;
-        ensure!(leased, "the workers did not get all {all} jobs within {PATIENCE:?}");
+        ensure!(leased, "the workers did not get all {all} jobs within {TIMEOUT:?}");
         Ok(())
     }
 
@@ -210,7 +210,7 @@ impl Stage {
         ];
         let rest = all.saturating_sub(odd.iter().map(|(_, count)| count).sum());
         let members = odd.into_iter().chain([(Behaviour::Open, rest)]).collect();
-        Plan { nodes: self.nodes.clone(), ask: self.ask.clone(), members, rate }
+        Plan { nodes: self.nodes.clone(), requests: self.requests.clone(), members, rate }
     }
 
     fn start(&self, plan: Plan, tally: &Arc<Tally>) -> Crowd {
@@ -223,11 +223,11 @@ impl Stage {
         runtime.spawn(crowd.stop()).await.context("the crowd")
     }
 
-    /// Submissions carried per second when submitters wait for their answers.
+    /// Submissions carried per second when submitters wait for their replies.
     async fn carried(&self, time: Duration, connections: usize) -> Result<f64> {
         let tally = Arc::new(Tally::default());
         let members = vec![(Behaviour::Eager, connections)];
-        let plan = Plan { nodes: self.nodes.clone(), ask: self.ask.clone(), members, rate: f64::MAX };
+        let plan = Plan { nodes: self.nodes.clone(), requests: self.requests.clone(), members, rate: f64::MAX };
         let crowd = self.start(plan, &tally);
         tokio::time::sleep(time / 5).await;
         let (began, before) = (Instant::now(), tally.carried.get());
@@ -240,12 +240,12 @@ impl Stage {
     /// The slowest of some submissions, one after the other, to all nodes; `None` if one was refused.
     async fn probe(&self) -> Result<Option<Duration>> {
         let mut slowest = Duration::ZERO;
-        let mut ask = self.ask.clone();
+        let mut requests = self.requests.clone();
         for node in &self.nodes {
             let mut caller = Caller::open(*node, IpAddr::V4(Ipv4Addr::LOCALHOST), 64 << 10).await?;
             for _ in 0..PROBES {
                 let sent = Instant::now();
-                if answer(caller.submit(&mut ask)?).await != Answer::Carried {
+                if read_reply(caller.submit(&mut requests)?).await != Reply::Carried {
                     return Ok(None);
                 }
                 slowest = slowest.max(sent.elapsed());
@@ -263,7 +263,7 @@ impl Stage {
             if quick && self.carried(PROBE_TIME, CALM_CONNECTIONS).await? >= CARRIED_PART * capacity {
                 return Ok(Some(at.as_secs_f64()));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
         Ok(None)
     }

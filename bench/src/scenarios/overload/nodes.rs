@@ -14,11 +14,11 @@ const PAGE: Duration = Duration::from_secs(20);
 pub struct Memory {
     pub node: u32,
     pub peak_mib: u64,
-    /// What its configuration allows, plus the jobs that it keeps in memory.
+    /// What the node's configuration allows, plus the jobs that the node keeps in memory.
     pub limit_mib: u64,
 }
 
-/// By name and labels.
+/// A node's metrics, by name and labels.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics(BTreeMap<String, f64>);
 

@@ -27,12 +27,12 @@ pub struct Report {
     pub connections_ended: u64,
     /// Times that a connection could not be opened.
     pub unconnected: u64,
-    /// Times from submission to answer.
+    /// Times from submission to reply.
     pub answers: Spread,
     pub held: u64,
     pub leases_lost: u64,
     pub streams_broken: u64,
-    /// Times from heartbeat to answer.
+    /// Times from heartbeat to reply.
     pub heartbeats: Spread,
     /// Times from result to acknowledgement.
     pub results: Spread,
@@ -96,8 +96,8 @@ impl Report {
         line("offered", format!("{offered_per_s:.0}/s ({factor:.1}-fold), {open_peak} connections at most"));
         line("carried", format!("{:.0}/s", self.carried_per_s));
         line("refused", format!("{:.0}/s, {told:.2} % with a time to retry after", self.refused_per_s));
-        line("without answer", self.unanswered.to_string());
-        line("answers", spread(&self.answers));
+        line("without reply", self.unanswered.to_string());
+        line("replies", spread(&self.answers));
         line("connections", format!("{connections_ended} ended by a node, {unconnected} failed to open"));
         line("jobs held", format!("{held}, {leases_lost} leases lost, {streams_broken} streams broken"));
         line("heartbeats", spread(&self.heartbeats));

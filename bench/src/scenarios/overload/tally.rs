@@ -1,6 +1,6 @@
 //! What became of a crowd's submissions.
 
-use super::caller::Answer;
+use super::caller::Reply;
 use crate::harness::counter::Counter;
 use crate::harness::histogram::Times;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ pub struct Tally {
     pub carried: Counter,
     /// Refused with a time to retry after.
     pub later: Counter,
-    /// Refused without one.
+    /// Refused without a time to retry after.
     pub refused: Counter,
     pub lost: Counter,
     /// Times that a connection could not be opened.
@@ -21,20 +21,20 @@ pub struct Tally {
     pub open: Arc<()>,
     /// Connections closed by a node.
     pub ended: Counter,
-    /// Times from submission to answer.
+    /// Times from submission to reply.
     pub times: Times,
 }
 
 impl Tally {
-    pub fn answered(&self, answer: Answer, took: Duration) {
-        let counter = match answer {
-            Answer::Carried => &self.carried,
-            Answer::Later => &self.later,
-            Answer::Refused => &self.refused,
-            Answer::Lost => &self.lost,
+    pub fn answered(&self, reply: Reply, took: Duration) {
+        let counter = match reply {
+            Reply::Carried => &self.carried,
+            Reply::Later => &self.later,
+            Reply::Refused => &self.refused,
+            Reply::Lost => &self.lost,
         };
         counter.add(1);
-        if answer != Answer::Lost {
+        if reply != Reply::Lost {
             self.times.record(took);
         }
     }

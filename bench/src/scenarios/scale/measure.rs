@@ -1,5 +1,5 @@
-//! Measures what single steps cost today: the CPU time and disk writes of jobs on a small cluster of this machine, and the
-//! work on hints, on data of the same shape.
+//! Measures what single steps cost today: the CPU time and disk writes of jobs on a small cluster of this machine, and
+//! the work on hints, on data of the same shape.
 
 use super::costs::Costs;
 use super::model::Model;
@@ -58,8 +58,8 @@ struct ShardHint {
     queues: Vec<(u32, u64, i32)>,
 }
 
-/// The default costs, with those of hints as measured on the data of a large cluster, which does not fit the processor's
-/// caches.
+/// The default costs, with those of hints as measured on the data of a large cluster, which does not fit the
+/// processor's caches.
 fn hints() -> Result<Costs> {
     const QUEUES: u32 = 170;
     let shard = ShardHint { status: [1_000_000; 11], queues: (0..QUEUES).map(|queue| (queue, 300, 1_000)).collect() };

@@ -31,7 +31,7 @@ struct Report<'a> {
 struct Case {
     nodes: u32,
     shards: u16,
-    /// `None`: the cluster cannot even bear its own upkeep.
+    /// `None`: the cluster is overloaded even without new jobs.
     highest_jobs_per_s: Option<f64>,
     /// How full each resource of the busiest node is at that rate, the fullest first.
     used: Vec<(&'static str, f64)>,
@@ -145,7 +145,7 @@ mod tests {
     }
 
     fn highest(args: &str) -> f64 {
-        cases(args)[0].highest_jobs_per_s.expect("it bears its upkeep")
+        cases(args)[0].highest_jobs_per_s.expect("it carries its idle load")
     }
 
     #[test]

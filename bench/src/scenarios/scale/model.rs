@@ -1,5 +1,5 @@
-//! The formula: how busy each resource of the busiest node is at a rate of jobs. The highest rate is the one at which the
-//! first of them is full.
+//! The formula: how busy each resource of the busiest node is at a rate of jobs. The highest rate is the one at which
+//! the first of them is full.
 
 use super::costs::Costs;
 use crate::args::Scale;
@@ -18,7 +18,7 @@ const ENTRIES_OPEN: f64 = 3.0;
 const APPENDS_OPEN: f64 = 2.0;
 /// Time until another replica is elected: 20 to 40 ticks.
 const ELECTION_S: f64 = 4.0;
-/// Limits of `node/src/directory/sessions.rs` and `node/src/model/limits.rs`.
+/// The node's limits: the maximum number of its worker sessions, and of nodes in a cluster.
 const SESSIONS_MAX: f64 = 200_000.0;
 const MEMBERS_MAX: f64 = 1_000.0;
 
@@ -32,7 +32,7 @@ pub struct Model<'a> {
     costs: &'a Costs,
     /// Shards led and followed by each reactor of each node.
     reactors: Vec<Vec<(f64, f64)>>,
-    /// Most shards led by a node, and most replicas on one.
+    /// Highest number of shards led by a node, and of replicas on a node.
     led: f64,
     replicas: f64,
 }
@@ -81,7 +81,7 @@ impl<'a> Model<'a> {
         used
     }
 
-    /// `None`: the cluster cannot even bear its own upkeep.
+    /// `None`: the cluster is overloaded even without new jobs.
     pub fn highest_rate(&self) -> Option<f64> {
         let fits = |rate: f64| self.used(rate)[0].1 <= 1.0;
         let (mut low, mut high) = (0.0, 1.0);
@@ -132,13 +132,13 @@ impl<'a> Model<'a> {
         let (sessions, memory_gb) = (self.args.workers / self.nodes, self.memory_gb());
         let mut found = Vec::new();
         if self.nodes > MEMBERS_MAX {
-            found.push(format!("a cluster has at most {MEMBERS_MAX} nodes"));
+            found.push(format!("{} nodes; the maximum is {MEMBERS_MAX}", self.nodes));
         }
         if sessions > SESSIONS_MAX {
-            found.push(format!("{sessions:.0} worker sessions a node; at most {SESSIONS_MAX} are allowed"));
+            found.push(format!("{sessions:.0} worker sessions a node; the maximum is {SESSIONS_MAX}"));
         }
         if memory_gb > self.args.memory_gb {
-            found.push(format!("{memory_gb:.1} GB of memory a node; it has {}", self.args.memory_gb));
+            found.push(format!("{memory_gb:.1} GB of memory a node; a node has {}", self.args.memory_gb));
         }
         found
     }
@@ -225,7 +225,7 @@ impl<'a> Model<'a> {
         let batches = rate / self.batch() / self.nodes;
         // A lease request looks for its queue in every shard, and again for the next request that waits.
         let look_us = self.shards * (1.0 + (1.0 + self.queues_with_work()).log2()) * c.scan_entry_us;
-        // News of a job wakes one waiting request on every node; all but one find nothing.
+        // An update about a new job wakes one waiting request on every node; all but one find nothing.
         let woken = (self.args.idle_workers / self.args.queues / self.nodes).min(1.0) * others;
         let us = STEPS * batches * (c.call_us + self.batch() * c.call_job_us)
             + self.beats_per_s() / self.nodes * c.beat_call_us
@@ -242,19 +242,19 @@ impl<'a> Model<'a> {
         let entries = led * (1.0 + self.queues_with_work());
         let usage = self.args.queues + self.args.users;
         let (hint_us, sum_us) = (entries * c.hint_entry_us, (1.0 + receivers) * usage * c.usage_entry_us);
-        // Making them takes at most a fiftieth of the time.
+        // Making hints may take a maximum of a fiftieth of the time.
         let all_per_s = HINTS_PER_S.min(1e6 / (50.0 * (hint_us + sum_us)).max(1.0));
         // A queue changes when a batch comes and when it is taken. Changes leave together, spaced, one task sends them.
         let changes = 2.0 * rate / self.batch() / self.nodes.min(self.shards);
         let spacing_s = self.args.hint_spacing.as_secs_f64() + receivers * c.frame_us / 2e6;
-        let news_per_s = changes / (1.0 + changes * spacing_s);
+        let updates_per_s = changes / (1.0 + changes * spacing_s);
         let us = all_per_s * (sum_us + hint_us + receivers * (c.frame_us + hint_us))
-            + receivers * (news_per_s * c.frame_us + changes * c.hint_entry_us);
+            + receivers * (updates_per_s * c.frame_us + changes * c.hint_entry_us);
         let hint_bytes = c.wire_frame_bytes
             + led * (c.wire_hint_shard_bytes + self.queues_with_work() * c.wire_hint_entry_bytes)
             + usage * c.wire_usage_entry_bytes;
-        let news_bytes = news_per_s * c.wire_frame_bytes + changes * c.wire_hint_entry_bytes;
-        Hints { cores: us / 1e6, bytes_per_s: receivers * (all_per_s * hint_bytes + news_bytes) }
+        let update_bytes = updates_per_s * c.wire_frame_bytes + changes * c.wire_hint_entry_bytes;
+        Hints { cores: us / 1e6, bytes_per_s: receivers * (all_per_s * hint_bytes + update_bytes) }
     }
 
     fn disk_bytes_per_s(&self, rate: f64) -> f64 {
@@ -279,8 +279,7 @@ impl<'a> Model<'a> {
     }
 }
 
-/// Shards led and followed by each reactor of each node, placed as `node/src/shards/founding.rs` and
-/// `node/src/shards/mailbox.rs` do.
+/// Shards led and followed by each reactor of each node, placed as the nodes do when they bootstrap a cluster.
 fn placement(nodes: usize, shards: usize, args: &Scale) -> Vec<Vec<(f64, f64)>> {
     let reactors = (args.cores as usize / 4).clamp(1, 8);
     let mut placed = vec![vec![(0.0, 0.0); reactors]; nodes];

@@ -30,7 +30,7 @@ const CLOCK_STEP: Duration = Duration::from_secs(1);
 const DAY_S: f64 = 86_400.0;
 /// With shorter days, one clock step would use up most of the hour by which submissions may be ahead.
 const DAY_MIN: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_millis(100);
 
 /// `true`: every job ended once, and nothing grew.
 pub async fn run(common: &Common, args: &Soak) -> Result<bool> {
@@ -49,7 +49,7 @@ pub async fn run(common: &Common, args: &Soak) -> Result<bool> {
     if args.day.is_some() {
         let library = faketime().map_err(|why| anyhow!("--day: {why}"))?;
         let made = Arc::new(Clocks::new(library, &folder, nodes)?);
-        options.surroundings = made.clone();
+        options.hooks = made.clone();
         clocks = Some(made);
     }
     options.data = Some(folder);
@@ -109,16 +109,16 @@ impl<'a> SoakRun<'a> {
         let started = Instant::now();
         let mut report = Report::new(self.args, self.common);
         let (mut next, mut clock, mut before) = (started + self.args.every, started, Before::default());
-        let ended = run.wait_ended(self.common.patience, jobs);
+        let ended = run.wait_ended(self.common.timeout, jobs);
         let mut ended = std::pin::pin!(ended);
         let all_ended = loop {
             tokio::select! {
                 all_ended = &mut ended => break all_ended,
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL) => {}
             }
             let now = Instant::now();
             if let (Some(clocks), Some(day), true) = (clocks, self.args.day, now >= clock) {
-                self.lead(clocks, day, started.elapsed())?;
+                self.advance_clocks(clocks, day, started.elapsed())?;
                 clock += CLOCK_STEP;
             }
             if now >= next {
@@ -132,13 +132,13 @@ impl<'a> SoakRun<'a> {
         report.seconds = started.elapsed().as_secs_f64();
         run.end().await?;
         if !all_ended {
-            report.problems.push(format!("nothing happened for {:?}", self.common.patience));
+            report.problems.push(format!("nothing happened for {:?}", self.common.timeout));
         }
         report.balanced(&run.ledger.balance(), self.left().await?);
         Ok(report)
     }
 
-    fn lead(&self, clocks: &Clocks, day: Duration, passed: Duration) -> Result<()> {
+    fn advance_clocks(&self, clocks: &Clocks, day: Duration, passed: Duration) -> Result<()> {
         let factor = DAY_S / day.as_secs_f64() - 1.0;
         let ahead_s = passed.as_secs_f64() * factor.max(0.0);
         (1..=self.common.size()?.0).try_for_each(|node| clocks.set(node, ahead_s as i64))?;

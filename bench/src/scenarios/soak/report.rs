@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// How much the peak may grow from the second third to the last.
 const FLAT: f64 = 1.25;
-/// The same for the median latency.
+/// How much the median latency may grow.
 const FLAT_LATENCY: f64 = 1.5;
 
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -100,15 +100,15 @@ impl Report {
         if left > 0 {
             self.problems.push(format!("{left} jobs are still in the cluster"));
         }
-        for course in Self::courses() {
-            let Some((second, last)) = course.thirds(&self.rows) else { continue };
-            if last > second * course.flat {
-                self.problems.push(format!("{}: {second:.1} in the second third, {last:.1} in the last", course.name));
+        for trend in Self::trends() {
+            let Some((second, last)) = trend.thirds(&self.rows) else { continue };
+            if last > second * trend.flat {
+                self.problems.push(format!("{}: {second:.1} in the second third, {last:.1} in the last", trend.name));
             }
         }
     }
 
-    fn courses() -> [Trend; 4] {
+    fn trends() -> [Trend; 4] {
         let trend = |name, value, most, flat| Trend { name, value, most, flat };
         [
             trend("memory, MiB", |row| row.memory_mib, true, FLAT),
@@ -141,11 +141,11 @@ impl Report {
             self.doubled,
             self.stale_refused
         );
-        for course in Self::courses() {
-            if let Some((second, last)) = course.thirds(&self.rows) {
-                let what = if course.most { "most" } else { "median" };
+        for trend in Self::trends() {
+            if let Some((second, last)) = trend.thirds(&self.rows) {
+                let what = if trend.most { "most" } else { "median" };
                 // Writing to a string cannot fail.
-                let _ = writeln!(out, "{}: {what} {second:.1} in the second third, {last:.1} in the last", course.name);
+                let _ = writeln!(out, "{}: {what} {second:.1} in the second third, {last:.1} in the last", trend.name);
             }
         }
         for problem in &self.problems {
@@ -165,7 +165,7 @@ struct Trend {
 }
 
 impl Trend {
-    /// Its value in the second and the last third of the run; the first third fills what has a fixed size.
+    /// The trend's value in the second and the last third of the run; the first third fills what has a fixed size.
     fn thirds(&self, rows: &[Row]) -> Option<(f64, f64)> {
         let third = rows.len() / 3;
         let of = |rows: &[Row]| {
@@ -205,7 +205,7 @@ mod tests {
         let mut report = Report::default();
         report.balanced(&Balance { submitted: 5, finished: 4, lost: 1, ..Balance::default() }, 1);
         assert_eq!(report.problems.len(), 2, "{:?}", report.problems);
-        // Too short for thirds.
+        // The run is too short to be divided into thirds.
         assert!(report.text().contains("NOT OK"));
     }
 

@@ -32,7 +32,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const CA_DAYS: u32 = 3_650;
 /// Certificates are valid from this long before their creation, for machines whose clocks are behind.
 const BEFORE: Duration = Duration::from_secs(3600);
-/// Session keys kept in the file: the new one, and the previous one, which existing sessions still use.
+/// Maximum number of session keys in the file: the new one, and the previous one, which existing sessions still use.
 const SESSION_KEYS_MAX: usize = 2;
 const SESSION_KEY_BYTES: usize = 32;
 
@@ -148,7 +148,7 @@ impl Authority {
         if node == 0 || hosts.is_empty() {
             return Err(CaError::new("a node needs a number from 1 and at least one host name or IP address"));
         }
-        let mut params = at(hosts)?;
+        let mut params = server_params(hosts)?;
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         let (name, subject) = (format!("node {node} of {}", self.cluster), Some(Subject::Node(node)));
         self.make(params, subject, &name, days, self.node_pair(node))
@@ -156,7 +156,7 @@ impl Authority {
 
     /// Creates a certificate for the pages that `moso web` serves at these hosts. Nodes do not accept it.
     pub fn web(&self, hosts: &[String], days: u32) -> Result<Pair> {
-        self.make(at(hosts)?, None, &format!("pages of {}", self.cluster), days, self.pair("web"))
+        self.make(server_params(hosts)?, None, &format!("pages of {}", self.cluster), days, self.pair("web"))
     }
 
     /// Creates a user's certificate.
@@ -242,8 +242,8 @@ impl Authority {
     }
 }
 
-/// For a server at these hosts.
-fn at(hosts: &[String]) -> Result<CertificateParams> {
+/// Parameters of a certificate for a server at these hosts.
+fn server_params(hosts: &[String]) -> Result<CertificateParams> {
     let mut params = CertificateParams::new(hosts.to_vec())
         .map_err(|_| CaError::new(format!("invalid host name or IP address in {}", hosts.join(", "))))?;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

@@ -99,7 +99,7 @@ async fn nodes_are_killed_stopped_paused_and_started_again() {
 async fn options_must_be_valid_and_match_the_folder() {
     let folder = tempfile::tempdir().unwrap();
     let record = Record::new("test", 3, 6, 3, false).unwrap();
-    record.write(folder.path(), &Plain, None).unwrap();
+    record.write(folder.path(), &NoHooks, None).unwrap();
     let same = LocalOptions::default();
     assert_eq!(matching(record.clone(), &same, folder.path()).unwrap(), record);
     let other = LocalOptions { shards: 7, ..LocalOptions::default() };

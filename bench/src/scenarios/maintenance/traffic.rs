@@ -1,5 +1,5 @@
-//! Users during an upkeep run: they submit single jobs and query them at a fixed rate, through the client with default
-//! options. Any error that it returns counts as a failure.
+//! Users during a maintenance run: they submit single jobs and query them at a fixed rate, through the client with
+//! default options. Any error that the client returns counts as a failure.
 
 use crate::harness::histogram::{Spread, Times};
 use anyhow::{Context, Result};
@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 const QUEUE: &str = "upkeep-traffic";
-/// Each user waits for one answer at a time.
+/// Each user waits for one reply at a time.
 const USERS: u32 = 16;
 /// Worker sessions, and jobs that each runs at once.
 const WORKERS: usize = 3;
@@ -49,7 +49,7 @@ impl Phase {
         Phase { name: name.to_owned(), since: Instant::now(), latencies, failed: 0, failures: Vec::new() }
     }
 
-    fn met(self) -> PhaseReport {
+    fn report(self) -> PhaseReport {
         let Spread { count, p50_ms, p99_ms, max_ms } = self.latencies.spread();
         let Phase { name, since, failed, failures, .. } = self;
         let seconds = since.elapsed().as_secs_f64();
@@ -98,7 +98,7 @@ impl Traffic {
     }
 
     pub fn next(&self, phase: &str) -> PhaseReport {
-        std::mem::replace(&mut *self.phase.lock(), Phase::new(phase)).met()
+        std::mem::replace(&mut *self.phase.lock(), Phase::new(phase)).report()
     }
 
     pub async fn stop(self) -> Result<()> {
@@ -114,11 +114,11 @@ impl Traffic {
     }
 }
 
-fn note<T>(phase: &Mutex<Phase>, due: Instant, answer: Result<T, moso_client::Error>) -> Option<T> {
+fn note<T>(phase: &Mutex<Phase>, due: Instant, reply: Result<T, moso_client::Error>) -> Option<T> {
     let mut phase = phase.lock();
     phase.latencies.record(due.elapsed());
-    match answer {
-        Ok(answer) => Some(answer),
+    match reply {
+        Ok(reply) => Some(reply),
         Err(error) => {
             phase.failed += 1;
             if phase.failures.len() < SHOWN {

@@ -1,4 +1,4 @@
-//! The report of an upkeep run, as JSON and text.
+//! The report of a maintenance run, as JSON and text.
 
 use super::traffic::PhaseReport;
 use serde::Serialize;

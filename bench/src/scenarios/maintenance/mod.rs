@@ -1,4 +1,4 @@
-//! `upkeep`: times what an operator does to a cluster with many jobs, and what its users notice.
+//! `upkeep`: times the maintenance of a cluster with many jobs, and what its users notice.
 //!
 //! | step | how it is timed |
 //! |---|---|
@@ -10,7 +10,7 @@
 mod report;
 mod traffic;
 
-use crate::args::{Common, Upkeep};
+use crate::args::{Common, Maintenance};
 use crate::harness::cluster::{bytes_in, set_drain, shard_table};
 use crate::harness::load::{Load, submit_all};
 use crate::harness::mark::Bodies;
@@ -33,12 +33,12 @@ const SUBMITTERS: u32 = 16;
 /// Time without any step, for comparison.
 const CALM: Duration = Duration::from_secs(10);
 const STEP_MAX: Duration = Duration::from_secs(1_800);
-const LOOK: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(200);
 /// The node that loses its disk.
 const LOST: u32 = 3;
 
 /// `true`: no request failed, and the restored cluster holds every job.
-pub async fn run(common: &Common, args: &Upkeep) -> Result<bool> {
+pub async fn run(common: &Common, args: &Maintenance) -> Result<bool> {
     let options = common.own_cluster("upkeep")?;
     ensure!(options.nodes >= 3, "upkeep replaces a node, which takes --nodes 3 or more");
     // Removed when this call ends or is dropped.
@@ -50,7 +50,7 @@ pub async fn run(common: &Common, args: &Upkeep) -> Result<bool> {
     Ok(report.ok())
 }
 
-async fn measure(common: &Common, args: &Upkeep, folder: &Path, options: LocalOptions) -> Result<Report> {
+async fn measure(common: &Common, args: &Maintenance, folder: &Path, options: LocalOptions) -> Result<Report> {
     let LocalOptions { nodes, shards, .. } = options;
     let options = |name: &str| LocalOptions {
         data: Some(folder.join(name)),
@@ -93,7 +93,7 @@ async fn operator(cluster: &LocalCluster) -> Result<Client> {
 }
 
 /// Submits jobs that wait in a paused queue.
-async fn fill(client: &Client, args: &Upkeep, seed: u64, report: &mut Report) -> Result<()> {
+async fn fill(client: &Client, args: &Maintenance, seed: u64, report: &mut Report) -> Result<()> {
     let queue = Queue { state: QueueState::Paused, ..Queue::default() };
     client.put_object(kind::QUEUE, QUEUE, &queue, None).await.context("queue")?;
     let started = Instant::now();
@@ -118,14 +118,14 @@ async fn restart_all(cluster: &mut LocalCluster) -> Result<f64> {
 }
 
 /// Waits until the node has no replicas left and no shard is changing.
-async fn whole_without(client: &Client, node: u32) -> Result<()> {
+async fn wait_until_emptied(client: &Client, node: u32) -> Result<()> {
     let started = Instant::now();
     while started.elapsed() < STEP_MAX {
         let (table, _) = shard_table(client).await?;
         if table.leaving.is_empty() && !table.replicas.iter().any(|nodes| nodes.contains(&node)) {
             return Ok(());
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
     }
     bail!("node {node} still has replicas after {STEP_MAX:?}")
 }
@@ -138,10 +138,10 @@ async fn replace(cluster: &mut LocalCluster, client: &Client) -> Result<f64> {
     let new = cluster.add_node()?;
     client.put_object(kind::NODE, &new.to_string(), &cluster.object(new)?, None).await?;
     set_drain(client, LOST, true).await?;
-    whole_without(client, LOST).await?;
+    wait_until_emptied(client, LOST).await?;
     let seconds = started.elapsed().as_secs_f64();
     match client.delete_object(kind::NODE, &LOST.to_string(), None).await {
-        // If the answer to an earlier attempt was lost, the node is gone already.
+        // If the reply to an earlier attempt was lost, the node is gone already.
         Ok(_) | Err(Error::Refused { code: Code::NotFound, .. }) => Ok(seconds),
         Err(error) => Err(error.into()),
     }
@@ -184,10 +184,10 @@ async fn restore(options: LocalOptions, backup: &Path, common: &Common, report: 
     loop {
         let queues = client.cluster().await?.queues;
         report.restored_jobs = queues.iter().find(|q| q.queue == QUEUE).map_or(0, |q| q.ready);
-        if report.restored_jobs >= u64::from(report.jobs) || waited.elapsed() > common.patience {
+        if report.restored_jobs >= u64::from(report.jobs) || waited.elapsed() > common.timeout {
             break;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
     }
     cluster.stop().await.context("restored cluster")
 }
