@@ -1,5 +1,15 @@
 //! moso-bench: load, measurements, replays of traces and chaos against a moso cluster. It reaches the cluster only
 //! through `moso-client`, and checks by its own ledger and by the cluster's counts that every job ended exactly once.
+//!
+//! No layer imports one above it (`tests/layers.rs` checks that):
+//!
+//! ```text
+//! compare/     the same load on other servers
+//! scenarios/   the commands that measure a moso cluster
+//! chaos/       faults under load, and the checker of what clients were told
+//! harness/     the cluster under test, submitters, workers, ledger, measurements, reports
+//! args/        the command line
+//! ```
 
 mod args;
 mod chaos;
@@ -12,7 +22,8 @@ use args::{Cli, Command};
 use clap::Parser;
 use harness::cluster::until_interrupted;
 use scenarios::{
-    growth, latency, lifecycle, maintenance, overload, pages, panda, plans, replay, running, scale, shares, soak,
+    choice, growth, latency, lifecycle, maintenance, overload, pages, panda, plans, replay, running, scale, shares,
+    soak,
 };
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
@@ -48,6 +59,7 @@ async fn run(cli: &Cli) -> Result<bool> {
         Command::Lifecycle(args) => lifecycle::run(common, args).await,
         Command::Running(args) => running::run(common, args).await,
         Command::Latency(args) => latency::run(common, args).await,
+        Command::Replay(args) if args.choice => choice::run(common, args).await,
         Command::Replay(args) => replay::run(common, args).await,
         Command::Plans(args) => plans::run(common, args).await,
         Command::Shares(args) => shares::run(common, args).await,

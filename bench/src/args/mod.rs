@@ -474,8 +474,10 @@ fn not_negative(text: &str) -> Result<f64, String> {
 }
 
 /// A body must have room for the generator's mark.
+pub const BODY_BYTES_MIN: usize = 24;
+
 fn body_bytes(text: &str) -> Result<usize, String> {
-    let (min, max) = (crate::harness::mark::MARK_BYTES, 1024 * 1024);
+    let (min, max) = (BODY_BYTES_MIN, 1024 * 1024);
     match text.parse::<usize>() {
         Ok(bytes) if (min..=max).contains(&bytes) => Ok(bytes),
         _ => Err(format!("must be {min} to {max} bytes")),

@@ -1,10 +1,12 @@
 //! The generator's mark in a job's body: the run, the record of the workload, and when the job was due. So workers need
 //! no table to recognise a job.
 
+use crate::args::BODY_BYTES_MIN;
 use bytes::{BufMut, Bytes, BytesMut};
 use rand::{RngCore, SeedableRng, rngs::StdRng};
 
 pub const MARK_BYTES: usize = 24;
+const _: () = assert!(MARK_BYTES <= BODY_BYTES_MIN);
 const MAGIC: u32 = 0x6d6f_736f;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

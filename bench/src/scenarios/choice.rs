@@ -4,47 +4,20 @@
 use crate::args::{Common, Replay};
 use crate::harness::histogram::Step;
 use crate::harness::outcome::report_on;
-use crate::harness::run::Run;
-use crate::scenarios::replay;
+use crate::scenarios::replay::{self, Grid};
 use anyhow::{Result, ensure};
 use moso_bench::workload::Workload;
-use moso_proto::level;
-use moso_proto::object::{Queue, QueueState};
 use rand::seq::SliceRandom;
 use rand::{SeedableRng, rngs::StdRng};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A site has this many times the slots that its jobs keep busy on average.
 const ROOM: f64 = 1.5;
-const DAY_MS: f64 = 86_400_000.0;
 /// Minimum reduction of the wait, in percent, that a choice of sites must bring.
 const GAIN: f64 = 20.0;
 
-/// A grid in which jobs have to wait.
-pub struct Grid {
-    /// Jobs that each site runs at once.
-    pub slots: Vec<usize>,
-    /// Whether every job may run at any site.
-    pub any: bool,
-}
-
-impl Grid {
-    /// Closes every other site for the first day of the trace.
-    pub async fn close_half(&self, run: &Run, sites: &[String], speedup: f64) -> Result<()> {
-        // Jobs for any site need a cluster that has reached its feature level.
-        while run.client.cluster().await?.feature_level < level::PLANS {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        let half: Vec<String> = sites.iter().step_by(2).cloned().collect();
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        let until_ms = now_ms + (DAY_MS / speedup) as u64;
-        replay::make_queues(run, &half, &Queue { state: QueueState::Paused, until_ms, ..Queue::default() }).await
-    }
-}
-
 /// Replays the trace twice, and prints how long jobs waited each time.
-pub async fn compare(common: &Common, args: &Replay) -> Result<bool> {
+pub async fn run(common: &Common, args: &Replay) -> Result<bool> {
     ensure!(common.connect.is_empty(), "--choice closes queues, which is not possible with --connect");
     let mut workload = replay::workload(common, args)?;
     shuffle(&mut workload, common.seed);

@@ -5,27 +5,49 @@ use crate::args::{Common, Replay};
 use crate::harness::cluster::Target;
 use crate::harness::holder::{JobPlan, Plan, hold};
 use crate::harness::ledger::Ending;
-pub use crate::harness::load::make_queues;
-use crate::harness::load::task;
+use crate::harness::load::{make_queues, task};
 use crate::harness::mark::{Bodies, Mark};
 use crate::harness::monitor::Monitor;
 use crate::harness::outcome::{Outcome, conclude, report_on};
 use crate::harness::report::Report;
 use crate::harness::run::Run;
-use crate::scenarios::choice::{self, Grid};
 use anyhow::{Result, ensure};
 use moso_bench::swf;
 use moso_bench::workload::{self, Workload};
 use moso_client::Submission;
 use moso_client::v1::{Needs, RetryPolicy, TaskSpec};
-use moso_proto::object::Queue;
+use moso_proto::level;
+use moso_proto::object::{Queue, QueueState};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 
 const JOBS: u32 = 200_000;
 /// Attempts of a job, enough that killed nodes do not use them up.
 const ATTEMPTS: u32 = 16;
+const DAY_MS: f64 = 86_400_000.0;
+
+/// A grid in which jobs have to wait.
+pub struct Grid {
+    /// Jobs that each site runs at once.
+    pub slots: Vec<usize>,
+    /// Whether every job may run at any site.
+    pub any: bool,
+}
+
+impl Grid {
+    /// Closes every other site for the first day of the trace.
+    async fn close_half(&self, run: &Run, sites: &[String], speedup: f64) -> Result<()> {
+        // Jobs for any site need a cluster that has reached its feature level.
+        while run.client.cluster().await?.feature_level < level::PLANS {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        let half: Vec<String> = sites.iter().step_by(2).cloned().collect();
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let until_ms = now_ms + (DAY_MS / speedup) as u64;
+        make_queues(run, &half, &Queue { state: QueueState::Paused, until_ms, ..Queue::default() }).await
+    }
+}
 
 pub fn workload(common: &Common, args: &Replay) -> Result<Workload> {
     let Some(path) = &args.trace else {
@@ -43,9 +65,6 @@ pub fn workload(common: &Common, args: &Replay) -> Result<Workload> {
 }
 
 pub async fn run(common: &Common, args: &Replay) -> Result<bool> {
-    if args.choice {
-        return choice::compare(common, args).await;
-    }
     // The trace is read before a cluster is started, so that a mistake is reported at once.
     let workload = Arc::new(workload(common, args)?);
     let measure = async |target: &Target| command(common, args, target, workload.clone(), None).await;
