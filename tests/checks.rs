@@ -4,5 +4,6 @@
 
 mod formats;
 mod fuzzing;
+mod layers;
 mod models;
 mod simulation;

@@ -1,7 +1,7 @@
 //! A moso node. It adds sockets, disk and clock to the pure crates `moso-queue` (what happens to jobs) and `moso-shard`
 //! (how replicas agree on it). `README.md` describes the architecture and the path of a job.
 //!
-//! A request goes down these layers, and no layer imports one above it (`layers.rs` checks that):
+//! A request goes down these layers, and no layer imports one above it (`tests/layers.rs` checks that):
 //!
 //! ```text
 //! serve/       ports and access control: gRPC, pages, PanDA, other nodes
@@ -28,6 +28,3 @@ pub mod offline;
 pub mod serve;
 pub mod shards;
 pub mod store;
-
-#[cfg(test)]
-mod layers;
