@@ -4,6 +4,7 @@ use super::LocalError;
 use super::config::{Record, config_path, log_path};
 use super::hooks::{Hooks, NoHooks};
 use super::node::{Process, tail};
+use super::ports::Ports;
 use super::probe::{is_ready, view};
 use super::secure::Credentials;
 use moso_client::ClientOptions;
@@ -15,7 +16,6 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use tokio::net::TcpSocket;
 
 /// Environment variable with the path of the node program.
 const BINARY_ENV: &str = "MOSO_NODE";
@@ -88,7 +88,7 @@ pub struct LocalCluster {
     // Declared before the folder, so that processes end before it is deleted.
     processes: Vec<Option<Process>>,
     record: Record,
-    ports: Vec<TcpSocket>,
+    ports: Ports,
     options: LocalOptions,
     credentials: Option<Credentials>,
     binary: PathBuf,
@@ -151,11 +151,15 @@ impl LocalCluster {
         };
         let known = Record::read(&folder)?;
         let is_new = known.is_none();
+        let mut ports = Ports::default();
         let record = match known {
             Some(record) => matching(record, &options, &folder)?,
-            None => new_record(&options)?,
+            None => new_record(&options, &mut ports)?,
         };
-        let ports = record.hold_ports();
+        if !is_new || options.port.is_some() {
+            ports = Ports::default();
+            record.addresses().for_each(|address| ports.reserve(address));
+        }
         let credentials = match record.secure {
             true => {
                 let nodes = record.members.iter().map(|member| member.node);
@@ -226,8 +230,7 @@ impl LocalCluster {
 
     /// Starts one more node and returns its number. It waits to be admitted: see [`LocalCluster::object`].
     pub fn add_node(&mut self) -> Result<u32, LocalError> {
-        let node = self.record.join()?;
-        self.ports.extend(self.record.hold_ports());
+        let node = self.record.join(&mut self.ports)?;
         if self.credentials.is_some() {
             Credentials::make(&self.folder, &self.record.cluster, std::iter::once(node))?;
         }
@@ -392,7 +395,7 @@ impl LocalCluster {
     }
 }
 
-fn new_record(options: &LocalOptions) -> Result<Record, LocalError> {
+fn new_record(options: &LocalOptions, ports: &mut Ports) -> Result<Record, LocalError> {
     let replicas = options.replicas.unwrap_or(if options.nodes < 3 { 1 } else { 3 });
     if options.nodes == 0 || options.nodes > 99 {
         return Err(LocalError::Options("a local cluster has 1 to 99 nodes".into()));
@@ -406,7 +409,7 @@ fn new_record(options: &LocalOptions) -> Result<Record, LocalError> {
     if !(1..=moso_proto::id::SHARD_MAX).contains(&options.shards) {
         return Err(LocalError::Options(format!("a cluster has 1 to {} shards", moso_proto::id::SHARD_MAX)));
     }
-    let record = Record::new(&options.cluster, options.nodes, options.shards, replicas, options.secure)?;
+    let record = Record::new(&options.cluster, options.nodes, options.shards, replicas, options.secure, ports)?;
     match options.port {
         Some(first) => record.at_ports(first),
         None => Ok(record),

@@ -2,11 +2,11 @@
 
 use super::LocalError;
 use super::hooks::Hooks;
+use super::ports::Ports;
 use super::secure::{Credentials, NodeFiles};
 use serde::{Deserialize, Serialize};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use tokio::net::TcpSocket;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Member {
@@ -21,6 +21,13 @@ pub(super) struct Member {
     /// The node joined after the cluster was created.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
+}
+
+impl Member {
+    fn new(node: u32, ports: &mut Ports) -> Result<Member, LocalError> {
+        let (api, peer, http, panda) = (ports.choose()?, ports.choose()?, ports.choose()?, ports.choose()?);
+        Ok(Member { node, api, peer, http, panda, zone: format!("zone-{node}"), joined: false })
+    }
 }
 
 #[derive(Serialize)]
@@ -54,24 +61,16 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// A new cluster on ports that are free now.
-    pub fn new(cluster: &str, nodes: u32, shards: u16, replicas: u32, secure: bool) -> Result<Self, LocalError> {
-        let mut ports = free_ports(4 * nodes as usize)
-            .map_err(LocalError::io("no free ports on 127.0.0.1"))?
-            .into_iter()
-            .map(|address| address.to_string());
-        let mut port = || ports.next().expect("four ports per node were taken");
-        let members = (1..=nodes)
-            .map(|node| Member {
-                node,
-                api: port(),
-                peer: port(),
-                http: port(),
-                panda: port(),
-                zone: format!("zone-{node}"),
-                joined: false,
-            })
-            .collect();
+    /// A new cluster on free ports, which are added to `ports`.
+    pub fn new(
+        cluster: &str,
+        nodes: u32,
+        shards: u16,
+        replicas: u32,
+        secure: bool,
+        ports: &mut Ports,
+    ) -> Result<Self, LocalError> {
+        let members = (1..=nodes).map(|node| Member::new(node, ports)).collect::<Result<_, _>>()?;
         Ok(Record { cluster: cluster.to_owned(), shards, replicas, secure, members })
     }
 
@@ -88,24 +87,16 @@ impl Record {
         Ok(self)
     }
 
-    /// Adds a node that joins, on ports that are free now.
-    pub fn join(&mut self) -> Result<u32, LocalError> {
-        let ports = free_ports(4).map_err(LocalError::io("no free ports on 127.0.0.1"))?;
+    /// Adds a node that joins, on free ports, which are added to `ports`.
+    pub fn join(&mut self, ports: &mut Ports) -> Result<u32, LocalError> {
         let node = self.members.iter().map(|member| member.node).max().unwrap_or(0) + 1;
-        let [api, peer, http, panda] = [0, 1, 2, 3].map(|at: usize| ports[at].to_string());
-        self.members.push(Member { node, api, peer, http, panda, zone: format!("zone-{node}"), joined: true });
+        self.members.push(Member { joined: true, ..Member::new(node, ports)? });
         Ok(node)
     }
 
-    /// Keeps the system from giving these ports to others while their nodes are down. Nodes can still listen on them,
-    /// because these sockets never do. If a port is taken already, its node will say so.
-    pub fn hold_ports(&self) -> Vec<TcpSocket> {
-        let hold = |address: &String| {
-            let socket = TcpSocket::new_v4().ok()?;
-            socket.set_reuseaddr(true).ok()?;
-            socket.bind(address.parse().ok()?).ok().map(|()| socket)
-        };
-        self.members.iter().flat_map(|m| [&m.api, &m.peer, &m.http, &m.panda]).filter_map(hold).collect()
+    /// The addresses of all ports of all nodes.
+    pub fn addresses(&self) -> impl Iterator<Item = &String> {
+        self.members.iter().flat_map(|m| [&m.api, &m.peer, &m.http, &m.panda])
     }
 
     fn path(folder: &Path) -> PathBuf {
@@ -187,13 +178,6 @@ pub(super) fn log_path(folder: &Path, node: u32) -> PathBuf {
     folder.join(format!("node-{node}.log"))
 }
 
-/// Ports that nobody listens on. All stay bound until the last one is chosen, so that no two are equal.
-fn free_ports(count: usize) -> std::io::Result<Vec<SocketAddr>> {
-    let listeners =
-        (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<std::io::Result<Vec<_>>>()?;
-    listeners.iter().map(TcpListener::local_addr).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -212,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_configuration_lists_other_nodes_at_the_addresses_of_the_hooks() {
-        let record = Record::new("here", 3, 6, 3, false).unwrap();
+        let record = Record::new("here", 3, 6, 3, false, &mut Ports::default()).unwrap();
         let text = record.node_config(&record.members[1], Path::new("/data/node-2"), &Labels, None);
         let config: toml::Table = text.parse().unwrap();
         let real = |node: usize| record.members[node - 1].peer.clone();
@@ -224,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_configuration_describes_the_node_and_all_members() {
-        let record = Record::new("here", 3, 6, 3, false).unwrap();
+        let record = Record::new("here", 3, 6, 3, false, &mut Ports::default()).unwrap();
         let text = record.node_config(&record.members[1], Path::new("/data/node-2"), &NoHooks, None);
         let config: toml::Table = text.parse().unwrap();
         assert_eq!(config["cluster"].as_str(), Some("here"));
@@ -240,23 +224,11 @@ mod tests {
     }
 
     #[test]
-    fn a_held_port_is_only_for_its_node() {
-        let record = Record::new("here", 1, 1, 1, false).unwrap();
-        let (held, api) = (record.hold_ports(), record.members[0].api.parse().unwrap());
-        assert_eq!(held.len(), 4);
-        assert!(TcpSocket::new_v4().unwrap().bind(api).is_err(), "the system counts it as taken");
-        for _restart in 0..2 {
-            assert!(std::net::TcpStream::connect(api).is_err());
-            let _node = TcpListener::bind(api).unwrap();
-        }
-    }
-
-    #[test]
     fn ports_differ() {
-        let record = Record::new("here", 5, 6, 3, false).unwrap();
+        let record = Record::new("here", 5, 6, 3, false, &mut Ports::default()).unwrap();
         let ports: BTreeSet<_> = record.members.iter().flat_map(|m| [&m.api, &m.peer, &m.http]).collect();
         assert_eq!(ports.len(), 15);
-        let chosen = Record::new("here", 2, 6, 3, false).unwrap().at_ports(7_400).unwrap();
+        let chosen = Record::new("here", 2, 6, 3, false, &mut Ports::default()).unwrap().at_ports(7_400).unwrap();
         assert_eq!((&*chosen.members[0].api, &*chosen.members[1].panda), ("127.0.0.1:7400", "127.0.0.1:7407"));
     }
 
@@ -264,7 +236,7 @@ mod tests {
     fn a_record_is_written_and_read_back() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(Record::read(folder.path()).unwrap(), None);
-        let record = Record::new("here", 2, 4, 1, false).unwrap();
+        let record = Record::new("here", 2, 4, 1, false, &mut Ports::default()).unwrap();
         record.write(folder.path(), &NoHooks, None).unwrap();
         assert_eq!(Record::read(folder.path()).unwrap(), Some(record));
         assert!(config_path(folder.path(), 2).exists());

@@ -6,6 +6,7 @@ mod cluster;
 mod config;
 mod hooks;
 mod node;
+mod ports;
 mod probe;
 mod secure;
 

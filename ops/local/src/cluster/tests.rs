@@ -15,12 +15,7 @@ fn program(folder: &Path, script: &str) -> PathBuf {
 }
 
 fn options(folder: &Path, script: &str) -> LocalOptions {
-    LocalOptions {
-        data: Some(folder.join("data")),
-        binary: Some(program(folder, script)),
-        ready_timeout: Duration::from_millis(300),
-        ..LocalOptions::default()
-    }
+    LocalOptions { data: Some(folder.join("data")), binary: Some(program(folder, script)), ..LocalOptions::default() }
 }
 
 fn exists(pid: u32) -> bool {
@@ -43,7 +38,8 @@ async fn a_node_that_dies_shows_its_log() {
 async fn a_node_that_hangs_is_killed() {
     let folder = tempfile::tempdir().unwrap();
     let script = format!("echo $$ >> {}/pids; exec sleep 600", folder.path().display());
-    let Err(error) = LocalCluster::start(options(folder.path(), &script)).await else {
+    let options = LocalOptions { ready_timeout: Duration::from_millis(300), ..options(folder.path(), &script) };
+    let Err(error) = LocalCluster::start(options).await else {
         panic!("started");
     };
     assert!(matches!(error, LocalError::NotReady { .. }), "{error}");
@@ -67,9 +63,9 @@ async fn a_start_is_repeated_when_a_port_is_taken() {
 async fn nodes_are_killed_stopped_paused_and_started_again() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = LocalCluster {
-        ports: Vec::new(),
+        ports: Ports::default(),
         processes: (0..3).map(|_| None).collect(),
-        record: Record::new("test", 3, 6, 3, false).unwrap(),
+        record: Record::new("test", 3, 6, 3, false, &mut Ports::default()).unwrap(),
         options: LocalOptions::default(),
         credentials: None,
         binary: program(folder.path(), "trap 'exit 0' TERM; while :; do sleep 0.01; done"),
@@ -98,7 +94,7 @@ async fn nodes_are_killed_stopped_paused_and_started_again() {
 #[tokio::test]
 async fn options_must_be_valid_and_match_the_folder() {
     let folder = tempfile::tempdir().unwrap();
-    let record = Record::new("test", 3, 6, 3, false).unwrap();
+    let record = Record::new("test", 3, 6, 3, false, &mut Ports::default()).unwrap();
     record.write(folder.path(), &NoHooks, None).unwrap();
     let same = LocalOptions::default();
     assert_eq!(matching(record.clone(), &same, folder.path()).unwrap(), record);
@@ -106,13 +102,13 @@ async fn options_must_be_valid_and_match_the_folder() {
     assert!(matching(record.clone(), &other, folder.path()).is_err());
     let port = |port| LocalOptions { port: Some(port), ..LocalOptions::default() };
     assert!(matching(record, &port(7_000), folder.path()).is_err());
-    let record = new_record(&port(7_000)).unwrap();
+    let record = new_record(&port(7_000), &mut Ports::default()).unwrap();
     assert_eq!((&*record.members[0].api, &*record.members[2].panda), ("127.0.0.1:7000", "127.0.0.1:7011"));
     assert_eq!(matching(record.clone(), &port(7_000), folder.path()).unwrap(), record);
-    assert!(new_record(&port(65_530)).is_err());
+    assert!(new_record(&port(65_530), &mut Ports::default()).is_err());
     for bad in [(0, 6, None), (3, 0, None), (3, 5000, None), (2, 6, Some(3))] {
         let options = LocalOptions { nodes: bad.0, shards: bad.1, replicas: bad.2, ..LocalOptions::default() };
-        assert!(matches!(new_record(&options), Err(LocalError::Options(_))), "{bad:?}");
+        assert!(matches!(new_record(&options, &mut Ports::default()), Err(LocalError::Options(_))), "{bad:?}");
     }
 }
 
