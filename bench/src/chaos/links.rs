@@ -255,6 +255,12 @@ mod tests {
         links.set(1, 2, LinkState { cut: true, ..LinkState::default() });
         assert!(!answered(&mut to_two, WHILE).await, "what 1 says on its own connection");
         assert!(!answered(&mut to_one, WHILE).await, "what 1 answers on that of 2");
+        let heard = async {
+            while heard_by_one.load(SeqCst) < 2 {
+                tokio::time::sleep(WHILE / 10).await;
+            }
+        };
+        tokio::time::timeout(LONG, heard).await.unwrap();
         assert_eq!((heard_by_one.load(SeqCst), heard_by_two.load(SeqCst)), (2, 1), "1 still hears 2");
         let mut new = TcpStream::connect(links.route(1, 2, &two)).await.unwrap();
         assert!(!answered(&mut new, WHILE).await, "a new connection");
@@ -290,7 +296,10 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_is_down_refuses() {
         let links = Links::open(2).await.unwrap();
-        let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        // Bound without listening, so that no other program gets the port.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let free = socket.local_addr().unwrap();
         let mut stream = TcpStream::connect(links.route(1, 2, &free.to_string())).await.unwrap();
         assert!(stream.read_u8().await.is_err());
     }

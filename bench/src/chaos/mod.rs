@@ -107,20 +107,20 @@ async fn make_faults(common: &Common, args: &Chaos, cluster: LocalOptions) -> Re
     Ok(report)
 }
 
+fn client_options(retry_budget: Duration) -> ClientOptions {
+    ClientOptions { retry_budget, author: "moso-bench".to_owned(), ..ClientOptions::default() }
+}
+
+/// A client for calls that must succeed: it retries for as long as the cluster may take to recover.
+async fn operator(args: &Chaos, site: &Site) -> Result<Client> {
+    Client::connect_with(site.cluster.addrs(), client_options(args.bound)).await.context("cluster")
+}
+
 async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<Load> {
-    let client = |retry_budget| {
-        let options = ClientOptions {
-            call_deadline: CALL_DEADLINE,
-            retry_budget,
-            author: "moso-bench".to_owned(),
-            ..ClientOptions::default()
-        };
-        Client::connect_with(site.cluster.addrs(), options)
-    };
     let queue = Queue { lease_ttl_ms: LEASE_MS, heartbeat_ms: HEARTBEAT_MS, ..Queue::default() };
-    let operator = client(args.bound).await.context("cluster")?;
-    operator.put_object(object_kind::QUEUE, QUEUE, &queue, None).await.context("queue")?;
-    let client = client(RETRY_BUDGET).await.context("cluster")?;
+    operator(args, site).await?.put_object(object_kind::QUEUE, QUEUE, &queue, None).await.context("queue")?;
+    let options = ClientOptions { call_deadline: CALL_DEADLINE, ..client_options(RETRY_BUDGET) };
+    let client = Client::connect_with(site.cluster.addrs(), options).await.context("cluster")?;
     Ok(Load::new(client, history, QUEUE, args.backlog, args.job_max))
 }
 
@@ -201,7 +201,7 @@ async fn conclude(
         crowd.workers.shutdown().await;
     }
     report.operations = *load.operations.lock();
-    let read = finish::read(&load.client, QUEUE, &load.history).await;
+    let read = async { finish::read(&operator(args, site).await?, QUEUE, &load.history).await }.await;
     if let Err(error) = &read {
         site.problem(format!("the jobs could not be listed at the end: {error:#}"));
     }

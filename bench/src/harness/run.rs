@@ -174,16 +174,18 @@ impl<C> Run<C> {
 
     /// Waits for `done`. `false`: the run failed, or nothing happened for `timeout`.
     pub async fn wait_until(&self, timeout: Duration, done: impl Fn(&Self) -> bool) -> bool {
-        let (mut seen, mut since) = (self.ledger.progress(), Instant::now());
+        let (mut seen, mut idle) = (self.ledger.progress(), Duration::ZERO);
         while !done(self) {
             if self.is_stopped() {
                 return false;
             }
             tokio::time::sleep(POLL).await;
+            // Counts polls, so that a stall of this process is not blamed on the server.
+            idle += POLL;
             let now = self.ledger.progress();
             if now != seen {
-                (seen, since) = (now, Instant::now());
-            } else if since.elapsed() > timeout {
+                (seen, idle) = (now, Duration::ZERO);
+            } else if idle > timeout {
                 tracing::error!("no job has made progress for {timeout:?} (--patience): giving up");
                 return false;
             }

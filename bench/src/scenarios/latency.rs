@@ -44,8 +44,10 @@ pub async fn command(common: &Common, args: &Latency, target: &Target) -> Result
     let monitor = Monitor::start(common, &run, "latency", jobs).await;
     let begin_us = run.now_us();
     submit_at_rate(&run, &load, args.submitters, args.rate);
-    tokio::time::sleep_until(run.moment(begin_us + args.warmup * 1_000_000)).await;
-    run.latencies.reset();
+    if args.warmup > 0 {
+        tokio::time::sleep_until(run.moment(begin_us + args.warmup * 1_000_000)).await;
+        run.latencies.reset();
+    }
     run.wait_ended(common.timeout, jobs).await;
     let mut report = Report::new("latency", common.seed, jobs);
     report.batch = Some(args.batch);

@@ -21,7 +21,7 @@ use crate::harness::load::{Load, submit_all};
 use crate::harness::mark::{Bodies, MARK_BYTES};
 use crate::harness::report::write_json;
 use crate::harness::run::Run;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use caller::{Caller, Reply, Requests, read_reply};
 use crowd::{Behaviour, Crowd, Plan};
 use moso_client::Client;
@@ -44,7 +44,7 @@ const CALM_CONNECTIONS: usize = 256;
 /// Jobs of one submission for the workers, and of one heartbeat.
 const HELD_BATCH: u32 = 500;
 const HEARTBEAT_JOBS: usize = 10_000;
-/// Maximum wait for the workers' jobs, and for the acknowledgement of their results.
+/// Maximum wait for each step around the load, such as leasing the workers' jobs or acknowledging their results.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const FOREVER_US: u64 = 1 << 50;
 const POLL: Duration = Duration::from_millis(200);
@@ -112,7 +112,7 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
     let (release, released) = watch::channel(false);
     stage.hold(common, args, &run, released).await?;
     report.capacity_per_s = stage.carried(args.calibrate, CALM_CONNECTIONS).await?;
-    let calm = stage.probe().await?.context("a submission was refused although the cluster had no other load")?;
+    let calm = stage.calm_latency().await?;
     report.heartbeats_before = run.heartbeats.spread();
     report.asked_per_s = args.factor * report.capacity_per_s;
     println!("the cluster carries {:.0} submissions/s; offering {:.0}/s", report.capacity_per_s, report.asked_per_s);
@@ -130,7 +130,7 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
     report.take(&tally);
     stage.stop(crowd).await?;
     let over = Instant::now();
-    report.normal_after_s = stage.recover(args.recover, calm, report.capacity_per_s, over).await?;
+    report.normal_after_s = stage.recover(args, calm, report.capacity_per_s, over).await?;
     release.send_replace(true);
     let held = u64::from(args.held);
     let ended = run.wait_ended(TIMEOUT, held).await;
@@ -229,6 +229,11 @@ impl Stage {
         let members = vec![(Behaviour::Eager, connections)];
         let plan = Plan { nodes: self.nodes.clone(), requests: self.requests.clone(), members, rate: f64::MAX };
         let crowd = self.start(plan, &tally);
+        // Opening the connections is not measured, however long it takes: it would count more in a short measurement.
+        let opening = Instant::now();
+        while tally.carried.get() < connections as u64 && opening.elapsed() < TIMEOUT {
+            tokio::time::sleep(POLL / 10).await;
+        }
         tokio::time::sleep(time / 5).await;
         let (began, before) = (Instant::now(), tally.carried.get());
         tokio::time::sleep(time).await;
@@ -254,13 +259,26 @@ impl Stage {
         Ok(Some(slowest))
     }
 
-    /// How long the cluster took to be back to normal, s; `None`: longer than `time`.
-    async fn recover(&self, time: Duration, calm: Duration, capacity: f64, over: Instant) -> Result<Option<f64>> {
+    /// The result of the first probe without a refusal. Right after the calibration, its submissions may still be queued.
+    async fn calm_latency(&self) -> Result<Duration> {
+        let started = Instant::now();
+        while started.elapsed() < TIMEOUT {
+            if let Some(slowest) = self.probe().await? {
+                return Ok(slowest);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        bail!("submissions were refused for {TIMEOUT:?} although the cluster had no other load")
+    }
+
+    /// How long the cluster took to be back to normal, s; `None`: longer than `--recover`.
+    async fn recover(&self, args: &Overload, calm: Duration, capacity: f64, over: Instant) -> Result<Option<f64>> {
         let usual = (PROBE_FACTOR * calm).max(PROBE_LEAST);
-        while over.elapsed() < time {
+        while over.elapsed() < args.recover {
             let at = over.elapsed();
-            let quick = matches!(self.probe().await, Ok(Some(slowest)) if slowest <= usual);
-            if quick && self.carried(PROBE_TIME, CALM_CONNECTIONS).await? >= CARRIED_PART * capacity {
+            let quick = matches!(self.probe().await, Ok(Some(slowest)) if args.any_speed || slowest <= usual);
+            if quick && (args.any_speed || self.carried(PROBE_TIME, CALM_CONNECTIONS).await? >= CARRIED_PART * capacity)
+            {
                 return Ok(Some(at.as_secs_f64()));
             }
             tokio::time::sleep(POLL).await;
