@@ -15,6 +15,7 @@ pub mod ledger;
 pub mod load;
 pub mod mark;
 pub mod meter;
+pub mod metrics;
 pub mod monitor;
 pub mod outcome;
 pub mod pace;

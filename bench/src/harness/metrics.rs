@@ -1,0 +1,37 @@
+//! Reads a node's metrics from its HTTP port.
+
+use crate::harness::http::Connection;
+use anyhow::{Context, Result};
+use http::Method;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const PAGE: Duration = Duration::from_secs(20);
+
+/// A node's metrics, by name and labels.
+#[derive(Clone, Debug, Default)]
+pub struct Metrics(BTreeMap<String, f64>);
+
+impl Metrics {
+    pub async fn read(address: &str) -> Result<Metrics> {
+        let page = async { Connection::open(address).await?.call(Method::GET, "/metrics", Vec::new()).await };
+        let page = tokio::time::timeout(PAGE, page).await.with_context(|| format!("no page from {address}"))??;
+        let page = String::from_utf8_lossy(&page);
+        let figure = |line: &str| {
+            let (name, value) = line.rsplit_once(' ')?;
+            Some((name.to_owned(), value.parse().ok()?))
+        };
+        Ok(Metrics(page.lines().filter(|line| !line.starts_with('#')).filter_map(figure).collect()))
+    }
+
+    /// 0 if there is no such metric.
+    pub fn get(&self, name: &str) -> f64 {
+        self.0.get(name).copied().unwrap_or(0.0)
+    }
+
+    /// The values of a metric by its first label.
+    pub fn labelled(&self, name: &str) -> BTreeMap<String, f64> {
+        let value = |key: &String| key.strip_prefix(name)?.strip_prefix('{')?.split('"').nth(1).map(str::to_owned);
+        self.0.iter().filter_map(|(key, figure)| Some((value(key)?, *figure))).collect()
+    }
+}
