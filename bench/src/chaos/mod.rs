@@ -75,7 +75,7 @@ fn check_again(path: &Path) -> Result<Report> {
 async fn make_faults(common: &Common, args: &Chaos, cluster: LocalOptions) -> Result<Report> {
     let LocalOptions { nodes, shards, .. } = cluster;
     let scratch = tempfile::tempdir().context("temporary folder")?;
-    let tools = Tools::find(scratch.path(), nodes);
+    let tools = Tools::find(args, scratch.path(), nodes).await;
     let (kinds, skipped) = tools.choose(&args.kinds)?;
     for (kind, reason) in &skipped {
         println!("{kind} is skipped: {reason}");

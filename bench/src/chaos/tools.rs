@@ -1,12 +1,16 @@
 //! The tools for faults that this machine has.
 
-use crate::args::FaultKind;
-use crate::harness::clock::faketime;
+use crate::args::{Chaos, FaultKind};
+use crate::harness::clock::working_faketime;
 use anyhow::{Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 const PTRACE_SCOPE: &str = "/proc/sys/kernel/yama/ptrace_scope";
+/// Maximum time for a tool to end, or for a node to start with one. A tool that hangs counts as missing.
+const TOOL_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(10);
 
 /// Whether each tool works, or why not.
 #[derive(Clone, Debug)]
@@ -20,9 +24,21 @@ pub(super) struct Tools {
 pub(super) type Skipped = (FaultKind, String);
 
 impl Tools {
-    /// `scratch`: a folder for a trial mount.
-    pub fn find(scratch: &Path, nodes: u32) -> Tools {
-        Tools { strace: strace(), faketime: faketime(), mount: may_mount(scratch), nodes }
+    /// Tries the tools that the kinds of `args` need. `scratch`: a folder for a trial mount.
+    pub async fn find(args: &Chaos, scratch: &Path, nodes: u32) -> Tools {
+        let asked = |kind| args.kinds.is_empty() || args.kinds.contains(&kind);
+        let untried = || "it was not asked for".to_owned();
+        let mut tools = Tools { strace: Err(untried()), faketime: Err(untried()), mount: Err(untried()), nodes };
+        if asked(FaultKind::SlowSync) || asked(FaultKind::SyncError) {
+            tools.strace = strace();
+        }
+        if asked(FaultKind::ClockJump) {
+            tools.faketime = working_faketime(TOOL_TIMEOUT.min(args.bound)).await;
+        }
+        if asked(FaultKind::DiskFull) {
+            tools.mount = may_mount(scratch);
+        }
+        tools
     }
 
     pub fn lacks(&self, kind: FaultKind) -> Option<String> {
@@ -99,8 +115,22 @@ pub(super) fn unmount(folder: &Path) -> Result<(), String> {
 
 /// Runs a program, and returns its error output if it fails.
 fn quiet(command: &mut Command) -> Result<(), String> {
+    run_within(command, TOOL_TIMEOUT)
+}
+
+fn run_within(command: &mut Command, timeout: Duration) -> Result<(), String> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let output = command.stdin(Stdio::null()).output().map_err(|error| format!("{name} cannot be started: {error}"))?;
+    let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+    let mut child = child.map_err(|error| format!("{name} cannot be started: {error}"))?;
+    let started = Instant::now();
+    while matches!(child.try_wait(), Ok(None)) {
+        if started.elapsed() > timeout {
+            let _ = child.kill().and_then(|()| child.wait());
+            return Err(format!("{name} did not end within {timeout:?}"));
+        }
+        std::thread::sleep(POLL);
+    }
+    let output = child.wait_with_output().map_err(|error| format!("the output of {name} cannot be read: {error}"))?;
     if output.status.success() {
         return Ok(());
     }
@@ -115,6 +145,14 @@ mod tests {
     fn tools() -> Tools {
         let none = || "it is not here".to_owned();
         Tools { strace: Err(none()), faketime: Err(none()), mount: Ok(()), nodes: 3 }
+    }
+
+    #[test]
+    fn a_tool_that_hangs_or_fails_is_an_error() {
+        let hung = run_within(Command::new("sleep").arg("600"), POLL).unwrap_err();
+        assert_eq!(hung, "sleep did not end within 10ms");
+        let failed = quiet(Command::new("sh").args(["-c", "echo not allowed >&2; exit 3"])).unwrap_err();
+        assert!(failed.ends_with("not allowed"), "{failed}");
     }
 
     #[test]

@@ -2,10 +2,12 @@
 //! time is unaffected.
 
 use anyhow::{Context, Result};
-use moso_local::Hooks;
+use moso_local::{Hooks, LocalCluster, LocalOptions};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Path of libfaketime, if it is not where distributions install it.
 const FAKETIME_ENV: &str = "MOSO_FAKETIME";
@@ -77,7 +79,29 @@ impl Drop for Clocks {
     }
 }
 
-pub fn faketime() -> Result<PathBuf, String> {
+/// The path of libfaketime, if a node starts with it within `timeout`. The library deadlocks with some allocators.
+pub async fn working_faketime(timeout: Duration) -> Result<PathBuf, String> {
+    let library = faketime()?;
+    let start = async {
+        let folder = tempfile::tempdir().context("temporary folder")?;
+        let clocks = Arc::new(Clocks::new(library.clone(), folder.path(), 1)?);
+        let options = LocalOptions {
+            nodes: 1,
+            shards: 1,
+            hooks: clocks.clone(),
+            ready_timeout: timeout,
+            ..LocalOptions::default()
+        };
+        let mut cluster = LocalCluster::prepare(options)?;
+        let started = cluster.start_nodes().await;
+        cluster.pid(1).into_iter().for_each(|pid| clocks.saw(pid));
+        anyhow::Ok(started?)
+    };
+    start.await.map_err(|error| format!("a node does not start with {}: {error:#}", library.display()))?;
+    Ok(library)
+}
+
+fn faketime() -> Result<PathBuf, String> {
     if let Some(named) = std::env::var_os(FAKETIME_ENV).map(PathBuf::from) {
         let missing = || format!("{FAKETIME_ENV} names {}, which is not a file", named.display());
         return if named.is_file() { Ok(named) } else { Err(missing()) };

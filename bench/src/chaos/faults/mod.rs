@@ -7,7 +7,8 @@ mod sync;
 use super::links::LinkState;
 use super::site::Site;
 use crate::args::FaultKind;
-use anyhow::{Context, Result};
+use crate::harness::metrics::Metrics;
+use anyhow::{Context, Result, bail};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -24,6 +25,9 @@ const RESET_EVERY_MS: (u64, u64) = (20, 2_000);
 const CLOCK_JUMP_S: i64 = 3_600;
 /// How long a clock is wrong, s. The node reads the offset once a second.
 const CLOCK_OFF_S: (f64, f64) = (3.0, 30.0);
+/// Maximum wait for a node to report that its clock was set, and how often it is asked.
+const CLOCK_SEEN_MAX: Duration = Duration::from_secs(60);
+const CLOCK_POLL: Duration = Duration::from_millis(250);
 const DISK_FULL_S: (f64, f64) = (3.0, 30.0);
 /// Interval at which space freed by the node is filled again.
 const FILL_EVERY: Duration = Duration::from_millis(250);
@@ -184,8 +188,29 @@ async fn jump(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     let offset_s = if rng.random_bool(0.5) { CLOCK_JUMP_S } else { -CLOCK_JUMP_S };
     let time = site.draw_hold(rng, CLOCK_OFF_S);
     site.begin_for(FaultKind::ClockJump, format!("node {node} by {offset_s:+} s"), time);
+    set_clock(site, node, offset_s).await?;
+    site.pass(time).await?;
+    set_clock(site, node, 0).await
+}
+
+/// Sets the offset of a node's clock, and waits until the node reports it, so that the fault cannot be without effect.
+async fn set_clock(site: &mut Site, node: u32, offset_s: i64) -> Result<()> {
     site.clocks()?.set(node, offset_s)?;
-    let passed = site.pass(time).await;
-    site.clocks()?.set(node, 0)?;
-    passed
+    let (address, started) = (site.cluster.http_addrs().swap_remove(node as usize - 1), Instant::now());
+    // A single node has no other clock to compare with, and `Site::pass` has reported a node that exited.
+    while site.cluster.nodes() > 1 && site.cluster.pid(node).is_some() {
+        let off_s = Metrics::read(&address).await.map(|metrics| metrics.get("moso_clock_off_ms") / 1e3);
+        match off_s {
+            Ok(off_s) if (off_s - offset_s as f64).abs() < CLOCK_JUMP_S as f64 / 2.0 => {
+                println!("           node {node} reports that its clock is off by {off_s:+.0} s");
+                break;
+            }
+            _ if started.elapsed() < CLOCK_SEEN_MAX => site.pass(CLOCK_POLL).await?,
+            _ => bail!(
+                "the clock of node {node} was set to {offset_s:+} s, but after {CLOCK_SEEN_MAX:?} it reports {:+.0} s",
+                off_s?
+            ),
+        }
+    }
+    Ok(())
 }

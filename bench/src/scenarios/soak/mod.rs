@@ -6,7 +6,7 @@
 mod report;
 
 use crate::args::{Common, Soak};
-use crate::harness::clock::{Clocks, faketime};
+use crate::harness::clock::{Clocks, working_faketime};
 use crate::harness::cluster::{bytes_in, client_options};
 use crate::harness::histogram::Step;
 use crate::harness::load::{Load, finish_all, make_queues, queue_names};
@@ -47,7 +47,7 @@ pub async fn run(common: &Common, args: &Soak) -> Result<bool> {
     let folder = folder.canonicalize().with_context(|| folder.display().to_string())?;
     let mut clocks = None;
     if args.day.is_some() {
-        let library = faketime().map_err(|why| anyhow!("--day: {why}"))?;
+        let library = working_faketime(options.ready_timeout).await.map_err(|why| anyhow!("--day: {why}"))?;
         let made = Arc::new(Clocks::new(library, &folder, nodes)?);
         options.hooks = made.clone();
         clocks = Some(made);
