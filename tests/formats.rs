@@ -6,10 +6,41 @@ use moso_queue::Machine;
 use moso_queue::codec::Put;
 use moso_tests::samples::{self, Sample, bytes_of};
 
+/// Types, variants and fields that were renamed since a release: the name in its samples, and today's name. These names
+/// are not in the bytes.
+const RENAMED: &[(&str, &str)] = &[
+    ("Again", "Rerun"),
+    ("AuditWord", "AuditEvent"),
+    ("word", "event"),
+    ("words", "events"),
+];
+
 /// Returns whether `new` has the lines of `old`, in the same order. Fields may be added, but not removed or changed.
 fn is_part(old: &str, new: &str) -> bool {
     let mut lines = new.lines();
-    old.lines().all(|wanted| lines.any(|line| line == wanted))
+    old.lines().all(|wanted| lines.any(|line| line == wanted || is_renamed(wanted, line)))
+}
+
+/// Returns whether two lines differ only by names in [`RENAMED`]. From the first quotation mark on they must be equal.
+fn is_renamed(old: &str, new: &str) -> bool {
+    fn tokens(line: &str) -> Vec<&[u8]> {
+        let (names, value) = line.as_bytes().split_at(line.find('"').unwrap_or(line.len()));
+        let in_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+        names.chunk_by(|a, b| in_name(a) == in_name(b)).chain([value]).collect()
+    }
+    let same = |(old, new): (&&[u8], &&[u8])| {
+        old == new || RENAMED.iter().any(|(from, to)| (from.as_bytes(), to.as_bytes()) == (*old, *new))
+    };
+    let (old, new) = (tokens(old), tokens(new));
+    old.len() == new.len() && old.iter().zip(&new).all(same)
+}
+
+#[test]
+fn only_listed_names_may_differ() {
+    assert!(is_part("    word: AuditWord {", "    event: AuditEvent {"));
+    assert!(!is_part("    word: AuditWord {", "    event: AuditEntry {"));
+    assert!(!is_part("    word: 1,", "    event: 2,"));
+    assert!(!is_part(r#"    text: "word","#, r#"    text: "event","#));
 }
 
 #[test]
@@ -25,11 +56,11 @@ fn what_each_version_wrote_is_read() {
     }
 }
 
-/// With `MOSO_WRITE_FORMATS` set, the folder of this version is written instead.
+/// If `MOSO_WRITE_FORMATS` names a version, such as `v0.3`, its folder is written instead.
 #[test]
 fn what_is_written_is_the_newest_version() {
-    if std::env::var_os("MOSO_WRITE_FORMATS").is_some() {
-        return write_the_folder_of_this_version();
+    if let Ok(version) = std::env::var("MOSO_WRITE_FORMATS") {
+        return write_folder(&version);
     }
     for Sample { name, bytes, text } in samples::all() {
         let value = samples::read(name, bytes).unwrap();
@@ -44,10 +75,10 @@ fn what_is_written_is_the_newest_version() {
     assert_eq!(record, bytes_of("record/submission"));
 }
 
-/// Writes the files of this version, but never replaces one, since a released version does not change.
-fn write_the_folder_of_this_version() {
-    let version: Vec<&str> = env!("CARGO_PKG_VERSION").split('.').collect();
-    let folder = samples::folder().join(format!("v{}.{}", version[0], version[1]));
+/// Writes the files of a version, but never replaces one, since a released version does not change.
+fn write_folder(version: &str) {
+    assert!(version.starts_with('v'), "MOSO_WRITE_FORMATS must name a version such as v0.3, not {version:?}");
+    let folder = samples::folder().join(version);
     for Sample { name, bytes, .. } in samples::all() {
         let value = samples::read(name, bytes).unwrap();
         let path = folder.join(format!("{name}.txt"));

@@ -17,7 +17,7 @@ use moso_queue::meta::MetaCommand;
 use std::sync::{Arc, LazyLock};
 
 /// Kinds of bodies; the first byte of an input chooses one.
-pub(super) const BODIES: [&str; 20] = [
+pub(super) const BODIES: [&str; 29] = [
     "lease",
     "heartbeat",
     "heartbeat_answer",
@@ -38,6 +38,15 @@ pub(super) const BODIES: [&str; 20] = [
     "workers",
     "again_reply",
     "roll",
+    "lease_with_total",
+    "heartbeat_with_usage",
+    "class_counts",
+    "live_counts",
+    "ended",
+    "ends",
+    "snapshot_offer",
+    "snapshot_chunk",
+    "snapshot_done",
 ];
 const SHARDS: u16 = 4;
 

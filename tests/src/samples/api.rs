@@ -19,8 +19,10 @@ macro_rules! messages {
 
 messages! {
     SubmitRequest SubmitReply SubmitFrame SubmitAnswers JobRequest TaskRequest ListRequest JobView JobList TaskView TaskList
-    Explanation ActRequest ActReply AgainRequest AgainReply ExtendRequest WorkerFrame NodeFrame ObjectKey Object ObjectList PutObjectRequest AuditRequest AuditList
-    ClusterRequest ClusterReply CountRequest CountReply WorkersRequest WorkerList
+    Explanation ActRequest ActReply AgainRequest AgainReply ExtendRequest WorkerFrame NodeFrame ObjectKey Object
+    ObjectList PutObjectRequest AuditRequest AuditList ClusterRequest ClusterReply CountRequest CountReply
+    WorkersRequest WorkerList PlanRequest NotifyRequest NotifyReply EndedRequest EndedList FileBytes FileView FileList
+    KeepRequest FilePart BackupRequest BackupPart
 }
 
 pub(super) fn read(what: &str, bytes: &[u8]) -> Result<Value, String> {

@@ -8,6 +8,7 @@ use moso_node::model::calls::{HeartbeatAnswer, HeartbeatCall, LeaseAsk, pack, un
 use moso_node::model::caps::{Room, RoomCall};
 use moso_node::model::hints::HintFrame;
 use moso_node::shards::query::{AgainReply, MetaQueryCall, Page, QueryCall, RightfulTargets, Targets};
+use moso_node::shards::{query, snapshot};
 use moso_panda::sandbox::{Chunk, ChunkReply, ChunkRequest};
 use moso_queue::Fault;
 use moso_queue::command::Reply;
@@ -31,6 +32,21 @@ pub(super) fn read(what: &str, bytes: &[u8]) -> Result<Value, String> {
             let call: HeartbeatCall = unpack(bytes).map_err(|fault| fault.message)?;
             Ok(Value::new(&(call.session, &call.beats, call.settled), pack(&call)))
         }
+        "lease_with_total" => {
+            let (ask, total) = LeaseAsk::unpack(bytes).map_err(|fault| fault.message)?;
+            Ok(Value::new(&(&ask, total), ask.pack(total)))
+        }
+        "heartbeat_with_usage" => {
+            let call = HeartbeatCall::unpack(bytes).map_err(|fault| fault.message)?;
+            Ok(Value::new(&(call.session, &call.beats, call.settled, &call.measured), call.pack()))
+        }
+        "class_counts" => of::<query::ClassCounts>(bytes),
+        "live_counts" => of::<Vec<(query::Group, query::Counts)>>(bytes),
+        "ended" => of::<query::Ended>(bytes),
+        "ends" => of::<query::Ends>(bytes),
+        "snapshot_offer" => of::<snapshot::Offer>(bytes),
+        "snapshot_chunk" => of::<snapshot::ChunkHead>(bytes),
+        "snapshot_done" => of::<snapshot::Done>(bytes),
         "heartbeat_answer" => of::<HeartbeatAnswer>(bytes),
         "fault" => of::<Fault>(bytes),
         "page" => of::<Page>(bytes),

@@ -1,9 +1,10 @@
-//! Files of a node: the identity of a data folder, and the configuration.
+//! Files of a node: those of a data folder, the configuration, and a backup's manifest.
 
 use super::{Value, bytes_of, unknown};
 use moso_node::config::{Cli, Config};
 use moso_node::model::error::{Error, Result};
-use moso_node::store::DataFolder;
+use moso_node::store::{DamagedReplicas, DataFolder};
+use moso_proto::backup::Backup;
 use moso_proto::level::LEVEL;
 use serde_json::json;
 use std::path::Path;
@@ -45,6 +46,10 @@ pub(super) fn read(what: &str, bytes: &[u8]) -> std::result::Result<Value, Strin
         // The highest level that a node supports is that of its version: 2 for the first one.
         "config" => read_config(dir.path(), bytes)
             .map(|config| config.to_toml().replace(&format!("feature_level_max = {LEVEL}"), "feature_level_max = 2")),
+        "damaged" => write(&dir.path().join("DAMAGED"), bytes)
+            .and_then(|()| DamagedReplicas::load(dir.path()))
+            .map(|damaged| format!("{:#?}\n", damaged.replicas())),
+        "backup" => return Backup::parse(bytes).map(|backup| Value::new(&backup, backup.seal())),
         _ => return Err(unknown(what)),
     };
     match text {

@@ -1,7 +1,6 @@
 //! A sample of everything that is stored or sent, as the newest version wrote it to `tests/formats`, and functions that read
 //! and write them. `tests/formats.rs` checks the folders of all versions, and the fuzz targets start from the newest one.
 
-mod added;
 mod api;
 mod calls;
 pub(crate) mod files;
@@ -17,6 +16,9 @@ pub use segments::write_folder;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+/// Folders of a version that hold files exactly as its programs wrote them, instead of samples.
+const RAW: [&str; 4] = ["files", "history", "node", "objects"];
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sample {
     /// `KIND/TYPE` or `KIND/TYPE-DETAIL`. Kind and type say how it is read.
@@ -26,20 +28,24 @@ pub struct Sample {
     pub text: String,
 }
 
-/// Samples of what this version adds. They go once `MOSO_WRITE_FORMATS` has written them to the folder of this version.
-fn added(written: &[Sample]) -> Vec<Sample> {
-    let ended = written.iter().find(|sample| sample.name == "record/ended_task").expect("there is a sample");
-    let mut added = added::all(ended.bytes.clone());
-    added.retain(|new| written.iter().all(|old| old.name != new.name));
-    added
+/// Names and bytes of the samples that this version adds. Remove them once `MOSO_WRITE_FORMATS` has written them to the
+/// folder of this version.
+fn added() -> Vec<(&'static str, Vec<u8>)> {
+    Vec::new()
 }
 
 /// All samples of this version.
 pub fn all() -> &'static [Sample] {
     static ALL: LazyLock<Vec<Sample>> = LazyLock::new(|| {
         let (_, newest) = versions().pop().expect("a version was released");
-        let written = read_folder(&newest);
-        [added(&written), written].concat()
+        let mut samples = read_folder(&newest);
+        for (name, bytes) in added() {
+            if samples.iter().all(|written| written.name != name) {
+                let text = read(name, &bytes).expect("what was just written can be read").text;
+                samples.push(Sample { name: name.to_owned(), bytes, text });
+            }
+        }
+        samples
     });
     &ALL
 }
@@ -79,7 +85,7 @@ pub fn versions() -> Vec<(Vec<u32>, PathBuf)> {
 /// The samples in the folder of a version, by name.
 pub fn read_folder(version: &Path) -> Vec<Sample> {
     let mut samples = Vec::new();
-    for (kind, folder) in list(version) {
+    for (kind, folder) in list(version).filter(|(kind, _)| !RAW.contains(&kind.as_str())) {
         samples.extend(list(&folder).map(|(file, path)| {
             let content = std::fs::read_to_string(path).expect("a sample is text");
             parse(format!("{kind}/{}", file.trim_end_matches(".txt")), &content)
