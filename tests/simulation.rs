@@ -77,10 +77,12 @@ fn fresh_seeds() {
     run(first..first + 50);
 }
 
-/// A leader's lease did not end before another one was elected.
 #[test]
 fn seeds_that_once_found_a_bug() {
+    // A leader's lease did not end before another leader was elected.
     run([7_001_177]);
+    // A verdict on scouts that closed no job was not stored.
+    run([9_000_200]);
 }
 
 #[test]

@@ -57,7 +57,7 @@ impl Past {
         let can_run = |job: &EndedJob| job.job.attempt < ATTEMPTS_MAX && !gone.contains(&job.job.seq);
         let asked = self.jobs.iter().filter(|(_, job)| can_run(job) && wanted(job));
         let asked: BTreeSet<u32> = asked.map(|(&at, _)| at).collect();
-        let Some(deps) = &self.task.task.deps else {
+        let Some(deps) = self.task.task.deps() else {
             return Chosen { jobs: asked.into_iter().collect(), blocked: Vec::new() };
         };
         let mut chosen = asked.clone();

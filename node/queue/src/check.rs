@@ -8,6 +8,8 @@ use crate::plan::Stage;
 use moso_proto::JobState;
 use moso_proto::state::STATES;
 use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::iter::once;
 
 /// Describes the first violated invariant.
 pub fn check(machine: &Machine) -> Result<(), String> {
@@ -17,6 +19,52 @@ pub fn check(machine: &Machine) -> Result<(), String> {
     check_classes(machine)?;
     check_holders(machine)?;
     check_totals(machine)
+}
+
+/// Describes the first difference between a machine and the one that was loaded from its stored records. Unlike digests,
+/// this also finds fields that the records leave out.
+pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
+    // Without `..`, so that a new field does not compile until it is compared.
+    fn numbers(machine: &Machine) -> impl PartialEq + Debug {
+        let Machine {
+            shard,
+            now_ms,
+            next_seq,
+            ended_jobs,
+            dedup_floor_ms,
+            level,
+            rounds,
+            unmade,
+            task_bytes,
+            jobs: _,
+            tasks: _,
+            classes: _,
+            known: _,
+            holders: _,
+        } = machine;
+        (shard, now_ms, next_seq, ended_jobs, dedup_floor_ms, level, rounds, unmade, task_bytes)
+    }
+    let stored = |job: &Job| Job { beat_ms: 0, phase: 0, reserved: false, ..*job };
+    same("shard record", once(numbers(memory)), once(numbers(loaded)))?;
+    same("task", memory.tasks_from(0), loaded.tasks_from(0))?;
+    same("job", memory.jobs.from(0).map(stored), loaded.jobs.from(0).cloned())?;
+    same("class", memory.classes.iter(), loaded.classes.iter())?;
+    same("submission", memory.known.iter(), loaded.known.iter())?;
+    same("session", memory.holders.iter(), loaded.holders.iter())
+}
+
+fn same<T: PartialEq + Debug>(
+    what: &str,
+    mut memory: impl Iterator<Item = T>,
+    mut loaded: impl Iterator<Item = T>,
+) -> Result<(), String> {
+    loop {
+        match (memory.next(), loaded.next()) {
+            (None, None) => return Ok(()),
+            (memory, loaded) if memory == loaded => {}
+            (memory, loaded) => return Err(format!("a {what} is {memory:?} in memory, but {loaded:?} when loaded")),
+        }
+    }
 }
 
 fn check_jobs(machine: &Machine) -> Result<(), String> {
@@ -109,7 +157,7 @@ fn check_tasks(machine: &Machine) -> Result<(), String> {
 /// Every job waits for exactly those jobs it depends on that have not ended.
 fn check_dependencies(machine: &Machine) -> Result<(), String> {
     for task in machine.tasks.values() {
-        let Some(deps) = &task.deps else { continue };
+        let Some(deps) = task.deps() else { continue };
         let live = |position: u32| machine.jobs.get(task.first() + u64::from(position));
         if deps.is_empty() || task.array || deps.edges().iter().any(|&(a, b)| a.max(b) >= task.jobs) {
             return Err(format!("task {}: its dependencies are invalid", task.seq));
@@ -126,7 +174,7 @@ fn check_dependencies(machine: &Machine) -> Result<(), String> {
             }
         }
     }
-    match machine.jobs.from(0).find(|j| j.unmet > 0 && machine.tasks[&j.task].deps.is_none()) {
+    match machine.jobs.from(0).find(|j| j.unmet > 0 && machine.tasks[&j.task].deps().is_none()) {
         Some(job) => Err(format!("job {}: waits in a task without dependencies", job.seq)),
         None => Ok(()),
     }

@@ -55,6 +55,13 @@ pub struct Submit {
     pub plan: Option<Box<Plan>>,
 }
 
+impl Submit {
+    /// Number of its jobs.
+    pub(crate) fn count(&self) -> u32 {
+        if self.array > 0 { self.array } else { self.jobs.len() as u32 }
+    }
+}
+
 /// How an attempt ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]

@@ -37,7 +37,7 @@ pub struct Signal {
 /// Effects since the last [`Effects::clear`].
 #[derive(Default)]
 pub struct Effects {
-    /// Jobs whose record was changed or deleted. May contain duplicates.
+    /// Jobs whose record was changed or deleted, as the [tables](crate::tables) have marked them. May contain duplicates.
     pub jobs: Vec<u64>,
     /// Tasks whose record was changed or deleted. May contain duplicates.
     pub tasks: Vec<u64>,

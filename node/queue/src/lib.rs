@@ -9,7 +9,8 @@
 //! machine/     applies commands, one short function for each; effect.rs what the node must do then
 //! again.rs     which ended jobs run again, and the command for them
 //! unwritten.rs changes that are not in the store yet
-//! job.rs task.rs class.rs   the records; rest.rs array jobs without one; slots.rs the table of live jobs; dependencies.rs between jobs
+//! job.rs task.rs class.rs   the records; rest.rs array jobs without one; dependencies.rs between jobs
+//! tables/      the records in memory; changing one marks it for writing
 //! plan.rs      when the jobs of a task may run, and what follows when one fails
 //! ready.rs     the leader's lock-free index: queue -> share -> priority -> class -> FIFO
 //! filter.rs    matches workers with classes (PanDA's getJob filters); share.rs the order of shares
@@ -41,13 +42,13 @@ pub mod ready;
 mod rest;
 pub mod rights;
 pub mod share;
-pub mod slots;
 mod sync;
+pub mod tables;
 pub mod task;
 pub mod unwritten;
 
 pub use again::{Chosen, Past};
-pub use class::{Class, ClassId, ClassKey};
+pub use class::{ClassId, ClassKey};
 pub use command::{Command, Reply};
 pub use effect::Effects;
 pub use error::{Error, Refusal};
@@ -55,5 +56,6 @@ pub use fault::Fault;
 pub use job::{Job, Reason};
 pub use machine::Machine;
 pub use ready::ReadyIndex;
+pub use tables::Class;
 pub use task::Task;
 pub use unwritten::Unwritten;

@@ -2,9 +2,11 @@
 
 use crate::class::ClassId;
 use crate::codec::{Get, Put};
+use crate::command::Submit;
 use crate::dependencies::{Dependencies, get_pairs, put_pairs};
 use crate::error::Error;
 use crate::job::Reason;
+use crate::limits::ATTEMPTS_MAX;
 use crate::plan::{Plan, Stage};
 use crate::rest::ROOM_MAX;
 use bytes::Bytes;
@@ -103,8 +105,8 @@ pub struct Task {
     pub rest_end: Option<RestEnd>,
     /// Number of jobs by state, including array jobs without a record.
     pub counts: [u32; STATES],
-    /// Dependencies between its jobs. Stored separately from the record.
-    pub deps: Option<Box<Dependencies>>,
+    /// Dependencies between its jobs. Private, because they are stored once, separately from the record.
+    deps: Option<Box<Dependencies>>,
     /// `None`: all its jobs may run at once.
     pub plan: Option<Box<Plan>>,
 }
@@ -119,6 +121,49 @@ const FORMAT_ROOM: u8 = 3;
 const _: () = assert!(size_of::<Task>() <= 248);
 
 impl Task {
+    /// The task of a submission that was accepted. Its jobs are not counted yet. `room`: see [`Task::room`].
+    pub(crate) fn new(seq: u64, submit: &Submit, class: ClassId, deps: Dependencies, room: u8, now_ms: u64) -> Task {
+        let (jobs, array) = (submit.count(), submit.array > 0);
+        Task {
+            seq,
+            jobs,
+            name: submit.name.clone(),
+            class,
+            priority: submit.priority,
+            created_ms: now_ms,
+            ended_ms: 0,
+            not_before_ms: submit.not_before_ms,
+            expires_at_ms: submit.expires_at_ms,
+            retry: RetryPolicy { max_attempts: submit.retry.max_attempts.clamp(1, ATTEMPTS_MAX), ..submit.retry },
+            run_dependents: submit.run_dependents,
+            max_failed: submit.max_failed,
+            body_type: submit.body_type.clone(),
+            submission: submit.submission,
+            array,
+            room,
+            rest: if array { vec![(0, jobs)] } else { Vec::new() },
+            rest_state: match submit.plan {
+                Some(_) => JobState::Waiting,
+                None if submit.not_before_ms <= now_ms => JobState::Activated,
+                None => JobState::Defined,
+            },
+            rest_end: None,
+            counts: [0; STATES],
+            deps: (!deps.is_empty()).then(|| Box::new(deps)),
+            plan: submit.plan.clone().map(|plan| {
+                // Scouts for all jobs would decide nothing.
+                let scouts = if plan.scouts < jobs { plan.scouts } else { 0 };
+                let (samples, verdict, ended) = Default::default();
+                Box::new(Plan { stage: Stage::After, scouts, samples, verdict, ended, ..*plan })
+            }),
+        }
+    }
+
+    /// Dependencies between its jobs.
+    pub fn deps(&self) -> Option<&Dependencies> {
+        self.deps.as_deref()
+    }
+
     /// Number of its first job.
     pub fn first(&self) -> u64 {
         self.seq + 1
@@ -283,7 +328,21 @@ impl Task {
         }
     }
 
-    /// Decodes a record. If there are dependencies, the caller must load them.
+    /// Decodes a live task's record. `body` reads its dependencies, and is only called if it has any.
+    pub(crate) fn decode_with_body(
+        seq: u64,
+        bytes: Bytes,
+        body: impl FnOnce() -> Option<Bytes>,
+    ) -> Result<Self, Error> {
+        let mut task = Task::decode(seq, bytes)?;
+        if let Some(deps) = &mut task.deps {
+            let body = body().ok_or(Error::Damaged { what: "task record", at: 0 })?;
+            **deps = Dependencies::decode_body(body, task.jobs)?;
+        }
+        Ok(task)
+    }
+
+    /// Decodes a record. Its dependencies, if it has any, are left empty.
     pub fn decode(seq: u64, bytes: Bytes) -> Result<Self, Error> {
         let mut get = Get::new(bytes, "task record");
         let format = get.u8()?;

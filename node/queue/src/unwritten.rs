@@ -78,7 +78,6 @@ impl Unwritten {
     /// Takes what must be written from the effects of an entry.
     pub fn take(&mut self, effects: &mut Effects) {
         let is_stored = |seq: &u64| *seq < self.stored_below;
-        effects.tasks.dedup();
         self.jobs.extend(effects.jobs.drain(..).filter(is_stored));
         self.tasks.extend(effects.tasks.drain(..).filter(is_stored));
         self.classes.append(&mut effects.classes);

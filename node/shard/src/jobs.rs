@@ -86,8 +86,8 @@ impl Jobs {
     /// Reserves leases whose end is being proposed: heartbeats cannot extend them, and no other command ends them.
     fn reserve(&mut self, leases: &[(u64, u32)]) {
         for &(seq, _) in leases {
-            if let Some(job) = self.jobs.jobs_volatile().get_mut(seq) {
-                job.reserved = true;
+            if let Some(mut job) = self.jobs.job_volatile(seq) {
+                job.set_reserved(true);
             }
         }
     }
@@ -310,19 +310,18 @@ impl<T> Core<Jobs, T> {
         let mut reply = HeartbeatReply::default();
         for &(seq, attempt, phase) in beats {
             // A lease counts as lost once its expiry is proposed: acknowledging a heartbeat could not save it.
-            let held = |j: &&mut Job| j.state.is_leased() && !j.reserved && j.attempt == attempt;
-            let job = jobs.jobs_volatile().get_mut(seq).filter(held);
-            let Some(job) = job.filter(|j| session == 0 || j.session == session) else {
+            let job = jobs.job_volatile(seq).filter(|j| j.state.is_leased() && !j.reserved && j.attempt == attempt);
+            let Some(mut job) = job.filter(|j| session == 0 || j.session == session) else {
                 reply.lost.push(seq);
                 continue;
             };
-            job.beat_ms = job.beat_ms.max(now_ms);
+            job.set_beat_ms(job.beat_ms.max(now_ms));
             if job.kill != 0 {
                 reply.kill.push((seq, attempt));
             }
             // If there is no room, the next heartbeat reports the phase again.
             if phase > job.phase && phase <= 2 && leading.phase(seq, attempt, phase) {
-                job.phase = phase;
+                job.set_phase(phase);
             }
         }
         if let Some(request) = settled {
@@ -336,10 +335,10 @@ impl<T> Core<Jobs, T> {
 
     /// Records the resource usage of running jobs, after their [`heartbeat`](Self::heartbeat).
     pub fn measured(&mut self, session: u64, measured: &[(u64, u32, Used)]) {
-        let jobs = self.machine.jobs.jobs_volatile();
+        let jobs = &mut self.machine.jobs;
         for &(seq, attempt, used) in measured {
             let held = |job: &Job| job.attempt == attempt && (session == 0 || job.session == session);
-            if jobs.get(seq).is_some_and(held) {
+            if jobs.job(seq).is_some_and(held) {
                 jobs.set_used(seq, used);
             }
         }

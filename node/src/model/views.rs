@@ -103,7 +103,7 @@ pub fn live_job(machine: &Machine, job: &Job, meta: &MetaView) -> v1::JobView {
     if let Some(task) = machine.task(job.task) {
         view.created_ms = task.created_ms;
         view.body_type = task.body_type.to_string();
-        if let (Some(deps), Some(position)) = (&task.deps, task.position(job.seq)) {
+        if let (Some(deps), Some(position)) = (task.deps(), task.position(job.seq)) {
             view.depends_on = deps.parents(position).map(|p| shard.id(task.first() + u64::from(p))).collect();
         }
     }

@@ -479,7 +479,7 @@ impl Archive {
 }
 
 fn counts(machine: &Machine) -> ClassCounts {
-    let count = |class: &moso_queue::class::Class| {
+    let count = |class: &moso_queue::Class| {
         let states = JobState::ALL.into_iter().map(|state| (state, class.counts[state as usize]));
         let key = &class.key;
         (key.queue, key.resource_type.to_string(), key.label.to_string(), states.filter(|s| s.1 > 0).collect())

@@ -9,7 +9,7 @@ use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply, MetaView};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// A script of commands. The state after it is the same after a restart, and the node can read its objects.
+/// A script of commands. The state after each is the same after a restart, and the node can read its objects.
 pub(super) fn command(data: &[u8]) {
     let mut input = Input(data);
     let (mut machine, mut stored) = (MetaMachine::new(), BTreeMap::new());
@@ -34,19 +34,21 @@ pub(super) fn command(data: &[u8]) {
             }
             Err(_) => assert_eq!(machine.version(), before, "an unreadable command had an effect"),
         }
+        check_restart(&mut machine, &mut stored);
     }
+    assert!(result(MetaView::new(&machine)).is_some(), "an accepted object cannot be read");
+}
+
+/// Stores the changed records, which must load as the machine is in memory.
+fn check_restart(machine: &mut MetaMachine, stored: &mut BTreeMap<Vec<u8>, Vec<u8>>) {
     for (key, value) in machine.take_dirty() {
         match value {
             Some(value) => stored.insert(key, value),
             None => stored.remove(&key),
         };
     }
-    let loaded = MetaMachine::load(stored.into_iter()).expect("the records were just encoded");
-    let (mut first, mut second) = (machine.encode_records(), loaded.encode_records());
-    first.sort();
-    second.sort();
-    assert_eq!(first, second, "the state changed with a restart");
-    assert!(result(MetaView::new(&machine)).is_some(), "an accepted object cannot be read");
+    let loaded = MetaMachine::load(stored.clone().into_iter()).expect("the records were just encoded");
+    assert_eq!(machine.encode_records(), loaded.encode_records(), "the state changed with a restart");
 }
 
 pub(super) fn command_seeds() -> Vec<Vec<u8>> {

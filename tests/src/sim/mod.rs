@@ -11,7 +11,7 @@
 //! node.rs local.rs group.rs group/         the reactor's loop, a node's replicas, a shard's turn, snapshots
 //! meta.rs planner.rs     the target members of the shards, and their changes
 //! calls.rs submitter.rs worker.rs operator.rs history.rs      clients, and what they were told
-//! oracle.rs gates.rs rules.rs members_log.rs watch.rs      the invariants
+//! oracle.rs gates.rs rules.rs members_log.rs stored.rs watch.rs      the invariants
 //! trace.rs coverage.rs trim.rs      the record of a run, counts, and minimising a failing plan
 //! world.rs     the run: first faults, then a calm phase in which all work must get done
 //! ```
@@ -35,6 +35,7 @@ mod plan;
 mod planner;
 mod rules;
 mod state;
+mod stored;
 mod submitter;
 mod trace;
 mod trim;

@@ -5,6 +5,7 @@ use super::env::Env;
 use super::gates::Gates;
 use super::members_log::MembersLog;
 use super::rules;
+use super::stored::Stored;
 use super::watch::{Check, Reigns, Violation};
 use crate::ensure_that;
 use bytes::Bytes;
@@ -41,6 +42,7 @@ struct Alive {
 pub struct Oracle {
     shard: u16,
     machine: Machine,
+    stored: Stored,
     /// Term and content of each committed entry, from index 1. Index 1 is the founding, which is not an entry.
     log: Vec<(u64, Bytes)>,
     digests: BTreeMap<u64, u64>,
@@ -65,9 +67,11 @@ pub struct Oracle {
 
 impl Oracle {
     pub fn new(shard: u16, founders: &BTreeSet<u64>) -> Oracle {
+        let machine = Machine::new(ShardId(shard));
         Oracle {
             shard,
-            machine: Machine::new(ShardId(shard)),
+            stored: Stored::new(&machine),
+            machine,
             log: vec![(FOUNDING.term, Bytes::new())],
             digests: BTreeMap::new(),
             members: MembersLog::new(founders),
@@ -212,6 +216,7 @@ impl Oracle {
             env.cover.count(text.split([' ', '(']).next().unwrap_or_default());
             env.note(format!("shard {} entry {} of term {}: {text}; {reply:?}", self.shard, at.index, at.term));
             self.check(env, reigns, at.term, &command, &reply, &effects)
+                .and_then(|()| self.stored.check(&self.machine, &mut effects))
                 .map_err(|violation| violation.at(format_args!("{at:?}, {text}")))?;
         }
         Ok(())

@@ -40,6 +40,18 @@ pub struct Records {
 }
 
 impl Records {
+    /// Stores rows; `None` deletes one.
+    pub fn write(&mut self, rows: impl IntoIterator<Item = (Key, Option<Bytes>)>) {
+        for row in rows {
+            match row {
+                (key, Some(record)) => drop(self.rows.insert(key, record)),
+                // Submissions are forgotten up to an id.
+                (Key::Known(below), None) => self.rows.retain(|key, _| !matches!(key, Key::Known(id) if *id < below)),
+                (key, None) => drop(self.rows.remove(&key)),
+            }
+        }
+    }
+
     /// Builds the machine from these records.
     ///
     /// # Errors
@@ -83,19 +95,11 @@ impl Folder {
     }
 
     pub fn flush_oldest(&mut self, count: usize) {
-        let Records { rows, applied, members } = &mut self.durable;
         for batch in self.batches.drain(..count) {
-            for (key, record) in batch.rows {
-                match (key, record) {
-                    (key, Some(record)) => drop(rows.insert(key, record)),
-                    // Submissions are forgotten up to an id.
-                    (Key::Known(below), None) => rows.retain(|key, _| !matches!(key, Key::Known(id) if *id < below)),
-                    (key, None) => drop(rows.remove(&key)),
-                }
-            }
-            *applied = batch.applied;
-            if let Some(new) = batch.members {
-                *members = new;
+            self.durable.write(batch.rows);
+            self.durable.applied = batch.applied;
+            if let Some(members) = batch.members {
+                self.durable.members = members;
             }
         }
     }
@@ -205,7 +209,7 @@ impl Store<Jobs> for Folders {
 }
 
 /// The records that the node's reactor writes, without the status log and the archive of tasks.
-fn rows(changes: &Changes) -> Vec<(Key, Option<Bytes>)> {
+pub fn rows(changes: &Changes) -> Vec<(Key, Option<Bytes>)> {
     let mut rows = vec![(Key::Meta, Some(changes.meta.encode().into()))];
     let copy = Bytes::copy_from_slice;
     changes.records(|record| {

@@ -86,7 +86,7 @@ impl Machine {
                 },
             }
         }
-        released.into_iter().for_each(|task| self.open_if_released(task, effects));
+        released.into_iter().for_each(|task| self.open_if_released(task));
         tally.reply()
     }
 
@@ -114,8 +114,7 @@ impl Machine {
             Action::Release => {
                 match job.state {
                     state if state.is_leased() => {
-                        self.jobs.get_mut(seq).expect("just looked at").reason = Reason::None;
-                        effects.jobs.push(seq);
+                        self.jobs.edit(seq).expect("just looked at").reason = Reason::None;
                     }
                     JobState::Defined | JobState::Waiting => self.make_ready(seq, 0, Reason::None, effects),
                     // The wait that the hold interrupted continues if it is not over.
@@ -128,16 +127,14 @@ impl Machine {
                 self.log_change(seq, state, Reason::None, actor, "released", effects);
             }
             Action::Retry(attempts) => {
-                let job_mut = self.jobs.get_mut(seq).expect("just looked at");
+                let job_mut = self.jobs.edit(seq).expect("just looked at");
                 job_mut.last_attempt = job.last_attempt.saturating_add(*attempts).min(ATTEMPTS_MAX);
-                effects.jobs.push(seq);
                 if job.state == JobState::Defined && job.reason == Reason::BackOff {
                     self.make_ready(seq, 0, Reason::None, effects);
                 }
             }
             Action::Priority(priority) => {
-                self.jobs.get_mut(seq).expect("just looked at").priority = *priority;
-                effects.jobs.push(seq);
+                self.jobs.edit(seq).expect("just looked at").priority = *priority;
                 if job.state == JobState::Activated {
                     effects.unready += 1;
                     effects.ready.push((seq, job.class, *priority));
@@ -146,8 +143,7 @@ impl Machine {
             Action::Move(queue) => {
                 let leased = job.state.is_leased();
                 if leased {
-                    self.jobs.get_mut(seq).expect("just looked at").home = *queue;
-                    effects.jobs.push(seq);
+                    self.jobs.edit(seq).expect("just looked at").home = *queue;
                 } else if !self.reclass(seq, |key| (key.queue, key.avoid) = (*queue, 0), effects) {
                     return Err(ActRefusal::Full);
                 }
@@ -160,8 +156,7 @@ impl Machine {
 
     /// Decides what follows if a running job's attempt fails: it is held, or not started again.
     fn set_next(&mut self, job: &Job, next: Reason, actor: &str, text: &str, effects: &mut Effects) {
-        self.jobs.get_mut(job.seq).expect("just looked at").reason = next;
-        effects.jobs.push(job.seq);
+        self.jobs.edit(job.seq).expect("just looked at").reason = next;
         self.log_change(job.seq, job.state, next, actor, text, effects);
     }
 
@@ -170,17 +165,16 @@ impl Machine {
         let text = format!("kill code {code}");
         if !job.state.is_leased() {
             let (state, reason) = killed_state(code);
-            self.jobs.get_mut(seq).expect("just looked at").kill = code;
+            self.jobs.edit(seq).expect("just looked at").kill = code;
             self.log_change(seq, state, reason, actor, &text, effects);
             self.end_job(seq, state, reason, Report::default(), effects);
         } else if is_forced(code, &self.classes.get(job.class).key.label) {
-            self.jobs.get_mut(seq).expect("just looked at").kill = code;
+            self.jobs.edit(seq).expect("just looked at").kill = code;
             self.log_change(seq, JobState::Cancelled, Reason::Killed, actor, &text, effects);
             self.signal(seq, true, effects);
             self.end_job(seq, JobState::Cancelled, Reason::Killed, Report::default(), effects);
         } else {
-            self.jobs.get_mut(seq).expect("just looked at").kill = code;
-            effects.jobs.push(seq);
+            self.jobs.edit(seq).expect("just looked at").kill = code;
             self.log_change(seq, job.state, Reason::Killed, actor, &text, effects);
             self.signal(seq, false, effects);
         }
@@ -192,7 +186,7 @@ impl Machine {
         action: &Action,
         effects: &mut Effects,
     ) -> Result<u32, (ActRefusal, u32)> {
-        let Some(task) = self.tasks.get_mut(&task_seq) else { return Ok(0) };
+        let Some(task) = self.task(task_seq) else { return Ok(0) };
         let count = task.rest_len();
         if count == 0 {
             return Ok(0);
@@ -207,13 +201,14 @@ impl Machine {
                 self.settle_task(task_seq, effects);
             }
             Action::Priority(priority) => {
+                let task = self.tasks.edit(task_seq).expect("just looked at");
                 task.priority = *priority;
                 let state = task.rest_state;
                 self.set_rest_state(task_seq, state, effects);
             }
             Action::Retry(attempts) => {
-                task.retry.max_attempts = task.retry.max_attempts.saturating_add(*attempts).min(ATTEMPTS_MAX);
-                effects.tasks.push(task_seq);
+                let retry = &mut self.tasks.edit(task_seq).expect("just looked at").retry;
+                retry.max_attempts = retry.max_attempts.saturating_add(*attempts).min(ATTEMPTS_MAX);
             }
             Action::Hold(_) => self.set_rest_state(task_seq, JobState::Throttled, effects),
             // The wait that the hold interrupted continues if it is not over.
@@ -222,12 +217,14 @@ impl Machine {
                 None => self.start_rest(task_seq, effects),
             },
             Action::Release if task.rest_state == JobState::Waiting => {
+                let task = self.tasks.edit(task_seq).expect("just looked at");
                 let plan = task.plan.as_mut().expect("only a plan lets them wait");
                 // Whoever releases them does not wait for the scouts either.
                 (plan.stage, plan.verdict) = (Stage::Scouts, "released by hand".into());
                 self.open(task_seq, effects);
             }
             Action::Release => {
+                let task = self.tasks.edit(task_seq).expect("just looked at");
                 task.not_before_ms = task.not_before_ms.min(self.now_ms);
                 self.set_rest_state(task_seq, JobState::Activated, effects);
             }
@@ -253,18 +250,17 @@ impl Machine {
 
     /// Changes the state of all array jobs without a record. Setting activated again adds them to the ready index anew.
     fn set_rest_state(&mut self, task_seq: u64, new: JobState, effects: &mut Effects) {
-        let task = self.tasks.get_mut(&task_seq).expect("the caller holds a live task");
+        let task = self.tasks.edit(task_seq).expect("the caller holds a live task");
         let (count, old) = (task.rest_len(), task.rest_state);
         task.rest_state = new;
         if old != new && self.level >= level::AGAIN {
             task.rest_end = Some(RestEnd { state: new, code: 0, time_ms: self.now_ms });
         }
-        let class = &mut self.classes.get_mut(task.class).counts;
+        let class = self.classes.counts_mut(task.class);
         for counts in [&mut task.counts, class] {
             counts[old as usize] -= count;
             counts[new as usize] += count;
         }
-        effects.tasks.push(task_seq);
         if old == JobState::Activated {
             effects.unready += u64::from(count);
         }
@@ -369,7 +365,7 @@ impl Machine {
             let leased = state.is_leased();
             if !fail {
                 let (to, _) = killed_state(code);
-                self.jobs.get_mut(seq).expect("just looked at").kill = code;
+                self.jobs.edit(seq).expect("just looked at").kill = code;
                 self.end_job(seq, to, Reason::TimedOut, Report::default(), effects);
                 continue;
             }

@@ -41,7 +41,7 @@ impl Machine {
                 false => tally.refuse(ActRefusal::Ended, 1, seq),
             }
         }
-        self.tasks.get_mut(&task).expect("it is live, or was just reopened").forgive();
+        self.tasks.edit(task).expect("it is live, or was just reopened").forgive();
         for &seq in &back {
             self.await_parents(task, seq, effects);
             let state = self.jobs.get(seq).expect("just brought back").state;
@@ -58,10 +58,10 @@ impl Machine {
         let end = task.first().saturating_add(u64::from(task.jobs));
         let before = self.tasks.range(..end).next_back().map_or(0, |(_, t)| t.first() + u64::from(t.jobs));
         let whole = task.jobs > 0 && task.ended() == task.jobs && task.rest.is_empty();
-        if !whole || task.seq < before.max(1) || end > self.next_seq || (task.array && task.deps.is_some()) {
+        if !whole || task.seq < before.max(1) || end > self.next_seq || (task.array && task.deps().is_some()) {
             return false;
         }
-        task.class = self.intern(&key, effects);
+        task.class = self.intern(&key);
         effects.ended_tasks.push((task.seq, std::mem::take(&mut task.ended_ms), Bytes::new()));
         if task.expired(self.now_ms) {
             task.expires_at_ms = 0;
@@ -87,7 +87,7 @@ impl Machine {
         let has_ended =
             task.position(old.seq).is_some_and(|at| !task.is_unmade(at)) && self.jobs.get(old.seq).is_none();
         let failed = old.state.is_final() && old.state != JobState::Finished && task.counts[old.state as usize] > 0;
-        let children: Vec<u64> = match (&task.deps, task.position(old.seq)) {
+        let children: Vec<u64> = match (task.deps(), task.position(old.seq)) {
             (Some(deps), Some(at)) => deps.children(at).map(|child| task.first() + u64::from(child)).collect(),
             _ => Vec::new(),
         };
@@ -100,7 +100,7 @@ impl Machine {
         let attempts = if attempts == 0 { task.retry.max_attempts.max(1) } else { attempts };
         let text = report.errors.first().map_or("", |(_, _, text)| text);
         self.log_end(&old, &worker, (ended_ms, old.state, old.reason), text, effects);
-        let class = self.intern(&key, effects);
+        let class = self.intern(&key);
         // It waits until the jobs that come back with it are known.
         let mut job = Job::new(old.seq, task_seq, class, JobState::Waiting, self.now_ms);
         job.reason = Reason::Parents;
@@ -108,20 +108,16 @@ impl Machine {
         job.last_attempt = old.attempt.saturating_add(attempts).min(ATTEMPTS_MAX);
         job.leased_ms = old.leased_ms.min(self.now_ms);
         self.jobs.insert(job);
-        self.classes.get_mut(class).counts[JobState::Waiting as usize] += 1;
-        let task = self.tasks.get_mut(&task_seq).expect("just looked at");
-        task.counts[old.state as usize] -= 1;
-        task.counts[JobState::Waiting as usize] += 1;
-        if !task.array {
+        self.classes.counts_mut(class)[JobState::Waiting as usize] += 1;
+        self.tasks.recount(task_seq, old.state, JobState::Waiting);
+        if !self.tasks[&task_seq].array {
             effects.bodies.push((old.seq, body));
         }
         for child in children {
-            if let Some(child) = self.jobs.get_mut(child).filter(|child| child.unmet > 0) {
+            if let Some(child) = self.jobs.edit_if(child, |child| child.unmet > 0) {
                 child.unmet += 1;
-                effects.jobs.push(child.seq);
             }
         }
-        effects.jobs.push(old.seq);
         effects.ended_jobs.push((old.seq, ended_ms, Bytes::new()));
         true
     }
@@ -131,9 +127,9 @@ impl Machine {
         let task = &self.tasks[&task_seq];
         let lives = |parent: &u32| self.jobs.get(task.first() + u64::from(*parent)).is_some();
         let position = task.position(seq).expect("the job is the task's");
-        let unmet = task.deps.as_ref().map_or(0, |deps| deps.parents(position).filter(lives).count());
+        let unmet = task.deps().map_or(0, |deps| deps.parents(position).filter(lives).count());
         let ready_ms = task.not_before_ms.max(self.now_ms);
-        let job = self.jobs.get_mut(seq).expect("the caller holds a live job");
+        let job = self.jobs.edit(seq).expect("the caller holds a live job");
         (job.unmet, job.ready_ms) = (unmet as u32, ready_ms);
         if unmet == 0 {
             self.advance(seq, Reason::NotBefore, effects);

@@ -1,11 +1,12 @@
 //! Adds jobs to an array. It got more numbers than it needed when it was submitted, so its jobs stay in one range.
 
-use super::{Known, Machine};
+use super::Machine;
 use crate::command::{Extend, Reply};
 use crate::effect::Effects;
 use crate::error::Refusal;
 use crate::limits::LIVE_JOBS_MAX;
 use crate::plan::{ENDED_MAX, Plan, Stage};
+use crate::tables::Known;
 use moso_proto::{Code, JobState};
 
 impl Machine {
@@ -29,7 +30,7 @@ impl Machine {
             effects.bodies.push((task, body));
         }
         let first = self.grow(task, jobs, reopens, effects);
-        self.remember(submission, Known { task: first - 1, jobs, content }, effects);
+        self.remember(submission, Known { task: first - 1, jobs, content });
         Reply::Submitted { task: first - 1, jobs, repeated: false }
     }
 
@@ -69,7 +70,7 @@ impl Machine {
     /// Adds array jobs without a record. Returns the number of the first one.
     fn grow(&mut self, seq: u64, jobs: u32, reopens: bool, effects: &mut Effects) -> u64 {
         let now_ms = self.now_ms;
-        let task = self.tasks.get_mut(&seq).expect("it is live, or was just reopened");
+        let task = self.tasks.edit(seq).expect("it is live, or was just reopened");
         let (start, bytes) = (task.jobs, task.memory_bytes());
         task.jobs += jobs;
         if reopens {
@@ -98,9 +99,8 @@ impl Machine {
         task.counts[state as usize] += jobs;
         self.task_bytes += task.memory_bytes();
         self.task_bytes -= bytes;
-        self.classes.get_mut(task.class).counts[state as usize] += jobs;
+        self.classes.counts_mut(task.class)[state as usize] += jobs;
         self.unmade += u64::from(jobs);
-        effects.tasks.push(seq);
         let waits = task.closed(start).is_some();
         if begins && state == JobState::Waiting && !waits {
             self.start_rest(seq, effects);

@@ -1,12 +1,13 @@
 //! Grants and ends leases, and records the workers' progress.
 
-use super::{Holder, Machine};
+use super::Machine;
 use crate::class::ClassKey;
 use crate::command::Reply;
 use crate::effect::Effects;
 use crate::job::{Job, Reason, Report};
 use crate::limits::ATTEMPTS_MAX;
 use crate::plan::Then;
+use crate::task::Task;
 use moso_proto::{JobState, level};
 
 impl Machine {
@@ -26,7 +27,7 @@ impl Machine {
                 continue;
             }
             let now = self.now_ms;
-            let Some(job) = self.jobs.get_mut(seq).filter(|j| j.state == JobState::Activated) else { continue };
+            let Some(job) = self.jobs.edit_if(seq, |j| j.state == JobState::Activated) else { continue };
             job.attempt += 1;
             job.session = session;
             job.ttl_ms = ttl_ms.max(1);
@@ -41,11 +42,11 @@ impl Machine {
             if queue != 0 {
                 let home = self.classes.get(class).key.queue;
                 if queue != home && self.reclass(seq, |key| key.queue = queue, effects) {
-                    self.jobs.get_mut(seq).expect("just leased").home = home;
+                    self.jobs.edit(seq).expect("just leased").home = home;
                 }
             }
             effects.leased.push(seq);
-            self.holders.entry(session).or_insert_with(|| Holder { name: worker.into(), leases: 0 }).leases += 1;
+            self.holders.retain(session, worker);
         }
         Reply::Leased(leased)
     }
@@ -60,12 +61,10 @@ impl Machine {
 
     /// Creates the record of an array job, in the state that those without a record have.
     pub(super) fn materialise(&mut self, task_seq: u64, seq: u64, effects: &mut Effects) -> bool {
-        let Some(task) = self.tasks.get_mut(&task_seq) else { return false };
-        let Some(position) = task.position(seq) else { return false };
+        let lacks_record = |task: &Task| task.position(seq).is_some_and(|position| task.is_unmade(position));
+        let Some(task) = self.tasks.edit_if(task_seq, lacks_record) else { return false };
         let mut job = task.unmade(seq);
-        if !task.take_unmade(position) {
-            return false;
-        }
+        task.take_unmade((seq - task.first()) as u32);
         // Below this level, replicas record the present time.
         let since_ms = if self.level >= level::AGAIN { job.changed_ms } else { u64::MAX };
         job.changed_ms = since_ms.min(self.now_ms);
@@ -75,8 +74,6 @@ impl Machine {
             effects.timers.push((job.ready_ms, seq));
         }
         self.jobs.insert(job);
-        effects.jobs.push(seq);
-        effects.tasks.push(task_seq);
         true
     }
 
@@ -96,10 +93,8 @@ impl Machine {
     /// Ends leases that never reached their session. The attempt does not count.
     pub(super) fn unheld(&mut self, session: u64, jobs: &[(u64, u32)], effects: &mut Effects) -> Reply {
         for &(seq, attempt) in jobs {
-            let Some(job) = self.jobs.get_mut(seq) else { continue };
-            if !job.state.is_leased() || job.attempt != attempt || job.session != session {
-                continue;
-            }
+            let leased = |job: &Job| job.state.is_leased() && job.attempt == attempt && job.session == session;
+            let Some(job) = self.jobs.edit_if(seq, leased) else { continue };
             job.last_attempt = (job.last_attempt + 1).min(ATTEMPTS_MAX);
             self.end_attempt(seq, Reason::Unheld, Report::default(), false, None, effects);
         }
@@ -144,12 +139,12 @@ impl Machine {
         let wait = if given_back { 0 } else { task.retry.wait_ms(seq, job.attempt) };
         let text = report.errors.first().map_or("", |(_, _, text)| text).to_owned();
         self.log_attempt(&job, reason, &text, effects);
-        self.drop_holder(job.session);
+        self.holders.release(job.session);
         self.prepare_next(&job, then, given_back, &report, effects);
         let ready_ms = self.now_ms.saturating_add(wait);
         if job.reason == Reason::Held || self.tasks[&job.task].is_paused() {
             self.set_state(seq, JobState::Throttled, Reason::Held, effects);
-            self.jobs.get_mut(seq).expect("just set").ready_ms = ready_ms;
+            self.jobs.edit(seq).expect("just set").ready_ms = ready_ms;
         } else {
             self.make_ready(seq, ready_ms, Reason::BackOff, effects);
         }
@@ -161,7 +156,7 @@ impl Machine {
         let allowed = self.tasks[&job.task].retry.max_attempts;
         if allowed > 1 && job.last_attempt < allowed.saturating_mul(3).min(ATTEMPTS_MAX) {
             job.last_attempt += 1;
-            self.jobs.get_mut(job.seq).expect("the caller holds a live job").last_attempt = job.last_attempt;
+            self.jobs.edit(job.seq).expect("the caller holds a live job").last_attempt = job.last_attempt;
         }
         job
     }
@@ -193,22 +188,20 @@ impl Machine {
                 then.map_or(key.memory_mib, |then| then.memory_mib(key.memory_mib, report.memory_peak_kib));
         };
         if self.reclass(job.seq, next, effects) {
-            self.jobs.get_mut(job.seq).expect("the caller holds a live job").home = 0;
+            self.jobs.edit(job.seq).expect("the caller holds a live job").home = 0;
         }
     }
 
     /// Records that workers are preparing or running jobs. Never goes back, as in PanDA.
     pub(super) fn phase(&mut self, jobs: &[(u64, u32, u8)], effects: &mut Effects) -> Reply {
         for &(seq, attempt, phase) in jobs {
-            let Some(job) = self.jobs.get_mut(seq) else { continue };
-            if job.attempt != attempt {
-                continue;
-            }
-            let state = match (job.state, phase) {
-                (JobState::Sent, 1) => JobState::Starting,
-                (JobState::Sent | JobState::Starting, 2) => JobState::Running,
+            let (state, from): (_, &[JobState]) = match phase {
+                1 => (JobState::Starting, &[JobState::Sent]),
+                2 => (JobState::Running, &[JobState::Sent, JobState::Starting]),
                 _ => continue,
             };
+            let advances = |job: &Job| job.attempt == attempt && from.contains(&job.state);
+            let Some(job) = self.jobs.edit_if(seq, advances) else { continue };
             if state == JobState::Running {
                 // A worker that prepares nothing began at once, and reports it with its next heartbeat.
                 let at_once = self.level >= level::AGAIN && job.state == JobState::Sent;

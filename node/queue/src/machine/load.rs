@@ -1,15 +1,20 @@
 //! Encodes the machine's records, which the node writes after each batch, and loads them at the start.
 
-use super::{Holder, Known, Machine};
+use super::Machine;
 use crate::class::ClassId;
 use crate::codec::{Get, Put};
-use crate::dependencies::Dependencies;
 use crate::error::Error;
 use crate::job::Job;
 use crate::task::Task;
 use bytes::Bytes;
 use moso_proto::ShardId;
 use std::fmt;
+
+/// Allows adding a record to a table without marking it for writing. Only this module can create one.
+#[derive(Clone, Copy)]
+pub(crate) struct Loading(());
+
+const LOADING: Loading = Loading(());
 
 /// Clock and counters, written with every batch.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -115,13 +120,13 @@ impl Machine {
     }
 
     pub fn load_class(&mut self, id: u32, bytes: Bytes) -> Result<(), Error> {
-        self.classes.load(ClassId(id), bytes)
+        self.classes.load(ClassId(id), bytes, LOADING)
     }
 
     /// The task's class must be loaded. `body` reads the body under the task's number, and is only called if the task
     /// has dependencies.
     pub fn load_task(&mut self, seq: u64, bytes: Bytes, body: impl FnOnce() -> Option<Bytes>) -> Result<(), Error> {
-        let mut task = Task::decode(seq, bytes)?;
+        let mut task = Task::decode_with_body(seq, bytes, body)?;
         let damaged = Error::Damaged { what: "task record", at: 0 };
         let end = task.first().saturating_add(u64::from(task.jobs));
         if self.classes.find(task.class).is_none()
@@ -131,16 +136,13 @@ impl Machine {
         {
             return Err(damaged);
         }
-        if let Some(deps) = &mut task.deps {
-            **deps = Dependencies::decode_body(body().ok_or(damaged)?, task.jobs)?;
-        }
         self.classes.retain(task.class);
         let rest = task.rest_len();
         task.counts[task.rest_state as usize] += rest;
-        self.classes.get_mut(task.class).counts[task.rest_state as usize] += rest;
+        self.classes.counts_mut(task.class)[task.rest_state as usize] += rest;
         self.unmade += u64::from(rest);
         self.task_bytes += task.memory_bytes();
-        self.tasks.insert(seq, Box::new(task));
+        self.tasks.load(task, LOADING);
         Ok(())
     }
 
@@ -151,22 +153,22 @@ impl Machine {
         if self.classes.find(job.class).is_none() || self.jobs.get(seq).is_some() || job.state.is_final() {
             return Err(damaged);
         }
-        let task = self.tasks.get_mut(&job.task).ok_or(damaged.clone())?;
+        let task = self.tasks.get(&job.task).ok_or(damaged.clone())?;
         let position = task.position(seq).ok_or(damaged.clone())?;
         if task.is_unmade(position) || task.counts.iter().sum::<u32>() >= task.jobs {
             return Err(damaged);
         }
-        task.counts[job.state as usize] += 1;
+        self.tasks.count_loaded(job.task, job.state, LOADING);
         self.classes.retain(job.class);
-        self.classes.get_mut(job.class).counts[job.state as usize] += 1;
+        self.classes.counts_mut(job.class)[job.state as usize] += 1;
         if job.state.is_leased() {
-            self.holders.entry(job.session).or_insert_with(|| Holder { name: worker.into(), leases: 0 }).leases += 1;
+            self.holders.retain(job.session, &worker);
         }
-        self.jobs.insert(job);
+        self.jobs.load(job, LOADING);
         Ok(())
     }
 
     pub fn load_submission(&mut self, submission: [u8; 16], record: [u8; 16]) {
-        self.known.insert(submission, Known::decode(record));
+        self.known.load(submission, record, LOADING);
     }
 }

@@ -18,39 +18,22 @@ mod refusal;
 mod results;
 mod submit;
 
-use crate::class::{ClassId, ClassTable};
 use crate::command::{Command, Reply, read_entry};
 use crate::effect::{Change, Effects, Signal};
 use crate::error::Error;
-use crate::job::{EndedJob, Job, Reason, Report};
+use crate::job::{EndedJob, Job, Reason, Report, Used};
 use crate::plan::{Sample, Stage};
-use crate::slots::Slots;
+use crate::tables::{ClassTable, Holders, Slots, Submissions, Tasks, Volatile};
 use crate::task::{EndedTask, Task};
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId};
-use std::collections::BTreeMap;
-use std::sync::Arc;
 
+pub(crate) use load::Loading;
 pub use load::MetaRecord;
 pub use submit::submission_time_ms;
 
-/// A remembered submission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Known {
-    task: u64,
-    jobs: u32,
-    content: u64,
-}
-
 /// A job that ends: how, and why.
 type End = (u64, JobState, Reason, Report);
-
-/// A worker session that holds leases in this shard.
-#[derive(Clone, Debug)]
-pub(crate) struct Holder {
-    name: Arc<str>,
-    pub(crate) leases: u32,
-}
 
 /// The state of one shard.
 pub struct Machine {
@@ -63,10 +46,10 @@ pub struct Machine {
     pub(crate) level: u32,
     pub(crate) rounds: u64,
     pub(crate) jobs: Slots,
-    pub(crate) tasks: BTreeMap<u64, Box<Task>>,
+    pub(crate) tasks: Tasks,
     pub(crate) classes: ClassTable,
-    pub(crate) known: BTreeMap<[u8; 16], Known>,
-    pub(crate) holders: BTreeMap<u64, Holder>,
+    pub(crate) known: Submissions,
+    pub(crate) holders: Holders,
     /// Array jobs without a record, of all tasks.
     pub(crate) unmade: u64,
     /// Estimated memory of all tasks, bytes.
@@ -84,10 +67,10 @@ impl Machine {
             level: 0,
             rounds: 0,
             jobs: Slots::default(),
-            tasks: BTreeMap::new(),
+            tasks: Tasks::default(),
             classes: ClassTable::default(),
-            known: BTreeMap::new(),
-            holders: BTreeMap::new(),
+            known: Submissions::default(),
+            holders: Holders::default(),
             unmade: 0,
             task_bytes: 0,
         }
@@ -102,6 +85,10 @@ impl Machine {
             let command = Command::decode(command)?;
             replies.push(self.apply_command(command, effects));
         }
+        self.jobs.take_marks(effects);
+        self.tasks.take_marks(effects);
+        self.classes.take_marks(effects);
+        self.known.take_marks(effects);
         Ok(())
     }
 
@@ -119,7 +106,7 @@ impl Machine {
             Command::Wake { jobs } => self.wake(&jobs, effects),
             Command::TimeOut { jobs, fail, code } => self.time_out(&jobs, fail, code, effects),
             Command::Act { action, targets, actor } => self.act(&action, &targets, &actor, effects),
-            Command::Prune { below_ms } => self.prune(below_ms, effects),
+            Command::Prune { below_ms } => self.prune(below_ms),
             Command::Again(again) => self.again(*again, effects),
             Command::Extend(extend) => self.extend(*extend, effects),
             Command::Plan { task, step } => self.plan(task, step, effects),
@@ -156,9 +143,17 @@ impl Machine {
     pub fn jobs(&self) -> &Slots {
         &self.jobs
     }
-    /// Only for changing the leader's volatile fields.
-    pub fn jobs_volatile(&mut self) -> &mut Slots {
-        &mut self.jobs
+    /// A live job, for changing the leader's volatile fields.
+    pub fn job_volatile(&mut self, seq: u64) -> Option<Volatile<'_>> {
+        self.jobs.volatile(seq)
+    }
+    /// Calls `f` for every live job that has a record, in no particular order.
+    pub fn for_each_volatile(&mut self, f: impl FnMut(Volatile<'_>)) {
+        self.jobs.for_each_volatile(f);
+    }
+    /// Records what a job's current attempt has used so far. That is volatile too.
+    pub fn set_used(&mut self, seq: u64, used: Used) {
+        self.jobs.set_used(seq, used);
     }
     pub fn job(&self, seq: u64) -> Option<&Job> {
         self.jobs.get(seq)
@@ -230,7 +225,7 @@ impl Machine {
             for count in task.counts {
                 buffer.extend_from_slice(&count.to_le_bytes());
             }
-            if let Some(deps) = &task.deps {
+            if let Some(deps) = task.deps() {
                 deps.encode(&mut buffer);
             }
             sum = sum.wrapping_add(fingerprint(task.seq, &buffer));
@@ -240,7 +235,7 @@ impl Machine {
             class.key.encode(&mut buffer);
             sum = sum.wrapping_add(fingerprint(u64::from(id.0), &buffer));
         }
-        for (submission, known) in &self.known {
+        for (submission, known) in self.known.iter() {
             sum = sum.wrapping_add(fingerprint(known.task ^ known.content ^ u64::from(known.jobs) << 40, submission));
         }
         sum.wrapping_add(self.ended_jobs)
@@ -252,7 +247,7 @@ impl Machine {
     fn set_state(&mut self, seq: u64, state: JobState, reason: Reason, effects: &mut Effects) {
         debug_assert!(!state.is_final());
         let now = self.now_ms;
-        let job = self.jobs.get_mut(seq).expect("the caller holds a live job");
+        let job = self.jobs.edit(seq).expect("the caller holds a live job");
         let old = job.state;
         job.state = state;
         job.reason = reason;
@@ -260,13 +255,10 @@ impl Machine {
         // If the end of the lease has been proposed, a mere report of progress does not change that.
         job.reserved &= old.is_leased() && state.is_leased();
         let (class, task) = (job.class, job.task);
-        let counts = &mut self.classes.get_mut(class).counts;
+        let counts = self.classes.counts_mut(class);
         counts[old as usize] -= 1;
         counts[state as usize] += 1;
-        let task = self.tasks.get_mut(&task).expect("a live job has a live task");
-        task.counts[old as usize] -= 1;
-        task.counts[state as usize] += 1;
-        effects.jobs.push(seq);
+        self.tasks.recount(task, old, state);
         if old == JobState::Activated && !state.is_leased() {
             effects.unready += 1;
         }
@@ -277,23 +269,13 @@ impl Machine {
         let now = self.now_ms;
         if ready_ms > now {
             self.set_state(seq, JobState::Defined, reason, effects);
-            self.jobs.get_mut(seq).expect("just set").ready_ms = ready_ms;
+            self.jobs.edit(seq).expect("just set").ready_ms = ready_ms;
             effects.timers.push((ready_ms, seq));
         } else {
             self.set_state(seq, JobState::Activated, Reason::None, effects);
-            let job = self.jobs.get_mut(seq).expect("just set");
+            let job = self.jobs.edit(seq).expect("just set");
             job.ready_ms = now;
             effects.ready.push((seq, job.class, job.priority));
-        }
-    }
-
-    /// Counts one lease less for a session.
-    fn drop_holder(&mut self, session: u64) {
-        if let Some(holder) = self.holders.get_mut(&session) {
-            holder.leases -= 1;
-            if holder.leases == 0 {
-                self.holders.remove(&session);
-            }
         }
     }
 
@@ -319,16 +301,15 @@ impl Machine {
         let mut job = self.jobs.remove(seq)?;
         let worker: Box<str> = self.worker(job.session).into();
         if job.state.is_leased() {
-            self.drop_holder(job.session);
+            self.holders.release(job.session);
         } else if job.state == JobState::Activated {
             effects.unready += 1;
         }
-        let class = self.classes.get_mut(job.class);
-        class.counts[job.state as usize] -= 1;
-        let key = class.key.clone();
+        self.classes.counts_mut(job.class)[job.state as usize] -= 1;
+        let key = self.classes.get(job.class).key.clone();
         effects.outcomes.push((key.queue, key.share, state, 1));
-        self.release_class(job.class, effects);
-        let task = self.tasks.get_mut(&job.task).expect("a live job has a live task");
+        self.classes.release(job.class);
+        let task = self.tasks.edit(job.task).expect("a live job has a live task");
         task.counts[job.state as usize] -= 1;
         task.counts[state as usize] += 1;
         let created_ms = task.created_ms;
@@ -351,7 +332,6 @@ impl Machine {
         let ended = EndedJob { job, key, created_ms, ended_ms: self.now_ms, worker, report };
         let record = effects.record(|out| ended.encode(out));
         effects.ended_jobs.push((seq, self.now_ms, record));
-        effects.jobs.push(seq);
         self.ended_jobs += 1;
         Some(task)
     }
@@ -383,7 +363,7 @@ impl Machine {
         effects: &mut Effects,
     ) {
         let task = self.tasks.get(&task_seq).expect("a task lives as long as its jobs");
-        let Some(deps) = &task.deps else { return };
+        let Some(deps) = task.deps() else { return };
         let position = task.position(seq).expect("the job is the task's");
         let first = task.first();
         let run = state == JobState::Finished || task.run_dependents;
@@ -407,9 +387,8 @@ impl Machine {
 
     /// A job on which `child` depends has finished.
     fn parent_met(&mut self, child: u64, effects: &mut Effects) {
-        let Some(job) = self.jobs.get_mut(child) else { return };
+        let Some(job) = self.jobs.edit(child) else { return };
         job.unmet = job.unmet.saturating_sub(1);
-        effects.jobs.push(child);
         if job.unmet == 0 && job.state == JobState::Waiting {
             self.advance(child, Reason::NotBefore, effects);
         }
@@ -418,16 +397,13 @@ impl Machine {
     /// Ends all array jobs without a record. Returns their number.
     fn end_rest(&mut self, task_seq: u64, state: JobState, code: u8, effects: &mut Effects) -> u32 {
         let now = self.now_ms;
-        let Some(task) = self.tasks.get_mut(&task_seq) else { return 0 };
+        let Some(task) = self.tasks.edit_if(task_seq, |task| !task.rest.is_empty()) else { return 0 };
         let count = task.rest_len();
-        if count == 0 {
-            return 0;
-        }
         task.counts[task.rest_state as usize] -= count;
         task.counts[state as usize] += count;
-        let class = self.classes.get_mut(task.class);
-        class.counts[task.rest_state as usize] -= count;
-        effects.outcomes.push((class.key.queue, class.key.share, state, count));
+        self.classes.counts_mut(task.class)[task.rest_state as usize] -= count;
+        let key = &self.classes.get(task.class).key;
+        effects.outcomes.push((key.queue, key.share, state, count));
         if task.rest_state == JobState::Activated {
             effects.unready += u64::from(count);
         }
@@ -435,36 +411,28 @@ impl Machine {
         task.rest = Vec::new();
         self.unmade -= u64::from(count);
         self.ended_jobs += u64::from(count);
-        effects.tasks.push(task_seq);
         count
     }
 
-    /// Writes the task's record, or its archive record if all its jobs have ended.
+    /// Moves a task to the archive if all its jobs have ended.
     fn settle_task(&mut self, seq: u64, effects: &mut Effects) {
-        effects.tasks.push(seq);
         if self.tasks.get(&seq).is_none_or(|t| t.ended() < t.jobs) {
             return;
         }
-        let mut task = *self.tasks.remove(&seq).expect("just looked at");
+        let mut task = self.tasks.remove(seq).expect("just looked at");
         self.task_bytes -= task.memory_bytes();
         task.ended_ms = self.now_ms;
         let key = self.classes.get(task.class).key.clone();
-        self.release_class(task.class, effects);
+        self.classes.release(task.class);
         // This is an array's body, or the dependencies, which are also in the archive.
         if task.array && (task.counts[JobState::Finished as usize] < task.jobs || task.spare() > 0) {
             effects.bodies_kept.push((seq, self.now_ms));
-        } else if task.array || task.deps.is_some() {
+        } else if task.array || task.deps().is_some() {
             effects.bodies_dropped.push(seq);
         }
         let ended = EndedTask { task, key };
         let record = effects.record(|out| ended.encode(out));
         effects.ended_tasks.push((seq, self.now_ms, record));
-    }
-
-    fn release_class(&mut self, id: ClassId, effects: &mut Effects) {
-        if self.classes.release(id) {
-            effects.classes.push(id);
-        }
     }
 
     /// Writes an attempt that did not end the job to the status log, because the job's record loses these times.

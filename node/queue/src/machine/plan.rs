@@ -10,21 +10,23 @@ use std::collections::BTreeSet;
 
 impl Machine {
     pub(super) fn plan(&mut self, task_seq: u64, step: Step, effects: &mut Effects) -> Reply {
-        let Some(plan) = self.tasks.get_mut(&task_seq).and_then(|task| task.plan.as_mut()) else { return Reply::Done };
+        let stage = if matches!(step, Step::Met(_)) { Stage::After } else { Stage::Scouts };
+        // In any other stage, the task's plan has been decided in the meantime.
+        let task = self.tasks.edit_if(task_seq, |task| task.stage() == Some(stage));
+        let Some(plan) = task.and_then(|task| task.plan.as_mut()) else { return Reply::Done };
         match step {
-            Step::Met(tasks) if plan.stage == Stage::After => {
+            Step::Met(tasks) => {
                 plan.after.retain(|task| !tasks.contains(task));
-                effects.tasks.push(task_seq);
                 if plan.after.is_empty() {
                     self.open(task_seq, effects);
                 }
             }
-            Step::Go { memory_mib, verdict } if plan.stage == Stage::Scouts => {
+            Step::Go { memory_mib, verdict } => {
                 plan.verdict = verdict;
                 self.ask_for(task_seq, memory_mib, effects);
                 self.open(task_seq, effects);
             }
-            Step::Stop { verdict } if plan.stage == Stage::Scouts => {
+            Step::Stop { verdict } => {
                 (plan.verdict, plan.stage) = (verdict, Stage::Stopped);
                 let first = task_seq + 1 + u64::from(plan.scouts);
                 // Not those that somebody has released.
@@ -46,22 +48,19 @@ impl Machine {
                     self.settle_task(task_seq, effects);
                 }
             }
-            // Others have decided in the meantime.
-            _ => {}
         }
         Reply::Done
     }
 
     /// Starts the next stage of a task's plan: that of its scouts if it has any, else that of all its jobs.
     pub(super) fn open(&mut self, task_seq: u64, effects: &mut Effects) {
-        let task = self.tasks.get_mut(&task_seq).expect("the caller holds a live task");
+        let task = self.tasks.edit(task_seq).expect("the caller holds a live task");
         let (first, array) = (task.first(), task.array);
         let Some(plan) = task.plan.as_mut() else { return };
         let scouts = if plan.stage == Stage::After { plan.scouts } else { 0 };
         plan.stage = if scouts > 0 { Stage::Scouts } else { Stage::Open };
         // What the scouts have shown was judged.
         task.count_anew();
-        effects.tasks.push(task_seq);
         if scouts > 0 {
             // They may have ended already.
             effects.scouted.push(task_seq);
@@ -81,9 +80,8 @@ impl Machine {
     /// After the end of a job: holds the others if too many have failed, or closes them if enough have finished.
     pub(super) fn weigh(&mut self, task_seq: u64, pending: &mut Vec<End>, effects: &mut Effects) {
         let Some((stage, verdict)) = self.tasks.get(&task_seq).and_then(|task| task.next_stage()) else { return };
-        let plan = self.tasks.get_mut(&task_seq).and_then(|task| task.plan.as_mut()).expect("it has a next stage");
+        let plan = self.tasks.edit(task_seq).and_then(|task| task.plan.as_mut()).expect("it has a next stage");
         (plan.stage, plan.verdict) = (stage, verdict.as_str().into());
-        effects.tasks.push(task_seq);
         if stage == Stage::Paused {
             return self.hold_waiting(task_seq, &Action::Hold(verdict.into()), effects);
         }
@@ -120,7 +118,7 @@ impl Machine {
     }
 
     /// Once each job that waited for the plan, or was held by it, was released by itself, the others need not wait either.
-    pub(super) fn open_if_released(&mut self, task_seq: u64, effects: &mut Effects) {
+    pub(super) fn open_if_released(&mut self, task_seq: u64) {
         let waits = |reason| self.gated(task_seq, reason).next().is_some();
         let task = &self.tasks[&task_seq];
         let released = match task.is_paused() {
@@ -128,11 +126,10 @@ impl Machine {
             false => task.rest_len() == 0 && ![Reason::AfterTasks, Reason::Scouts].into_iter().any(waits),
         };
         if released {
-            let task = self.tasks.get_mut(&task_seq).expect("just looked at");
+            let task = self.tasks.edit(task_seq).expect("just looked at");
             task.count_anew();
             let plan = task.plan.as_mut().expect("its jobs waited for it");
             (plan.stage, plan.verdict) = (Stage::Open, "released by hand".into());
-            effects.tasks.push(task_seq);
         }
     }
 

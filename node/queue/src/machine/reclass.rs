@@ -10,18 +10,17 @@ impl Machine {
     pub(super) fn reclass(&mut self, seq: u64, change: impl FnOnce(&mut ClassKey), effects: &mut Effects) -> bool {
         let Some(job) = self.jobs.get(seq) else { return false };
         let (old, state, priority) = (job.class, job.state, job.priority);
-        let Some(new) = self.changed(old, change, effects) else { return false };
+        let Some(new) = self.changed(old, change) else { return false };
         if new != old {
-            self.classes.get_mut(old).counts[state as usize] -= 1;
-            self.classes.get_mut(new).counts[state as usize] += 1;
-            self.jobs.get_mut(seq).expect("just looked at").class = new;
-            effects.jobs.push(seq);
+            self.classes.counts_mut(old)[state as usize] -= 1;
+            self.classes.counts_mut(new)[state as usize] += 1;
+            self.jobs.edit(seq).expect("just looked at").class = new;
             if state == JobState::Activated {
                 effects.unready += 1;
                 effects.ready.push((seq, new, priority));
             }
         }
-        self.release_class(old, effects);
+        self.classes.release(old);
         true
     }
 
@@ -29,25 +28,24 @@ impl Machine {
     pub(super) fn reclass_task(&mut self, seq: u64, change: impl FnOnce(&mut ClassKey), effects: &mut Effects) -> bool {
         let Some(task) = self.tasks.get(&seq) else { return false };
         let (old, state, count) = (task.class, task.rest_state, task.rest_len());
-        let Some(new) = self.changed(old, change, effects) else { return false };
+        let Some(new) = self.changed(old, change) else { return false };
         if new != old {
-            self.classes.get_mut(old).counts[state as usize] -= count;
-            self.classes.get_mut(new).counts[state as usize] += count;
-            self.tasks.get_mut(&seq).expect("just looked at").class = new;
-            effects.tasks.push(seq);
+            self.classes.counts_mut(old)[state as usize] -= count;
+            self.classes.counts_mut(new)[state as usize] += count;
+            self.tasks.edit(seq).expect("just looked at").class = new;
             if state == JobState::Activated && count > 0 {
                 effects.unready += u64::from(count);
                 effects.ready_arrays.push(seq);
             }
         }
-        self.release_class(old, effects);
+        self.classes.release(old);
         true
     }
 
     /// The class that differs from `old` by this change, with one more reference.
-    fn changed(&mut self, old: ClassId, change: impl FnOnce(&mut ClassKey), effects: &mut Effects) -> Option<ClassId> {
+    fn changed(&mut self, old: ClassId, change: impl FnOnce(&mut ClassKey)) -> Option<ClassId> {
         let mut key = ClassKey::clone(&self.classes.get(old).key);
         change(&mut key);
-        self.classes.has_room_for([&key].into_iter()).then(|| self.intern(&key, effects))
+        self.classes.has_room_for([&key].into_iter()).then(|| self.intern(&key))
     }
 }

@@ -58,7 +58,7 @@ impl Machine {
             }
             Outcome::Released if leased => {
                 // The attempt does not count, so one more is allowed, up to the limit for all jobs.
-                self.jobs.get_mut(seq).expect("guarded").last_attempt = (last + 1).min(ATTEMPTS_MAX);
+                self.jobs.edit(seq).expect("guarded").last_attempt = (last + 1).min(ATTEMPTS_MAX);
                 self.end_attempt(seq, Reason::Released, report, false, None, effects);
             }
             // The attempt was already counted as lost, so a late failure changes nothing.

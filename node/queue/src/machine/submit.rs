@@ -1,6 +1,6 @@
 //! Processes submissions: recognises repeats, checks, and creates tasks.
 
-use super::{Known, Machine};
+use super::Machine;
 use crate::class::{ClassId, ClassKey};
 use crate::command::{Reply, Submit};
 use crate::dependencies::Dependencies;
@@ -8,13 +8,12 @@ use crate::effect::Effects;
 use crate::error::Refusal;
 use crate::job::{Job, Reason};
 use crate::limits::{
-    ARRAY_JOBS_MAX, ATTEMPTS_MAX, CLOCK_AHEAD_MAX_MS, DEDUP_MAX, DEDUP_WINDOW_MS, LIVE_JOBS_MAX, SEQ_MAX,
-    SUBMISSION_EDGES_MAX, SUBMISSION_JOBS_MAX,
+    ARRAY_JOBS_MAX, CLOCK_AHEAD_MAX_MS, DEDUP_MAX, DEDUP_WINDOW_MS, LIVE_JOBS_MAX, SEQ_MAX, SUBMISSION_EDGES_MAX,
+    SUBMISSION_JOBS_MAX,
 };
-use crate::plan::{Plan, Stage};
 use crate::rest::room;
-use crate::task::{RetryPolicy, Task};
-use moso_proto::state::STATES;
+use crate::tables::Known;
+use crate::task::Task;
 use moso_proto::{Code, JobState, level};
 
 /// The Unix time in ms with which a submission id begins.
@@ -112,50 +111,16 @@ impl Machine {
     }
 
     fn accept(&mut self, submit: Submit, deps: Dependencies, effects: &mut Effects) -> Reply {
-        let class = self.intern(&submit.class, effects);
-        let jobs = if submit.array > 0 { submit.array } else { submit.jobs.len() as u32 };
+        let class = self.intern(&submit.class);
+        let jobs = submit.count();
         let seq = self.next_seq;
         let array = submit.array > 0;
         let room = if array && self.level >= level::GROWTH { room(seq, jobs) } else { 0 };
         self.next_seq += u64::from(jobs.max(1 << room)) + 1;
-        let due = submit.not_before_ms <= self.now_ms;
-        let retry = RetryPolicy { max_attempts: submit.retry.max_attempts.clamp(1, ATTEMPTS_MAX), ..submit.retry };
-        let mut task = Task {
-            seq,
-            jobs,
-            name: submit.name.clone(),
-            class,
-            priority: submit.priority,
-            created_ms: self.now_ms,
-            ended_ms: 0,
-            not_before_ms: submit.not_before_ms,
-            expires_at_ms: submit.expires_at_ms,
-            retry,
-            run_dependents: submit.run_dependents,
-            max_failed: submit.max_failed,
-            body_type: submit.body_type.clone(),
-            submission: submit.submission,
-            array,
-            room,
-            rest: if array { vec![(0, jobs)] } else { Vec::new() },
-            rest_state: match submit.plan {
-                Some(_) => JobState::Waiting,
-                None if due => JobState::Activated,
-                None => JobState::Defined,
-            },
-            rest_end: None,
-            counts: [0; STATES],
-            deps: (!deps.is_empty()).then(|| Box::new(deps)),
-            plan: submit.plan.clone().map(|plan| {
-                // Scouts for all jobs would decide nothing.
-                let scouts = if plan.scouts < jobs { plan.scouts } else { 0 };
-                let (samples, verdict, ended) = Default::default();
-                Box::new(Plan { stage: Stage::After, scouts, samples, verdict, ended, ..*plan })
-            }),
-        };
+        let mut task = Task::new(seq, &submit, class, deps, room, self.now_ms);
         if array {
             task.counts[task.rest_state as usize] = jobs;
-            self.classes.get_mut(class).counts[task.rest_state as usize] += jobs;
+            self.classes.counts_mut(class)[task.rest_state as usize] += jobs;
             self.unmade += u64::from(jobs);
             effects.bodies.push((seq, submit.body.clone()));
             if task.rest_state == JobState::Activated {
@@ -167,7 +132,7 @@ impl Machine {
         if submit.plan.as_ref().is_some_and(|plan| plan.after.is_empty()) {
             self.open(seq, effects);
         }
-        self.remember(submit.submission, Known { task: seq, jobs, content: submit.content }, effects);
+        self.remember(submit.submission, Known { task: seq, jobs, content: submit.content });
         Reply::Submitted { task: seq, jobs, repeated: false }
     }
 
@@ -175,36 +140,26 @@ impl Machine {
     pub(super) fn add_task(&mut self, task: Task, effects: &mut Effects) {
         let times = [task.not_before_ms, task.expires_at_ms];
         effects.timers.extend(times.into_iter().filter(|&time| time > self.now_ms).map(|time| (time, task.seq)));
-        if let Some(deps) = &task.deps {
-            let mut body = Vec::with_capacity(4 + deps.edges().len() * 8);
-            deps.encode(&mut body);
-            effects.bodies.push((task.seq, body.into()));
-        }
-        effects.tasks.push(task.seq);
         if task.is_pending() {
             effects.pending.push(task.seq);
         }
         self.task_bytes += task.memory_bytes();
-        self.tasks.insert(task.seq, Box::new(task));
+        self.tasks.insert(task, effects);
     }
 
     /// Finds or creates a class, and counts one more reference.
-    pub(super) fn intern(&mut self, key: &ClassKey, effects: &mut Effects) -> ClassId {
-        let (class, new) = self.classes.intern(key).expect("the submission was checked for room");
-        if new {
-            effects.classes.push(class);
-        }
-        class
+    pub(super) fn intern(&mut self, key: &ClassKey) -> ClassId {
+        self.classes.intern(key).expect("the command was checked for room")
     }
 
     fn make_jobs(&mut self, task_seq: u64, class: ClassId, submit: &Submit, effects: &mut Effects) {
         let due = submit.not_before_ms <= self.now_ms;
         let task = &self.tasks[&task_seq];
         let last_attempt = task.retry.max_attempts;
-        let unmet = task.deps.as_ref().map_or_else(Vec::new, |deps| deps.unmet(submit.jobs.len()));
+        let unmet = task.deps().map_or_else(Vec::new, |deps| deps.unmet(submit.jobs.len()));
         for (at, new) in submit.jobs.iter().enumerate() {
             let class = match &new.class {
-                Some(own) => self.intern(own, effects),
+                Some(own) => self.intern(own),
                 None => {
                     self.classes.retain(class);
                     class
@@ -231,40 +186,36 @@ impl Machine {
                 JobState::Activated => effects.ready.push((seq, class, job.priority)),
                 _ => {}
             }
-            self.classes.get_mut(class).counts[state as usize] += 1;
-            self.tasks.get_mut(&task_seq).expect("just made").counts[state as usize] += 1;
+            self.classes.counts_mut(class)[state as usize] += 1;
+            self.tasks.edit(task_seq).expect("just made").counts[state as usize] += 1;
             self.jobs.insert(job);
-            effects.jobs.push(seq);
             effects.bodies.push((seq, new.body.clone()));
         }
     }
 
-    pub(super) fn remember(&mut self, submission: [u8; 16], known: Known, effects: &mut Effects) {
+    pub(super) fn remember(&mut self, submission: [u8; 16], known: Known) {
         self.known.insert(submission, known);
-        effects.submissions.push((submission, known.encode()));
         if self.known.len() > DEDUP_MAX {
             // Forget the oldest sixteenth at once, and make its time the floor, so that none of these can pass for new.
             let keep = self.known.keys().nth(DEDUP_MAX / 16).map(submission_time_ms).unwrap_or(0);
-            self.forget_below(keep + 1, effects);
+            self.forget_below(keep + 1);
         }
     }
 
-    pub(super) fn prune(&mut self, below_ms: u64, effects: &mut Effects) -> Reply {
-        self.forget_below(below_ms, effects);
+    pub(super) fn prune(&mut self, below_ms: u64) -> Reply {
+        self.forget_below(below_ms);
         self.jobs.shrink();
         Reply::Done
     }
 
-    fn forget_below(&mut self, below_ms: u64, effects: &mut Effects) {
+    fn forget_below(&mut self, below_ms: u64) {
         // The time in submission ids has 48 bits.
         let below_ms = below_ms.min((1 << 48) - 1);
         if below_ms <= self.dedup_floor_ms {
             return;
         }
         self.dedup_floor_ms = below_ms;
-        let floor = submission_at(below_ms);
-        self.known = self.known.split_off(&floor);
-        effects.submissions_below = effects.submissions_below.max(Some(floor));
+        self.known.forget_below(submission_at(below_ms));
     }
 }
 
@@ -303,38 +254,9 @@ fn dependencies(submit: &Submit) -> Result<Dependencies, Refusal> {
     Ok(deps)
 }
 
-impl Known {
-    pub(super) fn encode(self) -> [u8; 16] {
-        let mut record = [0; 16];
-        record[..5].copy_from_slice(&self.task.to_le_bytes()[..5]);
-        record[5..8].copy_from_slice(&self.jobs.to_le_bytes()[..3]);
-        record[8..].copy_from_slice(&self.content.to_le_bytes());
-        record
-    }
-
-    pub(super) fn decode(record: [u8; 16]) -> Self {
-        let part = |range: std::ops::Range<usize>| {
-            record[range].iter().rev().fold(0u64, |sum, &byte| sum << 8 | u64::from(byte))
-        };
-        Known { task: part(0..5), jobs: part(5..8) as u32, content: part(8..16) }
-    }
-}
-
-// A record has 40 bits for the task and 24 bits for the number of jobs.
-const _: () = {
-    assert!(SEQ_MAX < 1 << 40);
-    assert!(ARRAY_JOBS_MAX < 1 << 24);
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_known_submission_comes_back() {
-        let known = Known { task: SEQ_MAX, jobs: 10_000_000, content: u64::MAX - 5 };
-        assert_eq!(Known::decode(known.encode()), known);
-    }
 
     #[test]
     fn submission_ids_order_by_time() {

@@ -11,13 +11,15 @@ pub mod command;
 pub mod limits;
 pub mod machine;
 pub mod placement;
+pub mod state;
 #[cfg(test)]
 mod tests;
 pub mod view;
 
 pub use audit::{AuditEntry, AuditWord};
 pub use command::MetaCommand;
-pub use machine::{MetaMachine, MetaReply};
+pub use machine::MetaReply;
+pub use state::MetaMachine;
 pub use view::{MetaView, QueueEntry, ShareEntry, UserEntry};
 
 use serde::{Deserialize, Serialize};

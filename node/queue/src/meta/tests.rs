@@ -326,6 +326,7 @@ fn equal_logs_give_equal_states_and_records_load_back() {
                     None => disk.remove(&key),
                 };
             }
+            assert!(one.encode_records().into_iter().collect::<BTreeMap<_, _>>() == disk, "seed {seed}, step {step}");
             // Sometimes one replica restarts from its disk.
             if step % 97 == 0 {
                 one = MetaMachine::load(disk.clone().into_iter()).unwrap();

@@ -131,7 +131,9 @@ proptest! {
             machine.apply(entry.finish(time_ms), &mut effects, &mut Vec::new()).unwrap();
             prop_assert_eq!(check::check(&machine), Ok(()));
             store.write(&machine, &effects);
-            prop_assert_eq!(store.load().digest(), machine.digest());
+            let loaded = store.load();
+            prop_assert_eq!(check::compare(&machine, &loaded), Ok(()));
+            prop_assert_eq!(loaded.digest(), machine.digest());
         }
     }
 

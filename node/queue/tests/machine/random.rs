@@ -1,5 +1,7 @@
 //! Runs random commands on two machines, one of which is regularly loaded from its records. Both must give the same
-//! replies and effects, and stay equal. The leader must be told everything that it needs to know.
+//! replies and effects, and stay equal. A third one is compared with its records after every command, because a later
+//! command of the entry could hide a change that was not written. The leader must be told everything that it needs to
+//! know.
 
 use crate::store::{SHARD, Store};
 use crate::strategies::{Op, op};
@@ -138,12 +140,24 @@ fn check_records(store: &Store) {
     }
 }
 
+/// Applies each command as an entry of its own, after which the records must load as the machine is in memory.
+fn check_each_command(machine: &mut Machine, store: &mut Store, commands: &[Command], now_ms: u64) {
+    for command in commands {
+        let (mut entry, mut effects) = (EntryBuilder::default(), Effects::default());
+        entry.push_command(command);
+        machine.apply(entry.finish(now_ms), &mut effects, &mut Vec::new()).unwrap();
+        store.write(machine, &effects);
+        assert_eq!(check::compare(machine, &store.load()), Ok(()), "after {command:?}");
+    }
+}
+
 /// Runs the steps. Returns the stored records, which other tests damage.
 pub fn run(steps: &[Step]) -> Store {
     let (mut machine, mut loaded) = (Machine::new(SHARD), Machine::new(SHARD));
     let (mut store, mut loaded_store) = (Store::default(), Store::default());
     store.write(&machine, &Effects::default());
     loaded_store.write(&loaded, &Effects::default());
+    let (mut stepwise, mut stepwise_store) = (Machine::new(SHARD), Store::default());
     let (mut told, mut attempts, mut now_ms) = (Told::default(), BTreeMap::new(), 0);
     for (passed, load, ops) in steps {
         now_ms += passed;
@@ -157,6 +171,8 @@ pub fn run(steps: &[Step]) -> Store {
         let entry = entry.finish(now_ms);
         let (mut effects, mut replies) = (Effects::default(), Vec::new());
         let before = store.load();
+        assert_eq!(check::compare(&machine, &before), Ok(()));
+        check_each_command(&mut stepwise, &mut stepwise_store, &commands, now_ms);
         machine.apply(entry.clone(), &mut effects, &mut replies).unwrap();
         store.write(&machine, &effects);
         let (mut other_effects, mut other_replies) = (Effects::default(), Vec::new());

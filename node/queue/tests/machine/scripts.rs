@@ -60,8 +60,9 @@ impl Shard {
         self.store.check_bodies(&self.machine);
         let loaded = self.store.load();
         check::check(&loaded)?;
+        check::compare(&self.machine, &loaded)?;
         if loaded.digest() != self.machine.digest() {
-            return Err("a machine loaded from the records differs".into());
+            return Err("a machine loaded from the records has another digest".into());
         }
         Ok(())
     }

@@ -128,7 +128,7 @@ impl Store {
     pub fn check_bodies(&self, machine: &Machine) {
         let mut needed = self.kept.clone();
         for task in machine.tasks_from(0) {
-            if task.array || task.deps.is_some() {
+            if task.array || task.deps().is_some() {
                 needed.insert(task.seq);
             }
             if !task.array {

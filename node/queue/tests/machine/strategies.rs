@@ -4,7 +4,7 @@
 use crate::language::submission;
 use crate::store::{SHARD, Store};
 use bytes::Bytes;
-use moso_proto::JobState;
+use moso_proto::{JobState, level};
 use moso_queue::Effects;
 use moso_queue::class::{ClassId, ClassKey};
 use moso_queue::command::{
@@ -17,6 +17,7 @@ use moso_queue::task::{EndedTask, RetryPolicy};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
+use proptest::sample::Index;
 use std::collections::BTreeSet;
 
 /// Job numbers in commands. Low, because the first tasks get these.
@@ -51,6 +52,8 @@ pub enum Op {
         jobs: u32,
         id: u64,
     },
+    /// A step for one of the live tasks that have a plan.
+    Plan(Index, Step),
     /// For the current state and its time.
     TimeOut {
         jobs: Vec<u64>,
@@ -104,6 +107,11 @@ impl Op {
                 let submission = submission(id * 500, 40 + id);
                 let extend = Extend { submission, jobs: *jobs, ..store.extension(machine, task) };
                 Command::Extend(Box::new(extend))
+            }
+            Op::Plan(index, step) => {
+                let planned = machine.tasks_from(0).filter(|task| task.plan.is_some());
+                let tasks: Vec<u64> = planned.map(|task| task.seq).collect();
+                Command::Plan { task: if tasks.is_empty() { 0 } else { *index.get(&tasks) }, step: step.clone() }
             }
             Op::TimeOut { jobs, fail, code } => {
                 let unmade = |seq| Some((seq, machine.task_of(seq)?.unmade(seq)));
@@ -323,8 +331,8 @@ pub fn command() -> impl Strategy<Value = Command> {
         4 => (action(), vec(target(), 0..4), text())
             .prop_map(|(action, targets, actor)| Command::Act { action, targets, actor }),
         1 => (0..20_000u64).prop_map(|below_ms| Command::Prune { below_ms }),
-        // From the highest one on, arrays have so many numbers that few commands concern the jobs after them.
-        1 => prop_oneof![9 => 0..6u32, 1 => Just(6)].prop_map(Command::Level),
+        // From level 6 on, arrays have so many numbers that few commands concern the jobs after them.
+        1 => prop_oneof![9 => 0..6u32, 1 => 6..=level::LEVEL].prop_map(Command::Level),
         3 => (SEQS, step()).prop_map(|(task, step)| Command::Plan { task, step }),
         1 => again().prop_map(|again| Command::Again(Box::new(again))),
     ]
@@ -344,6 +352,7 @@ pub fn op() -> impl Strategy<Value = Op> {
         2 => (SEQS, prop_oneof![Just(Vec::new()), seqs()]).prop_map(|(task, jobs)| Op::Again { task, jobs }),
         1 => (prop_oneof![SEQS, Just(u64::MAX)], 0..4u32, 0..40u64)
             .prop_map(|(before, jobs, id)| Op::Extend { before, jobs, id }),
+        1 => (any::<Index>(), step()).prop_map(|(index, step)| Op::Plan(index, step)),
         1 => (SEQS, 0..4u8).prop_map(|(seq, phase)| Op::Phase(seq, phase)),
         1 => (seqs(), any::<bool>(), any::<u8>()).prop_map(|(jobs, fail, code)| Op::TimeOut { jobs, fail, code }),
     ]

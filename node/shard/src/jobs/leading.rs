@@ -296,12 +296,12 @@ impl Leading {
 
 /// Whether a job is ready as listed in the index. Reserves it if it has a record.
 fn reserve(machine: &mut Machine, popped: &Popped) -> bool {
-    if let Some(job) = machine.jobs_volatile().get_mut(popped.seq) {
+    if let Some(mut job) = machine.job_volatile(popped.seq) {
         let good = job.state == JobState::Activated
             && !job.reserved
             && job.class == popped.class
             && job.priority == popped.priority;
-        job.reserved |= good;
+        job.set_reserved(job.reserved || good);
         return good;
     }
     let Some(task) = machine.task_of(popped.seq).filter(|t| t.array) else {

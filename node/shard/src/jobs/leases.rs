@@ -56,12 +56,12 @@ impl LeaseTable {
             breaks: 0,
         };
         let mut leases = Vec::new();
-        machine.jobs_volatile().for_each_volatile(|job| {
-            job.reserved = false;
-            job.phase = 0;
+        machine.for_each_volatile(|mut job| {
+            job.set_reserved(false);
+            job.set_phase(0);
             if job.state.is_leased() {
                 let ttl = u64::from(job.ttl_ms);
-                job.beat_ms = now_ms + mix(job.seq) % (ttl / 4).max(1);
+                job.set_beat_ms(now_ms + mix(job.seq) % (ttl / 4).max(1));
                 leases.push((job.seq, job.attempt, job.beat_ms + ttl + policy.grace_ms));
             }
         });
@@ -78,8 +78,8 @@ impl LeaseTable {
     }
 
     pub fn leased(&mut self, machine: &mut Machine, seq: u64, now_ms: u64, policy: ExpiryPolicy) {
-        if let Some(job) = machine.jobs_volatile().get_mut(seq).filter(|j| j.state.is_leased()) {
-            job.beat_ms = now_ms;
+        if let Some(mut job) = machine.job_volatile(seq).filter(|j| j.state.is_leased()) {
+            job.set_beat_ms(now_ms);
             let due = now_ms + u64::from(job.ttl_ms) + policy.grace_ms;
             self.file((seq, job.attempt), due, now_ms);
         }
@@ -87,9 +87,9 @@ impl LeaseTable {
 
     /// Extends all leases after the process was stalled for `gap_ms`, because it could not receive heartbeats.
     pub fn stalled(&mut self, machine: &mut Machine, gap_ms: u64) {
-        machine.jobs_volatile().for_each_volatile(|job| {
+        machine.for_each_volatile(|mut job| {
             if job.state.is_leased() {
-                job.beat_ms += gap_ms;
+                job.set_beat_ms(job.beat_ms + gap_ms);
             }
         });
     }

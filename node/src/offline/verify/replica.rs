@@ -127,7 +127,7 @@ fn verify_bodies(store: &StateStore, machine: &Machine, report: &mut Report<'_>)
     let of_array = |task: u64| machine.task(task).is_some_and(|task| task.array);
     let mut missing: BTreeSet<u64> =
         machine.jobs().from(0).filter(|job| !of_array(job.task)).map(|job| job.seq).collect();
-    missing.extend(machine.tasks_from(0).filter(|task| task.array || task.deps.is_some()).map(|task| task.seq));
+    missing.extend(machine.tasks_from(0).filter(|task| task.array || task.deps().is_some()).map(|task| task.seq));
     let (mut orphans, kept) = (BTreeSet::new(), store.kept_bodies()?);
     store.for_each_body(|seq, _| {
         if !missing.remove(&seq) && !kept.contains(&seq) {

@@ -1,7 +1,7 @@
 //! Writes the audit log.
 
-use super::{Key, MetaMachine, Object, Refusal, check, encode_record, limits, tag};
-use crate::meta::{AuditEntry, AuditWord};
+use super::{Key, MetaMachine, Object, Refusal, check, limits};
+use crate::meta::AuditWord;
 use moso_proto::Code;
 use moso_proto::object::{Setting, kind};
 use moso_proto::setting::{self, Schema};
@@ -10,11 +10,6 @@ use moso_proto::setting::{self, Schema};
 const AUDIT_KIND: &str = "audit";
 
 impl MetaMachine {
-    /// The audit log, newest entries first.
-    pub fn audit(&self) -> impl Iterator<Item = &AuditEntry> {
-        self.audit.iter().rev()
-    }
-
     /// Makes a change, and records it with its result. The text of a refusal becomes part of the replicated state:
     /// never change one.
     pub(super) fn change(
@@ -35,7 +30,7 @@ impl MetaMachine {
             Err(refusal) => format!("{}: {}", refusal.code, refusal.message),
         };
         // Before the bootstrap there are no users to record.
-        if !self.counters.cluster.is_empty() {
+        if !self.cluster().is_empty() {
             self.add_audit(time_ms, AuditWord { outcome, ..word });
         }
         result
@@ -59,12 +54,7 @@ impl MetaMachine {
     fn add_audit(&mut self, time_ms: u64, word: AuditWord) -> u64 {
         let most = self.setting(&setting::AUDIT_ENTRIES_MAX);
         let days = self.setting(&setting::AUDIT_DAYS);
-        let (entry, dropped) = self.audit.add(time_ms, word, most as usize, days);
-        self.dirty.insert(audit_key(entry.seq), Some(encode_record(&entry)));
-        for seq in dropped {
-            self.dirty.insert(audit_key(seq), None);
-        }
-        entry.seq
+        self.push_audit(time_ms, word, most as usize, days)
     }
 
     pub(super) fn setting(&self, schema: &Schema) -> u64 {
@@ -72,11 +62,6 @@ impl MetaMachine {
         let value = object.and_then(|object| check::parse::<Setting>(kind::SETTING, &object.json).ok());
         value.map_or(schema.default, |setting| setting.value)
     }
-}
-
-/// `a`, then the entry's number, big endian.
-pub(super) fn audit_key(seq: u64) -> Vec<u8> {
-    [&[tag::AUDIT][..], &seq.to_be_bytes()].concat()
 }
 
 #[cfg(test)]
@@ -142,7 +127,7 @@ mod tests {
             apply(&mut machine, 10 + n, MetaCommand::Audit { words: vec![word("kill"); 99] });
         }
         assert_eq!((machine.audit().count(), machine.audit().next().unwrap().seq), (100, 297));
-        let records = machine.encode_records().into_iter().filter(|(key, _)| key[0] == tag::AUDIT).count();
+        let records = machine.encode_records().into_iter().filter(|(key, _)| key[0] == b'a').count();
         assert_eq!(records, 100);
         let too_many = MetaCommand::Audit { words: vec![word("kill"); limits::AUDIT_WORDS_MAX + 1] };
         assert!(matches!(apply(&mut machine, 20, too_many), MetaReply::Refused { .. }));

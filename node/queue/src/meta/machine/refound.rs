@@ -20,7 +20,7 @@ impl MetaMachine {
         nodes: &[(u32, Node)],
         shards: &ShardTable,
     ) -> Result<(), String> {
-        if self.counters.cluster.is_empty() {
+        if self.cluster().is_empty() {
             return Err("there are no objects: the cluster was never created".to_owned());
         }
         // The incarnations are left out, so that no id can be mistaken for an old replica's.
@@ -33,10 +33,8 @@ impl MetaMachine {
                 table.replicas.len()
             ));
         }
-        let last = self.history.values().next_back().map_or(0, |change| change.time_ms);
-        let time_ms = time_ms.max(last);
-        self.counters.cluster = cluster.to_owned();
-        self.counters.gone_nodes.clear();
+        let time_ms = time_ms.max(self.last_change_ms());
+        self.edit_counters(|counters| (counters.cluster, counters.gone_nodes) = (cluster.to_owned(), Vec::new()));
         let gone: Vec<(String, u32)> = self
             .list(kind::NODE)
             .filter(|old| !nodes.iter().any(|(node, _)| *node == old.id))
@@ -51,19 +49,6 @@ impl MetaMachine {
         }
         record((kind::SHARDS.to_owned(), SHARDS_NAME.to_owned()), check::to_json(&table), 0);
         Ok(())
-    }
-
-    /// A fingerprint of the state, equal on all replicas with the same applied index.
-    pub fn digest(&self) -> u64 {
-        let add = |sum: u64, (key, value): (Vec<u8>, Vec<u8>)| {
-            sum.wrapping_add(crate::machine::fingerprint(crate::machine::fingerprint(0, &key), &value))
-        };
-        self.encode_records().into_iter().fold(0, add)
-    }
-
-    /// Number of live objects.
-    pub fn objects(&self) -> u64 {
-        self.objects.len() as u64
     }
 }
 

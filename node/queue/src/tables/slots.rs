@@ -1,7 +1,10 @@
 //! The table of live jobs: a slab of records, and a paged directory from sequence numbers to slots. All replicas
 //! iterate in the order of sequence numbers.
 
+use super::Marks;
+use crate::effect::Effects;
 use crate::job::{Job, Used};
+use crate::machine::Loading;
 use std::collections::BTreeMap;
 
 const PAGE: usize = 128;
@@ -16,6 +19,36 @@ pub struct Slots {
     pages: BTreeMap<u64, Box<Page>>,
     /// Volatile: attempts, and what they have used.
     used: BTreeMap<u64, (u32, Used)>,
+    marks: Marks<u64>,
+}
+
+/// A live job of which only the volatile fields can be changed. These are not stored, so the job is not marked.
+pub struct Volatile<'a>(&'a mut Job);
+
+impl Volatile<'_> {
+    #[inline]
+    pub fn set_beat_ms(&mut self, beat_ms: u64) {
+        self.0.beat_ms = beat_ms;
+    }
+
+    #[inline]
+    pub fn set_phase(&mut self, phase: u8) {
+        self.0.phase = phase;
+    }
+
+    #[inline]
+    pub fn set_reserved(&mut self, reserved: bool) {
+        self.0.reserved = reserved;
+    }
+}
+
+impl std::ops::Deref for Volatile<'_> {
+    type Target = Job;
+
+    #[inline]
+    fn deref(&self) -> &Job {
+        self.0
+    }
 }
 
 /// Grows in chunks, because moving millions of records at once would stop the shard.
@@ -73,12 +106,37 @@ impl Slots {
         self.slot(seq).map(|slot| &self.jobs[slot])
     }
 
-    pub fn get_mut(&mut self, seq: u64) -> Option<&mut Job> {
-        self.slot(seq).map(|slot| &mut self.jobs[slot])
+    /// Marks the job for writing.
+    pub(crate) fn edit(&mut self, seq: u64) -> Option<&mut Job> {
+        self.edit_if(seq, |_| true)
+    }
+
+    /// Marks the job for writing if it meets the condition.
+    pub(crate) fn edit_if(&mut self, seq: u64, condition: impl FnOnce(&Job) -> bool) -> Option<&mut Job> {
+        let job = self.slot(seq).map(|slot| &mut self.jobs[slot]).filter(|job| condition(job))?;
+        self.marks.add(seq);
+        Some(job)
+    }
+
+    pub(crate) fn volatile(&mut self, seq: u64) -> Option<Volatile<'_>> {
+        self.slot(seq).map(|slot| Volatile(&mut self.jobs[slot]))
     }
 
     /// The job's number must not be in use.
-    pub fn insert(&mut self, job: Job) {
+    pub(crate) fn insert(&mut self, job: Job) {
+        self.marks.add(job.seq);
+        self.put(job);
+    }
+
+    pub(crate) fn load(&mut self, job: Job, _: Loading) {
+        self.put(job);
+    }
+
+    pub(crate) fn take_marks(&mut self, effects: &mut Effects) {
+        self.marks.move_to(&mut effects.jobs);
+    }
+
+    fn put(&mut self, job: Job) {
         let (page, at) = place(job.seq);
         let slot = match self.free.pop() {
             Some(slot) => {
@@ -96,7 +154,7 @@ impl Slots {
         page.used += 1;
     }
 
-    pub fn remove(&mut self, seq: u64) -> Option<Job> {
+    pub(crate) fn remove(&mut self, seq: u64) -> Option<Job> {
         let (number, at) = place(seq);
         let page = self.pages.get_mut(&number)?;
         let slot = std::mem::replace(&mut page.slots[at], NONE);
@@ -109,11 +167,12 @@ impl Slots {
         }
         self.free.push(slot);
         self.used.remove(&seq);
+        self.marks.add(seq);
         Some(self.jobs[slot as usize].clone())
     }
 
     /// Records what a job's current attempt has used so far.
-    pub fn set_used(&mut self, seq: u64, used: Used) {
+    pub(crate) fn set_used(&mut self, seq: u64, used: Used) {
         if let Some(attempt) = self.get(seq).filter(|job| job.state.is_leased()).map(|job| job.attempt) {
             self.used.insert(seq, (attempt, used));
         }
@@ -143,11 +202,11 @@ impl Slots {
             .filter(move |job| job.seq >= seq)
     }
 
-    /// Calls `f` for every job in no particular order. Only for changing volatile fields.
-    pub fn for_each_volatile(&mut self, mut f: impl FnMut(&mut Job)) {
+    /// Calls `f` for every job in no particular order.
+    pub(crate) fn for_each_volatile(&mut self, mut f: impl FnMut(Volatile<'_>)) {
         for page in self.pages.values() {
             for &slot in page.slots.iter().filter(|&&slot| slot != NONE) {
-                f(&mut self.jobs[slot as usize]);
+                f(Volatile(&mut self.jobs[slot as usize]));
             }
         }
     }
@@ -160,9 +219,9 @@ impl Slots {
     }
 
     /// Frees memory if most of it is unused.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         if self.is_empty() && self.jobs.capacity() > 1024 {
-            *self = Slots::default();
+            *self = Slots { marks: std::mem::take(&mut self.marks), ..Slots::default() };
         }
     }
 }

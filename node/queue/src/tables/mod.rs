@@ -1,0 +1,45 @@
+//! The machine's tables of stored records. Changing a record marks it for writing.
+//!
+//! A change that is not written makes a restarted replica differ from the others. So the fields of each table are
+//! private, and every method that can change a stored field records the mark itself. Only three kinds of method leave
+//! none: those for the leader's volatile fields, those for counts that loading recomputes, and those that load a record,
+//! which need a [`Loading`](crate::machine::Loading). The shard record needs no mark, because every write includes it.
+
+mod classes;
+mod holders;
+mod slots;
+mod submissions;
+mod tasks;
+
+pub use classes::{Class, ClassTable};
+pub(crate) use holders::Holders;
+pub use slots::{Slots, Volatile};
+pub(crate) use submissions::{Known, Submissions};
+pub(crate) use tasks::Tasks;
+
+/// Keys of the records that the current entry has changed or deleted.
+struct Marks<K>(Vec<K>);
+
+impl<K> Default for Marks<K> {
+    fn default() -> Self {
+        Marks(Vec::new())
+    }
+}
+
+impl<K: PartialEq> Marks<K> {
+    /// A command usually changes one record several times in a row, which needs only one mark.
+    #[inline]
+    fn add(&mut self, key: K) {
+        if self.0.last() != Some(&key) {
+            self.0.push(key);
+        }
+    }
+
+    fn move_to(&mut self, out: &mut Vec<K>) {
+        if out.is_empty() {
+            std::mem::swap(&mut self.0, out);
+        } else {
+            out.append(&mut self.0);
+        }
+    }
+}
