@@ -167,10 +167,10 @@ fn a_segment_of_a_newer_format_is_not_reported_as_damaged() {
     refused("log/segment", &segment, "format 2, this version reads up to 1");
 }
 
-/// The layout of a greeting never changes, so that any two versions can tell each other that they differ.
+/// The layout of a handshake never changes, so that any two versions can tell each other that they differ.
 #[test]
-fn a_greeting_of_a_newer_protocol_is_read() {
-    for (name, greeting) in [("peer/frame-hello", "Hello"), ("peer/frame-ack", "Ack")] {
+fn a_handshake_of_a_newer_protocol_is_read() {
+    for (name, handshake) in [("peer/frame-hello", "Hello"), ("peer/frame-ack", "Ack")] {
         let mut body = bytes_of(name)[8..].to_vec();
         body[1] += 1;
         body.extend_from_slice(b"what a newer version adds");
@@ -179,7 +179,7 @@ fn a_greeting_of_a_newer_protocol_is_read() {
         frame.put_u32(crc32c::crc32c(&body));
         frame.extend(&body);
         let text = samples::read(name, &frame).unwrap().text;
-        assert!(text.contains(greeting) && text.contains("protocol: 2"), "{text}");
+        assert!(text.contains(handshake) && text.contains("protocol: 2"), "{text}");
     }
 }
 

@@ -117,7 +117,7 @@ pub enum Target {
 
 /// Runs jobs of a task again that ended without success.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Again {
+pub struct Rerun {
     /// [`Machine::rounds`](crate::Machine::rounds) when the archive was read. If it has risen since, the jobs may have
     /// run again already, and the command changes nothing.
     pub round: u64,
@@ -143,7 +143,7 @@ pub struct Extend {
     pub jobs: u32,
     /// Replaces the body of its jobs; empty: they keep it.
     pub body: Bytes,
-    /// As in [`Again`], like the next one.
+    /// As in [`Rerun`], like the next one.
     pub round: u64,
     pub ended: Option<Box<(EndedTask, Bytes)>>,
 }
@@ -209,7 +209,7 @@ pub enum Command {
         /// Unix ms.
         below_ms: u64,
     },
-    Again(Box<Again>),
+    Rerun(Box<Rerun>),
     Extend(Box<Extend>),
     /// Carries out a decision on a task's plan.
     Plan {

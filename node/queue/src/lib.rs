@@ -7,7 +7,7 @@
 //! ```text
 //! command.rs   replicated commands; command/encoding.rs their format; entry.rs a batch of them
 //! machine/     applies commands, one short function for each; effect.rs what the node must do then
-//! again.rs     which ended jobs run again, and the command for them
+//! rerun.rs     which ended jobs run again, and the command for them
 //! unwritten.rs changes that are not in the store yet
 //! job.rs task.rs class.rs   the records; rest.rs array jobs without one; dependencies.rs between jobs
 //! tables/      the records in memory; changing one marks it for writing
@@ -21,7 +21,6 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod again;
 mod bodies;
 pub mod check;
 pub mod class;
@@ -39,6 +38,7 @@ pub mod machine;
 pub mod meta;
 pub mod plan;
 pub mod ready;
+mod rerun;
 mod rest;
 pub mod rights;
 pub mod share;
@@ -47,7 +47,6 @@ pub mod tables;
 pub mod task;
 pub mod unwritten;
 
-pub use again::{Chosen, Past};
 pub use class::{ClassId, ClassKey};
 pub use command::{Command, Reply};
 pub use effect::Effects;
@@ -56,6 +55,7 @@ pub use fault::Fault;
 pub use job::{Job, Reason};
 pub use machine::Machine;
 pub use ready::ReadyIndex;
+pub use rerun::{ArchivedTask, Chosen};
 pub use tables::Class;
 pub use task::Task;
 pub use unwritten::Unwritten;

@@ -194,7 +194,7 @@ impl Place<'_> {
             let mut machine = MetaMachine::load(store.records()?.into_iter())?;
             let new = founding::bootstrap(config);
             machine
-                .refound(backup.time_ms, &new.cluster, &new.nodes, &new.shards)
+                .bootstrap_from_backup(backup.time_ms, &new.cluster, &new.nodes, &new.shards)
                 .map_err(|reason| self.refuse(format!("its objects cannot be used in the new cluster: {reason}")))?;
             for (key, value) in machine.take_dirty() {
                 match value {

@@ -62,8 +62,8 @@ impl Gates {
                     self.0.retain(|task, gate| !(*task..=*task + u64::from(gate.jobs)).contains(seq));
                 }
             }
-            (Command::Again(again), Reply::Acted { .. }) => {
-                if let Some(gate) = self.0.get_mut(&again.task) {
+            (Command::Rerun(rerun), Reply::Acted { .. }) => {
+                if let Some(gate) = self.0.get_mut(&rerun.task) {
                     (gate.scouts, gate.goal, gate.pause, gate.closed) = (gate.jobs, 0, (0, 0), None);
                 }
             }

@@ -2,9 +2,9 @@
 //! them.
 
 mod checks;
-mod copies;
 mod open;
 mod reconcile;
+mod snapshots;
 
 use super::calls::{Answer, Owed, answer};
 use super::env::Env;
@@ -17,8 +17,6 @@ use crate::ensure_that;
 use bytes::Bytes;
 pub use checks::check_machine;
 use checks::{check_digest, check_order};
-use copies::Restoring;
-pub use copies::{Copy, Held};
 use moso_proto::TaskState;
 use moso_queue::command::Reply;
 use moso_queue::filter::WorkerOffer;
@@ -29,6 +27,8 @@ use moso_shard::jobs::{Jobs, LeaseTo};
 use moso_shard::limits::UNPERSISTED_MAX;
 use moso_shard::{Append, Error, Floors, Message, MessageType};
 use rand::Rng;
+use snapshots::Restoring;
+pub use snapshots::{Held, Snapshot};
 use std::collections::BTreeMap;
 
 /// A machine's invariants are all checked once in this many turns that applied entries.
@@ -37,7 +37,7 @@ const CHECK_EVERY: u32 = 48;
 const POPPED_MS: u64 = 4_000;
 /// A snapshot in progress may hold back truncation of the leader's log by this many times the limit of a lagging
 /// replica.
-const COPY_PINS: u64 = 4;
+const SNAPSHOT_PINS: u64 = 4;
 
 /// A client's request to a shard.
 #[derive(Clone, Debug)]
@@ -261,11 +261,11 @@ impl Group {
         };
         let term = self.core().replica_ref().term();
         watch.check_sure(env, self.shard, term)?;
-        let awake_ms = watch.reigns.awake_ms(*node, env.now_ms);
+        let awake_ms = watch.leaderships.awake_ms(*node, env.now_ms);
         let oracle = watch.oracles.get_mut(&self.shard).expect("shards are fixed");
         for &(seq, attempt, _) in beats {
             if beaten.lost.contains(&seq) {
-                oracle.check_lost(env, &watch.reigns, term, session, (seq, attempt))?;
+                oracle.check_lost(env, &watch.leaderships, term, session, (seq, attempt))?;
             } else {
                 env.cover.count("heartbeats acknowledged");
                 oracle.heard((seq, attempt), term, awake_ms);
@@ -300,7 +300,7 @@ impl Group {
         self.raft.core().tick(around.mono_ms, around.wall_ms);
         self.reconcile(around);
         self.raft.tidy_copies(folders, around.mono_ms);
-        self.send_copies(around, folders)?;
+        self.send_snapshots(around, folders)?;
         if around.mono_ms >= self.flush_ms && !self.flushing && self.applied() > 0 {
             self.flush_state(around, folders);
         }
@@ -326,7 +326,7 @@ impl Group {
     fn flushed(&mut self, around: &mut Around<'_>, durable: u64) {
         self.flushing = false;
         let pin = around.env.plan.pin_entries;
-        let copies = durable.saturating_sub(pin.saturating_mul(COPY_PINS));
+        let copies = durable.saturating_sub(pin.saturating_mul(SNAPSHOT_PINS));
         let floors = Floors { laggards: durable.saturating_sub(pin), copies };
         let matched = self.core().replica_ref().matched_by_all();
         if let Some(at) = self.raft.cut(durable, self.matched, floors) {

@@ -24,9 +24,9 @@ pub struct Local {
 }
 
 impl Local {
-    /// A founding member, or without `founders`, a replica that joins without state.
-    pub fn new(peer: u64, founders: Option<ConfState>) -> Local {
-        let records = founders.map(|members| Records { applied: FOUNDING, members, ..Records::default() });
+    /// A founding member, or without `initial_voters`, a replica that joins without state.
+    pub fn new(peer: u64, initial_voters: Option<ConfState>) -> Local {
+        let records = initial_voters.map(|members| Records { applied: FOUNDING, members, ..Records::default() });
         Local { peer, folders: Folders::new(records.unwrap_or_default()), damaged: false, dying_ms: None, group: None }
     }
 

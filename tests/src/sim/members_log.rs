@@ -42,9 +42,9 @@ pub struct MembersLog {
 }
 
 impl MembersLog {
-    pub fn new(founders: &BTreeSet<u64>) -> MembersLog {
-        let founding = Configuration { voters: founders.clone(), ..Configuration::default() };
-        MembersLog { changes: [(FOUNDING.index, Some(founding))].into() }
+    pub fn new(initial_voters: &BTreeSet<u64>) -> MembersLog {
+        let initial = Configuration { voters: initial_voters.clone(), ..Configuration::default() };
+        MembersLog { changes: [(FOUNDING.index, Some(initial))].into() }
     }
 
     /// Records that a change was committed.
@@ -80,7 +80,7 @@ impl MembersLog {
     }
 
     /// The entry is the newest change, and no replica has reported its members yet.
-    pub fn is_news(&self, change: u64) -> bool {
+    pub fn is_unreported(&self, change: u64) -> bool {
         self.changes.last_key_value().is_some_and(|(index, members)| *index == change && members.is_none())
     }
 

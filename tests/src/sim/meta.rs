@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The target members of a shard.
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct TargetMembers {
     /// Rises from 1.
     pub version: u64,
     /// Replica ids. A replica that was removed from the target never returns.
@@ -20,7 +20,7 @@ pub struct Wish {
     last_incarnation: u32,
 }
 
-impl Wish {
+impl TargetMembers {
     /// The replica that a node with this disk should have.
     pub fn of(&self, node: usize, disk: u32) -> Option<u64> {
         self.disks.iter().find(|(peer, on)| node_of(**peer) == node && **on == disk).map(|(peer, _)| *peer)
@@ -40,7 +40,7 @@ pub struct View {
 }
 
 struct Shard {
-    wishes: Vec<Wish>,
+    targets: Vec<TargetMembers>,
     settled: u64,
     views: Vec<View>,
     /// A member whose data is lost or corrupted. The shard is spared further damage until that member is replaced.
@@ -61,10 +61,14 @@ impl Meta {
             let first = usize::from(shard);
             let voters: BTreeSet<u64> = (0..replicas).map(|nth| peer_at((first + nth) % nodes, 1)).collect();
             let disks = voters.iter().map(|peer| (*peer, 1)).collect();
-            let wish =
-                Wish { version: 1, members: Members { voters, learners: BTreeSet::new() }, disks, last_incarnation: 1 };
+            let target = TargetMembers {
+                version: 1,
+                members: Members { voters, learners: BTreeSet::new() },
+                disks,
+                last_incarnation: 1,
+            };
             let view = View { version: 1, settled: 1 };
-            Shard { wishes: vec![wish], settled: 1, views: vec![view; nodes], hurt: None }
+            Shard { targets: vec![target], settled: 1, views: vec![view; nodes], hurt: None }
         };
         Meta { shards: (1..=shards).map(|shard| (shard, found(shard))).collect(), last_incarnation: 1 }
     }
@@ -78,18 +82,18 @@ impl Meta {
     }
 
     /// The founding members of a shard.
-    pub fn founders(&self, shard: u16) -> &BTreeSet<u64> {
-        &self.shard(shard).wishes[0].members.voters
+    pub fn initial_voters(&self, shard: u16) -> &BTreeSet<u64> {
+        &self.shard(shard).targets[0].members.voters
     }
 
     /// The newest target.
-    pub fn newest(&self, shard: u16) -> &Wish {
-        self.shard(shard).wishes.last().expect("the founding")
+    pub fn newest(&self, shard: u16) -> &TargetMembers {
+        self.shard(shard).targets.last().expect("the founding")
     }
 
     /// The members of a target.
     pub fn members(&self, shard: u16, version: u64) -> &BTreeSet<u64> {
-        &self.shard(shard).wishes[version as usize - 1].members.voters
+        &self.shard(shard).targets[version as usize - 1].members.voters
     }
 
     /// Whether the newest target is reached and no member has lost data.
@@ -105,22 +109,22 @@ impl Meta {
     /// All replicas wanted since the last target that was reached.
     pub fn lately_wanted(&self, shard: u16) -> impl Iterator<Item = u64> {
         let since = self.shard(shard).settled.saturating_sub(1) as usize;
-        self.shard(shard).wishes[since..].iter().flat_map(|wish| wish.members.voters.iter().copied())
+        self.shard(shard).targets[since..].iter().flat_map(|target| target.members.voters.iter().copied())
     }
 
     /// The target as a node knows it.
-    pub fn view(&self, node: usize, shard: u16) -> (&Wish, View) {
+    pub fn view(&self, node: usize, shard: u16) -> (&TargetMembers, View) {
         let view = self.shard(shard).views[node];
-        (&self.shard(shard).wishes[view.version as usize - 1], view)
+        (&self.shard(shard).targets[view.version as usize - 1], view)
     }
 
     /// What a node with this disk does with its replica `local` of a shard.
     pub fn decide(&self, node: usize, disk: u32, shard: u16, local: Option<u64>) -> Decision {
-        let (wish, view) = self.view(node, shard);
-        let earlier = &self.shard(shard).wishes[view.settled as usize - 1..view.version as usize - 1];
-        let earlier = earlier.iter().flat_map(|wish| wish.members.voters.iter().copied());
-        let leaving: Vec<u64> = earlier.filter(|peer| !wish.names(*peer)).collect();
-        let (wanted, last_incarnation) = (wish.of(node, disk), wish.last_incarnation);
+        let (target, view) = self.view(node, shard);
+        let earlier = &self.shard(shard).targets[view.settled as usize - 1..view.version as usize - 1];
+        let earlier = earlier.iter().flat_map(|target| target.members.voters.iter().copied());
+        let leaving: Vec<u64> = earlier.filter(|peer| !target.names(*peer)).collect();
+        let (wanted, last_incarnation) = (target.of(node, disk), target.last_incarnation);
         decide(local, Placement { wanted, leaving: &leaving, last_incarnation })
     }
 
@@ -146,7 +150,7 @@ impl Meta {
     pub fn settle(&mut self, shard: u16, version: u64) {
         let shard = self.shard_mut(shard);
         shard.settled = shard.settled.max(version);
-        if shard.hurt.is_some_and(|hurt| !shard.wishes[shard.settled as usize - 1].names(hurt)) {
+        if shard.hurt.is_some_and(|hurt| !shard.targets[shard.settled as usize - 1].names(hurt)) {
             shard.hurt = None;
         }
     }
@@ -161,16 +165,16 @@ impl Meta {
         peer_at(node, self.last_incarnation.into())
     }
 
-    pub fn wish(&mut self, shard: u16, disks: BTreeMap<u64, u32>) {
+    pub fn set_target(&mut self, shard: u16, disks: BTreeMap<u64, u32>) {
         let version = self.newest(shard).version + 1;
         let voters = disks.keys().copied().collect();
-        let wish = Wish {
+        let target = TargetMembers {
             version,
             members: Members { voters, learners: BTreeSet::new() },
             disks,
             last_incarnation: self.last_incarnation,
         };
-        self.shard_mut(shard).wishes.push(wish);
+        self.shard_mut(shard).targets.push(target);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Links between nodes, and between clients and nodes: cuts and delays.
 
 use super::env::Env;
-use super::group::{Copy, Held};
+use super::group::{Held, Snapshot};
 use super::node_of;
 use super::watch::{Check, Violation};
 use moso_shard::{Message, wire};
@@ -77,20 +77,20 @@ pub fn send(env: &mut Env, from: usize, shard: u16, message: &Message) -> Check 
 }
 
 /// Sends a snapshot, separately from the messages. It is slow, and may be lost, truncated or duplicated.
-pub fn copy(env: &mut Env, to: usize, shard: u16, mut copy: Copy) {
-    if !env.net.passes(copy.from, to)
-        || !env.net.passes(to, copy.from)
-        || (!env.calm && env.chance(env.plan.copies_lost))
+pub fn snapshot(env: &mut Env, to: usize, shard: u16, mut snapshot: Snapshot) {
+    if !env.net.passes(snapshot.from, to)
+        || !env.net.passes(to, snapshot.from)
+        || (!env.calm && env.chance(env.plan.snapshots_lost))
     {
-        env.cover.count("snapshots: copies lost");
+        env.cover.count("snapshots: lost");
         return;
     }
-    let span = if env.calm { (5, 50) } else { env.plan.copy_ms };
-    copy.whole = env.calm || !env.chance(env.plan.copies_cut);
-    let times = if !env.calm && env.chance(env.plan.copies_twice) { 2 } else { 1 };
+    let span = if env.calm { (5, 50) } else { env.plan.snapshot_ms };
+    snapshot.whole = env.calm || !env.chance(env.plan.snapshots_cut);
+    let times = if !env.calm && env.chance(env.plan.snapshots_twice) { 2 } else { 1 };
     for time in 1..=times {
-        let (delay_ms, copy) = (env.within(span) * time, copy.clone());
-        env.tell(delay_ms, to, shard, |group, around, folders| group.receive(around, folders, copy));
+        let (delay_ms, snapshot) = (env.within(span) * time, snapshot.clone());
+        env.tell(delay_ms, to, shard, |group, around, folders| group.receive(around, folders, snapshot));
     }
 }
 

@@ -57,9 +57,9 @@ impl Node {
     pub fn new(env: &mut Env, node: usize) -> Node {
         let (mut replicas, mut disk) = (BTreeMap::new(), Disk::new(1));
         for shard in 1..=env.plan.shards {
-            let founders = env.meta.founders(shard);
-            let members = ConfState { voters: founders.iter().copied().collect(), ..ConfState::default() };
-            if let Some(peer) = founders.iter().find(|peer| node_of(**peer) == node) {
+            let initial_voters = env.meta.initial_voters(shard);
+            let members = ConfState { voters: initial_voters.iter().copied().collect(), ..ConfState::default() };
+            if let Some(peer) = initial_voters.iter().find(|peer| node_of(**peer) == node) {
                 replicas.insert(shard, Local::new(*peer, Some(members)));
                 disk.newest.insert(shard, *peer);
             }
@@ -188,7 +188,7 @@ impl Node {
         let Some((since_ms, _)) = self.paused_ms.take() else { return };
         let paused_ms = env.now_ms - since_ms;
         if paused_ms > PAUSE_COUNTED_MS {
-            watch.reigns.paused_ms[self.node] += paused_ms;
+            watch.leaderships.paused_ms[self.node] += paused_ms;
         }
         if let Some(process) = &mut self.process {
             process.planned_ms = u64::MAX;
@@ -263,8 +263,8 @@ impl Node {
         }
         let (node, here, is_up) = (self.node, self.here(), self.is_up());
         let Some(group) = self.replicas.get_mut(&shard).and_then(|local| local.group.as_mut()) else {
-            let (wish, _) = env.meta.view(node, shard);
-            let member = wish.members.voters.iter().copied().choose(&mut env.rng).map(node_of);
+            let (target, _) = env.meta.view(node, shard);
+            let member = target.members.voters.iter().copied().choose(&mut env.rng).map(node_of);
             answer(env, node, owed, if is_up { Answer::NotLeader(member) } else { Answer::Down });
             return Ok(());
         };

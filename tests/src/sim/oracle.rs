@@ -6,14 +6,14 @@ use super::gates::Gates;
 use super::members_log::MembersLog;
 use super::rules;
 use super::stored::Stored;
-use super::watch::{Check, Reigns, Violation};
+use super::watch::{Check, Leaderships, Violation};
 use crate::ensure_that;
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId, TaskState};
 use moso_queue::command::{Command, EntryBuilder, Extend, JobResult, Outcome, Reply, ResultStatus, read_entry};
 use moso_queue::job::EndedJob;
 use moso_queue::task::EndedTask;
-use moso_queue::{Effects, Machine, Past};
+use moso_queue::{ArchivedTask, Effects, Machine};
 use moso_shard::{Entry, EntryType, FOUNDING, Position};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +66,7 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    pub fn new(shard: u16, founders: &BTreeSet<u64>) -> Oracle {
+    pub fn new(shard: u16, initial_voters: &BTreeSet<u64>) -> Oracle {
         let machine = Machine::new(ShardId(shard));
         Oracle {
             shard,
@@ -74,7 +74,7 @@ impl Oracle {
             machine,
             log: vec![(FOUNDING.term, Bytes::new())],
             digests: BTreeMap::new(),
-            members: MembersLog::new(founders),
+            members: MembersLog::new(initial_voters),
             jobs: BTreeMap::new(),
             alive: BTreeMap::new(),
             unheld: BTreeSet::new(),
@@ -139,7 +139,7 @@ impl Oracle {
     }
 
     /// The command that runs all jobs of a task again that have ended without success.
-    pub fn again(&self, task: u64) -> Option<Command> {
+    pub fn rerun(&self, task: u64) -> Option<Command> {
         let live = self.machine.task(task);
         let ended = match live {
             Some(task) => EndedTask { task: task.clone(), key: self.machine.classes().get(task.class).key.clone() },
@@ -152,11 +152,11 @@ impl Oracle {
         });
         let known = |seq| self.ended.contains_key(&seq) || self.machine.job(seq).is_some();
         let unmade = (0..ended.task.jobs).filter(|at| !known(first + u64::from(*at)));
-        let past = Past::new(self.machine.rounds(), ended, live.is_some(), jobs.collect(), unmade);
-        let chosen = past.choose(&BTreeSet::new(), |_| true);
+        let archived = ArchivedTask::new(self.machine.rounds(), ended, live.is_some(), jobs.collect(), unmade);
+        let chosen = archived.choose(&BTreeSet::new(), |_| true);
         let body = |seq| Ok::<_, ()>(self.bodies.get(&seq).cloned());
-        let (again, count, _) = past.command(&chosen.jobs, 2, "operator", body).ok()?;
-        (count > 0).then(|| Command::Again(Box::new(again)))
+        let (rerun, count, _) = archived.command(&chosen.jobs, 2, "operator", body).ok()?;
+        (count > 0).then(|| Command::Rerun(Box::new(rerun)))
     }
 
     /// Task and number of jobs of a committed submission.
@@ -178,7 +178,7 @@ impl Oracle {
     }
 
     /// Called when a replica applies `entry`. The first one extends the oracle's log; all others must match it.
-    pub fn observe(&mut self, env: &mut Env, reigns: &Reigns, entry: Entry) -> Check {
+    pub fn observe(&mut self, env: &mut Env, leaderships: &Leaderships, entry: Entry) -> Check {
         let at = Position { term: entry.term, index: entry.index };
         if let Some((term, data)) = self.log.get(at.index as usize - 1) {
             let same = (*term, data) == (at.term, &entry.data);
@@ -192,7 +192,7 @@ impl Oracle {
             env.cover.count("members: changes committed");
             self.members.changed(at.index);
         } else if !entry.data.is_empty() {
-            self.apply(env, reigns, at, entry.data)?;
+            self.apply(env, leaderships, at, entry.data)?;
         }
         if at.index.is_multiple_of(DIGEST_EVERY) {
             self.digests.insert(at.index, self.machine.digest());
@@ -200,7 +200,7 @@ impl Oracle {
         Ok(())
     }
 
-    fn apply(&mut self, env: &mut Env, reigns: &Reigns, at: Position, entry: Bytes) -> Check {
+    fn apply(&mut self, env: &mut Env, leaderships: &Leaderships, at: Position, entry: Bytes) -> Check {
         let damaged = |error| Violation { invariant: "entry readable", detail: format!("{at:?}: {error}") };
         let (time_ms, commands) = read_entry(entry).map_err(damaged)?;
         let before_ms = self.machine.now_ms();
@@ -215,7 +215,7 @@ impl Oracle {
             let (text, reply) = (describe(&command), replies.remove(0));
             env.cover.count(text.split([' ', '(']).next().unwrap_or_default());
             env.note(format!("shard {} entry {} of term {}: {text}; {reply:?}", self.shard, at.index, at.term));
-            self.check(env, reigns, at.term, &command, &reply, &effects)
+            self.check(env, leaderships, at.term, &command, &reply, &effects)
                 .and_then(|()| self.stored.check(&self.machine, &mut effects))
                 .map_err(|violation| violation.at(format_args!("{at:?}, {text}")))?;
         }
@@ -225,7 +225,7 @@ impl Oracle {
     fn check(
         &mut self,
         env: &mut Env,
-        reigns: &Reigns,
+        leaderships: &Leaderships,
         term: u64,
         command: &Command,
         reply: &Reply,
@@ -240,8 +240,8 @@ impl Oracle {
             }
             (Command::Lease { session, ttl_ms, .. }, Reply::Leased(leased)) => {
                 self.check_leased(*session, *ttl_ms, leased)?;
-                if let Some(serving) = reigns.serving.get(&(self.shard, term)) {
-                    let awake_ms = reigns.awake_ms(serving.node, env.now_ms);
+                if let Some(serving) = leaderships.serving.get(&(self.shard, term)) {
+                    let awake_ms = leaderships.awake_ms(serving.node, env.now_ms);
                     leased.iter().for_each(|lease| self.heard(*lease, term, awake_ms));
                 }
             }
@@ -254,7 +254,7 @@ impl Oracle {
             (Command::Expire { jobs }, _) => {
                 for &lease in jobs.iter().filter(|lease| self.is_leased(**lease, None)) {
                     env.cover.count("leases expired");
-                    self.check_silent(env, reigns, term, lease, "I9 no early expiry")?;
+                    self.check_silent(env, leaderships, term, lease, "I9 no early expiry")?;
                 }
             }
             (Command::Unheld { session, jobs }, _) => {
@@ -262,7 +262,7 @@ impl Oracle {
                 env.cover.count_n("leases taken back, never given", held.len() as u64);
                 self.unheld.extend(held);
             }
-            (Command::Act { .. } | Command::Again(_), Reply::Acted { .. }) | (_, Reply::Refused(_) | Reply::Done) => {}
+            (Command::Act { .. } | Command::Rerun(_), Reply::Acted { .. }) | (_, Reply::Refused(_) | Reply::Done) => {}
             _ => ensure_that!("reply fits command", false, "{reply:?}"),
         }
         self.gates.applied(command, reply)?;
@@ -326,12 +326,19 @@ impl Oracle {
     }
 
     /// A heartbeat's answer reports a lease as lost only if it is lost or has expired.
-    pub fn check_lost(&self, env: &Env, reigns: &Reigns, term: u64, session: u64, lease: (u64, u32)) -> Check {
+    pub fn check_lost(
+        &self,
+        env: &Env,
+        leaderships: &Leaderships,
+        term: u64,
+        session: u64,
+        lease: (u64, u32),
+    ) -> Check {
         let holds = self
             .machine
             .job(lease.0)
             .is_some_and(|job| job.state.is_leased() && (job.session, job.attempt) == (session, lease.1));
-        if holds { self.check_silent(env, reigns, term, lease, "a lease called lost is lost") } else { Ok(()) }
+        if holds { self.check_silent(env, leaderships, term, lease, "a lease called lost is lost") } else { Ok(()) }
     }
 
     /// I9: a lease ends only if the leader of this term was awake for nine tenths of the lease time since it started to
@@ -339,17 +346,17 @@ impl Oracle {
     fn check_silent(
         &self,
         env: &Env,
-        reigns: &Reigns,
+        leaderships: &Leaderships,
         term: u64,
         (seq, attempt): (u64, u32),
         invariant: &'static str,
     ) -> Check {
-        let serving = reigns.serving.get(&(self.shard, term));
+        let serving = leaderships.serving.get(&(self.shard, term));
         let ttl_ms = self.jobs.get(&seq).map_or(0, |known| known.ttl_ms);
         let alive = self.alive.get(&seq).filter(|alive| (alive.attempt, alive.term) == (attempt, term));
         let silent_ms = serving.map_or(0, |serving| {
             let since_ms = alive.map_or(0, |alive| alive.awake_ms).max(serving.awake_ms);
-            reigns.awake_ms(serving.node, env.now_ms).saturating_sub(since_ms)
+            leaderships.awake_ms(serving.node, env.now_ms).saturating_sub(since_ms)
         });
         ensure_that!(
             invariant,
@@ -399,7 +406,7 @@ impl Oracle {
             let same = before.is_none_or(|known| (known.attempt, known.session) == (job.attempt, job.session));
             ensure_that!("I5 attempts rise by one", same, "job {seq} was {before:?} and is {job:?}");
             let from = before.map(|known| known.state);
-            let once = matches!(command, Command::Again(_)) || !from.is_some_and(JobState::is_final);
+            let once = matches!(command, Command::Rerun(_)) || !from.is_some_and(JobState::is_final);
             ensure_that!("I3 ended once", once, "job {seq} lives again");
             if from != Some(job.state) {
                 step(env, command, seq, from, job.state)?;
@@ -428,9 +435,9 @@ fn describe(command: &Command) -> String {
             let results: Vec<_> = results.iter().map(|r| (r.seq, r.attempt, r.outcome)).collect();
             format!("Results of session {session:x} {results:?}")
         }
-        Command::Again(again) => {
-            let jobs: Vec<_> = again.jobs.iter().map(|(job, _)| job.job.seq).collect();
-            format!("Again round {} task {} {jobs:?}, ended: {}", again.round, again.task, again.ended.is_some())
+        Command::Rerun(rerun) => {
+            let jobs: Vec<_> = rerun.jobs.iter().map(|(job, _)| job.job.seq).collect();
+            format!("Rerun round {} task {} {jobs:?}, ended: {}", rerun.round, rerun.task, rerun.ended.is_some())
         }
         other => format!("{other:?}"),
     }

@@ -46,7 +46,7 @@ plan! { |rng|
     },
     shards: u16 = one_of(rng, [1, 1, 2, 2, 3]),
     /// Time between changes of the shards' target members; `None`: they never change.
-    wish_ms: Option<Span> = one_of(rng, [None, None, Some((500, 6_000)), Some((2_000, 20_000))]),
+    target_change_ms: Option<Span> = one_of(rng, [None, None, Some((500, 6_000)), Some((2_000, 20_000))]),
     /// Time until a node learns of such a change.
     meta_ms: Span = one_of(rng, [(0, 100), (0, 1_500), (100, 8_000)]),
     /// Length of the phase with faults.
@@ -94,14 +94,14 @@ plan! { |rng|
     /// Whether messages on a link stay in order.
     ordered: bool = rng.random_bool(0.4),
     /// Time from a snapshot's checkpoint to the complete copy.
-    copy_ms: Span = one_of(rng, [(1, 50), (50, 1_000), (500, 10_000)]),
+    snapshot_ms: Span = one_of(rng, [(1, 50), (50, 1_000), (500, 10_000)]),
     /// Fractions of snapshots lost, truncated and delivered twice.
-    copies_lost: f64 = one_of(rng, [0.0, 0.1, 0.4]),
-    copies_cut: f64 = one_of(rng, [0.0, 0.1, 0.4]),
-    copies_twice: f64 = one_of(rng, [0.0, 0.3]),
+    snapshots_lost: f64 = one_of(rng, [0.0, 0.1, 0.4]),
+    snapshots_cut: f64 = one_of(rng, [0.0, 0.1, 0.4]),
+    snapshots_twice: f64 = one_of(rng, [0.0, 0.3]),
     /// Fraction of snapshots during which a node crashes: the follower while restoring, or the leader when it hears of
     /// the copy.
-    copy_crashes: f64 = one_of(rng, [0.0, 0.1, 0.4]),
+    snapshot_crashes: f64 = one_of(rng, [0.0, 0.1, 0.4]),
 
     /// Bursts of large submissions, more than a shard will queue.
     floods: bool = rng.random_bool(0.05),

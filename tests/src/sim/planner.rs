@@ -19,9 +19,9 @@ pub fn change(world: &mut World) {
     }
     let mut disks = env.meta.newest(shard).disks.clone();
     let (what, size) = match env.within((0, 3)) {
-        0 => ("members: wish to shrink", [1, 3].choose(&mut env.rng).copied().unwrap_or(1).min(disks.len())),
-        1 => ("members: wish to grow", [3, 5].choose(&mut env.rng).copied().unwrap_or(3).min(env.plan.nodes | 1)),
-        _ => ("members: wish to move", disks.len()),
+        0 => ("members: asked to shrink", [1, 3].choose(&mut env.rng).copied().unwrap_or(1).min(disks.len())),
+        1 => ("members: asked to grow", [3, 5].choose(&mut env.rng).copied().unwrap_or(3).min(env.plan.nodes | 1)),
+        _ => ("members: asked to move", disks.len()),
     };
     let goes = if size < disks.len() { disks.len() - size } else { usize::from(size == disks.len()) };
     // The leader's own replica is removed half of the time.
@@ -40,7 +40,7 @@ pub fn change(world: &mut World) {
     }
     if disks != world.env.meta.newest(shard).disks {
         world.env.cover.count(what);
-        wish(&mut world.env, shard, disks);
+        set_target(&mut world.env, shard, disks);
     }
 }
 
@@ -50,8 +50,8 @@ pub fn replace_later(env: &mut Env, (shard, peer): Key) {
     env.after(delay_ms, move |world| {
         let mut disks = world.env.meta.newest(shard).disks.clone();
         if disks.remove(&peer).is_some() && add(world, shard, &mut disks, Some(node_of(peer))) {
-            world.env.cover.count("members: wish to replace what is lost");
-            wish(&mut world.env, shard, disks);
+            world.env.cover.count("members: asked to replace what is lost");
+            set_target(&mut world.env, shard, disks);
         }
         Ok(())
     });
@@ -63,17 +63,17 @@ pub fn settled(world: &mut World, shard: u16, version: u64) -> Check {
     if env.meta.truth(shard).settled < version {
         let known = |key: Key| nodes[node_of(key.1)].known_committed(key);
         watch.settled(shard, env.meta.members(shard, version), known)?;
-        env.cover.count("members: wishes fulfilled");
-        env.note(format!("shard {shard}: wish {version} is fulfilled"));
+        env.cover.count("members: targets reached");
+        env.note(format!("shard {shard}: target {version} is reached"));
         env.meta.settle(shard, version);
         meta::publish(env, shard);
     }
     Ok(())
 }
 
-fn wish(env: &mut Env, shard: u16, disks: BTreeMap<u64, u32>) {
+fn set_target(env: &mut Env, shard: u16, disks: BTreeMap<u64, u32>) {
     env.note(format!("shard {shard} should have {:x?}", disks.keys()));
-    env.meta.wish(shard, disks);
+    env.meta.set_target(shard, disks);
     meta::publish(env, shard);
 }
 

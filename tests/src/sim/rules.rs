@@ -6,8 +6,8 @@ use moso_queue::command::{Action, Command};
 /// Whether the command may change a job's state like this. `from` is `None` for a new job.
 pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool {
     if from.is_some_and(JobState::is_final) {
-        let again = matches!(command, Command::Again(_)) && from != Some(Finished);
-        return again && matches!(to, Waiting | Defined | Activated);
+        let rerun = matches!(command, Command::Rerun(_)) && from != Some(Finished);
+        return rerun && matches!(to, Waiting | Defined | Activated);
     }
     let leased = from.is_some_and(JobState::is_leased);
     let parked = matches!(from, Some(Waiting | Defined | Throttled | Activated));
@@ -36,7 +36,7 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
         }
         Command::Act { action, .. } => consequence || acted(action, from, to) || (from.is_none() && !to.is_final()),
         // Array jobs that ended without a record get one.
-        Command::Again(_) => from.is_none() && matches!(to, Waiting | Defined | Activated),
+        Command::Rerun(_) => from.is_none() && matches!(to, Waiting | Defined | Activated),
         Command::Plan { .. } => {
             consequence || (from.is_none() && matches!(to, Waiting | Defined | Throttled | Activated))
         }

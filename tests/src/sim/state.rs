@@ -197,14 +197,14 @@ impl Store<Jobs> for Folders {
         })
     }
 
-    fn switch(&mut self, copy: u64) -> u64 {
+    fn switch(&mut self, snapshot: u64) -> u64 {
         self.write = None;
-        std::mem::replace(&mut self.used, copy)
+        std::mem::replace(&mut self.used, snapshot)
     }
 
-    fn remove(&mut self, copy: u64) {
+    fn remove(&mut self, snapshot: u64) {
         let used = self.used;
-        self.folders.retain(|folder| folder.number != copy || folder.number == used);
+        self.folders.retain(|folder| folder.number != snapshot || folder.number == used);
     }
 }
 

@@ -15,12 +15,12 @@ type Trim = (&'static str, fn(&mut Plan));
 const TRIMS: [Trim; 17] = [
     ("half", |plan| plan.faulty_ms /= 2),
     ("one-shard", |plan| plan.shards = 1),
-    ("no-wishes", |plan| plan.wish_ms = None),
+    ("no-wishes", |plan| plan.target_change_ms = None),
     ("no-operators", |plan| plan.operators = 0),
     ("one-submitter", |plan| plan.submitters = 1),
     ("one-worker", |plan| plan.workers = 1),
     ("plain-copies", |plan| {
-        (plan.copies_lost, plan.copies_cut, plan.copies_twice, plan.copy_crashes) = (0.0, 0.0, 0.0, 0.0);
+        (plan.snapshots_lost, plan.snapshots_cut, plan.snapshots_twice, plan.snapshot_crashes) = (0.0, 0.0, 0.0, 0.0);
     }),
     ("plain-network", |plan| (plan.slow, plan.loss, plan.duplicates, plan.ordered) = (0.0, 0.0, 0.0, true)),
     ("prompt-meta", |plan| plan.meta_ms = (0, 50)),

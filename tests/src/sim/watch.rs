@@ -42,14 +42,14 @@ pub struct Serving {
 }
 
 /// Current and former leaders.
-pub struct Reigns {
+pub struct Leaderships {
     /// Those that served requests, by shard and term.
     pub serving: BTreeMap<(u16, u64), Serving>,
     /// Total time that each node was paused, short pauses aside.
     pub paused_ms: Vec<u64>,
 }
 
-impl Reigns {
+impl Leaderships {
     /// True time minus the node's pauses.
     pub fn awake_ms(&self, node: usize, now_ms: u64) -> u64 {
         now_ms - self.paused_ms[node]
@@ -58,7 +58,7 @@ impl Reigns {
 
 pub struct Watch {
     pub oracles: BTreeMap<u16, Oracle>,
-    pub reigns: Reigns,
+    pub leaderships: Leaderships,
     /// Leading replica by shard and term.
     leaders: BTreeMap<(u16, u64), u64>,
     /// Replicas that were destroyed or lost.
@@ -71,10 +71,10 @@ pub struct Watch {
 
 impl Watch {
     pub fn new(env: &Env) -> Watch {
-        let oracle = |shard| (shard, Oracle::new(shard, env.meta.founders(shard)));
+        let oracle = |shard| (shard, Oracle::new(shard, env.meta.initial_voters(shard)));
         Watch {
             oracles: (1..=env.plan.shards).map(oracle).collect(),
-            reigns: Reigns { serving: BTreeMap::new(), paused_ms: vec![0; env.plan.nodes] },
+            leaderships: Leaderships { serving: BTreeMap::new(), paused_ms: vec![0; env.plan.nodes] },
             leaders: BTreeMap::new(),
             buried: BTreeSet::new(),
             destroyed: BTreeSet::new(),
@@ -129,7 +129,7 @@ impl Watch {
     /// change, and no member may lack state. `known` returns the commit index on a replica's disk.
     pub fn settled(&self, shard: u16, wanted: &BTreeSet<u64>, mut known: impl FnMut(Key) -> u64) -> Check {
         let members = &self.oracles[&shard].members;
-        if *wanted != members.newest().voters || members.is_news(members.change_before(u64::MAX)) {
+        if *wanted != members.newest().voters || members.is_unreported(members.change_before(u64::MAX)) {
             // The next change is in progress.
             return Ok(());
         }

@@ -74,7 +74,7 @@ impl World {
         }
         self.env.after(self.env.plan.faulty_ms, World::calm);
         self.plan_fault();
-        self.plan_wish();
+        self.plan_target_change();
         while !self.over {
             let event = self.env.next().expect("clients never stop");
             event(self)?;
@@ -105,13 +105,13 @@ impl World {
         });
     }
 
-    fn plan_wish(&mut self) {
-        let Some(span) = self.env.plan.wish_ms else { return };
+    fn plan_target_change(&mut self) {
+        let Some(span) = self.env.plan.target_change_ms else { return };
         let delay_ms = self.env.within(span);
         self.env.after(delay_ms, |world| {
             if !world.env.calm {
                 planner::change(world);
-                world.plan_wish();
+                world.plan_target_change();
             }
             Ok(())
         });
@@ -165,16 +165,16 @@ impl World {
     /// # Errors
     /// A difference between the members and the newest target.
     fn settled_members(&self, shard: u16) -> Result<(), String> {
-        let (oracle, wish) = (self.watch.oracle(shard), self.env.meta.newest(shard));
+        let (oracle, target) = (self.watch.oracle(shard), self.env.meta.newest(shard));
         let (committed, members) = (oracle.committed(), oracle.members.newest());
         let others = [&members.outgoing, &members.learners, &members.learners_next];
         let whole = self.env.meta.is_whole(shard) && others.iter().all(|others| others.is_empty());
-        if !whole || members.voters != wish.members.voters {
-            return Err(format!("it has {members:x?}, and should have {wish:x?}"));
+        if !whole || members.voters != target.members.voters {
+            return Err(format!("it has {members:x?}, and should have {target:x?}"));
         }
         let mut leaders = 0;
         for (at, node) in self.nodes.iter().enumerate() {
-            let wanted = wish.members.voters.iter().find(|peer| node_of(**peer) == at);
+            let wanted = target.members.voters.iter().find(|peer| node_of(**peer) == at);
             let (local, group) = (node.replicas.get(&shard), node.group(shard));
             let there = local.map(|local| &local.peer) == wanted && group.is_some() == wanted.is_some();
             if !node.is_up() || !there {
@@ -213,7 +213,7 @@ impl World {
         ensure_that!("I8 equal digests", group.core().state().digest() == digest, "in memory");
         group.write_out(folders);
         folders.store().flush(u64::MAX);
-        ensure_that!("copies go", folders.len() <= 3, "there are {} state folders", folders.len());
+        ensure_that!("old snapshots are removed", folders.len() <= 3, "there are {} state folders", folders.len());
         let records = &folders.store().durable;
         let loaded = records.load(shard);
         let loaded = loaded.map_err(|error| Violation { invariant: "state loads", detail: error.to_string() })?;

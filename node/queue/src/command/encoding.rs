@@ -3,7 +3,7 @@
 //! Decoding only checks the format. Limits must be checked before a command is proposed: if replicas refused to decode
 //! a committed command, the shard would stop.
 
-use super::{Action, Again, Command, Extend, JobResult, Outcome, Submit, SubmitJob, Target};
+use super::{Action, Command, Extend, JobResult, Outcome, Rerun, Submit, SubmitJob, Target};
 use crate::class::ClassKey;
 use crate::codec::{Get, Put};
 use crate::error::Error;
@@ -23,7 +23,7 @@ const TIME_OUT: u8 = 7;
 const ACT: u8 = 8;
 const PRUNE: u8 = 9;
 const UNHELD: u8 = 10;
-const AGAIN: u8 = 11;
+const RERUN: u8 = 11;
 const LEVEL: u8 = 12;
 /// A submission with a plan, which follows the rest.
 const SUBMIT_PLAN: u8 = 13;
@@ -93,9 +93,9 @@ impl Command {
                 out.put_u8(PRUNE);
                 out.put_u64(*below_ms);
             }
-            Command::Again(again) => {
-                out.put_u8(AGAIN);
-                again.encode(out);
+            Command::Rerun(rerun) => {
+                out.put_u8(RERUN);
+                rerun.encode(out);
             }
             Command::Extend(extend) => {
                 out.put_u8(EXTEND);
@@ -149,7 +149,7 @@ impl Command {
                 Command::Act { action, targets, actor: get.str()? }
             }
             PRUNE => Command::Prune { below_ms: get.u64()? },
-            AGAIN => Command::Again(Box::new(Again::decode(&mut get)?)),
+            RERUN => Command::Rerun(Box::new(Rerun::decode(&mut get)?)),
             EXTEND => Command::Extend(Box::new(Extend::decode(&mut get)?)),
             PLAN => Command::Plan { task: get.u64()?, step: Step::decode(&mut get)? },
             LEVEL => Command::Level(get.u32()?),
@@ -275,7 +275,7 @@ impl Submit {
     }
 }
 
-impl Again {
+impl Rerun {
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64(self.round);
         out.put_u64(self.task);
@@ -293,7 +293,7 @@ impl Again {
         let (round, task, attempts, actor) = (get.u64()?, get.u64()?, get.u32()?, get.str()?);
         let ended = get_ended(get, task)?;
         let jobs = get_list(get, 16, |get| Ok((EndedJob::decode(get.u64()?, get.bytes()?)?, get.bytes()?)))?;
-        Ok(Again { round, task, ended, jobs, attempts, actor })
+        Ok(Rerun { round, task, ended, jobs, attempts, actor })
     }
 }
 

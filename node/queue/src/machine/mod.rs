@@ -8,13 +8,13 @@
 //! - sequence numbers rise and are never reused; time never goes back.
 
 mod act;
-mod again;
 mod extend;
 mod lease;
 mod load;
 mod plan;
 mod reclass;
 mod refusal;
+mod rerun;
 mod results;
 mod submit;
 
@@ -107,7 +107,7 @@ impl Machine {
             Command::TimeOut { jobs, fail, code } => self.time_out(&jobs, fail, code, effects),
             Command::Act { action, targets, actor } => self.act(&action, &targets, &actor, effects),
             Command::Prune { below_ms } => self.prune(below_ms),
-            Command::Again(again) => self.again(*again, effects),
+            Command::Rerun(rerun) => self.rerun(*rerun, effects),
             Command::Extend(extend) => self.extend(*extend, effects),
             Command::Plan { task, step } => self.plan(task, step, effects),
             Command::Level(level) => {

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 /// An action or attempt, as reported by the node that was called.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuditWord {
+pub struct AuditEvent {
     pub actor: String,
     /// A verb such as `put`, `kill` or `backup`.
     pub action: String,
@@ -17,7 +17,7 @@ pub struct AuditWord {
     pub node: u32,
 }
 
-impl AuditWord {
+impl AuditEvent {
     /// Shortens texts that are too long, because an entry must never be refused.
     pub fn cut(mut self) -> Self {
         for text in [&mut self.actor, &mut self.action, &mut self.target, &mut self.outcome] {
@@ -36,7 +36,7 @@ pub struct AuditEntry {
     pub seq: u64,
     /// When, Unix ms by the leader's clock.
     pub time_ms: u64,
-    pub word: AuditWord,
+    pub event: AuditEvent,
 }
 
 /// Entries, oldest first. The newest is never deleted, so that numbers continue.
@@ -53,9 +53,9 @@ impl AuditLog {
     }
 
     /// Adds an entry. Deletes those beyond the limits, and returns their numbers.
-    pub fn add(&mut self, time_ms: u64, word: AuditWord, most: usize, days: u64) -> (AuditEntry, Vec<u64>) {
+    pub fn add(&mut self, time_ms: u64, event: AuditEvent, most: usize, days: u64) -> (AuditEntry, Vec<u64>) {
         let seq = self.entries.back().map_or(0, |last| last.seq) + 1;
-        let entry = AuditEntry { seq, time_ms, word: word.cut() };
+        let entry = AuditEntry { seq, time_ms, event: event.cut() };
         self.entries.push_back(entry.clone());
         let oldest_ms = time_ms.saturating_sub(days.saturating_mul(limits::DAY_MS));
         let mut dropped = Vec::new();
@@ -76,19 +76,19 @@ impl AuditLog {
 mod tests {
     use super::*;
 
-    fn word(actor: &str) -> AuditWord {
-        AuditWord { actor: actor.into(), ..AuditWord::default() }
+    fn event(actor: &str) -> AuditEvent {
+        AuditEvent { actor: actor.into(), ..AuditEvent::default() }
     }
 
     #[test]
     fn old_entries_go_and_numbers_rise() {
         let mut log = AuditLog::default();
         for n in 1..=5 {
-            let (entry, dropped) = log.add(n, word("anna"), 3, 1);
+            let (entry, dropped) = log.add(n, event("anna"), 3, 1);
             assert_eq!((entry.seq, dropped), (n, if n > 3 { vec![n - 3] } else { vec![] }));
         }
         // After ten days only the new one remains.
-        let (entry, dropped) = log.add(10 * limits::DAY_MS, word("bob"), 3, 1);
+        let (entry, dropped) = log.add(10 * limits::DAY_MS, event("bob"), 3, 1);
         assert_eq!((entry.seq, dropped), (6, vec![3, 4, 5]));
         let loaded = AuditLog::load(log.iter().rev().cloned().collect());
         assert_eq!(loaded.iter().map(|entry| entry.seq).collect::<Vec<_>>(), [6]);
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn long_texts_are_cut() {
-        let cut = word(&"é".repeat(10_000)).cut();
+        let cut = event(&"é".repeat(10_000)).cut();
         assert!(cut.actor.len() <= limits::AUDIT_TEXT_BYTES_MAX + 3 && cut.actor.ends_with('…'));
     }
 }

@@ -1,6 +1,6 @@
 //! Commands in the meta group's log: a version byte, then postcard. New fields require a new version.
 
-use super::{AuditWord, MetaError};
+use super::{AuditEvent, MetaError};
 use moso_proto::object::{Node, ShardTable};
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ pub enum MetaCommand {
     },
     /// Changes an object, and records the attempt and its result in the audit log.
     Change {
-        word: AuditWord,
+        event: AuditEvent,
         kind: String,
         name: String,
         /// JSON of the object; `None`: delete it.
@@ -46,7 +46,7 @@ pub enum MetaCommand {
         expected_version: Option<u64>,
     },
     /// Records other actions and attempts in the audit log.
-    Audit { words: Vec<AuditWord> },
+    Audit { events: Vec<AuditEvent> },
 }
 
 impl MetaCommand {

@@ -55,7 +55,7 @@ pub const NODES_MAX: usize = 1_000;
 /// Length of each text in the audit log, bytes.
 pub const AUDIT_TEXT_BYTES_MAX: usize = 512;
 /// Entries for the audit log in one command.
-pub const AUDIT_WORDS_MAX: usize = 256;
+pub const AUDIT_EVENTS_MAX: usize = 256;
 pub const DAY_MS: u64 = 24 * 3600 * 1000;
 /// Message of a refusal, bytes. It may quote the caller's input.
 pub const MESSAGE_BYTES_MAX: usize = 512;

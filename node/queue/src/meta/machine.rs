@@ -7,7 +7,7 @@ use moso_proto::shards::{FOUNDING_INCARNATION, node_of};
 use moso_proto::{Code, setting};
 
 mod audited;
-mod refound;
+mod restore;
 
 /// Author of the objects with which a cluster is created.
 const AUTHOR_MOSO: &str = "moso";
@@ -58,10 +58,10 @@ impl MetaMachine {
                 self.delete(time_ms, (kind, name), expected_version, author)
             }
             MetaCommand::Bootstrap { cluster, nodes, shards } => self.bootstrap(time_ms, cluster, &nodes, &shards),
-            MetaCommand::Change { word, kind, name, json, expected_version } => {
-                self.change(time_ms, word, (kind, name), json, expected_version)
+            MetaCommand::Change { event, kind, name, json, expected_version } => {
+                self.change(time_ms, event, (kind, name), json, expected_version)
             }
-            MetaCommand::Audit { words } => self.write_down(time_ms, words),
+            MetaCommand::Audit { events } => self.record_events(time_ms, events),
         };
         Ok(match result {
             Ok(object) => MetaReply::Ok(object),

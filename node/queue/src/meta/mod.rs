@@ -16,7 +16,7 @@ pub mod state;
 mod tests;
 pub mod view;
 
-pub use audit::{AuditEntry, AuditWord};
+pub use audit::{AuditEntry, AuditEvent};
 pub use command::MetaCommand;
 pub use machine::MetaReply;
 pub use state::MetaMachine;

@@ -3,7 +3,7 @@
 //! The fields are private to this module, and each method that changes one marks its record for writing. So no command
 //! can make a change that a restart would lose.
 
-use super::audit::{AuditEntry, AuditLog, AuditWord};
+use super::audit::{AuditEntry, AuditEvent, AuditLog};
 use super::{MetaError, Object, limits};
 use crate::machine::fingerprint;
 use moso_proto::object::kind;
@@ -196,8 +196,8 @@ impl MetaMachine {
     }
 
     /// Adds an entry to the audit log, which keeps at most `entries_max` entries for `days` days. Returns its number.
-    pub(super) fn push_audit(&mut self, time_ms: u64, word: AuditWord, entries_max: usize, days: u64) -> u64 {
-        let (entry, dropped) = self.audit.add(time_ms, word, entries_max, days);
+    pub(super) fn push_audit(&mut self, time_ms: u64, event: AuditEvent, entries_max: usize, days: u64) -> u64 {
+        let (entry, dropped) = self.audit.add(time_ms, event, entries_max, days);
         self.dirty.insert(audit_key(entry.seq), Some(encode_record(&entry)));
         for seq in dropped {
             self.dirty.insert(audit_key(seq), None);

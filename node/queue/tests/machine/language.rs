@@ -153,8 +153,8 @@ pub enum Command {
         #[arg(key, optional)]
         actor: Option<String>,
     },
-    /// again 1: runs the jobs of task 1 again that ended without success; again 1 3 4 attempts=2 round=0: only these
-    Again {
+    /// rerun 1: runs the jobs of task 1 again that ended without success; rerun 1 3 4 attempts=2 round=0: only these
+    Rerun {
         task: u64,
         #[arg(optional)]
         jobs: Vec<u64>,
@@ -277,7 +277,7 @@ impl Command {
             Command::At { .. }
             | Command::Show
             | Command::Flood { .. }
-            | Command::Again { .. }
+            | Command::Rerun { .. }
             | Command::Extend { .. } => {
                 return Err("not a command of the machine".into());
             }

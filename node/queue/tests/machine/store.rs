@@ -6,7 +6,7 @@ use moso_queue::command::Extend;
 use moso_queue::job::EndedJob;
 use moso_queue::machine::MetaRecord;
 use moso_queue::task::EndedTask;
-use moso_queue::{Effects, Machine, Past};
+use moso_queue::{ArchivedTask, Effects, Machine};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const SHARD: ShardId = ShardId(1);
@@ -51,8 +51,8 @@ impl Store {
         effects.bodies_dropped.iter().for_each(|seq| drop(self.bodies.remove(seq)));
         self.kept.extend(effects.bodies_kept.iter().map(|(seq, _)| seq));
         let lives = |seq: u64| machine.job(seq).is_some() || machine.task(seq).is_some();
-        let again = effects.bodies.iter().map(|(seq, _)| *seq).filter(|&seq| lives(seq));
-        for seq in effects.bodies_dropped.iter().copied().chain(again) {
+        let rerun = effects.bodies.iter().map(|(seq, _)| *seq).filter(|&seq| lives(seq));
+        for seq in effects.bodies_dropped.iter().copied().chain(rerun) {
             self.kept.remove(&seq);
         }
         for (seq, time, record) in &effects.ended_jobs {
@@ -100,7 +100,7 @@ impl Store {
     }
 
     /// What a leader reads before jobs of a task run again.
-    pub fn past(&self, machine: &Machine, task: u64) -> Option<Past> {
+    pub fn archived(&self, machine: &Machine, task: u64) -> Option<ArchivedTask> {
         let live = machine.task(task);
         let ended = match live {
             Some(task) => EndedTask { task: task.clone(), key: machine.classes().get(task.class).key.clone() },
@@ -112,7 +112,7 @@ impl Store {
         let known = |at: &u32| self.ended_jobs.contains_key(&(first + u64::from(*at)));
         let lives = |at: &u32| machine.job(first + u64::from(*at)).is_some();
         let unmade = (0..ended.task.jobs).filter(|at| !known(at) && !lives(at));
-        Some(Past::new(machine.rounds(), ended, live.is_some(), jobs.collect(), unmade))
+        Some(ArchivedTask::new(machine.rounds(), ended, live.is_some(), jobs.collect(), unmade))
     }
 
     /// More jobs for a task, with what a leader reads if it has ended.

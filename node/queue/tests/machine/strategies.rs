@@ -8,7 +8,7 @@ use moso_proto::{JobState, level};
 use moso_queue::Effects;
 use moso_queue::class::{ClassId, ClassKey};
 use moso_queue::command::{
-    Action, Again, Command, EntryBuilder, Extend, JobResult, Outcome, Submit, SubmitJob, Target,
+    Action, Command, EntryBuilder, Extend, JobResult, Outcome, Rerun, Submit, SubmitJob, Target,
 };
 use moso_queue::job::{EndedJob, Job, Report};
 use moso_queue::machine::Machine;
@@ -42,7 +42,7 @@ pub enum Op {
     /// For the current attempt.
     Phase(u64, u8),
     /// Runs jobs of a task again, or all that ended without success.
-    Again {
+    Rerun {
         task: u64,
         jobs: Vec<u64>,
     },
@@ -67,8 +67,8 @@ impl Op {
     pub fn command(&self, machine: &Machine, store: &Store) -> Command {
         match self {
             // Leaders take ended tasks from the archive, so they propose none that never was there.
-            Op::Plain(Command::Again(again)) if !store.ended_tasks.contains_key(&again.task) => {
-                Command::Again(Box::new(Again { ended: None, ..Again::clone(again) }))
+            Op::Plain(Command::Rerun(rerun)) if !store.ended_tasks.contains_key(&rerun.task) => {
+                Command::Rerun(Box::new(Rerun { ended: None, ..Rerun::clone(rerun) }))
             }
             Op::Plain(command) => command.clone(),
             Op::Result { seq, behind, outcome, report } => {
@@ -89,17 +89,17 @@ impl Op {
                 let attempt = machine.job(*seq).map_or(1, |j| j.attempt);
                 Command::Phase { jobs: vec![(*seq, attempt, *phase)] }
             }
-            Op::Again { task, jobs } => {
+            Op::Rerun { task, jobs } => {
                 let tasks = store.ended_tasks.keys().copied().chain(machine.tasks_from(0).map(|task| task.seq));
                 let task = tasks.filter(|seq| seq <= task).max();
-                let Some(past) = task.and_then(|task| store.past(machine, task)) else {
+                let Some(archived) = task.and_then(|task| store.archived(machine, task)) else {
                     return Command::Prune { below_ms: 0 };
                 };
-                let chosen = past.choose(&BTreeSet::new(), |job| jobs.is_empty() || jobs.contains(&job.job.seq));
+                let chosen = archived.choose(&BTreeSet::new(), |job| jobs.is_empty() || jobs.contains(&job.job.seq));
                 let body = |seq| Ok::<_, ()>(store.bodies.get(&seq).cloned());
-                let (again, _, gone) = past.command(&chosen.jobs, 2, "ann", body).unwrap();
+                let (rerun, _, gone) = archived.command(&chosen.jobs, 2, "ann", body).unwrap();
                 assert!(gone.is_empty(), "bodies of {gone:?} are gone");
-                Command::Again(Box::new(again))
+                Command::Rerun(Box::new(rerun))
             }
             Op::Extend { before, jobs, id } => {
                 let tasks = store.ended_tasks.keys().copied().chain(machine.tasks_from(0).map(|task| task.seq));
@@ -267,7 +267,7 @@ fn ended_task(submit: Submit) -> Option<EndedTask> {
 }
 
 /// Mostly with records that do not fit the machine.
-fn again() -> impl Strategy<Value = Again> {
+fn rerun() -> impl Strategy<Value = Rerun> {
     let job = (SEQS, state(), 0..4u32, class(), report()).prop_map(|(seq, state, attempt, class, report)| {
         let job = Job { attempt, ..Job::new(seq, 1, ClassId(0), state, 7) };
         let report = report.map_or_else(Report::default, |report| *report);
@@ -280,7 +280,7 @@ fn again() -> impl Strategy<Value = Again> {
                 ended.task.seq = task;
                 Box::new((ended, Bytes::from_static(b"body")))
             });
-            Again { round, task, ended, jobs, attempts, actor }
+            Rerun { round, task, ended, jobs, attempts, actor }
         },
     )
 }
@@ -334,7 +334,7 @@ pub fn command() -> impl Strategy<Value = Command> {
         // From level 6 on, arrays have so many numbers that few commands concern the jobs after them.
         1 => prop_oneof![9 => 0..6u32, 1 => 6..=level::LEVEL].prop_map(Command::Level),
         3 => (SEQS, step()).prop_map(|(task, step)| Command::Plan { task, step }),
-        1 => again().prop_map(|again| Command::Again(Box::new(again))),
+        1 => rerun().prop_map(|rerun| Command::Rerun(Box::new(rerun))),
     ]
 }
 
@@ -349,7 +349,7 @@ pub fn op() -> impl Strategy<Value = Op> {
         }),
         1 => seqs().prop_map(Op::Expire),
         1 => SEQS.prop_map(Op::Unheld),
-        2 => (SEQS, prop_oneof![Just(Vec::new()), seqs()]).prop_map(|(task, jobs)| Op::Again { task, jobs }),
+        2 => (SEQS, prop_oneof![Just(Vec::new()), seqs()]).prop_map(|(task, jobs)| Op::Rerun { task, jobs }),
         1 => (prop_oneof![SEQS, Just(u64::MAX)], 0..4u32, 0..40u64)
             .prop_map(|(before, jobs, id)| Op::Extend { before, jobs, id }),
         1 => (any::<Index>(), step()).prop_map(|(index, step)| Op::Plan(index, step)),

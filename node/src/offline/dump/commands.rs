@@ -44,9 +44,9 @@ fn shown(command: &Command) -> Value {
             json!({ "act": format!("{action:?}"), "targets": targets, "actor": actor })
         }
         Command::Prune { below_ms } => json!({ "prune": below_ms }),
-        Command::Again(again) => {
-            let jobs: Vec<_> = again.jobs.iter().map(|(job, _)| job.job.seq).collect();
-            json!({ "again": jobs, "task": again.task, "actor": again.actor })
+        Command::Rerun(rerun) => {
+            let jobs: Vec<_> = rerun.jobs.iter().map(|(job, _)| job.job.seq).collect();
+            json!({ "again": jobs, "task": rerun.task, "actor": rerun.actor })
         }
         Command::Extend(extend) => json!({ "extend": extend.task, "jobs": extend.jobs, "from": extend.from }),
         Command::Plan { task, step } => json!({ "plan_of": task, "step": format!("{step:?}") }),
@@ -94,9 +94,9 @@ fn meta(command: &MetaCommand) -> Value {
             let nodes: Vec<u32> = nodes.iter().map(|(node, _)| *node).collect();
             json!({ "bootstrap": cluster, "nodes": nodes, "shards": shards.replicas })
         }
-        MetaCommand::Change { word, kind, name, json, expected_version } => {
-            json!({ "change": kind, "name": name, "object": json, "expected": expected_version, "by": word })
+        MetaCommand::Change { event, kind, name, json, expected_version } => {
+            json!({ "change": kind, "name": name, "object": json, "expected": expected_version, "by": event })
         }
-        MetaCommand::Audit { words } => json!({ "audit": words }),
+        MetaCommand::Audit { events } => json!({ "audit": events }),
     }
 }

@@ -206,16 +206,16 @@ fn dump_meta(machine: &MetaMachine, printer: &mut Printer<'_>) -> io::Result<()>
         printer.print(&line)?;
     }
     for entry in machine.audit() {
-        let word = &entry.word;
+        let event = &entry.event;
         let line = Line::new("audit")
             .with("shard", 0)
             .with("seq", entry.seq)
             .with("time_ms", entry.time_ms)
-            .with("actor", &*word.actor)
-            .with("action", &*word.action)
-            .with("target", &*word.target)
-            .with("outcome", &*word.outcome)
-            .with("node", word.node);
+            .with("actor", &*event.actor)
+            .with("action", &*event.action)
+            .with("target", &*event.target)
+            .with("outcome", &*event.outcome)
+            .with("node", event.node);
         printer.print(&line)?;
     }
     Ok(())

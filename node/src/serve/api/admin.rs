@@ -14,7 +14,7 @@ use moso_proto::v1::{self, admin_server::Admin};
 use moso_proto::{Code, level, setting};
 use moso_queue::Fault;
 use moso_queue::meta::limits::{JSON_BYTES_MAX, TABLE_BYTES_MAX};
-use moso_queue::meta::{AuditWord, MetaCommand, Object};
+use moso_queue::meta::{AuditEvent, MetaCommand, Object};
 use moso_queue::rights::Principal;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,9 +68,9 @@ impl AdminApi {
             return Err(Fault::new(Code::TooLarge, message));
         }
         let action = if delete { "delete" } else { "put" };
-        let word = self.guard.word(&author, action, format!("{kind} {name}"));
+        let event = self.guard.event(&author, action, format!("{kind} {name}"));
         let command = match (self.router.directory.meta.load().level() >= level::AUDIT, delete) {
-            (true, _) => MetaCommand::Change { word, kind, name, json: (!delete).then_some(json), expected_version },
+            (true, _) => MetaCommand::Change { event, kind, name, json: (!delete).then_some(json), expected_version },
             // Nodes of an older version do not know `Change`.
             (false, false) => MetaCommand::Put { kind, name, json, expected_version, author },
             (false, true) => MetaCommand::Delete { kind, name, expected_version, author },
@@ -165,9 +165,9 @@ impl AdminApi {
 }
 
 fn audit_view(object: Object) -> Result<v1::AuditEntry, Fault> {
-    let word: AuditWord = serde_json::from_str(&object.json)
+    let event: AuditEvent = serde_json::from_str(&object.json)
         .map_err(|error| Fault::new(Code::Internal, format!("cannot read an entry of the audit log: {error}")))?;
-    let AuditWord { actor, action, target, outcome, node } = word;
+    let AuditEvent { actor, action, target, outcome, node } = event;
     Ok(v1::AuditEntry { seq: object.version, time_ms: object.time_ms, actor, action, target, outcome, node })
 }
 

@@ -3,8 +3,8 @@
 
 use crate::cluster::router::Router;
 use moso_proto::level;
-use moso_queue::meta::limits::AUDIT_WORDS_MAX;
-use moso_queue::meta::{AuditWord, MetaCommand};
+use moso_queue::meta::limits::AUDIT_EVENTS_MAX;
+use moso_queue::meta::{AuditEvent, MetaCommand};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Maximum entries waiting to be written. Further ones are only in the node's own log.
-const WORDS_MAX: usize = 4_096;
+const EVENTS_MAX: usize = 4_096;
 /// A user's refused attempts are recorded at most this often, ms. Those in between are counted.
 const TRIES_EVERY_MS: u64 = 10_000;
 /// Maximum users whose attempts are counted separately.
@@ -21,28 +21,28 @@ const USERS_MAX: usize = 1_000;
 const PAUSE: Duration = Duration::from_millis(500);
 
 pub struct AuditTrail {
-    words: mpsc::Sender<AuditWord>,
+    events: mpsc::Sender<AuditEvent>,
     /// For each user: when an attempt was last recorded, and how many came since.
     tries: Mutex<BTreeMap<String, (u64, u64)>>,
 }
 
 impl AuditTrail {
     /// A trail, and the receiver for [`run`].
-    pub fn new() -> (Self, mpsc::Receiver<AuditWord>) {
-        let (words, waiting) = mpsc::channel(WORDS_MAX);
-        (AuditTrail { words, tries: Mutex::default() }, waiting)
+    pub fn new() -> (Self, mpsc::Receiver<AuditEvent>) {
+        let (events, waiting) = mpsc::channel(EVENTS_MAX);
+        (AuditTrail { events, tries: Mutex::default() }, waiting)
     }
 
-    pub(super) fn write(&self, word: AuditWord) {
-        let AuditWord { actor, action, target, outcome, .. } = &word;
+    pub(super) fn write(&self, event: AuditEvent) {
+        let AuditEvent { actor, action, target, outcome, .. } = &event;
         tracing::info!(%actor, %action, %target, %outcome, "audit");
-        if self.words.try_send(word).is_err() {
+        if self.events.try_send(event).is_err() {
             metrics::counter!("moso_audit_lost_total").increment(1);
         }
     }
 
     /// Records a refused attempt. Frequent ones are only counted.
-    pub(super) fn tried(&self, word: AuditWord, now_ms: u64) {
+    pub(super) fn tried(&self, event: AuditEvent, now_ms: u64) {
         let more = {
             let mut tries = self.tries.lock();
             if tries.len() >= USERS_MAX {
@@ -51,7 +51,7 @@ impl AuditTrail {
             if tries.len() >= USERS_MAX {
                 return;
             }
-            let (at_ms, more) = tries.entry(word.actor.clone()).or_default();
+            let (at_ms, more) = tries.entry(event.actor.clone()).or_default();
             if *at_ms > 0 && now_ms.saturating_sub(*at_ms) < TRIES_EVERY_MS {
                 *more += 1;
                 return;
@@ -63,24 +63,24 @@ impl AuditTrail {
             0 => "forbidden".to_owned(),
             more => format!("forbidden; {more} more since the last entry"),
         };
-        self.write(AuditWord { outcome, ..word });
+        self.write(AuditEvent { outcome, ..event });
     }
 }
 
 /// Writes entries to the audit log until the node stops. If a reply is lost, an entry may be written twice.
-pub async fn run(mut waiting: mpsc::Receiver<AuditWord>, router: Arc<Router>) {
+pub async fn run(mut waiting: mpsc::Receiver<AuditEvent>, router: Arc<Router>) {
     while let Some(first) = waiting.recv().await {
-        let mut words = vec![first];
-        while words.len() < AUDIT_WORDS_MAX
-            && let Ok(word) = waiting.try_recv()
+        let mut events = vec![first];
+        while events.len() < AUDIT_EVENTS_MAX
+            && let Ok(event) = waiting.try_recv()
         {
-            words.push(word.cut());
+            events.push(event.cut());
         }
         // Nodes of an older version cannot read the command.
         while router.directory.meta.load().level() < level::AUDIT {
             tokio::time::sleep(PAUSE).await;
         }
-        let command = MetaCommand::Audit { words }.encode();
+        let command = MetaCommand::Audit { events }.encode();
         while let Err(fault) = router.meta_command(command.clone().into()).await {
             tracing::debug!(error = %fault.message, "cannot write to the audit log; trying again");
             tokio::time::sleep(PAUSE).await;
@@ -94,15 +94,15 @@ mod tests {
 
     #[test]
     fn a_flood_of_attempts_is_counted() {
-        let (trail, mut words) = AuditTrail::new();
-        let word = |actor: &str| AuditWord { actor: actor.into(), ..AuditWord::default() };
-        (0..1_000).for_each(|n| trail.tried(word("eve"), 1 + n));
-        trail.tried(word("bob"), 2);
-        trail.tried(word("eve"), 1 + TRIES_EVERY_MS);
-        let seen: Vec<_> = std::iter::from_fn(|| words.try_recv().ok()).map(|w| (w.actor, w.outcome)).collect();
+        let (trail, mut events) = AuditTrail::new();
+        let event = |actor: &str| AuditEvent { actor: actor.into(), ..AuditEvent::default() };
+        (0..1_000).for_each(|n| trail.tried(event("eve"), 1 + n));
+        trail.tried(event("bob"), 2);
+        trail.tried(event("eve"), 1 + TRIES_EVERY_MS);
+        let seen: Vec<_> = std::iter::from_fn(|| events.try_recv().ok()).map(|w| (w.actor, w.outcome)).collect();
         let expected =
             [("eve", "forbidden"), ("bob", "forbidden"), ("eve", "forbidden; 999 more since the last entry")];
         assert_eq!(seen, expected.map(|(actor, outcome)| (actor.to_owned(), outcome.to_owned())));
-        (0..10_000).for_each(|n| trail.tried(word(&n.to_string()), 1 + TRIES_EVERY_MS));
+        (0..10_000).for_each(|n| trail.tried(event(&n.to_string()), 1 + TRIES_EVERY_MS));
     }
 }

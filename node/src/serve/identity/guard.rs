@@ -15,7 +15,7 @@ use moso_proto::grant::Subject;
 use moso_proto::token::{LEEWAY_S, TokenError};
 use moso_proto::{Code, level};
 use moso_queue::Fault;
-use moso_queue::meta::AuditWord;
+use moso_queue::meta::AuditEvent;
 use moso_queue::rights::Principal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -358,20 +358,20 @@ impl Guard {
     }
 
     /// An entry for the audit log. Without authentication, the caller's name is marked as unverified.
-    pub fn word(&self, actor: &str, action: &str, target: String) -> AuditWord {
+    pub fn event(&self, actor: &str, action: &str, target: String) -> AuditEvent {
         let actor =
             if self.asks() { actor.to_owned() } else { format!("{actor} {UNVERIFIED}").trim_start().to_owned() };
-        AuditWord { actor, action: action.to_owned(), target, outcome: String::new(), node: self.directory.node }
+        AuditEvent { actor, action: action.to_owned(), target, outcome: String::new(), node: self.directory.node }
     }
 
     /// Records an operator's action in the audit log. `actor`: their name, or the claimed one without authentication.
     pub fn did(&self, actor: &str, action: &str, target: String, outcome: String) {
-        self.trail.write(AuditWord { outcome, ..self.word(actor, action, target) });
+        self.trail.write(AuditEvent { outcome, ..self.event(actor, action, target) });
     }
 
     /// Records in the audit log that somebody tried what only operators may do.
     pub fn tried(&self, who: &Principal, what: &str) {
-        self.trail.tried(self.word(&who.user, "refused", what.to_owned()), self.clock.mono_ms());
+        self.trail.tried(self.event(&who.user, "refused", what.to_owned()), self.clock.mono_ms());
     }
 
     pub fn rejections(&self) -> &Arc<Rejections> {

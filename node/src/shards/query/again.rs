@@ -13,7 +13,7 @@ use moso_queue::command::{Command, Reply};
 use moso_queue::job::EndedJob;
 use moso_queue::limits::COMMAND_JOBS_MAX;
 use moso_queue::task::{EndedTask, Task};
-use moso_queue::{Fault, Past};
+use moso_queue::{ArchivedTask, Fault};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -73,7 +73,12 @@ struct Live {
 
 /// Reads the archive's part of a task. Arrays are read in steps; other tasks, whose jobs may depend on each other, as a
 /// whole.
-fn past(store: &StateStore, live: Live, call: &AgainCall, whole: impl Fn(u64) -> bool) -> Result<Past, Fault> {
+fn archived(
+    store: &StateStore,
+    live: Live,
+    call: &AgainCall,
+    whole: impl Fn(u64) -> bool,
+) -> Result<ArchivedTask, Fault> {
     let damaged = |error: moso_queue::Error| Fault::new(Code::Internal, error.to_string());
     let lives = live.task.is_some();
     let task = match live.task {
@@ -94,7 +99,7 @@ fn past(store: &StateStore, live: Live, call: &AgainCall, whole: impl Fn(u64) ->
     let all = if whole(task.task.created_ms) { step } else { 0..0 };
     let known: BTreeSet<u32> = jobs.keys().copied().collect();
     let unmade = all.filter(|at| !known.contains(at) && !live.jobs.contains(&(first + u64::from(*at))));
-    Ok(Past::new(live.round, task, lives, jobs, unmade))
+    Ok(ArchivedTask::new(live.round, task, lives, jobs, unmade))
 }
 
 /// The positions of one step.
@@ -129,16 +134,16 @@ pub(super) async fn run(local: &LocalShards, shard: u16, call: AgainCall) -> Res
 fn plan(store: &StateStore, live: Live, call: AgainCall, kept: u64) -> Result<(AgainReply, Option<Bytes>), Fault> {
     let now_ms = live.now_ms;
     let oldest = u64::from(day_of(now_ms)).saturating_sub(kept);
-    let past = past(store, live, &call, |created_ms| u64::from(day_of(created_ms)) >= oldest)?;
-    let task = &past.task.task;
-    let behind = step(&past.task, call.from).end;
+    let archived = archived(store, live, &call, |created_ms| u64::from(day_of(created_ms)) >= oldest)?;
+    let task = &archived.task.task;
+    let behind = step(&archived.task, call.from).end;
     let mut reply = AgainReply { now_ms, next: (behind < task.jobs).then_some(behind), ..AgainReply::default() };
     loop {
-        let chosen = past.choose(&reply.gone, |job| call.wants(job));
+        let chosen = archived.choose(&reply.gone, |job| call.wants(job));
         let seqs = |positions: &[u32]| positions.iter().map(|&at| task.first() + u64::from(at)).collect::<Vec<u64>>();
         (reply.jobs, reply.blocked) = (seqs(&chosen.jobs), seqs(&chosen.blocked));
         let body = |seq| store.body(seq).map_err(Error::into_fault);
-        let (again, count, gone) = past.command(&chosen.jobs, call.attempts, &call.actor, body)?;
+        let (rerun, count, gone) = archived.command(&chosen.jobs, call.attempts, &call.actor, body)?;
         if !gone.is_empty() {
             reply.gone.extend(gone);
             continue;
@@ -154,6 +159,6 @@ fn plan(store: &StateStore, live: Live, call: AgainCall, kept: u64) -> Result<(A
                 (reply.blocked, reply.gone) = Default::default();
             }
         }
-        return Ok((reply, Some(Command::Again(Box::new(again)).to_bytes().into())));
+        return Ok((reply, Some(Command::Rerun(Box::new(rerun)).to_bytes().into())));
     }
 }

@@ -13,8 +13,8 @@ fn audited(entry: &AuditEntry) -> Object {
         kind: "audit".to_owned(),
         name: String::new(),
         version: entry.seq,
-        json: serde_json::to_string(&entry.word).expect("texts and a number are JSON"),
-        author: entry.word.actor.clone(),
+        json: serde_json::to_string(&entry.event).expect("texts and a number are JSON"),
+        author: entry.event.actor.clone(),
         time_ms: entry.time_ms,
         id: 0,
     }
@@ -28,7 +28,7 @@ pub async fn run_meta(local: &LocalShards, query: MetaQueryCall) -> Result<Vec<O
             MetaQueryCall::List { kind } => machine.list(kind).cloned().collect::<Vec<_>>(),
             MetaQueryCall::History { kind, name } => machine.history(kind, name).into_iter().cloned().collect(),
             MetaQueryCall::Audit { since_ms, user, before, limit } => {
-                let wanted = |entry: &&AuditEntry| user.is_empty() || entry.word.actor == *user;
+                let wanted = |entry: &&AuditEntry| user.is_empty() || entry.event.actor == *user;
                 let entries = machine.audit().skip_while(|entry| *before > 0 && entry.seq >= *before);
                 let entries = entries.take_while(|entry| entry.time_ms >= *since_ms).filter(wanted);
                 entries.take(*limit).map(audited).collect()

@@ -59,8 +59,8 @@ impl Group {
                 around.watch.begins(key, term)?;
                 self.note(around, format_args!("serves in term {term}"));
                 around.env.cover.count("raft: leaderships that served");
-                let awake_ms = around.watch.reigns.awake_ms(node, around.env.now_ms);
-                around.watch.reigns.serving.insert((self.shard, term), Serving { node, awake_ms });
+                let awake_ms = around.watch.leaderships.awake_ms(node, around.env.now_ms);
+                around.watch.leaderships.serving.insert((self.shard, term), Serving { node, awake_ms });
             }
         }
         Ok(())
@@ -133,9 +133,9 @@ impl Group {
                     detail: format!("entry {index}"),
                 });
             };
-            let Watch { oracles, reigns, .. } = &mut *around.watch;
+            let Watch { oracles, leaderships, .. } = &mut *around.watch;
             let oracle = oracles.get_mut(&self.shard).expect("shards are fixed");
-            oracle.observe(around.env, reigns, entry)?;
+            oracle.observe(around.env, leaderships, entry)?;
             self.observed = index;
         }
         self.check_members(around)?;
@@ -160,9 +160,9 @@ impl Group {
         }
         let state = self.core().replica_ref().conf_state();
         self.members_seen = (change, around.env.now_ms);
-        let news = members.is_news(change);
+        let unreported = members.is_unreported(change);
         members.agree(applied, &state)?;
-        if news { around.watch.check_voters(self.shard, &state.voters) } else { Ok(()) }
+        if unreported { around.watch.check_voters(self.shard, &state.voters) } else { Ok(()) }
     }
 }
 

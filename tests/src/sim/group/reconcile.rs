@@ -28,12 +28,12 @@ impl Group {
             });
             return;
         }
-        let (wish, _) = around.env.meta.view(node, shard);
-        let (version, members) = (wish.version, wish.members.clone());
+        let (target, _) = around.env.meta.view(node, shard);
+        let (version, members) = (target.version, target.members.clone());
         match self.raft.reconcile(&members, version) {
             Some(Step::Change(change)) => {
                 around.env.cover.count("members: changes asked for");
-                self.note(around, format_args!("proposes, for wish {version}: {:?}", change.changes));
+                self.note(around, format_args!("proposes, for target {version}: {:?}", change.changes));
             }
             Some(Step::GiveAway(_)) => {
                 around.env.cover.count("members: leaderships given away");

@@ -1,12 +1,12 @@
 //! Writes the audit log.
 
 use super::{Key, MetaMachine, Object, Refusal, check, limits};
-use crate::meta::AuditWord;
+use crate::meta::AuditEvent;
 use moso_proto::Code;
 use moso_proto::object::{Setting, kind};
 use moso_proto::setting::{self, Schema};
 
-/// Kind in the reply to [`MetaMachine::write_down`].
+/// Kind in the reply to [`MetaMachine::record_events`].
 const AUDIT_KIND: &str = "audit";
 
 impl MetaMachine {
@@ -15,12 +15,12 @@ impl MetaMachine {
     pub(super) fn change(
         &mut self,
         time_ms: u64,
-        word: AuditWord,
+        event: AuditEvent,
         key: Key,
         json: Option<String>,
         expected: Option<u64>,
     ) -> Result<Object, Refusal> {
-        let author = word.actor.clone();
+        let author = event.actor.clone();
         let result = match json {
             Some(json) => self.put(time_ms, key, &json, expected, author),
             None => self.delete(time_ms, key, expected, author),
@@ -31,30 +31,30 @@ impl MetaMachine {
         };
         // Before the bootstrap there are no users to record.
         if !self.cluster().is_empty() {
-            self.add_audit(time_ms, AuditWord { outcome, ..word });
+            self.add_audit(time_ms, AuditEvent { outcome, ..event });
         }
         result
     }
 
-    pub(super) fn write_down(&mut self, time_ms: u64, words: Vec<AuditWord>) -> Result<Object, Refusal> {
+    pub(super) fn record_events(&mut self, time_ms: u64, events: Vec<AuditEvent>) -> Result<Object, Refusal> {
         self.check_ready("")?;
-        if words.len() > limits::AUDIT_WORDS_MAX {
-            let message = format!("at most {} words at once", limits::AUDIT_WORDS_MAX);
+        if events.len() > limits::AUDIT_EVENTS_MAX {
+            let message = format!("at most {} events at once", limits::AUDIT_EVENTS_MAX);
             return Err(Refusal::new(Code::TooLarge, message));
         }
         let mut last = 0;
-        for word in words {
-            last = self.add_audit(time_ms, word);
+        for event in events {
+            last = self.add_audit(time_ms, event);
         }
         let kind = AUDIT_KIND.to_owned();
         let (name, json, author) = (String::new(), String::new(), String::new());
         Ok(Object { kind, name, version: last, json, author, time_ms, id: 0 })
     }
 
-    fn add_audit(&mut self, time_ms: u64, word: AuditWord) -> u64 {
+    fn add_audit(&mut self, time_ms: u64, event: AuditEvent) -> u64 {
         let most = self.setting(&setting::AUDIT_ENTRIES_MAX);
         let days = self.setting(&setting::AUDIT_DAYS);
-        self.push_audit(time_ms, word, most as usize, days)
+        self.push_audit(time_ms, event, most as usize, days)
     }
 
     pub(super) fn setting(&self, schema: &Schema) -> u64 {
@@ -70,8 +70,8 @@ mod tests {
     use crate::meta::{MetaCommand, MetaReply};
     use moso_proto::object::{Node, ShardTable};
 
-    fn word(action: &str) -> AuditWord {
-        AuditWord { actor: "olga".into(), action: action.into(), target: "queue CERN".into(), ..AuditWord::default() }
+    fn event(action: &str) -> AuditEvent {
+        AuditEvent { actor: "olga".into(), action: action.into(), target: "queue CERN".into(), ..AuditEvent::default() }
     }
 
     fn apply(machine: &mut MetaMachine, time_ms: u64, command: MetaCommand) -> MetaReply {
@@ -89,7 +89,7 @@ mod tests {
 
     fn change(json: Option<&str>, expected_version: Option<u64>) -> MetaCommand {
         let (kind, name) = (kind::QUEUE.to_owned(), "CERN".to_owned());
-        MetaCommand::Change { word: word("put"), kind, name, json: json.map(str::to_owned), expected_version }
+        MetaCommand::Change { event: event("put"), kind, name, json: json.map(str::to_owned), expected_version }
     }
 
     #[test]
@@ -98,10 +98,10 @@ mod tests {
         let MetaReply::Ok(object) = apply(&mut machine, 5, change(Some("{}"), None)) else { panic!("refused") };
         assert_eq!(object.author, "olga");
         assert!(matches!(apply(&mut machine, 6, change(None, Some(99))), MetaReply::Refused { .. }));
-        apply(&mut machine, 7, MetaCommand::Audit { words: vec![word("kill"), word("backup")] });
-        let seen: Vec<_> = machine.audit().map(|e| (e.seq, e.time_ms, e.word.action.as_str())).collect();
+        apply(&mut machine, 7, MetaCommand::Audit { events: vec![event("kill"), event("backup")] });
+        let seen: Vec<_> = machine.audit().map(|e| (e.seq, e.time_ms, e.event.action.as_str())).collect();
         assert_eq!(seen, [(4, 7, "backup"), (3, 7, "kill"), (2, 6, "put"), (1, 5, "put")]);
-        let outcomes: Vec<_> = machine.audit().map(|entry| entry.word.outcome.clone()).collect();
+        let outcomes: Vec<_> = machine.audit().map(|entry| entry.event.outcome.clone()).collect();
         assert_eq!(outcomes[3], format!("version {}", object.version));
         assert!(outcomes[2].starts_with("version_mismatch"), "{outcomes:?}");
         // It survives a restart and a snapshot.
@@ -124,12 +124,12 @@ mod tests {
         };
         apply(&mut machine, 2, keep);
         for n in 0..3 {
-            apply(&mut machine, 10 + n, MetaCommand::Audit { words: vec![word("kill"); 99] });
+            apply(&mut machine, 10 + n, MetaCommand::Audit { events: vec![event("kill"); 99] });
         }
         assert_eq!((machine.audit().count(), machine.audit().next().unwrap().seq), (100, 297));
         let records = machine.encode_records().into_iter().filter(|(key, _)| key[0] == b'a').count();
         assert_eq!(records, 100);
-        let too_many = MetaCommand::Audit { words: vec![word("kill"); limits::AUDIT_WORDS_MAX + 1] };
+        let too_many = MetaCommand::Audit { events: vec![event("kill"); limits::AUDIT_EVENTS_MAX + 1] };
         assert!(matches!(apply(&mut machine, 20, too_many), MetaReply::Refused { .. }));
     }
 }

@@ -13,7 +13,7 @@ impl MetaMachine {
     /// # Errors
     /// A message if the old cluster was never created or has a different number of shards, or the new one is invalid.
     /// Nothing was changed.
-    pub fn refound(
+    pub fn bootstrap_from_backup(
         &mut self,
         time_ms: u64,
         cluster: &str,
@@ -108,7 +108,7 @@ mod tests {
     fn objects_stay_and_the_nodes_are_those_of_the_new_cluster() {
         let old = old();
         let mut new = copy(&old);
-        new.refound(9_000, "new", &[node(1), node(4), node(7)], &table(&[4, 7])).unwrap();
+        new.bootstrap_from_backup(9_000, "new", &[node(1), node(4), node(7)], &table(&[4, 7])).unwrap();
         let view = MetaView::new(&new).unwrap();
         assert_eq!((new.cluster(), view.nodes().keys().copied().collect::<Vec<_>>()), ("new", vec![1, 4, 7]));
         assert_eq!(view.shards(), &table(&[4, 7]), "no incarnations, nothing leaves");
@@ -130,7 +130,7 @@ mod tests {
         let [mut one, mut two] = [copy(&old), copy(&old)];
         assert_eq!(one.digest(), old.digest());
         for machine in [&mut one, &mut two] {
-            machine.refound(9_000, "new", &[node(1), node(4)], &table(&[4, 1])).unwrap();
+            machine.bootstrap_from_backup(9_000, "new", &[node(1), node(4)], &table(&[4, 1])).unwrap();
         }
         assert_eq!(one.encode_records(), two.encode_records());
         assert!(one.digest() == two.digest() && one.digest() != old.digest());
@@ -149,11 +149,16 @@ mod tests {
         let old = old();
         let mut new = copy(&old);
         let three = ShardTable { replicas: vec![vec![1]; 3], ..ShardTable::default() };
-        let error = new.refound(1, "new", &[node(1)], &three).unwrap_err();
+        let error = new.bootstrap_from_backup(1, "new", &[node(1)], &three).unwrap_err();
         assert!(error.contains("2 shards, not 3"), "{error}");
-        assert!(new.refound(1, "new", &[node(1)], &table(&[2])).unwrap_err().contains("no node 2"));
-        assert!(new.refound(1, "", &[node(1)], &table(&[1])).unwrap_err().contains("name"));
+        assert!(new.bootstrap_from_backup(1, "new", &[node(1)], &table(&[2])).unwrap_err().contains("no node 2"));
+        assert!(new.bootstrap_from_backup(1, "", &[node(1)], &table(&[1])).unwrap_err().contains("name"));
         assert_eq!(new.encode_records(), old.encode_records());
-        assert!(MetaMachine::new().refound(1, "new", &[node(1)], &table(&[1])).unwrap_err().contains("never created"));
+        assert!(
+            MetaMachine::new()
+                .bootstrap_from_backup(1, "new", &[node(1)], &table(&[1]))
+                .unwrap_err()
+                .contains("never created")
+        );
     }
 }

@@ -1,5 +1,5 @@
 //! Snapshots: the leader's node copies the state to a follower that needs truncated entries, and the follower's node
-//! replaces its state with the copy.
+//! replaces its state with that snapshot.
 
 use super::{Around, Group, check_machine};
 use crate::ensure_that;
@@ -11,11 +11,11 @@ use moso_shard::{ConfState, CopyNews, Position};
 use std::sync::Arc;
 
 /// The leader gives up sending a snapshot after this time, ms on its clock.
-const COPY_MS_MAX: u64 = 30_000;
+const SEND_MS_MAX: u64 = 30_000;
 
 /// A snapshot on its way to a follower.
 #[derive(Clone)]
-pub struct Copy {
+pub struct Snapshot {
     /// The replica that it is for.
     pub peer: u64,
     /// The node that sends it.
@@ -43,22 +43,22 @@ pub(super) struct Restoring {
 
 impl Group {
     /// The leader's side: sends snapshots to the followers that need one.
-    pub(super) fn send_copies(&mut self, around: &mut Around<'_>, folders: &mut Folders) -> Check {
+    pub(super) fn send_snapshots(&mut self, around: &mut Around<'_>, folders: &mut Folders) -> Check {
         for (peer, _) in self.sending.extract_if(.., |_, late_ms| *late_ms <= around.mono_ms) {
             self.raft.copy_news(peer, CopyNews::Failed, around.mono_ms);
         }
         for peer in self.raft.copies_wanted(around.mono_ms) {
-            self.sending.insert(peer, around.mono_ms + COPY_MS_MAX);
+            self.sending.insert(peer, around.mono_ms + SEND_MS_MAX);
             self.write_out(folders);
             folders.store().flush(u64::MAX);
             let records = folders.store().durable.clone();
             let (index, from) = (records.applied.index, around.here.0);
             around.watch.oracle_mut(self.shard).agree(index, self.core().state().digest())?;
             self.raft.copy_news(peer, CopyNews::Made(index), around.mono_ms);
-            around.env.cover.count("snapshots: copies begun");
+            around.env.cover.count("snapshots: begun");
             self.note(around, format_args!("sends its state at {index} to {peer:x}"));
-            let copy = Copy { peer, from, records: Arc::new(records), whole: true };
-            network::copy(around.env, node_of(peer), self.shard, copy);
+            let snapshot = Snapshot { peer, from, records: Arc::new(records), whole: true };
+            network::snapshot(around.env, node_of(peer), self.shard, snapshot);
         }
         Ok(())
     }
@@ -75,37 +75,37 @@ impl Group {
     }
 
     /// The follower's side: stores a received snapshot, which may be truncated.
-    pub fn receive(&mut self, around: &mut Around<'_>, folders: &mut Folders, copy: Copy) -> Check {
-        let at = copy.records.applied;
-        if copy.peer != self.peer {
+    pub fn receive(&mut self, around: &mut Around<'_>, folders: &mut Folders, snapshot: Snapshot) -> Check {
+        let at = snapshot.records.applied;
+        if snapshot.peer != self.peer {
             return Ok(());
         }
-        let folder = folders.receive(Records::clone(&copy.records), copy.whole);
-        if !copy.whole {
-            around.env.cover.count("snapshots: copies cut in the middle");
+        let folder = folders.receive(Records::clone(&snapshot.records), snapshot.whole);
+        if !snapshot.whole {
+            around.env.cover.count("snapshots: cut in the middle");
             return Ok(());
         }
-        let state = copy.records.load(self.shard);
+        let state = snapshot.records.load(self.shard);
         let state = state.map_err(|error| Violation { invariant: "state loads", detail: error.to_string() })?;
         let before = folders.len();
         if !self.raft.prepare(state, folder, at, folders, around.mono_ms) {
-            around.env.cover.count("snapshots: copies while one is taken up");
+            around.env.cover.count("snapshots: received during a restore");
             return Ok(());
         }
         // Otherwise this replica has applied as much already, which its leader does not know.
         if folders.has(folder) {
-            around.env.cover.count_n("snapshots: copies replaced by another", (folders.len() < before).into());
-            self.note(around, format_args!("holds a copy of the state at {}", at.index));
+            around.env.cover.count_n("snapshots: replaced by another", (folders.len() < before).into());
+            self.note(around, format_args!("holds the snapshot at {}", at.index));
         }
-        let held = Held { peer: self.peer, at, members: copy.records.members.clone() };
-        network::held(around.env, around.here.0, copy.from, self.shard, held);
+        let held = Held { peer: self.peer, at, members: snapshot.records.members.clone() };
+        network::held(around.env, around.here.0, snapshot.from, self.shard, held);
         Ok(())
     }
 
     /// The snapshot has replaced the state.
     pub(super) fn restored(&mut self, around: &mut Around<'_>, at: Position) -> Check {
         around.env.cover.count("snapshots: restored");
-        self.note(around, format_args!("takes over a copy of the state at {}", at.index));
+        self.note(around, format_args!("restores the snapshot at {}", at.index));
         crash_soon(around.env, around.here.0);
         (self.flushing, self.observed) = (false, at.index);
         let jobs = self.core().state();
@@ -119,7 +119,7 @@ impl Group {
 
 /// Sometimes crashes the node shortly afterwards.
 fn crash_soon(env: &mut Env, node: usize) {
-    if !env.calm && env.chance(env.plan.copy_crashes) {
+    if !env.calm && env.chance(env.plan.snapshot_crashes) {
         env.cover.count("crash beside a snapshot");
         let delay_ms = env.within((0, 2 * env.plan.sync_ms.1));
         env.after(delay_ms, move |world| if world.env.calm { Ok(()) } else { faults::crash(world, &[node]) });

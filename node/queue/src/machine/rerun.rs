@@ -2,7 +2,7 @@
 
 use super::Machine;
 use super::act::Tally;
-use crate::command::{ActRefusal, Again, Reply};
+use crate::command::{ActRefusal, Reply, Rerun};
 use crate::effect::Effects;
 use crate::error::Refusal;
 use crate::job::{EndedJob, Job, Reason};
@@ -12,8 +12,8 @@ use bytes::Bytes;
 use moso_proto::{Code, JobState, level};
 
 impl Machine {
-    pub(super) fn again(&mut self, again: Again, effects: &mut Effects) -> Reply {
-        let Again { round, task, ended, mut jobs, attempts, actor } = again;
+    pub(super) fn rerun(&mut self, rerun: Rerun, effects: &mut Effects) -> Reply {
+        let Rerun { round, task, ended, mut jobs, attempts, actor } = rerun;
         jobs.iter_mut().for_each(|(job, _)| job.go_home());
         if self.level < level::AGAIN || round != self.rounds {
             let message = "other jobs have run again in the meantime: read the archive again";

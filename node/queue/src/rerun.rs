@@ -1,6 +1,6 @@
 //! Chooses the ended jobs of a task that run again, and makes the command for them.
 
-use crate::command::Again;
+use crate::command::Rerun;
 use crate::job::{EndedJob, Reason, Report};
 use crate::limits::{ATTEMPTS_MAX, COMMAND_JOBS_MAX};
 use crate::task::EndedTask;
@@ -13,7 +13,7 @@ const BYTES_MAX: usize = 1024 * 1024;
 
 /// What is known of a task and its jobs.
 #[derive(Clone, Debug)]
-pub struct Past {
+pub struct ArchivedTask {
     /// The value of [`Machine::rounds`](crate::Machine::rounds) before the rest was read.
     pub round: u64,
     pub task: EndedTask,
@@ -32,7 +32,7 @@ pub struct Chosen {
     pub blocked: Vec<u32>,
 }
 
-impl Past {
+impl ArchivedTask {
     /// `jobs`: the archive's records of the task's jobs. `unmade`: positions of array jobs that do not live and have no
     /// record there.
     pub fn new(
@@ -41,7 +41,7 @@ impl Past {
         lives: bool,
         mut jobs: BTreeMap<u32, EndedJob>,
         unmade: impl Iterator<Item = u32>,
-    ) -> Past {
+    ) -> ArchivedTask {
         jobs.extend(unmade.filter_map(|at| {
             let ended_ms = task.task.rest_end_of(at)?.time_ms;
             let job = task.task.unmade(task.task.first() + u64::from(at));
@@ -49,7 +49,7 @@ impl Past {
             Some((at, EndedJob { job, key: task.key.clone(), created_ms, ended_ms, worker, report }))
         }));
         jobs.retain(|_, job| job.job.state != JobState::Finished);
-        Past { round, task, lives, jobs }
+        ArchivedTask { round, task, lives, jobs }
     }
 
     /// Chooses the wanted jobs, and those that were closed because of them. Those in `gone` cannot run.
@@ -90,12 +90,12 @@ impl Past {
         attempts: u32,
         actor: &str,
         body: impl Fn(u64) -> Result<Option<Bytes>, E>,
-    ) -> Result<(Again, usize, Vec<u64>), E> {
+    ) -> Result<(Rerun, usize, Vec<u64>), E> {
         let task = &self.task.task;
         let shared = if task.array && !self.lives { body(task.seq)? } else { Some(Bytes::new()) };
-        let (mut again, mut bytes, mut gone) = (Vec::new(), 0, Vec::new());
+        let (mut rerun, mut bytes, mut gone) = (Vec::new(), 0, Vec::new());
         for job in jobs.iter().filter_map(|at| self.jobs.get(at)) {
-            if again.len() == COMMAND_JOBS_MAX || bytes >= BYTES_MAX {
+            if rerun.len() == COMMAND_JOBS_MAX || bytes >= BYTES_MAX {
                 break;
             }
             let body = if task.array { shared.clone().map(|_| Bytes::new()) } else { body(job.job.seq)? };
@@ -105,11 +105,11 @@ impl Past {
             };
             let errors: Vec<_> = job.report.errors.iter().take(1).cloned().collect();
             bytes += body.len() + errors.first().map_or(0, |(_, _, text)| text.len()) + 256;
-            again.push((EndedJob { report: Report { errors, ..Report::default() }, ..job.clone() }, body));
+            rerun.push((EndedJob { report: Report { errors, ..Report::default() }, ..job.clone() }, body));
         }
         let ended = (!self.lives).then(|| Box::new((self.task.clone(), shared.unwrap_or_default())));
-        let count = again.len();
-        let again = Again { round: self.round, task: task.seq, ended, jobs: again, attempts, actor: actor.into() };
-        Ok((again, count, gone))
+        let count = rerun.len();
+        let rerun = Rerun { round: self.round, task: task.seq, ended, jobs: rerun, attempts, actor: actor.into() };
+        Ok((rerun, count, gone))
     }
 }
