@@ -1,6 +1,6 @@
-//! Tools for tests that need more than one crate. [`sim`] simulates shards under faults, [`fuzz`] feeds every decoder with
-//! arbitrary bytes, [`samples`] has a sample of everything that is stored or sent, [`model`] tries the lock-free code in
-//! many orders of its steps, and [`attack`] attacks a node's ports.
+//! Tools for tests that need more than one crate. [`sim`] simulates shards under faults, [`fuzz`] feeds every decoder
+//! with arbitrary bytes, [`samples`] has a sample of everything that is stored or sent, [`model`] tries the lock-free
+//! code in many orders of its steps, and [`attack`] attacks a node's ports.
 
 pub mod attack;
 pub mod fuzz;

@@ -1,4 +1,5 @@
-//! Bodies in memory, by number. Jobs come and go together with their neighbours, so these share a node of the tree.
+//! Bodies in memory, by number. Jobs with neighbouring numbers usually come and go together, so their bodies share a
+//! node of the tree.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;

@@ -21,8 +21,8 @@ pub fn check(machine: &Machine) -> Result<(), String> {
     check_totals(machine)
 }
 
-/// Describes the first difference between a machine and the one that was loaded from its stored records. Unlike digests,
-/// this also finds fields that the records leave out.
+/// Describes the first difference between a machine and the one that was loaded from its stored records. Unlike
+/// digests, this also finds fields that the records leave out.
 pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     // Without `..`, so that a new field does not compile until it is compared.
     fn numbers(machine: &Machine) -> impl PartialEq + Debug {

@@ -85,7 +85,7 @@ pub struct JobResult {
     pub outcome: Outcome,
     /// `None`: there is nothing worth storing.
     pub report: Option<Box<Report>>,
-    /// What follows if the attempt failed, by the cluster's rules. Those of its task come first.
+    /// What follows if the attempt failed, by the cluster's rules. The task's own rules take precedence.
     pub then: Option<Then>,
 }
 
@@ -115,7 +115,7 @@ pub enum Target {
     Rest(u64),
 }
 
-/// Runs jobs of a task again that ended without success.
+/// Reruns a task's jobs that ended without success.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rerun {
     /// [`Machine::rounds`](crate::Machine::rounds) when the archive was read. If it has risen since, the jobs may have
@@ -126,7 +126,7 @@ pub struct Rerun {
     pub ended: Option<Box<(EndedTask, Bytes)>>,
     /// Archive records and bodies of the jobs. Those of an array share the task's body.
     pub jobs: Vec<(EndedJob, Bytes)>,
-    /// How many more attempts they get.
+    /// Further attempts for each job; 0: as many as the task's retry policy allows.
     pub attempts: u32,
     pub actor: Box<str>,
 }
@@ -134,16 +134,16 @@ pub struct Rerun {
 /// Adds jobs to an array, live or ended.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Extend {
-    /// As in [`Submit`], like the next one: a repeat adds nothing.
+    /// This id and `content` recognise a repeat, as in [`Submit`]. A repeat adds no jobs.
     pub submission: [u8; 16],
     pub content: u64,
     pub task: u64,
-    /// Only if it has so many jobs; 0: any number.
+    /// Number of jobs that the task must have now; 0: any number.
     pub from: u32,
     pub jobs: u32,
     /// Replaces the body of its jobs; empty: they keep it.
     pub body: Bytes,
-    /// As in [`Rerun`], like the next one.
+    /// This and `ended` are as in [`Rerun`].
     pub round: u64,
     pub ended: Option<Box<(EndedTask, Bytes)>>,
 }
@@ -159,7 +159,7 @@ pub enum Command {
         ttl_ms: u32,
         /// Number of the session's lease request, which wraps around. A later heartbeat may settle it.
         request: u32,
-        /// Queue whose worker takes them, to which they belong from now on; 0: their own.
+        /// The leasing worker's queue. The jobs move to it; 0 leaves them where they are.
         queue: u32,
         /// Array jobs get their records now.
         jobs: Vec<u64>,

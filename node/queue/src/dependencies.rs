@@ -57,7 +57,7 @@ impl Dependencies {
     }
 
     /// Detects cycles by repeatedly removing jobs that depend on nothing. All positions must be below `jobs`.
-    pub fn has_circle(&self, jobs: usize) -> bool {
+    pub fn has_cycle(&self, jobs: usize) -> bool {
         let mut unmet = self.unmet(jobs);
         let mut free: Vec<u32> = (0..jobs as u32).filter(|&job| unmet[job as usize] == 0).collect();
         let mut left = jobs;
@@ -130,10 +130,10 @@ mod tests {
     }
 
     #[test]
-    fn circles_are_found() {
-        assert!(!Dependencies::new(vec![(0, 1), (0, 2), (1, 3), (2, 3)]).has_circle(4));
-        assert!(Dependencies::new(vec![(0, 1), (1, 2), (2, 0)]).has_circle(3));
-        assert!(Dependencies::new(vec![(0, 0)]).has_circle(1));
+    fn cycles_are_found() {
+        assert!(!Dependencies::new(vec![(0, 1), (0, 2), (1, 3), (2, 3)]).has_cycle(4));
+        assert!(Dependencies::new(vec![(0, 1), (1, 2), (2, 0)]).has_cycle(3));
+        assert!(Dependencies::new(vec![(0, 0)]).has_cycle(1));
     }
 
     #[test]

@@ -37,7 +37,8 @@ pub struct Signal {
 /// Effects since the last [`Effects::clear`].
 #[derive(Default)]
 pub struct Effects {
-    /// Jobs whose record was changed or deleted, as the [tables](crate::tables) have marked them. May contain duplicates.
+    /// Jobs whose record was changed or deleted, as the [tables](crate::tables) have marked them. May contain
+    /// duplicates.
     pub jobs: Vec<u64>,
     /// Tasks whose record was changed or deleted. May contain duplicates.
     pub tasks: Vec<u64>,
@@ -66,14 +67,14 @@ pub struct Effects {
     pub leased: Vec<u64>,
     /// Jobs that ended: queue, share, state and their number.
     pub outcomes: Vec<(u32, u32, JobState, u32)>,
-    /// Tasks whose scouts begin or have ended, each as often as one did.
+    /// Tasks whose scouts have started, or one of whose jobs ended before the verdict. May contain duplicates.
     pub scouted: Vec<u64>,
     /// Tasks that wait for other tasks from now on.
     pub pending: Vec<u64>,
     /// Number of jobs that are no longer ready, but are still in the ready index.
     pub unready: u64,
     pub signals: Vec<Signal>,
-    /// Where a record is encoded, and the room for more of them.
+    /// Buffer in which one record is encoded, and the block that it is then copied to.
     scratch: Vec<u8>,
     block: BytesMut,
 }

@@ -57,7 +57,8 @@ impl WorkerOffer {
         self
     }
 
-    /// What the workers of a queue offer according to its settings. What those leave open fits the class.
+    /// What the workers of a queue offer according to its settings. Where the settings say nothing, the offer fits the
+    /// class.
     pub fn declared(queue: &Queue, class: &ClassKey) -> Self {
         let mut tags: Vec<Box<str>> = queue.tags.iter().map(|tag| (**tag).into()).collect();
         if tags.is_empty() {
@@ -95,7 +96,7 @@ impl WorkerOffer {
         }
     }
 
-    /// Limits are no matter of the worker.
+    /// Tags that name a limit are not required of the worker.
     fn offers(&self, tag: &str) -> bool {
         tag.starts_with(LIMIT) || self.tags.binary_search_by(|offered| (**offered).cmp(tag)).is_ok()
     }

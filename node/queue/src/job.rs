@@ -149,7 +149,8 @@ pub struct Job {
     pub ttl_ms: u32,
     /// The session's lease request that led to the last lease; wraps around.
     pub request: u32,
-    /// Queue to which it returns after an attempt without success, because it was leased by another one; 0: its own.
+    /// The job's original queue, if a worker of another queue leased it; otherwise 0. The job returns there after an
+    /// unsuccessful attempt.
     pub home: u32,
     pub state: JobState,
     pub reason: Reason,
@@ -275,7 +276,8 @@ pub struct EndedJob {
 /// A class, shared with the table of live jobs.
 pub type ClassKeyRef = std::sync::Arc<crate::class::ClassKey>;
 
-/// Resources that a running attempt has used so far, for people. Only its shard's leader knows it, and it is never stored.
+/// Resources that a running attempt has used so far, for display. Only the shard's leader knows them, and they are
+/// never stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Used {
     pub cpu_ms: u64,
@@ -351,7 +353,8 @@ impl Report {
 }
 
 impl EndedJob {
-    /// Returns the job to the queue from which another one leased it. Whoever runs it again may have mended the others.
+    /// Returns the job to its original queue, and forgets the queue that it avoided, which may have been repaired
+    /// before the rerun.
     pub(crate) fn go_home(&mut self) {
         let home = std::mem::take(&mut self.job.home);
         if home != 0 || self.key.avoid != 0 {

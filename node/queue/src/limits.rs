@@ -1,58 +1,60 @@
 //! Limits of a shard, each with its unit and reason.
 
-/// Jobs listed in a submission. With bodies of 1 KiB, the log takes a tenth of a second to write this many.
+/// Maximum number of jobs listed in a submission. With bodies of 1 KiB, the log takes a tenth of a second to write this
+/// many.
 pub const SUBMISSION_JOBS_MAX: usize = 10_000;
-/// Jobs in an array. They share one record until they are leased.
+/// Maximum number of jobs in an array. They share one record until they are leased.
 pub const ARRAY_JOBS_MAX: u32 = 10_000_000;
-/// Bytes of all bodies in a submission. It is one Raft entry, which must not delay others for long.
+/// Maximum bytes of all bodies in a submission. It is one Raft entry, which must not delay others for long.
 pub const SUBMISSION_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Bytes of a body, whatever the setting says. Every replica stores it in its log and state.
+/// Maximum bytes of a body, whatever the setting says. Every replica stores it in its log and state.
 pub const BODY_BYTES_HARD_MAX: usize = 1024 * 1024;
-/// Bytes of a name: of a queue, owner, group, share, label, task, worker, tag or body type.
+/// Maximum bytes of a name: of a queue, owner, group, share, label, task, worker, tag or body type.
 pub const NAME_BYTES_MAX: usize = 256;
-/// Tags that a job may need.
+/// Maximum number of tags that a job may need.
 pub const TAGS_MAX: usize = 32;
-/// Jobs on which one job may depend. [`SUBMISSION_EDGES_MAX`] limits all of a submission.
+/// Maximum number of jobs on which one job may depend. [`SUBMISSION_EDGES_MAX`] limits the sum over a submission.
 pub const PARENTS_MAX: usize = 10_000;
-/// Dependencies in a submission. They stay in memory while the task is live.
+/// Maximum number of dependencies in a submission. They stay in memory while the task is live.
 pub const SUBMISSION_EDGES_MAX: usize = 100_000;
-/// Bytes kept from the end of a job's output.
+/// Maximum bytes kept from the end of a job's output.
 pub const OUTPUT_BYTES_MAX: usize = 4 * 1024;
-/// Bytes of a result's further details. A pilot's job report is usually about 10 KiB, and sometimes 100 KiB.
+/// Maximum bytes of a result's further details. A pilot's job report is usually about 10 KiB, and sometimes 100 KiB.
 pub const DETAILS_BYTES_MAX: usize = 256 * 1024;
-/// Errors in a result. PanDA has eight sources.
+/// Maximum number of errors in a result. PanDA has eight sources.
 pub const ERRORS_MAX: usize = 8;
-/// Bytes of an error's text or of a reason.
+/// Maximum bytes of an error's text or of a reason.
 pub const TEXT_BYTES_MAX: usize = 1024;
-/// Results in one command.
+/// Maximum number of results in one command.
 pub const RESULTS_MAX: usize = 4_096;
-/// Jobs in one lease.
+/// Maximum number of jobs in one lease.
 pub const LEASE_JOBS_MAX: usize = 1_000;
-/// Jobs in one of the leader's own commands (expiry, wake-ups, time-outs, actions).
+/// Maximum number of jobs in one of the leader's own commands (expiry, wake-ups, time-outs, actions).
 pub const COMMAND_JOBS_MAX: usize = 4_096;
-/// Commands in one entry.
+/// Maximum number of commands in one entry.
 pub const ENTRY_COMMANDS_MAX: usize = 4_096;
-/// Bytes of an entry: the largest submission, with some room for the rest.
+/// Maximum bytes of an entry: the largest submission, with some room for the rest.
 pub const ENTRY_BYTES_MAX: usize = SUBMISSION_BYTES_MAX + 512 * 1024;
-/// Classes in a shard. A lease request checks all those of its queue.
+/// Maximum number of classes in a shard. A lease request checks every class of its queue.
 pub const CLASSES_MAX: usize = 65_536;
-/// Submissions that a shard remembers to recognise repeats, 48 B each.
+/// Maximum number of submissions that a shard remembers to recognise repeats, 48 B each.
 pub const DEDUP_MAX: usize = 262_144;
 /// How long submissions are remembered, ms: far longer than clients retry.
 pub const DEDUP_WINDOW_MS: u64 = 3_600_000;
-/// How far a client's clock may be ahead, ms.
+/// Maximum time by which a client's clock may be ahead, ms.
 pub const CLOCK_AHEAD_MAX_MS: u64 = 3_600_000;
-/// Highest and lowest priority. PanDA's range from 0 to about 7,000.
+/// Maximum priority; the minimum is its negative. PanDA's priorities range from 0 to about 7,000.
 pub const PRIORITY_MAX: i32 = 10_000;
-/// Priority of jobs whose submitter asks for none, and the highest that needs no right.
+/// Priority of jobs whose submitter names none, and the highest one that needs no special right.
 pub const PRIORITY_DEFAULT: i32 = 1_000;
-/// Attempts of a job.
+/// Maximum number of attempts of a job.
 pub const ATTEMPTS_MAX: u32 = 1_000;
-/// Cores of a job: more than any machine has.
+/// Maximum number of cores of a job: more than any machine has.
 pub const CORES_MAX: u32 = 100_000;
-/// Longest run time, s: a year.
+/// Maximum run time, s: a year.
 pub const WALL_TIME_S_MAX: u32 = 366 * 86_400;
-/// Live jobs in a shard, including those of arrays. A class counts them with 32 bits. Operators can set a lower limit.
+/// Maximum number of live jobs in a shard, including those of arrays. A class counts them with 32 bits. Operators can
+/// set a lower limit.
 pub const LIVE_JOBS_MAX: u64 = 1_000_000_000;
 /// Highest sequence number in a shard. Numbers are never reused.
 pub const SEQ_MAX: u64 = moso_proto::id::SEQ_MAX;

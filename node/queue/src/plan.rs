@@ -1,11 +1,11 @@
 //! When the jobs of a task may run, and what follows when one fails.
 //!
 //! A task can wait for other tasks, in any shard. It can then run a few jobs first, its *scouts*: if they succeed, the
-//! others follow and ask for as much memory as the scouts needed; if not, the others are closed. The shard's leader decides
-//! this outside the log, and the log records each [`Step`].
+//! others follow and ask for as much memory as the scouts needed; if not, the others are closed. The shard's leader
+//! decides this outside the log, and the log records each [`Step`].
 //!
-//! Later the number of jobs that have finished and failed decides, as the machine counts them: the others are held after too
-//! many failures, and closed once as many have finished as the owner wants.
+//! Later the number of jobs that have finished and failed decides, as the machine counts them: the others are held
+//! after too many failures, and closed once as many have finished as the owner wants.
 
 use crate::codec::{Get, Put};
 use crate::error::Error;
@@ -15,15 +15,16 @@ use moso_proto::rules::FaultThen;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
 
-/// Tasks for which one task can wait. The states of all are polled.
+/// Maximum number of tasks for which one task can wait. The leader polls the state of each.
 pub const AFTER_MAX: usize = 100;
-/// Scouts of a task. Each leaves a sample in the task's record.
+/// Maximum number of scouts of a task. Each leaves a sample in the task's record.
 pub const SCOUTS_MAX: u32 = 100;
-/// Jobs that must have ended before failures pause a task, unless its owner says how many. A few may fail by chance.
+/// Default for the minimum number of ended jobs before failures can pause a task. A few may fail by chance.
 pub const PAUSE_AFTER: u32 = 20;
-/// How often jobs can be added to a task after others were closed that never ran. How these ended is kept apart.
+/// Maximum number of times that a task can be extended after array jobs were closed without a record. Each time adds an
+/// item to [`Plan::ended`].
 pub const ENDED_MAX: usize = 100;
-/// Rules of a task. Each failure is compared with all.
+/// Maximum number of rules of a task. Each failure is compared with every rule.
 pub const RULES_MAX: usize = 20;
 /// The other jobs ask for the memory that sufficed for this percentage of the scouts, as in PanDA.
 const MEMORY_RANK_PERCENT: usize = 75;
@@ -61,11 +62,11 @@ pub struct Sample {
 /// When a task is paused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pause {
-    /// Once this part of the ended jobs has failed, thousandths; 0: never.
+    /// Fraction of the ended jobs that must have failed, in thousandths; 0: the task is never paused.
     pub permille: u32,
-    /// So many jobs must have ended.
+    /// Minimum number of ended jobs.
     pub after: u32,
-    /// Jobs that do not count, because somebody has released the task since: finished and failed.
+    /// Numbers of finished and failed jobs that do not count, because they ended before the task was last released.
     pub before: (u32, u32),
 }
 
@@ -74,18 +75,19 @@ pub struct Plan {
     pub stage: Stage,
     /// Ids of the tasks that must end first, without those that have.
     pub after: Vec<u64>,
-    /// Whether it suffices that they end. Otherwise all their jobs must finish.
+    /// Whether those tasks may end in any state. Otherwise all their jobs must finish.
     pub after_any: bool,
-    /// 0: all jobs may run at once.
+    /// Number of scouts; 0: all jobs may run at once.
     pub scouts: u32,
     pub samples: Vec<Sample>,
     pub rules: Vec<Rule>,
-    /// The others are closed once this part of the jobs has finished, thousandths; 0: never.
+    /// The remaining jobs are closed once this fraction of all jobs has finished, in thousandths; 0: never.
     pub goal: u32,
     pub pause: Pause,
     /// What led to this stage, for people.
     pub verdict: Box<str>,
-    /// How array jobs have ended that never had a record, if others were added since: those below each position.
+    /// How array jobs without a record had ended when the task was extended. Each item holds for the jobs below its
+    /// position.
     pub ended: Vec<(u32, RestEnd)>,
 }
 
@@ -101,11 +103,11 @@ pub struct Rule {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Then {
-    /// The job has failed for good.
+    /// The job fails and is not retried.
     Stop,
     /// The attempt does not count.
     Free,
-    /// The next attempt gets this much of the memory that the last one asked for, or used if that is more.
+    /// The next attempt gets this percentage of the memory that the last one asked for, or used if that is more.
     Memory { percent: u32, most_mib: u32 },
     /// The next attempt runs at another queue, if one can take the job.
     Elsewhere,
@@ -149,7 +151,7 @@ impl Plan {
         }
     }
 
-    /// Whether so many finished jobs are as many as wanted.
+    /// Whether this number of finished jobs reaches the goal.
     pub fn is_reached(&self, jobs: u32, finished: u32) -> bool {
         reaches(finished, jobs, self.goal)
     }
@@ -243,7 +245,7 @@ impl Plan {
         Ok(Plan { stage, after, after_any, scouts, samples, rules, goal, pause, verdict, ended })
     }
 
-    /// Encodes what only records of tasks have.
+    /// Encodes [`Plan::ended`], which is in a task's record but not in a submission.
     pub fn encode_ended(&self, out: &mut Vec<u8>) {
         out.put_u32(self.ended.len() as u32);
         for (below, end) in &self.ended {
@@ -259,12 +261,12 @@ impl Plan {
     }
 }
 
-/// Whether `part` is at least so many thousandths of `all`; 0: never.
+/// Whether `part` is at least `permille` thousandths of `all`. Always false for 0.
 fn reaches(part: u32, all: u32, permille: u32) -> bool {
     permille > 0 && u64::from(part) * 1_000 >= u64::from(all) * u64::from(permille)
 }
 
-/// What the others need: PanDA's formula for scouts.
+/// Memory for the jobs after the scouts, by PanDA's formula.
 fn memory_mib(samples: &[Sample]) -> u32 {
     let mut used: Vec<u64> = samples.iter().map(|sample| sample.memory_kib).filter(|&kib| kib > 0).collect();
     used.sort_unstable();
@@ -375,7 +377,7 @@ mod tests {
     #[test]
     fn the_others_run_once_half_of_the_scouts_have_finished() {
         assert_eq!(plan(10, &[500; 4]).judge(6), None);
-        // By hand: the eighth of ten, 800 MiB, plus a tenth, in steps of 64.
+        // Expected: the eighth of ten, 800 MiB, plus a tenth, in steps of 64.
         let ten = [100, 200, 300, 400, 500, 600, 700, 800, 900, 9_000];
         let Some(Step::Go { memory_mib, verdict }) = plan(10, &ten).judge(0) else { panic!("they may run") };
         assert_eq!((memory_mib, &*verdict), (896, "10 of its 10 first jobs finished, within 35 s and 896 MiB"));
@@ -400,7 +402,7 @@ mod tests {
         let pause = Pause { permille: 300, after: 10, before: (0, 0) };
         let plan = Plan { stage: Stage::Open, goal: 950, pause, ..Plan::default() };
         let again = Plan { pause: Pause { before: (14, 6), ..pause }, ..plan.clone() };
-        // By hand: 30 % of 10 are 3, and 95 % of 40 are 38.
+        // Expected: 30 % of 10 are 3, and 95 % of 40 are 38.
         for (plan, live, finished, failed, next) in [
             (&plan, 31, 6, 3, None),
             (&plan, 30, 8, 2, None),

@@ -6,9 +6,9 @@
 //! held, killed or re-prioritised stay in the index and are discarded when taken; the reactor counts them, and rebuilds
 //! the index when there are many. It is dropped when the node loses the leadership.
 //!
-//! Within a shard the order is strictly by share rank and priority. Among jobs of equal priority, users take turns, however
-//! many jobs each has; whoever has used little lately has more turns. Each user's classes take turns by the age of their first job, and a class is FIFO. Each entry takes
-//! about 8 bytes.
+//! Within a shard the order is strictly by share rank and priority. Among jobs of equal priority, users take turns,
+//! however many jobs each has; whoever has used little lately has more turns. Each user's classes take turns by the age
+//! of their first job, and a class is FIFO. Each entry takes about 8 bytes.
 //!
 //! Why no entry is lost or taken twice, even without locks:
 //! - each entry is in one `SegQueue`, which gives it to one thread;
@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 /// Jobs taken from a class before another one of equal priority has its turn.
 const TURN_JOBS: usize = 8;
-/// Largest weight of a job, so that nobody has to wait for ever.
+/// Maximum weight of a job, so that no user starves.
 const WEIGHT_MAX: u64 = 1_000;
 
 /// A job taken from the index.
@@ -45,9 +45,9 @@ pub struct Wanted<'a> {
     pub fits: &'a dyn Fn(&ClassKey) -> bool,
     /// Rank of a share. The lowest comes first.
     pub rank: &'a dyn Fn(u32) -> u32,
-    /// Cores that a share may get before the next one has its turn. What nobody else takes is for all.
+    /// Cores that a share may get before the next one has its turn. Cores that no share claims are open to every share.
     pub room: &'a dyn Fn(u32) -> u64,
-    /// How much a job counts for its owner's turns: more if they have used much lately.
+    /// How much a job counts for its owner's turns: more if the owner's recent usage is high.
     pub weight: &'a dyn Fn(&str) -> u64,
     /// Whether to take the oldest jobs, regardless of share and priority.
     pub by_age: bool,
@@ -71,11 +71,12 @@ struct Class {
     /// Entries that came back after a dropped proposal. They are taken first.
     returned: SegQueue<u64>,
     len: AtomicI64,
-    /// Entries of its queue.
+    /// Number of entries in the class's queue.
     queued: Arc<AtomicI64>,
     /// The last number taken, which is close to that of the first job. Orders classes by age.
     head: AtomicU64,
-    /// Jobs taken of its owner at this level by their weight, as [`Level::taken`] counts them. Their classes share it.
+    /// Weighted number of the owner's jobs taken at this level, on the scale of [`Level::taken`]. All classes of the
+    /// owner share this counter.
     taken: Arc<AtomicU64>,
 }
 
@@ -101,8 +102,8 @@ impl Class {
 #[derive(Default)]
 struct Level {
     classes: ArcSwap<Vec<Arc<Class>>>,
-    /// Jobs taken of the owner who had the last turn, before that turn. Whoever had fewer, because they came later or no
-    /// worker fitted, goes on from here: nobody saves up turns.
+    /// Virtual time of fair queuing: the counter of the owner who had the last turn, before that turn. An owner who is
+    /// behind, having come later or fitted no worker, continues from here and so cannot save up turns.
     taken: AtomicU64,
 }
 
@@ -365,7 +366,7 @@ fn pop_equal(levels: &[Arc<Level>], wanted: &Wanted<'_>, cores: &mut u64, out: &
         *cores = cores.saturating_sub(popped as u64 * each);
         class.taken.fetch_sub((turn - popped) as u64 * weight, Ordering::Relaxed);
         if levels.len() > 1 {
-            // The owner has no more turns for having jobs in several queues.
+            // An owner gets no extra turns for having jobs in several queues.
             let taken = class.taken.load(Ordering::Relaxed);
             for own in fitting.iter().filter(|other| other.key.owner == class.key.owner) {
                 own.taken.fetch_max(taken, Ordering::Relaxed);

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use moso_proto::JobState;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A command takes no more jobs once it has this many bytes, so that it delays others only briefly.
+/// Size at which a command takes no more jobs, so that it delays other commands only briefly.
 const BYTES_MAX: usize = 1024 * 1024;
 
-/// What is known of a task and its jobs.
+/// A task, live or ended, with the archive records of its unsuccessful jobs.
 #[derive(Clone, Debug)]
 pub struct ArchivedTask {
-    /// The value of [`Machine::rounds`](crate::Machine::rounds) before the rest was read.
+    /// The value of [`Machine::rounds`](crate::Machine::rounds) before the archive was read.
     pub round: u64,
     pub task: EndedTask,
     /// Whether some of its jobs have not ended.
@@ -26,9 +26,9 @@ pub struct ArchivedTask {
 /// Positions of jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chosen {
-    /// These run again. Jobs come after those on which they depend.
+    /// Jobs to rerun, each after the jobs on which it depends.
     pub jobs: Vec<u32>,
-    /// These were wanted, but depend on others that ended without success and do not run again.
+    /// Jobs that were asked for, but depend on unsuccessful jobs that are not rerun.
     pub blocked: Vec<u32>,
 }
 
@@ -82,8 +82,8 @@ impl ArchivedTask {
         Chosen { jobs, blocked: asked.into_iter().filter(|at| !placed.contains(at)).collect() }
     }
 
-    /// Makes the command for the first of these jobs, as many as fit. Returns also their number, and the jobs whose body
-    /// is gone: choose again without them.
+    /// Makes the command for as many of `jobs` as fit, from the front. Also returns their number, and the jobs whose
+    /// body is gone: choose again without them.
     pub fn command<E>(
         &self,
         jobs: &[u32],

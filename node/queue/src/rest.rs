@@ -1,4 +1,4 @@
-//! Array jobs without a record: they get one when a worker takes them or somebody asks for them.
+//! Array jobs without a record: they get one when a worker takes them or an action names them.
 
 use crate::codec::{Get, Put};
 use crate::error::Error;
@@ -8,13 +8,14 @@ use crate::plan::Stage;
 use crate::task::Task;
 use moso_proto::JobState;
 
-/// An array of the most jobs has 2^24 numbers.
+/// Maximum [`Task::room`]: the largest array needs 2^24 numbers.
 pub(crate) const ROOM_MAX: u8 = 24;
 const _: () = assert!(ARRAY_JOBS_MAX <= 1 << ROOM_MAX);
-/// Each array gets at least this part of the numbers that its shard has left, so that these never run out.
+/// An array's spare numbers are at least its shard's remaining numbers divided by this. The reserve shrinks with the
+/// remainder, so a shard does not run out of numbers.
 const ROOM_PART: u64 = 1 << 25;
 
-/// The [`Task::room`] for an array with this number: it can double, and have some 65,000 jobs in any case.
+/// The [`Task::room`] for an array with this number: the array can double, and can always grow to about 65,000 jobs.
 pub(crate) fn room(seq: u64, jobs: u32) -> u8 {
     let left = SEQ_MAX - seq;
     let wanted = (u64::from(jobs) + u64::from(jobs).max(left / ROOM_PART)).min(ARRAY_JOBS_MAX.into());
@@ -50,7 +51,7 @@ impl Task {
         self.rest.iter().map(|(a, b)| b - a).sum()
     }
 
-    /// How the array jobs without a record have ended, but for those of [`Plan::ended`](crate::plan::Plan::ended).
+    /// How the array jobs without a record have ended, except those in [`Plan::ended`](crate::plan::Plan::ended).
     pub fn rest_ended(&self) -> Option<RestEnd> {
         self.rest_end.filter(|end| end.state.is_final())
     }
@@ -62,7 +63,7 @@ impl Task {
         end.filter(|_| !self.is_unmade(position))
     }
 
-    /// How many more jobs it can get.
+    /// Number of jobs by which the task can still be extended.
     pub fn spare(&self) -> u32 {
         let numbers = if self.room > 0 { ARRAY_JOBS_MAX.min(1 << self.room) } else { 0 };
         numbers.saturating_sub(self.jobs)

@@ -22,7 +22,7 @@ pub enum Queues {
 }
 
 impl Queues {
-    /// Whether they include this queue.
+    /// Whether this queue is among them.
     pub fn have(&self, queue: &str) -> bool {
         match self {
             Queues::None => false,
@@ -48,18 +48,18 @@ pub struct Principal {
     /// The user's name: the owner of what they submit, and recorded in status logs. Empty if callers are not
     /// authenticated.
     pub user: Arc<str>,
-    /// Groups for which they may submit.
+    /// Groups for which the caller may submit.
     pub groups: BTreeSet<Arc<str>>,
-    /// Groups whose jobs they may manage (PanDA's production role).
+    /// Groups whose jobs the caller may manage (PanDA's production role).
     pub production: BTreeSet<Arc<str>>,
     pub submitter: bool,
-    /// Queues from which they may lease jobs.
+    /// Queues from which the caller may lease jobs.
     pub worker: Queues,
-    /// Whether they may do everything.
+    /// Whether the caller may do everything.
     pub operator: bool,
-    /// When their credentials were issued, Unix s; 0: unknown.
+    /// When the caller's credentials were issued, Unix s; 0: unknown.
     pub issued_s: u64,
-    /// When their credentials expire, Unix s; 0: with the connection.
+    /// When the caller's credentials expire, Unix s; 0: with the connection.
     pub expires_s: u64,
 }
 
@@ -89,13 +89,14 @@ impl Principal {
         self.user.is_empty()
     }
 
-    /// Whether they may submit jobs with this owner and group.
+    /// Whether the caller may submit jobs with this owner and group.
     pub fn may_submit(&self, owner: &str, group: &str) -> bool {
         let in_group = group.is_empty() || self.groups.contains(group) || self.production.contains(group);
         self.operator || self.submitter && *self.user == *owner && in_group
     }
 
-    /// The highest priority that they may give to jobs of a group. `max_of`: that of a user object; 0: the default.
+    /// The highest priority that the caller may give to jobs of a group. `max_of`: that of a user object; 0: the
+    /// default.
     pub fn max_priority(&self, group: &str, max_of: impl Fn(&str) -> u32) -> i32 {
         if self.operator {
             return PRIORITY_MAX;
@@ -104,18 +105,18 @@ impl Principal {
         i32::try_from(max_of(&self.user).max(of_group)).unwrap_or(PRIORITY_MAX).max(PRIORITY_DEFAULT)
     }
 
-    /// Whether they may kill, hold, release or retry a job with this owner and group, and read its secrets.
+    /// Whether the caller may kill, hold, release or retry a job with this owner and group, and read its secrets.
     pub fn may_steer(&self, owner: &str, group: &str) -> bool {
         self.operator || *self.user == *owner || !group.is_empty() && self.production.contains(group)
     }
 
-    /// Whether they may kill a job with this code. The production role cannot use every code on a user's own job.
+    /// Whether the caller may kill a job with this code. The production role cannot use every code on a user's own job.
     pub fn may_kill(&self, owner: &str, group: &str, label: &str, code: u8) -> bool {
         let own = self.operator || *self.user == *owner;
         own || self.may_steer(owner, group) && (label != LABEL_USER || PRODUCTION_KILL_CODES.contains(&code))
     }
 
-    /// Whether they may read a job's body and output.
+    /// Whether the caller may read a job's body and output.
     pub fn may_read(&self, owner: &str, group: &str) -> bool {
         self.may_steer(owner, group) || !group.is_empty() && self.groups.contains(group)
     }
@@ -126,7 +127,7 @@ impl Principal {
         if self.is_anyone() { said } else { &self.user }
     }
 
-    /// Whether they may lease jobs from this queue.
+    /// Whether the caller may lease jobs from this queue.
     pub fn may_work(&self, queue: &str) -> bool {
         self.operator || self.worker.have(queue)
     }

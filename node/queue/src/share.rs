@@ -9,7 +9,7 @@ pub struct ShareUse {
     pub id: u32,
     /// The share "Test" always comes first (PanDA's rank 0).
     pub name: Box<str>,
-    /// Relative to the targets of the shares beside it.
+    /// Relative to the targets of its sibling shares.
     pub target: f64,
     pub running_cores: u64,
 }
@@ -25,15 +25,15 @@ pub struct ShareOrder {
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Place {
     rank: u32,
-    /// Its part of all cores.
+    /// Fraction of all cores that the share is entitled to.
     part: f64,
-    /// Cores in use, with those of its parts.
+    /// Cores in use, including those of its children.
     running: u64,
 }
 
 impl ShareOrder {
-    /// Sorts the shares depth first: what one leaves unused goes to those beside it before it goes to others. Jobs of a share
-    /// that has parts come after theirs.
+    /// Sorts the shares depth first: cores that a share leaves unused go to its siblings first. A parent's own jobs
+    /// come after those of its children.
     pub fn new(shares: &[ShareUse]) -> Self {
         let by_name: BTreeMap<&str, usize> = shares.iter().enumerate().map(|(at, share)| (&*share.name, at)).collect();
         let above =
@@ -54,7 +54,7 @@ impl ShareOrder {
         self.places.get(&share).map_or(u32::MAX, |place| place.rank)
     }
 
-    /// Cores that a share lacks to its part once `more` cores are in use.
+    /// Cores by which a share would be below its entitlement if `more` further cores were in use.
     pub fn room(&self, share: u32, more: u64) -> u64 {
         let owed = |place: &Place| ((self.running + more) as f64 * place.part).ceil() as u64;
         self.places.get(&share).map_or(0, |place| owed(place).saturating_sub(place.running))
@@ -63,16 +63,16 @@ impl ShareOrder {
 
 struct Tree<'a> {
     shares: &'a [ShareUse],
-    /// The parts of each share, and those of none.
+    /// The children of each share; under `None`, the top-level shares.
     below: BTreeMap<Option<usize>, Vec<usize>>,
-    /// Cores in use, with those of its parts.
+    /// Cores in use, including those of its children.
     running: Vec<u64>,
     places: BTreeMap<u32, Place>,
 }
 
 impl Tree<'_> {
-    /// Ranks the parts of `whole`, to which `part` of all cores belongs. A share with target 0 counts as a million times over
-    /// its target.
+    /// Ranks the children of `whole`, which is entitled to the fraction `part` of all cores. A share with target 0
+    /// counts as a million times over its target.
     fn rank_below(&mut self, whole: Option<usize>, part: f64) {
         let Some(parts) = self.below.remove(&whole) else { return };
         let targets: f64 = parts.iter().map(|&at| self.shares[at].target).sum();
@@ -94,7 +94,7 @@ impl Tree<'_> {
         for (_, at) in order {
             let (id, target, running) = (self.shares[at].id, self.shares[at].target, self.running[at]);
             let part = match &*self.shares[at].name {
-                // It goes first with all it has.
+                // The share "Test" comes first with all its jobs.
                 "Test" => f64::INFINITY,
                 _ if targets > 0.0 => part * target / targets,
                 _ => 0.0,
@@ -141,15 +141,15 @@ mod tests {
             share(4, "b/y", 2.0, 60),
             share(5, "Test", 0.0, 0),
         ]);
-        // By hand: of 100 cores, a quarter belongs to a, and of the others a third to b/x.
+        // Expected: of 100 cores, a quarter belongs to a, and of the others a third to b/x.
         assert_eq!([1, 2, 3, 4, 99].map(|id| order.room(id, 20)), [15, 5, 25, 0, 0]);
         assert_eq!(order.room(5, 1), u64::MAX);
     }
 
     #[test]
     fn what_a_part_leaves_goes_to_those_beside_it() {
-        // By hand: Production has 60 of 100 cores and a target of 70, so its parts come first, and of these MC, which has a
-        // quarter of what Reprocessing has but the same target.
+        // Expected: Production has 60 of 100 cores and a target of 70, so its parts come first, and of these MC, which
+        // has a quarter of what Reprocessing has but the same target.
         let mut shares = vec![
             share(1, "Analysis", 30.0, 40),
             share(2, "Production", 70.0, 0),

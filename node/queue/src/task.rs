@@ -96,7 +96,7 @@ pub struct Task {
     pub submission: [u8; 16],
     /// Whether this is an array: its jobs share a body, and get a record when they are leased or asked for.
     pub array: bool,
-    /// An array has so many numbers for its jobs, as a power of two, of which the first ones are used; 0: none are left.
+    /// An array reserves 2 to the power of `room` job numbers, so that it can be extended; 0: it has no spare numbers.
     pub room: u8,
     /// Positions of array jobs without a record, as half-open ranges, ascending.
     pub rest: Vec<(u32, u32)>,
@@ -191,13 +191,13 @@ impl Task {
         (next.0 != Stage::Paused || !self.too_many_failed()).then_some(next)
     }
 
-    /// Whether its owner has what they want: all jobs have finished, or as many as the plan says.
+    /// Whether the task has succeeded: all its jobs have finished, or enough for its plan's goal.
     pub fn has_succeeded(&self) -> bool {
         let finished = self.counts[JobState::Finished as usize];
         finished == self.jobs || self.plan.as_ref().is_some_and(|plan| plan.is_reached(self.jobs, finished))
     }
 
-    /// Lets a task that had ended go on: somebody has looked at what its jobs have shown, and wants more.
+    /// Reopens the plan of an ended task that a user reruns or extends: a reached goal or a verdict no longer stops it.
     pub(crate) fn resume(&mut self, verdict: &str) {
         let (jobs, finished) = (self.jobs, self.counts[JobState::Finished as usize]);
         let Some(plan) = &mut self.plan else { return };
@@ -228,7 +228,7 @@ impl Task {
         self.plan.as_ref()?.closed(position)
     }
 
-    /// Whether it waits for other tasks.
+    /// Whether the task waits for other tasks.
     pub fn is_pending(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| plan.stage == Stage::After && !plan.after.is_empty())
     }

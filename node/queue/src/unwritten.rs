@@ -112,8 +112,8 @@ impl Unwritten {
         self.rows.ended_jobs.len() + self.rows.ended_tasks.len()
     }
 
-    /// Takes all changes up to the machine's current state. The caller must keep them until they are in the store, and take no
-    /// others before.
+    /// Takes all changes up to the machine's current state. The caller must keep the changes until they are stored, and
+    /// must not detach again before that.
     pub fn detach(&mut self, machine: &Machine) -> Changes {
         let Unwritten { jobs, tasks, classes, bodies, mut rows, stored_below, .. } =
             std::mem::replace(self, Unwritten::new(machine));

@@ -20,7 +20,8 @@ const JOBS: usize = 50;
 /// answering, its memory passes its limit, or the worker loses a lease.
 #[derive(clap::Args)]
 pub struct Options {
-    /// Only attacks on this port: api, peer, http, panda; tls and who need certificates, and run on a cluster that has them.
+    /// Only attacks on this port: api, peer, http, panda; tls and who need certificates, and run on a cluster that has
+    /// them.
     #[arg(long)]
     port: Vec<String>,
     /// Only attacks with this name.

@@ -1,4 +1,4 @@
-//! Makes a history of ended jobs, as nodes write it, to find out how large it is and how fast it answers.
+//! Makes a history of ended jobs, as nodes write it, to find out how large it is and how fast queries are.
 
 use anyhow::Result;
 use moso_node::model::clock::day_of;
@@ -17,7 +17,7 @@ const LATE_MS: u64 = 600_000;
 const QUEUES: u32 = 1_000;
 const WORKERS: u32 = 200;
 const USERS: u32 = 1_500;
-/// Most jobs of a task.
+/// Maximum number of jobs in a task.
 const TASK: f64 = 10_000.0;
 /// Queues in which the jobs of a task run.
 const PLACES: u32 = 8;
@@ -82,7 +82,7 @@ fn jobs(day: u16, shard: u16, count: u64, now_ms: u64) -> Vec<JobView> {
         for number in 0..size.min(count - jobs.len() as u64) {
             seq += 1;
             let mut job = JobView { job_id: ShardId(shard).id(seq), ..task.clone() };
-            // Those of a task run side by side, and all end on this day.
+            // The jobs of a task run side by side, and all end on this day.
             job.leased_ms = job.ready_ms + 60_000 + number * 700 + rng.random_range(0..5_000);
             job.leased_ms = job.leased_ms.min(end_ms - rng.random_range(1_000..LATE_MS));
             let queue = (place + rng.random_range(0..PLACES)) % QUEUES;

@@ -1,4 +1,5 @@
-//! The simulator, the fuzzer, the attacks and a maker of histories. They are one program because each program links RocksDB and all of moso.
+//! The simulator, the fuzzer, the attacks and a maker of histories. They are one program because each program links
+//! RocksDB and all of moso.
 
 mod attack;
 mod fuzz;

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 
-/// More inputs than the targets can tell apart.
+/// Maximum size of the pool: more inputs than the targets can tell apart.
 const POOL_MAX: usize = 4_096;
 const INPUT_BYTES_MAX: usize = 16 * 1024;
 /// Executions between two looks at the clock.
@@ -68,7 +68,7 @@ pub struct Engine<'a> {
     started: Arc<AtomicU64>,
     most_bytes: (usize, usize),
     folder: PathBuf,
-    /// The input under way: it stays if the process dies of it.
+    /// File with the current input, which remains if that input kills the process.
     under_way: (File, PathBuf),
 }
 
@@ -109,7 +109,7 @@ impl<'a> Engine<'a> {
         MEMORY.reset_peak_usage();
         let held = MEMORY.current_usage();
         let outcome = catch_unwind(AssertUnwindSafe(|| taken(|| (self.target.run)(input))));
-        // The first run also makes what is kept for all others.
+        // The first run also allocates the static data that later runs share.
         let bytes = if first { 0 } else { MEMORY.peak_usage().saturating_sub(held) };
         let allowed = self.target.base_bytes + BYTES_PER_BYTE * input.len();
         match outcome {

@@ -9,8 +9,8 @@ use crate::samples::files::{open, read_config, sealed};
 use moso_bench::swf;
 use moso_node::model::error::Error;
 
-/// The `IDENTITY` and `SEEN` of a data folder: any bytes, or any JSON with a correct checksum. If they are accepted, the
-/// folder is the expected one.
+/// The `IDENTITY` and `SEEN` of a data folder: any bytes, or any JSON with a correct checksum. If they are accepted,
+/// the folder is the expected one.
 pub(super) fn identity(data: &[u8]) {
     let mut input = Input(data);
     let as_it_is = input.u8().is_multiple_of(2);

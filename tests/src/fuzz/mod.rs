@@ -1,5 +1,5 @@
-//! Fuzzing: a target is a function that takes any bytes, and panics if a decoder or the code behind it breaks a promise.
-//! The runner in `src/bin/fuzz.rs` and libFuzzer (`tests/fuzz`) call the same functions.
+//! Fuzzing: a target is a function that takes any bytes, and panics if a decoder or the code behind it breaks a
+//! promise. The runner in `src/bin/fuzz.rs` and libFuzzer (`tests/fuzz`) call the same functions.
 //!
 //! ```text
 //! engine.rs mutate.rs               the runner's loop; changes of inputs

@@ -1,5 +1,5 @@
-//! What an input reached. The runner keeps inputs that reach something new, as a fuzzer with instrumented code keeps those
-//! that cover a new branch.
+//! What an input reached. The runner keeps inputs that reach something new, as a fuzzer with instrumented code keeps
+//! those that cover a new branch.
 
 use std::cell::Cell;
 use std::fmt::{self, Write};
@@ -12,7 +12,7 @@ const PRIME: u64 = 0x0000_0100_0000_01b3;
 
 struct Hash {
     sum: u64,
-    /// Whether another number is something new. In texts it is mostly a length or a position, and is not.
+    /// Whether different numbers count as different coverage. In texts they do not, being mostly lengths or positions.
     numbers: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Calls, replies and hints between nodes. They have no version of their own: nodes with different versions of the protocol
-//! do not talk to each other.
+//! Calls, replies and hints between nodes. They have no version of their own: nodes with different versions of the
+//! protocol do not talk to each other.
 
 use super::{Value, unknown};
 use moso_node::directory::crew::Roll;

@@ -3,7 +3,8 @@
 use super::{Value, unknown};
 use moso_queue::meta::{MetaCommand, MetaMachine, MetaView};
 
-/// Writes records into one file: two bytes for the length of a key, the key, four bytes for that of the value, the value.
+/// Writes records into one file: two bytes for the length of a key, the key, four bytes for that of the value, the
+/// value.
 fn join_records(records: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     let mut out = Vec::new();
     for (key, value) in records {

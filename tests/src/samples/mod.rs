@@ -1,5 +1,6 @@
-//! A sample of everything that is stored or sent, as the newest version wrote it to `tests/formats`, and functions that read
-//! and write them. `tests/formats.rs` checks the folders of all versions, and the fuzz targets start from the newest one.
+//! A sample of everything that is stored or sent, as the newest version wrote it to `tests/formats`, and functions that
+//! read and write them. `tests/formats.rs` checks the folders of all versions, and the fuzz targets start from the
+//! newest one.
 
 mod api;
 mod calls;

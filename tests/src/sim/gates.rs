@@ -13,16 +13,16 @@ struct Gate {
     jobs: u32,
     /// Tasks that must end first.
     after: BTreeSet<u64>,
-    /// So many jobs may run once these have ended.
+    /// Number of jobs that may run once those tasks have ended.
     scouts: u32,
-    /// Thousandths of the jobs that are enough; 0: all.
+    /// The task's goal, in thousandths of its jobs; 0: all jobs.
     goal: u32,
-    /// Thousandths of the ended jobs that may not fail, and how many must have ended; 0: any.
+    /// Thousandths of the ended jobs whose failure pauses the task (0: never), and the minimum number of ended jobs.
     pause: (u32, u32),
     finished: u32,
     /// Jobs that have finished and failed since all may run.
     counted: (u32, u32),
-    /// What keeps the others from running.
+    /// Why the remaining jobs may not run.
     closed: Option<&'static str>,
 }
 

@@ -288,7 +288,7 @@ impl Group {
             self.raft.core().replica().set_election_jitter(Some(jitter));
         }
         if around.env.once_in(5) {
-            // As a node's agent, which may be late.
+            // A real node does this outside the reactor, so it may be late.
             let mut waits = self.raft.core().waits().to_vec();
             waits.retain(|wait| {
                 let end = around.watch.end_of(wait.after);

@@ -15,16 +15,16 @@ const DYING_MS: (u64, u64) = (0, 2_000);
 pub struct Local {
     pub peer: u64,
     pub folders: Folders,
-    /// Something of it is corrupted on disk, which the node notices when it opens the replica.
+    /// Part of the replica is corrupted on disk, which the node notices when it opens the replica.
     pub damaged: bool,
-    /// It is being destroyed; its last files are removed at this time of the node's clock.
+    /// The replica is being destroyed; its last files are removed at this time of the node's clock.
     dying_ms: Option<u64>,
     /// `None` while the process is down.
     pub group: Option<Group>,
 }
 
 impl Local {
-    /// A founding member, or without `initial_voters`, a replica that joins without state.
+    /// A member since the bootstrap, or without `initial_voters`, a replica that joins without state.
     pub fn new(peer: u64, initial_voters: Option<ConfState>) -> Local {
         let records = initial_voters.map(|members| Records { applied: FOUNDING, members, ..Records::default() });
         Local { peer, folders: Folders::new(records.unwrap_or_default()), damaged: false, dying_ms: None, group: None }

@@ -55,7 +55,7 @@ pub struct Meta {
 }
 
 impl Meta {
-    /// The founding members. Each shard has `replicas` of them, starting at a different node.
+    /// The initial members. Each shard has `replicas` of them, starting at a different node.
     pub fn new(nodes: usize, shards: u16, replicas: usize) -> Meta {
         let found = |shard: u16| {
             let first = usize::from(shard);
@@ -81,14 +81,14 @@ impl Meta {
         self.shards.get_mut(&shard).expect("shards are fixed")
     }
 
-    /// The founding members of a shard.
+    /// The initial members of a shard.
     pub fn initial_voters(&self, shard: u16) -> &BTreeSet<u64> {
         &self.shard(shard).targets[0].members.voters
     }
 
     /// The newest target.
     pub fn newest(&self, shard: u16) -> &TargetMembers {
-        self.shard(shard).targets.last().expect("the founding")
+        self.shard(shard).targets.last().expect("the bootstrap sets the first target")
     }
 
     /// The members of a target.

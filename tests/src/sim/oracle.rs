@@ -43,7 +43,7 @@ pub struct Oracle {
     shard: u16,
     machine: Machine,
     stored: Stored,
-    /// Term and content of each committed entry, from index 1. Index 1 is the founding, which is not an entry.
+    /// Term and content of each committed entry, from index 1. Index 1 is the bootstrap, which is not an entry.
     log: Vec<(u64, Bytes)>,
     digests: BTreeMap<u64, u64>,
     pub members: MembersLog,
@@ -325,7 +325,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A heartbeat's answer reports a lease as lost only if it is lost or has expired.
+    /// A heartbeat's reply reports a lease as lost only if it is lost or has expired.
     pub fn check_lost(
         &self,
         env: &Env,
@@ -394,7 +394,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Checks that the command was allowed to make its changes of state, and that only leases change attempt and session.
+    /// Checks that the command was allowed to make its changes of state, and that only leases change attempt and
+    /// session.
     fn check_jobs(&mut self, env: &mut Env, command: &Command, effects: &Effects) -> Check {
         let touched: BTreeSet<u64> = effects.jobs.iter().copied().collect();
         for seq in touched {

@@ -37,7 +37,7 @@ macro_rules! plan {
 
 plan! { |rng|
     nodes: usize = one_of(rng, [1, 3, 3, 3, 3, 3, 4, 4, 5, 5]),
-    /// Founding replicas of each shard.
+    /// Number of replicas with which each shard is bootstrapped.
     replicas: usize = match nodes {
         1 => 1,
         3 => one_of(rng, [1, 3, 3, 3, 3]),
@@ -93,21 +93,21 @@ plan! { |rng|
     duplicates: f64 = one_of(rng, [0.0, 0.02, 0.2]),
     /// Whether messages on a link stay in order.
     ordered: bool = rng.random_bool(0.4),
-    /// Time from a snapshot's checkpoint to the complete copy.
+    /// Time from a snapshot's checkpoint until the follower has all of it.
     snapshot_ms: Span = one_of(rng, [(1, 50), (50, 1_000), (500, 10_000)]),
     /// Fractions of snapshots lost, truncated and delivered twice.
     snapshots_lost: f64 = one_of(rng, [0.0, 0.1, 0.4]),
     snapshots_cut: f64 = one_of(rng, [0.0, 0.1, 0.4]),
     snapshots_twice: f64 = one_of(rng, [0.0, 0.3]),
-    /// Fraction of snapshots during which a node crashes: the follower while restoring, or the leader when it hears of
-    /// the copy.
+    /// Fraction of snapshots during which a node crashes: the follower while restoring, or the leader when it hears
+    /// that the snapshot arrived.
     snapshot_crashes: f64 = one_of(rng, [0.0, 0.1, 0.4]),
 
     /// Bursts of large submissions, more than a shard will queue.
     floods: bool = rng.random_bool(0.05),
     submitters: usize = rng.random_range(1..=3),
     workers: usize = if rng.random_bool(0.2) { rng.random_range(11..=16) } else { rng.random_range(2..=6) },
-    /// They hold and release jobs while a shard is overloaded.
+    /// Operators hold and release jobs while a shard is overloaded.
     operators: usize = if floods { 4 } else { usize::from(rng.random_bool(0.7)) },
     /// Pause of a submitter between steps.
     think_ms: Span = one_of(rng, [(50, 800), (300, 3_000)]),

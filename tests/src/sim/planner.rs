@@ -77,8 +77,8 @@ fn set_target(env: &mut Env, shard: u16, disks: BTreeMap<u64, u32>) {
     meta::publish(env, shard);
 }
 
-/// Adds a replica on a node that has none of the shard, not even one still to come. `lost` is a node whose replica cannot
-/// run, which does not count. Returns whether there is such a node.
+/// Adds a replica on a node that has none of the shard, not even one still to come. `lost` is a node whose replica
+/// cannot run, which does not count. Returns whether there is such a node.
 fn add(world: &mut World, shard: u16, disks: &mut BTreeMap<u64, u32>, lost: Option<usize>) -> bool {
     let World { env, nodes, .. } = world;
     let lately: Vec<usize> = env.meta.lately_wanted(shard).map(node_of).collect();

@@ -1,8 +1,8 @@
-//! The state folders of a replica: the one in use, snapshots received from a leader that may replace it, and the previous
-//! one, which is kept until the log has restarted after the snapshot.
+//! The state folders of a replica: the one in use, snapshots received from a leader that may replace it, and the
+//! previous one, which is kept until the log has restarted after the snapshot.
 //!
-//! A folder behaves like RocksDB without a write-ahead log: each batch is atomic and includes its applied index, a flush
-//! makes an exact prefix of the batches durable, and a crash reverts to the last flush.
+//! A folder behaves like RocksDB without a write-ahead log: each batch is atomic and includes its applied index, a
+//! flush makes an exact prefix of the batches durable, and a crash reverts to the last flush.
 
 use bytes::Bytes;
 use moso_proto::ShardId;

@@ -17,7 +17,7 @@ pub struct Violation {
 pub type Check = Result<(), Violation>;
 
 impl Violation {
-    /// Says where it happened.
+    /// Adds where the violation happened.
     pub fn at(self, place: fmt::Arguments<'_>) -> Violation {
         Violation { detail: format!("{place}: {}", self.detail), ..self }
     }
@@ -43,7 +43,7 @@ pub struct Serving {
 
 /// Current and former leaders.
 pub struct Leaderships {
-    /// Those that served requests, by shard and term.
+    /// Leaders that served requests, by shard and term.
     pub serving: BTreeMap<(u16, u64), Serving>,
     /// Total time that each node was paused, short pauses aside.
     pub paused_ms: Vec<u64>,
@@ -63,7 +63,7 @@ pub struct Watch {
     leaders: BTreeMap<(u16, u64), u64>,
     /// Replicas that were destroyed or lost.
     buried: BTreeSet<Key>,
-    /// Those that were destroyed because they were not wanted.
+    /// Replicas that were destroyed because they were not wanted.
     destroyed: BTreeSet<Key>,
     /// When a replica last broke its promise not to vote, because it was opened or asked to campaign. True time.
     pub disturbed_ms: u64,

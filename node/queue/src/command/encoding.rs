@@ -25,9 +25,9 @@ const PRUNE: u8 = 9;
 const UNHELD: u8 = 10;
 const RERUN: u8 = 11;
 const LEVEL: u8 = 12;
-/// A submission with a plan, which follows the rest.
+/// A submission whose other fields are followed by a plan.
 const SUBMIT_PLAN: u8 = 13;
-/// A lease by another queue, whose number comes first.
+/// A lease by a worker of another queue. That queue's number is the first field.
 const LEASE_AT: u8 = 14;
 const PLAN: u8 = 15;
 const EXTEND: u8 = 16;

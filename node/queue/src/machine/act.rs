@@ -65,7 +65,8 @@ impl Machine {
                         && let Some(task) = self.task_of(seq).map(|t| t.seq)
                     {
                         self.materialise(task, seq, effects);
-                        // It may not be in the ready index yet. It must not be added either.
+                        // The array's feed may not have added the job to the ready index yet, and skips it now that it
+                        // has a record.
                         if let Some(job) = self.jobs.get(seq).filter(|j| j.state == JobState::Activated) {
                             effects.ready.push((seq, job.class, job.priority));
                         }
@@ -219,7 +220,7 @@ impl Machine {
             Action::Release if task.rest_state == JobState::Waiting => {
                 let task = self.tasks.edit(task_seq).expect("just looked at");
                 let plan = task.plan.as_mut().expect("only a plan lets them wait");
-                // Whoever releases them does not wait for the scouts either.
+                // A release of these jobs also skips the scouts.
                 (plan.stage, plan.verdict) = (Stage::Scouts, "released by hand".into());
                 self.open(task_seq, effects);
             }

@@ -1,4 +1,4 @@
-//! Adds jobs to an array. It got more numbers than it needed when it was submitted, so its jobs stay in one range.
+//! Adds jobs to an array. An array reserves spare numbers when it is submitted, so its jobs stay in one range.
 
 use super::Machine;
 use crate::command::{Extend, Reply};

@@ -65,7 +65,7 @@ impl Machine {
         let Some(task) = self.tasks.edit_if(task_seq, lacks_record) else { return false };
         let mut job = task.unmade(seq);
         task.take_unmade((seq - task.first()) as u32);
-        // Below this level, replicas record the present time.
+        // Below this feature level, replicas record the present time.
         let since_ms = if self.level >= level::AGAIN { job.changed_ms } else { u64::MAX };
         job.changed_ms = since_ms.min(self.now_ms);
         self.classes.retain(job.class);
@@ -150,8 +150,8 @@ impl Machine {
         }
     }
 
-    /// Allows one more attempt because the last one was not the job's fault, but at most three times as many as its owner
-    /// said. If the owner allowed only one, the job must not run twice.
+    /// Allows one more attempt because the last one was not the job's fault, up to three times the owner's maximum. If
+    /// the owner allowed only one, the job must not run twice.
     fn not_counted(&mut self, mut job: Job) -> Job {
         let allowed = self.tasks[&job.task].retry.max_attempts;
         if allowed > 1 && job.last_attempt < allowed.saturating_mul(3).min(ATTEMPTS_MAX) {

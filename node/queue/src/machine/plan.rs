@@ -29,13 +29,14 @@ impl Machine {
             Step::Stop { verdict } => {
                 (plan.verdict, plan.stage) = (verdict, Stage::Stopped);
                 let first = task_seq + 1 + u64::from(plan.scouts);
-                // Not those that somebody has released.
+                // Jobs that were released by hand are not closed.
                 let waits =
                     |job: &&Job| matches!(job.state, JobState::Waiting | JobState::Throttled) && job.attempt == 0;
                 let jobs = self.jobs_of(task_seq).filter(|job| job.seq >= first);
                 let closed: Vec<u64> = jobs.filter(waits).map(|job| job.seq).collect();
                 if self.level >= level::PACKS {
-                    // After a hold or a retry they wait for the scouts again, and nothing else would end that.
+                    // Released jobs wait for the scouts again after a hold or a retry, and nothing else would end that
+                    // wait.
                     let gated = self.gated(task_seq, Reason::Scouts);
                     let spared: Vec<u64> = gated.filter(|job| closed.binary_search(job).is_err()).collect();
                     spared.into_iter().for_each(|job| self.advance(job, Reason::NotBefore, effects));
@@ -59,10 +60,10 @@ impl Machine {
         let Some(plan) = task.plan.as_mut() else { return };
         let scouts = if plan.stage == Stage::After { plan.scouts } else { 0 };
         plan.stage = if scouts > 0 { Stage::Scouts } else { Stage::Open };
-        // What the scouts have shown was judged.
+        // Failures of scouts have been judged, and do not count towards a pause.
         task.count_anew();
         if scouts > 0 {
-            // They may have ended already.
+            // The scouts may have ended already.
             effects.scouted.push(task_seq);
         }
         if array && scouts > 0 {
@@ -104,7 +105,8 @@ impl Machine {
         }
     }
 
-    /// The tasks that a release of these may open: those that are paused, and those of jobs that wait because of a plan.
+    /// Tasks whose plan a release of these targets may open: paused tasks, and tasks of jobs that wait because of a
+    /// plan.
     pub(super) fn plans_of(&self, targets: &[Target]) -> BTreeSet<u64> {
         let waits = |job: &Job| job.state == JobState::Waiting && job.unmet == 0;
         let task = |target: &Target| match *target {
@@ -117,7 +119,7 @@ impl Machine {
         targets.iter().filter_map(task).collect()
     }
 
-    /// Once each job that waited for the plan, or was held by it, was released by itself, the others need not wait either.
+    /// Opens a plan once every job that it kept waiting or held has been released individually.
     pub(super) fn open_if_released(&mut self, task_seq: u64) {
         let waits = |reason| self.gated(task_seq, reason).next().is_some();
         let task = &self.tasks[&task_seq];
@@ -145,8 +147,8 @@ impl Machine {
         self.jobs.from(task.first()).take_while(move |job| job.seq < end)
     }
 
-    /// Lets a job that neither runs nor waits for a retry go on: it waits for other jobs, for its task's plan or its start
-    /// time, or is ready. `reason`: why it waits for the time.
+    /// Lets a job that neither runs nor waits for a retry go on: it waits for other jobs, for its task's plan or its
+    /// start time, or is ready. `reason`: why it waits for the time.
     pub(super) fn advance(&mut self, seq: u64, reason: Reason, effects: &mut Effects) {
         let job = self.jobs.get(seq).expect("the caller holds a live job");
         let (unmet, ready_ms, task) = (job.unmet, job.ready_ms, &self.tasks[&job.task]);
@@ -158,7 +160,7 @@ impl Machine {
         }
     }
 
-    /// Jobs of the task whose owner did not say how much memory they need ask for this much.
+    /// Sets the memory of the task's waiting jobs, except where their owner has specified it.
     fn ask_for(&mut self, task_seq: u64, memory_mib: u32, effects: &mut Effects) {
         if memory_mib == 0 {
             return;

@@ -8,7 +8,7 @@ use crate::task::Task;
 use moso_proto::{JobState, level};
 
 impl Machine {
-    /// What [`Command::Act`](crate::Command::Act) would answer.
+    /// What [`Command::Act`](crate::Command::Act) would reply.
     pub fn would_act(&self, action: &Action, targets: &[Target]) -> Reply {
         let (action, mut tally) = (&with_code(action), Tally::default());
         for target in targets {
@@ -60,12 +60,12 @@ impl Machine {
     }
 }
 
-/// Whether a release changes a job without a lease. One that waits for others of its task goes on waiting.
+/// Whether a release changes a job without a lease. A job that waits for other jobs of its task keeps waiting.
 fn waits(job: &Job) -> bool {
     matches!(job.state, JobState::Defined | JobState::Throttled) || job.state == JobState::Waiting && job.unmet == 0
 }
 
-/// The same for the array jobs without a record.
+/// Why an action leaves the array jobs without a record as they are, if it does.
 pub(super) fn rest_refusal(task: &Task, action: &Action) -> Option<ActRefusal> {
     match action {
         Action::Priority(priority) if task.priority == *priority => Some(ActRefusal::Same),

@@ -91,7 +91,7 @@ impl Machine {
             (Some(deps), Some(at)) => deps.children(at).map(|child| task.first() + u64::from(child)).collect(),
             _ => Vec::new(),
         };
-        // Jobs that depend on it do not run before it has finished.
+        // A job cannot be rerun once a job that depends on it has stopped waiting.
         let runs = |child: &u64| self.jobs.get(*child).is_some_and(|child| child.unmet == 0);
         let follows = !task.run_dependents && children.iter().any(runs);
         if !has_ended || !failed || follows || old.attempt >= ATTEMPTS_MAX {
@@ -101,7 +101,7 @@ impl Machine {
         let text = report.errors.first().map_or("", |(_, _, text)| text);
         self.log_end(&old, &worker, (ended_ms, old.state, old.reason), text, effects);
         let class = self.intern(&key);
-        // It waits until the jobs that come back with it are known.
+        // The job waits until all jobs of this command are back, because some may be its parents.
         let mut job = Job::new(old.seq, task_seq, class, JobState::Waiting, self.now_ms);
         job.reason = Reason::Parents;
         (job.priority, job.attempt, job.session) = (old.priority, old.attempt, old.session);

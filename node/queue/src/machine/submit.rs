@@ -39,7 +39,7 @@ impl Machine {
         }
     }
 
-    /// The answer to a submission that is known already.
+    /// The reply to a repeated submission. `None`: its id is new.
     pub(super) fn repeated(&self, submission: &[u8; 16], content: u64) -> Option<Reply> {
         let known = self.known.get(submission)?;
         if known.content != content {
@@ -74,7 +74,10 @@ impl Machine {
             return Err(Refusal::new(Code::Busy, "this shard has used up its job numbers"));
         }
         if self.live() + count as u64 > LIVE_JOBS_MAX {
-            return Err(Refusal::new(Code::Busy, format!("this shard holds at most {LIVE_JOBS_MAX} live jobs")));
+            return Err(Refusal::new(
+                Code::Busy,
+                format!("this shard has reached its maximum of {LIVE_JOBS_MAX} live jobs: try again later"),
+            ));
         }
         let keys = submit.jobs.iter().filter_map(|job| job.class.as_deref()).chain([&submit.class]);
         if !self.classes.has_room_for(keys) {
@@ -241,8 +244,8 @@ fn dependencies(submit: &Submit) -> Result<Dependencies, Refusal> {
         ));
     }
     let deps = Dependencies::new(edges);
-    if !deps.is_empty() && deps.has_circle(count) {
-        return Err(Refusal::new(Code::Invalid, "the dependencies between the jobs run in a circle"));
+    if !deps.is_empty() && deps.has_cycle(count) {
+        return Err(Refusal::new(Code::Invalid, "the dependencies between the jobs form a cycle"));
     }
     let scouts = submit.plan.as_ref().map_or(0, |plan| plan.scouts);
     if let Some((parent, child)) = deps.edges().iter().find(|(parent, child)| *child < scouts && *parent >= scouts) {

@@ -36,13 +36,13 @@ impl QueueEntry {
         !matches!(self.state_at(now_ms), QueueState::Offline | QueueState::Brokeroff)
     }
 
-    /// Whether it leases jobs at `now_ms`. In state `test` only test jobs, which the caller must check. A pool leases its jobs
-    /// through its queues.
+    /// Whether it leases jobs at `now_ms`. In state `test` only test jobs, which the caller must check. A pool leases
+    /// its jobs through its queues.
     pub fn gives_leases(&self, now_ms: u64) -> bool {
         !self.is_pool() && !matches!(self.state_at(now_ms), QueueState::Offline | QueueState::Paused)
     }
 
-    /// Whether it takes new jobs and leases them at `now_ms`, and so also those of its pools.
+    /// Whether the queue both accepts and leases jobs at `now_ms`. Only then does it take its pools' jobs.
     pub fn is_open(&self, now_ms: u64) -> bool {
         self.takes_jobs(now_ms) && self.gives_leases(now_ms)
     }
@@ -75,7 +75,7 @@ pub struct MetaView {
     version: u64,
     cluster: String,
     queues: Arc<Named<QueueEntry>>,
-    /// `None`: to be found anew.
+    /// `None`: it must be recomputed.
     pools: Option<Arc<Pools>>,
     shares: Arc<Named<ShareEntry>>,
     users: Arc<Named<UserEntry>>,
@@ -307,7 +307,7 @@ impl MetaView {
         self.users.by_name.get(name).map_or(0, |entry| entry.user.max_running)
     }
 
-    /// Jobs with this limit that may start in a minute; 0: any number.
+    /// Maximum number of jobs with this limit that may start in a minute; 0: no maximum.
     pub fn starts_per_min(&self, limit: &str) -> u64 {
         self.users.by_name.get(limit).map_or(0, |entry| entry.user.starts_per_min)
     }

@@ -66,7 +66,8 @@ pub enum Command {
     /// Submits `count` single jobs and kills each at once.
     Flood { count: u64 },
     /// submit jobs=3 depends="1<0,2<1" (job 1 waits for job 0, ...); submit array=10 attempts=5 scouts=2 after=7,8
-    /// on=137:200 (after exit code 137, twice the memory) on=2:stop on=3:free on=4:elsewhere goal=950 pause=300 pause_after=10
+    /// on=137:200 (after exit code 137, twice the memory) on=2:stop on=3:free on=4:elsewhere goal=950 pause=300
+    /// pause_after=10
     Submit(#[arg(key, many, optional)] BTreeMap<String, String>),
     /// lease 2 3 session=7 ttl=60s worker=w7
     Lease {
@@ -135,7 +136,8 @@ pub enum Command {
         #[arg(key, optional)]
         since: Option<Time>,
     },
-    /// act kill 2 3 code=9; act hold rest=1; act release 2; act retry 2 attempts=2; act priority 2 to=7; act move 2 to=3
+    /// act kill 2 3 code=9; act hold rest=1; act release 2; act retry 2 attempts=2; act priority 2 to=7; act move 2
+    /// to=3
     Act {
         action: String,
         #[arg(optional)]

@@ -92,7 +92,7 @@ fn check_fence(machine: &Machine, command: &Command, reply: &Reply) {
     }
 }
 
-/// A dry run must answer what the action does.
+/// A dry run must reply what the action does.
 fn check_dry_run(machine: &Machine, command: &Command, reply: &Reply) {
     if let Command::Act { action, targets, .. } = command
         && targets.len() == 1

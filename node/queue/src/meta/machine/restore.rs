@@ -6,7 +6,7 @@ use moso_proto::object::{Node, ShardTable};
 
 impl MetaMachine {
     /// Replaces the cluster's name, nodes and shard table with those of a new cluster, in which no node was ever
-    /// removed and all replicas are the founding ones. Queues, shares, users, time-outs and settings keep their
+    /// removed and all replicas are those of the bootstrap. Queues, shares, users, time-outs and settings keep their
     /// numbers, versions and history. `time_ms` is the time of the backup. All nodes of the new cluster must pass the
     /// same arguments, so that they get the same records.
     ///
@@ -29,7 +29,7 @@ impl MetaMachine {
         let had = self.table().replicas.len();
         if had != table.replicas.len() {
             return Err(format!(
-                "it has {had} shards, not {}: the number of shards never changes",
+                "the backup has {had} shards, not {}: the number of shards never changes",
                 table.replicas.len()
             ));
         }
