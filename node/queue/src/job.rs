@@ -230,6 +230,9 @@ impl Job {
             (get.u64()?, get.u64()?, get.u64()?, get.u64()?, get.u64()?, get.u64()?);
         let worker = get.str()?;
         let home = if format == FORMAT_HOME { get.u32()? } else { 0 };
+        if format == FORMAT_HOME && home == 0 {
+            return Err(get.damaged());
+        }
         get.end()?;
         let job = Job {
             seq,

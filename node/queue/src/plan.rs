@@ -234,9 +234,12 @@ impl Plan {
         let samples = (0..get.count(16)?).map(|_| Ok(Sample { memory_kib: get.u64()?, run_ms: get.u64()? }));
         let samples = samples.collect::<Result<_, Error>>()?;
         let rules = (0..get.count(8)?).map(|_| {
-            let code = get.bool()?.then_some(());
-            let number = get.i32()?;
-            Ok(Rule { code: code.map(|()| number), text: get.str()?, then: Then::decode(get)? })
+            let code = match (get.bool()?, get.i32()?) {
+                (true, code) => Some(code),
+                (false, 0) => None,
+                (false, _) => return Err(get.damaged()),
+            };
+            Ok(Rule { code, text: get.str()?, then: Then::decode(get)? })
         });
         let rules = rules.collect::<Result<_, Error>>()?;
         let goal = get.u32()?;
@@ -326,10 +329,10 @@ impl Then {
 
     pub fn decode(get: &mut Get) -> Result<Then, Error> {
         match (get.u8()?, get.u32()?, get.u32()?) {
-            (1, ..) => Ok(Then::Stop),
-            (2, ..) => Ok(Then::Free),
+            (1, 0, 0) => Ok(Then::Stop),
+            (2, 0, 0) => Ok(Then::Free),
             (3, percent, most_mib) => Ok(Then::Memory { percent, most_mib }),
-            (4, ..) => Ok(Then::Elsewhere),
+            (4, 0, 0) => Ok(Then::Elsewhere),
             _ => Err(get.damaged()),
         }
     }

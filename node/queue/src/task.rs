@@ -384,9 +384,9 @@ impl Task {
             JobState::Waiting => plan.is_some(),
             _ => false,
         };
-        let crowded = room > 0 && (room > ROOM_MAX || 1 << room < jobs);
+        let wrong_room = format == FORMAT_ROOM && (room == 0 || room > ROOM_MAX || 1 << room < jobs);
         if !waits
-            || crowded
+            || wrong_room
             || !ranges_fit(&rest, jobs)
             || counts.iter().map(|&n| u64::from(n)).sum::<u64>() > u64::from(jobs)
         {
