@@ -8,8 +8,22 @@ use moso_tests::samples::{self, Sample, bytes_of};
 
 /// Types, variants and fields that were renamed since a release: the name in its samples, and today's name. These names
 /// are not in the bytes.
-const RENAMED: &[(&str, &str)] =
-    &[("Again", "Rerun"), ("AuditWord", "AuditEvent"), ("word", "event"), ("words", "events")];
+const RENAMED: &[(&str, &str)] = &[
+    ("Again", "Rerun"),
+    ("AuditWord", "AuditEvent"),
+    ("word", "event"),
+    ("words", "events"),
+    ("AgainCall", "RerunCall"),
+    ("AgainReply", "RerunReply"),
+    ("Greeting", "Handshake"),
+    ("Roll", "WorkerPage"),
+    ("Room", "ShardQuota"),
+    ("RoomCall", "QuotaCall"),
+    ("Wants", "LastRequest"),
+    ("wants", "last_request"),
+    ("Words", "Signals"),
+    ("WorkerWord", "WorkerSignal"),
+];
 
 /// Returns whether `new` has the lines of `old`, in the same order. Fields may be added, but not removed or changed.
 fn is_part(old: &str, new: &str) -> bool {

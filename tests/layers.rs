@@ -9,7 +9,7 @@ use std::path::Path;
 /// The sources of each crate, and its layers from the lowest to the highest. A layer is a top-level module. The crate's
 /// root and the modules that are not listed are above all layers.
 const CRATES: &[(&str, &[&str])] = &[
-    ("node/src", &["model", "config", "store", "net", "directory", "shards", "offline", "cluster", "serve"]),
+    ("node/src", &["model", "config", "store", "net", "node_state", "shards", "offline", "cluster", "serve"]),
     ("bench/src", &["args", "harness", "chaos", "scenarios", "compare"]),
 ];
 

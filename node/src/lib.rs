@@ -8,7 +8,7 @@
 //! cluster/     which node and which shard: routing, dispatch, hints, placement
 //! offline/     a stopped node's folder: verify, dump, restore
 //! shards/      replicas, the threads that own them, and requests to them
-//! directory/   what all threads of a node share
+//! node_state/  what all threads of a node share
 //! net/         TLS, and the connections between nodes
 //! store/       disk: log, states, data folder, free space
 //! config/      what the operator set
@@ -20,10 +20,10 @@
 pub mod cli;
 pub mod cluster;
 pub mod config;
-pub mod directory;
 pub mod model;
 pub mod net;
 pub mod node;
+pub mod node_state;
 pub mod offline;
 pub mod serve;
 pub mod shards;

@@ -67,11 +67,11 @@ fn start(config: Config) -> Result<(), Error> {
     let runtime =
         runtime(config.api_threads).map_err(|source| Error::Io { what: "starting the threads".into(), source })?;
     runtime.block_on(async move {
-        let upkeep = metrics.clone();
+        let maintenance = metrics.clone();
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(METRICS_UPKEEP).await;
-                upkeep.run_upkeep();
+                maintenance.run_upkeep();
             }
         });
         let mut terminate = signal(SignalKind::terminate())

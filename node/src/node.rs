@@ -8,34 +8,34 @@ use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::info::ClusterInfo;
 use crate::cluster::router::Router;
 use crate::config::Config;
-use crate::directory::inbox::{INBOX, Inbox};
-use crate::directory::sessions::Sessions;
-use crate::directory::{Directory, ShardSlot};
 use crate::model::clock::Clock;
 use crate::model::error::Error;
 use crate::net::peer::{PeerConfig, Peers};
 use crate::net::post::Post;
 use crate::net::runtime::{listen, within};
 use crate::net::tls;
+use crate::node_state::inbox::{INBOX, Inbox};
+use crate::node_state::sessions::Sessions;
+use crate::node_state::{NodeState, ShardSlot};
 use crate::serve::backup::{BackupSource, BackupsApi};
 use crate::serve::identity::{AuditTrail, Guard, Security, audit};
 use crate::serve::nodes::{Calls, Handler};
 use crate::serve::ports::{Listeners, Ports, Services};
-use crate::shards::founding;
+use crate::shards::bootstrap;
 use crate::shards::group::AnyGroup;
 use crate::shards::local::LocalShards;
 use crate::shards::log_writer::LogWriter;
 use crate::shards::mailbox::{Mailbox, reactor_of};
+use crate::shards::maintenance::{Flusher, Maintenance};
 use crate::shards::open::Opener;
 use crate::shards::outbound::Outbound;
 use crate::shards::reactor::Reactor;
-use crate::shards::replicas::Residents;
+use crate::shards::replicas::LocalReplicas;
 use crate::shards::salvage::Salvage;
 use crate::shards::snapshot::receiver::Receiver;
 use crate::shards::snapshot::sender::Sender;
 use crate::shards::state_writer::StateWriter;
 use crate::shards::ticks::Ticks;
-use crate::shards::upkeep::{Flusher, Upkeep};
 use crate::store::damaged::{whole_node, write_down};
 use crate::store::disk::watch::Watch;
 use crate::store::disk::{self, Disk};
@@ -71,16 +71,16 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     let peer = listen(loops.peers(), "peer", &config.peer).await?;
     let on_api = loops.api.enter();
     let built = build(&config, &folder, clock)?;
-    let (mailboxes, directory) = (built.mailboxes.clone(), built.directory.clone());
+    let (mailboxes, node_state) = (built.mailboxes.clone(), built.node_state.clone());
     let sessions = Arc::new(Sessions::default());
-    let local = Arc::new(LocalShards::new(directory.clone()));
+    let local = Arc::new(LocalShards::new(node_state.clone()));
     let uploads = store::sandboxes_dir(&config.data);
     let unusable = |source| Error::Io { what: format!("the folder of uploaded files {}", uploads.display()), source };
-    let disk = directory.clone();
+    let disk = node_state.clone();
     let sandboxes = Sandboxes::open(uploads.clone()).map_err(unusable)?;
     let sandboxes = Arc::new(sandboxes.unless(move || disk.disk.refusal()));
     let (trail, audited) = AuditTrail::new();
-    let guard = Arc::new(Guard::new(security.clone(), directory.clone(), clock, trail));
+    let guard = Arc::new(Guard::new(security.clone(), node_state.clone(), clock, trail));
     let shared = built.shared.clone();
     let receiver = Arc::new(Receiver::new(config.data.clone(), mailboxes.clone(), shared.clone()));
     let handler = Handler {
@@ -108,7 +108,7 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     background.spawn(audit::run(audited, router.clone()));
     let dispatcher = Arc::new(Dispatcher::new(router.clone()));
     let info = Arc::new(ClusterInfo {
-        directory: directory.clone(),
+        node_state: node_state.clone(),
         peers: peers.clone(),
         sessions: sessions.clone(),
         data: config.data.clone(),
@@ -125,32 +125,32 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
         guard: guard.clone(),
         mib_per_s: config.snapshot_mib_per_s,
     });
-    let residents = Residents {
+    let local_replicas = LocalReplicas {
         config: config.clone(),
-        directory: directory.clone(),
+        node_state: node_state.clone(),
         mailboxes: mailboxes.clone(),
         log: built.log.clone(),
         shared,
         incarnations: folder.incarnations()?,
     };
 
-    let (disk, log) = (directory.disk.clone(), built.log.clone());
+    let (disk, log) = (node_state.disk.clone(), built.log.clone());
     let _watch = Watch::start(disk.clone(), clock).map_err(threads)?;
     let (failed, mut failure) = watch::channel(false);
     let threads = start_threads(&config, built, &loops, &outbound, &peers, clock, &failed)?;
 
     let hints_info = info.clone();
     let hints =
-        loops.peers().spawn(crate::cluster::hints::run(directory.clone(), peers.clone(), move || hints_info.own()));
+        loops.peers().spawn(crate::cluster::hints::run(node_state.clone(), peers.clone(), move || hints_info.own()));
     background.spawn(crate::cluster::hints::tell_rejected(
-        directory.clone(),
+        node_state.clone(),
         peers.clone(),
         guard.rejections().clone(),
     ));
-    background.spawn(crate::cluster::placement::run(Arc::new(residents), router.clone(), failed.clone()));
+    background.spawn(crate::cluster::placement::run(Arc::new(local_replicas), router.clone(), failed.clone()));
     background.spawn(crate::cluster::successors::run(router.clone()));
     background.spawn(crate::cluster::messages::run(router.clone()));
-    background.spawn(crate::cluster::past::run(router.clone()));
+    background.spawn(crate::cluster::usage::run(router.clone()));
     background.spawn(refresh(security));
     if !config.history.as_os_str().is_empty() {
         background.spawn(crate::cluster::history::run(config.history.clone(), history));
@@ -174,7 +174,7 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     }
     tracing::info!("stopping");
     sessions_here.drain();
-    give_leaderships_away(&directory, &mailboxes).await;
+    give_leaderships_away(&node_state, &mailboxes).await;
     hints.abort();
     ports.close(DRAIN).await;
     background.abort_all();
@@ -184,15 +184,15 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     let joined = tokio::task::spawn_blocking(move || threads.into_iter().for_each(|t| drop(t.join())));
     let _ = joined.await;
     loops.stop().await;
-    close(&directory, &log)?;
+    close(&node_state, &log)?;
     tracing::info!("stopped");
     Ok(())
 }
 
 /// Puts everything on disk. The log comes first, because it has what the states lack.
-fn close(directory: &Directory, log: &SegmentLog) -> Result<(), Error> {
+fn close(node_state: &NodeState, log: &SegmentLog) -> Result<(), Error> {
     log.close()?;
-    directory.shards.iter().filter_map(|slot| slot.store.load_full()).try_for_each(|store| store.flush())
+    node_state.shards.iter().filter_map(|slot| slot.store.load_full()).try_for_each(|store| store.flush())
 }
 
 fn threads(source: std::io::Error) -> Error {
@@ -209,14 +209,14 @@ fn start_threads(
     clock: Clock,
     failed: &watch::Sender<bool>,
 ) -> Result<Vec<JoinHandle<()>>, Error> {
-    let Built { mailboxes, directory, groups, log, shared } = built;
+    let Built { mailboxes, node_state, groups, log, shared } = built;
     let sender =
         Arc::new(Sender::new(peers.clone(), mailboxes.clone(), config.data.clone(), shared, config.snapshot_mib_per_s));
     let replicas = mailboxes.clone();
     let persisted = move |shard, number| replicas[reactor_of(shard, replicas.len())].persisted(shard, number);
     let (writer, writer_thread) =
-        LogWriter::start(log.clone(), outbound.clone(), persisted, directory.disk.clone(), clock).map_err(threads)?;
-    let (flusher, flusher_thread) = Flusher::start(mailboxes.clone(), directory.disk.clone()).map_err(threads)?;
+        LogWriter::start(log.clone(), outbound.clone(), persisted, node_state.disk.clone(), clock).map_err(threads)?;
+    let (flusher, flusher_thread) = Flusher::start(mailboxes.clone(), node_state.disk.clone()).map_err(threads)?;
     let mut started = vec![flusher_thread, writer_thread];
     let mut per_reactor: Vec<BTreeMap<u16, AnyGroup>> = mailboxes.iter().map(|_| BTreeMap::new()).collect();
     for group in groups {
@@ -230,10 +230,10 @@ fn start_threads(
             groups,
             mailbox,
             blocking: events.blocking(),
-            directory: directory.clone(),
+            node_state: node_state.clone(),
             outbound: outbound.clone(),
             log: writer.clone(),
-            upkeep: Upkeep::new(
+            maintenance: Maintenance::new(
                 flusher.clone(),
                 log.clone(),
                 writer.clone(),
@@ -254,7 +254,7 @@ fn start_threads(
 
 struct Built {
     mailboxes: Vec<Arc<Mailbox>>,
-    directory: Arc<Directory>,
+    node_state: Arc<NodeState>,
     groups: Vec<AnyGroup>,
     log: Arc<SegmentLog>,
     shared: Arc<SharedRocks>,
@@ -267,7 +267,8 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
     let lost = |error: Error| if error.is_damage() { whole_node(data, &error) } else { error };
     let disk = Arc::new(open_disk(config, data)?);
     let log_options = LogOptions { segment_bytes: config.log_segment_mib * MIB };
-    let log = Arc::new(SegmentLog::open(&store::log_dir(data), &log_options).map_err(lost)?.with_relief(disk.clone()));
+    let log =
+        Arc::new(SegmentLog::open(&store::log_dir(data), &log_options).map_err(lost)?.with_reclaimer(disk.clone()));
     let shared = Arc::new(SharedRocks::new(&SharedOptions {
         block_cache_bytes: config.block_cache_mib * MIB,
         memtable_bytes: config.state_memory_mib * MIB,
@@ -276,12 +277,12 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
     })?);
     let mailboxes: Vec<Arc<Mailbox>> = (0..config.reactors.max(1)).map(|_| Arc::default()).collect();
     crate::shards::replicas::finish_destroying(data, &log)?;
-    let own = founding::peer_of(config.node);
+    let own = bootstrap::peer_of(config.node);
     let opener = Opener { config, data, shared: &shared, log: &log };
     let meta = opener.meta().map_err(lost)?;
     let view = MetaView::new(meta.core().state())?;
     let founds = view.version() == 0 && !config.join;
-    let table = if view.version() == 0 { founding::shard_table(config) } else { view.shards().clone() };
+    let table = if view.version() == 0 { bootstrap::shard_table(config) } else { view.shards().clone() };
     let on_disk = store::replicas_on_disk(data)?;
     let mut salvage = Salvage::new(opener)?;
     let mut damaged = Vec::new();
@@ -293,7 +294,7 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
         let newest =
             on_disk.keys().filter(|key| key.0 == shard && node_of(key.1) == config.node).map(|key| key.1).max();
         let founded =
-            nodes.filter(|nodes| founds && nodes.contains(&config.node)).map(|nodes| founding::founders(nodes));
+            nodes.filter(|nodes| founds && nodes.contains(&config.node)).map(|nodes| bootstrap::initial_members(nodes));
         if let Some(peer) = newest.or(founded.as_ref().map(|_| own)) {
             match salvage.open(shard, peer, founded.as_ref())? {
                 Some((store, group)) => {
@@ -308,17 +309,17 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
         }
         slots.push(slot);
     }
-    let directory = Arc::new(Directory {
+    let node_state = Arc::new(NodeState {
         meta_voters: arc_swap::ArcSwap::from_pointee(meta.voters()),
         meta_inbox: Some(Inbox::new(META_INBOX, mailboxes[0].waker())),
         damaged: arc_swap::ArcSwap::from_pointee(damaged),
         post: Post::new(config).map_err(|why| Error::Config(vec![why]))?,
-        ..Directory::new(config.node, config.cluster.clone(), slots, clock, disk)
+        ..NodeState::new(config.node, config.cluster.clone(), slots, clock, disk)
     });
-    directory.set_others(config.members.iter().map(|member| member.node));
-    meta.publish_objects(&directory)?;
+    node_state.set_others(config.members.iter().map(|member| member.node));
+    meta.publish_objects(&node_state)?;
     groups.push(AnyGroup::Objects(meta));
-    Ok(Built { mailboxes, directory, groups, log, shared })
+    Ok(Built { mailboxes, node_state, groups, log, shared })
 }
 
 /// Checks the disk. Starting needs space for one more log file and one memtable.
@@ -331,7 +332,7 @@ fn open_disk(config: &Config, data: &std::path::Path) -> Result<Disk, Error> {
 
 async fn run_reactor(reactor: Reactor, failed: watch::Sender<bool>) {
     let _guard = crate::model::process::AbortOnPanic;
-    let disk = reactor.directory.disk.clone();
+    let disk = reactor.node_state.disk.clone();
     if let Err(error) = reactor.run().await {
         write_down(disk.folder(), disk.node(), &error);
         tracing::error!(%error, "a reactor failed; stopping the node");
@@ -340,17 +341,17 @@ async fn run_reactor(reactor: Reactor, failed: watch::Sender<bool>) {
 }
 
 /// Asks the reactors to hand over their leaderships, and waits until they have, or for the time limit.
-async fn give_leaderships_away(directory: &Directory, mailboxes: &[Arc<Mailbox>]) {
-    if directory.hints.load().is_empty() {
+async fn give_leaderships_away(node_state: &NodeState, mailboxes: &[Arc<Mailbox>]) {
+    if node_state.hints.load().is_empty() {
         return;
     }
-    directory.draining.store(true, std::sync::atomic::Ordering::Relaxed);
-    directory.news.all();
+    node_state.draining.store(true, std::sync::atomic::Ordering::Relaxed);
+    node_state.updates.all();
     mailboxes.iter().for_each(|m| m.drain());
     let deadline = tokio::time::Instant::now() + DRAIN;
     // If all nodes are stopping, none is left to lead.
-    let anybody = || directory.hints.load().keys().any(|&node| !directory.is_draining(node));
-    while directory.led_here().next().is_some() && anybody() && tokio::time::Instant::now() < deadline {
+    let anybody = || node_state.hints.load().keys().any(|&node| !node_state.is_draining(node));
+    while node_state.led_here().next().is_some() && anybody() && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

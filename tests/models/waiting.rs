@@ -1,7 +1,7 @@
 //! Waiting lease requests: while there are jobs and requests for them, at least one request is awake.
 
 use super::{found_out, orders};
-use moso_node::directory::waiting::WaitRooms;
+use moso_node::node_state::waiting::WaitQueues;
 use moso_queue::ReadyIndex;
 use moso_queue::class::{ClassId, ClassKey};
 use moso_queue::ready::Wanted;
@@ -14,7 +14,7 @@ use std::time::Duration;
 const QUEUE: u32 = 1;
 
 type Index = scheduled::ready::ReadyIndex;
-type Room = scheduled::waiting::WaitRoom;
+type Queue = scheduled::waiting::WaitQueue;
 
 fn key() -> Arc<ClassKey> {
     Arc::new(ClassKey { queue: QUEUE, ..Default::default() })
@@ -35,43 +35,43 @@ fn look(index: &Index) -> Option<u64> {
 }
 
 /// Like `Dispatcher::wake_next`.
-fn wake_next(index: &Index, room: &Room) {
+fn wake_next(index: &Index, queue: &Queue) {
     if index.summary(QUEUE).ready > 0 {
-        room.wake_one();
+        queue.wake_one();
     }
 }
 
 /// Like `Dispatcher::lease`, but without the timeout after which a request looks again on its own.
-async fn lease(index: &Index, room: &Arc<Room>, passes_on: bool) -> u64 {
-    let place = room.enter();
+async fn lease(index: &Index, queue: &Arc<Queue>, passes_on: bool) -> u64 {
+    let guard = queue.enter();
     loop {
         if let Some(seq) = look(index) {
             if passes_on {
-                wake_next(index, room);
+                wake_next(index, queue);
             }
             return seq;
         }
-        place.woken().await;
+        guard.woken().await;
     }
 }
 
 /// As many requests as jobs. Each job wakes one request.
 fn requests<const JOBS: u64>(passes_on: bool) {
-    let (index, room) = (Arc::new(Index::default()), Arc::new(Room::default()));
+    let (index, queue) = (Arc::new(Index::default()), Arc::new(Queue::default()));
     let asking: Vec<_> = (0..JOBS)
         .map(|_| {
-            let (index, room) = (index.clone(), room.clone());
-            thread::spawn(move || future::block_on(lease(&index, &room, passes_on)))
+            let (index, queue) = (index.clone(), queue.clone());
+            thread::spawn(move || future::block_on(lease(&index, &queue, passes_on)))
         })
         .collect();
     for seq in 1..=JOBS {
         index.push(seq, ClassId(0), &key(), 0);
-        room.wake_one();
+        queue.wake_one();
     }
     let mut seqs: Vec<u64> = asking.into_iter().map(|request| request.join().unwrap()).collect();
     seqs.sort_unstable();
     assert_eq!(seqs, (1..=JOBS).collect::<Vec<_>>());
-    assert_eq!(room.waiting(), 0, "a request is still registered");
+    assert_eq!(queue.waiting(), 0, "a request is still registered");
 }
 
 #[test]
@@ -91,20 +91,20 @@ fn a_request_that_wakes_no_other_is_found() {
 #[test]
 fn a_request_that_gives_up_passes_its_notification_on() {
     orders(2_000, || {
-        let (index, room) = (Arc::new(Index::default()), Arc::new(Room::default()));
+        let (index, queue) = (Arc::new(Index::default()), Arc::new(Queue::default()));
         let stays = {
-            let (index, room) = (index.clone(), room.clone());
-            thread::spawn(move || future::block_on(lease(&index, &room, true)))
+            let (index, queue) = (index.clone(), queue.clone());
+            thread::spawn(move || future::block_on(lease(&index, &queue, true)))
         };
         let leaves = {
-            let (index, room) = (index.clone(), room.clone());
+            let (index, queue) = (index.clone(), queue.clone());
             thread::spawn(move || {
-                let place = room.enter();
+                let guard = queue.enter();
                 // It looks, sleeps for a moment, and ends without looking again.
                 let found = look(&index);
                 if found.is_none() {
                     future::block_on(async {
-                        let mut woken = Box::pin(place.woken());
+                        let mut woken = Box::pin(guard.woken());
                         std::future::poll_fn(|context| {
                             let _ = woken.as_mut().poll(context);
                             std::task::Poll::Ready(())
@@ -112,13 +112,13 @@ fn a_request_that_gives_up_passes_its_notification_on() {
                         .await;
                     });
                 }
-                wake_next(&index, &room);
+                wake_next(&index, &queue);
                 found
             })
         };
         (1..=2).for_each(|seq| {
             index.push(seq, ClassId(0), &key(), 0);
-            room.wake_one();
+            queue.wake_one();
         });
         let stayed = stays.join().unwrap();
         assert!(leaves.join().unwrap() != Some(stayed));
@@ -127,18 +127,18 @@ fn a_request_that_gives_up_passes_its_notification_on() {
 
 /// Two requests that create a wait queue at the same time get the same one.
 #[test]
-fn a_room_is_created_once() {
+fn a_wait_queue_is_created_once() {
     orders(1_000, || {
-        let rooms = Arc::new(scheduled::waiting::WaitRooms::default());
+        let queues = Arc::new(scheduled::waiting::WaitQueues::default());
         let making: Vec<_> = (0..3)
             .map(|queue| {
-                let rooms = rooms.clone();
-                thread::spawn(move || rooms.room(queue % 2))
+                let queues = queues.clone();
+                thread::spawn(move || queues.of(queue % 2))
             })
             .collect();
-        let made: Vec<_> = making.into_iter().map(|room| room.join().unwrap()).collect();
-        assert!(Arc::ptr_eq(&made[0], &made[2]) && Arc::ptr_eq(&made[0], &rooms.room(0)));
-        assert!(Arc::ptr_eq(&made[1], &rooms.room(1)) && !Arc::ptr_eq(&made[0], &made[1]));
+        let made: Vec<_> = making.into_iter().map(|queue| queue.join().unwrap()).collect();
+        assert!(Arc::ptr_eq(&made[0], &made[2]) && Arc::ptr_eq(&made[0], &queues.of(0)));
+        assert!(Arc::ptr_eq(&made[1], &queues.of(1)) && !Arc::ptr_eq(&made[0], &made[1]));
     });
 }
 
@@ -148,17 +148,17 @@ fn a_room_is_created_once() {
 fn fences_keep_requests_from_missing_a_job() {
     use loom::sync::atomic::AtomicUsize;
     loom::model(|| {
-        let room = loom::sync::Arc::new(Arc::new(ordered::waiting::WaitRoom::default()));
+        let queue = loom::sync::Arc::new(Arc::new(ordered::waiting::WaitQueue::default()));
         let work = loom::sync::Arc::new(AtomicUsize::new(0));
-        let (room_there, work_there) = (room.clone(), work.clone());
+        let (queue_there, work_there) = (queue.clone(), work.clone());
         let request = loom::thread::spawn(move || {
-            let place = room_there.enter();
+            let guard = queue_there.enter();
             if work_there.load(Relaxed) == 0 {
-                loom::future::block_on(place.woken());
+                loom::future::block_on(guard.woken());
             }
         });
         work.store(1, Relaxed);
-        room.wake_one();
+        queue.wake_one();
         request.join().unwrap();
     });
 }
@@ -179,26 +179,26 @@ fn real_requests_are_woken() {
     const JOBS: u64 = 20_000;
     const REQUESTS: u64 = 16;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(3).enable_time().build().unwrap();
-    let (index, rooms) = (Arc::new(ReadyIndex::default()), Arc::new(WaitRooms::default()));
-    let room = rooms.room(QUEUE);
+    let (index, queues) = (Arc::new(ReadyIndex::default()), Arc::new(WaitQueues::default()));
+    let queue = queues.of(QUEUE);
     let asking: Vec<_> = (0..REQUESTS)
         .map(|_| {
-            let (index, room) = (index.clone(), room.clone());
+            let (index, queue) = (index.clone(), queue.clone());
             runtime.spawn(async move {
                 let mut taken = Vec::new();
                 while (taken.len() as u64) < JOBS / REQUESTS {
-                    let place = room.enter();
+                    let guard = queue.enter();
                     loop {
                         let found = real_look(&index);
                         if let Some(seq) = found {
                             taken.push(seq);
                             if index.summary(QUEUE).ready > 0 {
-                                room.wake_one();
+                                queue.wake_one();
                             }
                             break;
                         }
                         // Far longer than a thread waits on a busy machine.
-                        let woken = tokio::time::timeout(Duration::from_secs(60), place.woken()).await;
+                        let woken = tokio::time::timeout(Duration::from_secs(60), guard.woken()).await;
                         assert!(woken.is_ok() || index.summary(QUEUE).ready == 0, "a request sleeps beside a job");
                     }
                 }
@@ -208,7 +208,7 @@ fn real_requests_are_woken() {
         .collect();
     for seq in 1..=JOBS {
         index.push(seq, ClassId(0), &key(), 0);
-        room.wake_one();
+        queue.wake_one();
         if seq % 64 == 0 {
             index.tidy();
             std::thread::yield_now();

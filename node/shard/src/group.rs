@@ -15,13 +15,13 @@
 //! The state may be written later, because the log has everything that was applied. After a crash, the log is replayed
 //! on top of an older state.
 
-use crate::copies::{Copies, CopyNews, Floors};
 use crate::core::{Answer, Core, CoreOutput, Write};
 use crate::limits::GATHER_MS_MAX;
 use crate::machine::Machine;
 use crate::members::{Members, Step};
 use crate::output::{Append, Position};
 use crate::spare::Spares;
+use crate::transfers::{Floors, TransferProgress, Transfers};
 use crate::{Error, Message, Result};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -41,7 +41,7 @@ pub trait Log {
 
 pub trait Store<M: Machine> {
     /// A store with a complete state: the one in use, or a snapshot that may replace it.
-    type Copy;
+    type Snapshot;
     /// A permanent write failure.
     type Error: From<Error>;
 
@@ -56,9 +56,9 @@ pub trait Store<M: Machine> {
     fn progress(&mut self, wait: bool) -> std::result::Result<Progress, Self::Error>;
 
     /// Switches to a snapshot, and abandons a write in progress. Returns the store that it replaces.
-    fn switch(&mut self, copy: Self::Copy) -> Self::Copy;
+    fn switch(&mut self, snapshot: Self::Snapshot) -> Self::Snapshot;
 
-    fn remove(&mut self, copy: Self::Copy);
+    fn remove(&mut self, snapshot: Self::Snapshot);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,9 +83,9 @@ pub struct GroupConfig {
     pub cut_entries_min: u64,
     /// A received snapshot is removed if Raft's snapshot message does not arrive within this time, because the leader
     /// that sent it is gone.
-    pub copy_kept_ms: u64,
+    pub snapshot_kept_ms: u64,
     /// Pause after a snapshot transfer to a follower failed: each attempt costs a flush of the state.
-    pub copy_pause_ms: u64,
+    pub snapshot_pause_ms: u64,
 }
 
 impl Default for GroupConfig {
@@ -95,8 +95,8 @@ impl Default for GroupConfig {
             write_ms: 2_000,
             keep_entries: 64,
             cut_entries_min: 256,
-            copy_kept_ms: 120_000,
-            copy_pause_ms: 5_000,
+            snapshot_kept_ms: 120_000,
+            snapshot_pause_ms: 5_000,
         }
     }
 }
@@ -107,12 +107,12 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
-/// A group's replica on this node. `T` identifies a waiting client, `Q` is a read, `C` a [`Store::Copy`].
+/// A group's replica on this node. `T` identifies a waiting client, `Q` is a read, `C` a [`Store::Snapshot`].
 pub struct Group<M: Machine, T, Q, C> {
     /// The owner may change the settings at any time.
     pub config: GroupConfig,
     core: Core<M, T>,
-    copies: Copies<C>,
+    transfers: Transfers<C>,
     spares: Spares,
     gather_until_ms: u64,
     /// Reads for which the next turn will ask the quorum.
@@ -144,7 +144,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         Group {
             config,
             core,
-            copies: Copies::new(),
+            transfers: Transfers::new(),
             spares: Spares::default(),
             gather_until_ms: 0,
             new_reads: Vec::new(),
@@ -178,9 +178,9 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
     }
 
     /// Reports that the append with this number, and all before it, are on disk.
-    pub fn persisted(&mut self, number: u64, store: &mut impl Store<M, Copy = C>) {
+    pub fn persisted(&mut self, number: u64, store: &mut impl Store<M, Snapshot = C>) {
         self.core.replica.persisted(number);
-        self.copies.persisted(number).for_each(|copy| store.remove(copy));
+        self.transfers.persisted(number).for_each(|snapshot| store.remove(snapshot));
     }
 
     /// Queues a read. It is served after a quorum has confirmed this leadership, and sees everything acknowledged
@@ -208,7 +208,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
     ///
     /// # Errors
     /// The replica is damaged, its log cannot be read, or its state cannot be written: the node stops.
-    pub fn turn<S: Store<M, Copy = C>>(
+    pub fn turn<S: Store<M, Snapshot = C>>(
         &mut self,
         now: Now,
         log: &mut impl Log,
@@ -224,7 +224,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         }
         self.core.turn(now.mono_ms, out)?;
         if out.restored.is_some() {
-            self.copies.switch(store, &out.appends);
+            self.transfers.switch(store, &out.appends);
             self.flushable_bytes = 0;
         }
         self.spares.sort(&self.core.replica, &mut out.messages, now.mono_ms);
@@ -271,7 +271,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
     }
 
     /// Writes applied changes if there are many, if they are old, or if a client is about to read them.
-    fn write_when_due<S: Store<M, Copy = C>>(
+    fn write_when_due<S: Store<M, Snapshot = C>>(
         &mut self,
         now_ms: u64,
         store: &mut S,
@@ -310,7 +310,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
     ///
     /// # Errors
     /// See [`Store::progress`].
-    pub fn write<S: Store<M, Copy = C>>(
+    pub fn write<S: Store<M, Snapshot = C>>(
         &mut self,
         store: &mut S,
         wait: bool,
@@ -344,7 +344,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
     /// Truncates the log after a flush. The stored state is durable up to `durable`, and a leader allowed truncation up
     /// to `told`. Returns the position at which the owner should truncate the log on disk, if that is worthwhile.
     pub fn cut(&mut self, durable: u64, told: u64, floors: Floors) -> Option<Position> {
-        let own = self.copies.cut_to(&self.core.replica, floors);
+        let own = self.transfers.cut_to(&self.core.replica, floors);
         self.cut_to = own.unwrap_or(self.cut_to);
         let cut_to = own.unwrap_or(told.max(floors.laggards));
         // A snapshot that is being restored is not on disk yet.
@@ -362,14 +362,14 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
     }
 
     /// Followers that need a snapshot. The owner sends a snapshot to each, and reports the progress with
-    /// [`Group::copy_news`].
-    pub fn copies_wanted(&mut self, now_ms: u64) -> Vec<u64> {
-        self.copies.wanted(&mut self.core.replica, now_ms, self.config.copy_pause_ms)
+    /// [`Group::transfer_progress`].
+    pub fn snapshots_wanted(&mut self, now_ms: u64) -> Vec<u64> {
+        self.transfers.wanted(&mut self.core.replica, now_ms, self.config.snapshot_pause_ms)
     }
 
     /// Reports the progress of a follower's snapshot.
-    pub fn copy_news(&mut self, peer: u64, news: CopyNews, now_ms: u64) {
-        self.copies.news(&mut self.core.replica, peer, news, now_ms);
+    pub fn transfer_progress(&mut self, peer: u64, progress: TransferProgress, now_ms: u64) {
+        self.transfers.progress(&mut self.core.replica, peer, progress, now_ms);
     }
 
     /// Accepts a complete snapshot of a leader's state, which replaces the local state when that leader's snapshot
@@ -378,22 +378,22 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
     pub fn prepare(
         &mut self,
         state: M::State,
-        copy: C,
+        snapshot: C,
         at: Position,
-        store: &mut impl Store<M, Copy = C>,
+        store: &mut impl Store<M, Snapshot = C>,
         now_ms: u64,
     ) -> bool {
         let needed = at.index > self.core.replica.applied_index();
         let kept = !self.retired && needed && self.core.prepare(state, at);
-        let unused = if kept { self.copies.keep(copy, now_ms) } else { Some(copy) };
-        unused.into_iter().for_each(|copy| store.remove(copy));
+        let unused = if kept { self.transfers.keep(snapshot, now_ms) } else { Some(snapshot) };
+        unused.into_iter().for_each(|snapshot| store.remove(snapshot));
         kept || !self.retired && !needed
     }
 
     /// Removes a received snapshot whose Raft message did not arrive.
-    pub fn tidy_copies(&mut self, store: &mut impl Store<M, Copy = C>, now_ms: u64) {
-        if self.copies.is_forgotten(now_ms, self.config.copy_kept_ms) && self.core.unprepare() {
-            self.copies.take_prepared().into_iter().for_each(|copy| store.remove(copy));
+    pub fn tidy_snapshots(&mut self, store: &mut impl Store<M, Snapshot = C>, now_ms: u64) {
+        if self.transfers.is_forgotten(now_ms, self.config.snapshot_kept_ms) && self.core.unprepare() {
+            self.transfers.take_prepared().into_iter().for_each(|snapshot| store.remove(snapshot));
         }
     }
 
@@ -436,9 +436,9 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
     }
 
     /// Ends the replica: refuses all reads, and removes all snapshots except the state in use.
-    pub fn end(&mut self, store: &mut impl Store<M, Copy = C>) {
+    pub fn end(&mut self, store: &mut impl Store<M, Snapshot = C>) {
         self.refuse_reads();
         self.refused_reads.append(&mut self.new_reads);
-        self.copies.take_all().for_each(|copy| store.remove(copy));
+        self.transfers.take_all().for_each(|snapshot| store.remove(snapshot));
     }
 }

@@ -19,7 +19,6 @@
 
 mod cache;
 mod config;
-mod copies;
 pub mod core;
 mod error;
 pub mod group;
@@ -39,13 +38,13 @@ mod snapshots;
 mod spare;
 mod storage;
 mod terms;
+mod transfers;
 pub mod wire;
 
 #[cfg(test)]
 mod tests;
 
 pub use config::ReplicaConfig;
-pub use copies::{CopyNews, Floors};
 pub use error::{Error, Result};
 pub use machine::Machine;
 pub use output::{Append, Committed, Output, Payload, PeerProgress, Position, Read, Role};
@@ -55,4 +54,5 @@ pub use raft::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType, HardState, Message, MessageType,
 };
 pub use replica::Replica;
-pub use storage::{Durable, FOUNDING, LogReader};
+pub use storage::{BOOTSTRAP, Durable, LogReader};
+pub use transfers::{Floors, TransferProgress};

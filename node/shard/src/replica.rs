@@ -9,7 +9,7 @@ use crate::inbound;
 use crate::limits::{ENTRY_BYTES_MAX, READS_PENDING_MAX, TRANSFER_LAG_MAX};
 use crate::members::{self, Members, Step};
 use crate::output::{Append, Committed, Output, Payload, PeerProgress, Position, Read, Role, push_split};
-use crate::storage::{Durable, FOUNDING, LogReader, Storage, decode_change};
+use crate::storage::{BOOTSTRAP, Durable, LogReader, Storage, decode_change};
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, Entry, EntryType, HardState, Message, MessageType};
 use raft::{RawNode, ReadState, StateRole};
@@ -48,13 +48,13 @@ pub struct Replica {
     /// A snapshot that is being written to the log.
     restoring: Option<Restoring>,
     /// A leader's request to campaign, which arrived while entries waited to be persisted or applied.
-    summons: Option<Message>,
+    campaign_request: Option<Message>,
     /// Ticks since each follower was sent a snapshot that it has not answered.
     answer_ticks: BTreeMap<u64, u32>,
 }
 
 impl Replica {
-    /// Opens a replica from its data on disk. At the first start, that is [`Durable::founding`] for bootstrap replicas.
+    /// Opens a replica from its data on disk. At the first start, that is [`Durable::bootstrap`] for bootstrap replicas.
     /// A replica that joins later has nothing, not even members.
     ///
     /// # Errors
@@ -65,8 +65,8 @@ impl Replica {
         let members = &durable.conf_state;
         let named = [&members.voters, &members.learners, &members.voters_outgoing];
         // A later configuration may lack the replica: it learns of its removal from its log or its owner.
-        let founding = durable.applied <= FOUNDING.index && named.iter().any(|ids| !ids.is_empty());
-        if founding && !named.iter().any(|ids| ids.contains(&config.peer)) {
+        let bootstrap = durable.applied <= BOOTSTRAP.index && named.iter().any(|ids| !ids.is_empty());
+        if bootstrap && !named.iter().any(|ids| ids.contains(&config.peer)) {
             let reason = format!("replica {} is not in the configuration", config.peer);
             return Err(Error::Config { shard: config.shard, reason });
         }
@@ -88,7 +88,7 @@ impl Replica {
             members_term: 0,
             expected: None,
             restoring: None,
-            summons: None,
+            campaign_request: None,
             answer_ticks: BTreeMap::new(),
             config,
             raw,
@@ -119,7 +119,7 @@ impl Replica {
             MessageType::MsgTimeoutNow if self.is_behind() => {
                 // Keep the request until this replica has caught up: if it were lost, the leader would wait for an
                 // election timeout.
-                self.summons = Some(message);
+                self.campaign_request = Some(message);
                 return Ok(());
             }
             MessageType::MsgAppend if self.is_joining() && message.index == 0 => {
@@ -327,7 +327,7 @@ impl Replica {
             self.in_flight.pop_front();
         }
         self.report_persisted();
-        self.follow_summons();
+        self.campaign_if_requested();
     }
 
     /// Reports that committed entries are applied up to `index`.
@@ -343,15 +343,15 @@ impl Replica {
         );
         self.raw.advance_apply_to(index);
         self.shrink_cache();
-        self.follow_summons();
+        self.campaign_if_requested();
     }
 
     /// Campaigns if a leader of this term requested it.
-    fn follow_summons(&mut self) {
+    fn campaign_if_requested(&mut self) {
         if self.is_behind() {
             return;
         }
-        if let Some(message) = self.summons.take().filter(|message| message.term == self.term()) {
+        if let Some(message) = self.campaign_request.take().filter(|message| message.term == self.term()) {
             let _ = self.raw.step(message);
         }
     }

@@ -13,9 +13,9 @@ use std::collections::VecDeque;
 /// Delayed appends are sent at the second next multiple of this time, ms, so that those of all shards share a frame.
 const ROUND_MS: u64 = 16;
 /// Minimum timeout after which an uncommitted entry goes to all followers, ms.
-const PATIENCE_MS_MIN: u64 = 10;
+const TIMEOUT_MS_MIN: u64 = 10;
 /// Maximum of that timeout, ms.
-const PATIENCE_MS_MAX: u64 = 50;
+const TIMEOUT_MS_MAX: u64 = 50;
 /// Maximum delayed appends: half of those that may be unanswered.
 const HELD_MAX: usize = 32;
 /// Maximum delayed bytes. More are worth a message of their own.
@@ -75,7 +75,7 @@ impl Spares {
     /// When [`Spares::sort`] must be called again, ms.
     pub fn due_ms(&self, committed: u64) -> Option<u64> {
         let round = (self.held.front()?.at_ms / ROUND_MS + 2) * ROUND_MS;
-        let late = self.held.iter().find(|held| held.last > committed).map(|held| held.at_ms + self.patience_ms());
+        let late = self.held.iter().find(|held| held.last > committed).map(|held| held.at_ms + self.timeout_ms());
         Some(late.map_or(round, |late| late.min(round)))
     }
 
@@ -101,14 +101,14 @@ impl Spares {
         self.bytes = 0;
     }
 
-    fn patience_ms(&self) -> u64 {
-        (self.commit / 4).clamp(PATIENCE_MS_MIN, PATIENCE_MS_MAX)
+    fn timeout_ms(&self) -> u64 {
+        (self.commit / 4).clamp(TIMEOUT_MS_MIN, TIMEOUT_MS_MAX)
     }
 
     /// Whether an entry should have been committed by now.
     fn late(&self, committed: u64, now_ms: u64) -> bool {
         let waiting = self.held.iter().find(|held| held.last > committed);
-        waiting.is_some_and(|held| now_ms >= held.at_ms + self.patience_ms())
+        waiting.is_some_and(|held| now_ms >= held.at_ms + self.timeout_ms())
     }
 
     fn learn(&mut self, committed: u64, now_ms: u64) {

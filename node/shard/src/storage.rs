@@ -26,7 +26,7 @@ pub trait LogReader: Send {
 
 /// The start of a group's log, as if one entry had been applied and truncated. The log alone does not name the
 /// bootstrap members, so a replica that joins later always needs a snapshot.
-pub const FOUNDING: Position = Position { term: 1, index: 1 };
+pub const BOOTSTRAP: Position = Position { term: 1, index: 1 };
 
 /// A replica's data on disk when it is opened.
 #[derive(Clone, Debug, Default)]
@@ -46,16 +46,16 @@ pub struct Durable {
 impl Durable {
     /// The data of a bootstrap replica whose state was never written. `log` describes its log, which is empty or has
     /// the first entries.
-    pub fn founding(members: ConfState, log: Durable) -> Durable {
+    pub fn bootstrap(members: ConfState, log: Durable) -> Durable {
         let mut hard_state = log.hard_state;
-        hard_state.term = hard_state.term.max(FOUNDING.term);
-        hard_state.commit = hard_state.commit.max(FOUNDING.index);
+        hard_state.term = hard_state.term.max(BOOTSTRAP.term);
+        hard_state.commit = hard_state.commit.max(BOOTSTRAP.index);
         Durable {
             hard_state,
             conf_state: members,
-            applied: FOUNDING.index,
-            truncated: log.truncated.max(FOUNDING),
-            last_index: log.last_index.max(FOUNDING.index),
+            applied: BOOTSTRAP.index,
+            truncated: log.truncated.max(BOOTSTRAP),
+            last_index: log.last_index.max(BOOTSTRAP.index),
         }
     }
 

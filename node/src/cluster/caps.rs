@@ -1,7 +1,7 @@
-//! Collects unused quota under a cap for a shard that has none left: see [`crate::shards::group::rooms`].
+//! Collects unused quota under a cap for a shard that has none left: see [`crate::shards::group::quotas`].
 
 use crate::cluster::router::Router;
-use crate::model::caps::{Capped, RoomCall};
+use crate::model::caps::{Capped, QuotaCall};
 use futures::FutureExt;
 use parking_lot::Mutex;
 use rand::Rng;
@@ -65,15 +65,15 @@ impl Collector {
 
 /// Returns how many more jobs the shard may lease. `None`: another collection got in the way, or a shard has no leader.
 async fn attempt(router: &Router, shard: u16, capped: &Capped) -> Option<u64> {
-    let directory = &router.directory;
-    let cap = capped.cap(&directory.meta.load());
-    let ticket = (directory.clock.wall_ms(), directory.node);
-    let call = RoomCall { capped: capped.clone(), cap, ticket, size: None };
+    let node_state = &router.node_state;
+    let cap = capped.cap(&node_state.meta.load());
+    let ticket = (node_state.clock.wall_ms(), node_state.node);
+    let call = QuotaCall { capped: capped.clone(), cap, ticket, size: None };
     // This shard must see the ticket before the others are read.
-    router.room(shard, &call).await?;
-    let others = directory.shards.iter().filter(|slot| slot.shard != shard);
-    let rooms = futures::future::join_all(others.map(|slot| router.room(slot.shard, &call))).await;
-    let taken = rooms.into_iter().try_fold(0u64, |sum, room| Some(sum.saturating_add(room?.size)))?;
-    let call = RoomCall { size: Some(cap.saturating_sub(taken)), ..call };
-    Some(router.room(shard, &call).await?.free)
+    router.quota(shard, &call).await?;
+    let others = node_state.shards.iter().filter(|slot| slot.shard != shard);
+    let quotas = futures::future::join_all(others.map(|slot| router.quota(slot.shard, &call))).await;
+    let taken = quotas.into_iter().try_fold(0u64, |sum, quota| Some(sum.saturating_add(quota?.size)))?;
+    let call = QuotaCall { size: Some(cap.saturating_sub(taken)), ..call };
+    Some(router.quota(shard, &call).await?.free)
 }

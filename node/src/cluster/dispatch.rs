@@ -8,13 +8,13 @@ mod choice;
 
 use crate::cluster::hints::hint;
 use crate::cluster::router::Router;
-use crate::directory::offers::Workers;
-use crate::directory::request::release;
-use crate::directory::stands::Standing;
-use crate::directory::waiting::Place;
-use crate::directory::{Directory, ShardSlot};
 use crate::model::calls::{LeaseAsk, call, pack, unpack};
 use crate::model::hints::QueueHint;
+use crate::node_state::offers::Workers;
+use crate::node_state::parked::ParkGuard;
+use crate::node_state::request::release;
+use crate::node_state::waiting::WaitGuard;
+use crate::node_state::{NodeState, ShardSlot};
 use crate::shards::local::COMMAND_TIMEOUT;
 use choice::{Candidate, Demand, Draw, choose, merge};
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -35,7 +35,7 @@ use tokio::time::Instant;
 /// Maximum shards on other nodes that are asked for one request and queue. Those led here are not limited.
 const SHARDS_ASKED: usize = 3;
 /// Maximum queues and pools for which a request is parked, so that shards can hand it new jobs directly.
-const QUEUES_STOOD: usize = 16;
+const PARKED_QUEUES_MAX: usize = 16;
 /// Minimum pause of a request that found work, but none that fits its worker.
 const UNFIT_PAUSE: Duration = Duration::from_millis(50);
 /// The pause grows by this with each request that waits for the queue, so that a job that fits nobody causes at most
@@ -43,9 +43,9 @@ const UNFIT_PAUSE: Duration = Duration::from_millis(50);
 const UNFIT_PAUSE_EACH: Duration = Duration::from_micros(500);
 const UNFIT_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A waiting request tries again after this time even if it was not woken, because a hint may be lost.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RECHECK_AFTER: Duration = Duration::from_secs(1);
 /// Timeout for other nodes' reports on a queue's workers.
-const ANSWER_SOON: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub struct Ask {
@@ -119,8 +119,8 @@ impl Dispatcher {
         &self.router
     }
 
-    pub(super) fn directory(&self) -> &Directory {
-        &self.router.directory
+    pub(super) fn node_state(&self) -> &NodeState {
+        &self.router.node_state
     }
 
     /// Leases up to `ask.max` jobs. If there are none, waits for work, for at most `ask.wait`; the result is then
@@ -144,11 +144,11 @@ impl Dispatcher {
         gone: impl Future<Output = ()>,
     ) -> Result<Leased, Fault> {
         let mut gone = pin!(gone);
-        let mut places: Vec<(u32, Place)>;
+        let mut guards: Vec<(u32, WaitGuard)>;
         loop {
             // Join the wait queues first, so that work that arrives during the attempt wakes this request. Join again
             // in every round, because queues open and pools are created meanwhile.
-            places = self.enter(&ask.queues);
+            guards = self.enter(&ask.queues);
             let look = self.try_once(ask).await;
             let now = Instant::now();
             let found = look.as_ref().is_ok_and(|look| !look.leased.leases.is_empty());
@@ -156,32 +156,32 @@ impl Dispatcher {
                 Ok(Look { leased, unfit }) if !found && !leased.unsettled && now < deadline => unfit,
                 ended => {
                     // This request may have been woken for work that it leaves behind.
-                    let sources: Vec<u32> = places.into_iter().map(|(source, _)| source).collect();
+                    let sources: Vec<u32> = guards.into_iter().map(|(source, _)| source).collect();
                     self.wake_next(&sources, found, true);
                     return ended.map(|look| look.leased);
                 }
             };
-            let mut pause = LOOK_AGAIN;
+            let mut pause = RECHECK_AFTER;
             if unfit {
-                self.wake_next(&places.iter().map(|(source, _)| *source).collect::<Vec<_>>(), false, false);
-                pause = unfit_pause(places.iter().map(|(_, place)| place.room().waiting()).max().unwrap_or(0));
+                self.wake_next(&guards.iter().map(|(source, _)| *source).collect::<Vec<_>>(), false, false);
+                pause = unfit_pause(guards.iter().map(|(_, guard)| guard.queue().waiting()).max().unwrap_or(0));
             }
             // If a queue has only work that does not fit, more work in it is no reason to try again.
-            let heard = places.iter().filter(|(source, _)| !unfit || !self.has_work_in(*source));
-            let mut woken: FuturesUnordered<_> = heard.map(|(_, place)| place.woken()).collect();
-            let mut standing = if unfit { None } else { self.stand(ask, &places) };
+            let heard = guards.iter().filter(|(source, _)| !unfit || !self.has_work_in(*source));
+            let mut woken: FuturesUnordered<_> = heard.map(|(_, guard)| guard.woken()).collect();
+            let mut park_guard = if unfit { None } else { self.park(ask, &guards) };
             let ended = tokio::select! {
                 biased;
                 () = &mut gone => true,
-                () = given(&mut standing) => false,
+                () = given(&mut park_guard) => false,
                 Some(()) = woken.next() => false,
                 () = tokio::time::sleep(pause.min(deadline - now)) => false,
             };
             drop(woken);
-            let leased = self.leave(standing, ask.session).await?;
+            let leased = self.leave(park_guard, ask.session).await?;
             let found = !leased.leases.is_empty();
             if ended || found || leased.unsettled {
-                let sources: Vec<u32> = places.into_iter().map(|(source, _)| source).collect();
+                let sources: Vec<u32> = guards.into_iter().map(|(source, _)| source).collect();
                 self.wake_next(&sources, found, true);
                 return Ok(leased);
             }
@@ -189,17 +189,17 @@ impl Dispatcher {
     }
 
     /// Parks the request, so that a shard led here can lease jobs to it together with their submission.
-    fn stand(&self, ask: &Ask, places: &[(u32, Place)]) -> Option<Standing<'_>> {
-        if ask.task.is_some() || places.len() > QUEUES_STOOD {
+    fn park(&self, ask: &Ask, guards: &[(u32, WaitGuard)]) -> Option<ParkGuard<'_>> {
+        if ask.task.is_some() || guards.len() > PARKED_QUEUES_MAX {
             return None;
         }
-        let sources = places.iter().map(|(source, _)| *source).collect();
-        Some(self.directory().stands.enter(sources, ask.queues.clone(), ask.of(0, false), ask.total))
+        let sources = guards.iter().map(|(source, _)| *source).collect();
+        Some(self.node_state().parked.enter(sources, ask.queues.clone(), ask.of(0, false), ask.total))
     }
 
-    async fn leave(&self, standing: Option<Standing<'_>>, session: u64) -> Result<Leased, Fault> {
-        let Some(standing) = standing else { return Ok(Leased::default()) };
-        let Some((shard, queue, jobs)) = standing.leave(COMMAND_TIMEOUT).await else { return Ok(Leased::default()) };
+    async fn leave(&self, park_guard: Option<ParkGuard<'_>>, session: u64) -> Result<Leased, Fault> {
+        let Some(park_guard) = park_guard else { return Ok(Leased::default()) };
+        let Some((shard, queue, jobs)) = park_guard.leave(COMMAND_TIMEOUT).await else { return Ok(Leased::default()) };
         let leases = jobs.and_then(|jobs| self.router.local.hand_out(shard, jobs, &queue));
         let mut look = Look::default();
         look.found(leases.map(|leases| Leases { leases, session, router: Arc::downgrade(&self.router) }))?;
@@ -208,14 +208,14 @@ impl Dispatcher {
 
     /// A queue, and those of its pools from which its workers may take work now.
     pub(super) fn sources(&self, queue: u32) -> Vec<u32> {
-        let mut sources = self.directory().meta.load().sources(queue, self.directory().clock.wall_ms());
+        let mut sources = self.node_state().meta.load().sources(queue, self.node_state().clock.wall_ms());
         sources.retain(|&source| source == queue || self.is_busy(source));
         sources
     }
 
     /// Whether a pool has work. Most have none, so this must be cheap.
     fn is_busy(&self, pool: u32) -> bool {
-        let busy = &self.directory().busy;
+        let busy = &self.node_state().busy;
         if busy.contains(&pool) && !self.has_work_in(pool) {
             busy.remove(&pool);
             // Work may have come in between.
@@ -227,36 +227,36 @@ impl Dispatcher {
     }
 
     /// Joins the wait queues of these queues and their pools.
-    fn enter(&self, queues: &[u32]) -> Vec<(u32, Place)> {
-        let (meta, now_ms) = (self.directory().meta.load(), self.directory().clock.wall_ms());
+    fn enter(&self, queues: &[u32]) -> Vec<(u32, WaitGuard)> {
+        let (meta, now_ms) = (self.node_state().meta.load(), self.node_state().clock.wall_ms());
         let sources: BTreeSet<u32> = queues.iter().flat_map(|&queue| meta.sources(queue, now_ms)).collect();
-        sources.into_iter().map(|source| (source, self.directory().waiting.room(source).enter())).collect()
+        sources.into_iter().map(|source| (source, self.node_state().waiting.of(source).enter())).collect()
     }
 
     /// Wakes the next request if there is work left. Hints from other nodes count only if this request found work:
     /// outdated ones would wake one request after the other for nothing. The other nodes are told of work that no
     /// request here takes; `ended` means that this request will not take it either.
     fn wake_next(&self, sources: &[u32], hinted: bool, ended: bool) {
-        let directory = self.directory();
+        let node_state = self.node_state();
         for &source in sources {
             let here = self.has_work_here(source);
-            let woken = (here || hinted && self.has_hints(source)) && directory.wake(source);
-            if here && !(woken && ended) && directory.news.take_kept(source) {
-                directory.led_here().for_each(|slot| directory.news.queue(slot.shard, source));
+            let woken = (here || hinted && self.has_hints(source)) && node_state.wake(source);
+            if here && !(woken && ended) && node_state.updates.take_kept(source) {
+                node_state.led_here().for_each(|slot| node_state.updates.queue(slot.shard, source));
             }
         }
     }
 
     async fn try_once(&self, ask: &Ask) -> Result<Look, Fault> {
-        let meta = self.directory().meta.load_full();
+        let meta = self.node_state().meta.load_full();
         let mut look = Look::default();
         for &number in &ask.queues {
             let Some(queue) = meta.queue_by_id(number) else { continue };
-            if !queue.gives_leases(self.directory().clock.wall_ms()) {
+            if !queue.gives_leases(self.node_state().clock.wall_ms()) {
                 continue;
             }
             if let Some(task) = ask.task {
-                let leases = self.ask_shard(shard_of(task, self.directory())?, number, false, ask).await;
+                let leases = self.ask_shard(shard_of(task, self.node_state())?, number, false, ask).await;
                 if look.found(leases)? {
                     return Ok(look);
                 }
@@ -268,8 +268,8 @@ impl Dispatcher {
             }
             look.unfit = true;
             let by_age = rand::rng().random_range(0..100) < meta.setting(&setting::SLOPPY_DISPATCH_PERCENT);
-            let now_ms = self.directory().clock.mono_ms();
-            let (slack, mut asked) = (self.demand.lately(number, now_ms), 0);
+            let now_ms = self.node_state().clock.mono_ms();
+            let (slack, mut asked) = (self.demand.recent(number, now_ms), 0);
             while asked < SHARDS_ASKED {
                 // The last choice may be any shard: if the best ones have nothing that fits, the others must have their
                 // turn.
@@ -278,8 +278,8 @@ impl Dispatcher {
                     true => Draw::ByAge,
                     false => Draw::Best,
                 };
-                let Some(candidate) = choose(&mut candidates, self.directory().node, draw, slack) else { break };
-                if candidate.leader != self.directory().node {
+                let Some(candidate) = choose(&mut candidates, self.node_state().node, draw, slack) else { break };
+                if candidate.leader != self.node_state().node {
                     asked += 1;
                 }
                 let leases = self.ask_shard(candidate.shard, number, by_age, ask).await;
@@ -294,8 +294,8 @@ impl Dispatcher {
 
     /// Records what a worker offered when it asked for work.
     pub fn offered(&self, queues: &[u32], offer: &WorkerOffer) {
-        let now_ms = self.directory().clock.mono_ms();
-        queues.iter().for_each(|&queue| self.directory().offers.note(queue, offer, now_ms));
+        let now_ms = self.node_state().clock.mono_ms();
+        queues.iter().for_each(|&queue| self.node_state().offers.note(queue, offer, now_ms));
     }
 
     /// Whether some shard seems to have work for a queue. If not, there is no point in asking without waiting.
@@ -309,7 +309,7 @@ impl Dispatcher {
 
     fn has_work_here(&self, queue: u32) -> bool {
         let has = |slot: &ShardSlot| slot.index.load().as_ref().is_some_and(|index| !index.is_empty(queue));
-        self.directory().led_here().any(has)
+        self.node_state().led_here().any(has)
     }
 
     fn has_hints(&self, queue: u32) -> bool {
@@ -320,17 +320,17 @@ impl Dispatcher {
 
     /// Shards with work in any of these queues: according to their index if led here, else to hints.
     pub(super) fn candidates(&self, queues: &[u32]) -> Vec<Candidate> {
-        let directory = self.directory();
-        let (mut found, turns) = (Vec::new(), directory.turns.load());
+        let node_state = self.node_state();
+        let (mut found, turns) = (Vec::new(), node_state.turns.load());
         for &queue in queues {
             let sizes = turns.get(&queue);
             let size = |shard| sizes.and_then(|sizes| sizes.get(&shard)).copied().unwrap_or(0);
-            for slot in directory.led_here() {
+            for slot in node_state.led_here() {
                 if let Some(index) = slot.index.load().as_ref() {
-                    let QueueHint { ready, top_priority: place, .. } = hint(queue, index, directory);
+                    let QueueHint { ready, top_priority: rank, .. } = hint(queue, index, node_state);
                     if ready > 0 {
                         let size = size(slot.shard);
-                        found.push(Candidate { shard: slot.shard, leader: directory.node, ready, place, size });
+                        found.push(Candidate { shard: slot.shard, leader: node_state.node, ready, rank, size });
                     }
                 }
             }
@@ -346,24 +346,24 @@ impl Dispatcher {
     pub(super) async fn workers(&self, queue: u32) -> Vec<Workers> {
         let others = self.router.peers.others().into_iter().map(async |node| {
             let call = self.router.call(node, 0, call::WORKERS, pack(&queue));
-            unpack(&tokio::time::timeout(ANSWER_SOON, call).await.ok()?.ok()?).ok()
+            unpack(&tokio::time::timeout(REPLY_TIMEOUT, call).await.ok()?.ok()?).ok()
         });
         let told = futures::future::join_all(others).await;
-        told.into_iter().flatten().chain([self.directory().workers(queue)]).collect()
+        told.into_iter().flatten().chain([self.node_state().workers(queue)]).collect()
     }
 
     /// Calls `found` for each shard of another node that has work for a queue according to hints.
     fn hinted(&self, queue: u32, mut found: impl FnMut(Candidate)) {
-        let directory = self.directory();
-        for (&node, hints) in directory.hints.load().iter() {
+        let node_state = self.node_state();
+        for (&node, hints) in node_state.hints.load().iter() {
             if !self.router.peers.is_up(node) {
                 continue;
             }
             hints.work(queue, |shard, hint| {
                 // The node may have lost the leadership since.
-                if directory.shard(shard).is_some_and(|s| s.leader() == node) {
-                    let QueueHint { ready, top_priority: place, .. } = hint;
-                    found(Candidate { shard, leader: node, ready, place, size: 0 });
+                if node_state.shard(shard).is_some_and(|s| s.leader() == node) {
+                    let QueueHint { ready, top_priority: rank, .. } = hint;
+                    found(Candidate { shard, leader: node, ready, rank, size: 0 });
                 }
             });
         }
@@ -372,8 +372,8 @@ impl Dispatcher {
     async fn ask_shard(&self, shard: u16, queue: u32, by_age: bool, ask: &Ask) -> Result<Leases, Fault> {
         let passed = ask.of(queue, by_age);
         let (session, router) = (ask.session, Arc::downgrade(&self.router));
-        let leader = self.directory().shard(shard).map_or(0, ShardSlot::leader);
-        if leader == self.directory().node {
+        let leader = self.node_state().shard(shard).map_or(0, ShardSlot::leader);
+        if leader == self.node_state().node {
             let leases = self.router.local.lease(shard, passed, ask.total).await?;
             return Ok(Leases { leases, session, router });
         }
@@ -449,15 +449,15 @@ impl Look {
 }
 
 /// Completes when a shard has replied to the parked request. [`Dispatcher::leave`] takes the reply.
-async fn given(standing: &mut Option<Standing<'_>>) {
-    match standing {
-        Some(standing) => standing.answered().await,
+async fn given(park_guard: &mut Option<ParkGuard<'_>>) {
+    match park_guard {
+        Some(park_guard) => park_guard.answered().await,
         None => std::future::pending().await,
     }
 }
 
-fn shard_of(task: TaskId, directory: &Directory) -> Result<u16, Fault> {
-    let shard = task.shard().filter(|shard| directory.shard(shard.0).is_some());
+fn shard_of(task: TaskId, node_state: &NodeState) -> Result<u16, Fault> {
+    let shard = task.shard().filter(|shard| node_state.shard(shard.0).is_some());
     let missing = || Fault::new(Code::NotFound, format!("there is no task {}", task.0));
     shard.map(|shard| shard.0).ok_or_else(missing)
 }

@@ -4,10 +4,10 @@
 
 use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::successors;
-use crate::directory::Directory;
-use crate::directory::offers::{Workers, offer_at};
 use crate::model::caps::Capped;
 use crate::model::hints::priority_at;
+use crate::node_state::NodeState;
+use crate::node_state::offers::{Workers, offer_at};
 use futures::stream::{self, StreamExt as _};
 use moso_proto::object::{LIMIT, QueueState};
 use moso_proto::pool::is_pool;
@@ -23,8 +23,8 @@ const PLANNED: [Reason; 2] = [Reason::AfterTasks, Reason::Scouts];
 const QUEUES_AT_ONCE: usize = 32;
 
 pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
-    let directory = dispatcher.directory();
-    let (meta, now_ms) = (directory.meta.load_full(), directory.clock.wall_ms());
+    let node_state = dispatcher.node_state();
+    let (meta, now_ms) = (node_state.meta.load_full(), node_state.clock.wall_ms());
     let mut gates = Vec::from(job_gates(job, now_ms));
     gates.extend(plan_gates(job, dispatcher).await);
     let of_queue = match meta.queue(&job.queue) {
@@ -37,7 +37,7 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
     let verdict = match gates.iter().chain(of_queue.iter().filter(|_| !enough)).find(|gate| !gate.passed) {
         _ if is_leased(job) => format!("it is leased to worker {}, attempt {}", job.worker, job.attempt),
         Some(gate) => gate.detail.clone(),
-        None if !job.avoids.is_empty() && !has_another(job, &meta, directory) => returns(job),
+        None if !job.avoids.is_empty() && !has_another(job, &meta, node_state) => returns(job),
         None => "it is ready for the next worker that has room for it".to_owned(),
     };
     gates.extend(of_queue);
@@ -47,7 +47,7 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
 /// The conditions of the task's plan that hold the job back. The task's verdict has the details.
 async fn plan_gates(job: &JobView, dispatcher: &Dispatcher) -> [Gate; 2] {
     let why = if PLANNED.iter().any(|reason| job.reason == reason.text()) {
-        let task = successors::task(dispatcher.router(), successors::place(job.task_id)).await;
+        let task = successors::task(dispatcher.router(), successors::locate(job.task_id)).await;
         task.map_or_else(|fault| fault.message, |task| task.verdict)
     } else {
         String::new()
@@ -61,14 +61,14 @@ async fn plan_gates(job: &JobView, dispatcher: &Dispatcher) -> [Gate; 2] {
 
 /// The conditions that must hold before a queue's workers can lease the job.
 async fn queue_gates(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher) -> (Vec<Gate>, Fitting) {
-    let directory = dispatcher.directory();
-    let (meta, now_ms) = (directory.meta.load_full(), directory.clock.wall_ms());
+    let node_state = dispatcher.node_state();
+    let (meta, now_ms) = (node_state.meta.load_full(), node_state.clock.wall_ms());
     let class = class_of(job, queue);
     let workers = dispatcher.workers(queue.id).await;
     let fitting = Fitting::new(&workers, queue, &class, is_pool(&job.queue), now_ms);
     let mut gates = vec![queue_gate(queue, &class, &fitting, is_pool(&job.queue), now_ms)];
     if job.avoids == queue.name && job.queue != queue.name {
-        let leaves = has_another(job, &meta, directory);
+        let leaves = has_another(job, &meta, node_state);
         let next = || format!("it failed at {}, so another queue takes it next", queue.name);
         gates.push(gate("elsewhere", !leaves, if leaves { next() } else { returns(job) }));
     }
@@ -80,9 +80,9 @@ async fn queue_gates(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher)
             let limit = name.trim_start_matches(LIMIT);
             gate("starts", taken, format!("at most {cap} jobs that use {limit} start in a minute"))
         }
-        cap => cap_gate(cap, is_leased(job), directory, queue),
+        cap => cap_gate(cap, is_leased(job), node_state, queue),
     }));
-    gates.push(gate("workers", is_leased(job) || fitting.best.is_ok(), fitting.text(queue, &class, directory)));
+    gates.push(gate("workers", is_leased(job) || fitting.best.is_ok(), fitting.text(queue, &class, node_state)));
     if job.state == "activated" {
         gates.push(gate("turn", true, turn(job, queue, dispatcher)));
     }
@@ -107,9 +107,9 @@ async fn pool_gates(job: &JobView, pool: &QueueEntry, meta: &MetaView, dispatche
 }
 
 /// Whether a job that should not run again where it failed can run at another queue.
-fn has_another(job: &JobView, meta: &MetaView, directory: &Directory) -> bool {
+fn has_another(job: &JobView, meta: &MetaView, node_state: &NodeState) -> bool {
     let queues = meta.queue(&job.queue).zip(meta.queue(&job.avoids));
-    queues.is_some_and(|(own, failed)| directory.has_another(&ClassKey { avoid: failed.id, ..class_of(job, own) }))
+    queues.is_some_and(|(own, failed)| node_state.has_another(&ClassKey { avoid: failed.id, ..class_of(job, own) }))
 }
 
 fn returns(job: &JobView) -> String {
@@ -165,8 +165,8 @@ fn queue_gate(queue: &QueueEntry, class: &ClassKey, fitting: &Fitting, in_pool: 
     gate("queue", gives, format!("{} is {state}{}", queue.name, because(&queue.queue.reason)))
 }
 
-fn cap_gate((capped, cap): (Capped, u64), is_leased: bool, directory: &Directory, queue: &QueueEntry) -> Gate {
-    let usage = directory.usage.load();
+fn cap_gate((capped, cap): (Capped, u64), is_leased: bool, node_state: &NodeState, queue: &QueueEntry) -> Gate {
+    let usage = node_state.usage.load();
     let user = |name| usage.user_leased.get(name).copied().unwrap_or(0);
     let capped_at = |whose: String, running: u64| {
         format!("{whose} may run {cap} jobs at once, and runs {running}; an operator can change max_running")
@@ -216,13 +216,13 @@ impl Fitting {
         }
     }
 
-    fn text(&self, queue: &QueueEntry, class: &ClassKey, directory: &Directory) -> String {
+    fn text(&self, queue: &QueueEntry, class: &ClassKey, node_state: &NodeState) -> String {
         let name = &queue.name;
         let failed = match self.best {
             Ok(_) if self.waiting > 0 => return format!("{} requests for work are waiting at {name}", self.waiting),
             Ok(age_ms) => return format!("one that fits asked {name} for work {} s ago", age_ms / 1_000),
             Err(None) => {
-                let running = directory.usage.load().queue_leased.get(&queue.id).copied().unwrap_or(0);
+                let running = node_state.usage.load().queue_leased.get(&queue.id).copied().unwrap_or(0);
                 return format!(
                     "no workers have asked {name} for work in the last hour (jobs running there: {running}); `moso \
                      worker --queue {name}` starts one"
@@ -261,12 +261,12 @@ impl Fitting {
 fn turn(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher) -> String {
     let shards = dispatcher.candidates(&dispatcher.sources(queue.id));
     let ready: u64 = shards.iter().map(|shard| shard.ready).sum();
-    let first = shards.iter().map(|shard| shard.place).max().map_or(job.priority, priority_at);
-    let (directory, priority) = (dispatcher.directory(), job.priority);
-    let meta = directory.meta.load();
+    let first = shards.iter().map(|shard| shard.rank).max().map_or(job.priority, priority_at);
+    let (node_state, priority) = (dispatcher.node_state(), job.priority);
+    let meta = node_state.meta.load();
     let mut text = format!("jobs ready at {}: {ready}. The next has priority {first}, this one {priority}", queue.name);
     if let Some(share) = meta.share(&job.share).filter(|_| meta.shares().len() > 1) {
-        let rank = directory.order.load().rank(share.id).saturating_add(1);
+        let rank = node_state.order.load().rank(share.id).saturating_add(1);
         text += &format!(". Its share {} comes as number {rank} of {}", share.name, meta.shares().len());
     }
     text

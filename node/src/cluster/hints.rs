@@ -2,11 +2,11 @@
 //! be late or lost without harm. A node sends all of them every 100 ms, or twice a second if nothing changes, and
 //! changes to a queue's work at once.
 
-use crate::directory::Directory;
-use crate::directory::rejections::Rejections;
-use crate::directory::turns::size;
-use crate::model::hints::{HintFrame, NodeHints, QueueHint, ShardHint, ShardStatus, Turn, Usage, place_of};
+use crate::model::hints::{HintFrame, NodeHints, QueueHint, ShardHint, ShardStatus, Turn, Usage, rank_of};
 use crate::net::peer::{PeerCounts, Peers};
+use crate::node_state::NodeState;
+use crate::node_state::rejections::Rejections;
+use crate::node_state::turns::size;
 use moso_proto::view::NodeView;
 use moso_queue::ReadyIndex;
 use moso_queue::meta::{SHARE_UNDEFINED, ShareEntry};
@@ -30,14 +30,14 @@ const FIGURES_EVERY: Duration = Duration::from_millis(500);
 const REJECTED_EVERY: Duration = Duration::from_secs(3);
 
 /// Stores another node's report, and wakes lease requests that wait for the work in it.
-pub fn receive(directory: &Directory, from: u32, mut hints: NodeHints) {
-    let others = directory.hints.load();
+pub fn receive(node_state: &NodeState, from: u32, mut hints: NodeHints) {
+    let others = node_state.hints.load();
     let Some(slot) = others.get(&from) else { return };
     let before = slot.load();
     hints.usage = hints.usage.or_else(|| before.usage.clone());
     hints.node = hints.node.or_else(|| before.node.clone());
     for shard in &hints.shards {
-        if let Some(slot) = directory.shard(shard.status.shard) {
+        if let Some(slot) = node_state.shard(shard.status.shard) {
             slot.matched.fetch_max(shard.status.matched, Ordering::Relaxed);
             // Nodes without a replica of the shard learn its leader only from hints.
             if slot.inbox.load().is_none() {
@@ -45,19 +45,19 @@ pub fn receive(directory: &Directory, from: u32, mut hints: NodeHints) {
             }
         }
         for queue in &shard.queues {
-            directory.wake(queue.queue);
+            node_state.wake(queue.queue);
         }
     }
-    directory.time_told(from, hints.system_ms);
+    node_state.time_told(from, hints.system_ms);
     slot.all(hints);
 }
 
 /// Stores changes to the work of another node's queues.
-pub fn receive_news(directory: &Directory, from: u32, news: &[(u16, QueueHint)]) {
-    if let Some(told) = directory.hints.load().get(&from) {
-        told.news(news);
-        for (_, hint) in news.iter().filter(|(_, hint)| hint.ready > 0) {
-            directory.wake(hint.queue);
+pub fn receive_updates(node_state: &NodeState, from: u32, updates: &[(u16, QueueHint)]) {
+    if let Some(told) = node_state.hints.load().get(&from) {
+        told.updates(updates);
+        for (_, hint) in updates.iter().filter(|(_, hint)| hint.ready > 0) {
+            node_state.wake(hint.queue);
         }
     }
 }
@@ -66,53 +66,53 @@ pub fn receive_news(directory: &Directory, from: u32, news: &[(u16, QueueHint)])
 /// node drains, and the order of the shares.
 type State = (Vec<(ShardStatus, u64)>, u64, bool, Arc<ShareOrder>);
 
-fn state(directory: &Directory) -> State {
-    let shards = directory.led_here().map(|slot| (**slot.status.load(), slot.applied.load(Ordering::Relaxed)));
-    let draining = directory.is_draining(directory.node);
-    (shards.collect(), directory.meta.load().version(), draining, directory.order.load_full())
+fn state(node_state: &NodeState) -> State {
+    let shards = node_state.led_here().map(|slot| (**slot.status.load(), slot.applied.load(Ordering::Relaxed)));
+    let draining = node_state.is_draining(node_state.node);
+    (shards.collect(), node_state.meta.load().version(), draining, node_state.order.load_full())
 }
 
-fn collect(directory: &Directory) -> NodeHints {
-    let shards = directory
+fn collect(node_state: &NodeState) -> NodeHints {
+    let shards = node_state
         .led_here()
         .map(|slot| {
             let queues = slot.index.load().as_ref().map(|index| {
-                index.summaries().into_iter().map(|(queue, _)| hint(queue, index, directory)).collect::<Vec<_>>()
+                index.summaries().into_iter().map(|(queue, _)| hint(queue, index, node_state)).collect::<Vec<_>>()
             });
             ShardHint { status: **slot.status.load(), queues: queues.unwrap_or_default() }
         })
         .collect();
-    let draining = directory.is_draining(directory.node);
-    NodeHints { shards, usage: Some(own_usage(directory)), node: None, draining, system_ms: 0 }
+    let draining = node_state.is_draining(node_state.node);
+    NodeHints { shards, usage: Some(own_usage(node_state)), node: None, draining, system_ms: 0 }
 }
 
 /// A queue's work in a shard led here.
-pub fn hint(queue: u32, index: &ReadyIndex, directory: &Directory) -> QueueHint {
+pub fn hint(queue: u32, index: &ReadyIndex, node_state: &NodeState) -> QueueHint {
     let ready = index.ready(queue);
     let best =
-        (ready > 0).then(|| directory.order.load()).and_then(|order| index.best(queue, &|share| order.rank(share)));
-    QueueHint { queue, ready, top_priority: best.map_or(i32::MIN, |(rank, priority)| place_of(rank, priority)) }
+        (ready > 0).then(|| node_state.order.load()).and_then(|order| index.best(queue, &|share| order.rank(share)));
+    QueueHint { queue, ready, top_priority: best.map_or(i32::MIN, |(rank, priority)| rank_of(rank, priority)) }
 }
 
 /// The current work of the changed queues.
-fn collect_news(directory: &Directory, changed: BTreeSet<(u16, u32)>) -> Vec<(u16, QueueHint)> {
+fn collect_updates(node_state: &NodeState, changed: BTreeSet<(u16, u32)>) -> Vec<(u16, QueueHint)> {
     let of = |(shard, queue)| {
-        let index = directory.shard(shard)?.index.load();
-        Some((shard, hint(queue, index.as_ref()?, directory)))
+        let index = node_state.shard(shard)?.index.load();
+        Some((shard, hint(queue, index.as_ref()?, node_state)))
     };
     changed.into_iter().filter_map(of).collect()
 }
 
-fn own_usage(directory: &Directory) -> Usage {
+fn own_usage(node_state: &NodeState) -> Usage {
     let mut sum = Usage::default();
-    directory.led_here().for_each(|slot| sum.add(&slot.usage.load()));
+    node_state.led_here().for_each(|slot| sum.add(&slot.usage.load()));
     sum
 }
 
 /// Updates the cluster's usage and the order of the shares from all nodes' reports.
-fn total(directory: &Directory, peers: &Peers) {
-    let mut sum = own_usage(directory);
-    for (&node, hints) in directory.hints.load().iter() {
+fn total(node_state: &NodeState, peers: &Peers) {
+    let mut sum = own_usage(node_state);
+    for (&node, hints) in node_state.hints.load().iter() {
         // The shards of a silent node have new leaders by now, which report their usage.
         if let Some(usage) = &hints.load().usage
             && peers.is_up(node)
@@ -120,8 +120,8 @@ fn total(directory: &Directory, peers: &Peers) {
             sum.add(usage);
         }
     }
-    directory.live.add_told(&mut sum.user_live, |node| peers.is_up(node));
-    let meta = directory.meta.load();
+    node_state.live.add_told(&mut sum.user_live, |node| peers.is_up(node));
+    let meta = node_state.meta.load();
     // Jobs without a share get the target of the smallest share, unless an operator sets their target.
     let whole = meta.shares().filter(|share| !share.name.contains('/'));
     let least = whole.map(|share| share.target).filter(|target| *target > 0.0).reduce(f64::min);
@@ -139,17 +139,17 @@ fn total(directory: &Directory, peers: &Peers) {
         })
         .collect();
     let order = ShareOrder::new(&shares);
-    if **directory.order.load() != order {
-        directory.order.store(Arc::new(order));
+    if **node_state.order.load() != order {
+        node_state.order.store(Arc::new(order));
     }
-    directory.usage.store(Arc::new(sum));
+    node_state.usage.store(Arc::new(sum));
 }
 
 /// Sets this node's clock by the clocks of all nodes that are up.
-fn agree_on_time(directory: &Directory, peers: &Peers) {
-    let told = directory.times_told();
+fn agree_on_time(node_state: &NodeState, peers: &Peers) {
+    let told = node_state.times_told();
     let others = told.into_iter().filter(|(node, _)| peers.is_up(*node)).map(|(_, base)| base);
-    let off = directory.clock.agree(others.chain([directory.clock.system_base_ms()]).collect());
+    let off = node_state.clock.agree(others.chain([node_state.clock.system_base_ms()]).collect());
     metrics::gauge!("moso_clock_off_ms").set(off as f64);
 }
 
@@ -164,17 +164,17 @@ fn due(last: &mut Option<Instant>, every: Duration) -> bool {
 }
 
 /// Reports to the other nodes which calls this one rejects, until it stops.
-pub async fn tell_rejected(directory: Arc<Directory>, peers: Arc<Peers>, rejections: Arc<Rejections>) {
+pub async fn tell_rejected(node_state: Arc<NodeState>, peers: Arc<Peers>, rejections: Arc<Rejections>) {
     let mut told = Vec::new();
     loop {
-        tokio::time::sleep_until(directory.clock.beat_after(REJECTED_EVERY)).await;
-        let rows = rejections.top(directory.node);
+        tokio::time::sleep_until(node_state.clock.beat_after(REJECTED_EVERY)).await;
+        let rows = rejections.top(node_state.node);
         // A node that joins in the meantime learns of them with the next change.
         if rows == told {
             continue;
         }
         let frame = HintFrame::Rejected(rows.clone()).encode();
-        for &to in directory.hints.load().keys() {
+        for &to in node_state.hints.load().keys() {
             peers.send_hints(to, frame.clone());
         }
         told = rows;
@@ -182,50 +182,50 @@ pub async fn tell_rejected(directory: Arc<Directory>, peers: Arc<Peers>, rejecti
 }
 
 /// Reports live jobs of capped users to the other nodes. When there are none left, it reports that once.
-fn tell_live(directory: &Directory, peers: &Peers, told: &mut bool) {
-    let jobs = own_usage(directory).user_live;
+fn tell_live(node_state: &NodeState, peers: &Peers, told: &mut bool) {
+    let jobs = own_usage(node_state).user_live;
     if jobs.is_empty() && !*told {
         return;
     }
     *told = !jobs.is_empty();
     let frame = HintFrame::Live(jobs).encode();
-    directory.hints.load().keys().for_each(|&to| peers.send_hints(to, frame.clone()));
+    node_state.hints.load().keys().for_each(|&to| peers.send_hints(to, frame.clone()));
 }
 
 /// Number of lease requests that wait in the cluster, by queue. Pools have none of their own.
-pub fn waiting(directory: &Directory, peers: &Peers) -> BTreeMap<u32, u64> {
-    let mut sum = directory.waiting.waiting().into_iter().collect();
-    directory.offers.add_waiting(&mut sum, |node| peers.is_up(node));
-    let meta = directory.meta.load();
+pub fn waiting(node_state: &NodeState, peers: &Peers) -> BTreeMap<u32, u64> {
+    let mut sum = node_state.waiting.waiting().into_iter().collect();
+    node_state.offers.add_waiting(&mut sum, |node| peers.is_up(node));
+    let meta = node_state.meta.load();
     sum.retain(|&queue, waiting| *waiting > 0 && meta.queue_by_id(queue).is_none_or(|queue| !queue.is_pool()));
     sum
 }
 
 /// Reports the lease requests that wait here, and the queues that recently had some. When there are none left, it
 /// reports that once.
-fn tell_waiting(directory: &Directory, peers: &Peers, told: &mut bool) {
-    let asked = directory.offers.queues(directory.clock.mono_ms());
+fn tell_waiting(node_state: &NodeState, peers: &Peers, told: &mut bool) {
+    let asked = node_state.offers.queues(node_state.clock.mono_ms());
     let mut served: BTreeMap<u32, u64> = asked.into_iter().map(|queue| (queue, 0)).collect();
-    served.extend(directory.waiting.waiting());
+    served.extend(node_state.waiting.waiting());
     let waiting: Vec<(u32, u64)> = served.iter().map(|(queue, waiting)| (*queue, *waiting)).collect();
-    directory.offers.add_waiting(&mut served, |node| peers.is_up(node));
-    directory.served.store(Arc::new(served.into_keys().collect()));
+    node_state.offers.add_waiting(&mut served, |node| peers.is_up(node));
+    node_state.served.store(Arc::new(served.into_keys().collect()));
     if std::mem::replace(told, !waiting.is_empty()) || *told {
         let frame = HintFrame::Waiting(waiting).encode();
-        directory.hints.load().keys().for_each(|&to| peers.send_hints(to, frame.clone()));
+        node_state.hints.load().keys().for_each(|&to| peers.send_hints(to, frame.clone()));
     }
 }
 
 /// Reports whose turn it is in the shards led here, if that has changed.
-fn tell_turns(directory: &Directory, peers: &Peers, told: &mut Vec<Turn>) {
-    let (order, usage, past) = (directory.order.load(), directory.usage.load(), directory.past.load());
+fn tell_turns(node_state: &NodeState, peers: &Peers, told: &mut Vec<Turn>) {
+    let (order, usage, past_usage) = (node_state.order.load(), node_state.usage.load(), node_state.past_usage.load());
     let mut turns = Vec::new();
-    for slot in directory.led_here() {
+    for slot in node_state.led_here() {
         let Some(index) = slot.index.load_full() else { continue };
         for (queue, _) in index.summaries() {
             let mut least = u64::MAX;
             index.best_classes(queue, &|share| order.rank(share), |class| {
-                let jobs = [&usage.user_leased, &past].map(|jobs| jobs.get(&*class.owner).copied().unwrap_or(0));
+                let jobs = [&usage.user_leased, &past_usage].map(|jobs| jobs.get(&*class.owner).copied().unwrap_or(0));
                 least = least.min(jobs[0].max(jobs[1]));
             });
             turns.push(Turn { queue, shard: slot.shard, size: size(least) });
@@ -233,11 +233,11 @@ fn tell_turns(directory: &Directory, peers: &Peers, told: &mut Vec<Turn>) {
     }
     if turns != *told {
         let frame = HintFrame::Turns(turns.clone()).encode();
-        directory.hints.load().keys().for_each(|&to| peers.send_hints(to, frame.clone()));
+        node_state.hints.load().keys().for_each(|&to| peers.send_hints(to, frame.clone()));
         told.clone_from(&turns);
     }
-    let leads = |node, shard| directory.shard(shard).is_some_and(|slot| slot.leader() == node);
-    directory.turns.update(directory.node, turns, leads);
+    let leads = |node, shard| node_state.shard(shard).is_some_and(|slot| slot.leader() == node);
+    node_state.turns.update(node_state.node, turns, leads);
 }
 
 /// What this node has reported.
@@ -257,31 +257,31 @@ impl Reports {
     /// The next full report, or `None` if the other nodes already know its content. `new` forces a report.
     fn next(
         &mut self,
-        directory: &Directory,
+        node_state: &NodeState,
         peers: &Peers,
         node: impl Fn() -> NodeView,
         mut new: bool,
     ) -> Option<Box<NodeHints>> {
-        total(directory, peers);
-        agree_on_time(directory, peers);
-        tell_live(directory, peers, &mut self.live);
-        let state = Some(state(directory));
+        total(node_state, peers);
+        agree_on_time(node_state, peers);
+        tell_live(node_state, peers, &mut self.live);
+        let state = Some(state(node_state));
         let same = self.state == state;
-        let mut hints = match same && directory.news.known.is_all() {
-            true => NodeHints { node: None, ..NodeHints::clone(&directory.news.known.load()) },
+        let mut hints = match same && node_state.updates.known.is_all() {
+            true => NodeHints { node: None, ..NodeHints::clone(&node_state.updates.known.load()) },
             false => {
-                tell_turns(directory, peers, &mut self.turns);
-                let hints = collect(directory);
-                new |= !directory.news.known.is(&hints);
+                tell_turns(node_state, peers, &mut self.turns);
+                let hints = collect(node_state);
+                new |= !node_state.updates.known.is(&hints);
                 hints
             }
         };
         self.state = state;
         if due(&mut self.figures, FIGURES_EVERY) {
-            tell_waiting(directory, peers, &mut self.waiting);
+            tell_waiting(node_state, peers, &mut self.waiting);
             hints.node = Some(serde_json::to_string(&node()).expect("numbers, texts and lists are JSON"));
         }
-        hints.system_ms = directory.system_ms();
+        hints.system_ms = node_state.system_ms();
         // A node that has just connected knows nothing.
         new |= std::mem::replace(&mut self.reached, peers.counts()) != self.reached;
         (new || hints.node.is_some()).then_some(Box::new(hints))
@@ -289,30 +289,30 @@ impl Reports {
 }
 
 /// Sends hints until the node stops.
-pub async fn run(directory: Arc<Directory>, peers: Arc<Peers>, node: impl Fn() -> NodeView) {
+pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() -> NodeView) {
     let (mut all_at, mut reports) = (Instant::now(), Reports::default());
     loop {
-        let (now, changed) = (Instant::now(), directory.news.take());
+        let (now, changed) = (Instant::now(), node_state.updates.take());
         let everything = changed.is_none();
         let frame = match changed.filter(|_| now < all_at) {
-            Some(changed) if changed.is_empty() || directory.hints.load().is_empty() => None,
-            Some(changed) => Some(HintFrame::Work(collect_news(&directory, changed))),
+            Some(changed) if changed.is_empty() || node_state.hints.load().is_empty() => None,
+            Some(changed) => Some(HintFrame::Work(collect_updates(&node_state, changed))),
             None => {
-                let hints = reports.next(&directory, &peers, &node, everything);
-                all_at = directory.clock.beat_after(INTERVAL.max(now.elapsed() * SHARE_OF_TIME));
+                let hints = reports.next(&node_state, &peers, &node, everything);
+                all_at = node_state.clock.beat_after(INTERVAL.max(now.elapsed() * SHARE_OF_TIME));
                 hints.map(HintFrame::Hints)
             }
         };
         if let Some(frame) = frame {
             let bytes = frame.encode();
-            directory.hints.load().keys().for_each(|&to| peers.send_hints(to, bytes.clone()));
+            node_state.hints.load().keys().for_each(|&to| peers.send_hints(to, bytes.clone()));
             match frame {
-                HintFrame::Hints(all) => directory.news.known.all(*all),
-                HintFrame::Work(news) => directory.news.known.news(&news),
+                HintFrame::Hints(all) => node_state.updates.known.all(*all),
+                HintFrame::Work(updates) => node_state.updates.known.updates(&updates),
                 _ => {}
             }
         }
-        let _ = tokio::time::timeout_at(all_at, directory.news.come()).await;
+        let _ = tokio::time::timeout_at(all_at, node_state.updates.come()).await;
         if now.elapsed() < SPACING {
             tokio::time::sleep_until(now + SPACING).await;
         }
@@ -326,12 +326,12 @@ mod tests {
 
     #[test]
     fn figures_that_change_without_an_entry_are_reported() {
-        let directory = leader().0.directory.clone();
-        let before = state(&directory);
-        assert!(state(&directory) == before);
+        let node_state = leader().0.node_state.clone();
+        let before = state(&node_state);
+        assert!(state(&node_state) == before);
         // A replica has caught up, for example, or the log may be truncated.
         let status = ShardStatus { shard: 1, matched: 7, ..ShardStatus::default() };
-        directory.shard(1).unwrap().status.store(Arc::new(status));
-        assert!(state(&directory) != before);
+        node_state.shard(1).unwrap().status.store(Arc::new(status));
+        assert!(state(&node_state) != before);
     }
 }

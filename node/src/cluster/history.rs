@@ -1,10 +1,10 @@
 //! Writes the ended jobs of the shards led here to the history, if the configuration file names a folder for it.
 
-use crate::directory::Directory;
-use crate::directory::request::{Request, Snapshot};
 use crate::model::clock::day_of;
 use crate::model::error::{Error, Result, damaged_record};
 use crate::model::views;
+use crate::node_state::NodeState;
+use crate::node_state::request::{ConfirmedState, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::store::history;
 use crate::store::keys::EndedKind;
@@ -63,24 +63,24 @@ pub async fn run(folder: PathBuf, local: Arc<LocalShards>) {
     if let Err(error) = std::fs::create_dir_all(&folder) {
         tracing::warn!(folder = %folder.display(), %error, "cannot create the history folder");
     }
-    history::remove_unfinished(&folder, local.directory.node);
+    history::remove_unfinished(&folder, local.node_state.node);
     loop {
         let start = Instant::now();
-        let led = led(&local.directory);
+        let led = led(&local.node_state);
         written.retain(|shard, _| led.contains_key(shard));
         for &shard in led.keys() {
-            let now_ms = local.directory.clock.wall_ms();
+            let now_ms = local.node_state.clock.wall_ms();
             let day = day_of(now_ms.saturating_sub(DAY_MS + SETTLED_MS));
             let Some((ended, store)) = state(&local, shard).await else { continue };
             let same = |known: &Written| (known.ended, known.day) == (ended, day) && known.is_there();
             if written.get(&shard).is_some_and(same) {
                 continue;
             }
-            let (folder, meta) = (folder.clone(), local.directory.meta.load_full());
-            let (running, directory) = (Arc::downgrade(&alive), local.directory.clone());
+            let (folder, meta) = (folder.clone(), local.node_state.meta.load_full());
+            let (running, node_state) = (Arc::downgrade(&alive), local.node_state.clone());
             // A leader that was replaced must not overwrite its successor's file.
-            let leads = move || directory.shard(shard).is_some_and(|slot| slot.leader() == directory.node);
-            let (node, goes_on) = (local.directory.node, move || running.strong_count() > 0 && leads());
+            let leads = move || node_state.shard(shard).is_some_and(|slot| slot.leader() == node_state.node);
+            let (node, goes_on) = (local.node_state.node, move || running.strong_count() > 0 && leads());
             match tokio::task::spawn_blocking(move || save(&folder, &store, shard, (&meta, now_ms, node), &goes_on))
                 .await
             {
@@ -91,21 +91,21 @@ pub async fn run(folder: PathBuf, local: Arc<LocalShards>) {
         }
         let next = Instant::now() + INTERVAL.max(start.elapsed() * PAUSE);
         // End the pause early if the leaderships here change, however long this round took.
-        while Instant::now() < next && led == self::led(&local.directory) {
+        while Instant::now() < next && led == self::led(&local.node_state) {
             tokio::time::sleep(INTERVAL).await;
         }
     }
 }
 
 /// The shards led here, with their terms.
-fn led(directory: &Directory) -> BTreeMap<u16, u64> {
-    directory.led_here().map(|slot| (slot.shard, slot.status.load().term)).collect()
+fn led(node_state: &NodeState) -> BTreeMap<u16, u64> {
+    node_state.led_here().map(|slot| (slot.shard, slot.status.load().term)).collect()
 }
 
 /// The number of jobs that have ended in a shard, and its store, which has them all. `None`: the shard is not led here.
 async fn state(local: &LocalShards, shard: u16) -> Option<(u64, Arc<StateStore>)> {
     let (reply, answer) = oneshot::channel();
-    let query = move |snapshot: Option<Snapshot<'_>>| {
+    let query = move |snapshot: Option<ConfirmedState<'_>>| {
         drop(reply.send(snapshot.map(|state| (state.machine.ended_jobs(), state.store.clone()))));
     };
     local.request(shard, Request::Query(Box::new(query))).ok()?;

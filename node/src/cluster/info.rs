@@ -1,13 +1,13 @@
 //! The cluster as this node sees it: its own figures, and what the other nodes reported.
 
 use crate::cluster::hints::waiting;
-use crate::directory::Directory;
-use crate::directory::rejections::Rejections;
-use crate::directory::sessions::Sessions;
 use crate::model::clock::Clock;
 use crate::model::hints::ShardStatus;
 use crate::model::process;
 use crate::net::peer::Peers;
+use crate::node_state::NodeState;
+use crate::node_state::rejections::Rejections;
+use crate::node_state::sessions::Sessions;
 use moso_proto::object::LIMIT;
 use moso_proto::view::{Cluster, LimitView, NodeView, QueueView, Rejected, ShardView};
 use moso_queue::meta::MetaView;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub struct ClusterInfo {
-    pub directory: Arc<Directory>,
+    pub node_state: Arc<NodeState>,
     pub peers: Arc<Peers>,
     pub sessions: Arc<Sessions>,
     /// Data folder, for its free space.
@@ -41,18 +41,18 @@ fn limits(meta: &MetaView, leased: &BTreeMap<String, u64>) -> Vec<LimitView> {
 
 impl ClusterInfo {
     pub fn own(&self) -> NodeView {
-        let directory = &self.directory;
-        let meta = directory.meta.load();
-        let node = meta.node(directory.node);
-        let counters = &directory.counters;
+        let node_state = &self.node_state;
+        let meta = node_state.meta.load();
+        let node = meta.node(node_state.node);
+        let counters = &node_state.counters;
         NodeView {
-            id: directory.node,
+            id: node_state.node,
             api: node.map(|n| n.api.clone()).unwrap_or_default(),
             http: node.map(|n| n.http.clone()).unwrap_or_default(),
             up: true,
             version: env!("CARGO_PKG_VERSION").into(),
-            leaders: directory.led_here().count() as u32,
-            replicas: directory.shards.iter().filter(|s| s.inbox.load().is_some()).count() as u32,
+            leaders: node_state.led_here().count() as u32,
+            replicas: node_state.shards.iter().filter(|s| s.inbox.load().is_some()).count() as u32,
             rss_bytes: process::rss_bytes(),
             cpu_us: process::cpu_us(),
             written_bytes: process::written_bytes(),
@@ -60,29 +60,29 @@ impl ClusterInfo {
             sessions: self.sessions.len() as u64,
             heartbeats: counters.heartbeats.load(Ordering::Relaxed),
             refused: counters.refused.load(Ordering::Relaxed),
-            job_bytes: directory.shards.iter().map(|s| s.status.load().job_bytes).sum(),
-            disk_low: directory.disk.refusal().is_some(),
-            disk_stuck: directory.disk.is_stuck(),
-            damaged_replicas: directory.damaged.load().to_vec(),
+            job_bytes: node_state.shards.iter().map(|s| s.status.load().job_bytes).sum(),
+            disk_low: node_state.disk.refusal().is_some(),
+            disk_stuck: node_state.disk.is_stuck(),
+            damaged_replicas: node_state.damaged.load().to_vec(),
             uptime_s: self.clock.mono_us() / 1_000_000,
-            ready: Some(directory.queues_ready()),
+            ready: Some(node_state.queues_ready()),
         }
     }
 
     pub fn view(&self) -> Cluster {
-        let directory = &self.directory;
-        let meta = directory.meta.load();
+        let node_state = &self.node_state;
+        let meta = node_state.meta.load();
         let mut statuses: BTreeMap<u16, ShardStatus> = BTreeMap::new();
         let mut queues: BTreeMap<u32, QueueView> = BTreeMap::new();
-        for (&id, &leased) in &directory.usage.load().queue_leased {
+        for (&id, &leased) in &node_state.usage.load().queue_leased {
             queues.entry(id).or_default().leased = leased;
         }
-        for slot in directory.led_here() {
+        for slot in node_state.led_here() {
             statuses.insert(slot.shard, **slot.status.load());
         }
         let mut add = |queue, ready| queues.entry(queue).or_default().ready += ready;
-        directory.queues_ready().into_iter().for_each(|(queue, ready)| add(queue, ready));
-        for (&node, hints) in directory.hints.load().iter() {
+        node_state.queues_ready().into_iter().for_each(|(queue, ready)| add(queue, ready));
+        for (&node, hints) in node_state.hints.load().iter() {
             let hints = hints.load();
             let ready = hints.node_view().and_then(|view| view.ready);
             // Nodes of older versions only report their ready indexes, which differ.
@@ -90,14 +90,14 @@ impl ClusterInfo {
             ready.unwrap_or_default().into_iter().for_each(|(queue, ready)| add(queue, ready));
             for shard in &hints.shards {
                 let number = shard.status.shard;
-                if directory.shard(number).is_none_or(|s| s.leader() != node) {
+                if node_state.shard(number).is_none_or(|s| s.leader() != node) {
                     continue;
                 }
                 statuses.insert(number, shard.status);
                 shard.queues.iter().filter(|_| !told).for_each(|hint| add(hint.queue, hint.ready));
             }
         }
-        for (queue, waiting) in waiting(directory, &self.peers) {
+        for (queue, waiting) in waiting(node_state, &self.peers) {
             queues.entry(queue).or_default().waiting_workers = waiting;
         }
         let queues = queues.into_iter().filter_map(|(id, view)| {
@@ -105,13 +105,13 @@ impl ClusterInfo {
             Some(QueueView { queue: name, ..view })
         });
         Cluster {
-            cluster: directory.cluster.clone(),
+            cluster: node_state.cluster.clone(),
             feature_level: meta.level(),
-            node: directory.node,
+            node: node_state.node,
             nodes: self.nodes(),
             shards: self.shards(&statuses),
             queues: queues.collect(),
-            limits: limits(&meta, &directory.usage.load().user_leased),
+            limits: limits(&meta, &node_state.usage.load().user_leased),
             rejected: self.rejected(),
             history: self.history.display().to_string(),
         }
@@ -119,31 +119,31 @@ impl ClusterInfo {
 
     /// The most frequent rejections of each node.
     fn rejected(&self) -> Vec<Rejected> {
-        let meta = self.directory.meta.load();
-        self.rejections.everywhere(self.directory.node, |node| meta.node(node).is_some())
+        let meta = self.node_state.meta.load();
+        self.rejections.everywhere(self.node_state.node, |node| meta.node(node).is_some())
     }
 
     fn nodes(&self) -> Vec<NodeView> {
-        let meta = self.directory.meta.load();
+        let meta = self.node_state.meta.load();
         let view = |(&id, node): (&u32, &moso_proto::object::Node)| {
-            if id == self.directory.node {
+            if id == self.node_state.node {
                 return self.own();
             }
-            let told = self.directory.hints.load().get(&id).and_then(|h| h.load().node_view()).unwrap_or_default();
+            let told = self.node_state.hints.load().get(&id).and_then(|h| h.load().node_view()).unwrap_or_default();
             NodeView { id, api: node.api.clone(), http: node.http.clone(), up: self.peers.is_up(id), ..told }
         };
         meta.nodes().iter().map(view).collect()
     }
 
     fn shards(&self, statuses: &BTreeMap<u16, ShardStatus>) -> Vec<ShardView> {
-        let directory = &self.directory;
+        let node_state = &self.node_state;
         let meta_group = ShardView {
             shard: 0,
-            leader: directory.meta_leader.load(Ordering::Relaxed),
-            replicas: directory.meta_voters.load().to_vec(),
+            leader: node_state.meta_leader.load(Ordering::Relaxed),
+            replicas: node_state.meta_voters.load().to_vec(),
             ..ShardView::default()
         };
-        let shards = directory.shards.iter().map(|slot| {
+        let shards = node_state.shards.iter().map(|slot| {
             let status = statuses.get(&slot.shard).copied().unwrap_or_default();
             ShardView {
                 shard: slot.shard,
@@ -164,10 +164,10 @@ impl ClusterInfo {
 
     /// Whether the node can serve: it knows the cluster's objects, and every shard has a leader.
     pub fn ready(&self) -> Result<(), String> {
-        if self.directory.meta.load().version() == 0 {
+        if self.node_state.meta.load().version() == 0 {
             return Err("the meta group has not been formed yet".into());
         }
-        match self.directory.shards.iter().find(|s| s.leader() == 0) {
+        match self.node_state.shards.iter().find(|s| s.leader() == 0) {
             Some(slot) => Err(format!("shard {} has no leader", slot.shard)),
             None => Ok(()),
         }

@@ -5,7 +5,7 @@
 //! again, with the same id.
 
 use super::router::Router;
-use super::successors::{place, read};
+use super::successors::{locate, read};
 use crate::net::post::{Letter, Undelivered};
 use crate::shards::query::MetaQueryCall;
 use futures::StreamExt as _;
@@ -63,14 +63,14 @@ struct Due {
 
 /// Adds targets for messages about a task, or removes all. Returns them.
 pub async fn notify(router: &Router, who: &Principal, request: v1::NotifyRequest) -> Result<v1::NotifyReply, Fault> {
-    let (v1::NotifyRequest { task_id, targets, stop }, post) = (request, &router.directory.post);
+    let (v1::NotifyRequest { task_id, targets, stop }, post) = (request, &router.node_state.post);
     targets.iter().try_for_each(|target| post.check(target)).map_err(|why| Fault::new(Code::Forbidden, why))?;
-    if router.directory.meta.load().level() < level::PLANS {
+    if router.node_state.meta.load().level() < level::PLANS {
         return Err(Fault::new(Code::Unavailable, "messages are possible once all nodes are upgraded"));
     }
     let mut notices = Targets::new();
     if task_id > 0 {
-        let task = read(router, place(task_id)).await?;
+        let task = read(router, locate(task_id)).await?;
         if !who.may_steer(&task.owner, &task.group) {
             let text = format!("task {task_id} belongs to {}: only they choose who is told of its end", task.owner);
             return Err(Fault::new(Code::Forbidden, text));
@@ -130,7 +130,7 @@ pub async fn run(router: Arc<Router>) {
     let mut rests = Rests::new();
     loop {
         let start = Instant::now();
-        let leads = router.directory.meta_leader.load(Ordering::Relaxed) == router.directory.node;
+        let leads = router.node_state.meta_leader.load(Ordering::Relaxed) == router.node_state.node;
         let due = if leads { look(&router).await } else { Ok(Vec::new()) };
         let pause = (start.elapsed() * PAUSE_LOOKS).clamp(PAUSE_MIN, PAUSE_MAX);
         match due {
@@ -146,7 +146,7 @@ async fn look(router: &Router) -> Result<Vec<Due>, Fault> {
     let objects = router.meta_query(&MetaQueryCall::List { kind: NOTIFY.into() }).await?;
     let read = |object: Object| async move {
         let task: u64 = object.name.parse().unwrap_or_default();
-        (task, object, read(router, place(task)).await)
+        (task, object, read(router, locate(task)).await)
     };
     let mut reads = futures::stream::iter(objects).map(read).buffer_unordered(AT_ONCE);
     let mut due = Vec::new();
@@ -162,11 +162,11 @@ async fn look(router: &Router) -> Result<Vec<Due>, Fault> {
             // Its shard has no leader for a moment.
             Err(_) => continue,
         };
-        let now = news(&view);
+        let now = updates(&view);
         let late = targets.into_iter().filter(|(_, told)| (told.state.as_str(), told.ended_ms) != now);
         let late: Vec<(String, Told)> = late.collect();
         if late.is_empty() {
-            if view.ended_ms > 0 && view.ended_ms + KEPT_MS < router.directory.clock.wall_ms() {
+            if view.ended_ms > 0 && view.ended_ms + KEPT_MS < router.node_state.clock.wall_ms() {
                 change(router, task, Targets::clear).await?;
             }
         } else if now.0.is_empty() {
@@ -175,7 +175,7 @@ async fn look(router: &Router) -> Result<Vec<Due>, Fault> {
             })
             .await?;
         } else {
-            let cluster = &router.directory.cluster;
+            let cluster = &router.node_state.cluster;
             due.extend(late.into_iter().map(|(target, told)| {
                 let letter = letter(cluster, &view, told.count);
                 let told = Told { count: told.count + 1, state: now.0.into(), ended_ms: now.1, error: String::new() };
@@ -187,9 +187,9 @@ async fn look(router: &Router) -> Result<Vec<Due>, Fault> {
 }
 
 /// The state of which to tell, and when the task ended. Empty: it goes on.
-fn news(task: &v1::TaskView) -> (&str, u64) {
-    let stands = task.ended_ms > 0 || task.state == TaskState::Paused.name();
-    (if stands { &task.state } else { "" }, task.ended_ms)
+fn updates(task: &v1::TaskView) -> (&str, u64) {
+    let parked = task.ended_ms > 0 || task.state == TaskState::Paused.name();
+    (if parked { &task.state } else { "" }, task.ended_ms)
 }
 
 fn letter(cluster: &str, task: &v1::TaskView, number: u32) -> Letter {
@@ -215,7 +215,7 @@ async fn send(router: &Router, due: Vec<Due>, rests: &mut Rests) {
     rests.retain(|_, (until, _)| *until + REST_MAX > now);
     let awake = due.into_iter().filter(|due| rests.get(&due.target).is_none_or(|(until, _)| *until <= now));
     let send = |mut due: Due| async move {
-        let sent = router.directory.post.send(&due.target, &due.letter).await;
+        let sent = router.node_state.post.send(&due.target, &due.letter).await;
         let (result, tries_again) = match &sent {
             Ok(()) => ("delivered", false),
             Err(Undelivered::Yet(_)) => ("late", true),
@@ -269,14 +269,14 @@ mod tests {
             counts,
             ..v1::TaskView::default()
         };
-        assert_eq!(news(&task), ("failed", 5));
+        assert_eq!(updates(&task), ("failed", 5));
         let Letter { id, subject, text, json } = letter("grid", &task, 3);
         assert_eq!((&*id, &*subject), ("grid-17-3-failed", "Task 17: failed (2 failed)"));
         assert!(text.starts_with("Task 17: failed (2 failed)\n\nName: <!channel>"), "{text}");
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();
         assert_eq!((&json["text"], &json["task"]["task_id"]), (&"Task 17: failed (2 failed)".into(), &17.into()));
         for (state, told) in [("running", ""), ("paused", "paused")] {
-            assert_eq!(news(&v1::TaskView { state: state.into(), ..v1::TaskView::default() }).0, told);
+            assert_eq!(updates(&v1::TaskView { state: state.into(), ..v1::TaskView::default() }).0, told);
         }
     }
 }

@@ -5,10 +5,10 @@
 
 use crate::cluster::router::Router;
 use crate::config::Config;
-use crate::directory::Directory;
+use crate::node_state::NodeState;
 use crate::shards::mailbox::{Task, reactor_of};
 use crate::shards::query::MetaQueryCall;
-use crate::shards::replicas::Residents;
+use crate::shards::replicas::LocalReplicas;
 use moso_proto::object::{Node, Setting, ShardTable, kind};
 use moso_proto::{level, setting};
 use moso_queue::meta::placement::{self, Change};
@@ -29,13 +29,13 @@ const LOST_ROUNDS: u32 = 10;
 const AUTHOR: &str = "placement";
 
 /// Runs until the node stops. After an error, `failed` makes the node end.
-pub async fn run(residents: Arc<Residents>, router: Arc<Router>, failed: watch::Sender<bool>) {
-    let directory = residents.directory.clone();
+pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed: watch::Sender<bool>) {
+    let node_state = local_replicas.node_state.clone();
     let mut controller = Controller { router: router.clone(), up: BTreeMap::new() };
     let mut tables = Tables { read: BTreeMap::new() };
-    let mut repair = Repair { router: router.clone(), node: directory.node, lost: BTreeMap::new() };
+    let mut repair = Repair { router: router.clone(), node: node_state.node, lost: BTreeMap::new() };
     loop {
-        let view = directory.meta.load_full();
+        let view = node_state.meta.load_full();
         if !router.peers.use_level(view.level()) {
             let (level, known) = (view.level(), router.peers.own_level());
             tracing::error!(
@@ -46,8 +46,8 @@ pub async fn run(residents: Arc<Residents>, router: Arc<Router>, failed: watch::
             let _ = failed.send(true);
             return;
         }
-        meet(&residents, &router, &view);
-        let followed = match (residents.follow(&view), residents.clone()) {
+        meet(&local_replicas, &router, &view);
+        let followed = match (local_replicas.follow(&view), local_replicas.clone()) {
             (Ok(missing), opener) if !missing.is_empty() => {
                 tokio::task::spawn_blocking(move || opener.open_missing(missing)).await
             }
@@ -56,7 +56,7 @@ pub async fn run(residents: Arc<Residents>, router: Arc<Router>, failed: watch::
         match followed {
             Ok(Ok(lost)) => {
                 repair.round(&view, &lost).await;
-                directory.damaged.store(Arc::new(lost));
+                node_state.damaged.store(Arc::new(lost));
             }
             Ok(Err(error)) => {
                 tracing::error!(%error, "cannot change the local replicas to match the shard table; stopping");
@@ -65,21 +65,22 @@ pub async fn run(residents: Arc<Residents>, router: Arc<Router>, failed: watch::
             }
             Err(_) => {}
         }
-        tables.round(&residents, &router, &view).await;
-        announce(&residents.config, &router, &view).await;
-        if directory.meta_leader.load(Ordering::Relaxed) == directory.node {
-            controller.round(&directory, &view).await;
+        tables.round(&local_replicas, &router, &view).await;
+        announce(&local_replicas.config, &router, &view).await;
+        if node_state.meta_leader.load(Ordering::Relaxed) == node_state.node {
+            controller.round(&node_state, &view).await;
         } else {
             controller.up.clear();
         }
-        let _ = tokio::time::timeout_at(directory.clock.beat_after(INTERVAL), directory.meta_changed.notified()).await;
+        let _ =
+            tokio::time::timeout_at(node_state.clock.beat_after(INTERVAL), node_state.meta_changed.notified()).await;
     }
 }
 
 /// Connects to the nodes of the cluster, or to those in the configuration as long as this node does not know the
 /// cluster. An address in the configuration takes precedence.
-fn meet(residents: &Residents, router: &Router, view: &MetaView) {
-    let config = &residents.config;
+fn meet(local_replicas: &LocalReplicas, router: &Router, view: &MetaView) {
+    let config = &local_replicas.config;
     let configured: BTreeMap<u32, String> = config.members.iter().map(|m| (m.node, m.peer.clone())).collect();
     let mut peers = match view.version() {
         0 => configured,
@@ -91,7 +92,7 @@ fn meet(residents: &Residents, router: &Router, view: &MetaView) {
         }
     };
     peers.remove(&config.node);
-    residents.directory.set_others(peers.keys().copied());
+    local_replicas.node_state.set_others(peers.keys().copied());
     router.peers.set(&peers);
 }
 
@@ -122,8 +123,8 @@ struct Tables {
 }
 
 impl Tables {
-    async fn round(&mut self, residents: &Residents, router: &Router, view: &MetaView) {
-        let led = residents.directory.led_here().map(|slot| (slot.shard, slot.status.load().term));
+    async fn round(&mut self, local_replicas: &LocalReplicas, router: &Router, view: &MetaView) {
+        let led = local_replicas.node_state.led_here().map(|slot| (slot.shard, slot.status.load().term));
         let led: Vec<(u16, u64)> = led.filter(|(shard, term)| self.read.get(shard) != Some(term)).collect();
         if led.is_empty() {
             return;
@@ -133,7 +134,7 @@ impl Tables {
         // Otherwise this node has not heard of the newest table yet.
         if found.first().is_some_and(|table| view.shards_version() >= Some(table.version)) {
             for (shard, term) in led {
-                let mailbox = &residents.mailboxes[reactor_of(shard, residents.mailboxes.len())];
+                let mailbox = &local_replicas.mailboxes[reactor_of(shard, local_replicas.mailboxes.len())];
                 mailbox.task(Task::TableRead { shard, term });
                 self.read.insert(shard, term);
             }
@@ -183,28 +184,28 @@ struct Controller {
 }
 
 impl Controller {
-    async fn round(&mut self, directory: &Directory, view: &MetaView) {
+    async fn round(&mut self, node_state: &NodeState, view: &MetaView) {
         if view.version() == 0 {
             return;
         }
         for &node in view.nodes().keys() {
-            let up = node == directory.node || self.router.peers.is_connected(node);
+            let up = node == node_state.node || self.router.peers.is_connected(node);
             let rounds = self.up.entry(node).or_default();
             *rounds = if up { rounds.saturating_add(1) } else { 0 };
         }
         self.up.retain(|node, _| view.node(*node).is_some());
-        self.raise_level(directory, view).await;
+        self.raise_level(node_state, view).await;
         let Some(version) = view.shards_version() else { return };
         let mut table = view.shards().clone();
-        if self.settle(directory, version, &mut table) || self.plan(directory, view, &mut table) {
+        if self.settle(node_state, version, &mut table) || self.plan(node_state, view, &mut table) {
             put_table(&self.router, &table, version).await;
         }
     }
 
     /// Raises the cluster's feature level once every node supports a higher one.
-    async fn raise_level(&self, directory: &Directory, view: &MetaView) {
+    async fn raise_level(&self, node_state: &NodeState, view: &MetaView) {
         let peers = &self.router.peers;
-        let known = |&node: &u32| match node == directory.node {
+        let known = |&node: &u32| match node == node_state.node {
             true => peers.own_level(),
             false if peers.is_connected(node) => peers.level_of(node).unwrap_or(level::FIRST),
             false => level::FIRST,
@@ -219,12 +220,12 @@ impl Controller {
     }
 
     /// Marks shards as settled that have the replicas they should have. Returns whether there were any.
-    fn settle(&self, directory: &Directory, version: u64, table: &mut ShardTable) -> bool {
+    fn settle(&self, node_state: &NodeState, version: u64, table: &mut ShardTable) -> bool {
         let mut settled: BTreeMap<u16, u64> = BTreeMap::new();
-        for slot in directory.led_here() {
+        for slot in node_state.led_here() {
             settled.insert(slot.shard, slot.status.load().settled);
         }
-        for hints in directory.hints.load().values() {
+        for hints in node_state.hints.load().values() {
             for shard in &hints.load().shards {
                 let known = settled.entry(shard.status.shard).or_default();
                 *known = shard.status.settled.max(*known);
@@ -236,12 +237,12 @@ impl Controller {
         !done.is_empty()
     }
 
-    fn plan(&self, directory: &Directory, view: &MetaView, table: &mut ShardTable) -> bool {
+    fn plan(&self, node_state: &NodeState, view: &MetaView, table: &mut ShardTable) -> bool {
         if table.changing().count() as u64 >= view.setting(&setting::MOVES_MAX) {
             return false;
         }
         let steady = self.up.iter().filter(|(_, rounds)| **rounds >= UP_ROUNDS).map(|(node, _)| *node);
-        let up: BTreeSet<u32> = steady.filter(|&node| !directory.is_draining(node)).collect();
+        let up: BTreeSet<u32> = steady.filter(|&node| !node_state.is_draining(node)).collect();
         let Some(change) = placement::next(view, &up) else { return false };
         tracing::info!(?change, "placement");
         let made = match change {

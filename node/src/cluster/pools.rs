@@ -17,7 +17,7 @@ const NAMES_MAX: usize = 20;
 impl Router {
     /// Creates the pool with this name if there is none. Does nothing for the name of a queue.
     pub async fn make_pool(&self, name: &str) -> Result<(), Fault> {
-        let meta = self.directory.meta.load_full();
+        let meta = self.node_state.meta.load_full();
         let known = |name| meta.queue(name).is_some_and(|pool| meta.queues_of(pool.id).next().is_some());
         if !is_pool(name) || name.len() > NAME_BYTES_MAX || known(name) {
             return Ok(());

@@ -1,10 +1,10 @@
 //! Sends requests to the leaders of their shards, on this node or another. While a shard has no leader, requests that
 //! are safe to repeat are retried until they time out.
 
-use crate::directory::Directory;
 use crate::model::calls::{HeartbeatAnswer, HeartbeatCall, call, pack, unpack};
-use crate::model::caps::{Capped, Room, RoomCall};
+use crate::model::caps::{Capped, QuotaCall, ShardQuota};
 use crate::net::peer::{CallError, Peers};
+use crate::node_state::NodeState;
 use crate::shards::local::{COMMAND_TIMEOUT, LocalShards, QUERY_TIMEOUT};
 use crate::shards::query::{self, MetaQueryCall, QueryCall};
 use bytes::Bytes;
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(25);
 const BEHIND_MAX: Duration = Duration::from_millis(1_500);
 
 pub struct Router {
-    pub directory: Arc<Directory>,
+    pub node_state: Arc<NodeState>,
     pub local: Arc<LocalShards>,
     pub peers: Arc<Peers>,
 }
@@ -52,7 +52,7 @@ pub fn unknown(kind: &str, name: &str) -> Fault {
 
 impl Router {
     pub fn new(local: Arc<LocalShards>, peers: Arc<Peers>) -> Self {
-        Router { directory: local.directory.clone(), local, peers }
+        Router { node_state: local.node_state.clone(), local, peers }
     }
 
     pub async fn call(&self, node: u32, shard: u16, kind: u8, body: Bytes) -> Result<Bytes, Fault> {
@@ -71,7 +71,7 @@ impl Router {
     }
 
     fn leader(&self, shard: u16) -> Result<u32, Fault> {
-        let slot = self.directory.shard(shard);
+        let slot = self.node_state.shard(shard);
         let slot = slot.ok_or_else(|| Fault::new(Code::NotFound, format!("there is no shard {shard}")))?;
         match slot.leader() {
             0 => Err(Fault::not_leader(shard)),
@@ -87,7 +87,7 @@ impl Router {
     /// Proposes an encoded command without retries.
     pub async fn command_once(&self, shard: u16, bytes: Bytes) -> Result<Reply, Fault> {
         let leader = self.leader(shard)?;
-        if leader != self.directory.node {
+        if leader != self.node_state.node {
             return unpack(&self.call(leader, shard, call::COMMAND, bytes).await?);
         }
         self.local.command(shard, bytes).await
@@ -100,7 +100,7 @@ impl Router {
 
     async fn result_once(&self, shard: u16, result: JobResult) -> Result<Reply, Fault> {
         let leader = self.leader(shard)?;
-        if leader == self.directory.node {
+        if leader == self.node_state.node {
             return self.local.result(shard, result).await;
         }
         let bytes = Command::Results { session: 0, results: vec![result] }.to_bytes();
@@ -110,28 +110,28 @@ impl Router {
     /// Sends a session's heartbeat to a shard. `None`: no leader answered.
     pub async fn heartbeat(&self, shard: u16, call: HeartbeatCall) -> HeartbeatAnswer {
         let leader = self.leader(shard).ok()?;
-        if leader == self.directory.node {
+        if leader == self.node_state.node {
             return self.local.heartbeat(shard, call).await;
         }
         unpack(&self.call(leader, shard, call::HEARTBEAT, call.pack()).await.ok()?).ok()?
     }
 
     /// Sends one step of a quota collection to the shard's leader. `None`: the leader refuses, or there is none.
-    pub async fn room(&self, shard: u16, call: &RoomCall) -> Option<Room> {
+    pub async fn quota(&self, shard: u16, call: &QuotaCall) -> Option<ShardQuota> {
         let leader = self.leader(shard).ok()?;
-        if leader == self.directory.node {
-            return self.local.room(shard, call.clone()).await;
+        if leader == self.node_state.node {
+            return self.local.quota(shard, call.clone()).await;
         }
-        match self.call(leader, shard, call::ROOM, pack(call)).await {
+        match self.call(leader, shard, call::QUOTA, pack(call)).await {
             Ok(body) => unpack(&body).ok()?,
             // The leader runs an older version, which enforces caps from the cluster-wide usage.
             Err(fault) if fault.code == Code::Internal => {
-                let hints = self.directory.hints.load().get(&leader)?.load().usage.clone()?;
+                let hints = self.node_state.hints.load().get(&leader)?.load().usage.clone()?;
                 let leased = match &call.capped {
                     Capped::Queue(id) => hints.queue_leased.get(id),
                     Capped::User(name) | Capped::Starts(name) => hints.user_leased.get(name),
                 };
-                Some(Room { size: leased.copied().unwrap_or(0), free: 0 })
+                Some(ShardQuota { size: leased.copied().unwrap_or(0), free: 0 })
             }
             Err(_) => None,
         }
@@ -144,7 +144,7 @@ impl Router {
 
     async fn query_once(&self, shard: u16, query: &QueryCall) -> Result<Bytes, Fault> {
         let leader = self.leader(shard)?;
-        if leader == self.directory.node {
+        if leader == self.node_state.node {
             query::run(&self.local, shard, query.clone()).await
         } else {
             self.call(leader, shard, call::QUERY, pack(query)).await
@@ -152,7 +152,7 @@ impl Router {
     }
 
     fn meta_leader(&self) -> Result<u32, Fault> {
-        match self.directory.meta_leader.load(Ordering::Relaxed) {
+        match self.node_state.meta_leader.load(Ordering::Relaxed) {
             0 => Err(Fault::not_leader(0)),
             leader => Ok(leader),
         }
@@ -161,7 +161,7 @@ impl Router {
     /// Proposes an encoded meta command.
     pub async fn meta_command(&self, bytes: Bytes) -> Result<Object, Fault> {
         let leader = self.meta_leader()?;
-        if leader != self.directory.node {
+        if leader != self.node_state.node {
             return unpack(&self.call(leader, 0, call::META_COMMAND, bytes).await?);
         }
         self.local.meta_command(bytes).await
@@ -186,7 +186,7 @@ impl Router {
                 let message = format!("the name of a {kind} is longer than {NAME_BYTES_MAX} bytes");
                 return Err(Fault::new(Code::TooLarge, message));
             }
-            if knows(&self.directory.meta.load(), kind, name) {
+            if knows(&self.node_state.meta.load(), kind, name) {
                 continue;
             }
             let query = MetaQueryCall::Get { kind: kind.into(), name: name_of(name).into() };
@@ -195,23 +195,23 @@ impl Router {
                 return Err(unknown(kind, name));
             }
             loop {
-                let changed = self.directory.meta_changed.notified();
-                if knows(&self.directory.meta.load(), kind, name) {
+                let changed = self.node_state.meta_changed.notified();
+                if knows(&self.node_state.meta.load(), kind, name) {
                     break;
                 }
                 if tokio::time::timeout_at(deadline, changed).await.is_err() {
                     let message =
-                        format!("node {} has not learned of the {kind} {name:?} yet: try again", self.directory.node);
+                        format!("node {} has not learned of the {kind} {name:?} yet: try again", self.node_state.node);
                     return Err(Fault { retry_after_ms: 100, ..Fault::new(Code::Unavailable, message) });
                 }
             }
         }
-        Ok(self.directory.meta.load_full())
+        Ok(self.node_state.meta.load_full())
     }
 
     async fn meta_query_once(&self, query: &MetaQueryCall) -> Result<Vec<Object>, Fault> {
         let leader = self.meta_leader()?;
-        if leader == self.directory.node {
+        if leader == self.node_state.node {
             query::run_meta(&self.local, query.clone()).await
         } else {
             unpack(&self.call(leader, 0, call::META_QUERY, pack(query)).await?)

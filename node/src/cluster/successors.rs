@@ -5,8 +5,8 @@
 //! task.
 
 use crate::cluster::router::Router;
-use crate::directory::request::{JobRequest, Request};
 use crate::model::calls::unpack;
+use crate::node_state::request::{JobRequest, Request};
 use crate::shards::local::in_time;
 use crate::shards::query::{Ended, QueryCall};
 use futures::future::join_all;
@@ -26,19 +26,19 @@ const PAUSE_ROUNDS: u32 = 100;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Timeout for a shard's reply. The shard is asked again in the next round.
-const ANSWER_SOON: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum tasks in one call. The other shard looks them up in about a millisecond.
 const CALL_TASKS: usize = 5_000;
 /// Maximum tasks named in a verdict.
 const NAMED: usize = 3;
 
 /// A shard led here, and the dependencies that it reported.
-type Told = (u16, Arc<Vec<Wait>>);
+type ShardWaits = (u16, Arc<Vec<Wait>>);
 
 /// The results of the last round.
 #[derive(Default)]
 struct Found {
-    told: Vec<Told>,
+    told: Vec<ShardWaits>,
     /// All reported dependencies, each with its shard, ordered by awaited task.
     waits: Vec<(Wait, u16)>,
     /// The awaited tasks, by shard.
@@ -54,13 +54,13 @@ pub async fn run(router: Arc<Router>) {
         let start = Instant::now();
         round(&router, &mut found).await;
         let pause = (start.elapsed() * PAUSE_ROUNDS).clamp(PAUSE_MIN, PAUSE_MAX);
-        sleep_until(router.directory.clock.beat_after(pause)).await;
+        sleep_until(router.node_state.clock.beat_after(pause)).await;
     }
 }
 
 /// Polls all awaited tasks once.
 async fn round(router: &Router, found: &mut Found) {
-    let pending = router.directory.led_here().filter(|slot| slot.pending.load(Ordering::Relaxed));
+    let pending = router.node_state.led_here().filter(|slot| slot.pending.load(Ordering::Relaxed));
     found.hear(join_all(pending.map(|slot| waits(router, slot.shard))).await);
     let asked = found.awaited.iter().map(|(&shard, tasks)| {
         let known = found.ended.remove(&shard).unwrap_or_default();
@@ -74,9 +74,9 @@ async fn round(router: &Router, found: &mut Found) {
 }
 
 impl Found {
-    fn hear(&mut self, told: Vec<Told>) {
+    fn hear(&mut self, told: Vec<ShardWaits>) {
         // A shard returns the same `Arc` as long as nothing changes.
-        let same = |(old, new): (&Told, &Told)| old.0 == new.0 && Arc::ptr_eq(&old.1, &new.1);
+        let same = |(old, new): (&ShardWaits, &ShardWaits)| old.0 == new.0 && Arc::ptr_eq(&old.1, &new.1);
         if told.len() == self.told.len() && self.told.iter().zip(&told).all(same) {
             return;
         }
@@ -84,7 +84,7 @@ impl Found {
         self.waits.sort_unstable();
         self.awaited.clear();
         for (wait, _) in &self.waits {
-            let (shard, task) = place(wait.after);
+            let (shard, task) = locate(wait.after);
             let tasks = self.awaited.entry(shard).or_default();
             if tasks.last() != Some(&task) {
                 tasks.push(task);
@@ -121,14 +121,14 @@ fn is_met(any: bool, state: Option<TaskState>) -> bool {
 pub async fn task(router: &Router, at: (u16, u64)) -> Result<v1::TaskView, Fault> {
     let mut task = read(router, at).await?;
     if task.state == TaskState::Pending.name() {
-        let others = task.after.iter().map(|&id| async move { (id, read(router, place(id)).await) });
+        let others = task.after.iter().map(|&id| async move { (id, read(router, locate(id)).await) });
         task.verdict = waits_for(&task, &join_all(others).await);
     }
     Ok(task)
 }
 
 /// Shard and number of a task that exists or once existed.
-pub fn place(id: u64) -> (u16, u64) {
+pub fn locate(id: u64) -> (u16, u64) {
     (TaskId(id).shard().map_or(0, |shard| shard.0), TaskId(id).seq())
 }
 
@@ -168,12 +168,12 @@ fn named(tasks: &[String]) -> String {
 }
 
 /// The dependencies of the waiting tasks in a shard led here.
-async fn waits(router: &Router, shard: u16) -> Told {
+async fn waits(router: &Router, shard: u16) -> ShardWaits {
     let (reply, answer) = oneshot::channel();
     if router.local.request(shard, Request::Own(JobRequest::Waits(reply))).is_err() {
         return (shard, Arc::default());
     }
-    (shard, in_time(answer, ANSWER_SOON, shard).await.unwrap_or_default())
+    (shard, in_time(answer, REPLY_TIMEOUT, shard).await.unwrap_or_default())
 }
 
 /// Asks a shard which of these tasks have ended, skipping those already known to have ended.
@@ -183,7 +183,7 @@ async fn ask(router: &Router, shard: u16, tasks: &[u64], mut known: Ended) -> En
     // Ask even without live tasks, to learn of reruns.
     let parts = if live.is_empty() { vec![Vec::new()] } else { live.chunks(CALL_TASKS).map(<[u64]>::to_vec).collect() };
     for part in parts {
-        let answer = timeout(ANSWER_SOON, router.query(shard, &QueryCall::Ended(part))).await;
+        let answer = timeout(REPLY_TIMEOUT, router.query(shard, &QueryCall::Ended(part))).await;
         let Ok(Ok(Ok(ended))) = answer.map(|answer| answer.map(|bytes| unpack::<Ended>(&bytes))) else { break };
         if ended.rounds != known.rounds {
             known = Ended { rounds: ended.rounds, ..Ended::default() };

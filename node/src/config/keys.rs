@@ -90,35 +90,35 @@ pub(super) fn check(table: &Table, errors: &mut Vec<String>) {
         } else if key != MEMBERS {
             errors.push(unknown(key));
         } else if let Value::Array(members) = value {
-            members.iter().enumerate().for_each(|(place, member)| check_member(place + 1, member, errors));
+            members.iter().enumerate().for_each(|(position, member)| check_member(position + 1, member, errors));
         } else {
             errors.push("members: must be [[members]] tables".to_owned());
         }
     }
 }
 
-fn check_member(place: usize, member: &Value, errors: &mut Vec<String>) {
+fn check_member(position: usize, member: &Value, errors: &mut Vec<String>) {
     let Value::Table(member) = member else {
         errors.push("members: must be [[members]] tables".to_owned());
         return;
     };
     for key in ["node", "api", "peer", "http"] {
         if !member.contains_key(key) {
-            errors.push(format!("members, number {place}: {key} is missing"));
+            errors.push(format!("members, number {position}: {key} is missing"));
         }
     }
     for (key, value) in member {
         match key.as_str() {
             "node" if value.as_integer().is_some_and(|node| (1..=i64::from(NODE_MAX)).contains(&node)) => {}
             "node" => errors.push(format!(
-                "members, number {place}: node = {value}: must be a whole number from 1 to {NODE_MAX} (node number)"
+                "members, number {position}: node = {value}: must be a whole number from 1 to {NODE_MAX} (node number)"
             )),
             "api" | "peer" | "http" | "zone" if value.is_str() => {}
             "api" | "peer" | "http" | "zone" => {
-                errors.push(format!("members, number {place}: {key} = {value}: must be a string in quotes"));
+                errors.push(format!("members, number {position}: {key} = {value}: must be a string in quotes"));
             }
             _ => errors
-                .push(format!("members, number {place}: {key}: unknown key; known are node, api, peer, http, zone")),
+                .push(format!("members, number {position}: {key}: unknown key; known are node, api, peer, http, zone")),
         }
     }
 }

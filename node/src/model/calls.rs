@@ -91,13 +91,13 @@ pub mod call {
     pub const SNAPSHOT_CHUNK: u8 = 8;
     /// [`crate::shards::snapshot::Done`].
     pub const SNAPSHOT_DONE: u8 = 9;
-    /// [`crate::model::caps::RoomCall`].
-    pub const ROOM: u8 = 10;
-    /// The number of a queue, to be answered with [`crate::directory::offers::Workers`].
+    /// [`crate::model::caps::QuotaCall`].
+    pub const QUOTA: u8 = 10;
+    /// The number of a queue, to be answered with [`crate::node_state::offers::Workers`].
     pub const WORKERS: u8 = 11;
     /// The number of a queue or `None`, and the maximum number of workers to list, to be answered with
-    /// [`crate::directory::crew::Roll`].
-    pub const ROLL: u8 = 12;
+    /// [`crate::node_state::registry::WorkerPage`].
+    pub const WORKER_PAGE: u8 = 12;
     /// The result of a worker without a session: an encoded [`moso_queue::command::Command::Results`] of session 0 with
     /// one result.
     pub const RESULT: u8 = 20;

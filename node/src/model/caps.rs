@@ -1,4 +1,4 @@
-//! Caps on running jobs, and how shards divide them: see [`crate::shards::group::rooms`].
+//! Caps on running jobs, and how shards divide them: see [`crate::shards::group::quotas`].
 
 use moso_proto::object::LIMIT;
 use moso_queue::ClassKey;
@@ -55,7 +55,7 @@ pub type Ticket = (u64, u32);
 
 /// Asks a shard to give up unused quota, or sets its new quota.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct RoomCall {
+pub struct QuotaCall {
     pub capped: Capped,
     pub cap: u64,
     pub ticket: Ticket,
@@ -65,7 +65,7 @@ pub struct RoomCall {
 
 /// A shard's part of a cap on running jobs.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Room {
+pub struct ShardQuota {
     /// The quota, which is at least the number of leased jobs.
     pub size: u64,
     pub free: u64,

@@ -20,9 +20,9 @@ const STEP_MS: i64 = 5;
 /// Interval between beats, ms: the default tick of Raft.
 const BEAT_MS: u64 = 100;
 /// Interval between beats while the node is idle, ms: the default interval between Raft's heartbeats.
-pub const REST_BEAT_MS: u64 = 300;
+pub const IDLE_BEAT_MS: u64 = 300;
 /// A node is idle when its replicas have had no work for this long, ms.
-const REST_AFTER_MS: u64 = 1_000;
+const IDLE_AFTER_MS: u64 = 1_000;
 
 /// The day of a Unix time in ms, by which the archive files its records.
 pub fn day_of(time_ms: u64) -> u16 {
@@ -65,7 +65,7 @@ impl Clock {
     /// The beat nearest to `time` from now. Periodic tasks sleep until beats, so that an idle node wakes once for all
     /// of them.
     pub fn beat_after(&self, time: Duration) -> tokio::time::Instant {
-        let beat_ms = if self.rests() { REST_BEAT_MS } else { BEAT_MS };
+        let beat_ms = if self.is_idle() { IDLE_BEAT_MS } else { BEAT_MS };
         let wanted_ms = self.mono_ms() + (time.as_millis() as u64).max(beat_ms);
         tokio::time::Instant::now() + self.until((wanted_ms + beat_ms / 2) / beat_ms * beat_ms)
     }
@@ -75,8 +75,8 @@ impl Clock {
         self.worked_ms.store(self.elapsed().as_millis() as u64, Ordering::Relaxed);
     }
 
-    pub fn rests(&self) -> bool {
-        self.elapsed().as_millis() as u64 >= self.worked_ms.load(Ordering::Relaxed) + REST_AFTER_MS
+    pub fn is_idle(&self) -> bool {
+        self.elapsed().as_millis() as u64 >= self.worked_ms.load(Ordering::Relaxed) + IDLE_AFTER_MS
     }
 
     pub fn mono_us(&self) -> u64 {

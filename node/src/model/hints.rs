@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub struct QueueHint {
     pub queue: u32,
     pub ready: u64,
-    /// The [rank](place_of) of the best job. The name dates from the first version, which sent only the priority.
+    /// The [rank](rank_of) of the best job. The name dates from the first version, which sent only the priority.
     pub top_priority: i32,
 }
 
@@ -19,14 +19,14 @@ const PRIORITY_MAX: i32 = 10_000;
 const PRIORITIES: i32 = 2 * PRIORITY_MAX + 1;
 
 /// A job's rank across all shards: the highest comes first. The share counts before the priority.
-pub fn place_of(share_rank: u32, priority: i32) -> i32 {
+pub fn rank_of(share_rank: u32, priority: i32) -> i32 {
     let before = i32::try_from(share_rank).unwrap_or(i32::MAX).saturating_mul(PRIORITIES);
     priority.saturating_sub(before)
 }
 
 /// The priority of a job with this rank.
-pub fn priority_at(place: i32) -> i32 {
-    (i64::from(place) + i64::from(PRIORITY_MAX)).rem_euclid(i64::from(PRIORITIES)) as i32 - PRIORITY_MAX
+pub fn priority_at(rank: i32) -> i32 {
+    (i64::from(rank) + i64::from(PRIORITY_MAX)).rem_euclid(i64::from(PRIORITIES)) as i32 - PRIORITY_MAX
 }
 
 /// A shard led by the sender.
@@ -38,7 +38,7 @@ pub struct ShardHint {
 
 /// A message to a worker whose session may be connected to the receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WorkerWord {
+pub struct WorkerSignal {
     pub session: u64,
     pub job: u64,
     pub attempt: u32,
@@ -80,7 +80,7 @@ impl NodeHints {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum HintFrame {
     Hints(Box<NodeHints>),
-    Words(Vec<WorkerWord>),
+    Signals(Vec<WorkerSignal>),
     /// The calls that the sender rejected most often.
     Rejected(Vec<Rejected>),
     /// Live jobs of users with a cap on them, in shards led by the sender.
@@ -168,8 +168,8 @@ mod tests {
     #[test]
     fn the_share_counts_before_the_priority() {
         let jobs = [(0, 10_000), (0, -10_000), (1, 10_000), (2, 7), (2, -3)];
-        assert!(jobs.map(|(rank, priority)| place_of(rank, priority)).is_sorted_by(|a, b| a > b));
-        jobs.iter().for_each(|&(rank, priority)| assert_eq!(priority_at(place_of(rank, priority)), priority));
-        assert!(place_of(u32::MAX, 0) < place_of(1_000, 0));
+        assert!(jobs.map(|(rank, priority)| rank_of(rank, priority)).is_sorted_by(|a, b| a > b));
+        jobs.iter().for_each(|&(rank, priority)| assert_eq!(priority_at(rank_of(rank, priority)), priority));
+        assert!(rank_of(u32::MAX, 0) < rank_of(1_000, 0));
     }
 }

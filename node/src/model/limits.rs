@@ -9,7 +9,7 @@ const MIB: usize = 1024 * KIB;
 /// header.
 pub const PEER_FRAME_BYTES_MAX: usize = 24 * MIB;
 /// Maximum bytes of a frame before both sides have identified themselves: a handshake, or the reason for a refusal.
-pub const PEER_GREETING_BYTES_MAX: usize = 4 * KIB;
+pub const PEER_HANDSHAKE_BYTES_MAX: usize = 4 * KIB;
 pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
 /// Maximum bytes queued for one peer: what 1 Gbit/s carries in half a second. A longer queue would only add delay.
 pub const PEER_QUEUE_BYTES_MAX: usize = 64 * MIB;
@@ -26,13 +26,13 @@ pub const PEER_GROW_BYTES: usize = 256 * KIB;
 /// Maximum calls in progress for one peer, and to one peer. Beyond this the caller must retry later.
 pub const PEER_CALLS_MAX: usize = 1_024;
 /// Maximum connections that have not identified themselves yet. Real peers do so at once.
-pub const PEER_STRANGERS_MAX: usize = 64;
+pub const PEER_UNIDENTIFIED_MAX: usize = 64;
 /// Maximum distinct refusals remembered, so that each is logged only once.
 pub const PEER_REFUSALS_LOGGED_MAX: usize = 64;
 
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for both sides to identify themselves.
-pub const PEER_GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between pings, which reveal a dead connection when there is no other traffic.
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection that receives nothing for this long, at least three pings, is considered dead.
@@ -65,7 +65,7 @@ pub const ROWS_READ_MAX: usize = 10_000;
 
 const _: () = {
     assert!(PEER_QUEUE_BYTES_MAX >= PEER_FRAME_BYTES_MAX);
-    assert!(PEER_GREETING_BYTES_MAX >= 8 * CLUSTER_NAME_BYTES_MAX);
+    assert!(PEER_HANDSHAKE_BYTES_MAX >= 8 * CLUSTER_NAME_BYTES_MAX);
 };
 
 /// Maximum bytes of results in one command. A worker's frame may hold more, and is then split.
@@ -117,9 +117,9 @@ pub const PAGE_HEADERS_MAX: usize = 64;
 /// Timeout for a new connection to begin its first call.
 pub const CALL_BEGIN_MAX: Duration = Duration::from_secs(10);
 /// A connection without calls is closed after this time. Its client reconnects when needed.
-pub const LINE_IDLE_MAX: Duration = Duration::from_secs(300);
+pub const CONNECTION_IDLE_MAX: Duration = Duration::from_secs(300);
 /// How often a connection with calls is checked.
-pub const LINE_LOOK: Duration = Duration::from_secs(10);
+pub const CONNECTION_CHECK: Duration = Duration::from_secs(10);
 /// Timeout for a client to send a message or to take a part of a reply, plus one second for each [`SLOW_BYTES_PER_S`].
 pub const SLOW_MAX: Duration = Duration::from_secs(20);
 /// Slower clients are disconnected, bytes/s.
@@ -127,7 +127,7 @@ pub const SLOW_BYTES_PER_S: usize = 64 * KIB;
 /// Interval between keepalive probes, and the time to answer one.
 pub const PROBE: Duration = Duration::from_secs(20);
 /// An HTTP connection is closed if it is idle for this long, or if its next request has not fully arrived by then.
-pub const PAGE_LINE_IDLE_MAX: Duration = Duration::from_secs(30);
+pub const PAGE_CONNECTION_IDLE_MAX: Duration = Duration::from_secs(30);
 /// Maximum queues with metrics of their own; the oldest queues get them. Each is a time series that Prometheus keeps
 /// for months.
 pub const QUEUE_LABELS_MAX: u32 = 1_000;

@@ -209,12 +209,12 @@ pub fn status_log(view: &v1::JobView, stored: &[Change]) -> Vec<v1::StatusChange
             (2 * c.attempt, row)
         })
         .collect();
-    let mut row = |place: u32, time_ms: u64, state: &str, who: &str, reason: &str| {
-        let attempt = place / 2;
+    let mut row = |order: u32, time_ms: u64, state: &str, who: &str, reason: &str| {
+        let attempt = order / 2;
         let known = rows.iter().any(|(_, r)| r.state == state && r.attempt == attempt && r.time_ms == time_ms);
         if time_ms > 0 && !known {
             let (state, who, reason) = (state.into(), who.into(), reason.into());
-            rows.push((place, v1::StatusChange { time_ms, state, attempt, who, reason }));
+            rows.push((order, v1::StatusChange { time_ms, state, attempt, who, reason }));
         }
     };
     row(0, view.created_ms, "defined", &view.owner, "");
@@ -234,7 +234,7 @@ pub fn status_log(view: &v1::JobView, stored: &[Change]) -> Vec<v1::StatusChange
         let who = if view.state == "finished" || view.state == "failed" { view.worker.as_str() } else { "moso" };
         row(latest + 1, view.ended_ms, &view.state, who, &view.reason);
     }
-    rows.sort_by_key(|(place, row)| (row.time_ms, *place));
+    rows.sort_by_key(|(order, row)| (row.time_ms, *order));
     rows.into_iter().map(|(_, row)| row).collect()
 }
 

@@ -59,7 +59,7 @@ impl fmt::Display for Remedy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The folder, and the file, shard or record in it.
-    pub place: String,
+    pub location: String,
     pub what: String,
     pub remedy: Remedy,
 }
@@ -67,7 +67,7 @@ pub struct Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verdict = if self.remedy == Remedy::Upgrade { "NEWER" } else { "DAMAGED" };
-        write!(f, "{verdict} {}: {}; {}", self.place, self.what, self.remedy)
+        write!(f, "{verdict} {}: {}; {}", self.location, self.what, self.remedy)
     }
 }
 
@@ -95,9 +95,9 @@ impl<'a> Report<'a> {
     }
 
     /// Reports that something is wrong.
-    pub fn finding(&mut self, place: impl fmt::Display, what: impl fmt::Display, remedy: Remedy) {
-        let place = format!("{}: {place}", self.folder.display());
-        let finding = Finding { place, what: what.to_string(), remedy };
+    pub fn finding(&mut self, location: impl fmt::Display, what: impl fmt::Display, remedy: Remedy) {
+        let location = format!("{}: {location}", self.folder.display());
+        let finding = Finding { location, what: what.to_string(), remedy };
         self.print(format_args!("{finding}"));
         self.findings.push(finding);
     }

@@ -76,8 +76,9 @@ impl StoppedFolder {
 
 /// Shard and replica of a state's folder: `S-P`, or `S-P.I` if it is a snapshot from another node, up to entry I.
 fn replica_of(name: &str) -> Option<(u16, u64)> {
-    let (replica, copy) = name.split_once('.').map_or((name, None), |(replica, copy)| (replica, Some(copy)));
+    let (replica, snapshot) =
+        name.split_once('.').map_or((name, None), |(replica, snapshot)| (replica, Some(snapshot)));
     let (shard, peer) = replica.split_once('-')?;
-    let complete = copy.is_none_or(|index| index.parse::<u64>().is_ok());
+    let complete = snapshot.is_none_or(|index| index.parse::<u64>().is_ok());
     complete.then_some((shard.parse().ok()?, peer.parse().ok()?))
 }

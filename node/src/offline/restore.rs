@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::model::error::{Error, Result};
-use crate::shards::founding;
+use crate::shards::bootstrap;
 use crate::shards::machine::figures;
 use crate::store::{
     self, Applied, DataFolder, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateStore,
@@ -36,7 +36,7 @@ pub struct Restored {
 pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
     let backup = read(dir)?;
     check(config, &backup, dir)?;
-    let table = founding::shard_table(config);
+    let table = bootstrap::shard_table(config);
     let holds = |part: &&BackupShard| match usize::from(part.shard).checked_sub(1) {
         None => true,
         Some(place) => table.replicas[place].contains(&config.node),
@@ -48,14 +48,14 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
         let mut states = Vec::new();
         for part in &parts {
             let members = match usize::from(part.shard).checked_sub(1) {
-                None => founding::meta_founders(config),
-                Some(place) => founding::founders(&table.replicas[place]),
+                None => bootstrap::initial_meta_members(config),
+                Some(place) => bootstrap::initial_members(&table.replicas[place]),
             };
             let from = dir.join(Backup::folder(part.shard));
-            let to = store::replica_dir(data, part.shard, founding::peer_of(config.node));
+            let to = store::replica_dir(data, part.shard, bootstrap::peer_of(config.node));
             copy_files(&from, &to, part)?;
-            let place = Place { from: &from, to: &to, shared: &shared };
-            place.take_over(config, part, &backup, &members)?;
+            let state = RestoredState { from: &from, to: &to, shared: &shared };
+            state.take_over(config, part, &backup, &members)?;
             tracing::info!(shard = part.shard, index = part.index, live = part.live_jobs, "restored");
             states.push((part.shard, part.index, hard_state(part)));
         }
@@ -162,13 +162,13 @@ fn copy_file(from: &Path, to: &Path, file: &BackupFile) -> Result<()> {
 }
 
 /// Where a shard's state came from, and where it is now.
-struct Place<'a> {
+struct RestoredState<'a> {
     from: &'a Path,
     to: &'a Path,
     shared: &'a SharedRocks,
 }
 
-impl Place<'_> {
+impl RestoredState<'_> {
     fn refuse(&self, reason: String) -> Error {
         Error::Backup { path: self.from.to_owned(), reason }
     }
@@ -192,7 +192,7 @@ impl Place<'_> {
         let mut batch = store.writer();
         if shard == 0 {
             let mut machine = MetaMachine::load(store.records()?.into_iter())?;
-            let new = founding::bootstrap(config);
+            let new = bootstrap::bootstrap(config);
             machine
                 .bootstrap_from_backup(backup.time_ms, &new.cluster, &new.nodes, &new.shards)
                 .map_err(|reason| self.refuse(format!("its objects cannot be used in the new cluster: {reason}")))?;

@@ -131,8 +131,8 @@ fn verify_folder(
     }
     let aside = |shard: &u16| folder.damaged.iter().any(|replica| replica.shard == *shard);
     for shard in without_state.into_iter().filter(|shard| !aside(shard)) {
-        let place = format!("shard {shard}");
-        report.finding(place, "it has a log, but the folder of its state is missing", Remedy::ReplaceReplica(shard));
+        let location = format!("shard {shard}");
+        report.finding(location, "it has a log, but the folder of its state is missing", Remedy::ReplaceReplica(shard));
     }
 }
 

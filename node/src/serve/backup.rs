@@ -5,9 +5,9 @@
 //! and users by numbers that are never reused, so the meta group then knows them all. If it came first, it could lack a
 //! new queue, and give the queue's number to another one after the restore.
 
-use crate::directory::request::{self, Snapshot};
 use crate::model::clock::Clock;
 use crate::model::error::Error;
+use crate::node_state::request::{self, ConfirmedState};
 use crate::serve::api::caller::caller;
 use crate::serve::identity::Guard;
 use crate::serve::status::status;
@@ -103,7 +103,7 @@ impl BackupsApi {
                 Ok(bytes) => tracing::info!(shard, bytes, took = ?start.elapsed(), "sent a snapshot for a backup"),
                 Err(fault) => {
                     tracing::warn!(shard, error = %fault.message, "cannot send a snapshot for a backup");
-                    let status = status(fault, &source.local.directory.meta.load());
+                    let status = status(fault, &source.local.node_state.meta.load());
                     let _ = tokio::time::timeout(TAKEN_WITHIN, send.send(Err(status))).await;
                 }
             }
@@ -132,7 +132,7 @@ impl Backups for BackupsApi {
         };
         match begun {
             Ok(parts) => Ok(Response::new(ReceiverStream::new(parts))),
-            Err(fault) => Err(status(fault, &self.source.local.directory.meta.load())),
+            Err(fault) => Err(status(fault, &self.source.local.node_state.meta.load())),
         }
     }
 }
@@ -140,11 +140,11 @@ impl Backups for BackupsApi {
 impl BackupSource {
     /// The shard's number, if this node leads it. Otherwise the fault names the leader.
     fn led_here(&self, shard: u32) -> Result<u16, Fault> {
-        let directory = &self.local.directory;
+        let node_state = &self.local.node_state;
         let missing = || Fault::new(Code::NotFound, format!("there is no shard {shard}"));
         let number = u16::try_from(shard).map_err(|_| missing())?;
-        let leader = directory.leader(number).ok_or_else(missing)?;
-        match leader == directory.node {
+        let leader = node_state.leader(number).ok_or_else(missing)?;
+        match leader == node_state.node {
             true => Ok(number),
             false => Err(Fault { leader, ..Fault::not_leader(number) }),
         }
@@ -157,8 +157,8 @@ impl BackupSource {
             return crate::shards::query::on_reactor(&self.local, shard, |snapshot| snapshot.store.clone()).await;
         }
         let (send, answer) = oneshot::channel();
-        let query = Box::new(move |snapshot: Option<Snapshot<'_, MetaMachine>>| {
-            let _ = send.send(snapshot.map(|Snapshot { machine, store }| (machine.version(), store.clone())));
+        let query = Box::new(move |snapshot: Option<ConfirmedState<'_, MetaMachine>>| {
+            let _ = send.send(snapshot.map(|ConfirmedState { machine, store }| (machine.version(), store.clone())));
         });
         self.local.meta_request(request::Request::Query(query))?;
         match in_time(answer, QUERY_TIMEOUT, 0).await? {
@@ -175,8 +175,8 @@ impl BackupSource {
             let checkpoint = store.checkpoint(&outgoing.dir, &shared)?;
             // Otherwise the replica could not be closed meanwhile.
             drop(store);
-            let copy = StateStore::open_copy(&outgoing.dir, shard, &shared)?;
-            let figures = figures(shard, &copy)?;
+            let snapshot = StateStore::open_snapshot(&outgoing.dir, shard, &shared)?;
+            let figures = figures(shard, &snapshot)?;
             Ok((outgoing, checkpoint, figures))
         });
         let (_outgoing, checkpoint, figures) = made.await?;
@@ -195,8 +195,8 @@ impl BackupSource {
         let Figures { digest, live_jobs, tasks, ended_jobs, objects } = figures;
         let file = |(name, bytes): &(String, u64)| v1::BackupFile { name: name.clone(), bytes: *bytes };
         v1::BackupHead {
-            cluster: self.local.directory.cluster.clone(),
-            shards: self.local.directory.shards.len() as u32,
+            cluster: self.local.node_state.cluster.clone(),
+            shards: self.local.node_state.shards.len() as u32,
             index: checkpoint.applied.index,
             term: checkpoint.applied.term,
             digest,

@@ -1,11 +1,11 @@
 //! Handles what other nodes send: Raft messages for the reactors, calls for the leaders on this node, and hints.
 
 use crate::cluster::hints;
-use crate::directory::rejections::Rejections;
-use crate::directory::sessions::Sessions;
 use crate::model::calls::{FAULT, HeartbeatCall, LeaseAsk, OK, call, pack, unpack};
 use crate::model::hints::HintFrame;
 use crate::net::peer::PeerHandler;
+use crate::node_state::rejections::Rejections;
+use crate::node_state::sessions::Sessions;
 use crate::serve::panda::COMPLETE;
 use crate::shards::local::LocalShards;
 use crate::shards::mailbox::{Mailbox, reactor_of};
@@ -86,17 +86,17 @@ impl PeerHandler for Handler {
     }
 
     fn hints(&self, from: u32, body: Bytes) {
-        let directory = &self.calls.local.directory;
+        let node_state = &self.calls.local.node_state;
         match HintFrame::decode(&body) {
-            Some(HintFrame::Hints(told)) => hints::receive(directory, from, *told),
-            Some(HintFrame::Work(news)) => hints::receive_news(directory, from, &news),
-            Some(HintFrame::Words(words)) => words.iter().for_each(|word| {
-                self.sessions.tell(word);
+            Some(HintFrame::Hints(told)) => hints::receive(node_state, from, *told),
+            Some(HintFrame::Work(updates)) => hints::receive_updates(node_state, from, &updates),
+            Some(HintFrame::Signals(signals)) => signals.iter().for_each(|signal| {
+                self.sessions.tell(signal);
             }),
             Some(HintFrame::Rejected(rows)) => self.rejections.heard(from, rows),
-            Some(HintFrame::Live(jobs)) => directory.live.heard(from, jobs),
-            Some(HintFrame::Waiting(requests)) => directory.offers.heard(from, requests),
-            Some(HintFrame::Turns(turns)) => directory.turns.heard(from, turns),
+            Some(HintFrame::Live(jobs)) => node_state.live.heard(from, jobs),
+            Some(HintFrame::Waiting(requests)) => node_state.offers.heard(from, requests),
+            Some(HintFrame::Turns(turns)) => node_state.turns.heard(from, turns),
             None => metrics::counter!("moso_hints_malformed_total").increment(1),
         }
     }
@@ -120,11 +120,11 @@ impl Calls {
                 let leases = self.local.lease(shard, ask, total).await?;
                 Ok(v1::LeaseReply { leases, ..v1::LeaseReply::default() }.encode_to_vec().into())
             }
-            call::ROOM => Ok(pack(&self.local.room(shard, unpack(&body)?).await)),
-            call::WORKERS => Ok(pack(&self.local.directory.workers(unpack(&body)?))),
-            call::ROLL => {
+            call::QUOTA => Ok(pack(&self.local.quota(shard, unpack(&body)?).await)),
+            call::WORKERS => Ok(pack(&self.local.node_state.workers(unpack(&body)?))),
+            call::WORKER_PAGE => {
                 let (queue, limit) = unpack(&body)?;
-                Ok(pack(&self.local.directory.roll(queue, limit)))
+                Ok(pack(&self.local.node_state.worker_page(queue, limit)))
             }
             call::RESULT => Ok(pack(&self.local.result(shard, one_result(body)?).await?)),
             call::SANDBOX_PUT => {
@@ -134,7 +134,7 @@ impl Calls {
             call::SANDBOX_GET => Ok(pack(&self.sandboxes.give(unpack(&body)?).await?)),
             call::HEARTBEAT => Ok(pack(&self.local.heartbeat(shard, HeartbeatCall::unpack(&body)?).await)),
             call::QUERY => query::run(&self.local, shard, unpack(&body)?).await,
-            call::SNAPSHOT_OFFER | call::SNAPSHOT_CHUNK | call::SNAPSHOT_DONE => self.copy(shard, kind, body).await,
+            call::SNAPSHOT_OFFER | call::SNAPSHOT_CHUNK | call::SNAPSHOT_DONE => self.snapshot(shard, kind, body).await,
             call::META_COMMAND => Ok(pack(&self.local.meta_command(body).await?)),
             call::META_QUERY => Ok(pack(&query::run_meta(&self.local, unpack(&body)?).await?)),
             other => Err(Fault::new(Code::Internal, format!("another node sent a call of unknown kind {other}"))),
@@ -142,13 +142,13 @@ impl Calls {
     }
 
     /// Handles a part of a snapshot of a state, on a thread that may wait for the disk.
-    async fn copy(&self, shard: u16, kind: u8, body: Bytes) -> Result<Bytes, Fault> {
-        let (receiver, directory) = (self.receiver.clone(), self.local.directory.clone());
+    async fn snapshot(&self, shard: u16, kind: u8, body: Bytes) -> Result<Bytes, Fault> {
+        let (receiver, node_state) = (self.receiver.clone(), self.local.node_state.clone());
         let work = move || match kind {
             call::SNAPSHOT_OFFER => {
                 let local = match shard {
-                    0 => crate::shards::founding::peer_of(directory.node),
-                    _ => directory.shard(shard).map_or(0, |slot| slot.local.load(Ordering::Acquire)),
+                    0 => crate::shards::bootstrap::peer_of(node_state.node),
+                    _ => node_state.shard(shard).map_or(0, |slot| slot.local.load(Ordering::Acquire)),
                 };
                 Ok(pack(&receiver.offer(shard, local, unpack(&body)?)?))
             }

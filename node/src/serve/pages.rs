@@ -1,10 +1,10 @@
 //! The HTTP port: health checks, metrics and the cluster view.
 
 use crate::cluster::info::ClusterInfo;
-use crate::directory::Directory;
 use crate::model::hints::{ShardStatus, Usage};
 use crate::model::limits::{PAGE_FRESH, QUEUE_LABELS_MAX};
 use crate::net::tls::Caller;
+use crate::node_state::NodeState;
 use crate::serve::gate::Gate;
 use crate::serve::gate::incoming::Counts;
 use crate::serve::identity::Guard;
@@ -131,8 +131,8 @@ async fn metrics(State(state): State<HttpState>) -> Response {
 
 fn render(state: &HttpState) -> String {
     let own = state.info.own();
-    let directory = &state.info.directory;
-    let counters = &directory.counters;
+    let node_state = &state.info.node_state;
+    let counters = &node_state.counters;
     for (name, counter) in [
         ("moso_heartbeats_total", &counters.heartbeats),
         ("moso_jobs_submitted_total", &counters.submitted),
@@ -146,7 +146,7 @@ fn render(state: &HttpState) -> String {
     ] {
         metrics::counter!(name).absolute(counter.load(Ordering::Relaxed));
     }
-    for row in state.guard.rejections().view(directory.node) {
+    for row in state.guard.rejections().view(node_state.node) {
         metrics::counter!("moso_calls_rejected_total", "reason" => row.reason, "user" => row.user).absolute(row.count);
     }
     for (name, value) in [
@@ -176,7 +176,7 @@ fn render(state: &HttpState) -> String {
         [(String::new(), own.written_bytes as f64)],
     );
     // Only the leader shows a shard, so that sums over all nodes count it once.
-    let led: Vec<_> = directory.led_here().collect();
+    let led: Vec<_> = node_state.led_here().collect();
     let mut of_shards = |name, help, figure: fn(&ShardStatus) -> u64| {
         let rows = led.iter().map(|slot| (format!("{{shard=\"{}\"}}", slot.shard), figure(&slot.status.load()) as f64));
         add(&mut page, name, help, rows);
@@ -186,15 +186,15 @@ fn render(state: &HttpState) -> String {
     of_shards("moso_shard_leased_jobs", "jobs that workers have", |status| status.leased);
     of_shards("moso_shard_applied_index", "entries applied by the leader", |status| status.applied);
     of_shards("moso_shard_lag_entries", "entries missing at the slowest replica", |status| status.lag);
-    of_queues(&mut page, &state.info.directory);
+    of_queues(&mut page, &state.info.node_state);
     page
 }
 
 /// Adds the waiting and running jobs of the shards led here, by queue and share.
-fn of_queues(page: &mut String, directory: &Directory) {
-    let meta = directory.meta.load();
+fn of_queues(page: &mut String, node_state: &NodeState) {
+    let meta = node_state.meta.load();
     let (mut usage, mut ready) = (Usage::default(), BTreeMap::<u32, u64>::new());
-    for slot in directory.led_here() {
+    for slot in node_state.led_here() {
         usage.add(&slot.usage.load());
         slot.ready.load().iter().for_each(|(&queue, jobs)| *ready.entry(queue).or_default() += jobs);
     }

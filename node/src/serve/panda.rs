@@ -2,9 +2,9 @@
 
 use crate::cluster::dispatch::{Ask, Dispatcher, Leases};
 use crate::cluster::router::Router;
-use crate::directory::{Counters, Directory};
 use crate::model::calls::{HeartbeatCall, call, pack, unpack};
 use crate::net::tls::Caller;
+use crate::node_state::{Counters, NodeState};
 use crate::serve::api::jobs::{JobsApi, NEWEST, PAGE_MAX, decode_all};
 use crate::serve::api::selector::Of;
 use crate::serve::identity::Guard;
@@ -38,8 +38,8 @@ pub struct PandaNode {
 }
 
 impl PandaNode {
-    fn directory(&self) -> &Directory {
-        &self.router.directory
+    fn node_state(&self) -> &NodeState {
+        &self.router.node_state
     }
 }
 
@@ -109,15 +109,15 @@ impl Node for PandaNode {
     }
 
     fn view(&self) -> Arc<MetaView> {
-        self.directory().meta.load_full()
+        self.node_state().meta.load_full()
     }
 
     fn now_ms(&self) -> u64 {
-        self.directory().clock.wall_ms()
+        self.node_state().clock.wall_ms()
     }
 
     fn shards(&self) -> u16 {
-        self.directory().shards.len() as u16
+        self.node_state().shards.len() as u16
     }
 
     async fn submit(
@@ -154,7 +154,7 @@ impl Node for PandaNode {
     }
 
     async fn counts(&self) -> Result<ClassCounts, Fault> {
-        let shards = self.directory().shards.iter().map(|slot| self.router.query(slot.shard, &QueryCall::Counts));
+        let shards = self.node_state().shards.iter().map(|slot| self.router.query(slot.shard, &QueryCall::Counts));
         let mut all = ClassCounts::new();
         for bytes in futures::future::join_all(shards).await {
             all.extend(unpack::<query::ClassCounts>(&bytes?)?);
@@ -187,7 +187,7 @@ impl Node for PandaNode {
             Reply::Results(statuses) => statuses == [ResultStatus::Accepted],
             other => return Err(Fault::new(Code::Internal, format!("a result was answered with {other:?}"))),
         };
-        let counters = &self.directory().counters;
+        let counters = &self.node_state().counters;
         Counters::add(if accepted { &counters.accepted } else { &counters.refused }, 1);
         Ok(accepted)
     }
@@ -214,15 +214,15 @@ impl Node for PandaNode {
     }
 
     fn leads_objects(&self) -> bool {
-        self.directory().meta_leader.load(Ordering::Relaxed) == self.directory().node
+        self.node_state().meta_leader.load(Ordering::Relaxed) == self.node_state().node
     }
 
     fn number(&self) -> u32 {
-        self.directory().node
+        self.node_state().node
     }
 
     fn voters(&self) -> Vec<u32> {
-        self.directory().meta_voters.load().to_vec()
+        self.node_state().meta_voters.load().to_vec()
     }
 
     fn others(&self) -> Vec<u32> {

@@ -4,15 +4,15 @@ use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::info::ClusterInfo;
 use crate::cluster::router::Router;
 use crate::config::Config;
-use crate::directory::sessions::Sessions;
 use crate::model::clock::Clock;
 use crate::model::error::Error;
 use crate::model::limits::{
-    CALL_HEAD_BYTES, CONNECTION_WINDOW_BYTES, PAGE_HEAD_BYTES, PAGE_HEADERS_MAX, PAGE_LINE_IDLE_MAX, PROBE,
+    CALL_HEAD_BYTES, CONNECTION_WINDOW_BYTES, PAGE_CONNECTION_IDLE_MAX, PAGE_HEAD_BYTES, PAGE_HEADERS_MAX, PROBE,
     STREAM_ERRORS_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX, STREAMS_RESET_MAX,
 };
 use crate::net::runtime::listen;
 use crate::net::tls::{Port, Tls};
+use crate::node_state::sessions::Sessions;
 use crate::serve::api::admin::AdminApi;
 use crate::serve::api::caller::identify;
 use crate::serve::api::files::FilesApi;
@@ -20,8 +20,8 @@ use crate::serve::api::jobs::JobsApi;
 use crate::serve::api::workers::WorkersApi;
 use crate::serve::backup::BackupsApi;
 use crate::serve::gate::call::CallLayer;
-use crate::serve::gate::door::Door;
 use crate::serve::gate::incoming::{Counts, Incoming};
+use crate::serve::gate::limiter::ConnectionLimiter;
 use crate::serve::gate::{self, Gate};
 use crate::serve::identity::Guard;
 use crate::serve::pages::{self, HttpState};
@@ -99,13 +99,13 @@ impl Ports {
     ) -> Ports {
         let (stopping, stop) = watch::channel(false);
         let gate = Gate::new(config.api_memory_mib << 20);
-        let directory = services.info.directory.clone();
-        let submissions = move || directory.counters.submissions.load(Relaxed);
+        let node_state = services.info.node_state.clone();
+        let submissions = move || node_state.counters.submissions.load(Relaxed);
         background.spawn(gate::pace::run(gate.clone(), services.clock, submissions));
         let counts = Arc::new(Counts::default());
         let incoming = |listener, connections, port| {
-            let door = Arc::new(Door::new(gate.clone(), connections, config.address_connections));
-            Incoming::start(listener, door, tls.clone(), port, counts.clone())
+            let limiter = Arc::new(ConnectionLimiter::new(gate.clone(), connections, config.address_connections));
+            Incoming::start(listener, limiter, tls.clone(), port, counts.clone())
         };
         let http = incoming(listeners.http, config.http_connections, Port::Http);
         let pages = pages::routes(HttpState {
@@ -119,7 +119,7 @@ impl Ports {
         });
         let panda = listeners.panda.map(|listener| incoming(listener, panda_limits::CONNECTIONS_MAX, Port::Http));
         let api = incoming(listeners.api, config.api_connections, Port::Api);
-        let heads = Heads { time: PAGE_LINE_IDLE_MAX, bytes: PAGE_HEAD_BYTES, fields: PAGE_HEADERS_MAX };
+        let heads = Heads { time: PAGE_CONNECTION_IDLE_MAX, bytes: PAGE_HEAD_BYTES, fields: PAGE_HEADERS_MAX };
         let rucio = services.rucio.take();
         let front = front(&services, rucio, config, &gate, &stop);
         let files = FilesApi { front: front.clone() };

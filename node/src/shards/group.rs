@@ -5,7 +5,7 @@ pub mod jobs;
 pub mod objects;
 mod outcomes;
 mod picks;
-pub mod rooms;
+pub mod quotas;
 mod rules;
 mod stages;
 mod store;
@@ -13,10 +13,10 @@ mod waking;
 
 use self::store::GroupStore;
 pub use self::store::{META_RECORD, put, remove};
-use crate::directory::Directory;
-use crate::directory::request::{Query, Requested, Snapshot};
 use crate::model::clock::Clock;
 use crate::model::error::Error;
+use crate::node_state::NodeState;
+use crate::node_state::request::{ConfirmedState, Query, Requested};
 use crate::shards::log_writer::{LogTask, LogWriter};
 use crate::shards::outbound::Outbound;
 use crate::shards::snapshot::{Loaded, Prepared};
@@ -61,7 +61,7 @@ pub trait Kind: Send + Sized + 'static {
 
     fn members(shard: u16, view: &MetaView, now: &ConfState) -> Members;
 
-    fn preferred(group: &Group<Self>, directory: &Directory) -> Option<u32>;
+    fn preferred(group: &Group<Self>, node_state: &NodeState) -> Option<u32>;
 
     /// Whether the leader returns the leadership to the preferred node.
     const RETURNS: bool;
@@ -76,7 +76,7 @@ pub trait Kind: Send + Sized + 'static {
     }
 
     /// Jobs that ended before this day are removed.
-    fn keep_from_day(_group: &Group<Self>, _directory: &Directory) -> u16 {
+    fn keep_from_day(_group: &Group<Self>, _node_state: &NodeState) -> u16 {
         0
     }
 
@@ -87,7 +87,7 @@ pub trait Kind: Send + Sized + 'static {
 /// What a group needs from its reactor.
 pub struct Context<'a> {
     /// Shared by all threads of the node.
-    pub directory: &'a Directory,
+    pub node_state: &'a NodeState,
     /// Sends to other nodes and to workers.
     pub outbound: &'a Outbound,
     pub log: &'a LogWriter,
@@ -182,7 +182,7 @@ impl<K: Kind> Group<K> {
         let now = Now { mono_ms: cx.clock.mono_ms(), wall_ms: cx.clock.wall_ms() };
         let proposed = self.raft.turn(now, &mut GroupLog { shard: self.shard, cx }, &mut self.store, &mut out)?;
         if self.store.hand_over(cx.states) {
-            cx.directory.disk.store_found_full();
+            cx.node_state.disk.store_found_full();
         }
         let restored = out.restored.take();
         if let Some(at) = restored {
@@ -202,7 +202,7 @@ impl<K: Kind> Group<K> {
             K::answer(self, waiter, answer);
         }
         if let Some(role) = out.role.take() {
-            self.role_changed(role, cx.directory);
+            self.role_changed(role, cx.node_state);
         }
         self.serve_reads();
         K::publish(self, &turned, &mut out.events, cx)?;
@@ -240,8 +240,8 @@ impl<K: Kind> Group<K> {
     }
 
     /// Removes unneeded snapshots, and takes a step towards the members that the group should have.
-    pub fn tend(&mut self, view: &MetaView, now_ms: u64) {
-        self.raft.tidy_copies(&mut self.store, now_ms);
+    pub fn maintain(&mut self, view: &MetaView, now_ms: u64) {
+        self.raft.tidy_snapshots(&mut self.store, now_ms);
         if view.version() > 0 {
             let wanted = K::members(self.shard, view, &self.core().replica_ref().conf_state());
             self.raft.reconcile(&wanted, view.version());
@@ -263,11 +263,11 @@ impl<K: Kind> Group<K> {
     }
 
     /// Ends the replica and fails its pending requests. Returns its id and its store, which still exists.
-    pub fn end(mut self, directory: &Directory) -> (u64, Arc<StateStore>) {
+    pub fn end(mut self, node_state: &NodeState) -> (u64, Arc<StateStore>) {
         self.raft.end(&mut self.store);
         self.raft.refused_reads().for_each(|query| query(None));
-        self.role_changed(Role::Follower { term: 0, leader: None }, directory);
-        directory.forget(self.shard);
+        self.role_changed(Role::Follower { term: 0, leader: None }, node_state);
+        node_state.forget(self.shard);
         (self.replica().peer(), self.store.current().clone())
     }
 
@@ -277,17 +277,17 @@ impl<K: Kind> Group<K> {
         while start.elapsed() < READS_PER_TURN
             && let Some(query) = self.raft.next_read()
         {
-            query(Some(Snapshot { machine: self.raft.core_ref().state(), store: self.store.current() }));
+            query(Some(ConfirmedState { machine: self.raft.core_ref().state(), store: self.store.current() }));
         }
     }
 
-    fn role_changed(&mut self, role: Role, directory: &Directory) {
+    fn role_changed(&mut self, role: Role, node_state: &NodeState) {
         self.kind.role_changed();
         let leader = match role {
             Role::Leader { .. } => 0,
             Role::Follower { leader, .. } => leader.map_or(0, node_of),
         };
-        directory.set_leader(self.shard, leader);
+        node_state.set_leader(self.shard, leader);
         tracing::info!(shard = self.shard, ?role, "role");
     }
 }

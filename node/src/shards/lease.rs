@@ -1,11 +1,11 @@
 //! Leases from shards led here: takes jobs from the ready index, commits their lease, and adds their bodies.
 
-use crate::directory::offers::offer_at;
-use crate::directory::request::{Body, JobRequest, LeaseFor, LeaseReply, LeasedJob, LeasedJobs, Request, Wish};
-use crate::directory::{Counters, Directory};
 use crate::model::calls::LeaseAsk;
-use crate::model::caps::{Capped, Room, RoomCall};
+use crate::model::caps::{Capped, QuotaCall, ShardQuota};
 use crate::model::error::Error;
+use crate::node_state::offers::offer_at;
+use crate::node_state::request::{Body, JobRequest, LeaseFilter, LeaseFor, LeaseReply, LeasedJob, LeasedJobs, Request};
+use crate::node_state::{Counters, NodeState};
 use crate::shards::local::{COMMAND_TIMEOUT, LocalShards, in_time};
 use crate::store::state::StateStore;
 use bytes::Bytes;
@@ -29,11 +29,11 @@ const STALE_TRIES: usize = 100;
 impl LocalShards {
     /// Leases jobs. If the future is dropped, they return to the shard.
     pub async fn lease(&self, shard: u16, ask: LeaseAsk, total: Resources) -> Result<Vec<v1::Lease>, Fault> {
-        let Some((mut wish, to)) = wish(&self.directory, ask, total) else { return Ok(Vec::new()) };
+        let Some((mut filter, to)) = filter(&self.node_state, ask, total) else { return Ok(Vec::new()) };
         let body_bytes = self.body_bytes.load(Ordering::Relaxed).max(1);
-        wish.max = wish.max.min((BODIES_BYTES_MAX / body_bytes).max(1));
-        let jobs = self.lease_jobs(shard, &wish, to).await?;
-        self.hand_out(shard, jobs, &wish.queue)
+        filter.max = filter.max.min((BODIES_BYTES_MAX / body_bytes).max(1));
+        let jobs = self.lease_jobs(shard, &filter, to).await?;
+        self.hand_out(shard, jobs, &filter.queue)
     }
 
     /// Converts leased jobs to the leases that their worker gets.
@@ -41,21 +41,21 @@ impl LocalShards {
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
-        Counters::add(&self.directory.counters.leased, jobs.len() as u64);
+        Counters::add(&self.node_state.counters.leased, jobs.len() as u64);
         self.with_bodies(shard, jobs, queue)
     }
 
     /// Tries again if the jobs found are no longer ready, or if more quota can be collected under a cap.
-    async fn lease_jobs(&self, shard: u16, wish: &Wish, to: LeaseFor) -> Result<LeasedJobs, Fault> {
+    async fn lease_jobs(&self, shard: u16, filter: &LeaseFilter, to: LeaseFor) -> Result<LeasedJobs, Fault> {
         let mut full = Vec::new();
         for _ in 0..STALE_TRIES {
-            let mut jobs = match wish.task {
+            let mut jobs = match filter.task {
                 Some(_) => {
-                    let wish = Box::new(wish.clone());
-                    self.ask(shard, to.clone(), |to, reply| JobRequest::LeaseTask { wish, to, reply }).await?
+                    let filter = Box::new(filter.clone());
+                    self.ask(shard, to.clone(), |to, reply| JobRequest::LeaseTask { filter, to, reply }).await?
                 }
                 None => {
-                    let popped = self.pop(shard, wish, &full);
+                    let popped = self.pop(shard, filter, &full);
                     if popped.is_empty() {
                         break;
                     }
@@ -63,10 +63,10 @@ impl LocalShards {
                 }
             };
             match jobs.short.take() {
-                None if jobs.is_empty() && wish.task.is_none() => {}
+                None if jobs.is_empty() && filter.task.is_none() => {}
                 None => return Ok(jobs),
                 Some(capped) if self.collect(shard, capped.clone()).await => {}
-                Some(capped @ (Capped::User(_) | Capped::Starts(_))) if wish.task.is_none() => full.push(capped),
+                Some(capped @ (Capped::User(_) | Capped::Starts(_))) if filter.task.is_none() => full.push(capped),
                 Some(_) => break,
             }
         }
@@ -81,9 +81,9 @@ impl LocalShards {
     }
 
     /// Takes part in a quota collection. `None`: the shard cannot take part now.
-    pub async fn room(&self, shard: u16, call: RoomCall) -> Option<Room> {
+    pub async fn quota(&self, shard: u16, call: QuotaCall) -> Option<ShardQuota> {
         let (reply, answer) = oneshot::channel();
-        self.request(shard, Request::Own(JobRequest::Room { call, reply })).ok()?;
+        self.request(shard, Request::Own(JobRequest::Quota { call, reply })).ok()?;
         in_time(answer, COMMAND_TIMEOUT, shard).await.ok()?
     }
 
@@ -93,42 +93,42 @@ impl LocalShards {
         to: LeaseFor,
         request: impl FnOnce(LeaseFor, LeaseReply) -> JobRequest,
     ) -> Result<LeasedJobs, Fault> {
-        let inbox = self.directory.shard(shard).and_then(|slot| slot.inbox.load().as_ref().map(Arc::downgrade));
+        let inbox = self.node_state.shard(shard).and_then(|slot| slot.inbox.load().as_ref().map(Arc::downgrade));
         let (reply, answer) = LeaseReply::new(to.session, inbox.unwrap_or_default());
         self.request(shard, Request::Own(request(to, reply)))?;
         in_time(answer, COMMAND_TIMEOUT, shard).await?
     }
 
     /// Takes jobs from the ready index, but none that count towards the caps in `full`.
-    fn pop(&self, shard: u16, wish: &Wish, full: &[Capped]) -> Vec<Popped> {
-        let Some(index) = self.directory.shard(shard).and_then(|s| s.index.load_full()) else { return Vec::new() };
-        let (order, past) = (self.directory.order.load(), self.directory.past.load());
+    fn pop(&self, shard: u16, filter: &LeaseFilter, full: &[Capped]) -> Vec<Popped> {
+        let Some(index) = self.node_state.shard(shard).and_then(|s| s.index.load_full()) else { return Vec::new() };
+        let (order, past_usage) = (self.node_state.order.load(), self.node_state.past_usage.load());
         let wanted = Wanted {
             fits: &|class| {
                 let full = full.iter().any(|capped| capped.counts(class));
-                wish.fits(class) && !full && !self.directory.leaves(class, wish.queue.id)
+                filter.fits(class) && !full && !self.node_state.leaves(class, filter.queue.id)
             },
             rank: &|share| order.rank(share),
-            room: &|share| order.room(share, wish.max as u64),
-            weight: &|owner| past.get(owner).map_or(1, |jobs| 1 + jobs),
-            by_age: wish.by_age,
-            max: wish.max,
+            room: &|share| order.room(share, filter.max as u64),
+            weight: &|owner| past_usage.get(owner).map_or(1, |jobs| 1 + jobs),
+            by_age: filter.by_age,
+            max: filter.max,
         };
-        let mut sources = wish.sources.clone();
+        let mut sources = filter.sources.clone();
         sources.retain(|&source| !index.is_empty(source));
-        let mut popped = Vec::with_capacity(wish.max.min(128));
+        let mut popped = Vec::with_capacity(filter.max.min(128));
         index.pop_any(&sources, &wanted, &mut popped);
         sources
             .iter()
             .filter(|&&source| index.is_empty(source))
-            .for_each(|&source| self.directory.news.emptied(shard, source));
+            .for_each(|&source| self.node_state.updates.emptied(shard, source));
         popped
     }
 
     /// Adds the bodies, which only this node is sure to have. Jobs whose bodies do not fit in one reply or cannot be
     /// read return to the shard when `jobs` is dropped.
     fn with_bodies(&self, shard: u16, jobs: LeasedJobs, queue: &QueueEntry) -> Result<Vec<v1::Lease>, Fault> {
-        let store = self.directory.shard(shard).and_then(|s| s.store.load_full());
+        let store = self.node_state.shard(shard).and_then(|s| s.store.load_full());
         let store = store.ok_or_else(|| Fault::not_leader(shard))?;
         let mut leases = Vec::with_capacity(jobs.len());
         let mut bytes = 0;
@@ -157,9 +157,9 @@ impl LocalShards {
 }
 
 /// The filter and recipient for a lease request. `None`: its queue grants no leases now.
-pub fn wish(directory: &Directory, ask: LeaseAsk, total: Resources) -> Option<(Wish, LeaseFor)> {
-    let meta = directory.meta.load();
-    let now_ms = directory.clock.wall_ms();
+pub fn filter(node_state: &NodeState, ask: LeaseAsk, total: Resources) -> Option<(LeaseFilter, LeaseFor)> {
+    let meta = node_state.meta.load();
+    let now_ms = node_state.clock.wall_ms();
     let queue = meta.queue_by_id(ask.queue)?;
     let offer = offer_at(queue, ask.offer.into(), now_ms)?;
     let sources = meta.sources(queue.id, now_ms);
@@ -172,7 +172,7 @@ pub fn wish(directory: &Directory, ask: LeaseAsk, total: Resources) -> Option<(W
         queue: if sources.len() > 1 { queue.id } else { 0 },
     };
     let max = (ask.max as usize).min(LEASE_JOBS_MAX);
-    Some((Wish { queue: queue.clone(), sources, task: ask.task, by_age: ask.by_age, offer, max }, to))
+    Some((LeaseFilter { queue: queue.clone(), sources, task: ask.task, by_age: ask.by_age, offer, max }, to))
 }
 
 /// The bodies of `jobs`, in the same order.
@@ -210,7 +210,7 @@ fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry) -> v1::Le
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::directory::request::tests::{job, released};
+    use crate::node_state::request::tests::{job, released};
     use crate::shards::local::tests::leader;
     use futures::FutureExt;
 

@@ -1,11 +1,11 @@
 //! Access to the shards led by this node: puts requests into their inboxes and waits for the replies. Fails with
 //! [`Code::NotLeader`] if another node leads; [`crate::cluster::router`] finds that node.
 
-use crate::directory::request::{JobRequest, Request};
-use crate::directory::{Counters, Directory};
 use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
 use crate::model::caps::Capped;
 use crate::model::clock::day_of;
+use crate::node_state::request::{JobRequest, Request};
+use crate::node_state::{Counters, NodeState};
 use crate::store::keys::EndedKind;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -36,7 +36,7 @@ const ENDED: ResultStatus = ResultStatus::Refused(Code::AlreadyEnded);
 
 /// Sends requests to this node's shards and meta group.
 pub struct LocalShards {
-    pub directory: Arc<Directory>,
+    pub node_state: Arc<NodeState>,
     /// Duration of commands from the inbox to the reply. The time beyond the other stages is spent delivering the
     /// reply.
     whole: Histogram,
@@ -58,22 +58,23 @@ pub async fn in_time<T>(answer: oneshot::Receiver<T>, time: Duration, shard: u16
 }
 
 impl LocalShards {
-    pub fn new(directory: Arc<Directory>) -> Self {
+    pub fn new(node_state: Arc<NodeState>) -> Self {
         let whole = metrics::histogram!("moso_stage_seconds", "stage" => "whole");
-        LocalShards { directory, whole, body_bytes: AtomicUsize::new(0), collector: OnceLock::new() }
+        LocalShards { node_state, whole, body_bytes: AtomicUsize::new(0), collector: OnceLock::new() }
     }
 
     /// Puts a request into a shard's inbox.
     pub fn request(&self, shard: u16, request: Request) -> Result<(), Fault> {
-        let inbox = self.directory.shard(shard).map(|s| s.inbox.load());
+        let inbox = self.node_state.shard(shard).map(|s| s.inbox.load());
         let inbox = inbox.as_ref().and_then(|inbox| inbox.as_ref()).ok_or_else(|| Fault::not_leader(shard))?;
         let sent = match request.inbox_percent() {
             Some(percent) => inbox.send_within(request, percent),
             None => inbox.send_urgent(request),
         };
         sent.map_err(|refused| {
-            Counters::add(&self.directory.counters.shed, 1);
-            if let (Request::Own(JobRequest::Lease { popped, .. }), Some(slot)) = (refused, self.directory.shard(shard))
+            Counters::add(&self.node_state.counters.shed, 1);
+            if let (Request::Own(JobRequest::Lease { popped, .. }), Some(slot)) =
+                (refused, self.node_state.shard(shard))
             {
                 // Only the reactor may put them back into the ready index.
                 slot.returned.push(popped);
@@ -106,9 +107,9 @@ impl LocalShards {
             ));
         }
         if is_submission(command)
-            && let Some(why) = self.directory.disk.refusal()
+            && let Some(why) = self.node_state.disk.refusal()
         {
-            Counters::add(&self.directory.counters.shed, 1);
+            Counters::add(&self.node_state.counters.shed, 1);
             return Err(Fault { retry_after_ms: DISK_RETRY_MS, ..Fault::new(Code::Busy, why) });
         }
         Ok(())
@@ -130,8 +131,8 @@ impl LocalShards {
     }
 
     fn is_repeat(&self, shard: u16, session: u64, result: &JobResult) -> bool {
-        let Some(store) = self.directory.shard(shard).and_then(|s| s.store.load_full()) else { return false };
-        let today = day_of(self.directory.clock.wall_ms());
+        let Some(store) = self.node_state.shard(shard).and_then(|s| s.store.load_full()) else { return false };
+        let today = day_of(self.node_state.clock.wall_ms());
         let ended = store.ended(EndedKind::Job, result.seq, today.saturating_sub(1)..=today).ok().flatten();
         let Some(ended) = ended.and_then(|(_, bytes)| EndedJob::decode(result.seq, bytes).ok()) else { return false };
         // If the job was killed first, a success was not recorded.
@@ -152,13 +153,13 @@ impl LocalShards {
         let count = call.beats.len() as u64;
         self.request(shard, Request::Own(JobRequest::Heartbeat { call, reply })).ok()?;
         let answer = in_time(answer, HEARTBEAT_TIMEOUT, shard).await.ok()??;
-        Counters::add(&self.directory.counters.heartbeats, count);
+        Counters::add(&self.node_state.counters.heartbeats, count);
         Some((answer.lost, answer.kill, answer.settled))
     }
 
     /// Puts a request into the meta group's inbox.
     pub fn meta_request(&self, request: Request<Objects>) -> Result<(), Fault> {
-        let inbox = self.directory.meta_inbox.as_ref().ok_or_else(|| Fault::not_leader(0))?;
+        let inbox = self.node_state.meta_inbox.as_ref().ok_or_else(|| Fault::not_leader(0))?;
         inbox.send(request).map_err(|_| Fault::busy(0))
     }
 
@@ -173,9 +174,9 @@ impl LocalShards {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::directory::ShardSlot;
-    use crate::directory::inbox::Inbox;
     use crate::model::clock::Clock;
+    use crate::node_state::ShardSlot;
+    use crate::node_state::inbox::Inbox;
     use crate::store::disk::{Disk, Limits};
     use std::sync::atomic::Ordering;
 
@@ -186,8 +187,8 @@ pub(crate) mod tests {
         slot.leader.store(1, Ordering::Relaxed);
         slot.inbox.store(Some(inbox.clone()));
         let disk = Disk::open(1, &std::env::temp_dir(), Limits { low: 0, reserve: 0 }, 3_000, 0).unwrap();
-        let directory = Directory::new(1, "test".to_owned(), vec![slot], Clock::default(), Arc::new(disk));
-        (Arc::new(LocalShards::new(Arc::new(directory))), inbox)
+        let node_state = NodeState::new(1, "test".to_owned(), vec![slot], Clock::default(), Arc::new(disk));
+        (Arc::new(LocalShards::new(Arc::new(node_state))), inbox)
     }
 
     #[tokio::test]

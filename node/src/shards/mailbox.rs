@@ -3,7 +3,7 @@
 use crate::shards::group::AnyGroup;
 use crate::shards::snapshot::Prepared;
 use crossbeam::queue::{ArrayQueue, SegQueue};
-use moso_shard::{CopyNews, Message};
+use moso_shard::{Message, TransferProgress};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Notify, oneshot};
@@ -26,16 +26,16 @@ pub enum Task {
     /// This node has read the shard table since this term of the shard began.
     TableRead { shard: u16, term: u64 },
     /// Reports the progress of a snapshot sent to a follower.
-    Copy {
+    Transfer {
         shard: u16,
         peer: u64,
         /// Created, received or failed.
-        news: CopyNews,
+        progress: TransferProgress,
     },
     /// A snapshot of a leader's state has arrived.
     Prepared {
         shard: u16,
-        copy: Prepared,
+        snapshot: Prepared,
         /// Receives whether the local replica needs the snapshot.
         taken: oneshot::Sender<bool>,
     },

@@ -3,18 +3,19 @@
 //! ```text
 //! local.rs lease.rs query.rs      access: commands and results; leases; queries
 //! reactor.rs mailbox.rs ticks.rs  a task that owns replicas; its queues; its timer
-//! group.rs log_writer.rs outbound.rs upkeep.rs      a replica; log writes; messages; flushes, truncation, leaderships
-//! open.rs machine.rs salvage.rs founding.rs         loading from disk; damaged replicas; a new cluster's replicas
+//! group.rs log_writer.rs outbound.rs maintenance.rs a replica; log writes; messages; flushes, truncation, leaderships
+//! open.rs machine.rs salvage.rs bootstrap.rs        loading from disk; damaged replicas; a new cluster's replicas
 //! replicas.rs snapshot/           opening and destroying replicas; snapshots from leader to follower
 //! ```
 
-pub mod founding;
+pub mod bootstrap;
 pub mod group;
 pub mod lease;
 pub mod local;
 pub mod log_writer;
 pub mod machine;
 pub mod mailbox;
+pub mod maintenance;
 pub mod open;
 pub mod outbound;
 pub mod query;
@@ -24,4 +25,3 @@ pub mod salvage;
 pub mod snapshot;
 pub mod state_writer;
 pub mod ticks;
-pub mod upkeep;

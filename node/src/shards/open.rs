@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::model::error::Error;
 use crate::model::limits::{CACHE_SHARE_MAX, CACHE_SHARE_MIN, ENTRY_CACHE_BYTES};
-use crate::shards::founding::{bootstrap, meta_founders, peer_of};
+use crate::shards::bootstrap::{bootstrap, initial_meta_members, peer_of};
 use crate::shards::group::Group;
 use crate::shards::group::jobs::JobShard;
 use crate::shards::group::objects::MetaGroup;
@@ -16,7 +16,7 @@ use moso_queue::meta::{MetaMachine, MetaView};
 use moso_shard::core::Core;
 use moso_shard::jobs::Jobs;
 use moso_shard::objects::Objects;
-use moso_shard::{ConfState, Durable, Entry, FOUNDING, LogReader, Position, Replica, ReplicaConfig};
+use moso_shard::{BOOTSTRAP, ConfState, Durable, Entry, LogReader, Position, Replica, ReplicaConfig};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -46,23 +46,23 @@ pub struct Opener<'a> {
 }
 
 impl Opener<'_> {
-    /// Opens a replica of a data shard. `founders`: members of the shard if it is being created.
+    /// Opens a replica of a data shard. `initial_members`: members of the shard if it is being created.
     pub fn group(
         &self,
         shard: u16,
         peer: u64,
-        founders: Option<&ConfState>,
+        initial_members: Option<&ConfState>,
     ) -> Result<(Arc<StateStore>, Group<JobShard>), Error> {
-        let (store, replica, applied) = self.replica(shard, peer, founders)?;
+        let (store, replica, applied) = self.replica(shard, peer, initial_members)?;
         let machine = load_machine(shard, &store)?;
-        let policy = crate::shards::upkeep::policy(&MetaView::default());
+        let policy = crate::shards::maintenance::policy(&MetaView::default());
         let core = Core::new(replica, Jobs::new(machine, policy), applied, self.election_ms());
         Ok((store.clone(), Group::new(core, store, JobShard::default())))
     }
 
     pub fn meta(&self) -> Result<Group<MetaGroup>, Error> {
-        let founders = (!self.config.join).then(|| meta_founders(self.config));
-        let (store, replica, applied) = self.replica(0, peer_of(self.config.node), founders.as_ref())?;
+        let initial_members = (!self.config.join).then(|| initial_meta_members(self.config));
+        let (store, replica, applied) = self.replica(0, peer_of(self.config.node), initial_members.as_ref())?;
         let machine = MetaMachine::load(store.records()?.into_iter())?;
         let bootstrap = (!self.config.join).then(|| bootstrap(self.config));
         let core = Core::new(replica, Objects::new(machine), applied, self.election_ms());
@@ -77,11 +77,11 @@ impl Opener<'_> {
         &self,
         shard: u16,
         peer: u64,
-        founders: Option<&ConfState>,
+        initial_members: Option<&ConfState>,
     ) -> Result<(Arc<StateStore>, Replica, Position), Error> {
         let store = open_store(self.data, shard, peer, self.log, self.shared)?;
-        if let Some(members) = founders {
-            found(shard, &store, self.log, members)?;
+        if let Some(members) = initial_members {
+            bootstrap_replica(shard, &store, self.log, members)?;
         }
         let found = self.log.load(shard);
         let logged = Durable {
@@ -91,8 +91,8 @@ impl Opener<'_> {
             ..Durable::default()
         };
         let (applied, durable) = match store.applied() {
-            Some((applied, members)) if applied.index == FOUNDING.index => {
-                (applied, Durable::founding(members, logged))
+            Some((applied, members)) if applied.index == BOOTSTRAP.index => {
+                (applied, Durable::bootstrap(members, logged))
             }
             Some((applied, members)) => (applied, Durable { conf_state: members, applied: applied.index, ..logged }),
             // The replica joined and waits for its first snapshot.
@@ -115,8 +115,8 @@ impl Opener<'_> {
 }
 
 /// Turns an empty state into that of a bootstrap replica.
-fn found(shard: u16, store: &StateStore, log: &SegmentLog, members: &ConfState) -> Result<(), Error> {
-    let Position { index, term } = FOUNDING;
+fn bootstrap_replica(shard: u16, store: &StateStore, log: &SegmentLog, members: &ConfState) -> Result<(), Error> {
+    let Position { index, term } = BOOTSTRAP;
     if store.applied().is_none() {
         store.commit(store.writer(), Applied { index, term }, Some(members))?;
         store.flush()?;
@@ -165,12 +165,12 @@ pub fn open_store(
     opened.sort_by_key(|(applied, _)| *applied);
     let most = opened.last().map_or(0, |(applied, _)| *applied);
     // Right after the bootstrap, the log has a truncation point although nothing was applied.
-    let place = opened.iter().position(|(applied, _)| *applied >= cut || cut <= FOUNDING.index);
-    let Some(place) = place else {
+    let position = opened.iter().position(|(applied, _)| *applied >= cut || cut <= BOOTSTRAP.index);
+    let Some(position) = position else {
         let reason = format!("the log was truncated at {cut}, but the state reaches only {most}");
         return Err(Error::Damaged { shard, what: STATE_STORE, at: most, reason });
     };
-    let (_, store) = opened.swap_remove(place);
+    let (_, store) = opened.swap_remove(position);
     for (_, other) in opened {
         let dir = other.dir().to_owned();
         drop(other);

@@ -1,15 +1,15 @@
 //! Sends messages of reactors and the log writer to other nodes and to workers.
 
-use crate::directory::sessions::Sessions;
-use crate::model::hints::{HintFrame, WorkerWord};
+use crate::model::hints::{HintFrame, WorkerSignal};
 use crate::net::peer::Peers;
+use crate::node_state::sessions::Sessions;
 use moso_proto::ShardId;
 use moso_queue::effect::Signal;
 use moso_shard::{Message, wire};
 use std::sync::Arc;
 
 /// Maximum messages to workers in one frame.
-const WORDS_MAX: usize = 4_096;
+const SIGNALS_MAX: usize = 4_096;
 
 /// Sends without blocking. Messages that do not fit are dropped, because Raft or the next heartbeat repeats them.
 #[derive(Clone)]
@@ -45,13 +45,18 @@ impl Outbound {
     }
 
     /// Sends messages to workers about their jobs.
-    pub fn words(&self, shard: u16, signals: impl Iterator<Item = Signal>) {
-        let words: Vec<WorkerWord> = signals
-            .map(|s| WorkerWord { session: s.session, job: ShardId(shard).id(s.seq), attempt: s.attempt, gone: s.gone })
-            .filter(|word| !self.sessions.tell(word))
+    pub fn signals(&self, shard: u16, signals: impl Iterator<Item = Signal>) {
+        let remote: Vec<WorkerSignal> = signals
+            .map(|s| WorkerSignal {
+                session: s.session,
+                job: ShardId(shard).id(s.seq),
+                attempt: s.attempt,
+                gone: s.gone,
+            })
+            .filter(|signal| !self.sessions.tell(signal))
             .collect();
-        for words in words.chunks(WORDS_MAX) {
-            let frame = HintFrame::Words(words.to_vec()).encode();
+        for chunk in remote.chunks(SIGNALS_MAX) {
+            let frame = HintFrame::Signals(chunk.to_vec()).encode();
             for to in self.peers.others() {
                 self.peers.send_hints(to, frame.clone());
             }

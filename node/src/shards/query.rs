@@ -1,27 +1,27 @@
 //! Queries to a shard led here: live jobs and tasks, confirmed by a quorum, followed by archived ones.
 
-mod again;
 mod ended;
 mod extend;
 mod live;
 mod meta;
 mod newest;
 mod order;
+mod rerun;
 mod right;
 mod targets;
 
-pub use again::{AgainCall, AgainReply};
 pub use ended::Ended;
 pub use live::{By, Counts, Group, add};
 pub use meta::run_meta;
 pub use order::Ends;
+pub use rerun::{RerunCall, RerunReply};
 pub use right::{Right, RightfulTargets};
 
-use crate::directory::request::{Request, Snapshot};
 use crate::model::calls::pack;
 use crate::model::clock::day_of;
 use crate::model::limits::ROWS_READ_MAX;
 use crate::model::{error, views};
+use crate::node_state::request::{ConfirmedState, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::store::keys::EndedKind;
 use crate::store::state::StateStore;
@@ -145,8 +145,8 @@ pub enum QueryCall {
     Counts,
     /// The newest jobs or tasks first. Returns a single [`Page`] of their encoded views.
     Newest { filter: Filter, tasks: bool, limit: usize },
-    /// Reruns ended jobs of a task. Returns [`AgainReply`].
-    Again(AgainCall),
+    /// Reruns ended jobs of a task. Returns [`RerunReply`].
+    Rerun(RerunCall),
     /// Dry run of this encoded [`moso_queue::Command::Act`]. Returns its [`moso_queue::command::Reply`].
     WouldAct(Vec<u8>),
     /// Which of these tasks have ended, and how. Returns [`Ended`].
@@ -219,10 +219,10 @@ pub enum MetaQueryCall {
 pub(crate) async fn on_reactor<T: Send + 'static>(
     local: &LocalShards,
     shard: u16,
-    f: impl FnOnce(Snapshot<'_>) -> T + Send + 'static,
+    f: impl FnOnce(ConfirmedState<'_>) -> T + Send + 'static,
 ) -> Result<T, Fault> {
     let (send, answer) = oneshot::channel();
-    let query = Box::new(move |snapshot: Option<Snapshot<'_>>| {
+    let query = Box::new(move |snapshot: Option<ConfirmedState<'_>>| {
         let _ = send.send(snapshot.map(f));
     });
     local.request(shard, Request::Query(query))?;
@@ -242,11 +242,11 @@ async fn on_disk<T: Send + 'static>(f: impl FnOnce() -> Result<T, Fault> + Send 
 }
 
 fn store_of(local: &LocalShards, shard: u16) -> Result<Arc<StateStore>, Fault> {
-    local.directory.shard(shard).and_then(|s| s.store.load_full()).ok_or_else(|| Fault::not_leader(shard))
+    local.node_state.shard(shard).and_then(|s| s.store.load_full()).ok_or_else(|| Fault::not_leader(shard))
 }
 
 pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<Bytes, Fault> {
-    let asked = ShardQuery { local, shard, meta: local.directory.meta.load_full() };
+    let asked = ShardQuery { local, shard, meta: local.node_state.meta.load_full() };
     match query {
         QueryCall::Job { seq, body } => Ok(asked.job(seq, body).await?.encode_to_vec().into()),
         QueryCall::Task { seq } => Ok(asked.task(seq).await?.encode_to_vec().into()),
@@ -269,7 +269,7 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
             }
             _ => Err(Fault::new(Code::Internal, "another node sent a command that is not an action")),
         },
-        QueryCall::Again(call) => Ok(pack(&again::run(local, shard, call).await?)),
+        QueryCall::Rerun(call) => Ok(pack(&rerun::run(local, shard, call).await?)),
         QueryCall::Extend(command) => match Command::decode(command.into()) {
             Ok(Command::Extend(extend)) => Ok(pack(&extend::run(local, shard, *extend).await?)),
             _ => Err(Fault::new(Code::Internal, "another node sent a command that is not an extension")),
@@ -280,11 +280,11 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
         }
         QueryCall::Ended(tasks) => Ok(pack(&ended::run(local, shard, tasks).await?)),
         QueryCall::Targets { filter, from, limit } => {
-            let find = move |s: Snapshot<'_>| targets::find(s.machine, &filter, from, limit, &mut |_| true);
+            let find = move |s: ConfirmedState<'_>| targets::find(s.machine, &filter, from, limit, &mut |_| true);
             Ok(pack(&on_reactor(local, shard, find).await?))
         }
         QueryCall::RightfulTargets { filter, right, from, limit } => {
-            let find = move |s: Snapshot<'_>| right.targets(s.machine, &filter, from, limit);
+            let find = move |s: ConfirmedState<'_>| right.targets(s.machine, &filter, from, limit);
             Ok(pack(&on_reactor(local, shard, find).await?))
         }
     }
@@ -394,7 +394,7 @@ impl ShardQuery<'_> {
             From::Live(_) | From::Start => {
                 let start = if let From::Live(seq) = from { seq } else { 0 };
                 let (filter, meta) = (filter.clone(), self.meta.clone());
-                let live = move |s: Snapshot<'_>| match kind {
+                let live = move |s: ConfirmedState<'_>| match kind {
                     EndedKind::Job => live_page(s.machine, &filter, start, limit, &meta),
                     EndedKind::Task => live_tasks(s.machine, &filter, start, limit, &meta),
                 };

@@ -1,18 +1,18 @@
 //! A task that owns replicas. It handles messages, finished appends and requests, ticks, runs a turn of each group
 //! that has work, and sleeps until woken.
 
-use crate::directory::Directory;
 use crate::model::clock::Clock;
 use crate::model::error::Error;
 use crate::model::limits::UNWRITTEN_BYTES;
 use crate::net::runtime::Blocking;
+use crate::node_state::NodeState;
 use crate::shards::group::{AnyGroup, Context, each_kind};
 use crate::shards::log_writer::LogWriter;
 use crate::shards::mailbox::{MESSAGES, Mailbox, Task};
+use crate::shards::maintenance::Maintenance;
 use crate::shards::outbound::Outbound;
 use crate::shards::state_writer::StateWriter;
 use crate::shards::ticks::Ticks;
-use crate::shards::upkeep::Upkeep;
 use futures::FutureExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -40,13 +40,13 @@ pub struct Reactor {
     /// For quick writes to the log.
     pub blocking: Blocking,
     /// Shared by all threads of the node.
-    pub directory: Arc<Directory>,
+    pub node_state: Arc<NodeState>,
     pub outbound: Outbound,
     pub log: LogWriter,
     pub states: StateWriter,
     pub data: PathBuf,
     /// Flushes, log truncation and leadership transfers.
-    pub upkeep: Upkeep,
+    pub maintenance: Maintenance,
     pub clock: Clock,
     pub ticks: Ticks,
     /// Version of the objects from which the groups' policy was derived.
@@ -70,16 +70,16 @@ impl Reactor {
             // This turn takes everything for which the reactor was woken so far.
             waker.notified().now_or_never();
             let start = self.clock.mono_us();
-            let (now, rests) = (self.clock.mono_ms(), self.clock.rests());
-            for _ in 0..self.ticks.take_slept(now, rests) {
+            let (now, is_idle) = (self.clock.mono_ms(), self.clock.is_idle());
+            for _ in 0..self.ticks.take_slept(now, is_idle) {
                 self.groups.values_mut().for_each(|group| each_kind!(group, group => group.replica().tick()));
             }
             self.run_tasks(&mut dirty);
             self.take_mail(&mut dirty);
             self.take_requests(&mut dirty);
-            if self.ticks.take_due(now, rests) {
+            if self.ticks.take_due(now, is_idle) {
                 let busy = std::mem::take(&mut worked_us) >= self.ticks.tick_ms * BUSY_PERMILLE;
-                load = match (busy, self.directory.hints.load().is_empty()) {
+                load = match (busy, self.node_state.hints.load().is_empty()) {
                     (false, _) => Load::Light,
                     (true, false) => Load::Busy,
                     (true, true) => Load::BusyAlone,
@@ -131,7 +131,7 @@ impl Reactor {
         }
         while let Some((shard, index)) = self.mailbox.flushed.pop() {
             if let Some(group) = self.groups.get_mut(&shard) {
-                each_kind!(group, group => self.upkeep.flushed(group, &self.directory, index));
+                each_kind!(group, group => self.maintenance.flushed(group, &self.node_state, index));
             }
         }
         while let Some(node) = self.mailbox.unreachable.pop() {
@@ -143,7 +143,7 @@ impl Reactor {
 
     fn take_requests(&mut self, dirty: &mut BTreeSet<u16>) {
         let cx = Context {
-            directory: &self.directory,
+            node_state: &self.node_state,
             outbound: &self.outbound,
             log: &self.log,
             states: &self.states,
@@ -159,7 +159,7 @@ impl Reactor {
     fn tick(&mut self, now: u64) -> Result<(), Error> {
         self.refresh_policy();
         let draining = self.mailbox.is_draining();
-        let yields = draining || self.directory.disk.is_unwilling();
+        let yields = draining || self.node_state.disk.is_unwilling();
         let write_bytes = UNWRITTEN_BYTES / self.groups.len().max(1);
         for group in self.groups.values_mut() {
             each_kind!(group, group => {
@@ -168,10 +168,10 @@ impl Reactor {
                     self.clock.note_work();
                 }
                 if yields {
-                    crate::shards::upkeep::give_away(group.replica(), &self.directory, now);
+                    crate::shards::maintenance::give_away(group.replica(), &self.node_state, now);
                 }
                 if !draining {
-                    self.upkeep.tick(group, &self.directory, now)?;
+                    self.maintenance.tick(group, &self.node_state, now)?;
                 }
             });
         }
@@ -212,16 +212,16 @@ impl Reactor {
                     each_kind!(group, group => group.raft.table_read(term));
                 }
             }
-            Task::Copy { shard, peer, news } => {
+            Task::Transfer { shard, peer, progress } => {
                 if let Some(group) = self.groups.get_mut(&shard) {
-                    each_kind!(group, group => group.raft.copy_news(peer, news, now));
+                    each_kind!(group, group => group.raft.transfer_progress(peer, progress, now));
                 }
             }
-            Task::Prepared { shard, copy, taken } => {
+            Task::Prepared { shard, snapshot, taken } => {
                 let useful = match self.groups.get_mut(&shard) {
-                    Some(group) => each_kind!(group, group => group.prepare(copy, now)),
+                    Some(group) => each_kind!(group, group => group.prepare(snapshot, now)),
                     None => {
-                        crate::shards::group::remove(copy.store);
+                        crate::shards::group::remove(snapshot.store);
                         false
                     }
                 };
@@ -232,25 +232,25 @@ impl Reactor {
 
     fn end(&mut self, shard: u16) {
         let Some(group) = self.groups.remove(&shard) else { return };
-        let (peer, store) = each_kind!(group, group => group.end(&self.directory));
-        self.upkeep.forget(shard);
+        let (peer, store) = each_kind!(group, group => group.end(&self.node_state));
+        self.maintenance.forget(shard);
         let replica = (self.data.clone(), shard, peer);
         crate::shards::replicas::destroy(
-            self.directory.clone(),
+            self.node_state.clone(),
             self.log.clone(),
-            self.upkeep.log().clone(),
+            self.maintenance.log().clone(),
             replica,
             store,
         );
     }
 
     fn refresh_policy(&mut self) {
-        let meta = self.directory.meta.load();
+        let meta = self.node_state.meta.load();
         if meta.version() == self.policy_version {
             return;
         }
         self.policy_version = meta.version();
-        let policy = crate::shards::upkeep::policy(&meta);
+        let policy = crate::shards::maintenance::policy(&meta);
         for group in self.groups.values_mut() {
             if let AnyGroup::Jobs(group) = group {
                 group.raft.core().set_policy(policy.clone());
@@ -260,7 +260,7 @@ impl Reactor {
 
     fn turn(&mut self, dirty: &mut BTreeSet<u16>, load: Load) -> Result<(), Error> {
         let cx = Context {
-            directory: &self.directory,
+            node_state: &self.node_state,
             outbound: &self.outbound,
             log: &self.log,
             states: &self.states,

@@ -4,9 +4,9 @@
 //! again; its log is removed; then the folder is deleted. A start completes an interrupted removal.
 
 use crate::config::Config;
-use crate::directory::Directory;
-use crate::directory::inbox::Inbox;
 use crate::model::error::Error;
+use crate::node_state::NodeState;
+use crate::node_state::inbox::Inbox;
 use crate::shards::group::AnyGroup;
 use crate::shards::log_writer::{LogTask, LogWriter};
 use crate::shards::mailbox::{Mailbox, Task, reactor_of};
@@ -25,9 +25,9 @@ use std::time::Duration;
 /// Suffix of a folder whose replica is being destroyed.
 pub const GONE: &str = "gone";
 
-pub struct Residents {
+pub struct LocalReplicas {
     pub config: Config,
-    pub directory: Arc<Directory>,
+    pub node_state: Arc<NodeState>,
     pub mailboxes: Vec<Arc<Mailbox>>,
     pub log: Arc<SegmentLog>,
     /// RocksDB's memory and threads.
@@ -36,7 +36,7 @@ pub struct Residents {
     pub incarnations: Incarnations,
 }
 
-impl Residents {
+impl LocalReplicas {
     /// Destroys replicas to match the shard table. Returns id and shard of those that are missing here.
     ///
     /// # Errors
@@ -46,15 +46,15 @@ impl Residents {
             return Ok(Vec::new());
         }
         let table = view.shards();
-        if table.replicas.len() != self.directory.shards.len() {
+        if table.replicas.len() != self.node_state.shards.len() {
             return Err(Error::Config(vec![format!(
                 "shards = {}: the cluster has {}",
-                self.directory.shards.len(),
+                self.node_state.shards.len(),
                 table.replicas.len()
             )]));
         }
         let mut wanted_here = Vec::new();
-        for slot in &self.directory.shards {
+        for slot in &self.node_state.shards {
             let shard = slot.shard;
             let nodes = &table.replicas[usize::from(shard) - 1];
             if **slot.replicas.load() != *nodes {
@@ -106,9 +106,9 @@ impl Residents {
         let (store, group) = opener.group(shard, peer, None)?;
         tracing::info!(shard, peer, "opened a joining replica");
         let mailbox = &self.mailboxes[reactor_of(shard, self.mailboxes.len())];
-        let Some(slot) = self.directory.shard(shard) else { return Ok(()) };
+        let Some(slot) = self.node_state.shard(shard) else { return Ok(()) };
         slot.store.store(Some(store));
-        slot.inbox.store(Some(Arc::new(Inbox::new(crate::directory::inbox::INBOX, mailbox.waker()))));
+        slot.inbox.store(Some(Arc::new(Inbox::new(crate::node_state::inbox::INBOX, mailbox.waker()))));
         slot.leader.store(0, Ordering::Relaxed);
         slot.local.store(peer, Ordering::Release);
         mailbox.task(Task::Add(Box::new(AnyGroup::Jobs(group))));
@@ -118,7 +118,7 @@ impl Residents {
 
 /// Removes an ended replica from disk, and allows a new one of the shard.
 pub fn destroy(
-    directory: Arc<Directory>,
+    node_state: Arc<NodeState>,
     writer: LogWriter,
     log: Arc<SegmentLog>,
     (data, shard, peer): (PathBuf, u16, u64),
@@ -144,7 +144,7 @@ pub fn destroy(
             tracing::warn!(shard, %error, "cannot remove the replica's folder; will retry at the next start");
         }
         tracing::info!(shard, "a retired replica was removed from this node");
-        if let Some(slot) = directory.shard(shard) {
+        if let Some(slot) = node_state.shard(shard) {
             slot.local.store(0, Ordering::Release);
         }
     };

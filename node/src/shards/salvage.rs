@@ -28,7 +28,7 @@ impl<'a> Salvage<'a> {
         Ok(Salvage { damaged: DamagedReplicas::load(opener.data)?, opener })
     }
 
-    /// Opens a replica. `founders`: members of the shard if it is being created. `None`: the replica's state is
+    /// Opens a replica. `initial_members`: members of the shard if it is being created. `None`: the replica's state is
     /// damaged, or was at an earlier start. It has been moved aside, and will never run again under its id.
     ///
     /// # Errors
@@ -37,14 +37,14 @@ impl<'a> Salvage<'a> {
         &mut self,
         shard: u16,
         peer: u64,
-        founders: Option<&ConfState>,
+        initial_members: Option<&ConfState>,
     ) -> Result<Option<(Arc<StateStore>, Group<JobShard>)>> {
         if self.damaged.contains(shard, peer) {
             self.damaged.move_aside(shard, peer)?;
             tracing::error!(shard, "the local replica was set aside as damaged: it must be replaced by a new one");
             return Ok(None);
         }
-        match self.opener.group(shard, peer, founders) {
+        match self.opener.group(shard, peer, initial_members) {
             Ok(opened) => Ok(Some(opened)),
             Err(error @ Error::Damaged { what: REPLICA, .. }) => Err(whole_node(self.opener.data, &error)),
             Err(error @ Error::Damaged { .. }) => {

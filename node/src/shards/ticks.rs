@@ -1,7 +1,7 @@
 //! When a reactor ticks. An idle node wakes only as often as its leaders send heartbeats, and accounts for the skipped
 //! ticks afterwards. Times are monotonic, ms.
 
-use crate::model::clock::REST_BEAT_MS;
+use crate::model::clock::IDLE_BEAT_MS;
 
 pub struct Ticks {
     pub tick_ms: u64,
@@ -15,7 +15,7 @@ pub struct Ticks {
 impl Ticks {
     pub fn new(tick_ms: u64, heartbeat_ticks: u32, election_ticks: u32) -> Ticks {
         // A pause of a quarter of the election timeout would count as a stall.
-        let stride = u64::from(heartbeat_ticks.min(election_ticks / 6)).min(REST_BEAT_MS / tick_ms).max(1);
+        let stride = u64::from(heartbeat_ticks.min(election_ticks / 6)).min(IDLE_BEAT_MS / tick_ms).max(1);
         Ticks { tick_ms, stride, next_ms: 0, passive: 0 }
     }
 
@@ -25,22 +25,22 @@ impl Ticks {
 
     /// Ticks that passed while the reactor slept. The caller must count them before it reads messages: afterwards they
     /// would shorten the time for which a follower has just promised to vote for no other replica.
-    pub fn take_slept(&mut self, now_ms: u64, rests: bool) -> u64 {
+    pub fn take_slept(&mut self, now_ms: u64, is_idle: bool) -> u64 {
         let slept = ((now_ms + self.tick_ms).saturating_sub(self.next_ms) / self.tick_ms).min(self.passive);
         self.next_ms += slept * self.tick_ms;
-        self.passive = if rests { self.passive - slept } else { 0 };
+        self.passive = if is_idle { self.passive - slept } else { 0 };
         slept
     }
 
     /// Whether to tick now. Ticks that were missed in a stall are dropped: several in a row would start elections while
     /// the leader's messages are still unread.
-    pub fn take_due(&mut self, now_ms: u64, rests: bool) -> bool {
+    pub fn take_due(&mut self, now_ms: u64, is_idle: bool) -> bool {
         if now_ms < self.wake_ms() {
             return false;
         }
         // Drifts towards the beats of the clock, slowly enough for the leases of leaders.
         self.next_ms = now_ms + self.tick_ms - (now_ms % self.tick_ms).min(self.tick_ms / 25);
-        self.passive = if rests { self.stride - 1 - now_ms / self.tick_ms % self.stride } else { 0 };
+        self.passive = if is_idle { self.stride - 1 - now_ms / self.tick_ms % self.stride } else { 0 };
         true
     }
 }
@@ -49,8 +49,8 @@ impl Ticks {
 mod tests {
     use super::*;
 
-    fn count(ticks: &mut Ticks, now_ms: u64, rests: bool) -> u64 {
-        ticks.take_slept(now_ms, rests) + u64::from(ticks.take_due(now_ms, rests))
+    fn count(ticks: &mut Ticks, now_ms: u64, is_idle: bool) -> u64 {
+        ticks.take_slept(now_ms, is_idle) + u64::from(ticks.take_due(now_ms, is_idle))
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub fn replica_dir(data: &Path, shard: u16, peer: u64) -> PathBuf {
 }
 
 /// The folder of a snapshot of a replica's state, up to the entry at `index`.
-pub fn copy_dir(data: &Path, shard: u16, peer: u64, index: u64) -> PathBuf {
+pub fn snapshot_dir(data: &Path, shard: u16, peer: u64, index: u64) -> PathBuf {
     data.join("shards").join(format!("{shard}-{peer}.{index}"))
 }
 

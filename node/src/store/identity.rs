@@ -92,7 +92,7 @@ impl DataFolder {
             }
             None => {
                 check_empty(path)?;
-                found(path, cluster, node)?
+                assign(path, cluster, node)?
             }
         };
         Ok(DataFolder { path: path.to_owned(), identity, _lock: lock })
@@ -139,7 +139,7 @@ impl DataFolder {
         sync_folder(path).map_err(io)?;
         fill(path)?;
         sync_folder(path).map_err(io)?;
-        let identity = found(path, cluster, node)?;
+        let identity = assign(path, cluster, node)?;
         // Once there is an identity, this file no longer matters.
         let _ = fs::remove_file(path.join(RESTORING));
         Ok(DataFolder { path: path.to_owned(), identity, _lock: lock })
@@ -247,7 +247,7 @@ fn refuse(path: &Path, reason: String) -> Error {
 }
 
 /// Assigns an empty folder to a node.
-fn found(path: &Path, cluster: &str, node: u32) -> Result<Identity> {
+fn assign(path: &Path, cluster: &str, node: u32) -> Result<Identity> {
     let store = StoreId(rand::random());
     let identity = Identity { format: FOLDER_FORMAT, cluster: cluster.to_owned(), node, store };
     write_sealed(path, IDENTITY, &identity)?;

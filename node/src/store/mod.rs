@@ -35,8 +35,8 @@ pub mod value;
 mod tests;
 
 pub use damaged::{DamagedReplica, DamagedReplicas};
-pub use folders::{copy_dir, log_dir, outgoing_dir, replica_dir, replicas_on_disk, sandboxes_dir};
+pub use folders::{log_dir, outgoing_dir, replica_dir, replicas_on_disk, sandboxes_dir, snapshot_dir};
 pub use identity::{DataFolder, Identity, Incarnations, Seen, StoreId};
-pub use log::{LogOptions, LogState, Relief, SegmentLog, ShardAppend};
+pub use log::{LogOptions, LogState, SegmentLog, ShardAppend, SpaceReclaimer};
 pub use rocks::{SharedOptions, SharedRocks};
 pub use state::{Applied, Checkpoint, StateBatch, StateStore};

@@ -5,7 +5,7 @@ use super::victim::Target;
 use super::{Group, How::Play};
 use crate::samples::peers::encoded;
 use moso_node::model::limits::PEER_FRAME_BYTES_MAX;
-use moso_node::net::peer::frame::{Frame, Greeting, PROTOCOL};
+use moso_node::net::peer::frame::{Frame, Handshake, PROTOCOL};
 use moso_node::store::StoreId;
 use moso_proto::level::LEVEL;
 
@@ -14,7 +14,7 @@ pub(super) const GROUP: Group = Group {
     must: "refused in the greeting, or cut off within 5 s",
     attacks: &[
         ("wrong_magic", Play(8, |_| say(b"GET / HTTP/1.1\r\nHost: node\r\n\r\n".to_vec()))),
-        ("other_cluster", Play(8, |target| say(hello(Greeting { cluster: "another".into(), ..greeting(target) })))),
+        ("other_cluster", Play(8, |target| say(hello(Handshake { cluster: "another".into(), ..greeting(target) })))),
         ("forged_store", Play(8, |target| say(hello(greeting(target))))),
         ("replayed_greeting", Play(1, replayed_greeting)),
         ("huge_length", Play(8, |_| say([&[0xff; 4][..], &[0; 60_000]].concat()))),
@@ -30,13 +30,13 @@ fn say(first: Vec<u8>) -> Script {
     Script { first, ..Script::default() }
 }
 
-fn hello(greeting: Greeting) -> Vec<u8> {
+fn hello(greeting: Handshake) -> Vec<u8> {
     encoded(&Frame::Hello(greeting))
 }
 
 /// The greeting of a node, as far as a stranger can know it.
-pub(super) fn greeting(target: &Target) -> Greeting {
-    Greeting {
+pub(super) fn greeting(target: &Target) -> Handshake {
+    Handshake {
         protocol: PROTOCOL,
         cluster: target.cluster.clone(),
         node: target.other,
@@ -49,7 +49,7 @@ pub(super) fn greeting(target: &Target) -> Greeting {
 /// The greeting of another node, as recorded from the network. Without TLS, the node accepts it. Then comes the beginning
 /// of the largest possible frame.
 fn replayed_greeting(target: &Target) -> Script {
-    let mut first = hello(Greeting { store: target.other_store, ..greeting(target) });
+    let mut first = hello(Handshake { store: target.other_store, ..greeting(target) });
     first.extend_from_slice(&(PEER_FRAME_BYTES_MAX as u32).to_le_bytes());
     first.extend_from_slice(&[0; 1_000]);
     Script { stays: true, ..say(first) }

@@ -11,7 +11,7 @@ use crate::samples::peers::encoded;
 use anyhow::{Result, bail, ensure};
 use moso_client::{Client, ClientOptions, Code, Error, Secret, TlsOptions, Token};
 use moso_local::ca::Pair;
-use moso_node::net::peer::frame::{Frame, Greeting};
+use moso_node::net::peer::frame::{Frame, Handshake};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -138,7 +138,7 @@ pub(super) async fn as_node(
     until: Instant,
 ) -> Result<Seen> {
     // Whoever has stolen a certificate still does not know the id of the node's store.
-    let greeting = Greeting { node: node.unwrap_or(target.other), ..greeting(&target) };
+    let greeting = Handshake { node: node.unwrap_or(target.other), ..greeting(&target) };
     let hello: Arc<[u8]> = encoded(&Frame::Hello(greeting)).into();
     let attempt = move |_| {
         let (target, hello) = (target.clone(), hello.clone());

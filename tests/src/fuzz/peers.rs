@@ -6,11 +6,11 @@ use crate::samples;
 use crate::samples::peers::{encoded, frames_of};
 use bytes::Bytes;
 use moso_node::cluster::hints;
-use moso_node::directory::sessions::Sessions;
-use moso_node::directory::{Directory, ShardSlot};
 use moso_node::model::clock::Clock;
 use moso_node::model::hints::HintFrame;
 use moso_node::net::peer::frame::{Frame, ReadError};
+use moso_node::node_state::sessions::Sessions;
+use moso_node::node_state::{NodeState, ShardSlot};
 use moso_node::store::disk::{Disk, Limits};
 use moso_queue::Command;
 use moso_queue::meta::MetaCommand;
@@ -112,11 +112,11 @@ pub(super) fn call(data: &[u8]) {
     }
 }
 
-fn directory() -> Directory {
+fn node_state() -> NodeState {
     let shards = (1..=SHARDS).map(|shard| ShardSlot::new(shard, vec![1, 2, 3])).collect();
-    let directory = Directory::new(1, "sample".to_owned(), shards, Clock::default(), DISK.clone());
-    directory.set_others([2, 3].into_iter());
-    directory
+    let node_state = NodeState::new(1, "sample".to_owned(), shards, Clock::default(), DISK.clone());
+    node_state.set_others([2, 3].into_iter());
+    node_state
 }
 
 static DISK: LazyLock<Arc<Disk>> = LazyLock::new(|| {
@@ -129,45 +129,45 @@ static DISK: LazyLock<Arc<Disk>> = LazyLock::new(|| {
 
 /// A hint frame, and its effect on a node.
 pub(super) fn hints(data: &[u8]) {
-    let directory = directory();
+    let node_state = node_state();
     match HintFrame::decode(data) {
         Some(HintFrame::Hints(told)) => {
             reached("hints");
             reached(told.shards.len().min(8));
             let draining = told.draining;
-            hints::receive(&directory, 2, (*told).clone());
-            hints::receive(&directory, 9, *told);
-            assert_eq!(directory.is_draining(2), draining);
-            assert!(!directory.is_draining(9), "a node that is not a member has an effect");
+            hints::receive(&node_state, 2, (*told).clone());
+            hints::receive(&node_state, 9, *told);
+            assert_eq!(node_state.is_draining(2), draining);
+            assert!(!node_state.is_draining(9), "a node that is not a member has an effect");
             assert!(
-                directory.shards.iter().all(|slot| [0, 2].contains(&slot.leader())),
+                node_state.shards.iter().all(|slot| [0, 2].contains(&slot.leader())),
                 "a shard is led by a node that is not a member"
             );
         }
-        Some(HintFrame::Rejected(rows)) => moso_node::directory::rejections::Rejections::default().heard(2, rows),
+        Some(HintFrame::Rejected(rows)) => moso_node::node_state::rejections::Rejections::default().heard(2, rows),
         Some(HintFrame::Live(jobs)) => {
-            let live = moso_node::directory::live::LiveJobs::default();
+            let live = moso_node::node_state::live::LiveJobs::default();
             live.heard(2, jobs.clone());
             live.heard(3, jobs);
             live.add_told(&mut std::collections::BTreeMap::new(), |_| true);
         }
         Some(HintFrame::Waiting(requests)) => {
-            directory.offers.heard(2, requests);
-            directory.offers.add_waiting(&mut std::collections::BTreeMap::new(), |_| true);
+            node_state.offers.heard(2, requests);
+            node_state.offers.add_waiting(&mut std::collections::BTreeMap::new(), |_| true);
         }
         Some(HintFrame::Turns(turns)) => {
-            directory.turns.heard(2, turns);
-            directory.turns.update(1, Vec::new(), |_, _| true);
+            node_state.turns.heard(2, turns);
+            node_state.turns.update(1, Vec::new(), |_, _| true);
         }
         Some(HintFrame::Work(news)) => {
             reached("work");
-            [2, 9].into_iter().for_each(|from| hints::receive_news(&directory, from, &news));
-            let told = directory.hints.load();
+            [2, 9].into_iter().for_each(|from| hints::receive_updates(&node_state, from, &news));
+            let told = node_state.hints.load();
             for (shard, hint) in &news {
                 told[&2].work(hint.queue, |_, found| assert!(found.queue == hint.queue && found.ready > 0, "{shard}"));
             }
         }
-        Some(HintFrame::Words(words)) => {
+        Some(HintFrame::Signals(words)) => {
             reached("words");
             let sessions = Sessions::default();
             words.iter().for_each(|word| assert!(!sessions.tell(word), "there are no sessions"));

@@ -2,12 +2,12 @@
 //! protocol do not talk to each other.
 
 use super::{Value, unknown};
-use moso_node::directory::crew::Roll;
-use moso_node::directory::offers::Workers;
 use moso_node::model::calls::{HeartbeatAnswer, HeartbeatCall, LeaseAsk, pack, unpack};
-use moso_node::model::caps::{Room, RoomCall};
+use moso_node::model::caps::{QuotaCall, ShardQuota};
 use moso_node::model::hints::HintFrame;
-use moso_node::shards::query::{AgainReply, MetaQueryCall, Page, QueryCall, RightfulTargets, Targets};
+use moso_node::node_state::offers::Workers;
+use moso_node::node_state::registry::WorkerPage;
+use moso_node::shards::query::{MetaQueryCall, Page, QueryCall, RerunReply, RightfulTargets, Targets};
 use moso_node::shards::{query, snapshot};
 use moso_panda::sandbox::{Chunk, ChunkReply, ChunkRequest};
 use moso_queue::Fault;
@@ -24,10 +24,10 @@ pub(super) fn read(what: &str, bytes: &[u8]) -> Result<Value, String> {
     }
     match what {
         "lease" => of::<LeaseAsk>(bytes),
-        "room" => of::<RoomCall>(bytes),
-        "room_left" => of::<Option<Room>>(bytes),
+        "room" => of::<QuotaCall>(bytes),
+        "room_left" => of::<Option<ShardQuota>>(bytes),
         "workers" => of::<Workers>(bytes),
-        "roll" => of::<Roll>(bytes),
+        "roll" => of::<WorkerPage>(bytes),
         "heartbeat" => {
             let call: HeartbeatCall = unpack(bytes).map_err(|fault| fault.message)?;
             Ok(Value::new(&(call.session, &call.beats, call.settled), pack(&call)))
@@ -52,7 +52,7 @@ pub(super) fn read(what: &str, bytes: &[u8]) -> Result<Value, String> {
         "page" => of::<Page>(bytes),
         "targets" => of::<Targets>(bytes),
         "rightful_targets" => of::<RightfulTargets>(bytes),
-        "again_reply" => of::<AgainReply>(bytes),
+        "again_reply" => of::<RerunReply>(bytes),
         "object" => of::<Object>(bytes),
         "sandbox_part" => of::<Chunk>(bytes),
         "sandbox_wanted" => of::<ChunkRequest>(bytes),

@@ -299,7 +299,7 @@ impl Group {
         }
         self.raft.core().tick(around.mono_ms, around.wall_ms);
         self.reconcile(around);
-        self.raft.tidy_copies(folders, around.mono_ms);
+        self.raft.tidy_snapshots(folders, around.mono_ms);
         self.send_snapshots(around, folders)?;
         if around.mono_ms >= self.flush_ms && !self.flushing && self.applied() > 0 {
             self.flush_state(around, folders);
@@ -327,7 +327,7 @@ impl Group {
         self.flushing = false;
         let pin = around.env.plan.pin_entries;
         let copies = durable.saturating_sub(pin.saturating_mul(SNAPSHOT_PINS));
-        let floors = Floors { laggards: durable.saturating_sub(pin), copies };
+        let floors = Floors { laggards: durable.saturating_sub(pin), transfers: copies };
         let matched = self.core().replica_ref().matched_by_all();
         if let Some(at) = self.raft.cut(durable, self.matched, floors) {
             around.disk.truncate(self.key(), at);

@@ -5,7 +5,7 @@ use super::planner::replace_later;
 use super::state::{Folders, Records};
 use super::watch::Check;
 use moso_shard::lifecycle::Decision;
-use moso_shard::{ConfState, FOUNDING};
+use moso_shard::{BOOTSTRAP, ConfState};
 use std::collections::BTreeMap;
 
 /// Time from retiring a replica to removing its last file, ms.
@@ -26,7 +26,7 @@ pub struct Local {
 impl Local {
     /// A member since the bootstrap, or without `initial_voters`, a replica that joins without state.
     pub fn new(peer: u64, initial_voters: Option<ConfState>) -> Local {
-        let records = initial_voters.map(|members| Records { applied: FOUNDING, members, ..Records::default() });
+        let records = initial_voters.map(|members| Records { applied: BOOTSTRAP, members, ..Records::default() });
         Local { peer, folders: Folders::new(records.unwrap_or_default()), damaged: false, dying_ms: None, group: None }
     }
 

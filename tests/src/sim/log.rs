@@ -4,7 +4,7 @@ use super::env::Env;
 use super::network;
 use super::watch::{Check, Violation};
 use crate::ensure_that;
-use moso_shard::{Append, Durable, Entry, FOUNDING, HardState, LogReader, Message, MessageType, Position};
+use moso_shard::{Append, BOOTSTRAP, Durable, Entry, HardState, LogReader, Message, MessageType, Position};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -56,7 +56,7 @@ impl ShardLog {
             (self.truncated, self.cut) = (at, None);
         }
         if let Some(first) = append.entries.first() {
-            let (from, last) = (self.truncated().index.max(FOUNDING.index), self.last_index().max(FOUNDING.index));
+            let (from, last) = (self.truncated().index.max(BOOTSTRAP.index), self.last_index().max(BOOTSTRAP.index));
             let joins = first.index > from && first.index <= last + 1;
             ensure_that!(
                 "the log has no gap",

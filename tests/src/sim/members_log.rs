@@ -3,7 +3,7 @@
 
 use super::watch::Check;
 use crate::ensure_that;
-use moso_shard::{ConfState, FOUNDING};
+use moso_shard::{BOOTSTRAP, ConfState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A group's configuration, independent of the order of its lists.
@@ -44,7 +44,7 @@ pub struct MembersLog {
 impl MembersLog {
     pub fn new(initial_voters: &BTreeSet<u64>) -> MembersLog {
         let initial = Configuration { voters: initial_voters.clone(), ..Configuration::default() };
-        MembersLog { changes: [(FOUNDING.index, Some(initial))].into() }
+        MembersLog { changes: [(BOOTSTRAP.index, Some(initial))].into() }
     }
 
     /// Records that a change was committed.

@@ -14,7 +14,7 @@ use moso_queue::command::{Command, EntryBuilder, Extend, JobResult, Outcome, Rep
 use moso_queue::job::EndedJob;
 use moso_queue::task::EndedTask;
 use moso_queue::{ArchivedTask, Effects, Machine};
-use moso_shard::{Entry, EntryType, FOUNDING, Position};
+use moso_shard::{BOOTSTRAP, Entry, EntryType, Position};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Digests are kept only for every n-th entry, because each one costs a walk over all jobs.
@@ -72,7 +72,7 @@ impl Oracle {
             shard,
             stored: Stored::new(&machine),
             machine,
-            log: vec![(FOUNDING.term, Bytes::new())],
+            log: vec![(BOOTSTRAP.term, Bytes::new())],
             digests: BTreeMap::new(),
             members: MembersLog::new(initial_voters),
             jobs: BTreeMap::new(),

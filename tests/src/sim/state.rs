@@ -178,7 +178,7 @@ impl Folders {
 }
 
 impl Store<Jobs> for Folders {
-    type Copy = u64;
+    type Snapshot = u64;
     type Error = Error;
 
     fn write(&mut self, write: Write<Jobs>) {

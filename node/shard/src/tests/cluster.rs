@@ -96,7 +96,7 @@ pub struct Node {
     pub reads: Vec<Read>,
     pub roles: Vec<Role>,
     /// A snapshot of another node's state, with its disk.
-    pub copy: Option<(Vec<Committed>, Disk)>,
+    pub snapshot: Option<(Vec<Committed>, Disk)>,
 }
 
 impl Node {
@@ -140,7 +140,7 @@ pub fn open(config: ReplicaConfig, disk: Disk) -> Result<Node, Error> {
         committed: Vec::new(),
         reads: Vec::new(),
         roles: Vec::new(),
-        copy: None,
+        snapshot: None,
     })
 }
 
@@ -181,12 +181,12 @@ impl Cluster {
     }
 
     /// Copies a leader's state to a follower, and tells both.
-    pub fn copy_state(&mut self, leader: u64, follower: u64) -> Position {
+    pub fn send_snapshot(&mut self, leader: u64, follower: u64) -> Position {
         let (committed, disk) = (self.node(leader).committed.clone(), self.node(leader).disk());
         let term = disk.entries.get(&disk.applied).map_or(disk.truncated.term, |entry| entry.term);
         let at = Position { index: disk.applied, term };
         self.replica(leader).stage_snapshot(follower, at, disk.conf_state.clone());
-        self.node(follower).copy = Some((committed, disk));
+        self.node(follower).snapshot = Some((committed, disk));
         self.replica(follower).expect_snapshot(Some(at));
         at
     }
@@ -219,7 +219,7 @@ impl Cluster {
         }
         let node = self.node(peer);
         if output.restore.is_some() {
-            let (committed, state) = node.copy.take().unwrap();
+            let (committed, state) = node.snapshot.take().unwrap();
             node.committed = committed;
             let mut disk = node.reader.disk.lock().unwrap();
             (disk.applied, disk.conf_state) = (state.applied, state.conf_state);
@@ -272,9 +272,9 @@ impl Cluster {
             return;
         }
         let member = self.replica(to).conf_state().voters.contains(&from);
-        let needs_copy = message.snapshot.is_some();
+        let needs_snapshot = message.snapshot.is_some();
         let result = self.replica(to).step(message);
-        assert!(result.is_ok() || !member || needs_copy, "{result:?}");
+        assert!(result.is_ok() || !member || needs_snapshot, "{result:?}");
         self.turn(to);
     }
 

@@ -546,7 +546,7 @@ fn a_leader_waits_for_a_majority_and_says_unknown_when_it_loses_the_leadership()
 
 /// Raft accepts a snapshot message in one turn and reports it in the next output. In between, the data must be kept.
 #[test]
-fn a_copy_that_is_being_taken_up_is_neither_replaced_nor_removed() {
+fn a_snapshot_that_is_being_restored_is_neither_replaced_nor_removed() {
     let mut one = One::among(&[1, 2, 3]);
     let machine = || Machine::new(ShardId(SHARD));
     let (at, later) = (Position { term: 1, index: 9 }, Position { term: 1, index: 12 });

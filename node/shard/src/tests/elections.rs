@@ -255,9 +255,9 @@ fn a_successor_that_is_behind_for_a_moment_campaigns_when_it_is_not() {
     cluster.node(2).writes_at_once = false;
     cluster.propose(1, "a");
     cluster.settle();
-    let mut summons = Message { from: 1, to: 2, term: cluster.replica(1).term(), ..Message::default() };
-    summons.set_msg_type(MessageType::MsgTimeoutNow);
-    cluster.replica(2).step(summons).unwrap();
+    let mut campaign_request = Message { from: 1, to: 2, term: cluster.replica(1).term(), ..Message::default() };
+    campaign_request.set_msg_type(MessageType::MsgTimeoutNow);
+    cluster.replica(2).step(campaign_request).unwrap();
     cluster.settle();
     assert_eq!(cluster.leaders(), [1], "its entry is not on disk");
     cluster.node(2).writes_at_once = true;

@@ -1,6 +1,6 @@
 use super::cluster::{Cluster, Disk, config, open};
 use crate::members::{Members, Step};
-use crate::{Durable, Error, FOUNDING, HardState, Message, MessageType, Position};
+use crate::{BOOTSTRAP, Durable, Error, HardState, Message, MessageType, Position};
 
 /// Replica 3 is cut off while the others continue and truncate their logs.
 fn laggard() -> Cluster {
@@ -25,7 +25,7 @@ fn a_laggard_asks_for_a_snapshot_and_takes_it() {
     cluster.tick(6);
     assert_eq!(cluster.replica(1).take_snapshots_wanted().into_iter().collect::<Vec<_>>(), [3]);
     assert_eq!(cluster.node(3).commands(), Vec::<String>::new());
-    let at = cluster.copy_state(1, 3);
+    let at = cluster.send_snapshot(1, 3);
     cluster.tick(6);
     assert_eq!(cluster.node(3).commands(), ["a", "b", "c"]);
     assert_eq!(cluster.replica(3).first_index(), at.index + 1);
@@ -40,9 +40,9 @@ fn a_laggard_asks_for_a_snapshot_and_takes_it() {
 }
 
 #[test]
-fn a_snapshot_without_its_copy_is_refused() {
+fn a_snapshot_message_without_its_data_is_refused() {
     let mut cluster = laggard();
-    cluster.copy_state(1, 3);
+    cluster.send_snapshot(1, 3);
     cluster.replica(3).expect_snapshot(None);
     cluster.tick(6);
     assert!(cluster.node(3).commands().is_empty());
@@ -55,7 +55,7 @@ fn a_snapshot_without_its_copy_is_refused() {
 fn a_crash_before_the_log_was_begun_anew_leaves_the_old_replica() {
     let mut cluster = laggard();
     let before = cluster.node(3).disk();
-    cluster.copy_state(1, 3);
+    cluster.send_snapshot(1, 3);
     cluster.node(3).writes_at_once = false;
     cluster.tick(6);
     assert_eq!(cluster.replica(3).applied_index(), before.applied, "not applied before it is on disk");
@@ -64,9 +64,9 @@ fn a_crash_before_the_log_was_begun_anew_leaves_the_old_replica() {
     cluster.node(3).reader.disk.lock().unwrap().clone_from(&before);
     cluster.restart(3);
     cluster.tick(6);
-    cluster.copy_state(1, 3);
+    cluster.send_snapshot(1, 3);
     cluster.tick(40);
-    cluster.copy_state(1, 3);
+    cluster.send_snapshot(1, 3);
     cluster.tick(6);
     assert_eq!(cluster.node(3).commands(), ["a", "b", "c"]);
 }
@@ -85,7 +85,7 @@ fn a_replica_that_joins_gets_a_snapshot_then_a_vote() {
     cluster.cut_log(1);
     cluster.tick(6);
     assert_eq!(cluster.replica(1).take_snapshots_wanted().into_iter().collect::<Vec<_>>(), [4]);
-    cluster.copy_state(1, 4);
+    cluster.send_snapshot(1, 4);
     cluster.tick(6);
     assert!(!cluster.replica(4).is_joining());
     for _ in 0..6 {
@@ -134,7 +134,7 @@ fn a_joint_state_is_left_by_the_next_leader() {
     cluster.settle();
     cluster.cut_log(1);
     cluster.tick(6);
-    cluster.copy_state(1, 4);
+    cluster.send_snapshot(1, 4);
     cluster.tick(6);
     cluster.replica(1).reconcile(&wanted);
     cluster.settle();
@@ -150,14 +150,14 @@ fn a_joint_state_is_left_by_the_next_leader() {
 }
 
 #[test]
-fn a_shard_begins_behind_its_founding() {
+fn a_shard_begins_after_its_bootstrap_entry() {
     let members = Disk::new(&[1, 2, 3]).conf_state;
-    let fresh = Durable::founding(members.clone(), Durable::default());
-    assert_eq!((fresh.applied, fresh.truncated, fresh.last_index), (1, FOUNDING, 1));
+    let fresh = Durable::bootstrap(members.clone(), Durable::default());
+    assert_eq!((fresh.applied, fresh.truncated, fresh.last_index), (1, BOOTSTRAP, 1));
     let hard_state = HardState { term: 5, vote: 2, commit: 0, ..HardState::default() };
-    let grown = Durable::founding(members, Durable { hard_state, last_index: 9, ..Durable::default() });
+    let grown = Durable::bootstrap(members, Durable { hard_state, last_index: 9, ..Durable::default() });
     assert_eq!((grown.hard_state.term, grown.hard_state.vote, grown.hard_state.commit), (5, 2, 1));
-    assert_eq!((grown.applied, grown.truncated, grown.last_index), (1, FOUNDING, 9));
+    assert_eq!((grown.applied, grown.truncated, grown.last_index), (1, BOOTSTRAP, 9));
 }
 
 /// Otherwise the remaining members would wait for the votes of removed ones after they all restart.
@@ -183,7 +183,7 @@ fn members_are_settled_only_when_a_restart_does_not_bring_the_earlier_ones_back(
 
 /// The follower's acknowledgement was lost, and the leader has truncated the entries with which it would probe.
 #[test]
-fn a_follower_that_has_all_answers_a_snapshot_without_a_copy() {
+fn an_up_to_date_follower_replies_to_a_snapshot_message_without_data() {
     let mut cluster = Cluster::led_by_1();
     cluster.propose(1, "a");
     cluster.tick(4);

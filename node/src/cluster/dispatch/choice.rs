@@ -25,8 +25,8 @@ pub struct Candidate {
     pub shard: u16,
     pub leader: u32,
     pub ready: u64,
-    /// See [`crate::model::hints::place_of`].
-    pub place: i32,
+    /// See [`crate::model::hints::rank_of`].
+    pub rank: i32,
     /// See [`Turn::size`](crate::model::hints::Turn::size); 0: new, or as in the other shards.
     pub size: u8,
 }
@@ -56,7 +56,7 @@ impl Demand {
     }
 
     /// Jobs in the last whole window.
-    pub fn lately(&self, queue: u32, now_ms: u64) -> u64 {
+    pub fn recent(&self, queue: u32, now_ms: u64) -> u64 {
         self.0.lock().get(&queue).map_or(0, |counts| Self::at(*counts, now_ms).2)
     }
 
@@ -75,7 +75,7 @@ pub fn merge(candidates: &mut Vec<Candidate>) {
     candidates.dedup_by(|next, first| {
         let same = next.shard == first.shard;
         if same {
-            let order = |candidate: &Candidate| (candidate.place, Reverse(candidate.size));
+            let order = |candidate: &Candidate| (candidate.rank, Reverse(candidate.size));
             let better = if order(next) > order(first) { *next } else { *first };
             *first = Candidate { ready: first.ready + next.ready, ..better };
         }
@@ -83,12 +83,12 @@ pub fn merge(candidates: &mut Vec<Candidate>) {
     });
 }
 
-/// Removes and returns a candidate. `slack` is the queue's [`Demand::lately`].
+/// Removes and returns a candidate. `slack` is the queue's [`Demand::recent`].
 pub fn choose(candidates: &mut Vec<Candidate>, node: u32, draw: Draw, slack: u64) -> Option<Candidate> {
     let mut rng = rand::rng();
     // Apply fair share only to half of the choices, or other users would starve beside one with many short jobs.
     let by_turn = rng.random_ratio(1, 2);
-    let order = |c: &Candidate| (c.place, Reverse(if by_turn { c.size } else { 0 }));
+    let order = |c: &Candidate| (c.rank, Reverse(if by_turn { c.size } else { 0 }));
     let top = candidates.iter().map(order).max()?;
     // A busy node soon finds the old jobs of equal shards, because they pile up.
     let any = match draw {
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     fn candidates() -> Vec<Candidate> {
-        let of = |(shard, leader, ready, place)| Candidate { shard, leader, ready, place, size: 0 };
+        let of = |(shard, leader, ready, rank)| Candidate { shard, leader, ready, rank, size: 0 };
         [(1, 1, 10, 5), (2, 2, 100, 5), (3, 3, 1_000, 1), (4, 3, 1, 0)].map(of).into()
     }
 
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_shard_led_here_is_asked_unless_another_has_much_more() {
-        let of = |shard, leader, ready| Candidate { shard, leader, ready, place: 0, size: 0 };
+        let of = |shard, leader, ready| Candidate { shard, leader, ready, rank: 0, size: 0 };
         let first = |other| {
             let chosen =
                 || choose(&mut vec![of(1, 1, 10), of(2, 2, other), of(3, 2, other)], 1, Draw::Best, 0).unwrap().shard;
@@ -151,11 +151,11 @@ mod tests {
 
     /// Leases by one node until ten jobs of a shard that another node leads are taken, beside 63 shards full of work.
     fn leases_until_ten(size: u8) -> usize {
-        let of = |shard: u16| Candidate { shard, leader: 1 + u32::from(shard % 3), ready: 10_000, place: 0, size };
+        let of = |shard: u16| Candidate { shard, leader: 1 + u32::from(shard % 3), ready: 10_000, rank: 0, size };
         let (mut left, mut leases) = (10, 0);
         while left > 0 {
             let mut all: Vec<_> = (1..=63).map(of).collect();
-            all.push(Candidate { shard: 64, leader: 2, ready: left, place: 0, size: 0 });
+            all.push(Candidate { shard: 64, leader: 2, ready: left, rank: 0, size: 0 });
             left -= u64::from(choose(&mut all, 1, Draw::Best, 0).unwrap().shard == 64);
             leases += 1;
         }
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_busy_node_asks_its_own_shards_but_no_other_starves() {
-        let of = |shard, leader, ready, place| Candidate { shard, leader, ready, place, size: 0 };
+        let of = |shard, leader, ready, rank| Candidate { shard, leader, ready, rank, size: 0 };
         let elsewhere = |other: Candidate, draw| {
             let chosen = || choose(&mut vec![of(1, 1, 10, 0), other], 1, draw, 100).unwrap().shard;
             (0..20_000).filter(|_| chosen() == 2).count()
@@ -199,9 +199,9 @@ mod tests {
         let demand = Demand::default();
         demand.note(7, 100, 0);
         demand.note(7, 20, WINDOW_MS - 1);
-        assert_eq!(demand.lately(7, WINDOW_MS - 1), 0, "one burst is no steady demand");
+        assert_eq!(demand.recent(7, WINDOW_MS - 1), 0, "one burst is no steady demand");
         demand.note(7, 5, WINDOW_MS);
-        assert_eq!([1, 2, 3].map(|windows| demand.lately(7, windows * WINDOW_MS)), [120, 5, 0]);
-        assert_eq!(demand.lately(8, WINDOW_MS), 0);
+        assert_eq!([1, 2, 3].map(|windows| demand.recent(7, windows * WINDOW_MS)), [120, 5, 0]);
+        assert_eq!(demand.recent(8, WINDOW_MS), 0);
     }
 }

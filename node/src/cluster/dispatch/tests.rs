@@ -1,8 +1,8 @@
 use super::*;
-use crate::directory::inbox::Inbox;
-use crate::directory::request::Request;
-use crate::directory::request::tests::released;
 use crate::net::peer::{Answer, PeerConfig, PeerHandler, Peers};
+use crate::node_state::inbox::Inbox;
+use crate::node_state::request::Request;
+use crate::node_state::request::tests::released;
 use crate::shards::local::tests::leader;
 use crate::store::{DataFolder, StoreId};
 use bytes::Bytes;

@@ -17,7 +17,7 @@
 //! fields are added at the end, and ignored by versions that do not know them.
 
 use crate::model::limits::{
-    CLUSTER_NAME_BYTES_MAX, PEER_BATCH_MESSAGES_MAX, PEER_FRAME_BYTES_MAX, PEER_GREETING_BYTES_MAX, PEER_GROW_BYTES,
+    CLUSTER_NAME_BYTES_MAX, PEER_BATCH_MESSAGES_MAX, PEER_FRAME_BYTES_MAX, PEER_GROW_BYTES, PEER_HANDSHAKE_BYTES_MAX,
     PEER_READ_BYTES,
 };
 use crate::store::StoreId;
@@ -47,7 +47,7 @@ const PONG: u8 = 9;
 
 /// Identifies the sender, and names the node that it wants to reach.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Greeting {
+pub struct Handshake {
     pub protocol: u16,
     pub cluster: String,
     pub node: u32,
@@ -59,8 +59,8 @@ pub struct Greeting {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    Hello(Greeting),
-    Ack(Greeting),
+    Hello(Handshake),
+    Ack(Handshake),
     Refused(String),
     Raft(Vec<(u16, Bytes)>),
     Call { id: u64, shard: u16, kind: u8, body: Bytes },
@@ -90,8 +90,8 @@ impl Frame {
     /// Appends the encoded frame. Bodies must have at most [`BODY_BYTES_MAX`], and batches must fit in a frame.
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            Frame::Hello(greeting) => frame(out, HELLO, |out| greeting.encode(out)),
-            Frame::Ack(greeting) => frame(out, ACK, |out| greeting.encode(out)),
+            Frame::Hello(handshake) => frame(out, HELLO, |out| handshake.encode(out)),
+            Frame::Ack(handshake) => frame(out, ACK, |out| handshake.encode(out)),
             Frame::Refused(text) => frame(out, REFUSED, |out| out.put_slice(text.as_bytes())),
             Frame::Raft(messages) => {
                 encode_raft(messages.iter().map(|(shard, message)| (*shard, std::slice::from_ref(message))), out);
@@ -118,8 +118,8 @@ impl Frame {
         const SHORT: &str = "a frame shorter than its kind";
         let kind = bytes.try_get_u8().map_err(|_| SHORT)?;
         Ok(match kind {
-            HELLO => Frame::Hello(Greeting::decode(bytes)?),
-            ACK => Frame::Ack(Greeting::decode(bytes)?),
+            HELLO => Frame::Hello(Handshake::decode(bytes)?),
+            ACK => Frame::Ack(Handshake::decode(bytes)?),
             REFUSED => Frame::Refused(String::from_utf8_lossy(&bytes).into_owned()),
             RAFT => Frame::Raft(decode_messages(bytes)?),
             CALL => Frame::Call {
@@ -142,7 +142,7 @@ impl Frame {
     }
 }
 
-impl Greeting {
+impl Handshake {
     fn encode(&self, out: &mut BytesMut) {
         debug_assert!(self.cluster.len() <= CLUSTER_NAME_BYTES_MAX);
         out.put_u16_le(self.protocol);
@@ -154,8 +154,8 @@ impl Greeting {
         out.put_u32_le(self.level);
     }
 
-    fn decode(mut bytes: Bytes) -> Result<Greeting, &'static str> {
-        const SHORT: &str = "a greeting that is too short";
+    fn decode(mut bytes: Bytes) -> Result<Handshake, &'static str> {
+        const SHORT: &str = "a handshake that is too short";
         let protocol = bytes.try_get_u16_le().map_err(|_| SHORT)?;
         let node = bytes.try_get_u32_le().map_err(|_| SHORT)?;
         let to = bytes.try_get_u32_le().map_err(|_| SHORT)?;
@@ -169,7 +169,7 @@ impl Greeting {
         bytes.advance(length);
         // Version 1 did not send it.
         let level = bytes.try_get_u32_le().unwrap_or(level::FIRST);
-        Ok(Greeting { protocol, cluster, node, store, to, level })
+        Ok(Handshake { protocol, cluster, node, store, to, level })
     }
 }
 
@@ -240,7 +240,7 @@ pub struct FrameReader<R> {
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// At first accepts only handshakes, which are small.
     pub fn new(reader: R) -> Self {
-        FrameReader { reader, buffer: BytesMut::new(), frame: Vec::new(), bytes_max: PEER_GREETING_BYTES_MAX }
+        FrameReader { reader, buffer: BytesMut::new(), frame: Vec::new(), bytes_max: PEER_HANDSHAKE_BYTES_MAX }
     }
 
     /// Accepts frames of any size from now on, because the sender has identified itself.

@@ -224,27 +224,27 @@ impl Link {
         stream.set_nodelay(true).map_err(|_| None)?;
         let at = &self.address;
         let silent = || Some(format!("{at} does not identify itself"));
-        let reached = in_time(PEER_GREETING_TIMEOUT, self.shared.reach(stream)).await.ok_or_else(silent)?;
-        let (shown, line) = reached.map_err(|reason| Some(format!("{at}: {reason}")))?;
+        let reached = in_time(PEER_HANDSHAKE_TIMEOUT, self.shared.reach(stream)).await.ok_or_else(silent)?;
+        let (shown, stream) = reached.map_err(|reason| Some(format!("{at}: {reason}")))?;
         if let Some(shown) = shown.filter(|shown| *shown != self.node) {
             return Err(Some(format!("{at} has the certificate of node {shown}, not of {}", self.node)));
         }
-        let (reader, mut writer) = line.into_split();
+        let (reader, mut writer) = stream.into_split();
         let mut reader = FrameReader::new(reader);
         let mut hello = BytesMut::new();
-        Frame::Hello(self.shared.greeting(self.node)).encode(&mut hello);
+        Frame::Hello(self.shared.handshake(self.node)).encode(&mut hello);
         let exchange = async {
             writer.write_all(&hello).await?;
             writer.flush().await?;
             reader.next().await
         };
-        match in_time(PEER_GREETING_TIMEOUT, exchange).await.ok_or_else(silent)? {
-            Ok(Frame::Ack(greeting)) if greeting.node == self.node => {
-                self.shared.check(&greeting).await.map_err(Some)?;
+        match in_time(PEER_HANDSHAKE_TIMEOUT, exchange).await.ok_or_else(silent)? {
+            Ok(Frame::Ack(handshake)) if handshake.node == self.node => {
+                self.shared.check(&handshake).await.map_err(Some)?;
                 reader.trust();
                 Ok((reader, writer))
             }
-            Ok(Frame::Ack(greeting)) => Err(Some(format!("{at} is node {}, not {}", greeting.node, self.node))),
+            Ok(Frame::Ack(handshake)) => Err(Some(format!("{at} is node {}, not {}", handshake.node, self.node))),
             Ok(Frame::Refused(text)) => Err(Some(format!("{at} refuses this node: {text:?}"))),
             Ok(_) => Err(Some(format!("{at} does not answer as a node"))),
             Err(ReadError::Malformed(reason)) => {

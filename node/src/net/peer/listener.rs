@@ -1,6 +1,6 @@
 //! Connections from other nodes.
 
-use super::frame::{BODY_BYTES_MAX, Frame, FrameReader, Greeting, ReadError};
+use super::frame::{BODY_BYTES_MAX, Frame, FrameReader, Handshake, ReadError};
 use super::link::in_time;
 use super::outgoing::empty;
 use super::shared::Shared;
@@ -23,7 +23,7 @@ const ANSWERS_MAX: usize = 2 * PEER_CALLS_MAX;
 
 /// Accepts connections from other nodes.
 pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
-    let mut strangers = VecDeque::new();
+    let mut unidentified = VecDeque::new();
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -31,38 +31,38 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        make_room(&shared, &mut strangers);
-        let stranger = Arc::new(AtomicBool::new(true));
-        let (shared, known) = (shared.clone(), stranger.clone());
+        make_room(&shared, &mut unidentified);
+        let anonymous = Arc::new(AtomicBool::new(true));
+        let (shared, known) = (shared.clone(), anonymous.clone());
         let connection = connections.spawn(async move {
-            let greeted = greet(&shared, stream).await;
+            let identified = handshake(&shared, stream).await;
             known.store(false, Relaxed);
-            if let Some((from, reader, writer)) = greeted {
+            if let Some((from, reader, writer)) = identified {
                 serve(&shared, from, reader, writer).await;
             }
         });
-        strangers.push_back((stranger, connection));
+        unidentified.push_back((anonymous, connection));
     }
 }
 
 /// If too many connections have not identified themselves, closes the oldest of them. Real nodes identify themselves at
 /// once, so they can connect however many unidentified connections stay silent.
-fn make_room(shared: &Shared, strangers: &mut VecDeque<(Arc<AtomicBool>, AbortHandle)>) {
-    strangers.retain(|(stranger, connection)| stranger.load(Relaxed) && !connection.is_finished());
-    if strangers.len() >= PEER_STRANGERS_MAX
-        && let Some((_, oldest)) = strangers.pop_front()
+fn make_room(shared: &Shared, unidentified: &mut VecDeque<(Arc<AtomicBool>, AbortHandle)>) {
+    unidentified.retain(|(anonymous, connection)| anonymous.load(Relaxed) && !connection.is_finished());
+    if unidentified.len() >= PEER_UNIDENTIFIED_MAX
+        && let Some((_, oldest)) = unidentified.pop_front()
     {
         oldest.abort();
         shared.counts.turned_away();
     }
 }
 
-type Greeted = (u32, FrameReader<ReadSide>, WriteSide);
+type Identified = (u32, FrameReader<ReadSide>, WriteSide);
 
 /// Identifies a new connection. `None`: it is refused.
-async fn greet(shared: &Shared, stream: TcpStream) -> Option<Greeted> {
+async fn handshake(shared: &Shared, stream: TcpStream) -> Option<Identified> {
     stream.set_nodelay(true).ok()?;
-    let (shown, line) = match in_time(PEER_GREETING_TIMEOUT, shared.let_in(stream)).await {
+    let (shown, stream) = match in_time(PEER_HANDSHAKE_TIMEOUT, shared.let_in(stream)).await {
         Some(Ok(let_in)) => let_in,
         Some(Err(reason)) => {
             shared.refused(reason);
@@ -73,10 +73,10 @@ async fn greet(shared: &Shared, stream: TcpStream) -> Option<Greeted> {
             return None;
         }
     };
-    let (reader, mut writer) = line.into_split();
+    let (reader, mut writer) = stream.into_split();
     let mut reader = FrameReader::new(reader);
-    let greeting = match in_time(PEER_GREETING_TIMEOUT, reader.next()).await {
-        Some(Ok(Frame::Hello(greeting))) => greeting,
+    let handshake = match in_time(PEER_HANDSHAKE_TIMEOUT, reader.next()).await {
+        Some(Ok(Frame::Hello(handshake))) => handshake,
         Some(Ok(_) | Err(ReadError::Malformed(_))) => {
             shared.counts.malformed();
             return None;
@@ -87,19 +87,19 @@ async fn greet(shared: &Shared, stream: TcpStream) -> Option<Greeted> {
             return None;
         }
     };
-    let Greeting { node, .. } = greeting;
+    let Handshake { node, .. } = handshake;
     let checked = match shown {
         Some(shown) if shown != node => {
-            Err(format!("the certificate belongs to node {shown}, but the greeting to node {node}"))
+            Err(format!("the certificate belongs to node {shown}, but the handshake to node {node}"))
         }
-        _ => shared.check(&greeting).await,
+        _ => shared.check(&handshake).await,
     };
     let mut out = BytesMut::new();
     match &checked {
-        Ok(()) => Frame::Ack(shared.greeting(node)).encode(&mut out),
+        Ok(()) => Frame::Ack(shared.handshake(node)).encode(&mut out),
         Err(reason) => Frame::Refused(reason.clone()).encode(&mut out),
     }
-    let written = in_time(PEER_GREETING_TIMEOUT, async {
+    let written = in_time(PEER_HANDSHAKE_TIMEOUT, async {
         writer.write_all(&out).await?;
         writer.flush().await
     });

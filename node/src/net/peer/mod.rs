@@ -199,7 +199,7 @@ impl Peers {
 
     /// Whether the node is connected, or was heard from within [`crate::model::limits::PEER_HEARD_WITHIN`].
     pub fn is_up(&self, node: u32) -> bool {
-        self.links.load().get(&node).is_some_and(|link| link.is_connected()) || self.shared.heard_lately(node)
+        self.links.load().get(&node).is_some_and(|link| link.is_connected()) || self.shared.heard_recently(node)
     }
 
     /// Whether messages to the node can be sent at once.

@@ -1,10 +1,10 @@
 //! State shared by all connections to other nodes.
 
 use super::counts::Counters;
-use super::frame::{Greeting, PROTOCOL};
+use super::frame::{Handshake, PROTOCOL};
 use super::{PeerConfig, PeerHandler};
 use crate::model::limits::{PEER_HEARD_WITHIN, PEER_REFUSALS_LOGGED_MAX};
-use crate::net::tls::Line;
+use crate::net::tls::MaybeTlsStream;
 use arc_swap::ArcSwap;
 use moso_proto::level;
 use parking_lot::Mutex;
@@ -46,18 +46,18 @@ impl Shared {
     }
 
     /// Authenticates an incoming connection. Also returns the node's number from its certificate; `None` without TLS.
-    pub(super) async fn let_in(&self, stream: TcpStream) -> Result<(Option<u32>, Line), String> {
+    pub(super) async fn let_in(&self, stream: TcpStream) -> Result<(Option<u32>, MaybeTlsStream), String> {
         match &self.own.tls {
-            Some(tls) => tls.accept_peer(stream).await.map(|(node, line)| (Some(node), line)),
-            None => Ok((None, Line::plain(stream))),
+            Some(tls) => tls.accept_peer(stream).await.map(|(node, stream)| (Some(node), stream)),
+            None => Ok((None, MaybeTlsStream::plain(stream))),
         }
     }
 
     /// Like [`Shared::let_in`], for an outgoing connection.
-    pub(super) async fn reach(&self, stream: TcpStream) -> Result<(Option<u32>, Line), String> {
+    pub(super) async fn reach(&self, stream: TcpStream) -> Result<(Option<u32>, MaybeTlsStream), String> {
         match &self.own.tls {
-            Some(tls) => tls.connect_peer(stream).await.map(|(node, line)| (Some(node), line)),
-            None => Ok((None, Line::plain(stream))),
+            Some(tls) => tls.connect_peer(stream).await.map(|(node, stream)| (Some(node), stream)),
+            None => Ok((None, MaybeTlsStream::plain(stream))),
         }
     }
 
@@ -86,15 +86,15 @@ impl Shared {
         self.heard.load().contains_key(&node)
     }
 
-    pub(super) fn greeting(&self, to: u32) -> Greeting {
+    pub(super) fn handshake(&self, to: u32) -> Handshake {
         let PeerConfig { ref cluster, node, store, level, .. } = self.own;
-        Greeting { protocol: PROTOCOL, cluster: cluster.clone(), node, store, to, level }
+        Handshake { protocol: PROTOCOL, cluster: cluster.clone(), node, store, to, level }
     }
 
     /// Checks that the handshake comes from a node of this cluster, that it is for this node, and that the node still
     /// has the data folder with which it was first met.
-    pub(super) async fn check(&self, greeting: &Greeting) -> Result<(), String> {
-        let Greeting { protocol, cluster, node, store, to, level } = greeting;
+    pub(super) async fn check(&self, handshake: &Handshake) -> Result<(), String> {
+        let Handshake { protocol, cluster, node, store, to, level } = handshake;
         let own = &self.own;
         if *protocol != PROTOCOL {
             return Err(format!("node {node} speaks protocol {protocol}, node {} speaks {PROTOCOL}", own.node));
@@ -146,7 +146,7 @@ impl Shared {
         }
     }
 
-    pub(super) fn heard_lately(&self, node: u32) -> bool {
+    pub(super) fn heard_recently(&self, node: u32) -> bool {
         let heard = self.heard.load().get(&node).map_or(0, |heard| heard.load(Relaxed));
         heard != 0 && self.now_ms() - heard < PEER_HEARD_WITHIN.as_millis() as u64
     }

@@ -4,8 +4,8 @@
 //! and the old certificates stay in use.
 
 pub mod certificate;
-mod line;
 mod load;
+mod stream;
 mod watch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +18,8 @@ pub enum Port {
 #[cfg(test)]
 mod tests;
 
-pub use line::{Caller, Line, ReadSide, WriteSide};
 pub(crate) use load::read as read_file;
+pub use stream::{Caller, MaybeTlsStream, ReadSide, WriteSide};
 pub use watch::{LOOK_EVERY, Watched};
 
 use crate::model::error::{Error, Result};
@@ -85,22 +85,22 @@ impl Tls {
     }
 
     /// Accepts a connection from another node. Returns the node's number, from its certificate.
-    pub(crate) async fn accept_peer(&self, stream: TcpStream) -> std::result::Result<(u32, Line), String> {
+    pub(crate) async fn accept_peer(&self, stream: TcpStream) -> std::result::Result<(u32, MaybeTlsStream), String> {
         let stream = self.acceptor(Port::Peer).accept(stream).await;
         let stream = stream.map_err(|error| format!("a connection failed to authenticate as a node: {error}"))?;
         let node = self.node_of(stream.get_ref().1.peer_certificates())?;
-        Ok((node, Line::tls(TlsStream::Server(stream))))
+        Ok((node, MaybeTlsStream::tls(TlsStream::Server(stream))))
     }
 
     /// Authenticates a connection to another node. Returns the node's number, from its certificate.
-    pub(crate) async fn connect_peer(&self, stream: TcpStream) -> std::result::Result<(u32, Line), String> {
+    pub(crate) async fn connect_peer(&self, stream: TcpStream) -> std::result::Result<(u32, MaybeTlsStream), String> {
         let config = self.loaded.load().dial.clone();
         // Nodes are identified by number, not by address, so this name is not checked.
         let name = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::from([0, 0, 0, 0])));
         let stream = TlsConnector::from(config).connect(name, stream).await;
         let stream = stream.map_err(|error| format!("it failed to authenticate as a node: {error}"))?;
         let node = self.node_of(stream.get_ref().1.peer_certificates())?;
-        Ok((node, Line::tls(TlsStream::Client(stream))))
+        Ok((node, MaybeTlsStream::tls(TlsStream::Client(stream))))
     }
 
     /// The number of the node that owns a verified certificate.

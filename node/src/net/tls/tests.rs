@@ -49,9 +49,9 @@ async fn meet(from: &Tls, to: &Tls) -> (std::result::Result<u32, String>, std::r
     let address = listener.local_addr().unwrap();
     let dial = async {
         let stream = TcpStream::connect(address).await.unwrap();
-        let (node, line) = from.connect_peer(stream).await?;
+        let (node, stream) = from.connect_peer(stream).await?;
         // With TLS 1.3, the other side's refusal only arrives after the handshake.
-        let (mut reader, mut writer) = line.into_split();
+        let (mut reader, mut writer) = stream.into_split();
         writer.write_all(b"hello").await.map_err(|e| e.to_string())?;
         writer.flush().await.map_err(|e| e.to_string())?;
         let mut answer = [0; 5];
@@ -60,8 +60,8 @@ async fn meet(from: &Tls, to: &Tls) -> (std::result::Result<u32, String>, std::r
     };
     let accept = async {
         let (stream, _) = listener.accept().await.unwrap();
-        let (node, line) = to.accept_peer(stream).await?;
-        let (mut reader, mut writer) = line.into_split();
+        let (node, stream) = to.accept_peer(stream).await?;
+        let (mut reader, mut writer) = stream.into_split();
         let mut word = [0; 5];
         reader.read_exact(&mut word).await.map_err(|e| e.to_string())?;
         writer.write_all(&word).await.map_err(|e| e.to_string())?;

@@ -4,7 +4,7 @@ mod dump;
 mod planted;
 
 use crate::offline::{Finding, verify};
-use crate::shards::founding::peer_of;
+use crate::shards::bootstrap::peer_of;
 use crate::shards::group::{META_RECORD, put};
 use crate::store::folders::{log_dir, replica_dir};
 use crate::store::{Applied, DataFolder, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateStore};

@@ -1,8 +1,8 @@
 use super::{ENTRIES, folder, plant, store, verified};
 use crate::offline::{Finding, Remedy};
-use crate::shards::founding::peer_of;
+use crate::shards::bootstrap::peer_of;
 use crate::store::DataFolder;
-use crate::store::folders::{copy_dir, log_dir, replica_dir};
+use crate::store::folders::{log_dir, replica_dir, snapshot_dir};
 use crate::store::log::written;
 use std::collections::BTreeMap;
 use std::fs;
@@ -35,9 +35,9 @@ fn flip(file: &Path, at: usize) {
 }
 
 #[track_caller]
-fn one(findings: &[Finding], place: &str, what: &str, remedy: Remedy) {
-    let found = findings.iter().any(|f| f.place.contains(place) && f.what.contains(what) && f.remedy == remedy);
-    assert!(found, "{place:?}, {what:?}, {remedy:?} is not among {findings:#?}");
+fn one(findings: &[Finding], location: &str, what: &str, remedy: Remedy) {
+    let found = findings.iter().any(|f| f.location.contains(location) && f.what.contains(what) && f.remedy == remedy);
+    assert!(found, "{location:?}, {what:?}, {remedy:?} is not among {findings:#?}");
 }
 
 #[test]
@@ -136,9 +136,9 @@ fn the_archive_is_held_against_jobs_and_tasks() {
     one(&verified(std::slice::from_ref(&path)).0, "shard 1", "damaged", Remedy::ReplaceReplica(1));
     plant(&path, 1, |batch| batch.put_ended_job(day, 5, &bytes));
     let (findings, _) = verified(&[path]);
-    let place = format!("job or task {seq}");
-    one(&findings, &place, "two records", Remedy::ReplaceReplica(1));
-    one(&findings, &place, "under a wrong day", Remedy::ReplaceReplica(1));
+    let location = format!("job or task {seq}");
+    one(&findings, &location, "two records", Remedy::ReplaceReplica(1));
+    one(&findings, &location, "under a wrong day", Remedy::ReplaceReplica(1));
     one(&findings, "job or task 3", "has not ended, but is in the archive", Remedy::ReplaceReplica(1));
     one(&findings, "job or task 1", "without a record in the archive", Remedy::ReplaceReplica(1));
 }
@@ -219,7 +219,7 @@ fn a_state_that_came_from_another_node_is_verified() {
     let (dir, path) = node();
     let state = replica_dir(&path, 1, peer_of(1));
     let other = folder(&dir.path().join("copy"), 1, ENTRIES - 1);
-    fs::rename(&state, copy_dir(&path, 1, peer_of(1), 20)).unwrap();
+    fs::rename(&state, snapshot_dir(&path, 1, peer_of(1), 20)).unwrap();
     let (findings, printed) = verified(std::slice::from_ref(&path));
     assert!(findings.is_empty() && printed.contains("shard 1: replica"), "{printed}");
     // A crash while the snapshot replaces the old state leaves both. Only one of them counts.

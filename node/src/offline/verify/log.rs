@@ -75,25 +75,25 @@ fn verify_file(file: &Surveyed, report: &mut Report<'_>) -> bool {
 
 fn verify_shard(log: &SegmentLog, shard: u16, report: &mut Report<'_>) {
     let held = log.load(shard);
-    let place = |index: u64| format!("log of shard {shard}, index {index}");
+    let location = |index: u64| format!("log of shard {shard}, index {index}");
     let mut last_term = held.truncated.1;
     let mut next = held.first_index;
     while next <= held.last_index {
         let entries = match log.entries(shard, next, held.last_index + 1, READ_BYTES) {
             Ok(entries) => entries,
             Err(error) => {
-                report.finding(place(next), error, Remedy::ReplaceNode);
+                report.finding(location(next), error, Remedy::ReplaceNode);
                 return;
             }
         };
         for entry in entries {
             if entry.term < last_term {
                 let what = format!("its term is {}, that of the entry before is {last_term}", entry.term);
-                report.finding(place(entry.index), what, Remedy::ReplaceNode);
+                report.finding(location(entry.index), what, Remedy::ReplaceNode);
             }
             last_term = entry.term;
             if let Err(what) = decodes(shard, &entry) {
-                report.finding(place(entry.index), what, Remedy::ReplaceNode);
+                report.finding(location(entry.index), what, Remedy::ReplaceNode);
             }
             next = entry.index + 1;
         }
@@ -101,11 +101,11 @@ fn verify_shard(log: &SegmentLog, shard: u16, report: &mut Report<'_>) {
     let state = &held.hard_state;
     if state.term < last_term {
         let what = format!("the last vote was in term {}, but the log ends in term {last_term}", state.term);
-        report.finding(place(held.last_index), what, Remedy::ReplaceNode);
+        report.finding(location(held.last_index), what, Remedy::ReplaceNode);
     }
     if state.commit > held.last_index {
         let what = format!("{} is committed, but the log ends here: its end is lost", state.commit);
-        report.finding(place(held.last_index), what, Remedy::ReplaceNode);
+        report.finding(location(held.last_index), what, Remedy::ReplaceNode);
     }
 }
 

@@ -28,25 +28,25 @@ pub fn verify(
     report: &mut Report<'_>,
 ) -> Vec<Verified> {
     let shard = replica.shard;
-    let place = format!("shard {shard}");
+    let location = format!("shard {shard}");
     let remedy = Remedy::ReplaceReplica(shard);
     let store = match StateStore::open_read_only(&replica.path, shard, shared) {
         Ok(store) => store,
         Err(error) => {
-            report.finding(place, &error, remedy.unless_newer(&error));
+            report.finding(location, &error, remedy.unless_newer(&error));
             return Vec::new();
         }
     };
     let damaged = store.damaged_blocks();
     for block in &damaged {
-        report.finding(&place, block, remedy);
+        report.finding(&location, block, remedy);
     }
     let applied = store.applied().map(|(applied, _)| applied).unwrap_or_default();
     let members_ok = store.applied().is_none_or(|(_, conf)| {
         [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|ids| ids.contains(&replica.peer))
     });
     if !members_ok {
-        report.finding(&place, format_args!("replica {} is not in its configuration", replica.peer), remedy);
+        report.finding(&location, format_args!("replica {} is not in its configuration", replica.peer), remedy);
     }
     if let Some(log) = log {
         against_log(shard, log, applied, report);
@@ -56,7 +56,7 @@ pub fn verify(
         Err(error) => {
             // A damaged block has been reported already, with its file.
             if damaged.is_empty() {
-                report.finding(&place, error, remedy);
+                report.finding(&location, error, remedy);
             }
             return Vec::new();
         }
@@ -66,7 +66,7 @@ pub fn verify(
         AnyMachine::Meta(machine) => match MetaView::new(machine) {
             Ok(_) => format!("version {}", machine.version()),
             Err(error) => {
-                report.finding(&place, error, remedy);
+                report.finding(&location, error, remedy);
                 return Vec::new();
             }
         },
@@ -88,17 +88,17 @@ pub fn verify(
 /// Checks that the log has all entries that the state has not applied, and is not behind the state.
 fn against_log(shard: u16, log: &SegmentLog, applied: Applied, report: &mut Report<'_>) {
     let held = log.load(shard);
-    let place = format!("shard {shard}, index {}", applied.index);
+    let location = format!("shard {shard}, index {}", applied.index);
     let (cut, last) = (held.truncated.0, held.last_index);
     if cut > applied.index {
         let what = format!("the log was truncated at {cut}, but the state has applied only {}", applied.index);
-        report.finding(place, what, Remedy::ReplaceReplica(shard));
+        report.finding(location, what, Remedy::ReplaceReplica(shard));
     } else if applied.index > last {
         let what = format!("the state has applied {}, but the log ends at {last}: its end is lost", applied.index);
-        report.finding(place, what, Remedy::ReplaceNode);
+        report.finding(location, what, Remedy::ReplaceNode);
     } else if log.term(shard, applied.index).is_ok_and(|term| term != applied.term) {
         let what = format!("applied in term {}, but the log's entry has another term", applied.term);
-        report.finding(place, what, Remedy::ReplaceReplica(shard));
+        report.finding(location, what, Remedy::ReplaceReplica(shard));
     }
 }
 

@@ -4,8 +4,8 @@ use super::caller::caller;
 use super::check;
 use crate::cluster::info::ClusterInfo;
 use crate::cluster::router::Router;
-use crate::directory::crew::{Member, Roll};
 use crate::model::calls::{call, pack, unpack};
+use crate::node_state::registry::{Member, WorkerPage};
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
 use crate::shards::query::MetaQueryCall;
@@ -27,7 +27,7 @@ const AUDIT_PAGE_MAX: u32 = 1_000;
 const WORKERS: u32 = 100;
 const WORKERS_MAX: u32 = 10_000;
 /// Timeout for other nodes' reports on workers.
-const ANSWER_SOON: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub struct AdminApi {
@@ -42,7 +42,7 @@ impl AdminApi {
     }
 
     fn answer<T>(&self, result: Result<T, Fault>) -> Result<Response<T>, Status> {
-        result.map(Response::new).map_err(|fault| status(fault, &self.router.directory.meta.load()))
+        result.map(Response::new).map_err(|fault| status(fault, &self.router.node_state.meta.load()))
     }
 
     async fn put(&self, who: &Principal, request: v1::PutObjectRequest, delete: bool) -> Result<v1::Object, Fault> {
@@ -69,7 +69,7 @@ impl AdminApi {
         }
         let action = if delete { "delete" } else { "put" };
         let event = self.guard.event(&author, action, format!("{kind} {name}"));
-        let command = match (self.router.directory.meta.load().level() >= level::AUDIT, delete) {
+        let command = match (self.router.node_state.meta.load().level() >= level::AUDIT, delete) {
             (true, _) => MetaCommand::Change { event, kind, name, json: (!delete).then_some(json), expected_version },
             // Nodes of an older version do not know `Change`.
             (false, false) => MetaCommand::Put { kind, name, json, expected_version, author },
@@ -92,7 +92,7 @@ impl AdminApi {
             kind::RULES => level::PLANS,
             _ => level::FIRST,
         };
-        let now = self.router.directory.meta.load().level();
+        let now = self.router.node_state.meta.load().level();
         if since > now {
             let message =
                 format!("{kind} {name} needs feature level {since}, the cluster is at {now}: upgrade all nodes");
@@ -121,15 +121,16 @@ impl AdminApi {
         let meta = self.router.meta_with(if queue.is_empty() { &[] } else { std::slice::from_ref(&named) }).await?;
         let queue = meta.queue(&queue).map(|queue| queue.id);
         let ask = async |node| {
-            let answer = self.router.call(node, 0, call::ROLL, pack(&(queue, limit)));
+            let answer = self.router.call(node, 0, call::WORKER_PAGE, pack(&(queue, limit)));
             // A node that does not reply, or runs an older version, is left out.
-            unpack::<Roll>(&tokio::time::timeout(ANSWER_SOON, answer).await.ok()?.ok()?).ok()
+            unpack::<WorkerPage>(&tokio::time::timeout(REPLY_TIMEOUT, answer).await.ok()?.ok()?).ok()
         };
         let told = futures::future::join_all(self.router.peers.others().into_iter().map(ask)).await;
-        let own = self.router.directory.roll(queue, limit);
-        let Roll { members, present, silent } = Roll::merge(told.into_iter().flatten().chain([own]).collect(), limit);
+        let own = self.router.node_state.worker_page(queue, limit);
+        let WorkerPage { members, present, silent } =
+            WorkerPage::merge(told.into_iter().flatten().chain([own]).collect(), limit);
         let view = |member: Member| {
-            let queues = member.wants.queues.iter().filter_map(|&id| Some(meta.queue_by_id(id)?.name.clone()));
+            let queues = member.last_request.queues.iter().filter_map(|&id| Some(meta.queue_by_id(id)?.name.clone()));
             v1::WorkerView {
                 queues: queues.collect(),
                 name: member.name,
@@ -138,7 +139,7 @@ impl AdminApi {
                 since_ms: member.since_ms,
                 heard_ms: member.heard_ms,
                 jobs: member.jobs,
-                capacity: Some(member.wants.capacity),
+                capacity: Some(member.last_request.capacity),
             }
         };
         Ok(v1::WorkerList { workers: members.into_iter().map(view).collect(), present, silent })

@@ -1,9 +1,9 @@
 //! Converts results from workers, and builds the frames that go back to them.
 
-use crate::directory::Counters;
-use crate::directory::sessions::Push;
-use crate::model::hints::WorkerWord;
+use crate::model::hints::WorkerSignal;
 use crate::model::limits::RESULTS_BYTES_MAX;
+use crate::node_state::Counters;
+use crate::node_state::sessions::Push;
 use crate::serve::status::invalid;
 use moso_proto::{Code, JobId, v1};
 use moso_queue::Fault;
@@ -182,8 +182,8 @@ pub fn merge(out: &mut v1::NodeFrame, part: v1::NodeFrame) {
 /// Adds a message from another part of the node to an outgoing frame.
 pub fn push_into(out: &mut v1::NodeFrame, push: Push) {
     match push {
-        Push::Word(WorkerWord { job, attempt, gone: false, .. }) => out.commands.push(tobekilled(job, attempt)),
-        Push::Word(WorkerWord { job, .. }) => out.heartbeat.get_or_insert_default().lost.push(job),
+        Push::Signal(WorkerSignal { job, attempt, gone: false, .. }) => out.commands.push(tobekilled(job, attempt)),
+        Push::Signal(WorkerSignal { job, .. }) => out.heartbeat.get_or_insert_default().lost.push(job),
         Push::Drain => out.drain = true,
     }
 }

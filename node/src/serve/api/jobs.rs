@@ -1,11 +1,11 @@
 //! The API for submitters and other users.
 
-mod again;
+mod capacity;
 mod ended;
 mod extend;
 mod live;
 mod newest;
-mod room;
+mod rerun;
 mod submit;
 mod tally;
 
@@ -17,10 +17,10 @@ use crate::cluster::explain::explain;
 use crate::cluster::messages;
 use crate::cluster::router::{Router, unknown};
 use crate::cluster::successors;
-use crate::directory::Counters;
 use crate::model::calls::unpack;
 use crate::model::clock::Clock;
 use crate::model::limits::SLOW_MAX;
+use crate::node_state::Counters;
 use crate::serve::gate::call::Call;
 use crate::serve::gate::{Gate, Reason};
 use crate::serve::identity::Guard;
@@ -80,7 +80,7 @@ impl JobsApi {
     }
 
     pub(super) fn full(&self, what: &str) -> Fault {
-        Counters::add(&self.router.directory.counters.shed, 1);
+        Counters::add(&self.router.node_state.counters.shed, 1);
         busy(&format!("too many {what} at this node: try again later"), self.gate.refusals.retry_after_ms())
     }
 
@@ -90,7 +90,7 @@ impl JobsApi {
     }
 
     pub(super) fn meta(&self) -> Arc<MetaView> {
-        self.router.directory.meta.load_full()
+        self.router.node_state.meta.load_full()
     }
 
     /// Refuses a caller whose long stream may not continue.
@@ -99,7 +99,7 @@ impl JobsApi {
     }
 
     fn shards(&self) -> u16 {
-        self.router.directory.shards.len() as u16
+        self.router.node_state.shards.len() as u16
     }
 
     fn answer<T>(&self, result: Result<T, Fault>) -> Result<Response<T>, Status> {
@@ -524,6 +524,6 @@ impl Jobs for JobsApi {
 
     async fn again(&self, request: Request<v1::AgainRequest>) -> Result<Response<v1::AgainReply>, Status> {
         let who = caller(&request)?;
-        self.answer(self.again_request(&who, request.into_inner()).await)
+        self.answer(self.rerun_request(&who, request.into_inner()).await)
     }
 }

@@ -11,11 +11,11 @@ use super::check;
 use super::frames::{Measured, fault_of, measured, merge, push_into, read, refusal, settle, split, tobekilled};
 use crate::cluster::dispatch::{Dispatcher, Leases};
 use crate::cluster::router::Router;
-use crate::directory::crew::Seen;
-use crate::directory::sessions::{PUSHES, Push, STREAMS_MAX, Sessions};
 use crate::model::calls::HeartbeatCall;
 use crate::model::limits::{CALL_BEGIN_MAX, SLOW_MAX, STREAM_WINDOW_BYTES};
-use crate::serve::gate::line::Line;
+use crate::node_state::registry::Seen;
+use crate::node_state::sessions::{PUSHES, Push, STREAMS_MAX, Sessions};
+use crate::serve::gate::connection::Connection;
 use crate::serve::gate::{Gate, Held, Reason, share};
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
@@ -93,10 +93,10 @@ impl Workers for WorkersApi {
         let (send, frames) = mpsc::channel(SEND_QUEUE);
         let api = self.clone();
         tokio::spawn(async move {
-            let line = request.extensions().get::<Arc<Line>>().cloned();
+            let connection = request.extensions().get::<Arc<Connection>>().cloned();
             let mut inbound = request.into_inner();
-            if let Err(fault) = api.serve(who, &mut inbound, &send, line).await {
-                let status = status(fault, &api.router.directory.meta.load());
+            if let Err(fault) = api.serve(who, &mut inbound, &send, connection).await {
+                let status = status(fault, &api.router.node_state.meta.load());
                 let _ = send.send_timeout(Out::new(Err(status)), SLOW_MAX).await;
             }
         });
@@ -134,7 +134,7 @@ impl WorkersApi {
         who: Arc<Principal>,
         inbound: &mut Streaming<v1::WorkerFrame>,
         send: &mpsc::Sender<Out>,
-        line: Option<Arc<Line>>,
+        connection: Option<Arc<Connection>>,
     ) -> Result<(), Fault> {
         let Ok(Ok(Some(first))) = tokio::time::timeout(CALL_BEGIN_MAX, inbound.message()).await else { return Ok(()) };
         let hello = first.hello.clone().ok_or_else(|| invalid("the first frame of a session must say hello"))?;
@@ -158,11 +158,11 @@ impl WorkersApi {
             retry_after_ms: 5_000,
             ..Fault::new(Code::Busy, format!("this node already has {STREAMS_MAX} sessions: connect to another node"))
         })?;
-        let seen = self.router.directory.crew.comes(own, worker.clone(), self.now_ms());
+        let seen = self.router.node_state.registry.comes(own, worker.clone(), self.now_ms());
         let session = Arc::new(Session {
             api: self.clone(),
             number: own,
-            line,
+            connection,
             worker,
             seen: seen.clone(),
             who,
@@ -170,19 +170,19 @@ impl WorkersApi {
         });
         let result = session.run(first, inbound, &mut pushed, send).await;
         self.sessions.close(own, ticket);
-        self.router.directory.crew.goes(&seen);
+        self.router.node_state.registry.goes(&seen);
         result
     }
 
     fn now_ms(&self) -> u64 {
-        self.router.directory.clock.wall_ms()
+        self.router.node_state.clock.wall_ms()
     }
 }
 
 struct Session {
     api: WorkersApi,
     number: u64,
-    line: Option<Arc<Line>>,
+    connection: Option<Arc<Connection>>,
     worker: Arc<str>,
     seen: Arc<Seen>,
     who: Arc<Principal>,
@@ -258,10 +258,10 @@ impl Session {
         leasing: &mut Leasing,
     ) -> bool {
         let gate = &self.api.gate;
-        if let Some(line) = &self.line
+        if let Some(connection) = &self.connection
             && (!leases.is_empty() || frame.results.as_ref().is_some_and(|results| !results.accepted.is_empty()))
         {
-            line.earn();
+            connection.earn();
         }
         let mut held = Held::default();
         if let (false, Some(reply)) = (leases.is_empty(), &mut frame.lease) {
@@ -356,11 +356,11 @@ impl Session {
         let settled = (settled_request != 0).then_some(settled_request as u32);
         if settled.is_some() {
             // Shards without a job in this heartbeat may have leased jobs that the session does not know about.
-            for slot in &self.api.router.directory.shards {
+            for slot in &self.api.router.node_state.shards {
                 by_shard.entry(slot.shard).or_default();
             }
         }
-        let (router, session, line) = (self.api.router.clone(), self.number, self.line.clone());
+        let (router, session, connection) = (self.api.router.clone(), self.number, self.connection.clone());
         Ok(async move {
             reply.settled = settled.is_some();
             let asked = by_shard.into_iter().map(|(shard, beats)| {
@@ -385,8 +385,8 @@ impl Session {
                     }
                 }
             }
-            if let Some(line) = line.filter(|_| reply.lost.len() + reply.unknown.len() < jobs.len()) {
-                line.earn();
+            if let Some(connection) = connection.filter(|_| reply.lost.len() + reply.unknown.len() < jobs.len()) {
+                connection.earn();
             }
             v1::NodeFrame { heartbeat: Some(reply), commands, ..v1::NodeFrame::default() }
         })
@@ -400,7 +400,7 @@ impl Session {
         let mut valid: Vec<(u16, JobResult)> = Vec::with_capacity(results.len());
         for result in results {
             let id = JobId(result.job_id);
-            match (id.shard().filter(|s| usize::from(s.0) <= self.api.router.directory.shards.len()), read(result)) {
+            match (id.shard().filter(|s| usize::from(s.0) <= self.api.router.node_state.shards.len()), read(result)) {
                 (Some(shard), Ok(result)) => valid.push((shard.0, result)),
                 (None, _) => ack.refused.push(refusal(id.0, 0, Code::NotFound, "no shard has a job with this number")),
                 (_, Err(fault)) => ack.refused.push(refusal(id.0, 0, fault.code, &fault.message)),
@@ -414,7 +414,7 @@ impl Session {
                 async move { (shard, ids, router.command(shard, command.into()).await) }
             };
             let mut add = |(shard, ids, answer): (u16, Vec<(u64, u32)>, _)| {
-                settle(&router.directory.counters, shard, &ids, answer, &mut ack);
+                settle(&router.node_state.counters, shard, &ids, answer, &mut ack);
             };
             match parts.len() {
                 1 => add(send(parts.remove(0)).await),
@@ -429,7 +429,7 @@ impl Session {
 mod tests {
     use super::*;
     use crate::cluster::dispatch::tests::{alone, leases};
-    use crate::directory::request::tests::released;
+    use crate::node_state::request::tests::released;
     use futures::StreamExt as _;
 
     fn frame(router: &Arc<Router>) -> Out {

@@ -1,8 +1,8 @@
 //! Limits a single call. It is admitted by name before its body is read. The body must arrive in time, and memory is
 //! reserved as it does. The client must read the reply in time.
 
+use super::connection::{Connection, time_for};
 use super::framing::Framing;
-use super::line::{Line, time_for};
 use super::{Gate, Held, Reason, share};
 use crate::model::limits::{CALL_BYTES, LIST_BYTES, QUESTION_BYTES, STREAM_BYTES};
 use crate::serve::status::status_of;
@@ -93,15 +93,15 @@ where
         let mut kind = Kind::of(request.uri().path());
         // The head stays in memory for as long as the call lasts.
         kind.bytes += head_bytes(request.headers());
-        let line = request.extensions().get::<Arc<Line>>().cloned();
-        let number = line.as_ref().map_or(0, |line| line.begin());
-        let call = Call { gate: self.gate.clone(), line, number, held: Mutex::default() };
+        let connection = request.extensions().get::<Arc<Connection>>().cloned();
+        let number = connection.as_ref().map_or(0, |connection| connection.begin());
+        let call = Call { gate: self.gate.clone(), connection, number, held: Mutex::default() };
         match kind.admit(&self.gate) {
             Ok(held) => call.with_held(|own| *own = held),
             Err(status) => return Box::pin(std::future::ready(Ok(status.into_http()))),
         }
-        if let Some(line) = &call.line {
-            let caller = line.caller().clone();
+        if let Some(connection) = &call.connection {
+            let caller = connection.caller().clone();
             request.extensions_mut().insert(caller);
         }
         let call = Arc::new(call);
@@ -120,7 +120,7 @@ fn head_bytes(fields: &HeaderMap) -> usize {
 /// in the request's extensions.
 pub struct Call {
     gate: Arc<Gate>,
-    line: Option<Arc<Line>>,
+    connection: Option<Arc<Connection>>,
     number: u64,
     held: Mutex<Held>,
 }
@@ -141,8 +141,8 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
-        if let Some(line) = &self.line {
-            line.end(self.number);
+        if let Some(connection) = &self.connection {
+            connection.end(self.number);
         }
     }
 }
@@ -221,7 +221,7 @@ impl http_body::Body for RequestBody {
 }
 
 /// The body of a reply. The connection asks for the next part only once the client has room for it, so a late request
-/// means that the client reads too slowly. Then [`Line`] closes the connection.
+/// means that the client reads too slowly. Then [`Connection`] closes the connection.
 struct ReplyBody {
     body: Body,
     call: Arc<Call>,
@@ -236,12 +236,12 @@ impl http_body::Body for ReplyBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<bytes::Bytes>, Status>>> {
         let polled = Pin::new(&mut self.body).poll_frame(context);
-        if let Some(line) = &self.call.line {
+        if let Some(connection) = &self.call.connection {
             match &polled {
                 Poll::Ready(Some(Ok(frame))) => {
-                    line.gave(self.call.number, frame.data_ref().map_or(0, bytes::Bytes::len));
+                    connection.gave(self.call.number, frame.data_ref().map_or(0, bytes::Bytes::len));
                 }
-                _ => line.taken(self.call.number),
+                _ => connection.taken(self.call.number),
             }
         }
         polled

@@ -31,7 +31,7 @@ pub async fn serve(mut incoming: Incoming, routes: Router, heads: Heads, mut sto
             Some(_) = connections.join_next() => continue,
             () = async { drop(stopping.wait_for(|stopping| *stopping).await) } => break,
         };
-        let routes = routes.clone().layer(Extension(ConnectInfo(guarded.line().caller().clone())));
+        let routes = routes.clone().layer(Extension(ConnectInfo(guarded.connection().caller().clone())));
         let connection = server.serve_connection(TokioIo::new(guarded), TowerToHyperService::new(routes));
         let mut stopping = stopping.clone();
         connections.spawn(async move {

@@ -1,8 +1,8 @@
 //! Accepts connections, and does their TLS handshakes concurrently, so that a silent client does not delay others.
 
-use crate::net::tls::{Line, Port, Tls};
-use crate::serve::gate::door::Door;
-use crate::serve::gate::line::{Guarded, Use};
+use crate::net::tls::{MaybeTlsStream, Port, Tls};
+use crate::serve::gate::connection::{Guarded, Use};
+use crate::serve::gate::limiter::ConnectionLimiter;
 use futures::Stream;
 use moso_proto::corked::Corked;
 use std::io;
@@ -19,9 +19,9 @@ use tokio_rustls::TlsStream;
 const WRITE_BYTES: usize = 32 << 10;
 
 /// Maximum concurrent handshakes at a port, about 40 KiB each. Further connections wait in the system's queue.
-const GREETINGS_MAX: usize = 1_024;
+const HANDSHAKES_MAX: usize = 1_024;
 /// Timeout of a handshake, which takes a few round trips and a signature on a busy node.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum connections that wait to be served after their handshake.
 const WAITING_MAX: usize = 16;
 
@@ -45,57 +45,57 @@ impl Port {
 
 /// Incoming connections of a port.
 pub struct Incoming {
-    lines: mpsc::Receiver<Guarded<Line>>,
+    connections: mpsc::Receiver<Guarded<MaybeTlsStream>>,
 }
 
 impl Incoming {
-    /// Accepts connections to `listener` that `door` admits, in plain text without `tls`. Stops when dropped.
+    /// Accepts connections to `listener` that `limiter` admits, in plain text without `tls`. Stops when dropped.
     pub fn start(
         listener: TcpListener,
-        door: Arc<Door>,
+        limiter: Arc<ConnectionLimiter>,
         tls: Option<Arc<Tls>>,
         port: Port,
         counts: Arc<Counts>,
     ) -> Self {
-        let (send, lines) = mpsc::channel(WAITING_MAX);
+        let (send, connections) = mpsc::channel(WAITING_MAX);
         tokio::spawn(async move {
-            let places = Arc::new(Semaphore::new(GREETINGS_MAX));
+            let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
             loop {
-                let greeting = places.clone().acquire_owned().await.expect("the semaphore is never closed");
-                let (stream, place) = tokio::select! {
-                    accepted = door.accept(&listener) => accepted,
+                let handshake = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+                let (stream, permit) = tokio::select! {
+                    accepted = limiter.accept(&listener) => accepted,
                     () = send.closed() => return,
                 };
                 let Some(tls) = tls.clone() else {
-                    if send.send(door.guard(Line::plain(stream), port.used(), place)).await.is_err() {
+                    if send.send(limiter.guard(MaybeTlsStream::plain(stream), port.used(), permit)).await.is_err() {
                         return;
                     }
                     continue;
                 };
-                let (send, counts, door) = (send.clone(), counts.clone(), door.clone());
+                let (send, counts, limiter) = (send.clone(), counts.clone(), limiter.clone());
                 tokio::spawn(async move {
-                    if let Some(line) = greet(&tls, port, stream, &counts).await {
-                        let _ = send.send(door.guard(line, port.used(), place)).await;
+                    if let Some(connection) = accept_tls(&tls, port, stream, &counts).await {
+                        let _ = send.send(limiter.guard(connection, port.used(), permit)).await;
                     }
-                    drop(greeting);
+                    drop(handshake);
                 });
             }
         });
-        Incoming { lines }
+        Incoming { connections }
     }
 
-    pub async fn next(&mut self) -> Guarded<Line> {
-        match self.lines.recv().await {
-            Some(line) => line,
+    pub async fn next(&mut self) -> Guarded<MaybeTlsStream> {
+        match self.connections.recv().await {
+            Some(connection) => connection,
             // The runtime is shutting down.
             None => std::future::pending().await,
         }
     }
 }
 
-async fn greet(tls: &Tls, port: Port, stream: TcpStream, counts: &Counts) -> Option<Line> {
-    match tokio::time::timeout(GREETING_TIMEOUT, tls.acceptor(port).accept(stream)).await {
-        Ok(Ok(stream)) => Some(Line::tls(TlsStream::Server(stream))),
+async fn accept_tls(tls: &Tls, port: Port, stream: TcpStream, counts: &Counts) -> Option<MaybeTlsStream> {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.acceptor(port).accept(stream)).await {
+        Ok(Ok(stream)) => Some(MaybeTlsStream::tls(TlsStream::Server(stream))),
         Ok(Err(error)) => {
             counts.failed.fetch_add(1, Ordering::Relaxed);
             tracing::debug!(?port, %error, "a TLS handshake failed");
@@ -110,9 +110,11 @@ async fn greet(tls: &Tls, port: Port, stream: TcpStream, counts: &Counts) -> Opt
 
 /// For the gRPC server.
 impl Stream for Incoming {
-    type Item = io::Result<Corked<Guarded<Line>>>;
+    type Item = io::Result<Corked<Guarded<MaybeTlsStream>>>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.lines.poll_recv(context).map(|line| line.map(|line| Ok(Corked::new(line, WRITE_BYTES))))
+        self.connections
+            .poll_recv(context)
+            .map(|connection| connection.map(|connection| Ok(Corked::new(connection, WRITE_BYTES))))
     }
 }

@@ -1,25 +1,25 @@
 //! Protects the node from overload: limits for connections, calls and their memory.
 //!
 //! ```text
-//! door.rs      limits connections, in total and per address
-//! line.rs      closes silent, idle and slow connections
-//! call.rs      limits the time and memory of a call
-//! framing.rs   finds the messages in a call's body
-//! pace.rs      backpressure: connections take turns while the node is overloaded
-//! memory.rs    limits the memory of all calls
-//! refusals.rs  counts refusals, and says when to retry
-//! http.rs      the HTTP/1 server of the pages and of PanDA's API
+//! limiter.rs     limits connections, in total and per address
+//! connection.rs  closes silent, idle and slow connections
+//! call.rs        limits the time and memory of a call
+//! framing.rs     finds the messages in a call's body
+//! pace.rs        backpressure: connections take turns while the node is overloaded
+//! memory.rs      limits the memory of all calls
+//! refusals.rs    counts refusals, and says when to retry
+//! http.rs        the HTTP/1 server of the pages and of PanDA's API
 //! ```
 //!
 //! Under overload, submissions are refused first, then leases, then reads. Heartbeats and results of running jobs come
 //! last.
 
 pub mod call;
-pub mod door;
+pub mod connection;
 mod framing;
 pub mod http;
 pub mod incoming;
-pub mod line;
+pub mod limiter;
 pub mod memory;
 pub mod pace;
 pub mod refusals;

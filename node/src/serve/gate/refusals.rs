@@ -133,8 +133,8 @@ mod tests {
     #[test]
     fn each_reason_has_its_own_counter() {
         let refusals = Refusals::default();
-        for (place, reason) in Reason::ALL.into_iter().enumerate() {
-            assert_eq!(reason as usize, place);
+        for (position, reason) in Reason::ALL.into_iter().enumerate() {
+            assert_eq!(reason as usize, position);
             refusals.count(reason);
         }
         assert!(Reason::ALL.iter().all(|&reason| refusals.counted(reason) == 1));

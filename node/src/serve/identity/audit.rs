@@ -77,7 +77,7 @@ pub async fn run(mut waiting: mpsc::Receiver<AuditEvent>, router: Arc<Router>) {
             events.push(event.cut());
         }
         // Nodes of an older version cannot read the command.
-        while router.directory.meta.load().level() < level::AUDIT {
+        while router.node_state.meta.load().level() < level::AUDIT {
             tokio::time::sleep(PAUSE).await;
         }
         let command = MetaCommand::Audit { events }.encode();

@@ -5,11 +5,11 @@ use super::rate::Rates;
 use super::tokens::{Checked, Tokens, digest};
 use super::{SessionKey, SessionKeys};
 use crate::config::Config;
-use crate::directory::Directory;
-use crate::directory::rejections::Rejections;
 use crate::model::clock::Clock;
 use crate::model::error::{Error, Result};
 use crate::net::tls::{Caller, Files, Tls, Watched};
+use crate::node_state::NodeState;
+use crate::node_state::rejections::Rejections;
 use arc_swap::ArcSwap;
 use moso_proto::grant::Subject;
 use moso_proto::token::{LEEWAY_S, TokenError};
@@ -156,7 +156,7 @@ fn read_session_keys(path: &Path) -> std::result::Result<SessionKeys, String> {
 pub struct Guard {
     security: Option<Arc<Security>>,
     anyone: Arc<Principal>,
-    directory: Arc<Directory>,
+    node_state: Arc<NodeState>,
     clock: Clock,
     rejections: Arc<Rejections>,
     calls: Rates,
@@ -166,11 +166,11 @@ pub struct Guard {
 
 impl Guard {
     /// Without `security`, callers are not authenticated.
-    pub fn new(security: Option<Arc<Security>>, directory: Arc<Directory>, clock: Clock, trail: AuditTrail) -> Self {
+    pub fn new(security: Option<Arc<Security>>, node_state: Arc<NodeState>, clock: Clock, trail: AuditTrail) -> Self {
         Guard {
             security,
             anyone: Arc::new(Principal::anyone()),
-            directory,
+            node_state,
             clock,
             rejections: Arc::default(),
             calls: Rates::default(),
@@ -194,26 +194,30 @@ impl Guard {
         let principal = match (authorization, caller.and_then(|caller| caller.certificate.as_ref())) {
             (Some(text), _) => {
                 let token = bearer(text).ok_or_else(|| {
-                    self.stranger("no bearer token", "the authorization header must be: Bearer TOKEN")
+                    self.unauthenticated("no bearer token", "the authorization header must be: Bearer TOKEN")
                 })?;
                 security.by_token(token, now_s).map_err(|error| self.bad_token(&error))?
             }
             (None, Some(Ok(named))) if named.cluster != security.tls.cluster() => {
-                return Err(self.stranger("other cluster", "the certificate is for another cluster"));
+                return Err(self.unauthenticated("other cluster", "the certificate is for another cluster"));
             }
             (None, Some(Ok(named))) => match &named.subject {
                 Subject::User(grants) => Arc::new(Principal::granted(grants)),
                 Subject::Node(_) => {
-                    return Err(self.stranger("node certificate", "a node's certificate does not identify a user"));
+                    return Err(
+                        self.unauthenticated("node certificate", "a node's certificate does not identify a user")
+                    );
                 }
             },
-            (None, Some(Err(reason))) => return Err(self.stranger("certificate", reason)),
+            (None, Some(Err(reason))) => return Err(self.unauthenticated("certificate", reason)),
             (None, None) => {
-                return Err(self.stranger("nobody", "authentication is required: send a token or a user's certificate"));
+                return Err(
+                    self.unauthenticated("nobody", "authentication is required: send a token or a user's certificate")
+                );
             }
         };
         if &*principal.user == RESERVED {
-            return Err(self.stranger("reserved name", "this user name is reserved for the cluster itself"));
+            return Err(self.unauthenticated("reserved name", "this user name is reserved for the cluster itself"));
         }
         self.admit(&principal)?;
         Ok(principal)
@@ -222,7 +226,7 @@ impl Guard {
     /// Refuses users who are locked out or call too often.
     fn admit(&self, principal: &Principal) -> std::result::Result<(), Fault> {
         self.still_welcome(principal)?;
-        let per_s = self.directory.meta.load().user(&principal.user).calls_per_s;
+        let per_s = self.node_state.meta.load().user(&principal.user).calls_per_s;
         self.within(&self.calls, "calls", principal, per_s, 1)
     }
 
@@ -239,7 +243,7 @@ impl Guard {
         if principal.is_anyone() {
             return Ok(());
         }
-        let meta = self.directory.meta.load();
+        let meta = self.node_state.meta.load();
         let user = meta.user(&principal.user);
         if user.locked {
             let text = format!("user {} is locked out", principal.user);
@@ -275,7 +279,7 @@ impl Guard {
     /// # Errors
     /// `Busy`, with the time to retry.
     pub fn may_submit_now(&self, principal: &Principal, jobs: u32) -> std::result::Result<(), Fault> {
-        let per_s = self.directory.meta.load().user(&principal.user).jobs_per_s;
+        let per_s = self.node_state.meta.load().user(&principal.user).jobs_per_s;
         self.within(&self.submissions, "submitted jobs", principal, per_s, jobs)
     }
 
@@ -284,7 +288,7 @@ impl Guard {
     /// # Errors
     /// `Forbidden`, with the maximum that the user may use.
     pub fn may_prefer(&self, principal: &Principal, group: &str, priority: i32) -> std::result::Result<(), Fault> {
-        let meta = self.directory.meta.load();
+        let meta = self.node_state.meta.load();
         let most = principal.max_priority(group, |name| meta.user(name).max_priority);
         // Below this feature level, operators cannot raise the maximum, so it is not enforced.
         if priority <= most || meta.level() < level::PLANS {
@@ -338,7 +342,7 @@ impl Guard {
         self.reject(what, &principal.user, Fault::new(Code::Forbidden, message))
     }
 
-    fn stranger(&self, reason: &'static str, message: &str) -> Fault {
+    fn unauthenticated(&self, reason: &'static str, message: &str) -> Fault {
         self.reject(reason, "", Fault::new(Code::Unauthenticated, message))
     }
 
@@ -348,7 +352,7 @@ impl Guard {
                 let fault = Fault::new(Code::Unavailable, error.to_string());
                 self.reject(error.word(), "", Fault { retry_after_ms: KEY_RETRY_MS, ..fault })
             }
-            _ => self.stranger(error.word(), &error.to_string()),
+            _ => self.unauthenticated(error.word(), &error.to_string()),
         }
     }
 
@@ -361,7 +365,7 @@ impl Guard {
     pub fn event(&self, actor: &str, action: &str, target: String) -> AuditEvent {
         let actor =
             if self.asks() { actor.to_owned() } else { format!("{actor} {UNVERIFIED}").trim_start().to_owned() };
-        AuditEvent { actor, action: action.to_owned(), target, outcome: String::new(), node: self.directory.node }
+        AuditEvent { actor, action: action.to_owned(), target, outcome: String::new(), node: self.node_state.node }
     }
 
     /// Records an operator's action in the audit log. `actor`: their name, or the claimed one without authentication.

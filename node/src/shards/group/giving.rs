@@ -3,11 +3,11 @@
 use super::jobs::{JobShard, Waiter};
 use super::picks::{lease_ms, needs};
 use super::{Context, Group};
-use crate::directory::request::{LeaseFor, LeaseReply};
-use crate::directory::stands::Stand;
 use crate::model::calls::LeaseAsk;
 use crate::model::caps::Capped;
-use crate::shards::lease::wish;
+use crate::node_state::parked::ParkedRequest;
+use crate::node_state::request::{LeaseFor, LeaseReply};
+use crate::shards::lease::filter;
 use bytes::Bytes;
 use moso_proto::v1::Resources;
 use moso_queue::ClassKey;
@@ -31,8 +31,8 @@ impl Group<JobShard> {
     /// Finds a parked request that takes all jobs of a submission. The jobs must be able to run at once, in a shard
     /// where nothing else waits: otherwise their numbers would be unknown, or other jobs would come first.
     pub(super) fn taker(&mut self, submission: &Bytes, cx: &Context<'_>) -> Option<Taker> {
-        let stands = &cx.directory.stands;
-        if stands.is_empty() || submission.len() > EXAMINED_BYTES_MAX {
+        let parked = &cx.node_state.parked;
+        if parked.is_empty() || submission.len() > EXAMINED_BYTES_MAX {
             return None;
         }
         let seq = self.raft.core_ref().next_job()?;
@@ -40,22 +40,23 @@ impl Group<JobShard> {
         let (class, count) = (common_class(&submit)?, submit.jobs.len());
         let at_once = submit.plan.is_none() && submit.not_before_ms <= cx.clock.wall_ms();
         let index = self.raft.core_ref().index()?;
-        let meta = cx.directory.meta.load();
+        let meta = cx.node_state.meta.load();
         if !at_once || !index.is_empty(class.queue) {
             return None;
         }
-        let fits = |queue: u32, stand: &Stand| {
-            let (wish, to) = wish(cx.directory, LeaseAsk { queue, ..stand.ask.clone() }, stand.total)?;
-            let room = count <= wish.max && have_room(to.total, needs(class), count);
-            let fits = room && wish.sources.contains(&class.queue) && wish.fits(class);
-            let free = !cx.directory.leaves(class, queue) && Capped::of(queue, class, &meta).is_empty();
-            (fits && free).then_some((wish, to))
+        let fits = |queue: u32, request: &ParkedRequest| {
+            let (filter, to) = filter(cx.node_state, LeaseAsk { queue, ..request.ask.clone() }, request.total)?;
+            let room = count <= filter.max && have_room(to.total, needs(class), count);
+            let fits = room && filter.sources.contains(&class.queue) && filter.fits(class);
+            let free = !cx.node_state.leaves(class, queue) && Capped::of(queue, class, &meta).is_empty();
+            (fits && free).then_some((filter, to))
         };
         // Unless the jobs wait in a pool, only one of the worker's queues can have them.
         let may_have = |queue: &&u32| **queue == class.queue || meta.queues_of(class.queue).next().is_some();
-        let wanted = |stand: &Stand| stand.queues.iter().filter(may_have).find_map(|&queue| fits(queue, stand));
-        let (to, reply) = stands.take(self.shard, class.queue, wanted)?;
-        let inbox = cx.directory.shard(self.shard)?.inbox.load_full()?;
+        let wanted =
+            |request: &ParkedRequest| request.queues.iter().filter(may_have).find_map(|&queue| fits(queue, request));
+        let (to, reply) = parked.take(self.shard, class.queue, wanted)?;
+        let inbox = cx.node_state.shard(self.shard)?.inbox.load_full()?;
         let to = LeaseFor { ttl_ms: lease_ms(&submit.body_type, to.ttl_ms), ..to };
         Some(Taker { seqs: seq..seq + count as u64, to, reply: reply.from(Arc::downgrade(&inbox)) })
     }

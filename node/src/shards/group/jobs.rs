@@ -2,17 +2,17 @@
 
 use super::outcomes::Outcomes;
 use super::picks::{Admitted, leased, leased_under, pick_from_task, ready, ttl_ms, usage, within_caps, within_total};
-use super::rooms::Rooms;
+use super::quotas::ShardQuotas;
 use super::stages::Stages;
 use super::waking::{wake_all_queues, wake_waiting};
 use super::{Context, Group, Kind, Turned, rules};
-use crate::directory::Directory;
-use crate::directory::request::{CommandReply, JobRequest, LeaseFor, LeaseReply, Request};
 use crate::model::calls::HeartbeatCall;
-use crate::model::caps::{Capped, Room, RoomCall};
+use crate::model::caps::{Capped, QuotaCall, ShardQuota};
 use crate::model::clock::day_of;
 use crate::model::error::Error;
 use crate::model::hints::{ShardStatus, Usage};
+use crate::node_state::NodeState;
+use crate::node_state::request::{CommandReply, JobRequest, LeaseFor, LeaseReply, Request};
 use crate::shards::snapshot::Loaded;
 use moso_proto::setting;
 use moso_queue::command::{Command, JobResult, Reply, is_submission};
@@ -55,7 +55,7 @@ pub struct JobShard {
     /// The applied index at the last summing of usage, and whether this replica led.
     usage_at: (u64, bool),
     stages: Stages,
-    rooms: Rooms,
+    quotas: ShardQuotas,
     outcomes: Outcomes,
 }
 
@@ -66,7 +66,7 @@ impl Kind for JobShard {
     const RETURNS: bool = true;
 
     fn take_requests(group: &mut Group<Self>, cx: &Context<'_>) -> bool {
-        let Some(slot) = cx.directory.shard(group.shard) else { return false };
+        let Some(slot) = cx.node_state.shard(group.shard) else { return false };
         let inbox = slot.inbox.load();
         let Some(inbox) = inbox.as_ref() else { return false };
         let mut any = false;
@@ -95,7 +95,7 @@ impl Kind for JobShard {
         let (Waiter::Command(_, since) | Waiter::Lease(_, since, _)) = &waiter;
         group.kind.stages.commit.record(since.elapsed());
         if let Waiter::Lease(_, _, taken) = &waiter {
-            group.kind.rooms.settled(taken);
+            group.kind.quotas.settled(taken);
         }
         match (waiter, answer) {
             (waiter, Answer::Unknown) => fail(waiter, Fault::not_leader(group.shard)),
@@ -116,31 +116,31 @@ impl Kind for JobShard {
 
     fn publish(group: &mut Group<Self>, turned: &Turned, events: &mut Events, cx: &Context<'_>) -> Result<(), Error> {
         group.kind.stages.turned(turned, group.core().replica_ref().applied_index());
-        let Some(slot) = cx.directory.shard(group.shard) else { return Ok(()) };
+        let Some(slot) = cx.node_state.shard(group.shard) else { return Ok(()) };
         if turned.restored {
             slot.store.store(Some(group.store.current().clone()));
         }
         for class in events.ready.drain(..) {
             let core = group.raft.core_ref();
-            wake_waiting(core.state(), group.shard, class, core.index(), cx.directory);
+            wake_waiting(core.state(), group.shard, class, core.index(), cx.node_state);
         }
         for (queue, share, state, jobs) in events.outcomes.drain(..) {
             group.kind.outcomes.add(queue, share, state, jobs);
         }
         if !events.signals.is_empty() {
-            cx.outbound.words(group.shard, events.signals.drain(..));
+            cx.outbound.signals(group.shard, events.signals.drain(..));
         }
         let published = slot.index.load();
         let current = group.raft.core_ref().index();
         if published.as_ref().map(Arc::as_ptr) != current.map(Arc::as_ptr) {
             slot.index.store(current.cloned());
             if published.is_none() {
-                group.kind.rooms.begin(cx.clock.wall_ms());
+                group.kind.quotas.begin(cx.clock.wall_ms());
             }
             if current.is_some() {
-                slot.leader.store(cx.directory.node, Ordering::Relaxed);
-                cx.directory.news.all();
-                wake_all_queues(current, cx.directory);
+                slot.leader.store(cx.node_state.node, Ordering::Relaxed);
+                cx.node_state.updates.all();
+                wake_all_queues(current, cx.node_state);
             }
         }
         let now = cx.clock.mono_ms();
@@ -150,14 +150,14 @@ impl Kind for JobShard {
         let every = if at == group.kind.usage_at { USAGE_IDLE_MS } else { USAGE_MS };
         if now >= group.kind.usage_ms + every {
             (group.kind.usage_ms, group.kind.usage_at) = (now, at);
-            group.kind.outcomes.publish(&cx.directory.meta.load());
+            group.kind.outcomes.publish(&cx.node_state.meta.load());
             slot.usage.store(Arc::new(match leads {
-                true => usage(group.core().state(), &cx.directory.meta.load()),
+                true => usage(group.core().state(), &cx.node_state.meta.load()),
                 false => Usage::default(),
             }));
             let ready = if leads { ready(group.core().state()) } else { Default::default() };
             // Jobs also become ready without a wake-up: when they are put back, or fed from arrays.
-            ready.keys().for_each(|&queue| drop(cx.directory.busy.get_or_insert(queue)));
+            ready.keys().for_each(|&queue| drop(cx.node_state.busy.get_or_insert(queue)));
             slot.ready.store(Arc::new(ready));
             slot.status.store(Arc::new(group.status(leads)));
             slot.pending.store(group.core().has_pending(), Ordering::Relaxed);
@@ -167,15 +167,15 @@ impl Kind for JobShard {
 
     fn role_changed(&mut self) {
         self.stages.forget();
-        self.rooms = Rooms::default();
+        self.quotas = ShardQuotas::default();
     }
 
     fn members(shard: u16, view: &MetaView, _now: &ConfState) -> Members {
         Members { voters: view.shards().wanted(shard).into_iter().collect(), ..Members::default() }
     }
 
-    fn preferred(group: &Group<Self>, directory: &Directory) -> Option<u32> {
-        directory.shard(group.shard).map(|slot| slot.preferred())
+    fn preferred(group: &Group<Self>, node_state: &NodeState) -> Option<u32> {
+        node_state.shard(group.shard).map(|slot| slot.preferred())
     }
 
     fn needs_flush(group: &Group<Self>, age_ms: u64, keep_bytes: u64) -> bool {
@@ -183,8 +183,8 @@ impl Kind for JobShard {
         bytes >= FLUSH_BYTES.min(keep_bytes) || bytes > 0 && age_ms >= FLUSH_MS
     }
 
-    fn keep_from_day(group: &Group<Self>, directory: &Directory) -> u16 {
-        let days = directory.meta.load().setting(&setting::ARCHIVE_DAYS);
+    fn keep_from_day(group: &Group<Self>, node_state: &NodeState) -> u16 {
+        let days = node_state.meta.load().setting(&setting::ARCHIVE_DAYS);
         u64::from(day_of(group.core().state().now_ms())).saturating_sub(days) as u16
     }
 
@@ -208,27 +208,27 @@ impl Group<JobShard> {
                 }
             }
             Request::Command { bytes, reply } => {
-                let bytes = rules::add_to(bytes, self.core().state(), &cx.directory.meta.load());
+                let bytes = rules::add_to(bytes, self.core().state(), &cx.node_state.meta.load());
                 self.command(&bytes, reply, now);
             }
             Request::Query(query) => self.raft.read(query),
             Request::Own(JobRequest::Result { result, reply }) => {
                 let bytes = self.as_its_session(*result);
-                let bytes = rules::add_to(bytes.into(), self.core().state(), &cx.directory.meta.load());
+                let bytes = rules::add_to(bytes.into(), self.core().state(), &cx.node_state.meta.load());
                 self.command(&bytes, reply, now);
             }
             Request::Own(JobRequest::Lease { popped, to, reply }) => {
                 let over = self.lease(popped, &to, now, reply, cx);
                 self.core().put_back(&over);
             }
-            Request::Own(JobRequest::LeaseTask { wish, to, reply }) => match self.core().room(Priority::Medium) {
+            Request::Own(JobRequest::LeaseTask { filter, to, reply }) => match self.core().room(Priority::Medium) {
                 Ok(()) => {
-                    let picked = pick_from_task(self.core().state(), &wish, cx.directory);
+                    let picked = pick_from_task(self.core().state(), &filter, cx.node_state);
                     self.lease(picked, &to, now, reply, cx);
                 }
                 Err(rejected) => self.reject(rejected, Waiter::Lease(reply, now, Vec::new())),
             },
-            Request::Own(JobRequest::Room { call, reply }) => {
+            Request::Own(JobRequest::Quota { call, reply }) => {
                 let now_ms = cx.clock.mono_ms();
                 let _ = reply.send(self.core().sure(now_ms).then(|| self.collect(&call, now_ms)).flatten());
             }
@@ -252,9 +252,9 @@ impl Group<JobShard> {
         }
     }
 
-    fn collect(&mut self, call: &RoomCall, now_ms: u64) -> Option<Room> {
+    fn collect(&mut self, call: &QuotaCall, now_ms: u64) -> Option<ShardQuota> {
         let leased = leased_under(self.raft.core_ref().state(), &call.capped);
-        self.kind.rooms.collect(call, now_ms, leased)
+        self.kind.quotas.collect(call, now_ms, leased)
     }
 
     /// Returns whether the command will be proposed.
@@ -282,10 +282,10 @@ impl Group<JobShard> {
         cx: &Context<'_>,
     ) -> Vec<Popped> {
         self.kind.stages.gather(now);
-        let (machine, meta) = (self.raft.core_ref().state(), cx.directory.meta.load());
+        let (machine, meta) = (self.raft.core_ref().state(), cx.node_state.meta.load());
         let (fitting, mut left) = within_total(machine, popped, to.total);
         let Admitted { allowed, over, taken, short } =
-            within_caps(machine, &fitting, to.queue, &mut self.kind.rooms, &meta, cx.clock.mono_ms());
+            within_caps(machine, &fitting, to.queue, &mut self.kind.quotas, &meta, cx.clock.mono_ms());
         left.extend(over);
         if allowed.is_empty() {
             reply.none(short);
@@ -299,7 +299,7 @@ impl Group<JobShard> {
             Err((rejected, waiter)) => (waiter, Some(rejected)),
         };
         if let Waiter::Lease(reply, _, taken) = waiter {
-            self.kind.rooms.settled(&taken);
+            self.kind.quotas.settled(&taken);
             match rejected {
                 Some(rejected) => self.reject(rejected, Waiter::Lease(reply, now, taken)),
                 None => reply.none(None),

@@ -1,10 +1,10 @@
 //! The meta group: the operator's objects, replicated to every node.
 
 use super::{Context, Group, Kind, Turned};
-use crate::directory::Directory;
-use crate::directory::request::Request;
 use crate::model::error::Error;
-use crate::shards::founding::Bootstrap;
+use crate::node_state::NodeState;
+use crate::node_state::request::Request;
+use crate::shards::bootstrap::Bootstrap;
 use crate::shards::snapshot::Loaded;
 use moso_proto::shards::node_of;
 use moso_queue::Fault;
@@ -44,7 +44,7 @@ impl Kind for MetaGroup {
     const RETURNS: bool = false;
 
     fn take_requests(group: &mut Group<Self>, cx: &Context<'_>) -> bool {
-        let Some(inbox) = &cx.directory.meta_inbox else { return false };
+        let Some(inbox) = &cx.node_state.meta_inbox else { return false };
         let mut any = false;
         while let Some((request, _)) = inbox.take() {
             any = true;
@@ -76,18 +76,18 @@ impl Kind for MetaGroup {
     /// Also bootstraps the cluster if this node is its first leader.
     fn publish(group: &mut Group<Self>, turned: &Turned, changed: &mut Changed, cx: &Context<'_>) -> Result<(), Error> {
         if std::mem::take(&mut changed.0) || turned.restored {
-            group.publish_objects(cx.directory)?;
+            group.publish_objects(cx.node_state)?;
         }
         let voters = group.voters();
-        if **cx.directory.meta_voters.load() != voters {
-            cx.directory.meta_voters.store(Arc::new(voters));
+        if **cx.node_state.meta_voters.load() != voters {
+            cx.node_state.meta_voters.store(Arc::new(voters));
         }
         if !group.kind.serves && group.core().serves() {
             group.kind.serves = true;
             // The leader's own state is the shard table.
             let term = group.core().replica_ref().term();
             group.raft.table_read(term);
-            cx.directory.set_leader(0, cx.directory.node);
+            cx.node_state.set_leader(0, cx.node_state.node);
             if group.core().state().version() == 0
                 && let Some(Bootstrap { cluster, nodes, shards }) = group.kind.bootstrap.clone()
             {
@@ -105,10 +105,10 @@ impl Kind for MetaGroup {
 
     /// Every node has a replica, and an odd number of them vote.
     fn members(_shard: u16, view: &MetaView, now: &ConfState) -> Members {
-        crate::shards::founding::meta_members(view, now)
+        crate::shards::bootstrap::meta_members(view, now)
     }
 
-    fn preferred(group: &Group<Self>, _directory: &Directory) -> Option<u32> {
+    fn preferred(group: &Group<Self>, _node_state: &NodeState) -> Option<u32> {
         group.voters().into_iter().min()
     }
 
@@ -120,7 +120,7 @@ impl Kind for MetaGroup {
     /// Ignores `by_bytes`: the state is small, and followers do not learn how far other replicas are.
     fn floors(_by_bytes: Floors, durable: u64) -> Floors {
         let laggards = durable.saturating_sub(KEEP_ENTRIES);
-        Floors { laggards, copies: laggards.saturating_sub(KEEP_ENTRIES) }
+        Floors { laggards, transfers: laggards.saturating_sub(KEEP_ENTRIES) }
     }
 
     fn loaded(machine: Loaded) -> Option<MetaMachine> {
@@ -141,10 +141,10 @@ impl Group<MetaGroup> {
     ///
     /// # Errors
     /// The objects are inconsistent.
-    pub fn publish_objects(&self, directory: &Directory) -> Result<(), Error> {
-        let view = directory.meta.load().follow(self.core().state())?;
-        directory.meta.store(Arc::new(view));
-        directory.meta_changed.notify_waiters();
+    pub fn publish_objects(&self, node_state: &NodeState) -> Result<(), Error> {
+        let view = node_state.meta.load().follow(self.core().state())?;
+        node_state.meta.store(Arc::new(view));
+        node_state.meta_changed.notify_waiters();
         Ok(())
     }
 }

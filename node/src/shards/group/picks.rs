@@ -1,11 +1,11 @@
 //! Selects jobs for a lease, in addition to the ready index, and prepares them for the worker.
 
-use crate::directory::Directory;
-use crate::directory::live::is_any_capped;
-use crate::directory::request::{Body, LeasedJob, Wish};
 use crate::model::caps::Capped;
 use crate::model::hints::Usage;
-use crate::shards::group::rooms::Rooms;
+use crate::node_state::NodeState;
+use crate::node_state::live::is_any_capped;
+use crate::node_state::request::{Body, LeaseFilter, LeasedJob};
+use crate::shards::group::quotas::ShardQuotas;
 use moso_panda::BODY_TYPE;
 use moso_panda::limits::PILOT_LEASE_MS;
 use moso_proto::JobState;
@@ -90,7 +90,7 @@ pub(super) fn within_caps(
     machine: &Machine,
     popped: &[Popped],
     queue: u32,
-    rooms: &mut Rooms,
+    quotas: &mut ShardQuotas,
     meta: &MetaView,
     now_ms: u64,
 ) -> Admitted {
@@ -101,13 +101,13 @@ pub(super) fn within_caps(
         let at = |class: &ClassKey| if queue == 0 { class.queue } else { queue };
         let caps = class.map(|class| Capped::of(at(class), class, meta)).unwrap_or_default();
         for (capped, cap) in &caps {
-            let free = rooms.free(capped, *cap, now_ms, || leased_under(machine, capped));
+            let free = quotas.free(capped, *cap, now_ms, || leased_under(machine, capped));
             if free < count {
                 (count, admitted.short) = (free, Some(capped.clone()));
             }
         }
         if count > 0 {
-            caps.iter().for_each(|(capped, _)| rooms.take(capped, count, now_ms));
+            caps.iter().for_each(|(capped, _)| quotas.take(capped, count, now_ms));
             admitted.taken.extend(caps.into_iter().map(|(capped, _)| (capped, count)));
         }
         let (allowed, over) = jobs.split_at(count as usize);
@@ -124,11 +124,11 @@ pub(super) fn leased_under(machine: &Machine, capped: &Capped) -> u64 {
 }
 
 /// Ready jobs of the wanted task that fit the worker, regardless of their order.
-pub(super) fn pick_from_task(machine: &Machine, wish: &Wish, directory: &Directory) -> Vec<Popped> {
-    let Some(task) = wish.task.and_then(|task| machine.task(task)) else { return Vec::new() };
+pub(super) fn pick_from_task(machine: &Machine, filter: &LeaseFilter, node_state: &NodeState) -> Vec<Popped> {
+    let Some(task) = filter.task.and_then(|task| machine.task(task)) else { return Vec::new() };
     let fits = |class| {
         let class = &machine.classes().get(class).key;
-        wish.sources.contains(&class.queue) && wish.fits(class) && !directory.leaves(class, wish.queue.id)
+        filter.sources.contains(&class.queue) && filter.fits(class) && !node_state.leaves(class, filter.queue.id)
     };
     let end = task.first() + u64::from(task.jobs);
     // Stops after the last ready job: scanning the rest of a large task would delay the shard.
@@ -141,11 +141,11 @@ pub(super) fn pick_from_task(machine: &Machine, wish: &Wish, directory: &Directo
         .filter(|job| job.state == JobState::Activated)
         .take(ready as usize)
         .filter(|job| !job.reserved && fits(job.class))
-        .take(wish.max)
+        .take(filter.max)
         .map(|job| Popped { seq: job.seq, class: job.class, priority: job.priority })
         .collect();
     if task.rest_state == JobState::Activated && fits(task.class) {
-        let unmade = task.rest.iter().flat_map(|&(a, b)| a..b).take(wish.max - out.len());
+        let unmade = task.rest.iter().flat_map(|&(a, b)| a..b).take(filter.max - out.len());
         out.extend(unmade.map(|position| Popped {
             seq: task.first() + u64::from(position),
             class: task.class,
@@ -189,7 +189,7 @@ pub fn ready(machine: &Machine) -> BTreeMap<u32, u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::caps::RoomCall;
+    use crate::model::caps::QuotaCall;
     use moso_proto::ShardId;
     use moso_proto::object::{Node, ShardTable, kind};
     use moso_queue::Effects;
@@ -257,11 +257,11 @@ mod tests {
         let (machine, popped) = submitted(&["ann", "bob"], "");
         assert_eq!(popped.len(), 20);
         let (meta, ann) = (capped("ann", 5), Capped::User("ann".to_owned()));
-        let mut rooms = Rooms::default();
+        let mut quotas = ShardQuotas::default();
         for size in [None, Some(2)] {
-            rooms.collect(&RoomCall { capped: ann.clone(), cap: 5, ticket: (1, 1), size }, 0, 0);
+            quotas.collect(&QuotaCall { capped: ann.clone(), cap: 5, ticket: (1, 1), size }, 0, 0);
         }
-        let admitted = within_caps(&machine, &popped, 0, &mut rooms, &meta, 1);
+        let admitted = within_caps(&machine, &popped, 0, &mut quotas, &meta, 1);
         let of = |jobs: &[Popped], owner: &str| {
             jobs.iter().filter(|j| *machine.classes().get(j.class).key.owner == *owner).count()
         };

@@ -133,7 +133,7 @@ fn commit<M: Records>(store: &StateStore, write: &Write<M>) -> Outcome {
 }
 
 impl<M: Records> Store<M> for GroupStore {
-    type Copy = Arc<StateStore>;
+    type Snapshot = Arc<StateStore>;
     type Error = Error;
 
     fn write(&mut self, write: Write<M>) {
@@ -161,13 +161,13 @@ impl<M: Records> Store<M> for GroupStore {
         })
     }
 
-    fn switch(&mut self, copy: Arc<StateStore>) -> Arc<StateStore> {
+    fn switch(&mut self, snapshot: Arc<StateStore>) -> Arc<StateStore> {
         self.write = None;
-        std::mem::replace(&mut self.current, copy)
+        std::mem::replace(&mut self.current, snapshot)
     }
 
-    fn remove(&mut self, copy: Arc<StateStore>) {
-        remove(copy);
+    fn remove(&mut self, snapshot: Arc<StateStore>) {
+        remove(snapshot);
     }
 }
 

@@ -1,6 +1,6 @@
 //! Announces ready jobs of shards led here, to a lease request waiting on this node and to the other nodes.
 
-use crate::directory::Directory;
+use crate::node_state::NodeState;
 use moso_queue::{ClassId, Machine, ReadyIndex};
 use std::sync::Arc;
 
@@ -11,21 +11,21 @@ pub(super) fn wake_waiting(
     shard: u16,
     class: ClassId,
     index: Option<&Arc<ReadyIndex>>,
-    directory: &Directory,
+    node_state: &NodeState,
 ) {
     let Some(queue) = machine.classes().find(class).map(|class| class.key.queue) else { return };
     let ready = index.map_or(u64::MAX, |index| index.ready(queue));
-    let little = ready <= 1 || ready <= directory.stands.most(queue).into();
+    let little = ready <= 1 || ready <= node_state.parked.most(queue).into();
     if little {
-        directory.news.keep(queue);
+        node_state.updates.keep(queue);
     }
-    if !directory.wake(queue) || !little {
-        directory.news.queue(shard, queue);
+    if !node_state.wake(queue) || !little {
+        node_state.updates.queue(shard, queue);
     }
 }
 
-pub(super) fn wake_all_queues(index: Option<&Arc<ReadyIndex>>, directory: &Directory) {
+pub(super) fn wake_all_queues(index: Option<&Arc<ReadyIndex>>, node_state: &NodeState) {
     for (queue, _) in index.map(|i| i.summaries()).unwrap_or_default() {
-        directory.wake(queue);
+        node_state.wake(queue);
     }
 }

@@ -1,9 +1,9 @@
 //! Reports which tasks have ended, for the tasks that wait for them.
 
 use super::{damaged, on_disk, store_of, written};
-use crate::directory::request::{JobRequest, Request};
 use crate::model::clock::day_of;
 use crate::model::error::Error;
+use crate::node_state::request::{JobRequest, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::store::keys::EndedKind;
 use moso_proto::TaskState;
@@ -30,7 +30,7 @@ pub async fn run(local: &LocalShards, shard: u16, tasks: Vec<u64>) -> Result<End
         return Ok(Ended { rounds, ..Ended::default() });
     }
     written(local, shard).await?;
-    let (store, today) = (store_of(local, shard)?, day_of(local.directory.clock.wall_ms()));
+    let (store, today) = (store_of(local, shard)?, day_of(local.node_state.clock.wall_ms()));
     on_disk(move || {
         let state = |seq| {
             // Search one more day, because the shard's clock may be ahead.

@@ -1,7 +1,7 @@
 //! Queries to the meta group led here, confirmed by a quorum.
 
 use super::MetaQueryCall;
-use crate::directory::request::{Request, Snapshot};
+use crate::node_state::request::{ConfirmedState, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use moso_queue::Fault;
 use moso_queue::meta::{AuditEntry, MetaMachine, Object};
@@ -22,8 +22,8 @@ fn audited(entry: &AuditEntry) -> Object {
 
 pub async fn run_meta(local: &LocalShards, query: MetaQueryCall) -> Result<Vec<Object>, Fault> {
     let (send, answer) = oneshot::channel();
-    let run = Box::new(move |snapshot: Option<Snapshot<'_, MetaMachine>>| {
-        let _ = send.send(snapshot.map(|Snapshot { machine, .. }| match &query {
+    let run = Box::new(move |snapshot: Option<ConfirmedState<'_, MetaMachine>>| {
+        let _ = send.send(snapshot.map(|ConfirmedState { machine, .. }| match &query {
             MetaQueryCall::Get { kind, name } => machine.get(kind, name).cloned().into_iter().collect(),
             MetaQueryCall::List { kind } => machine.list(kind).cloned().collect::<Vec<_>>(),
             MetaQueryCall::History { kind, name } => machine.history(kind, name).into_iter().cloned().collect(),

@@ -12,18 +12,18 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 /// A cursor: a time, and how many records with that end time were read. It is valid at every replica.
-pub type Place = (u64, u32);
+pub type Cursor = (u64, u32);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Ends {
     /// Encoded views.
     pub items: Vec<Vec<u8>>,
     /// Where to continue.
-    pub next: Place,
+    pub next: Cursor,
 }
 
 impl ShardQuery<'_> {
-    pub(super) async fn ends(&self, kind: EndedKind, from: Place, limit: usize) -> Result<Ends, Fault> {
+    pub(super) async fn ends(&self, kind: EndedKind, from: Cursor, limit: usize) -> Result<Ends, Fault> {
         written(self.local, self.shard).await?;
         let archive = self.archive()?;
         on_disk(move || {

@@ -2,7 +2,7 @@ use super::{Opener, Salvage};
 use crate::config::Config;
 use crate::model::error::Error;
 use crate::offline::tests::{ENTRIES, folder, plant};
-use crate::shards::founding::peer_of;
+use crate::shards::bootstrap::peer_of;
 use crate::store::damaged::write_down;
 use crate::store::folders::{log_dir, replica_dir};
 use crate::store::log::written;

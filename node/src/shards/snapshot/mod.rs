@@ -31,7 +31,7 @@ use std::sync::Arc;
 /// Maximum bytes of a chunk. A few of them saturate a connection, and none delays Raft's messages on it for long.
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// Maximum snapshots that a node sends, and that it receives, at a time.
-pub const COPIES_MAX: usize = 2;
+pub const TRANSFERS_MAX: usize = 2;
 /// Maximum files in a snapshot. RocksDB's are about 64 MiB each.
 pub const FILES_MAX: usize = 100_000;
 

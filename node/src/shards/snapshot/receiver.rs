@@ -4,7 +4,7 @@
 //! The sender is a node of this cluster, but its input is not trusted: names must stay in the folder, files cannot
 //! exceed their offered size, checksums are compared, every record is read, and the machine must load.
 
-use super::{COPIES_MAX, ChunkHead, Done, Offer, Prepared};
+use super::{ChunkHead, Done, Offer, Prepared, TRANSFERS_MAX};
 use crate::model::error::Error;
 use crate::shards::mailbox::{Mailbox, Task, reactor_of};
 use crate::shards::open;
@@ -82,26 +82,28 @@ impl Receiver {
             return Err(Fault::new(Code::Invalid, "a snapshot with invalid file names or sizes"));
         }
         let mut all = self.incoming.lock();
-        all.retain(|_, copy| copy.try_lock().is_none_or(|copy| copy.touched.elapsed() < IDLE || copy.prepared));
-        if let Some(copy) = all.get(&shard) {
-            let mut copy = copy.lock();
-            if copy.offer.id == offer.id {
-                copy.touched = Instant::now();
-                return Ok(copy.held());
+        all.retain(|_, snapshot| {
+            snapshot.try_lock().is_none_or(|snapshot| snapshot.touched.elapsed() < IDLE || snapshot.prepared)
+        });
+        if let Some(snapshot) = all.get(&shard) {
+            let mut snapshot = snapshot.lock();
+            if snapshot.offer.id == offer.id {
+                snapshot.touched = Instant::now();
+                return Ok(snapshot.held());
             }
-            if !copy.prepared && copy.touched.elapsed() < IDLE {
+            if !snapshot.prepared && snapshot.touched.elapsed() < IDLE {
                 return Err(busy(format!("another snapshot of shard {shard} is arriving")));
             }
         }
         let arriving =
-            all.iter().filter(|(other, copy)| **other != shard && !copy.try_lock().is_some_and(|c| c.prepared));
-        if arriving.count() >= COPIES_MAX {
+            all.iter().filter(|(other, snapshot)| **other != shard && !snapshot.try_lock().is_some_and(|c| c.prepared));
+        if arriving.count() >= TRANSFERS_MAX {
             return Err(busy("too many snapshots are being received".into()));
         }
         self.check_room(&offer)?;
-        let copy = self.begin(shard, offer).map_err(Error::into_fault)?;
-        let held = copy.held();
-        all.insert(shard, Arc::new(Mutex::new(copy)));
+        let snapshot = self.begin(shard, offer).map_err(Error::into_fault)?;
+        let held = snapshot.held();
+        all.insert(shard, Arc::new(Mutex::new(snapshot)));
         Ok(held)
     }
 
@@ -116,7 +118,7 @@ impl Receiver {
     }
 
     fn begin(&self, shard: u16, offer: Offer) -> Result<Incoming, Error> {
-        let whole = store::copy_dir(&self.data, shard, offer.to, offer.index);
+        let whole = store::snapshot_dir(&self.data, shard, offer.to, offer.index);
         let part = whole.with_extension(format!("{}.part", offer.index));
         let io = |error| Error::io(format!("making {}", part.display()), error);
         let _ = std::fs::remove_dir_all(&part);
@@ -129,9 +131,10 @@ impl Receiver {
         Ok(Incoming { offer, part, files, touched: Instant::now(), prepared: false })
     }
 
-    fn copy(&self, shard: u16, id: u128) -> Result<Arc<Mutex<Incoming>>, Fault> {
-        let copy = self.incoming.lock().get(&shard).cloned();
-        copy.filter(|copy| copy.lock().offer.id == id)
+    fn snapshot(&self, shard: u16, id: u128) -> Result<Arc<Mutex<Incoming>>, Fault> {
+        let snapshot = self.incoming.lock().get(&shard).cloned();
+        snapshot
+            .filter(|snapshot| snapshot.lock().offer.id == id)
             .ok_or_else(|| busy("no such snapshot is being received: offer it again".into()))
     }
 
@@ -140,11 +143,11 @@ impl Receiver {
     /// # Errors
     /// `Busy` if the snapshot must be offered again; `Invalid`, `Internal`.
     pub fn chunk(&self, shard: u16, head: ChunkHead, bytes: &[u8]) -> Result<(), Fault> {
-        let copy = self.copy(shard, head.id)?;
-        let mut copy = copy.lock();
-        copy.touched = Instant::now();
-        let most = copy.offer.files.get(head.file as usize).map(|(_, bytes)| *bytes);
-        let Some((part, most)) = copy.files.get_mut(head.file as usize).zip(most) else {
+        let snapshot = self.snapshot(shard, head.id)?;
+        let mut snapshot = snapshot.lock();
+        snapshot.touched = Instant::now();
+        let most = snapshot.offer.files.get(head.file as usize).map(|(_, bytes)| *bytes);
+        let Some((part, most)) = snapshot.files.get_mut(head.file as usize).zip(most) else {
             return Err(Fault::new(Code::Invalid, "a part of a file that was not offered"));
         };
         if head.at != part.held {
@@ -163,22 +166,22 @@ impl Receiver {
     /// # Errors
     /// `Busy` if the snapshot must be offered again; `Internal` if it differs from what was sent.
     pub fn done(&self, shard: u16, done: &Done) -> Result<(), Fault> {
-        let shared = self.copy(shard, done.id)?;
-        let mut copy = shared.lock();
-        if copy.prepared {
+        let shared = self.snapshot(shard, done.id)?;
+        let mut snapshot = shared.lock();
+        if snapshot.prepared {
             return Ok(());
         }
-        copy.touched = Instant::now();
-        match self.finish(shard, &mut copy, &done.checksums) {
+        snapshot.touched = Instant::now();
+        match self.finish(shard, &mut snapshot, &done.checksums) {
             Ok(()) => {
-                copy.prepared = true;
-                copy.files.clear();
+                snapshot.prepared = true;
+                snapshot.files.clear();
                 metrics::counter!("moso_snapshots_received_total").increment(1);
                 Ok(())
             }
             Err(error) => {
-                let part = copy.part.clone();
-                drop(copy);
+                let part = snapshot.part.clone();
+                drop(snapshot);
                 self.incoming.lock().remove(&shard);
                 let _ = std::fs::remove_dir_all(part);
                 metrics::counter!("moso_snapshots_refused_total").increment(1);
@@ -187,31 +190,31 @@ impl Receiver {
         }
     }
 
-    fn finish(&self, shard: u16, copy: &mut Incoming, checksums: &[u32]) -> Result<(), Error> {
-        let damaged = |reason: String| Error::Damaged { shard, what: "snapshot", at: copy.offer.index, reason };
-        for (at, part) in copy.files.iter().enumerate() {
-            let (name, bytes) = &copy.offer.files[at];
+    fn finish(&self, shard: u16, snapshot: &mut Incoming, checksums: &[u32]) -> Result<(), Error> {
+        let damaged = |reason: String| Error::Damaged { shard, what: "snapshot", at: snapshot.offer.index, reason };
+        for (at, part) in snapshot.files.iter().enumerate() {
+            let (name, bytes) = &snapshot.offer.files[at];
             if part.held != *bytes {
                 return Err(damaged(format!("{name} has {} of {bytes} bytes", part.held)));
             }
-            let crc = checksum(&copy.part.join(name))?;
+            let crc = checksum(&snapshot.part.join(name))?;
             if checksums.get(at) != Some(&crc) {
                 return Err(damaged(format!("{name} has a wrong checksum")));
             }
             part.file.sync_all().map_err(|error| Error::io(format!("syncing {name} of a snapshot"), error))?;
         }
-        let whole = store::copy_dir(&self.data, shard, copy.offer.to, copy.offer.index);
+        let whole = store::snapshot_dir(&self.data, shard, snapshot.offer.to, snapshot.offer.index);
         let _ = std::fs::remove_dir_all(&whole);
-        put_in_place(&copy.part, &whole)?;
-        let opened = self.open(shard, copy, &whole);
+        put_in_place(&snapshot.part, &whole)?;
+        let opened = self.open(shard, snapshot, &whole);
         if opened.is_err() {
             let _ = std::fs::remove_dir_all(&whole);
         }
         self.give(shard, opened?)
     }
 
-    fn open(&self, shard: u16, copy: &Incoming, dir: &Path) -> Result<Prepared, Error> {
-        let offer = &copy.offer;
+    fn open(&self, shard: u16, snapshot: &Incoming, dir: &Path) -> Result<Prepared, Error> {
+        let offer = &snapshot.offer;
         let store = StateStore::open(dir, shard, &self.shared)?;
         store.verify()?;
         let found = store.applied().map(|(applied, conf)| (applied.index, applied.term, conf));
@@ -224,10 +227,10 @@ impl Receiver {
     }
 
     /// Passes the snapshot to the reactor. Fails if the replica does not need it.
-    fn give(&self, shard: u16, copy: Prepared) -> Result<(), Error> {
+    fn give(&self, shard: u16, snapshot: Prepared) -> Result<(), Error> {
         let mailbox = &self.mailboxes[reactor_of(shard, self.mailboxes.len())];
         let (taken, answer) = oneshot::channel();
-        mailbox.task(Task::Prepared { shard, copy, taken });
+        mailbox.task(Task::Prepared { shard, snapshot, taken });
         match answer.blocking_recv() {
             Ok(true) => Ok(()),
             _ => Err(Error::Contract { shard, reason: "the replica does not need the snapshot".into() }),

@@ -1,6 +1,6 @@
 //! The leader's side: creates a snapshot and sends it to a follower.
 
-use super::{CHUNK_BYTES, COPIES_MAX, ChunkHead, Done, Offer};
+use super::{CHUNK_BYTES, ChunkHead, Done, Offer, TRANSFERS_MAX};
 use crate::model::calls::{call, pack, unpack};
 use crate::model::error::Error;
 use crate::net::peer::{CallError, Peers};
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use moso_proto::Code;
 use moso_proto::shards::node_of;
 use moso_queue::Fault;
-use moso_shard::{ConfState, CopyNews, Position};
+use moso_shard::{ConfState, Position, TransferProgress};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -55,7 +55,7 @@ impl Sender {
             mailboxes,
             data,
             shared,
-            permits: Arc::new(Semaphore::new(COPIES_MAX)),
+            permits: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             bytes_per_s: mib_per_s.max(1) << 20,
         }
     }
@@ -69,24 +69,24 @@ impl Sender {
             let dir = store::outgoing_dir(&sender.data).join(format!("{shard}-{peer}"));
             let result = sender.run(shard, peer, store, &dir).await;
             let _ = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir)).await;
-            let news = match result {
+            let progress = match result {
                 Ok((at, members, bytes)) => {
                     metrics::counter!("moso_snapshots_sent_total").increment(1);
                     tracing::info!(shard, peer, index = at.index, bytes, took = ?start.elapsed(), "copied");
-                    CopyNews::Copied(at, members)
+                    TransferProgress::Received(at, members)
                 }
                 Err(error) => {
                     metrics::counter!("moso_snapshots_failed_total").increment(1);
                     tracing::warn!(shard, peer, %error, "cannot send a snapshot");
-                    CopyNews::Failed
+                    TransferProgress::Failed
                 }
             };
-            sender.tell(shard, peer, news);
+            sender.tell(shard, peer, progress);
         });
     }
 
-    fn tell(&self, shard: u16, peer: u64, news: CopyNews) {
-        self.mailboxes[reactor_of(shard, self.mailboxes.len())].task(Task::Copy { shard, peer, news });
+    fn tell(&self, shard: u16, peer: u64, progress: TransferProgress) {
+        self.mailboxes[reactor_of(shard, self.mailboxes.len())].task(Task::Transfer { shard, peer, progress });
     }
 
     /// Returns the position, members and size in bytes of the snapshot that the follower received.
@@ -103,7 +103,7 @@ impl Sender {
             store.checkpoint(&target, &shared)
         });
         let checkpoint = made.await.map_err(|_| gone("the snapshot's thread"))??;
-        self.tell(shard, peer, CopyNews::Made(checkpoint.applied.index));
+        self.tell(shard, peer, TransferProgress::Created(checkpoint.applied.index));
         let offer = Offer {
             id: rand::random(),
             to: peer,

@@ -32,16 +32,16 @@ fn head(id: u128, file: u32, at: u64) -> ChunkHead {
 }
 
 #[test]
-fn a_copy_is_resumed_where_its_files_end() {
+fn a_snapshot_is_resumed_where_its_files_end() {
     let data = tempfile::tempdir().unwrap();
     let receiver = receiver(data.path());
-    let copy = offer(1, &[("a", 4), ("b", 2)]);
-    assert_eq!(receiver.offer(SHARD, PEER, copy.clone()).unwrap(), [0, 0]);
+    let snapshot = offer(1, &[("a", 4), ("b", 2)]);
+    assert_eq!(receiver.offer(SHARD, PEER, snapshot.clone()).unwrap(), [0, 0]);
     receiver.chunk(SHARD, head(1, 0, 0), b"abc").unwrap();
-    assert_eq!(receiver.offer(SHARD, PEER, copy).unwrap(), [3, 0]);
+    assert_eq!(receiver.offer(SHARD, PEER, snapshot).unwrap(), [3, 0]);
     assert_eq!(receiver.chunk(SHARD, head(1, 0, 0), b"abc").unwrap_err().code, Code::Busy, "it is here already");
     receiver.chunk(SHARD, head(1, 0, 3), b"d").unwrap();
-    let part = store::copy_dir(data.path(), SHARD, PEER, 9).with_extension("9.part");
+    let part = store::snapshot_dir(data.path(), SHARD, PEER, 9).with_extension("9.part");
     assert_eq!(std::fs::read(part.join("a")).unwrap(), b"abcd");
 }
 
@@ -61,17 +61,17 @@ fn what_was_not_offered_is_not_written() {
 }
 
 #[test]
-fn few_copies_arrive_at_a_time() {
+fn few_snapshots_arrive_at_a_time() {
     let data = tempfile::tempdir().unwrap();
     let receiver = receiver(data.path());
-    for shard in 1..=super::COPIES_MAX as u16 {
+    for shard in 1..=super::TRANSFERS_MAX as u16 {
         receiver.offer(shard, PEER, offer(shard.into(), &[("a", 4)])).unwrap();
     }
     assert_eq!(receiver.offer(9, PEER, offer(9, &[("a", 4)])).unwrap_err().code, Code::Busy);
 }
 
 #[test]
-fn a_copy_that_is_not_whole_is_refused_and_removed() {
+fn a_damaged_snapshot_is_refused_and_removed() {
     for (sent, checksum) in [(&b"abc"[..], crc32c::crc32c(b"abcd")), (b"abcd", 0), (b"abcd", crc32c::crc32c(b"abcd"))] {
         let data = tempfile::tempdir().unwrap();
         let receiver = receiver(data.path());
@@ -98,7 +98,7 @@ fn the_log_says_which_folder_counts() {
         let shared = shared();
         let log = SegmentLog::open(&store::log_dir(data.path()), &LogOptions::default()).unwrap();
         state_at(&store::replica_dir(data.path(), SHARD, PEER), 5, &shared);
-        state_at(&store::copy_dir(data.path(), SHARD, PEER, 20), 20, &shared);
+        state_at(&store::snapshot_dir(data.path(), SHARD, PEER, 20), 20, &shared);
         log.truncate_prefix(SHARD, 3, 1).unwrap();
         let hard_state = HardState { term: 1, commit: 5, ..HardState::default() };
         let restart = restarted.then_some((20, 1));
@@ -134,7 +134,7 @@ fn a_destroyed_replica_is_never_opened_again() {
     let log = SegmentLog::open(&store::log_dir(data.path()), &LogOptions::default()).unwrap();
     let dir = store::replica_dir(data.path(), SHARD, PEER);
     state_at(&dir, 5, &shared);
-    state_at(&store::copy_dir(data.path(), SHARD, PEER, 20), 20, &shared);
+    state_at(&store::snapshot_dir(data.path(), SHARD, PEER, 20), 20, &shared);
     let hard_state = HardState { term: 4, ..HardState::default() };
     log.append(&[ShardAppend { shard: SHARD, hard_state: Some(&hard_state), ..ShardAppend::default() }]).unwrap();
     // The node ended right after the folder was renamed.

@@ -21,7 +21,7 @@ pub use space::{Level, Limits};
 
 use crate::model::error::{Error, Result};
 use crate::model::process;
-use crate::store::Relief;
+use crate::store::SpaceReclaimer;
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -243,7 +243,7 @@ impl Disk {
     }
 }
 
-impl Relief for Disk {
+impl SpaceReclaimer for Disk {
     fn disk_is_full(&self, tries: u32) -> bool {
         // The disk did respond, though with an error.
         self.pulse.end();

@@ -1,6 +1,6 @@
 use super::{Disk, Level, Limits};
 use crate::model::error::Error;
-use crate::store::Relief;
+use crate::store::SpaceReclaimer;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 

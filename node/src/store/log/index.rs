@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// Position of an entry's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     pub segment: u64,
     pub at: u64,
     pub bytes: u32,
@@ -22,7 +22,7 @@ pub struct ShardIndex {
     /// Index and term up to which the log was truncated.
     pub cut: (u64, u64),
     /// The entries after that, without gaps.
-    entries: VecDeque<Place>,
+    entries: VecDeque<Location>,
 }
 
 impl ShardIndex {
@@ -30,7 +30,7 @@ impl ShardIndex {
         self.cut.0 + self.entries.len() as u64
     }
 
-    pub fn place(&self, index: u64) -> Option<&Place> {
+    pub fn location(&self, index: u64) -> Option<&Location> {
         self.entries.get(index.checked_sub(self.cut.0 + 1)? as usize)
     }
 
@@ -64,14 +64,14 @@ pub struct Index {
 }
 
 impl Index {
-    fn release(&mut self, place: &Place) {
-        if let Some(segment) = self.segments.get_mut(&place.segment) {
-            segment.live -= u64::from(place.bytes);
+    fn release(&mut self, location: &Location) {
+        if let Some(segment) = self.segments.get_mut(&location.segment) {
+            segment.live -= u64::from(location.bytes);
         }
     }
 
-    fn release_all(&mut self, places: impl IntoIterator<Item = Place>) {
-        places.into_iter().for_each(|place| self.release(&place));
+    fn release_all(&mut self, places: impl IntoIterator<Item = Location>) {
+        places.into_iter().for_each(|location| self.release(&location));
     }
 
     /// Drops the entries from this index on.
@@ -82,19 +82,19 @@ impl Index {
         self.release_all(dropped);
     }
 
-    pub fn push(&mut self, shard: u16, place: Place) {
-        self.shards.entry(shard).or_default().entries.push_back(place);
-        if let Some(segment) = self.segments.get_mut(&place.segment) {
-            segment.live += u64::from(place.bytes);
+    pub fn push(&mut self, shard: u16, location: Location) {
+        self.shards.entry(shard).or_default().entries.push_back(location);
+        if let Some(segment) = self.segments.get_mut(&location.segment) {
+            segment.live += u64::from(location.bytes);
         }
     }
 
     /// Records that an entry was copied.
-    pub fn relocate(&mut self, shard: u16, index: u64, to: Place) {
+    pub fn relocate(&mut self, shard: u16, index: u64, to: Location) {
         let Some(held) = self.shards.get_mut(&shard) else { return };
         let first = held.cut.0 + 1;
-        let Some(place) = index.checked_sub(first).and_then(|at| held.entries.get_mut(at as usize)) else { return };
-        let old = std::mem::replace(place, to);
+        let Some(location) = index.checked_sub(first).and_then(|at| held.entries.get_mut(at as usize)) else { return };
+        let old = std::mem::replace(location, to);
         self.release(&old);
         if let Some(segment) = self.segments.get_mut(&to.segment) {
             segment.live += u64::from(to.bytes);
@@ -108,7 +108,7 @@ impl Index {
             return;
         }
         let count = (index - held.cut.0).min(held.entries.len() as u64) as usize;
-        let gone: Vec<Place> = held.entries.drain(..count).collect();
+        let gone: Vec<Location> = held.entries.drain(..count).collect();
         held.cut = (index, term);
         self.release_all(gone);
     }
@@ -120,11 +120,12 @@ impl Index {
     }
 
     /// The entries in these segments: shard, index and position.
-    pub fn entries_in(&self, segments: &BTreeSet<u64>) -> Vec<(u16, u64, Place)> {
+    pub fn entries_in(&self, segments: &BTreeSet<u64>) -> Vec<(u16, u64, Location)> {
         let of_shard = |(&shard, held): (&u16, &ShardIndex)| {
             let first = held.cut.0 + 1;
-            let numbered = held.entries.iter().zip(first..).filter(|(place, _)| segments.contains(&place.segment));
-            numbered.map(|(place, index)| (shard, index, *place)).collect::<Vec<_>>()
+            let numbered =
+                held.entries.iter().zip(first..).filter(|(location, _)| segments.contains(&location.segment));
+            numbered.map(|(location, index)| (shard, index, *location)).collect::<Vec<_>>()
         };
         self.shards.iter().flat_map(of_shard).collect()
     }

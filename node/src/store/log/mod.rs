@@ -22,7 +22,7 @@ mod tail;
 #[cfg(test)]
 pub use direct::written;
 pub use segments::SegmentLog;
-pub use space::{Relief, is_full};
+pub use space::{SpaceReclaimer, is_full};
 pub use survey::{Surveyed, Use, survey};
 
 use raft::eraftpb::{Entry, HardState};

@@ -2,7 +2,7 @@
 
 use super::INDEX_MAX;
 use super::format::{BATCH_HEAD_BYTES, FORMAT, HEAD_BYTES, Head, Item};
-use super::index::{Index, Place, Segment};
+use super::index::{Index, Location, Segment};
 use super::tail;
 use crate::model::error::{Error, Result};
 use crate::store::value;
@@ -53,7 +53,7 @@ impl Found {
 struct Shard {
     hard_state: HardState,
     cut: (u64, u64),
-    entries: BTreeMap<u64, Place>,
+    entries: BTreeMap<u64, Location>,
 }
 
 pub fn recover(dir: &Path, access: Access) -> Result<Recovered> {
@@ -208,7 +208,7 @@ pub fn needed(newest: &Head, bytes: &[u8]) -> Option<BTreeMap<u64, u64>> {
 fn replay(dir: &Path, segment: &Found, end: u64, shards: &mut BTreeMap<u16, Shard>) -> Result<()> {
     let (bytes, number) = (segment.bytes(dir)?, segment.head.number);
     let bytes = bytes.as_slice();
-    let place = |value: &[u8]| Place {
+    let location = |value: &[u8]| Location {
         segment: number,
         at: offset(bytes, value),
         bytes: value.len() as u32,
@@ -226,7 +226,7 @@ fn replay(dir: &Path, segment: &Found, end: u64, shards: &mut BTreeMap<u16, Shar
             shards.retain(|shard, _| named.contains(shard));
         }
         for (shard, item) in items.into_iter().filter(|(_, item)| !matches!(item, Item::Segment(..))) {
-            shards.entry(shard).or_default().take(item, place);
+            shards.entry(shard).or_default().take(item, location);
         }
         at = next;
     }
@@ -250,7 +250,7 @@ fn offset(file: &[u8], part: &[u8]) -> u64 {
 }
 
 impl Shard {
-    fn take(&mut self, item: Item<'_>, place: impl Fn(&[u8]) -> Place) {
+    fn take(&mut self, item: Item<'_>, location: impl Fn(&[u8]) -> Location) {
         match item {
             Item::HardState(term, vote, commit) => {
                 self.hard_state = HardState { term, vote, commit, ..HardState::default() };
@@ -261,11 +261,11 @@ impl Shard {
             }
             Item::Entry(index, value) => {
                 self.entries.split_off(&index);
-                self.entries.insert(index, place(value));
+                self.entries.insert(index, location(value));
             }
             Item::Dropped(index) => drop(self.entries.split_off(&index)),
             Item::Removed => *self = Shard::default(),
-            Item::Moved(index, value) => drop(self.entries.insert(index, place(value))),
+            Item::Moved(index, value) => drop(self.entries.insert(index, location(value))),
             Item::Shard(last) => drop(self.entries.split_off(&last.saturating_add(1))),
             Item::Segment(..) => {}
         }
@@ -279,11 +279,11 @@ fn file_shard(index: &mut Index, shard: u16, held: Shard) -> Result<()> {
     if held.cut.0 > INDEX_MAX || held.entries.keys().next_back().is_some_and(|last| *last > INDEX_MAX) {
         return Err(Error::damaged(shard, "log entry", held.cut.0, "above the highest index"));
     }
-    for ((at, place), expected) in held.entries.into_iter().zip(held.cut.0 + 1..) {
+    for ((at, location), expected) in held.entries.into_iter().zip(held.cut.0 + 1..) {
         if at != expected {
             return Err(Error::damaged(shard, "log entry", expected, "missing"));
         }
-        index.push(shard, place);
+        index.push(shard, location);
     }
     Ok(())
 }

@@ -7,9 +7,9 @@
 
 use super::direct::{DIRECT_BYTES_MAX, Direct};
 use super::format::{BATCH_HEAD_BYTES, HEAD_BYTES, Head, Item};
-use super::index::{Index, Place, Segment};
+use super::index::{Index, Location, Segment};
 use super::recover::{Access, Recovered, recover};
-use super::space::{Relief, Space};
+use super::space::{Space, SpaceReclaimer};
 use super::spares::Spares;
 use super::{INDEX_MAX, LogOptions, LogState, ShardAppend};
 use crate::model::error::{Error, Result};
@@ -85,8 +85,8 @@ impl Writer {
 /// Changes to make to the index once a batch is on disk.
 enum Done<'a> {
     Drop(u16, u64),
-    Push(u16, Place),
-    Move(u16, u64, Place),
+    Push(u16, Location),
+    Move(u16, u64, Location),
     HardState(u16, &'a raft::eraftpb::HardState),
     Cut(u16, u64, u64),
     Remove(u16),
@@ -109,8 +109,8 @@ impl SegmentLog {
     }
 
     /// Sets the hook that frees space when the disk is full.
-    pub fn with_relief(self, relief: Arc<dyn Relief>) -> SegmentLog {
-        SegmentLog { space: Space::new(relief), ..self }
+    pub fn with_reclaimer(self, reclaimer: Arc<dyn SpaceReclaimer>) -> SegmentLog {
+        SegmentLog { space: Space::new(reclaimer), ..self }
     }
 
     /// Marks the end of the log, which proves that the last batch was complete. Write nothing after this.
@@ -166,10 +166,10 @@ impl SegmentLog {
 
     /// Segment and position of an entry.
     #[cfg(test)]
-    pub fn place(&self, shard: u16, at: u64) -> Option<(u64, u64)> {
+    pub fn location(&self, shard: u16, at: u64) -> Option<(u64, u64)> {
         let index = self.index.lock();
-        let place = index.shards.get(&shard)?.place(at)?;
-        Some((place.segment, place.at))
+        let location = index.shards.get(&shard)?.location(at)?;
+        Some((location.segment, location.at))
     }
 
     /// Limits how many more bytes can be written.
@@ -245,14 +245,14 @@ impl SegmentLog {
             }
         }
         let mut done = Vec::new();
-        for (shard, at, place) in index.entries_in(&sparse) {
+        for (shard, at, location) in index.entries_in(&sparse) {
             // A damaged entry stays where it is. Whoever reads it will report it.
-            let Ok(value) = read_value(index, shard, at, &place) else {
-                tracing::error!(shard, index = at, segment = place.segment, "an entry of the log cannot be copied");
+            let Ok(value) = read_value(index, shard, at, &location) else {
+                tracing::error!(shard, index = at, segment = location.segment, "an entry of the log cannot be copied");
                 continue;
             };
             Item::Moved(at, &value).encode(shard, &mut writer.batch);
-            let to = Place { segment: writer.head.number, at: writer.end() - u64::from(place.bytes), ..place };
+            let to = Location { segment: writer.head.number, at: writer.end() - u64::from(location.bytes), ..location };
             done.push(Done::Move(shard, at, to));
         }
         done
@@ -371,7 +371,7 @@ impl Done<'_> {
     fn apply(self, index: &mut Index) {
         match self {
             Done::Drop(shard, from) => index.drop_from(shard, from),
-            Done::Push(shard, place) => index.push(shard, place),
+            Done::Push(shard, location) => index.push(shard, location),
             Done::Move(shard, at, to) => index.relocate(shard, at, to),
             Done::HardState(shard, state) => index.shards.entry(shard).or_default().hard_state = state.clone(),
             Done::Cut(shard, at, term) => index.cut(shard, at, term),
@@ -409,8 +409,8 @@ impl SegmentLog {
                 let bytes = Item::encode_entry(shard, entry, &mut writer.batch)
                     .map_err(|reason| Error::contract(shard, format!("entry {}: {reason}", entry.index)))?;
                 let at = writer.end() - bytes as u64;
-                let place = Place { segment: writer.head.number, at, bytes: bytes as u32, term: entry.term };
-                done.push(Done::Push(shard, place));
+                let location = Location { segment: writer.head.number, at, bytes: bytes as u32, term: entry.term };
+                done.push(Done::Push(shard, location));
             }
             if let Some(state) = append.hard_state {
                 Item::HardState(state.term, state.vote, state.commit).encode(shard, &mut writer.batch);
@@ -441,7 +441,7 @@ impl SegmentLog {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for at in low..high {
-            let entry = read(&index, shard, at, held.place(at).expect("within the bounds"))?;
+            let entry = read(&index, shard, at, held.location(at).expect("within the bounds"))?;
             bytes += entry.data.len() as u64;
             if bytes > bytes_max && !entries.is_empty() {
                 break;
@@ -462,8 +462,8 @@ impl SegmentLog {
             Some(held) if at == held.cut.0 => Ok(held.cut.1),
             None if at == 0 => Ok(0),
             _ => held
-                .and_then(|held| held.place(at))
-                .map(|place| place.term)
+                .and_then(|held| held.location(at))
+                .map(|location| location.term)
                 .ok_or_else(|| Error::contract(shard, format!("the log does not hold entry {at}"))),
         }
     }
@@ -491,18 +491,18 @@ impl SegmentLog {
     }
 }
 
-fn read(index: &Index, shard: u16, at: u64, place: &Place) -> Result<Entry> {
+fn read(index: &Index, shard: u16, at: u64, location: &Location) -> Result<Entry> {
     let key = value::entry_key(shard, at);
-    let value = read_value(index, shard, at, place)?;
+    let value = read_value(index, shard, at, location)?;
     value::decode_entry(&key, at, value.into()).map_err(|reason| Error::damaged(shard, "log entry", at, reason))
 }
 
 /// Reads an entry's value. Fails if it is damaged.
-fn read_value(index: &Index, shard: u16, at: u64, place: &Place) -> Result<Vec<u8>> {
+fn read_value(index: &Index, shard: u16, at: u64, location: &Location) -> Result<Vec<u8>> {
     let damaged = |reason| Error::damaged(shard, "log entry", at, reason);
-    let segment = index.segments.get(&place.segment).ok_or_else(|| damaged("its segment is missing"))?;
-    let mut bytes = vec![0; place.bytes as usize];
-    match segment.file.read_exact_at(&mut bytes, place.at) {
+    let segment = index.segments.get(&location.segment).ok_or_else(|| damaged("its segment is missing"))?;
+    let mut bytes = vec![0; location.bytes as usize];
+    match segment.file.read_exact_at(&mut bytes, location.at) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             return Err(damaged("its segment ends before it"));

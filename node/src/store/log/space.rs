@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 /// Frees space on a full disk.
-pub trait Relief: Send + Sync {
+pub trait SpaceReclaimer: Send + Sync {
     /// A write found the disk full for the `tries`-th time. Returns `true` once there may be space, or `false` if
     /// waiting is useless. May block for long; it runs on the thread that writes the log.
     fn disk_is_full(&self, tries: u32) -> bool;
@@ -23,26 +23,26 @@ pub trait Relief: Send + Sync {
 /// Writes that wait for space.
 #[derive(Default)]
 pub struct Space {
-    relief: Option<Arc<dyn Relief>>,
+    reclaimer: Option<Arc<dyn SpaceReclaimer>>,
     /// Bytes that can still be written, for tests.
     #[cfg(test)]
     left: std::sync::Mutex<Option<u64>>,
 }
 
 impl Space {
-    pub fn new(relief: Arc<dyn Relief>) -> Self {
+    pub fn new(reclaimer: Arc<dyn SpaceReclaimer>) -> Self {
         Space {
-            relief: Some(relief),
+            reclaimer: Some(reclaimer),
             #[cfg(test)]
             left: std::sync::Mutex::default(),
         }
     }
 
     pub fn is_low(&self) -> bool {
-        self.relief.as_ref().is_some_and(|relief| relief.disk_is_low())
+        self.reclaimer.as_ref().is_some_and(|reclaimer| reclaimer.disk_is_low())
     }
 
-    /// Repeats `write` while the disk is full and `relief` can free space.
+    /// Repeats `write` while the disk is full and `reclaimer` can free space.
     ///
     /// # Errors
     /// `Fatal` if the disk stays full, or for any other error.
@@ -53,7 +53,7 @@ impl Space {
                 Err(error) if !is_full(&error) => return Err(Error::fatal(what, error)),
                 Err(error) => {
                     tracing::warn!(%error, what, tries, "the disk is full");
-                    if !self.relief.as_ref().is_some_and(|relief| relief.disk_is_full(tries)) {
+                    if !self.reclaimer.as_ref().is_some_and(|reclaimer| reclaimer.disk_is_full(tries)) {
                         let reason = format!("{error}; free space, then start the node again: nothing is lost");
                         return Err(Error::fatal(what, reason));
                     }

@@ -1,6 +1,6 @@
 //! A batch of writes for one commit.
 
-use super::packs::Place;
+use super::packs::ArchiveKey;
 use crate::store::keys::{self, EndedKind};
 use rocksdb::{AsColumnFamilyRef, ColumnFamily, WriteBatch};
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ pub struct StateBatch<'a> {
     pub(super) writes: WriteBatch,
     pub(super) dedup_below: Option<[u8; 16]>,
     /// Records of the archive that this batch deletes.
-    pub(super) deleted: BTreeSet<Place>,
+    pub(super) deleted: BTreeSet<ArchiveKey>,
     /// Deletions that are not in `writes` yet, because the next one may continue them.
     pub(super) run: Option<(Table, Range<u64>)>,
     pub(super) hot: &'a ColumnFamily,

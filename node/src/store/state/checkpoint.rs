@@ -24,7 +24,7 @@ impl StateStore {
     /// continue meanwhile. Takes as long as a flush, so keep it off the threads that own shards.
     ///
     /// # Errors
-    /// `Fatal` if the flush failed; `Io`, and those of [`StateStore::open_copy`].
+    /// `Fatal` if the flush failed; `Io`, and those of [`StateStore::open_snapshot`].
     pub fn checkpoint(&self, dir: &Path, shared: &SharedRocks) -> Result<Checkpoint> {
         if let Some(parent) = dir.parent() {
             std::fs::create_dir_all(parent)
@@ -33,7 +33,7 @@ impl StateStore {
         RocksCheckpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(dir))
             .map_err(|error| Error::fatal("copying a shard's state", error))?;
-        let (applied, members) = StateStore::open_copy(dir, self.shard, shared)?.applied().unwrap_or_default();
+        let (applied, members) = StateStore::open_snapshot(dir, self.shard, shared)?.applied().unwrap_or_default();
         Ok(Checkpoint { dir: dir.to_owned(), applied, members, files: files(dir)? })
     }
 
@@ -41,7 +41,7 @@ impl StateStore {
     ///
     /// # Errors
     /// The same as [`StateStore::open`]; `Contract` if nothing was ever committed.
-    pub fn open_copy(dir: &Path, shard: u16, shared: &SharedRocks) -> Result<StateStore> {
+    pub fn open_snapshot(dir: &Path, shard: u16, shared: &SharedRocks) -> Result<StateStore> {
         let store = StateStore::open_read_only(dir, shard, shared)?;
         match store.applied() {
             Some(_) => Ok(store),

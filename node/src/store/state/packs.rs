@@ -25,7 +25,7 @@ const FORMAT: u32 = 2;
 /// Number, end time and record.
 type Ended = (u64, u64, Bytes);
 /// Day, kind and number.
-pub(super) type Place = (u16, EndedKind, u64);
+pub(super) type ArchiveKey = (u16, EndedKind, u64);
 
 /// A pack, or a single record.
 pub(super) struct Row<'a> {
@@ -57,7 +57,7 @@ impl StateBatch<'_> {
     /// Stores all ended jobs and tasks of this batch, in packs where possible. An empty record deletes the stored one.
     pub fn put_packed(&mut self, jobs: &[Ended], tasks: &[Ended]) {
         let kinds = [(EndedKind::Job, jobs), (EndedKind::Task, tasks)];
-        let mut all: Vec<(Place, &[u8])> = Vec::with_capacity(jobs.len() + tasks.len());
+        let mut all: Vec<(ArchiveKey, &[u8])> = Vec::with_capacity(jobs.len() + tasks.len());
         for (kind, ended) in kinds {
             all.extend(ended.iter().map(|(seq, time_ms, record)| ((day_of(*time_ms), kind, *seq), &record[..])));
         }
@@ -75,7 +75,7 @@ impl StateBatch<'_> {
         self.writes.put_cf(self.hot, keys::FORMAT, FORMAT.to_be_bytes());
     }
 
-    fn put_run<'r>(&mut self, run: impl Iterator<Item = (Place, &'r [u8])>, pack: &mut Vec<u8>) {
+    fn put_run<'r>(&mut self, run: impl Iterator<Item = (ArchiveKey, &'r [u8])>, pack: &mut Vec<u8>) {
         let mut run = run.peekable();
         while let Some(((day, kind, seq), record)) = run.next() {
             let last = run.peek().is_none_or(|(_, next)| pack.len() + record.len() + next.len() > PACK_BYTES);
@@ -145,7 +145,7 @@ impl StateStore {
     }
 
     /// Replaces the packs that contain deleted records by a row for each of their other records.
-    pub(super) fn unpack(&self, deleted: &BTreeSet<Place>, writes: &mut WriteBatch) -> Result<()> {
+    pub(super) fn unpack(&self, deleted: &BTreeSet<ArchiveKey>, writes: &mut WriteBatch) -> Result<()> {
         if deleted.is_empty() {
             return Ok(());
         }

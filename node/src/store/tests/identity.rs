@@ -97,7 +97,7 @@ fn an_incarnation_comes_once() {
     let dir = tempfile::tempdir().unwrap();
     let folder = DataFolder::open(dir.path(), "test", 1).unwrap();
     let incarnations = folder.incarnations().unwrap();
-    assert!(!incarnations.is_new(1).unwrap(), "the founding one");
+    assert!(!incarnations.is_new(1).unwrap(), "the bootstrap incarnation");
     assert!(incarnations.is_new(5).unwrap());
     assert!(!incarnations.is_new(5).unwrap());
     assert!(!folder.incarnations().unwrap().is_new(4).unwrap(), "kept on disk");

@@ -197,7 +197,7 @@ fn files_are_used_again_and_shards_at_rest_keep_few() {
     check(&log, 1_000);
     assert!(most <= 20, "{most} files for 18 MB of entries, of which 90 kB are needed");
     assert_eq!(files(dir.path()).len(), log.files().0 + log.files().1 + log.retired());
-    let moved = (101..126).map(|shard| log.place(shard, 1).unwrap().0).filter(|segment| *segment > 230).count();
+    let moved = (101..126).map(|shard| log.location(shard, 1).unwrap().0).filter(|segment| *segment > 230).count();
     assert!(moved > 12, "{moved} of 25 shards at rest have their entries in one of the newest files");
     drop(log);
     let log = open(dir.path());

@@ -3,7 +3,7 @@
 use super::log::{append, entries, files, open, terms, try_open};
 use crate::model::error::Error;
 use crate::store::log::format::HEAD_BYTES;
-use crate::store::log::{Relief, Use, survey, written};
+use crate::store::log::{SpaceReclaimer, Use, survey, written};
 use crate::store::{LogOptions, SegmentLog};
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// Frees space after this many attempts.
 struct After(u32, AtomicU32);
 
-impl Relief for After {
+impl SpaceReclaimer for After {
     fn disk_is_full(&self, tries: u32) -> bool {
         self.1.store(tries, Ordering::Relaxed);
         tries < self.0
@@ -73,15 +73,15 @@ fn what_found_no_space_is_written_at_the_same_place_once_there_is_some() {
     for (before, left) in [(3, 0), (3, 40), (300, 0), (300, 5_000), (300, 8_192), (300, 9_000)] {
         let dir = tempfile::tempdir().unwrap();
         let log = SegmentLog::open(dir.path(), &LogOptions { segment_bytes: 16 << 10 }).unwrap();
-        let relief = Arc::new(After(3, AtomicU32::new(0)));
-        let log = Arc::new(log.with_relief(relief.clone()));
+        let reclaimer = Arc::new(After(3, AtomicU32::new(0)));
+        let log = Arc::new(log.with_reclaimer(reclaimer.clone()));
         (1..=before).for_each(|at| append(&log, 1, &entries(at..at + 1, 1)).unwrap());
         log.leave_space(Some(left));
         let writer = log.clone();
         let thread = std::thread::spawn(move || {
             (before + 1..before + 200).try_for_each(|at| append(&writer, 1, &entries(at..at + 1, 1)))
         });
-        while relief.1.load(Ordering::Relaxed) == 0 {
+        while reclaimer.1.load(Ordering::Relaxed) == 0 {
             std::thread::yield_now();
         }
         log.leave_space(None);
@@ -97,17 +97,17 @@ fn what_found_no_space_is_written_at_the_same_place_once_there_is_some() {
 #[test]
 fn a_disk_that_stays_full_ends_the_log() {
     let dir = tempfile::tempdir().unwrap();
-    let relief = Arc::new(After(4, AtomicU32::new(0)));
-    let log = open(dir.path()).with_relief(relief.clone());
+    let reclaimer = Arc::new(After(4, AtomicU32::new(0)));
+    let log = open(dir.path()).with_reclaimer(reclaimer.clone());
     write_some(&log);
     log.leave_space(Some(20));
     assert!(append(&log, 1, &entries(8..9, 1)).unwrap_err().is_fatal());
-    assert_eq!(relief.1.load(Ordering::Relaxed), 4);
+    assert_eq!(reclaimer.1.load(Ordering::Relaxed), 4);
 }
 
 struct Low;
 
-impl Relief for Low {
+impl SpaceReclaimer for Low {
     fn disk_is_full(&self, _: u32) -> bool {
         false
     }
@@ -121,7 +121,7 @@ impl Relief for Low {
 fn free_files_are_kept_unless_the_disk_is_low() {
     let free = |low: bool| {
         let dir = tempfile::tempdir().unwrap();
-        let log = if low { open(dir.path()).with_relief(Arc::new(Low)) } else { open(dir.path()) };
+        let log = if low { open(dir.path()).with_reclaimer(Arc::new(Low)) } else { open(dir.path()) };
         let mut written = entries(1..181, 1);
         written.iter_mut().for_each(|entry| entry.data = vec![7; 9_000].into());
         for entry in &written {

@@ -21,5 +21,5 @@ pub(crate) mod class {
 
 #[path = "../../../../node/queue/src/ready.rs"]
 pub mod ready;
-#[path = "../../../../node/src/directory/waiting.rs"]
+#[path = "../../../../node/src/node_state/waiting.rs"]
 pub mod waiting;

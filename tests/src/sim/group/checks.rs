@@ -9,7 +9,7 @@ use moso_queue::Machine;
 use moso_queue::command::{Command, read_entry};
 use moso_queue::filter::WorkerOffer;
 use moso_queue::ready::Popped;
-use moso_shard::{Append, FOUNDING, Role};
+use moso_shard::{Append, BOOTSTRAP, Role};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -110,11 +110,11 @@ impl Group {
     pub(super) fn check_log(&self, disk: &mut Disk) -> Check {
         let replica = self.core().replica_ref();
         let (cut, last, tidy) = disk.with(self.key(), |log| (log.truncated().index, log.last_index(), log.is_tidy()));
-        let ends = replica.appends_in_flight() > 0 || last.max(FOUNDING.index) == replica.last_index();
+        let ends = replica.appends_in_flight() > 0 || last.max(BOOTSTRAP.index) == replica.last_index();
         let (first_index, last_index) = (replica.first_index(), replica.last_index());
         ensure_that!(
             "the log is what was written",
-            replica.is_joining() || (tidy && ends && cut.max(FOUNDING.index) < first_index),
+            replica.is_joining() || (tidy && ends && cut.max(BOOTSTRAP.index) < first_index),
             "cut at {cut} and ends at {last}, instead of {first_index} to {last_index}"
         );
         Ok(())

@@ -9,7 +9,7 @@ use moso_shard::core::{Core, CoreOutput};
 use moso_shard::group::GroupConfig;
 use moso_shard::jobs::Jobs;
 use moso_shard::limits::ENTRY_BYTES_MAX;
-use moso_shard::{Durable, FOUNDING, Replica, ReplicaConfig};
+use moso_shard::{BOOTSTRAP, Durable, Replica, ReplicaConfig};
 use std::collections::BTreeMap;
 
 impl Group {
@@ -29,8 +29,8 @@ impl Group {
         let durable = match at.index {
             // It waits for its first state.
             0 => log,
-            applied if applied == FOUNDING.index => Durable::founding(conf_state, log),
-            applied => Durable { conf_state, applied, truncated: log.truncated.max(FOUNDING), ..log },
+            applied if applied == BOOTSTRAP.index => Durable::bootstrap(conf_state, log),
+            applied => Durable { conf_state, applied, truncated: log.truncated.max(BOOTSTRAP), ..log },
         };
         around.watch.oracle_mut(shard).members.agree(at.index, &durable.conf_state)?;
         around.watch.opened(key, around.env.now_ms)?;
@@ -45,8 +45,8 @@ impl Group {
             write_ms: 60_000,
             keep_entries: plan.keep_entries,
             cut_entries_min: 8,
-            copy_kept_ms: around.env.within((2_000, 20_000)),
-            copy_pause_ms: 500,
+            snapshot_kept_ms: around.env.within((2_000, 20_000)),
+            snapshot_pause_ms: 500,
         };
         Ok(Group {
             shard,

@@ -7,7 +7,7 @@ use crate::sim::env::Env;
 use crate::sim::state::{Folders, Records};
 use crate::sim::watch::{Check, Violation};
 use crate::sim::{faults, network, node_of};
-use moso_shard::{ConfState, CopyNews, Position};
+use moso_shard::{ConfState, Position, TransferProgress};
 use std::sync::Arc;
 
 /// The leader gives up sending a snapshot after this time, ms on its clock.
@@ -45,16 +45,16 @@ impl Group {
     /// The leader's side: sends snapshots to the followers that need one.
     pub(super) fn send_snapshots(&mut self, around: &mut Around<'_>, folders: &mut Folders) -> Check {
         for (peer, _) in self.sending.extract_if(.., |_, late_ms| *late_ms <= around.mono_ms) {
-            self.raft.copy_news(peer, CopyNews::Failed, around.mono_ms);
+            self.raft.transfer_progress(peer, TransferProgress::Failed, around.mono_ms);
         }
-        for peer in self.raft.copies_wanted(around.mono_ms) {
+        for peer in self.raft.snapshots_wanted(around.mono_ms) {
             self.sending.insert(peer, around.mono_ms + SEND_MS_MAX);
             self.write_out(folders);
             folders.store().flush(u64::MAX);
             let records = folders.store().durable.clone();
             let (index, from) = (records.applied.index, around.here.0);
             around.watch.oracle_mut(self.shard).agree(index, self.core().state().digest())?;
-            self.raft.copy_news(peer, CopyNews::Made(index), around.mono_ms);
+            self.raft.transfer_progress(peer, TransferProgress::Created(index), around.mono_ms);
             around.env.cover.count("snapshots: begun");
             self.note(around, format_args!("sends its state at {index} to {peer:x}"));
             let snapshot = Snapshot { peer, from, records: Arc::new(records), whole: true };
@@ -70,7 +70,7 @@ impl Group {
             crash_soon(around.env, around.here.0);
         }
         self.sending.remove(&held.peer);
-        self.raft.copy_news(held.peer, CopyNews::Copied(held.at, held.members), around.mono_ms);
+        self.raft.transfer_progress(held.peer, TransferProgress::Received(held.at, held.members), around.mono_ms);
         Ok(())
     }
 

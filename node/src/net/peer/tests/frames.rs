@@ -1,18 +1,25 @@
 use crate::model::limits::PEER_BATCH_MESSAGES_MAX;
-use crate::net::peer::frame::{Frame, FrameReader, Greeting, PROTOCOL, ReadError};
+use crate::net::peer::frame::{Frame, FrameReader, Handshake, PROTOCOL, ReadError};
 use crate::store::StoreId;
 use bytes::{Bytes, BytesMut};
 use tokio::io::AsyncWriteExt;
 
-fn greeting() -> Greeting {
-    Greeting { protocol: PROTOCOL, cluster: "grid".to_owned(), node: 1, store: StoreId(u128::MAX - 1), to: 2, level: 3 }
+fn handshake() -> Handshake {
+    Handshake {
+        protocol: PROTOCOL,
+        cluster: "grid".to_owned(),
+        node: 1,
+        store: StoreId(u128::MAX - 1),
+        to: 2,
+        level: 3,
+    }
 }
 
 fn all() -> Vec<Frame> {
     let body = Bytes::from_static(b"body");
     vec![
-        Frame::Hello(greeting()),
-        Frame::Ack(greeting()),
+        Frame::Hello(handshake()),
+        Frame::Ack(handshake()),
         Frame::Refused("because".to_owned()),
         Frame::Raft(vec![]),
         Frame::Raft(vec![(1, body.clone()), (4095, Bytes::new()), (2, vec![3; 100_000].into())]),
@@ -57,9 +64,9 @@ async fn every_changed_or_missing_byte_is_noticed() {
 }
 
 #[tokio::test]
-async fn greetings_of_other_versions_are_read() {
+async fn handshakes_of_other_versions_are_read() {
     let mut own = BytesMut::new();
-    Frame::Hello(greeting()).encode(&mut own);
+    Frame::Hello(handshake()).encode(&mut own);
     let later = [&own[..], b"more"].concat();
     // The first version did not send its level.
     let first = own[..own.len() - 4].to_vec();
@@ -68,7 +75,10 @@ async fn greetings_of_other_versions_are_read() {
         bytes[..4].copy_from_slice(&(length as u32).to_le_bytes());
         let crc = crc32c::crc32c(&bytes[8..]);
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(FrameReader::new(&bytes[..]).next().await.unwrap(), Frame::Hello(Greeting { level, ..greeting() }));
+        assert_eq!(
+            FrameReader::new(&bytes[..]).next().await.unwrap(),
+            Frame::Hello(Handshake { level, ..handshake() })
+        );
     }
 }
 

@@ -1,6 +1,6 @@
 use super::cluster::*;
-use crate::model::limits::{PEER_FRAME_BYTES_MAX, PEER_STRANGERS_MAX};
-use crate::net::peer::frame::{Frame, FrameReader, Greeting, PROTOCOL};
+use crate::model::limits::{PEER_FRAME_BYTES_MAX, PEER_UNIDENTIFIED_MAX};
+use crate::net::peer::frame::{Frame, FrameReader, Handshake, PROTOCOL};
 use crate::store::StoreId;
 use bytes::{Bytes, BytesMut};
 use std::net::SocketAddr;
@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-fn hello(node: u32) -> Greeting {
-    Greeting {
+fn hello(node: u32) -> Handshake {
+    Handshake {
         protocol: PROTOCOL,
         cluster: CLUSTER.to_owned(),
         node,
@@ -41,7 +41,7 @@ async fn say_as_node(address: SocketAddr, bytes: &[u8]) {
     let (reader, mut writer) = stream.into_split();
     writer.write_all(&encoded(&Frame::Hello(hello(2)))).await.unwrap();
     let mut reader = FrameReader::new(reader);
-    assert!(matches!(reader.next().await, Ok(Frame::Ack(greeting)) if greeting.node == 1 && greeting.to == 2));
+    assert!(matches!(reader.next().await, Ok(Frame::Ack(handshake)) if handshake.node == 1 && handshake.to == 2));
     writer.write_all(bytes).await.unwrap();
     while reader.next().await.is_ok() {}
 }
@@ -77,7 +77,7 @@ async fn bytes_of_strangers_close_only_their_own_connection() {
     long_name.cluster = "x".repeat(64);
     let mut long_name = encoded(&Frame::Hello(long_name));
     long_name[8 + 1 + 26] = 65;
-    let strangers: [&[u8]; 8] = [
+    let unidentified: [&[u8]; 8] = [
         b"GET / HTTP/1.1\r\nHost: node\r\n\r\n",
         &tls_hello,
         &[0; 64],
@@ -87,14 +87,14 @@ async fn bytes_of_strangers_close_only_their_own_connection() {
         &long_name,
         &encoded(&Frame::Ping),
     ];
-    for (number, bytes) in strangers.iter().enumerate() {
+    for (number, bytes) in unidentified.iter().enumerate() {
         assert!(say(address, bytes).await.is_empty(), "stranger {number} gets no answer");
         assert_eq!(one.peers.counts().malformed, number as u64 + 1);
     }
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(&cut[..cut.len() - 1]).await.unwrap();
     drop(stream);
-    until(|| one.peers.counts().malformed == strangers.len() as u64 + 1).await;
+    until(|| one.peers.counts().malformed == unidentified.len() as u64 + 1).await;
     still_talk(&one, &three).await;
 }
 
@@ -103,16 +103,16 @@ async fn those_who_are_not_expected_are_told_why() {
     let (one, three, address) = node().await;
     assert!(one.peers.use_level(2));
     let wrong = [
-        (Greeting { cluster: "other".to_owned(), ..hello(2) }, "belongs to cluster \"other\""),
-        (Greeting { protocol: 9, ..hello(2) }, "speaks protocol 9"),
-        (Greeting { to: 4, ..hello(2) }, "wants to reach node 4, but this is node 1"),
-        (Greeting { level: 1, ..hello(2) }, "the cluster uses level 2: start a newer version there"),
+        (Handshake { cluster: "other".to_owned(), ..hello(2) }, "belongs to cluster \"other\""),
+        (Handshake { protocol: 9, ..hello(2) }, "speaks protocol 9"),
+        (Handshake { to: 4, ..hello(2) }, "wants to reach node 4, but this is node 1"),
+        (Handshake { level: 1, ..hello(2) }, "the cluster uses level 2: start a newer version there"),
         (hello(4), "node 4 is not a member"),
         (hello(1), "node 1 is not a member"),
-        (Greeting { store: StoreId(1), ..hello(3) }, "was first met with"),
+        (Handshake { store: StoreId(1), ..hello(3) }, "was first met with"),
     ];
-    for (greeting, reason) in wrong {
-        let answer = say(address, &encoded(&Frame::Hello(greeting))).await;
+    for (handshake, reason) in wrong {
+        let answer = say(address, &encoded(&Frame::Hello(handshake))).await;
         match FrameReader::new(&answer[..]).next().await {
             Ok(Frame::Refused(text)) => assert!(text.contains(reason), "{text}"),
             other => panic!("{other:?}"),
@@ -193,13 +193,13 @@ async fn only_so_many_may_stay_silent() {
     while one.peers.counts().turned_away == 0 {
         silent.push(TcpStream::connect(address).await.unwrap());
         tokio::task::yield_now().await;
-        assert!(silent.len() < 10 * PEER_STRANGERS_MAX);
+        assert!(silent.len() < 10 * PEER_UNIDENTIFIED_MAX);
     }
-    assert!(silent.len() > PEER_STRANGERS_MAX);
+    assert!(silent.len() > PEER_UNIDENTIFIED_MAX);
     still_talk(&one, &three).await;
     // After the time limit for identifying themselves, none are left.
     for stream in &mut silent {
         let _ = stream.read(&mut [0]).await;
     }
-    assert!(one.peers.counts().refused as usize >= PEER_STRANGERS_MAX);
+    assert!(one.peers.counts().refused as usize >= PEER_UNIDENTIFIED_MAX);
 }

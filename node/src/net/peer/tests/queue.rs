@@ -1,7 +1,7 @@
 use super::cluster::*;
 use crate::model::limits::*;
 use crate::net::peer::CallError;
-use crate::net::peer::frame::{Frame, FrameReader, Greeting};
+use crate::net::peer::frame::{Frame, FrameReader, Handshake};
 use crate::store::StoreId;
 use bytes::{Bytes, BytesMut};
 use std::time::Duration;
@@ -16,7 +16,7 @@ async fn deaf(listener: &TcpListener) -> (FrameReader<OwnedReadHalf>, OwnedWrite
     let mut reader = FrameReader::new(reader);
     let Ok(Frame::Hello(hello)) = reader.next().await else { panic!("a node sends hello first") };
     let mut out = BytesMut::new();
-    Frame::Ack(Greeting { node: 2, to: hello.node, store: StoreId(102), ..hello }).encode(&mut out);
+    Frame::Ack(Handshake { node: 2, to: hello.node, store: StoreId(102), ..hello }).encode(&mut out);
     writer.write_all(&out).await.unwrap();
     (reader, writer)
 }
@@ -65,7 +65,7 @@ async fn a_queue_is_full_at_its_messages() {
 }
 
 #[tokio::test]
-async fn a_line_on_which_nothing_comes_back_is_given_up() {
+async fn a_silent_connection_is_closed() {
     let ((one, _), (listener, at_two)) = (listen().await, listen().await);
     let one = start(1, one, &[(2, at_two)]);
     let connection = deaf(&listener).await;

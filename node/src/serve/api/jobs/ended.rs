@@ -15,9 +15,10 @@ const SHARD_PAGE_MIN: usize = 10;
 
 /// Parses the position in each shard: a time, and how many records with that end time were read.
 fn read_cursor(cursor: &str, shards: usize) -> Option<Vec<(u64, u32)>> {
-    let place = |text: &str| text.split_once('.').and_then(|(ms, read)| Some((ms.parse().ok()?, read.parse().ok()?)));
-    let places: Option<Vec<_>> = cursor.split(',').map(place).collect();
-    places.filter(|places| places.len() == shards)
+    let position =
+        |text: &str| text.split_once('.').and_then(|(ms, read)| Some((ms.parse().ok()?, read.parse().ok()?)));
+    let positions: Option<Vec<_>> = cursor.split(',').map(position).collect();
+    positions.filter(|positions| positions.len() == shards)
 }
 
 impl JobsApi {
@@ -27,21 +28,21 @@ impl JobsApi {
             return Err(Fault::new(Code::Unavailable, "only possible once all nodes are upgraded"));
         }
         let shards = usize::from(self.shards());
-        let mut places = match cursor.as_str() {
+        let mut positions = match cursor.as_str() {
             "" => vec![(from_ms, 0); shards],
             cursor => read_cursor(cursor, shards).ok_or_else(|| invalid("the cursor is not from this cluster"))?,
         };
         let limit = if limit == 0 { PAGE } else { limit.min(PAGE_MAX) } as usize;
         let limit = limit.div_ceil(shards).max(SHARD_PAGE_MIN);
-        let calls = (1..).zip(&places).map(async |(shard, &(from_ms, skip))| {
+        let calls = (1..).zip(&positions).map(async |(shard, &(from_ms, skip))| {
             unpack::<Ends>(&self.router.query(shard, &QueryCall::Order { tasks, from_ms, skip, limit }).await?)
         });
         let (mut items, mut answered) = (Vec::new(), Err(Fault::not_leader(1)));
-        for (ends, place) in join_all(calls).await.into_iter().zip(&mut places) {
+        for (ends, position) in join_all(calls).await.into_iter().zip(&mut positions) {
             match ends {
                 Ok(ends) => {
                     items.extend(ends.items);
-                    (*place, answered) = (ends.next, Ok(()));
+                    (*position, answered) = (ends.next, Ok(()));
                 }
                 // The shard's records follow in a later page, once it has a leader.
                 Err(fault) if answered.is_err() => answered = Err(fault),
@@ -49,7 +50,7 @@ impl JobsApi {
             }
         }
         answered?;
-        let cursor = places.iter().map(|(ms, read)| format!("{ms}.{read}")).collect::<Vec<_>>().join(",");
+        let cursor = positions.iter().map(|(ms, read)| format!("{ms}.{read}")).collect::<Vec<_>>().join(",");
         let mut list = v1::EndedList { cursor, ..v1::EndedList::default() };
         if tasks {
             list.tasks = decode_all(items)?;

@@ -46,8 +46,8 @@ impl JobsApi {
         let queue = meta.queue(&view.queue).ok_or_else(|| unknown(kind::QUEUE, &view.queue))?;
         self.takes_jobs(&meta, queue, &view.owner)?;
         self.guard.may_submit_now(who, jobs)?;
-        self.live_room(&meta, &view.owner, jobs.into())?;
-        self.room(ShardId(shard), &meta)?;
+        self.check_user_capacity(&meta, &view.owner, jobs.into())?;
+        self.check_shard_capacity(ShardId(shard), &meta)?;
         let extend = Extend { submission, content, task, from, jobs, body, ..Extend::default() };
         let command = Command::Extend(Box::new(extend)).to_bytes();
         match unpack(&self.revive(shard, &QueryCall::Extend(command)).await?)? {

@@ -3,7 +3,7 @@
 use super::JobsApi;
 use crate::cluster::router::unknown;
 use crate::cluster::successors;
-use crate::directory::Counters;
+use crate::node_state::Counters;
 use crate::serve::api::check;
 use crate::serve::gate::{Held, share};
 use crate::serve::status::invalid;
@@ -24,13 +24,13 @@ use tokio::sync::OwnedSemaphorePermit;
 impl JobsApi {
     /// Admits a submission and reserves memory for it, because it must wait here while its shard has no leader.
     pub(super) fn admit(&self, bytes: usize) -> Result<(OwnedSemaphorePermit, Held), Fault> {
-        let admitted = self.gate.submission().and_then(|place| {
+        let admitted = self.gate.submission().and_then(|permit| {
             // The submission is in memory twice: as received, and as a command.
             let held = self.gate.hold(2 * bytes, share::SUBMISSIONS)?;
-            Ok((place, held))
+            Ok((permit, held))
         });
         if admitted.is_err() {
-            Counters::add(&self.router.directory.counters.shed, 1);
+            Counters::add(&self.router.node_state.counters.shed, 1);
         }
         admitted
     }
@@ -52,17 +52,17 @@ impl JobsApi {
             Box::pin(self.router.make_pool(&spec.queue)).await?;
         }
         // Not an `ArcSwap` guard: a thread has only a few fast ones, and many submissions wait at once.
-        let known = self.router.directory.meta.load_full();
+        let known = self.router.node_state.meta.load_full();
         let named = [&spec.share, known.share_of(&spec.owner, &spec.group, &spec.label)];
         let share_name = named.into_iter().find(|share| !share.is_empty()).unwrap_or(SHARE_UNDEFINED);
         let meta = self.router.meta_with(&[(kind::QUEUE, &spec.queue), (kind::SHARE, share_name)]).await?;
         let queue = meta.queue(&spec.queue).ok_or_else(|| unknown(kind::QUEUE, &spec.queue))?;
         self.takes_jobs(&meta, queue, &spec.owner)?;
-        self.live_room(&meta, &spec.owner, jobs.into())?;
+        self.check_user_capacity(&meta, &spec.owner, jobs.into())?;
         let share = meta.share(share_name).ok_or_else(|| unknown(kind::SHARE, share_name))?;
         let body_max = meta.setting(&setting::BODY_BYTES_MAX) as usize;
         let shard = shard_of_submission(&submission, self.shards());
-        self.room(shard, &meta)?;
+        self.check_shard_capacity(shard, &meta)?;
         let submit = Submit { plan, ..check::submit(request, queue.id, share.id, body_max)? };
         let bytes: Bytes = check::encode(&submit).into();
         match self.router.command(shard.0, bytes).await? {
@@ -75,7 +75,7 @@ impl JobsApi {
     }
 
     pub(super) fn count_submission(&self, jobs: u32, repeated: bool) {
-        let counters = &self.router.directory.counters;
+        let counters = &self.router.node_state.counters;
         Counters::add(&counters.submitted, if repeated { 0 } else { jobs.into() });
         Counters::add(&counters.submissions, 1);
     }

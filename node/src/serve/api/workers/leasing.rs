@@ -39,12 +39,12 @@ type Answer = (v1::LeaseReply, Leases);
 pub struct Requests {
     /// Locked by the active request, so that it begins only after those that it replaced have ended.
     last: Mutex<Option<Checked>>,
-    places: Semaphore,
+    permits: Semaphore,
 }
 
 impl Default for Requests {
     fn default() -> Self {
-        Requests { last: Mutex::default(), places: Semaphore::new(LEASINGS_MAX) }
+        Requests { last: Mutex::default(), permits: Semaphore::new(LEASINGS_MAX) }
     }
 }
 
@@ -73,7 +73,7 @@ impl Leasing {
     /// Replaces the previous request.
     pub fn begin(&mut self, session: Arc<Session>, request: v1::LeaseRequest, serving: Serving) -> Result<(), Fault> {
         self.end();
-        if session.requests.places.available_permits() == 0 {
+        if session.requests.permits.available_permits() == 0 {
             let text = format!("more than {LEASINGS_MAX} lease requests replace each other");
             return Err(Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, text) });
         }
@@ -146,15 +146,15 @@ impl Session {
         mut replaced: oneshot::Receiver<()>,
     ) -> Result<Leased, Fault> {
         // A permit is free: the session has checked that, and polls each request before it begins the next.
-        let _place = self.requests.places.try_acquire();
+        let _permit = self.requests.permits.try_acquire();
         let mut last = self.requests.last.lock().await;
         if replaced.try_recv() == Err(oneshot::error::TryRecvError::Closed) {
             return Ok(Leased::default());
         }
         self.api.guard.still_welcome(&self.who)?;
         let number = std::mem::take(&mut request.request_id) as u32;
-        let directory = &self.api.router.directory;
-        let (version, at_ms) = (directory.meta.load().version(), directory.clock.mono_ms());
+        let node_state = &self.api.router.node_state;
+        let (version, at_ms) = (node_state.meta.load().version(), node_state.clock.mono_ms());
         last.take_if(|last| last.version != version || at_ms >= last.at_ms + CHECKED_MS || last.request != request);
         let checked = match &mut *last {
             Some(checked) => checked,
@@ -208,7 +208,7 @@ impl Session {
         };
         let room =
             v1::Resources { cores: capacity.cores, memory_mib: capacity.memory_mib, disk_mib: capacity.disk_mib };
-        self.seen.wants(&queues, room);
+        self.seen.requests(&queues, room);
         self.api.dispatcher.offered(&queues, &capacity);
         Ok(Ask {
             queues,
@@ -224,7 +224,7 @@ impl Session {
     }
 
     async fn queue_ids(&self, names: &[String]) -> Result<Vec<u32>, Fault> {
-        let meta = self.api.router.directory.meta.load_full();
+        let meta = self.api.router.node_state.meta.load_full();
         if let Some(ids) = names.iter().map(|name| Some(meta.queue(name)?.id)).collect() {
             return Ok(ids);
         }

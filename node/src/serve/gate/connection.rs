@@ -1,9 +1,10 @@
 //! Closes the connections of clients that are silent, idle or slow.
 
-use super::door::Place;
+use super::limiter::ConnectionPermit;
 use super::{Gate, Reason};
 use crate::model::limits::{
-    CALL_BEGIN_MAX, LINE_IDLE_MAX, LINE_LOOK, PAGE_LINE_IDLE_MAX, SLOW_BYTES_PER_S, SLOW_MAX, TURN_BYTES,
+    CALL_BEGIN_MAX, CONNECTION_CHECK, CONNECTION_IDLE_MAX, PAGE_CONNECTION_IDLE_MAX, SLOW_BYTES_PER_S, SLOW_MAX,
+    TURN_BYTES,
 };
 use crate::net::tls::Caller;
 use parking_lot::Mutex;
@@ -31,7 +32,7 @@ pub enum Use {
 }
 
 /// The state of a connection, shared with its calls.
-pub struct Line {
+pub struct Connection {
     gate: Arc<Gate>,
     kind: Use,
     caller: Caller,
@@ -48,9 +49,9 @@ pub struct Line {
     untaken: Mutex<BTreeMap<u64, Instant>>,
 }
 
-impl Line {
-    pub fn new(gate: Arc<Gate>, kind: Use, caller: Caller) -> Arc<Line> {
-        Arc::new(Line {
+impl Connection {
+    pub fn new(gate: Arc<Gate>, kind: Use, caller: Caller) -> Arc<Connection> {
+        Arc::new(Connection {
             gate,
             kind,
             caller,
@@ -105,15 +106,15 @@ impl Line {
     fn look(&self, now: Instant) -> Result<Instant, Reason> {
         let quiet_since = self.opened + Duration::from_millis(self.quiet_since_ms.load(Relaxed));
         let (reason, until) = match self.kind {
-            Use::Pages => (Reason::Idle, quiet_since + PAGE_LINE_IDLE_MAX),
+            Use::Pages => (Reason::Idle, quiet_since + PAGE_CONNECTION_IDLE_MAX),
             Use::Calls if self.calls.load(Relaxed) > 0 => match self.untaken.lock().values().min() {
                 Some(&until) => (Reason::SlowReader, until),
-                None => return Ok(now + LINE_LOOK),
+                None => return Ok(now + CONNECTION_CHECK),
             },
             Use::Calls if self.begun.load(Relaxed) == 0 => (Reason::Silent, self.opened + CALL_BEGIN_MAX),
-            Use::Calls => (Reason::Idle, quiet_since + LINE_IDLE_MAX),
+            Use::Calls => (Reason::Idle, quiet_since + CONNECTION_IDLE_MAX),
         };
-        if now >= until { Err(reason) } else { Ok(until.min(now + LINE_LOOK)) }
+        if now >= until { Err(reason) } else { Ok(until.min(now + CONNECTION_CHECK)) }
     }
 }
 
@@ -125,8 +126,8 @@ pub fn time_for(bytes: usize) -> Duration {
 /// A connection that fails once it must be closed.
 pub struct Guarded<IO> {
     io: IO,
-    line: Arc<Line>,
-    _place: Place,
+    connection: Arc<Connection>,
+    _permit: ConnectionPermit,
     look: Pin<Box<Sleep>>,
     /// When writing was blocked.
     stuck: Option<Instant>,
@@ -137,13 +138,13 @@ pub struct Guarded<IO> {
 }
 
 impl<IO> Guarded<IO> {
-    pub fn line(&self) -> &Arc<Line> {
-        &self.line
+    pub fn connection(&self) -> &Arc<Connection> {
+        &self.connection
     }
 
-    pub fn new(io: IO, line: Arc<Line>, place: Place) -> Self {
-        let look = Box::pin(tokio::time::sleep_until(Instant::now() + LINE_LOOK.min(CALL_BEGIN_MAX)));
-        Guarded { io, line, _place: place, look, stuck: None, credit: 0, turn: None, ended: false }
+    pub fn new(io: IO, connection: Arc<Connection>, permit: ConnectionPermit) -> Self {
+        let look = Box::pin(tokio::time::sleep_until(Instant::now() + CONNECTION_CHECK.min(CALL_BEGIN_MAX)));
+        Guarded { io, connection, _permit: permit, look, stuck: None, credit: 0, turn: None, ended: false }
     }
 
     /// Fails if the connection must be closed. Does nothing until the next check is due.
@@ -153,12 +154,12 @@ impl<IO> Guarded<IO> {
             let stuck = self.stuck.map(|since| since + SLOW_MAX);
             let next = match stuck {
                 Some(until) if now >= until => Err(Reason::SlowReader),
-                _ => self.line.look(now),
+                _ => self.connection.look(now),
             };
             match next {
                 Ok(next) => self.look.as_mut().reset(stuck.map_or(next, |until| next.min(until))),
                 Err(reason) => {
-                    self.line.gate.refusals.count(reason);
+                    self.connection.gate.refusals.count(reason);
                     self.ended = true;
                 }
             }
@@ -168,9 +169,9 @@ impl<IO> Guarded<IO> {
 
     /// Whether the connection may read now. If not, it is woken when it may.
     fn may_read(&mut self, context: &mut Context<'_>) -> bool {
-        let pace = &self.line.gate.pace;
+        let pace = &self.connection.gate.pace;
         if self.turn.is_none() {
-            if self.credit > 0 || self.line.earned.load(Relaxed) || !pace.is_behind() {
+            if self.credit > 0 || self.connection.earned.load(Relaxed) || !pace.is_behind() {
                 return true;
             }
             self.turn = Some(Box::pin(pace.turns().acquire_owned()));
@@ -201,8 +202,8 @@ impl<IO> Guarded<IO> {
             }
             Poll::Ready(Ok(_)) => {
                 self.stuck = None;
-                if self.line.kind == Use::Pages {
-                    self.line.touch();
+                if self.connection.kind == Use::Pages {
+                    self.connection.touch();
                 }
             }
             _ => {}
@@ -223,8 +224,8 @@ impl<IO: AsyncRead + Unpin> AsyncRead for Guarded<IO> {
             Poll::Ready(_) => {
                 let bytes = buf.filled().len() - before;
                 self.credit = self.credit.saturating_sub(bytes);
-                if self.line.kind == Use::Pages && bytes > 0 {
-                    self.line.touch();
+                if self.connection.kind == Use::Pages && bytes > 0 {
+                    self.connection.touch();
                 }
             }
             // Later data needs another turn.
@@ -267,77 +268,77 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Guarded<IO> {
 }
 
 impl<IO> Connected for Guarded<IO> {
-    type ConnectInfo = Arc<Line>;
+    type ConnectInfo = Arc<Connection>;
 
-    fn connect_info(&self) -> Arc<Line> {
-        self.line.clone()
+    fn connect_info(&self) -> Arc<Connection> {
+        self.connection.clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::door::Door;
+    use super::super::limiter::ConnectionLimiter;
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     const NOBODY: Caller = Caller { address: None, certificate: None };
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn line(kind: Use) -> Arc<Line> {
-        Line::new(Gate::new(1 << 20), kind, NOBODY)
+    fn connection(kind: Use) -> Arc<Connection> {
+        Connection::new(Gate::new(1 << 20), kind, NOBODY)
     }
 
     /// The reason to close the connection this long after it was opened.
-    fn after(line: &Line, time: Duration) -> Option<Reason> {
-        line.look(line.opened + time).err()
+    fn after(connection: &Connection, time: Duration) -> Option<Reason> {
+        connection.look(connection.opened + time).err()
     }
 
     #[test]
     fn a_connection_without_a_call_is_closed() {
-        let line = line(Use::Calls);
-        assert_eq!(line.look(line.opened), Ok(line.opened + CALL_BEGIN_MAX.min(LINE_LOOK)));
-        assert_eq!(after(&line, CALL_BEGIN_MAX), Some(Reason::Silent));
+        let connection = connection(Use::Calls);
+        assert_eq!(connection.look(connection.opened), Ok(connection.opened + CALL_BEGIN_MAX.min(CONNECTION_CHECK)));
+        assert_eq!(after(&connection, CALL_BEGIN_MAX), Some(Reason::Silent));
     }
 
     #[test]
     fn an_idle_connection_is_closed_unless_a_call_is_under_way() {
-        let line = line(Use::Calls);
-        let call = line.begin();
-        assert_eq!(after(&line, 10 * LINE_IDLE_MAX), None);
-        line.end(call);
-        assert_eq!(after(&line, LINE_IDLE_MAX - SECOND), None);
-        assert_eq!(after(&line, LINE_IDLE_MAX + SECOND), Some(Reason::Idle));
+        let connection = connection(Use::Calls);
+        let call = connection.begin();
+        assert_eq!(after(&connection, 10 * CONNECTION_IDLE_MAX), None);
+        connection.end(call);
+        assert_eq!(after(&connection, CONNECTION_IDLE_MAX - SECOND), None);
+        assert_eq!(after(&connection, CONNECTION_IDLE_MAX + SECOND), Some(Reason::Idle));
     }
 
     #[test]
     fn a_slow_reader_is_disconnected() {
-        let line = line(Use::Calls);
-        let (slow, other) = (line.begin(), line.begin());
-        line.gave(slow, 10 * SLOW_BYTES_PER_S);
-        line.gave(other, 1);
-        line.taken(other);
+        let connection = connection(Use::Calls);
+        let (slow, other) = (connection.begin(), connection.begin());
+        connection.gave(slow, 10 * SLOW_BYTES_PER_S);
+        connection.gave(other, 1);
+        connection.taken(other);
         let due = SLOW_MAX + 10 * SECOND;
-        assert_eq!(after(&line, due - SECOND), None);
-        assert_eq!(after(&line, due + SECOND), Some(Reason::SlowReader));
-        line.end(slow);
-        assert_eq!(after(&line, due + SECOND), None);
+        assert_eq!(after(&connection, due - SECOND), None);
+        assert_eq!(after(&connection, due + SECOND), Some(Reason::SlowReader));
+        connection.end(slow);
+        assert_eq!(after(&connection, due + SECOND), None);
     }
 
     #[test]
     fn an_http_connection_without_traffic_is_closed() {
-        let line = line(Use::Pages);
-        assert_eq!(after(&line, 15 * SECOND), None, "Prometheus asks every 15 s");
-        assert_eq!(after(&line, PAGE_LINE_IDLE_MAX - SECOND), None);
-        assert_eq!(after(&line, PAGE_LINE_IDLE_MAX), Some(Reason::Idle));
+        let connection = connection(Use::Pages);
+        assert_eq!(after(&connection, 15 * SECOND), None, "Prometheus asks every 15 s");
+        assert_eq!(after(&connection, PAGE_CONNECTION_IDLE_MAX - SECOND), None);
+        assert_eq!(after(&connection, PAGE_CONNECTION_IDLE_MAX), Some(Reason::Idle));
     }
 
     #[tokio::test]
     async fn while_the_node_is_behind_only_workers_with_jobs_read_without_turns() {
         let gate = Gate::new(1 << 20);
-        let door = Arc::new(Door::new(gate.clone(), 10, 10));
-        let line = Line::new(gate.clone(), Use::Calls, NOBODY);
+        let limiter = Arc::new(ConnectionLimiter::new(gate.clone(), 10, 10));
+        let connection = Connection::new(gate.clone(), Use::Calls, NOBODY);
         let (near, mut far) = duplex(1 << 10);
-        let mut guarded = Guarded::new(near, line.clone(), door.enter(None).unwrap());
+        let mut guarded = Guarded::new(near, connection.clone(), limiter.enter(None).unwrap());
         gate.pace.begin_turns();
         far.write_all(b"12345678").await.unwrap();
         let mut bytes = [0; 4];
@@ -351,10 +352,10 @@ mod tests {
         far.write_all(b"1234").await.unwrap();
         assert!(futures::FutureExt::now_or_never(guarded.read(&mut bytes)).is_none());
         let (near, mut far) = duplex(1 << 10);
-        let mut earned = Guarded::new(near, line.clone(), door.enter(None).unwrap());
-        line.earn();
+        let mut earned = Guarded::new(near, connection.clone(), limiter.enter(None).unwrap());
+        connection.earn();
         far.write_all(b"1234").await.unwrap();
         assert_eq!(earned.read(&mut bytes).await.unwrap(), 4);
-        assert_eq!(door.connections(), 2);
+        assert_eq!(limiter.connections(), 2);
     }
 }

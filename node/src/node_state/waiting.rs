@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 /// Requests that wait for one queue.
 #[derive(Default)]
-pub struct WaitRoom {
+pub struct WaitQueue {
     notify: Notify,
     waiting: AtomicUsize,
 }
 
-impl WaitRoom {
+impl WaitQueue {
     /// Wakes one waiting request. Returns whether there was one.
     pub fn wake_one(&self) -> bool {
         // The work is in the index already: a request that enters after this fence sees it.
@@ -29,60 +29,65 @@ impl WaitRoom {
     }
 
     /// Joins the wait queue until the returned guard is dropped.
-    pub fn enter(self: &Arc<Self>) -> Place {
+    pub fn enter(self: &Arc<Self>) -> WaitGuard {
         self.waiting.fetch_add(1, Ordering::AcqRel);
         fence(Ordering::SeqCst);
-        Place { room: self.clone() }
+        WaitGuard { queue: self.clone() }
     }
 }
 
-pub struct Place {
-    room: Arc<WaitRoom>,
+pub struct WaitGuard {
+    queue: Arc<WaitQueue>,
 }
 
-impl Place {
+impl WaitGuard {
     pub async fn woken(&self) {
-        self.room.notify.notified().await;
+        self.queue.notify.notified().await;
     }
 
-    pub fn room(&self) -> &Arc<WaitRoom> {
-        &self.room
+    pub fn queue(&self) -> &Arc<WaitQueue> {
+        &self.queue
     }
 }
 
-impl Drop for Place {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
-        self.room.waiting.fetch_sub(1, Ordering::AcqRel);
+        self.queue.waiting.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
 /// The wait queues of all queues, created on first use.
 #[derive(Default)]
-pub struct WaitRooms {
-    rooms: ArcSwap<BTreeMap<u32, Arc<WaitRoom>>>,
+pub struct WaitQueues {
+    queues: ArcSwap<BTreeMap<u32, Arc<WaitQueue>>>,
 }
 
-impl WaitRooms {
-    pub fn room(&self, queue: u32) -> Arc<WaitRoom> {
-        if let Some(room) = self.rooms.load().get(&queue) {
-            return room.clone();
+impl WaitQueues {
+    pub fn of(&self, queue: u32) -> Arc<WaitQueue> {
+        if let Some(waiters) = self.queues.load().get(&queue) {
+            return waiters.clone();
         }
-        self.rooms.rcu(|rooms| {
-            let mut rooms = BTreeMap::clone(rooms);
-            rooms.entry(queue).or_default();
-            rooms
+        self.queues.rcu(|queues| {
+            let mut queues = BTreeMap::clone(queues);
+            queues.entry(queue).or_default();
+            queues
         });
-        self.rooms.load().get(&queue).expect("just made, and never removed").clone()
+        self.queues.load().get(&queue).expect("just made, and never removed").clone()
     }
 
     /// Call this when a queue has new work. Returns whether a request waits for it.
     pub fn wake(&self, queue: u32) -> bool {
-        self.rooms.load().get(&queue).is_some_and(|room| room.wake_one())
+        self.queues.load().get(&queue).is_some_and(|waiters| waiters.wake_one())
     }
 
     /// Number of waiting requests by queue.
     pub fn waiting(&self) -> Vec<(u32, u64)> {
-        self.rooms.load().iter().map(|(&queue, room)| (queue, room.waiting() as u64)).filter(|(_, n)| *n > 0).collect()
+        self.queues
+            .load()
+            .iter()
+            .map(|(&queue, waiters)| (queue, waiters.waiting() as u64))
+            .filter(|(_, n)| *n > 0)
+            .collect()
     }
 }
 
@@ -93,20 +98,20 @@ mod tests {
 
     #[test]
     fn a_wake_between_looking_and_waiting_is_kept() {
-        let rooms = WaitRooms::default();
-        let place = rooms.room(7).enter();
-        rooms.wake(7);
-        assert_eq!(place.woken().now_or_never(), Some(()));
-        assert_eq!(place.woken().now_or_never(), None, "one wake is one look");
+        let queues = WaitQueues::default();
+        let guard = queues.of(7).enter();
+        queues.wake(7);
+        assert_eq!(guard.woken().now_or_never(), Some(()));
+        assert_eq!(guard.woken().now_or_never(), None, "one wake is one look");
     }
 
     #[test]
     fn one_is_woken_and_passes_the_wake_on_if_it_leaves() {
-        let rooms = WaitRooms::default();
-        let (first, second) = (rooms.room(7).enter(), rooms.room(7).enter());
+        let queues = WaitQueues::default();
+        let (first, second) = (queues.of(7).enter(), queues.of(7).enter());
         let (mut one, mut two) = (Box::pin(first.woken()), Box::pin(second.woken()));
         assert_eq!((one.as_mut().now_or_never(), two.as_mut().now_or_never()), (None, None));
-        rooms.wake(7);
+        queues.wake(7);
         assert_eq!(two.as_mut().now_or_never(), None);
         drop(one);
         assert_eq!(two.now_or_never(), Some(()));
@@ -114,11 +119,11 @@ mod tests {
 
     #[test]
     fn nobody_is_woken_for_a_queue_that_nobody_asks_for() {
-        let rooms = WaitRooms::default();
-        drop(rooms.room(7).enter());
-        rooms.wake(7);
-        rooms.wake(8);
-        assert_eq!(rooms.room(7).enter().woken().now_or_never(), None);
-        assert!(rooms.waiting().is_empty());
+        let queues = WaitQueues::default();
+        drop(queues.of(7).enter());
+        queues.wake(7);
+        queues.wake(8);
+        assert_eq!(queues.of(7).enter().woken().now_or_never(), None);
+        assert!(queues.waiting().is_empty());
     }
 }

@@ -49,15 +49,15 @@ pub fn bootstrap(config: &Config) -> Bootstrap {
 }
 
 /// The bootstrap members of a shard.
-pub fn founders(nodes: &[u32]) -> ConfState {
+pub fn initial_members(nodes: &[u32]) -> ConfState {
     ConfState { voters: nodes.iter().map(|&node| peer_of(node)).collect(), ..ConfState::default() }
 }
 
 /// The bootstrap members of the meta group. Every node has a replica, so that all nodes know the objects.
-pub fn meta_founders(config: &Config) -> ConfState {
+pub fn initial_meta_members(config: &Config) -> ConfState {
     let voting = meta_voters(config);
     let learners = config.members.iter().filter(|m| !voting.contains(&m.node)).map(|m| peer_of(m.node)).collect();
-    ConfState { learners, ..founders(&voting) }
+    ConfState { learners, ..initial_members(&voting) }
 }
 
 /// Nodes that vote in the meta group: the lowest numbers, always an odd count.

@@ -1,6 +1,6 @@
 //! Worker sessions connected to this node.
 
-use crate::model::hints::WorkerWord;
+use crate::model::hints::WorkerSignal;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use tokio::sync::mpsc;
@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 /// A message to a worker's stream.
 #[derive(Clone, Copy, Debug)]
 pub enum Push {
-    Word(WorkerWord),
+    Signal(WorkerSignal),
     /// The node is stopping.
     Drain,
 }
@@ -63,10 +63,10 @@ impl Sessions {
     }
 
     /// Sends a message to a worker. `false`: its session is not connected here.
-    pub fn tell(&self, word: &WorkerWord) -> bool {
-        match self.open.lock().sessions.get(&word.session) {
+    pub fn tell(&self, signal: &WorkerSignal) -> bool {
+        match self.open.lock().sessions.get(&signal.session) {
             Some((_, pushes)) => {
-                let _ = pushes.try_send(Push::Word(*word));
+                let _ = pushes.try_send(Push::Signal(*signal));
                 true
             }
             None => false,
@@ -95,26 +95,26 @@ impl Sessions {
 mod tests {
     use super::*;
 
-    fn word(session: u64) -> WorkerWord {
-        WorkerWord { session, job: 1, attempt: 1, gone: false }
+    fn signal(session: u64) -> WorkerSignal {
+        WorkerSignal { session, job: 1, attempt: 1, gone: false }
     }
 
     #[test]
-    fn words_go_to_the_newest_stream_of_a_session() {
+    fn signals_go_to_the_newest_stream_of_a_session() {
         let sessions = Sessions::default();
         let open = || {
-            let (send, words) = mpsc::channel(4);
-            (sessions.open(7, send).unwrap(), words)
+            let (send, signals) = mpsc::channel(4);
+            (sessions.open(7, send).unwrap(), signals)
         };
         let (first, mut old) = open();
         let (second, _) = open();
         sessions.close(7, second);
-        assert!(!sessions.tell(&word(7)));
+        assert!(!sessions.tell(&signal(7)));
         let (third, mut new) = open();
         // The first stream ends last, when it no longer belongs to the session.
         sessions.close(7, first);
-        assert!(sessions.tell(&word(7)));
-        assert!(matches!(new.try_recv(), Ok(Push::Word(_))));
+        assert!(sessions.tell(&signal(7)));
+        assert!(matches!(new.try_recv(), Ok(Push::Signal(_))));
         assert!(old.try_recv().is_err());
         sessions.close(7, third);
         assert!(sessions.is_empty());

@@ -18,29 +18,29 @@ const CHANGES_MAX: usize = 8_192;
 const KEPT_MAX: usize = 65_536;
 
 /// What this node must report to the others at once.
-pub struct News {
+pub struct Updates {
     changed: ArrayQueue<(u16, u32)>,
     all: AtomicBool,
     told: Notify,
     /// Queues whose work was not reported to the other nodes, because a request here was woken for it.
     kept: SkipSet<u32>,
     /// What was last reported to the other nodes.
-    pub known: Told,
+    pub known: NodeReport,
 }
 
-impl Default for News {
+impl Default for Updates {
     fn default() -> Self {
-        News {
+        Updates {
             changed: ArrayQueue::new(CHANGES_MAX),
             all: AtomicBool::new(false),
             told: Notify::new(),
             kept: SkipSet::new(),
-            known: Told::default(),
+            known: NodeReport::default(),
         }
     }
 }
 
-impl News {
+impl Updates {
     /// Reports that a queue got work in a shard led here, or has none left there.
     pub fn queue(&self, shard: u16, queue: u32) {
         if self.changed.push((shard, queue)).is_err() {
@@ -90,13 +90,13 @@ impl News {
 
 /// What another node reported.
 #[derive(Default)]
-pub struct Told {
+pub struct NodeReport {
     all: ArcSwap<NodeHints>,
     /// Updates since the last full report, by queue and shard.
     since: RwLock<BTreeMap<(u32, u16), QueueHint>>,
 }
 
-impl Told {
+impl NodeReport {
     /// The node's last full report.
     pub fn load(&self) -> Guard<Arc<NodeHints>> {
         self.all.load()
@@ -121,9 +121,9 @@ impl Told {
         self.since.read().is_empty()
     }
 
-    pub fn news(&self, news: &[(u16, QueueHint)]) {
+    pub fn updates(&self, updates: &[(u16, QueueHint)]) {
         let mut since = self.since.write();
-        for &(shard, hint) in news {
+        for &(shard, hint) in updates {
             if since.len() < KEPT_MAX {
                 since.insert((hint.queue, shard), hint);
             }
@@ -155,7 +155,7 @@ mod tests {
         QueueHint { queue, ready, top_priority: 0 }
     }
 
-    fn work(told: &Told, queue: u32) -> Vec<(u16, u64)> {
+    fn work(told: &NodeReport, queue: u32) -> Vec<(u16, u64)> {
         let mut found = Vec::new();
         told.work(queue, |shard, hint| found.push((shard, hint.ready)));
         found.sort_unstable();
@@ -163,8 +163,8 @@ mod tests {
     }
 
     #[test]
-    fn news_count_until_everything_is_told() {
-        let told = Told::default();
+    fn updates_count_until_the_next_full_report() {
+        let told = NodeReport::default();
         let all = || {
             let shard = |shard, queues| ShardHint { status: ShardStatus { shard, ..ShardStatus::default() }, queues };
             // Unsorted, as a node of another version might send them.
@@ -173,7 +173,7 @@ mod tests {
         };
         told.all(all());
         assert_eq!((work(&told, 7), work(&told, 9), work(&told, 8)), (vec![(1, 1), (4, 2)], vec![(1, 5)], vec![]));
-        told.news(&[(1, hint(7, 0)), (4, hint(7, 30)), (4, hint(8, 3))]);
+        told.updates(&[(1, hint(7, 0)), (4, hint(7, 30)), (4, hint(8, 3))]);
         assert_eq!((work(&told, 7), work(&told, 9), work(&told, 8)), (vec![(4, 30)], vec![(1, 5)], vec![(4, 3)]));
         told.all(all());
         assert_eq!((work(&told, 7), work(&told, 8)), (vec![(1, 1), (4, 2)], vec![]));
@@ -181,13 +181,13 @@ mod tests {
 
     #[test]
     fn each_change_is_told_once_and_too_many_as_everything() {
-        let news = News::default();
-        assert_eq!(news.take(), Some(BTreeSet::new()));
-        [(1, 7), (2, 7), (1, 7)].into_iter().for_each(|(shard, queue)| news.queue(shard, queue));
-        assert_eq!(news.take(), Some([(1, 7), (2, 7)].into()));
-        news.all();
-        assert_eq!((news.take(), news.take()), (None, Some(BTreeSet::new())));
-        (0..=CHANGES_MAX as u32).for_each(|queue| news.queue(1, queue));
-        assert_eq!((news.take(), news.take()), (None, Some(BTreeSet::new())));
+        let updates = Updates::default();
+        assert_eq!(updates.take(), Some(BTreeSet::new()));
+        [(1, 7), (2, 7), (1, 7)].into_iter().for_each(|(shard, queue)| updates.queue(shard, queue));
+        assert_eq!(updates.take(), Some([(1, 7), (2, 7)].into()));
+        updates.all();
+        assert_eq!((updates.take(), updates.take()), (None, Some(BTreeSet::new())));
+        (0..=CHANGES_MAX as u32).for_each(|queue| updates.queue(1, queue));
+        assert_eq!((updates.take(), updates.take()), (None, Some(BTreeSet::new())));
     }
 }

@@ -1,6 +1,6 @@
 //! Limits the connections of a port, in total and per address.
 
-use super::line::{Guarded, Line, Use};
+use super::connection::{Connection, Guarded, Use};
 use super::{Gate, Reason};
 use crate::model::limits::ACCEPT_PAUSE;
 use crate::net::tls;
@@ -19,7 +19,7 @@ struct Open {
 }
 
 /// Admits connections to a port.
-pub struct Door {
+pub struct ConnectionLimiter {
     gate: Arc<Gate>,
     connections_max: usize,
     per_address_max: usize,
@@ -27,14 +27,14 @@ pub struct Door {
 }
 
 /// Permission for one connection, returned when dropped.
-pub struct Place {
-    door: Arc<Door>,
+pub struct ConnectionPermit {
+    limiter: Arc<ConnectionLimiter>,
     address: Option<IpAddr>,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let mut open = self.door.open.lock();
+        let mut open = self.limiter.open.lock();
         open.all -= 1;
         let Some(address) = self.address else { return };
         if let Some(count) = open.of_address.get_mut(&address) {
@@ -46,9 +46,9 @@ impl Drop for Place {
     }
 }
 
-impl Door {
+impl ConnectionLimiter {
     pub fn new(gate: Arc<Gate>, connections_max: usize, per_address_max: usize) -> Self {
-        Door { gate, connections_max, per_address_max, open: Mutex::default() }
+        ConnectionLimiter { gate, connections_max, per_address_max, open: Mutex::default() }
     }
 
     pub fn connections(&self) -> usize {
@@ -57,7 +57,7 @@ impl Door {
 
     /// Admits a connection from this address, or counts the refusal. Connections from this machine have no limit of
     /// their own.
-    pub fn enter(self: &Arc<Self>, address: Option<IpAddr>) -> Result<Place, Reason> {
+    pub fn enter(self: &Arc<Self>, address: Option<IpAddr>) -> Result<ConnectionPermit, Reason> {
         let address = address.map(|address| address.to_canonical()).filter(|address| !address.is_loopback());
         let mut open = self.open.lock();
         let refused = match address {
@@ -75,12 +75,12 @@ impl Door {
         if let Some(address) = address {
             *open.of_address.entry(address).or_default() += 1;
         }
-        Ok(Place { door: self.clone(), address })
+        Ok(ConnectionPermit { limiter: self.clone(), address })
     }
 
     /// The next connection that is admitted. While the node is overloaded, connections take turns, so that a flood of
     /// them does not keep it from its work.
-    pub async fn accept(self: &Arc<Self>, listener: &TcpListener) -> (TcpStream, Place) {
+    pub async fn accept(self: &Arc<Self>, listener: &TcpListener) -> (TcpStream, ConnectionPermit) {
         loop {
             self.gate.pace.turn().await;
             let (stream, remote) = match listener.accept().await {
@@ -92,17 +92,22 @@ impl Door {
                     continue;
                 }
             };
-            let Ok(place) = self.enter(Some(remote.ip())) else { continue };
+            let Ok(permit) = self.enter(Some(remote.ip())) else { continue };
             // Otherwise the system would delay small replies. Fails only if the client has gone.
             let _ = stream.set_nodelay(true);
-            return (stream, place);
+            return (stream, permit);
         }
     }
 
     /// Sets time limits for an admitted connection.
-    pub fn guard(&self, line: tls::Line, kind: Use, place: Place) -> Guarded<tls::Line> {
-        let caller = line.caller().clone();
-        Guarded::new(line, Line::new(self.gate.clone(), kind, caller), place)
+    pub fn guard(
+        &self,
+        stream: tls::MaybeTlsStream,
+        kind: Use,
+        permit: ConnectionPermit,
+    ) -> Guarded<tls::MaybeTlsStream> {
+        let caller = stream.caller().clone();
+        Guarded::new(stream, Connection::new(self.gate.clone(), kind, caller), permit)
     }
 }
 
@@ -117,36 +122,36 @@ fn affects_all(error: &io::Error) -> bool {
 mod tests {
     use super::*;
 
-    fn door(connections: usize, per_address: usize) -> (Arc<Gate>, Arc<Door>) {
+    fn limiter(connections: usize, per_address: usize) -> (Arc<Gate>, Arc<ConnectionLimiter>) {
         let gate = Gate::new(1 << 20);
-        (gate.clone(), Arc::new(Door::new(gate, connections, per_address)))
+        (gate.clone(), Arc::new(ConnectionLimiter::new(gate, connections, per_address)))
     }
 
     #[test]
     fn connections_are_counted_until_they_end() {
-        let (gate, door) = door(3, 2);
+        let (gate, limiter) = limiter(3, 2);
         let address: IpAddr = "192.0.2.1".parse().unwrap();
-        let first = door.enter(Some(address)).unwrap();
-        let _second = door.enter(Some(address)).unwrap();
-        assert_eq!(door.enter(Some(address)).err(), Some(Reason::Address));
+        let first = limiter.enter(Some(address)).unwrap();
+        let _second = limiter.enter(Some(address)).unwrap();
+        assert_eq!(limiter.enter(Some(address)).err(), Some(Reason::Address));
         // The same address, as a socket for IPv4 and IPv6 writes it.
-        assert_eq!(door.enter(Some("::ffff:192.0.2.1".parse().unwrap())).err(), Some(Reason::Address));
-        let _third = door.enter(Some("192.0.2.2".parse().unwrap())).unwrap();
-        assert_eq!(door.enter(Some("192.0.2.3".parse().unwrap())).err(), Some(Reason::Connections));
+        assert_eq!(limiter.enter(Some("::ffff:192.0.2.1".parse().unwrap())).err(), Some(Reason::Address));
+        let _third = limiter.enter(Some("192.0.2.2".parse().unwrap())).unwrap();
+        assert_eq!(limiter.enter(Some("192.0.2.3".parse().unwrap())).err(), Some(Reason::Connections));
         drop(first);
-        let again = door.enter(Some(address)).unwrap();
-        assert_eq!((door.connections(), gate.refusals.counted(Reason::Address)), (3, 2));
+        let again = limiter.enter(Some(address)).unwrap();
+        assert_eq!((limiter.connections(), gate.refusals.counted(Reason::Address)), (3, 2));
         drop(again);
-        assert_eq!(door.open.lock().of_address.len(), 2);
+        assert_eq!(limiter.open.lock().of_address.len(), 2);
     }
 
     #[test]
     fn this_machine_has_no_limit_of_its_own() {
-        let (_gate, door) = door(3, 1);
+        let (_gate, limiter) = limiter(3, 1);
         let local: IpAddr = "127.0.0.5".parse().unwrap();
-        let places: Vec<_> = (0..3).map(|_| door.enter(Some(local)).unwrap()).collect();
-        assert_eq!(door.enter(Some(local)).err(), Some(Reason::Connections));
-        drop(places);
-        assert_eq!(door.connections(), 0);
+        let permits: Vec<_> = (0..3).map(|_| limiter.enter(Some(local)).unwrap()).collect();
+        assert_eq!(limiter.enter(Some(local)).err(), Some(Reason::Connections));
+        drop(permits);
+        assert_eq!(limiter.connections(), 0);
     }
 }

@@ -20,7 +20,7 @@ use std::ops::Range;
 
 /// Selects the ended jobs of a task to rerun.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct AgainCall {
+pub struct RerunCall {
     pub task: u64,
     /// Only these jobs; empty: all.
     pub jobs: BTreeSet<u64>,
@@ -39,7 +39,7 @@ pub struct AgainCall {
 
 /// What one step has done.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct AgainReply {
+pub struct RerunReply {
     /// Jobs that are rerun, or would be in a dry run.
     pub jobs: Vec<u64>,
     /// Jobs that are not rerun, because jobs on which they depend have failed.
@@ -52,7 +52,7 @@ pub struct AgainReply {
     pub next: Option<u32>,
 }
 
-impl AgainCall {
+impl RerunCall {
     fn wants(&self, ended: &EndedJob) -> bool {
         let code = |error: i32| ended.report.exit_code == error || ended.report.errors.iter().any(|e| e.1 == error);
         (self.jobs.is_empty() || self.jobs.contains(&ended.job.seq))
@@ -76,7 +76,7 @@ struct Live {
 fn archived(
     store: &StateStore,
     live: Live,
-    call: &AgainCall,
+    call: &RerunCall,
     whole: impl Fn(u64) -> bool,
 ) -> Result<ArchivedTask, Fault> {
     let damaged = |error: moso_queue::Error| Fault::new(Code::Internal, error.to_string());
@@ -110,7 +110,7 @@ fn step(task: &EndedTask, from: u32) -> Range<u32> {
     }
 }
 
-pub(super) async fn run(local: &LocalShards, shard: u16, call: AgainCall) -> Result<AgainReply, Fault> {
+pub(super) async fn run(local: &LocalShards, shard: u16, call: RerunCall) -> Result<RerunReply, Fault> {
     let (store, seq, from) = (store_of(local, shard)?, call.task, call.from);
     let live = on_reactor(local, shard, move |s| {
         let key = |task: &Task| s.machine.classes().get(task.class).key.clone();
@@ -121,7 +121,7 @@ pub(super) async fn run(local: &LocalShards, shard: u16, call: AgainCall) -> Res
         Live { round: s.machine.rounds(), now_ms: s.machine.now_ms(), task, jobs }
     })
     .await?;
-    let kept = local.directory.meta.load().setting(&setting::ARCHIVE_DAYS);
+    let kept = local.node_state.meta.load().setting(&setting::ARCHIVE_DAYS);
     let (reply, command) = on_disk(move || plan(&store, live, call, kept)).await?;
     let Some(command) = command else { return Ok(reply) };
     match local.command(shard, command).await? {
@@ -131,13 +131,13 @@ pub(super) async fn run(local: &LocalShards, shard: u16, call: AgainCall) -> Res
 }
 
 /// Chooses the jobs of a step, and makes the command for them.
-fn plan(store: &StateStore, live: Live, call: AgainCall, kept: u64) -> Result<(AgainReply, Option<Bytes>), Fault> {
+fn plan(store: &StateStore, live: Live, call: RerunCall, kept: u64) -> Result<(RerunReply, Option<Bytes>), Fault> {
     let now_ms = live.now_ms;
     let oldest = u64::from(day_of(now_ms)).saturating_sub(kept);
     let archived = archived(store, live, &call, |created_ms| u64::from(day_of(created_ms)) >= oldest)?;
     let task = &archived.task.task;
     let behind = step(&archived.task, call.from).end;
-    let mut reply = AgainReply { now_ms, next: (behind < task.jobs).then_some(behind), ..AgainReply::default() };
+    let mut reply = RerunReply { now_ms, next: (behind < task.jobs).then_some(behind), ..RerunReply::default() };
     loop {
         let chosen = archived.choose(&reply.gone, |job| call.wants(job));
         let seqs = |positions: &[u32]| positions.iter().map(|&at| task.first() + u64::from(at)).collect::<Vec<u64>>();

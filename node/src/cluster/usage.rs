@@ -20,7 +20,7 @@ use tokio::time::sleep;
 
 const EVERY: Duration = Duration::from_secs(60);
 /// Pause after a failure, such as an election.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const NAME: &str = "default";
 /// Maximum number of users kept, by highest usage. The others count as if they had used nothing.
 const USERS_MAX: usize = 1_000;
@@ -28,16 +28,16 @@ const USERS_MAX: usize = 1_000;
 const LEAST: f64 = 0.000_1;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Past {
+struct DecayedUsage {
     /// When the averages were written, Unix ms.
     at_ms: u64,
     /// Average number of running jobs, by user.
     users: BTreeMap<String, f64>,
 }
 
-impl Past {
+impl DecayedUsage {
     /// The averages, advanced to now. After a long gap between writes, it is unknown what ran meanwhile.
-    fn advanced(mut self, now_ms: u64, running: &BTreeMap<String, u64>, half_life: Duration) -> Past {
+    fn advanced(mut self, now_ms: u64, running: &BTreeMap<String, u64>, half_life: Duration) -> DecayedUsage {
         let age = Duration::from_millis(now_ms.saturating_sub(self.at_ms));
         let left = |age: Duration| 0.5_f64.powf(age.as_secs_f64() / half_life.as_secs_f64());
         let (old, new) = (left(age), 1.0 - left(age.min(EVERY * 2)));
@@ -49,7 +49,7 @@ impl Past {
         users.sort_by(|(_, a), (_, b)| b.total_cmp(a));
         users.truncate(USERS_MAX);
         let short = |(user, mean): (String, f64)| (user, (mean / LEAST).round() * LEAST);
-        Past { at_ms: now_ms, users: users.into_iter().map(short).collect() }
+        DecayedUsage { at_ms: now_ms, users: users.into_iter().map(short).collect() }
     }
 }
 
@@ -57,34 +57,34 @@ impl Past {
 pub async fn run(router: Arc<Router>) {
     loop {
         let done = look(&router).await;
-        sleep(if done.is_ok() { EVERY } else { AGAIN }).await;
+        sleep(if done.is_ok() { EVERY } else { RETRY_PAUSE }).await;
     }
 }
 
 async fn look(router: &Router) -> Result<(), Fault> {
-    let directory = &router.directory;
-    let meta = directory.meta.load_full();
+    let node_state = &router.node_state;
+    let meta = node_state.meta.load_full();
     let hours = meta.setting(&setting::PAST_USE_HOURS);
     if hours == 0 || meta.level() < level::GROWTH {
-        directory.past.store(Arc::default());
+        node_state.past_usage.store(Arc::default());
         return Ok(());
     }
     let found = router.meta_query(&MetaQueryCall::Get { kind: PAST_USE.into(), name: NAME.into() }).await?;
     let read = |json: &str| serde_json::from_str(json).map_err(|error| Fault::new(Code::Internal, error.to_string()));
-    let mut past: Past = found.first().map_or(Ok(Past::default()), |object| read(&object.json))?;
-    if directory.meta_leader.load(Ordering::Relaxed) == directory.node {
-        let running = &directory.usage.load().user_leased;
-        let is_idle = past.users.is_empty() && running.is_empty();
-        past = past.advanced(directory.clock.wall_ms(), running, Duration::from_secs(hours * 3_600));
+    let mut decayed: DecayedUsage = found.first().map_or(Ok(DecayedUsage::default()), |object| read(&object.json))?;
+    if node_state.meta_leader.load(Ordering::Relaxed) == node_state.node {
+        let running = &node_state.usage.load().user_leased;
+        let is_idle = decayed.users.is_empty() && running.is_empty();
+        decayed = decayed.advanced(node_state.clock.wall_ms(), running, Duration::from_secs(hours * 3_600));
         if !is_idle {
-            let json = serde_json::to_string(&past).expect("texts and numbers are JSON");
+            let json = serde_json::to_string(&decayed).expect("texts and numbers are JSON");
             let (kind, name, author) = (PAST_USE.into(), NAME.into(), "moso".into());
             let command = MetaCommand::Put { kind, name, json, expected_version: None, author };
             router.meta_command(command.encode().into()).await?;
         }
     }
-    let whole = past.users.into_iter().map(|(user, mean)| (user, mean as u64)).filter(|(_, jobs)| *jobs > 0);
-    directory.past.store(Arc::new(whole.collect()));
+    let whole = decayed.users.into_iter().map(|(user, mean)| (user, mean as u64)).filter(|(_, jobs)| *jobs > 0);
+    node_state.past_usage.store(Arc::new(whole.collect()));
     Ok(())
 }
 
@@ -96,17 +96,17 @@ mod tests {
     fn past_use_counts_half_after_its_half_life() {
         let running = |jobs: &[(&str, u64)]| jobs.iter().map(|(user, jobs)| ((*user).to_owned(), *jobs)).collect();
         let hour = Duration::from_secs(3_600);
-        let mut past = Past::default();
+        let mut decayed = DecayedUsage::default();
         let mut now_ms = 1_700_000_000_000;
         for _ in 0..60 {
-            past = past.advanced(now_ms, &running(&[("ann", 100), ("limit:x", 9)]), hour);
+            decayed = decayed.advanced(now_ms, &running(&[("ann", 100), ("limit:x", 9)]), hour);
             now_ms += 60_000;
         }
-        let ann = past.users["ann"];
-        assert!((49.0..52.0).contains(&ann) && past.users.len() == 1, "{past:?}");
-        past = past.advanced(now_ms + 3_600_000, &running(&[("bob", 1)]), hour);
-        assert!((past.users["ann"] - ann / 2.0).abs() < 1.0 && past.users["bob"] < 0.1, "{past:?}");
-        past = past.advanced(now_ms + 100 * 3_600_000, &running(&[]), hour);
-        assert_eq!(past.users, BTreeMap::new());
+        let ann = decayed.users["ann"];
+        assert!((49.0..52.0).contains(&ann) && decayed.users.len() == 1, "{decayed:?}");
+        decayed = decayed.advanced(now_ms + 3_600_000, &running(&[("bob", 1)]), hour);
+        assert!((decayed.users["ann"] - ann / 2.0).abs() < 1.0 && decayed.users["bob"] < 0.1, "{decayed:?}");
+        decayed = decayed.advanced(now_ms + 100 * 3_600_000, &running(&[]), hour);
+        assert_eq!(decayed.users, BTreeMap::new());
     }
 }

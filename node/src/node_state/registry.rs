@@ -26,12 +26,12 @@ pub struct Member {
     pub heard_ms: u64,
     /// Number of jobs that the worker holds.
     pub jobs: u32,
-    pub wants: Wants,
+    pub last_request: LastRequest,
 }
 
 /// A worker's last request for jobs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Wants {
+pub struct LastRequest {
     pub queues: Vec<u32>,
     /// The resources that the worker offers while it runs no jobs.
     pub capacity: Resources,
@@ -45,7 +45,7 @@ pub struct Seen {
     heard_ms: AtomicU64,
     jobs: AtomicU32,
     said_goodbye: AtomicBool,
-    wants: Mutex<Wants>,
+    last_request: Mutex<LastRequest>,
 }
 
 impl Seen {
@@ -71,12 +71,12 @@ impl Seen {
         self.said_goodbye.store(true, Relaxed);
     }
 
-    pub fn wants(&self, queues: &[u32], capacity: Resources) {
-        let mut wants = self.wants.lock();
-        if wants.queues != queues {
-            wants.queues = queues.to_vec();
+    pub fn requests(&self, queues: &[u32], capacity: Resources) {
+        let mut last_request = self.last_request.lock();
+        if last_request.queues != queues {
+            last_request.queues = queues.to_vec();
         }
-        wants.capacity = capacity;
+        last_request.capacity = capacity;
     }
 
     fn member(&self, node: u32, here: bool, now_ms: u64) -> Member {
@@ -89,13 +89,13 @@ impl Seen {
             since_ms: self.since_ms,
             heard_ms,
             jobs,
-            wants: self.wants.lock().clone(),
+            last_request: self.last_request.lock().clone(),
         }
     }
 }
 
 #[derive(Default)]
-pub struct Crew {
+pub struct WorkerRegistry {
     /// Connected workers, by session.
     here: Mutex<BTreeMap<u64, Arc<Seen>>>,
     left: Mutex<VecDeque<Arc<Seen>>>,
@@ -103,13 +103,13 @@ pub struct Crew {
 
 /// A page of workers, and the total counts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Roll {
+pub struct WorkerPage {
     pub members: Vec<Member>,
     pub present: u64,
     pub silent: u64,
 }
 
-impl Crew {
+impl WorkerRegistry {
     pub fn comes(&self, session: u64, name: Arc<str>, now_ms: u64) -> Arc<Seen> {
         let seen = Arc::new(Seen {
             session,
@@ -118,7 +118,7 @@ impl Crew {
             heard_ms: now_ms.into(),
             jobs: Default::default(),
             said_goodbye: Default::default(),
-            wants: Default::default(),
+            last_request: Default::default(),
         });
         self.left.lock().retain(|left| left.session != session);
         self.here.lock().insert(session, seen.clone());
@@ -142,37 +142,37 @@ impl Crew {
     }
 
     /// The workers of a queue, or all. `node` is this one.
-    pub fn roll(&self, node: u32, queue: Option<u32>, limit: usize, now_ms: u64) -> Roll {
+    pub fn worker_page(&self, node: u32, queue: Option<u32>, limit: usize, now_ms: u64) -> WorkerPage {
         let here: Vec<_> = self.here.lock().values().cloned().collect();
         let mut left: Vec<_> = self.left.lock().iter().cloned().collect();
         left.retain(|seen| seen.heard_ms.load(Relaxed) + KEEP_MS > now_ms);
         let all = here.into_iter().map(|seen| (seen, true)).chain(left.into_iter().map(|seen| (seen, false)));
-        let wanted = |seen: &Seen| queue.is_none_or(|queue| seen.wants.lock().queues.contains(&queue));
-        Roll::of(all.filter(|(seen, _)| wanted(seen)).map(|(seen, here)| seen.member(node, here, now_ms)), limit)
+        let wanted = |seen: &Seen| queue.is_none_or(|queue| seen.last_request.lock().queues.contains(&queue));
+        WorkerPage::of(all.filter(|(seen, _)| wanted(seen)).map(|(seen, here)| seen.member(node, here, now_ms)), limit)
     }
 }
 
-impl Roll {
-    fn of(members: impl Iterator<Item = Member>, limit: usize) -> Roll {
+impl WorkerPage {
+    fn of(members: impl Iterator<Item = Member>, limit: usize) -> WorkerPage {
         let mut members: Vec<Member> = members.collect();
         let silent = members.iter().filter(|member| member.silent).count() as u64;
         let present = members.len() as u64 - silent;
         let weight = |member: &Member| if member.silent { member.heard_ms } else { member.jobs.into() };
         members.sort_by_cached_key(|member| (!member.silent, Reverse(weight(member)), member.name.clone()));
         members.truncate(limit);
-        Roll { members, present, silent }
+        WorkerPage { members, present, silent }
     }
 
     /// Merges the pages of several nodes. A worker that left one node may be connected to another.
-    pub fn merge(rolls: Vec<Roll>, limit: usize) -> Roll {
+    pub fn merge(pages: Vec<WorkerPage>, limit: usize) -> WorkerPage {
         let (mut present, mut silent) = (0, 0);
         let mut latest: BTreeMap<u64, Member> = BTreeMap::new();
-        for roll in rolls {
-            (present, silent) = (present + roll.present, silent + roll.silent);
-            for member in roll.members {
-                let place = |member: &Member| (!member.silent, member.heard_ms);
+        for page in pages {
+            (present, silent) = (present + page.present, silent + page.silent);
+            for member in page.members {
+                let precedence = |member: &Member| (!member.silent, member.heard_ms);
                 let (kept, other) = match latest.remove(&member.session) {
-                    Some(known) if place(&known) >= place(&member) => (known, Some(member)),
+                    Some(known) if precedence(&known) >= precedence(&member) => (known, Some(member)),
                     known => (member, known),
                 };
                 match other {
@@ -183,7 +183,7 @@ impl Roll {
                 latest.insert(kept.session, kept);
             }
         }
-        Roll { present, silent, ..Roll::of(latest.into_values(), limit) }
+        WorkerPage { present, silent, ..WorkerPage::of(latest.into_values(), limit) }
     }
 }
 
@@ -191,42 +191,42 @@ impl Roll {
 mod tests {
     use super::*;
 
-    fn names(roll: &Roll) -> Vec<&str> {
-        roll.members.iter().map(|member| member.name.as_str()).collect()
+    fn names(page: &WorkerPage) -> Vec<&str> {
+        page.members.iter().map(|member| member.name.as_str()).collect()
     }
 
     #[test]
     fn those_who_leave_without_a_word_are_silent_until_they_come_back() {
-        let crew = Crew::default();
+        let registry = WorkerRegistry::default();
         let seen: Vec<_> = ["busy", "idle", "lost", "done"]
             .iter()
             .zip(1..)
-            .map(|(name, session)| crew.comes(session, (*name).into(), 1_000))
+            .map(|(name, session)| registry.comes(session, (*name).into(), 1_000))
             .collect();
         seen[0].takes(7);
         seen[0].ends(2);
-        seen[0].wants(&[7], Resources::default());
+        seen[0].requests(&[7], Resources::default());
         seen[3].says_goodbye();
-        crew.goes(&seen[2]);
-        crew.goes(&seen[3]);
-        let roll = crew.roll(1, None, 9, 2_000);
-        assert_eq!((names(&roll), roll.present, roll.silent), (vec!["lost", "busy", "idle"], 2, 1));
-        assert_eq!(names(&crew.roll(1, Some(7), 9, 2_000)), ["busy"]);
-        assert_eq!(names(&crew.roll(1, None, 1, 2_000)), ["lost"]);
+        registry.goes(&seen[2]);
+        registry.goes(&seen[3]);
+        let page = registry.worker_page(1, None, 9, 2_000);
+        assert_eq!((names(&page), page.present, page.silent), (vec!["lost", "busy", "idle"], 2, 1));
+        assert_eq!(names(&registry.worker_page(1, Some(7), 9, 2_000)), ["busy"]);
+        assert_eq!(names(&registry.worker_page(1, None, 1, 2_000)), ["lost"]);
         // A minute without a heartbeat, although it has jobs.
-        assert_eq!(crew.roll(1, None, 9, 62_000).silent, 2);
-        assert_eq!(crew.roll(1, None, 9, 1_000 + KEEP_MS).members.len(), 2, "it is forgotten");
+        assert_eq!(registry.worker_page(1, None, 9, 62_000).silent, 2);
+        assert_eq!(registry.worker_page(1, None, 9, 1_000 + KEEP_MS).members.len(), 2, "it is forgotten");
 
         // Another stream of the session opens before the old one ends.
-        let again = crew.comes(1, "busy".into(), 3_000);
-        crew.goes(&seen[0]);
-        assert_eq!(crew.roll(1, None, 9, 3_000).present, 2);
-        crew.goes(&again);
+        let again = registry.comes(1, "busy".into(), 3_000);
+        registry.goes(&seen[0]);
+        assert_eq!(registry.worker_page(1, None, 9, 3_000).present, 2);
+        registry.goes(&again);
 
-        let elsewhere = Crew::default();
+        let elsewhere = WorkerRegistry::default();
         elsewhere.comes(3, "lost".into(), 4_000);
-        let rolls = vec![crew.roll(1, None, 9, 4_000), elsewhere.roll(1, None, 9, 4_000)];
-        let all = Roll::merge(rolls, 9);
+        let pages = vec![registry.worker_page(1, None, 9, 4_000), elsewhere.worker_page(1, None, 9, 4_000)];
+        let all = WorkerPage::merge(pages, 9);
         assert_eq!((names(&all), all.present, all.silent), (vec!["busy", "idle", "lost"], 2, 1));
     }
 }

@@ -2,32 +2,32 @@
 //! cluster's objects, and hints from other nodes. Reactors and the hint task write it, and nearly all of it is read
 //! without locks.
 
-pub mod crew;
 mod elsewhere;
 pub mod inbox;
 pub mod live;
-pub mod news;
 pub mod offers;
+pub mod parked;
+pub mod registry;
 pub mod rejections;
 pub mod request;
 pub mod sessions;
-pub mod stands;
 mod sync;
 pub mod turns;
+pub mod updates;
 pub mod waiting;
 
-use crate::directory::crew::{Crew, Roll};
-use crate::directory::inbox::Inbox;
-use crate::directory::live::LiveJobs;
-use crate::directory::news::{News, Told};
-use crate::directory::offers::{Offers, Workers};
-use crate::directory::request::Request;
-use crate::directory::stands::Stands;
-use crate::directory::turns::Turns;
-use crate::directory::waiting::WaitRooms;
 use crate::model::clock::Clock;
 use crate::model::hints::{ShardStatus, Usage};
 use crate::net::post::Post;
+use crate::node_state::inbox::Inbox;
+use crate::node_state::live::LiveJobs;
+use crate::node_state::offers::{Offers, Workers};
+use crate::node_state::parked::ParkedRequests;
+use crate::node_state::registry::{WorkerPage, WorkerRegistry};
+use crate::node_state::request::Request;
+use crate::node_state::turns::Turns;
+use crate::node_state::updates::{NodeReport, Updates};
+use crate::node_state::waiting::WaitQueues;
 use crate::store::disk::Disk;
 use crate::store::state::StateStore;
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -132,7 +132,7 @@ impl Counters {
     }
 }
 
-pub struct Directory {
+pub struct NodeState {
     pub node: u32,
     pub cluster: String,
     /// Data shards, from shard 1.
@@ -151,12 +151,12 @@ pub struct Directory {
     pub usage: ArcSwap<Usage>,
     pub live: LiveJobs,
     /// Latest reports from all other nodes.
-    pub hints: ArcSwap<BTreeMap<u32, Arc<Told>>>,
+    pub hints: ArcSwap<BTreeMap<u32, Arc<NodeReport>>>,
     pub clock: Clock,
     /// The base that each node's time implies for this node's clock: see [`Clock::base_of_ms`].
     pub times: Mutex<BTreeMap<u32, i64>>,
-    pub waiting: WaitRooms,
-    pub stands: Stands,
+    pub waiting: WaitQueues,
+    pub parked: ParkedRequests,
     /// Queues and pools that have work, and possibly some that no longer do.
     pub busy: SkipSet<u32>,
     pub offers: Offers,
@@ -165,8 +165,8 @@ pub struct Directory {
     /// The shards in which users are due for their fair share.
     pub turns: Turns,
     /// Each user's recent average of running jobs.
-    pub past: ArcSwap<BTreeMap<String, u64>>,
-    pub crew: Crew,
+    pub past_usage: ArcSwap<BTreeMap<String, u64>>,
+    pub registry: WorkerRegistry,
     /// Sends notifications to the allowed destinations.
     pub post: Post,
     /// The disk of the data folder.
@@ -175,14 +175,14 @@ pub struct Directory {
     pub damaged: ArcSwap<Vec<u16>>,
     /// This node is stopping, and should lead nothing.
     pub draining: AtomicBool,
-    pub news: News,
+    pub updates: Updates,
     pub counters: Counters,
 }
 
-impl Directory {
+impl NodeState {
     /// The state of a node that knows no other nodes and has no replica of the meta group.
     pub fn new(node: u32, cluster: String, shards: Vec<ShardSlot>, clock: Clock, disk: Arc<Disk>) -> Self {
-        Directory {
+        NodeState {
             node,
             cluster,
             shards,
@@ -198,18 +198,18 @@ impl Directory {
             clock,
             times: Default::default(),
             waiting: Default::default(),
-            stands: Default::default(),
+            parked: Default::default(),
             busy: Default::default(),
             offers: Default::default(),
             served: Default::default(),
             turns: Default::default(),
-            past: Default::default(),
-            crew: Default::default(),
+            past_usage: Default::default(),
+            registry: Default::default(),
             post: Default::default(),
             disk,
             damaged: Default::default(),
             draining: Default::default(),
-            news: Default::default(),
+            updates: Default::default(),
             counters: Default::default(),
         }
     }
@@ -267,8 +267,8 @@ impl Directory {
     }
 
     /// The workers connected here, of a queue or all.
-    pub fn roll(&self, queue: Option<u32>, limit: usize) -> Roll {
-        self.crew.roll(self.node, queue, limit, self.clock.wall_ms())
+    pub fn worker_page(&self, queue: Option<u32>, limit: usize) -> WorkerPage {
+        self.registry.worker_page(self.node, queue, limit, self.clock.wall_ms())
     }
 
     /// Unix time according to this node's system clock, ms.

@@ -63,9 +63,9 @@ impl Offers {
 
     /// The queues for which there were offers recently.
     pub fn queues(&self, now_ms: u64) -> Vec<u32> {
-        let lately =
+        let recent =
             |offers: &Vec<(WorkerOffer, u64)>| offers.last().is_some_and(|(_, at_ms)| at_ms + KEEP_MS > now_ms);
-        self.seen.lock().iter().filter(|(_, offers)| lately(offers)).map(|(queue, _)| *queue).collect()
+        self.seen.lock().iter().filter(|(_, offers)| recent(offers)).map(|(queue, _)| *queue).collect()
     }
 
     pub fn of(&self, queue: u32, now_ms: u64) -> Vec<(Offer, u64)> {

@@ -1,7 +1,7 @@
 //! Limits on live jobs, for each user and each shard.
 
 use super::JobsApi;
-use crate::directory::live::Over;
+use crate::node_state::live::Over;
 use moso_proto::{Code, ShardId, setting};
 use moso_queue::Fault;
 use moso_queue::meta::MetaView;
@@ -11,14 +11,14 @@ const LIVE_RETRY_MS: u32 = 5_000;
 
 impl JobsApi {
     /// Refuses `jobs` more jobs if the owner would then have too many live ones.
-    pub(super) fn live_room(&self, meta: &MetaView, owner: &str, jobs: u64) -> Result<(), Fault> {
+    pub(super) fn check_user_capacity(&self, meta: &MetaView, owner: &str, jobs: u64) -> Result<(), Fault> {
         let cap = meta.user(owner).max_live;
         if cap == 0 {
             return Ok(());
         }
-        let directory = &self.router.directory;
-        let live = directory.usage.load().user_live.get(owner).copied().unwrap_or(0);
-        let over = directory.live.admit(owner, cap, live, jobs, self.clock.mono_ms());
+        let node_state = &self.router.node_state;
+        let live = node_state.usage.load().user_live.get(owner).copied().unwrap_or(0);
+        let over = node_state.live.admit(owner, cap, live, jobs, self.clock.mono_ms());
         over.map_err(|over| match over {
             Over::Ever => {
                 let text = format!("user {owner} may have {cap} live jobs, not {jobs}: submit fewer");
@@ -36,8 +36,8 @@ impl JobsApi {
     }
 
     /// Refuses jobs for a shard that is full.
-    pub(super) fn room(&self, shard: ShardId, meta: &MetaView) -> Result<(), Fault> {
-        let live = self.router.directory.shard(shard.0).map_or(0, |s| s.status.load().live);
+    pub(super) fn check_shard_capacity(&self, shard: ShardId, meta: &MetaView) -> Result<(), Fault> {
+        let live = self.router.node_state.shard(shard.0).map_or(0, |s| s.status.load().live);
         let max = meta.setting(&setting::SHARD_JOBS_MAX);
         if live < max {
             return Ok(());

@@ -11,11 +11,11 @@ use std::collections::btree_map::Entry;
 
 /// Progress of a snapshot transfer to a follower.
 #[derive(Clone, Debug)]
-pub enum CopyNews {
+pub enum TransferProgress {
     /// The snapshot was created: the follower needs the log from this index on.
-    Made(u64),
+    Created(u64),
     /// The follower has the whole snapshot, which is at this position and has these members.
-    Copied(Position, ConfState),
+    Received(Position, ConfState),
     Failed,
 }
 
@@ -25,11 +25,11 @@ pub struct Floors {
     /// Followers that need entries below this index get a snapshot instead of the log.
     pub laggards: u64,
     /// Entries below this index are not kept even for snapshot transfers in progress.
-    pub copies: u64,
+    pub transfers: u64,
 }
 
 /// The snapshots of a group. `C` is a store with a complete state.
-pub(crate) struct Copies<C> {
+pub(crate) struct Transfers<C> {
     /// Followers that are being sent a snapshot, with the first index that they need from the log, once known.
     sending: BTreeMap<u64, Option<u64>>,
     /// When the last transfer to each follower failed.
@@ -40,9 +40,9 @@ pub(crate) struct Copies<C> {
     replaced: Vec<(C, u64)>,
 }
 
-impl<C> Copies<C> {
+impl<C> Transfers<C> {
     pub(crate) fn new() -> Self {
-        Copies { sending: BTreeMap::new(), failed: BTreeMap::new(), prepared: None, replaced: Vec::new() }
+        Transfers { sending: BTreeMap::new(), failed: BTreeMap::new(), prepared: None, replaced: Vec::new() }
     }
 
     /// Followers that need truncated entries and are not being sent a snapshot yet.
@@ -60,14 +60,14 @@ impl<C> Copies<C> {
         begun
     }
 
-    pub(crate) fn news(&mut self, replica: &mut Replica, peer: u64, news: CopyNews, now_ms: u64) {
-        match news {
-            CopyNews::Made(index) => drop(self.sending.insert(peer, Some(index))),
-            CopyNews::Failed => {
+    pub(crate) fn progress(&mut self, replica: &mut Replica, peer: u64, progress: TransferProgress, now_ms: u64) {
+        match progress {
+            TransferProgress::Created(index) => drop(self.sending.insert(peer, Some(index))),
+            TransferProgress::Failed => {
                 self.sending.remove(&peer);
                 self.failed.insert(peer, now_ms);
             }
-            CopyNews::Copied(at, members) => {
+            TransferProgress::Received(at, members) => {
                 self.sending.remove(&peer);
                 replica.stage_snapshot(peer, at, members);
             }
@@ -81,13 +81,13 @@ impl<C> Copies<C> {
         let matched = replica.matched_by_all()?;
         let sending = self.sending.values().flatten().copied();
         let staged = replica.progress().into_iter().filter_map(|peer| replica.staged_snapshot(peer.peer));
-        let needed = sending.chain(staged).min().map_or(u64::MAX, |needed| needed.max(floors.copies));
+        let needed = sending.chain(staged).min().map_or(u64::MAX, |needed| needed.max(floors.transfers));
         Some(matched.max(floors.laggards).min(needed))
     }
 
     /// Keeps a received snapshot until Raft's snapshot message arrives. Returns the previous one.
-    pub(crate) fn keep(&mut self, copy: C, now_ms: u64) -> Option<C> {
-        self.prepared.replace((copy, now_ms)).map(|(earlier, _)| earlier)
+    pub(crate) fn keep(&mut self, snapshot: C, now_ms: u64) -> Option<C> {
+        self.prepared.replace((snapshot, now_ms)).map(|(earlier, _)| earlier)
     }
 
     /// Whether Raft's message for the prepared snapshot did not arrive in time.
@@ -96,27 +96,27 @@ impl<C> Copies<C> {
     }
 
     pub(crate) fn take_prepared(&mut self) -> Option<C> {
-        self.prepared.take().map(|(copy, _)| copy)
+        self.prepared.take().map(|(snapshot, _)| snapshot)
     }
 
     /// Replaces the state with the prepared snapshot. The old state is kept until the log on disk has restarted after
     /// the snapshot.
-    pub(crate) fn switch<M: Machine>(&mut self, store: &mut impl Store<M, Copy = C>, appends: &[Append]) {
-        let copy = self.take_prepared().expect("a snapshot is prepared before Raft accepts its message");
+    pub(crate) fn switch<M: Machine>(&mut self, store: &mut impl Store<M, Snapshot = C>, appends: &[Append]) {
+        let snapshot = self.take_prepared().expect("a snapshot is prepared before Raft accepts its message");
         let restart = appends.iter().rev().find(|append| append.restart.is_some());
         let number = restart.expect("a snapshot comes with the append that restarts the log").number;
-        self.replaced.push((store.switch(copy), number));
+        self.replaced.push((store.switch(snapshot), number));
     }
 
     /// Reports that appends up to this number are on disk. Returns the replaced states that a restart no longer needs.
     pub(crate) fn persisted(&mut self, number: u64) -> impl Iterator<Item = C> {
         let done = self.replaced.partition_point(|(_, with)| *with <= number);
-        self.replaced.drain(..done).map(|(copy, _)| copy)
+        self.replaced.drain(..done).map(|(snapshot, _)| snapshot)
     }
 
     /// Removes everything except the state in use.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = C> {
         let prepared = self.take_prepared();
-        prepared.into_iter().chain(self.replaced.drain(..).map(|(copy, _)| copy))
+        prepared.into_iter().chain(self.replaced.drain(..).map(|(snapshot, _)| snapshot))
     }
 }

@@ -1,8 +1,8 @@
 //! Parked lease requests, which wait for new jobs. A shard led here leases jobs to them together with the submission,
 //! which takes one log entry instead of two.
 
-use crate::directory::request::{LeaseFor, LeaseReply, LeasedJobs, Wish};
 use crate::model::calls::LeaseAsk;
+use crate::node_state::request::{LeaseFilter, LeaseFor, LeaseReply, LeasedJobs};
 use moso_proto::v1::Resources;
 use moso_queue::Fault;
 use moso_queue::meta::QueueEntry;
@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 /// Maximum requests examined for a new job. If thousands of requests do not fit, the job must not wait for all of them.
 const EXAMINED_MAX: usize = 16;
 
-pub struct Stand {
+pub struct ParkedRequest {
     /// The worker's queues, in order of preference.
     pub queues: Vec<u32>,
     /// The request, for any of these queues.
@@ -30,24 +30,25 @@ pub struct Stand {
 
 /// Requests by the queues and pools from which they take jobs, the oldest first.
 #[derive(Default)]
-pub struct Stands {
-    waiting: Mutex<BTreeMap<(u32, u64), Arc<Stand>>>,
+pub struct ParkedRequests {
+    waiting: Mutex<BTreeMap<(u32, u64), Arc<ParkedRequest>>>,
     /// Length of `waiting`, so that most submissions need not take the lock.
     len: AtomicUsize,
     next: AtomicU64,
 }
 
-impl Stands {
+impl ParkedRequests {
     /// Parks a request for jobs of these queues and pools, until a shard takes it or the result is dropped.
-    pub fn enter(&self, sources: Vec<u32>, queues: Vec<u32>, ask: LeaseAsk, total: Resources) -> Standing<'_> {
+    pub fn enter(&self, sources: Vec<u32>, queues: Vec<u32>, ask: LeaseAsk, total: Resources) -> ParkGuard<'_> {
         let (reply, answer) = LeaseReply::new(ask.session, Weak::new());
-        let stand = Arc::new(Stand { queues, ask, total, reply: Mutex::new(Some(reply)), taken: OnceLock::new() });
+        let request =
+            Arc::new(ParkedRequest { queues, ask, total, reply: Mutex::new(Some(reply)), taken: OnceLock::new() });
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let mut waiting = self.waiting.lock();
-        waiting.extend(sources.iter().map(|&source| ((source, number), stand.clone())));
+        waiting.extend(sources.iter().map(|&source| ((source, number), request.clone())));
         self.len.store(waiting.len(), Ordering::Relaxed);
         drop(waiting);
-        Standing { stands: self, sources, stand, number, answer, given: None }
+        ParkGuard { parked: self, sources, request, number, answer, given: None }
     }
 
     /// Whether no request is parked.
@@ -58,7 +59,7 @@ impl Stands {
     /// Maximum jobs that the oldest request takes from this queue or pool; 0: no request is parked.
     pub fn most(&self, source: u32) -> u32 {
         let waiting = self.waiting.lock();
-        waiting.range((source, 0)..=(source, u64::MAX)).next().map_or(0, |(_, stand)| stand.ask.max)
+        waiting.range((source, 0)..=(source, u64::MAX)).next().map_or(0, |(_, request)| request.ask.max)
     }
 
     /// Takes the oldest request that wants a job from this queue or pool. The caller must answer it.
@@ -66,31 +67,31 @@ impl Stands {
         &self,
         shard: u16,
         source: u32,
-        wanted: impl Fn(&Stand) -> Option<(Wish, LeaseFor)>,
+        wanted: impl Fn(&ParkedRequest) -> Option<(LeaseFilter, LeaseFor)>,
     ) -> Option<(LeaseFor, LeaseReply)> {
         let waiting = self.waiting.lock();
-        let mut found = waiting.range((source, 0)..=(source, u64::MAX)).take(EXAMINED_MAX).map(|(_, stand)| stand);
-        found.find_map(|stand| {
-            let mut reply = stand.reply.lock();
-            let (wish, to) = wanted(stand).filter(|_| reply.is_some())?;
-            let _ = stand.taken.set((shard, wish.queue));
+        let mut found = waiting.range((source, 0)..=(source, u64::MAX)).take(EXAMINED_MAX).map(|(_, request)| request);
+        found.find_map(|request| {
+            let mut reply = request.reply.lock();
+            let (filter, to) = wanted(request).filter(|_| reply.is_some())?;
+            let _ = request.taken.set((shard, filter.queue));
             Some((to, reply.take()?))
         })
     }
 }
 
-/// Keeps a request in [`Stands`] until it is dropped.
-pub struct Standing<'a> {
-    stands: &'a Stands,
+/// Keeps a request in [`ParkedRequests`] until it is dropped.
+pub struct ParkGuard<'a> {
+    parked: &'a ParkedRequests,
     sources: Vec<u32>,
-    stand: Arc<Stand>,
+    request: Arc<ParkedRequest>,
     number: u64,
     answer: oneshot::Receiver<Result<LeasedJobs, Fault>>,
     given: Option<Result<LeasedJobs, Fault>>,
 }
 
-impl Standing<'_> {
-    /// Completes when a shard has answered. [`Standing::leave`] returns the reply.
+impl ParkGuard<'_> {
+    /// Completes when a shard has answered. [`ParkGuard::leave`] returns the reply.
     pub async fn answered(&mut self) {
         if self.given.is_none() {
             self.given = Some((&mut self.answer).await.unwrap_or_else(|_| Err(Fault::not_leader(0))));
@@ -100,52 +101,53 @@ impl Standing<'_> {
     /// Withdraws the request. If a shard has already taken it, returns the shard's number, the queue and the reply, for
     /// which this waits at most `time`.
     pub async fn leave(mut self, time: Duration) -> Option<(u16, QueueEntry, Result<LeasedJobs, Fault>)> {
-        if self.stand.reply.lock().take().is_some() {
+        if self.request.reply.lock().take().is_some() {
             return None;
         }
-        let (shard, queue) = self.stand.taken.get()?.clone();
+        let (shard, queue) = self.request.taken.get()?.clone();
         let _ = tokio::time::timeout(time, self.answered()).await;
         Some((shard, queue, self.given.take().unwrap_or_else(|| Err(Fault::not_leader(shard)))))
     }
 }
 
-impl Drop for Standing<'_> {
+impl Drop for ParkGuard<'_> {
     fn drop(&mut self) {
-        self.stand.reply.lock().take();
-        let mut waiting = self.stands.waiting.lock();
+        self.request.reply.lock().take();
+        let mut waiting = self.parked.waiting.lock();
         for &source in &self.sources {
             waiting.remove(&(source, self.number));
         }
-        self.stands.len.store(waiting.len(), Ordering::Relaxed);
+        self.parked.len.store(waiting.len(), Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::directory::request::tests::job;
+    use crate::node_state::request::tests::job;
 
     const SOON: Duration = Duration::from_secs(9);
 
-    fn enter(stands: &Stands, session: u64) -> Standing<'_> {
+    fn enter(parked: &ParkedRequests, session: u64) -> ParkGuard<'_> {
         let ask = LeaseAsk { session, ..LeaseAsk::default() };
-        stands.enter(vec![1, 9], vec![1], ask, Resources::default())
+        parked.enter(vec![1, 9], vec![1], ask, Resources::default())
     }
 
-    fn wanted(stand: &Stand) -> Option<(Wish, LeaseFor)> {
+    fn wanted(request: &ParkedRequest) -> Option<(LeaseFilter, LeaseFor)> {
         let queue = QueueEntry { id: 1, name: "q".to_owned(), queue: Default::default() };
-        let wish = Wish { queue, sources: vec![], task: None, by_age: false, offer: Default::default(), max: 1 };
-        let session = stand.ask.session;
-        Some((wish, LeaseFor { session, worker: "w".into(), ttl_ms: 0, request: 1, total: stand.total, queue: 1 }))
+        let filter =
+            LeaseFilter { queue, sources: vec![], task: None, by_age: false, offer: Default::default(), max: 1 };
+        let session = request.ask.session;
+        Some((filter, LeaseFor { session, worker: "w".into(), ttl_ms: 0, request: 1, total: request.total, queue: 1 }))
     }
 
     #[tokio::test]
     async fn each_request_is_taken_once_the_oldest_first() {
-        let stands = Stands::default();
-        let (mut first, second) = (enter(&stands, 1), enter(&stands, 2));
-        assert!(stands.take(3, 7, wanted).is_none());
-        assert!(stands.take(3, 9, |_| None).is_none());
-        let (to, reply) = stands.take(3, 9, wanted).unwrap();
+        let parked = ParkedRequests::default();
+        let (mut first, second) = (enter(&parked, 1), enter(&parked, 2));
+        assert!(parked.take(3, 7, wanted).is_none());
+        assert!(parked.take(3, 9, |_| None).is_none());
+        let (to, reply) = parked.take(3, 9, wanted).unwrap();
         assert_eq!(to.session, 1);
         reply.send(Ok(vec![job(5)]));
         first.answered().await;
@@ -153,16 +155,16 @@ mod tests {
         assert_eq!((shard, queue.id, jobs.as_ref().unwrap().len()), (3, 1, 1));
         jobs.unwrap().delivered(1);
         assert!(second.leave(SOON).await.is_none());
-        assert!(stands.take(3, 9, wanted).is_none(), "the second has left");
-        assert!(stands.is_empty());
+        assert!(parked.take(3, 9, wanted).is_none(), "the second has left");
+        assert!(parked.is_empty());
     }
 
     #[tokio::test]
     async fn a_request_that_was_taken_leaves_with_its_answer() {
-        let stands = Stands::default();
-        let standing = enter(&stands, 1);
-        let (_, reply) = stands.take(3, 1, wanted).unwrap();
+        let parked = ParkedRequests::default();
+        let park_guard = enter(&parked, 1);
+        let (_, reply) = parked.take(3, 1, wanted).unwrap();
         drop(reply);
-        assert!(standing.leave(SOON).await.unwrap().2.is_err(), "the shard has given up");
+        assert!(park_guard.leave(SOON).await.unwrap().2.is_err(), "the shard has given up");
     }
 }

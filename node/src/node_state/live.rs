@@ -19,7 +19,7 @@ const NAME_BYTES_MAX: usize = moso_queue::limits::NAME_BYTES_MAX;
 
 /// Jobs of a user admitted recently.
 #[derive(Clone, Copy, Debug, Default)]
-struct Lately {
+struct Recent {
     /// The latest window in which any were admitted, and how many.
     window: u64,
     jobs: u64,
@@ -27,12 +27,12 @@ struct Lately {
     before: u64,
 }
 
-impl Lately {
-    fn at(self, window: u64) -> Lately {
+impl Recent {
+    fn at(self, window: u64) -> Recent {
         match window.saturating_sub(self.window) {
             0 => self,
-            1 => Lately { window, jobs: 0, before: self.jobs },
-            _ => Lately { window, jobs: 0, before: 0 },
+            1 => Recent { window, jobs: 0, before: self.jobs },
+            _ => Recent { window, jobs: 0, before: 0 },
         }
     }
 }
@@ -41,7 +41,7 @@ impl Lately {
 #[derive(Debug, Default)]
 pub struct LiveJobs {
     told: Mutex<BTreeMap<u32, ByUser>>,
-    lately: Mutex<BTreeMap<String, Lately>>,
+    recent: Mutex<BTreeMap<String, Recent>>,
 }
 
 /// Why a submission is over the cap.
@@ -85,20 +85,20 @@ impl LiveJobs {
             return Err(Over::Ever);
         }
         let window = now_ms / WINDOW_MS;
-        let mut all = self.lately.lock();
+        let mut all = self.recent.lock();
         if all.len() >= USERS_MAX && !all.contains_key(user) {
-            all.retain(|_, lately| window.saturating_sub(lately.window) < 2);
+            all.retain(|_, recent| window.saturating_sub(recent.window) < 2);
             if all.len() >= USERS_MAX {
                 return Err(Over::Now(live));
             }
         }
-        let lately = all.entry(user.to_owned()).or_default();
-        *lately = lately.at(window);
-        let has = live.saturating_add(lately.jobs).saturating_add(lately.before);
+        let recent = all.entry(user.to_owned()).or_default();
+        *recent = recent.at(window);
+        let has = live.saturating_add(recent.jobs).saturating_add(recent.before);
         if has.saturating_add(jobs) > cap {
             return Err(Over::Now(has));
         }
-        lately.jobs += jobs;
+        recent.jobs += jobs;
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use crate::model::calls::unpack;
 use crate::serve::api::check;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::shards::query::{AgainCall, AgainReply, QueryCall, Right};
+use crate::shards::query::{QueryCall, RerunCall, RerunReply, Right};
 use bytes::Bytes;
 use moso_proto::{Code, JobId, JobState, ShardId, level, v1};
 use moso_queue::command::Action;
@@ -35,7 +35,7 @@ struct Done {
 }
 
 impl JobsApi {
-    pub(super) async fn again_request(
+    pub(super) async fn rerun_request(
         &self,
         who: &Principal,
         request: v1::AgainRequest,
@@ -56,7 +56,7 @@ impl JobsApi {
         let act = Act { right, action: Action::Retry(attempts), actor: actor.clone(), dry_run };
         let mut done = Done::default();
         if error.is_none() && from_ms == 0 && to_ms == 0 {
-            self.again_live(&selector, &act, &mut done).await?;
+            self.rerun_live(&selector, &act, &mut done).await?;
             // Jobs that have ended are handled next.
             done.tally.refused.remove(ENDED);
         }
@@ -66,9 +66,9 @@ impl JobsApi {
         }
         let given = |state: &JobState| selector.states.is_empty() || selector.states.iter().any(|s| s == state.name());
         let states = FAILED.into_iter().filter(given).collect();
-        let call = AgainCall { states, error, ended_ms, attempts, actor: actor.into(), dry_run, ..Default::default() };
+        let call = RerunCall { states, error, ended_ms, attempts, actor: actor.into(), dry_run, ..Default::default() };
         if !call.states.is_empty() {
-            self.again_ended(who, &selector, call, &mut done).await?;
+            self.rerun_ended(who, &selector, call, &mut done).await?;
         }
         let Done { tally, jobs } = done;
         if let Some(outcome) = tally.outcome(who).filter(|_| !dry_run) {
@@ -78,16 +78,16 @@ impl JobsApi {
         Ok(v1::AgainReply { matched, changed, refused, jobs })
     }
 
-    async fn again_ended(
+    async fn rerun_ended(
         &self,
         who: &Principal,
         selector: &v1::Selector,
-        call: AgainCall,
+        call: RerunCall,
         done: &mut Done,
     ) -> Result<(), Fault> {
         if !selector.jobs.is_empty() || !selector.tasks.is_empty() {
             for (task, jobs) in self.named(selector, &mut done.tally).await? {
-                self.again_task(who, &task, AgainCall { jobs, ..call.clone() }, done).await?;
+                self.rerun_task(who, &task, RerunCall { jobs, ..call.clone() }, done).await?;
             }
             return Ok(());
         }
@@ -97,7 +97,7 @@ impl JobsApi {
             let request = v1::ListRequest { selector: Some(selector.clone()), limit: PAGE_MAX, cursor };
             let (tasks, cursor) = self.list(request, Of::Tasks).await?;
             for task in decode_all::<v1::TaskView>(tasks)? {
-                self.again_task(who, &task, call.clone(), done).await?;
+                self.rerun_task(who, &task, call.clone(), done).await?;
             }
             next = Some(cursor).filter(|cursor| !cursor.is_empty());
         }
@@ -106,7 +106,7 @@ impl JobsApi {
 
     /// Gives more attempts to jobs that have not ended. With 0, jobs that wait for their next attempt become ready at
     /// once.
-    async fn again_live(&self, selector: &v1::Selector, act: &Act, done: &mut Done) -> Result<(), Fault> {
+    async fn rerun_live(&self, selector: &v1::Selector, act: &Act, done: &mut Done) -> Result<(), Fault> {
         let defined = JobState::Defined.name().to_owned();
         if act.action != Action::Retry(0) {
             return self.act_on_all(selector, act, &mut done.tally).await;
@@ -169,12 +169,12 @@ impl JobsApi {
         self.router.query(shard, call).await
     }
 
-    async fn again_task(
+    async fn rerun_task(
         &self,
         who: &Principal,
         task: &v1::TaskView,
-        mut call: AgainCall,
-        Done { tally, jobs: again }: &mut Done,
+        mut call: RerunCall,
+        Done { tally, jobs: rerun }: &mut Done,
     ) -> Result<(), Fault> {
         let failed = |count: &v1::StateCount| call.states.iter().any(|state| state.name() == count.state);
         if !task.counts.is_empty() && !task.counts.iter().any(failed) {
@@ -186,16 +186,16 @@ impl JobsApi {
         }
         let (shard, seq) = self.job_shard(task.task_id)?;
         if !call.dry_run {
-            self.live_room(&self.meta(), &task.owner, 1)?;
-            self.room(ShardId(shard), &self.meta())?;
+            self.check_user_capacity(&self.meta(), &task.owner, 1)?;
+            self.check_shard_capacity(ShardId(shard), &self.meta())?;
         }
         call.task = seq;
         loop {
-            let reply = self.revive(shard, &QueryCall::Again(call.clone())).await?;
-            let AgainReply { jobs, blocked, gone, now_ms, next } = unpack(&reply)?;
+            let reply = self.revive(shard, &QueryCall::Rerun(call.clone())).await?;
+            let RerunReply { jobs, blocked, gone, now_ms, next } = unpack(&reply)?;
             let changed = jobs.len() as u64;
-            let room = (PAGE_MAX as usize).saturating_sub(again.len());
-            again.extend(jobs.iter().take(room).map(|&seq| ShardId(shard).id(seq)));
+            let room = (PAGE_MAX as usize).saturating_sub(rerun.len());
+            rerun.extend(jobs.iter().take(room).map(|&seq| ShardId(shard).id(seq)));
             // Jobs that end from now on were rerun by this call, or are unrelated to it.
             call.ended_ms.end = call.ended_ms.end.min(now_ms + 1);
             tally.changed += changed;

@@ -1,12 +1,12 @@
 //! Decides where a job runs next after it failed at a queue that it should now avoid.
 
-use crate::directory::Directory;
-use crate::directory::offers::offer_at;
+use crate::node_state::NodeState;
+use crate::node_state::offers::offer_at;
 use moso_queue::ClassKey;
 use moso_queue::filter::WorkerOffer;
 use moso_queue::meta::QueueEntry;
 
-impl Directory {
+impl NodeState {
     /// Whether workers of this queue leave jobs of this class to other queues.
     pub fn leaves(&self, class: &ClassKey, queue: u32) -> bool {
         class.avoid == queue && self.has_another(class)

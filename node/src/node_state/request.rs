@@ -1,8 +1,8 @@
 //! Requests to a shard's reactor. Each has a channel for the reply. If the reactor drops it, the node is stopping.
 
-use crate::directory::inbox::Inbox;
 use crate::model::calls::HeartbeatCall;
-use crate::model::caps::{Capped, Room, RoomCall};
+use crate::model::caps::{Capped, QuotaCall, ShardQuota};
+use crate::node_state::inbox::Inbox;
 use crate::store::state::StateStore;
 use bytes::Bytes;
 use moso_proto::v1::Resources;
@@ -121,7 +121,7 @@ impl LeaseReply {
 }
 
 /// A group's current state, confirmed by a quorum.
-pub struct Snapshot<'a, S = Machine> {
+pub struct ConfirmedState<'a, S = Machine> {
     /// Live jobs and tasks, or the operator's objects.
     pub machine: &'a S,
     /// Everything acknowledged before: for jobs also bodies, status logs and ended jobs.
@@ -129,7 +129,7 @@ pub struct Snapshot<'a, S = Machine> {
 }
 
 /// Runs on the reactor; `None`: this replica does not lead.
-pub type Query<S = Machine> = Box<dyn FnOnce(Option<Snapshot<'_, S>>) + Send>;
+pub type Query<S = Machine> = Box<dyn FnOnce(Option<ConfirmedState<'_, S>>) + Send>;
 
 #[derive(Clone, Debug)]
 pub struct LeaseFor {
@@ -146,7 +146,7 @@ pub struct LeaseFor {
 
 /// Which jobs a worker takes.
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct LeaseFilter {
     /// The worker's queue.
     pub queue: QueueEntry,
     /// The queue, and those of its pools from which the worker takes jobs.
@@ -158,7 +158,7 @@ pub struct Wish {
     pub max: usize,
 }
 
-impl Wish {
+impl LeaseFilter {
     /// Whether jobs of this class fit the worker. Jobs of pools must also fit the resources that the queue declares for
     /// its workers.
     pub fn fits(&self, class: &ClassKey) -> bool {
@@ -212,13 +212,13 @@ pub enum JobRequest {
     },
     /// Leases jobs of one task, regardless of shares and priorities.
     LeaseTask {
-        wish: Box<Wish>,
+        filter: Box<LeaseFilter>,
         to: LeaseFor,
         reply: LeaseReply,
     },
-    Room {
-        call: RoomCall,
-        reply: oneshot::Sender<Option<Room>>,
+    Quota {
+        call: QuotaCall,
+        reply: oneshot::Sender<Option<ShardQuota>>,
     },
     Heartbeat {
         call: HeartbeatCall,
@@ -243,7 +243,7 @@ impl Request {
         match self {
             Request::Command { bytes, .. } if is_submission(bytes) => Some(50),
             Request::Own(JobRequest::Lease { .. } | JobRequest::LeaseTask { .. }) => Some(70),
-            Request::Query(_) | Request::Own(JobRequest::Room { .. }) => Some(85),
+            Request::Query(_) | Request::Own(JobRequest::Quota { .. }) => Some(85),
             Request::Own(JobRequest::Waits(_) | JobRequest::Met(_) | JobRequest::Gone { .. }) => Some(85),
             Request::Command { .. } | Request::Own(JobRequest::Result { .. } | JobRequest::Heartbeat { .. }) => None,
         }
@@ -253,12 +253,12 @@ impl Request {
     pub fn work(&self) -> usize {
         match self {
             Request::Command { .. } | Request::Query(_) => 1,
-            Request::Own(JobRequest::Result { .. } | JobRequest::Room { .. } | JobRequest::Waits(_)) => 1,
+            Request::Own(JobRequest::Result { .. } | JobRequest::Quota { .. } | JobRequest::Waits(_)) => 1,
             Request::Own(JobRequest::Met(waits)) => 1 + waits.len(),
             Request::Own(JobRequest::Gone { tasks, .. }) => 1 + tasks.len(),
             Request::Own(JobRequest::Lease { popped, .. }) => 1 + popped.len(),
             // Usually examines only a few more jobs than it leases.
-            Request::Own(JobRequest::LeaseTask { wish, .. }) => 1 + 4 * wish.max,
+            Request::Own(JobRequest::LeaseTask { filter, .. }) => 1 + 4 * filter.max,
             Request::Own(JobRequest::Heartbeat { call, .. }) => 1 + call.beats.len(),
         }
     }

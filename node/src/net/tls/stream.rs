@@ -20,7 +20,7 @@ pub struct Caller {
     pub certificate: Option<Result<Arc<Named>, Arc<str>>>,
 }
 
-pub struct Line {
+pub struct MaybeTlsStream {
     stream: Box<dyn Stream>,
     caller: Caller,
 }
@@ -46,10 +46,10 @@ impl Stream for TlsStream<TcpStream> {
     }
 }
 
-impl Line {
+impl MaybeTlsStream {
     pub fn plain(stream: TcpStream) -> Self {
         let caller = Caller { address: stream.peer_addr().ok(), certificate: None };
-        Line { stream: Box::new(stream), caller }
+        MaybeTlsStream { stream: Box::new(stream), caller }
     }
 
     pub fn tls(stream: TlsStream<TcpStream>) -> Self {
@@ -58,7 +58,7 @@ impl Line {
             crate::net::tls::certificate::named(chain).map(Arc::new).map_err(|reason| Arc::from(reason.as_str()))
         });
         let caller = Caller { address: tcp.peer_addr().ok(), certificate };
-        Line { stream: Box::new(stream), caller }
+        MaybeTlsStream { stream: Box::new(stream), caller }
     }
 
     pub fn caller(&self) -> &Caller {
@@ -71,7 +71,7 @@ impl Line {
     }
 }
 
-impl Connected for Line {
+impl Connected for MaybeTlsStream {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
@@ -79,7 +79,7 @@ impl Connected for Line {
     }
 }
 
-impl AsyncRead for Line {
+impl AsyncRead for MaybeTlsStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -89,7 +89,7 @@ impl AsyncRead for Line {
     }
 }
 
-impl AsyncWrite for Line {
+impl AsyncWrite for MaybeTlsStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }

@@ -9,7 +9,7 @@
 //! It does not know which jobs have started recently, so after a change of leaders slightly more jobs may start in a
 //! minute than a limit allows.
 
-use crate::model::caps::{Capped, Room, RoomCall, Ticket};
+use crate::model::caps::{Capped, QuotaCall, ShardQuota, Ticket};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Minimum time between two counts of leased jobs for one cap, ms: a count examines all classes.
@@ -17,8 +17,8 @@ const COUNT_MS: u64 = 10;
 const MINUTE_MS: u64 = 60_000;
 
 #[derive(Default)]
-pub struct Rooms {
-    rooms: BTreeMap<Capped, Kept>,
+pub struct ShardQuotas {
+    quotas: BTreeMap<Capped, Kept>,
     /// Older tickets may have been refused by the previous leader.
     since: Ticket,
 }
@@ -59,15 +59,15 @@ impl Kept {
     }
 }
 
-impl Rooms {
+impl ShardQuotas {
     /// Resets all quotas, because this replica has become the leader.
     pub fn begin(&mut self, wall_ms: u64) {
-        *self = Rooms { rooms: BTreeMap::new(), since: (wall_ms, 0) };
+        *self = ShardQuotas { quotas: BTreeMap::new(), since: (wall_ms, 0) };
     }
 
     /// How many more jobs may be leased. `leased` counts the jobs that are leased now.
     pub fn free(&mut self, capped: &Capped, cap: u64, now_ms: u64, leased: impl FnOnce() -> u64) -> u64 {
-        let kept = self.rooms.entry(capped.clone()).or_default();
+        let kept = self.quotas.entry(capped.clone()).or_default();
         if kept.cap != cap {
             return 0;
         }
@@ -80,7 +80,7 @@ impl Rooms {
 
     /// Charges jobs whose lease is about to be proposed.
     pub fn take(&mut self, capped: &Capped, jobs: u64, now_ms: u64) {
-        let kept = self.rooms.entry(capped.clone()).or_default();
+        let kept = self.quotas.entry(capped.clone()).or_default();
         kept.used += jobs;
         match capped {
             Capped::Starts(_) => kept.started.push_back((now_ms, jobs)),
@@ -91,15 +91,15 @@ impl Rooms {
     /// Reports that the proposed lease of these jobs was applied or has failed.
     pub fn settled(&mut self, taken: &[(Capped, u64)]) {
         for (capped, jobs) in taken {
-            if let Some(kept) = self.rooms.get_mut(capped) {
+            if let Some(kept) = self.quotas.get_mut(capped) {
                 kept.proposed = kept.proposed.saturating_sub(*jobs);
             }
         }
     }
 
     /// Takes part in a collection. `None`: a newer one has begun.
-    pub fn collect(&mut self, call: &RoomCall, now_ms: u64, leased: u64) -> Option<Room> {
-        let kept = self.rooms.entry(call.capped.clone()).or_default();
+    pub fn collect(&mut self, call: &QuotaCall, now_ms: u64, leased: u64) -> Option<ShardQuota> {
+        let kept = self.quotas.entry(call.capped.clone()).or_default();
         if call.ticket < kept.ticket.max(self.since) {
             return None;
         }
@@ -111,7 +111,7 @@ impl Rooms {
             None => kept.size -= kept.free().div_ceil(2),
         }
         kept.ticket = call.ticket;
-        Some(Room { size: kept.size.max(kept.used), free: kept.free() })
+        Some(ShardQuota { size: kept.size.max(kept.used), free: kept.free() })
     }
 }
 
@@ -125,7 +125,7 @@ mod tests {
 
     #[derive(Default)]
     struct Shard {
-        rooms: Rooms,
+        quotas: ShardQuotas,
         leased: u64,
     }
 
@@ -146,11 +146,11 @@ mod tests {
         fn step(&mut self, shards: &mut [Shard], now_ms: u64) -> bool {
             let at = self.left.pop();
             let size = at.is_none().then(|| CAP.saturating_sub(self.taken));
-            let call = RoomCall { capped: capped(), cap: CAP, ticket: self.ticket, size };
+            let call = QuotaCall { capped: capped(), cap: CAP, ticket: self.ticket, size };
             let shard = &mut shards[at.unwrap_or(self.shard)];
-            let room = shard.rooms.collect(&call, now_ms, shard.leased);
-            self.taken += room.filter(|_| at != Some(self.shard)).map_or(0, |room| room.size);
-            at.is_some() && room.is_some()
+            let quota = shard.quotas.collect(&call, now_ms, shard.leased);
+            self.taken += quota.filter(|_| at != Some(self.shard)).map_or(0, |quota| quota.size);
+            at.is_some() && quota.is_some()
         }
     }
 
@@ -171,10 +171,10 @@ mod tests {
                         running.push(Collection { ticket: (now_ms, at as u32), shard: at, left, taken: 0 });
                     }
                     1 if shard.leased > 0 => shard.leased -= 1,
-                    2 if now_ms % 50 == 0 => shard.rooms.begin(now_ms),
-                    3..5 if shard.rooms.free(&capped(), CAP, now_ms, || shard.leased) > 0 => {
-                        shard.rooms.take(&capped(), 1, now_ms);
-                        shard.rooms.settled(&[(capped(), 1)]);
+                    2 if now_ms % 50 == 0 => shard.quotas.begin(now_ms),
+                    3..5 if shard.quotas.free(&capped(), CAP, now_ms, || shard.leased) > 0 => {
+                        shard.quotas.take(&capped(), 1, now_ms);
+                        shard.quotas.settled(&[(capped(), 1)]);
                         shard.leased += 1;
                     }
                     _ if !running.is_empty() => {
@@ -195,16 +195,16 @@ mod tests {
 
     #[test]
     fn no_more_jobs_start_in_a_minute_than_a_limit_allows() {
-        let (starts, mut rooms) = (Capped::Starts("limit:db".into()), Rooms::default());
+        let (starts, mut quotas) = (Capped::Starts("limit:db".into()), ShardQuotas::default());
         for size in [None, Some(3)] {
-            let call = RoomCall { capped: starts.clone(), cap: 3, ticket: (1, 1), size };
-            rooms.collect(&call, 0, 99).unwrap();
+            let call = QuotaCall { capped: starts.clone(), cap: 3, ticket: (1, 1), size };
+            quotas.collect(&call, 0, 99).unwrap();
         }
         let started = (1..200_000).step_by(1_000).filter(|&now_ms| {
-            let free = rooms.free(&starts, 3, now_ms, || 0) > 0;
+            let free = quotas.free(&starts, 3, now_ms, || 0) > 0;
             if free {
-                rooms.take(&starts, 1, now_ms);
-                rooms.settled(&[(starts.clone(), 1)]);
+                quotas.take(&starts, 1, now_ms);
+                quotas.settled(&[(starts.clone(), 1)]);
             }
             free
         });
@@ -213,19 +213,19 @@ mod tests {
     }
 
     #[test]
-    fn room_ends_with_the_cap_under_which_it_was_lent() {
-        let mut rooms = Rooms::default();
-        let lend = |rooms: &mut Rooms, cap| {
+    fn a_quota_ends_with_the_cap_under_which_it_was_granted() {
+        let mut quotas = ShardQuotas::default();
+        let lend = |quotas: &mut ShardQuotas, cap| {
             for size in [None, Some(cap)] {
-                let call = RoomCall { capped: capped(), cap, ticket: (cap, 1), size };
-                rooms.collect(&call, 0, 3).unwrap();
+                let call = QuotaCall { capped: capped(), cap, ticket: (cap, 1), size };
+                quotas.collect(&call, 0, 3).unwrap();
             }
         };
-        assert_eq!(rooms.free(&capped(), 5, 0, || 3), 0);
-        lend(&mut rooms, 5);
-        assert_eq!(rooms.free(&capped(), 5, 0, || 3), 2);
-        assert_eq!(rooms.free(&capped(), 9, 0, || 1), 0);
-        lend(&mut rooms, 9);
-        assert_eq!(rooms.free(&capped(), 9, 0, || 3), 6);
+        assert_eq!(quotas.free(&capped(), 5, 0, || 3), 0);
+        lend(&mut quotas, 5);
+        assert_eq!(quotas.free(&capped(), 5, 0, || 3), 2);
+        assert_eq!(quotas.free(&capped(), 9, 0, || 1), 0);
+        lend(&mut quotas, 9);
+        assert_eq!(quotas.free(&capped(), 9, 0, || 3), 6);
     }
 }

@@ -1,13 +1,13 @@
 //! Periodic work of a reactor besides Raft's own: flushing states, truncating the log, sending snapshots to followers,
 //! and returning leaderships to their preferred nodes.
 
-use crate::directory::Directory;
 use crate::model::error::Error;
 use crate::model::limits::KEPT_BYTES_MAX;
+use crate::node_state::NodeState;
 use crate::shards::group::{Group, Kind};
 use crate::shards::log_writer::{LogTask, LogWriter};
 use crate::shards::mailbox::{Mailbox, reactor_of};
-use crate::shards::snapshot::sender::Sender as CopySender;
+use crate::shards::snapshot::sender::Sender as SnapshotSender;
 use crate::shards::state_writer::StateWrite;
 use crate::store::disk::Disk;
 use crate::store::log::SegmentLog;
@@ -27,14 +27,14 @@ use std::sync::atomic::Ordering;
 
 /// Log kept for replicas that are receiving a snapshot, as a multiple of what is kept for lagging ones: about as much
 /// as is written in the meantime.
-const COPY_KEEPS: u64 = 4;
+const SNAPSHOT_KEEP_FACTOR: u64 = 4;
 /// Interval for managing snapshots and reconciling members, ms.
-const TEND_MS: u64 = 500;
+const MAINTAIN_MS: u64 = 500;
 /// Interval at which a leader checks whether its preferred node could lead, ms.
 const BALANCE_MS: u64 = 5_000;
 /// Interval after the preferred node lagged too far behind, ms. Short, because under load it soon catches up for a
 /// moment.
-const BALANCE_AGAIN_MS: u64 = 500;
+const BALANCE_RETRY_MS: u64 = 500;
 /// Interval at which the preferred node of a group without a leader campaigns, ms.
 const CAMPAIGN_MS: u64 = 500;
 /// Minimum bytes of log that justify a flush without first writing the latest changes.
@@ -96,19 +96,19 @@ impl Flusher {
 }
 
 #[derive(Default)]
-struct GroupUpkeep {
+struct GroupMaintenance {
     flushing: bool,
     flushed_ms: u64,
     /// Bytes of log that the current flush covers.
     flushing_bytes: u64,
     /// Durable applied index after each recent flush, and the bytes of log that the flush covered.
     flushes: VecDeque<(u64, u64)>,
-    tend_at_ms: u64,
+    maintain_at_ms: u64,
     balance_at_ms: u64,
     campaign_at_ms: u64,
 }
 
-impl GroupUpkeep {
+impl GroupMaintenance {
     /// Records a flush. Returns up to where the log may be truncated even if replicas still need it.
     fn flush_ended(&mut self, durable: u64, keep_bytes: u64) -> Floors {
         self.flushing = false;
@@ -119,7 +119,7 @@ impl GroupUpkeep {
         {
             oldest.1 += bytes;
         }
-        Floors { laggards: self.floor(keep_bytes), copies: self.floor(COPY_KEEPS * keep_bytes) }
+        Floors { laggards: self.floor(keep_bytes), transfers: self.floor(SNAPSHOT_KEEP_FACTOR * keep_bytes) }
     }
 
     /// The lowest flushed index that is followed by at most `most` bytes of log; 0 if the whole log fits.
@@ -135,27 +135,27 @@ impl GroupUpkeep {
     }
 }
 
-pub struct Upkeep {
+pub struct Maintenance {
     flusher: Flusher,
     log: Arc<SegmentLog>,
     writer: LogWriter,
-    groups: BTreeMap<u16, GroupUpkeep>,
+    groups: BTreeMap<u16, GroupMaintenance>,
     peers: Arc<crate::net::peer::Peers>,
-    sender: Arc<CopySender>,
+    sender: Arc<SnapshotSender>,
     /// Bytes of log kept for lagging replicas, per group.
     keep_bytes: u64,
 }
 
-impl Upkeep {
+impl Maintenance {
     pub fn new(
         flusher: Flusher,
         log: Arc<SegmentLog>,
         writer: LogWriter,
         peers: Arc<crate::net::peer::Peers>,
-        sender: Arc<CopySender>,
+        sender: Arc<SnapshotSender>,
         keep_bytes: u64,
     ) -> Self {
-        Upkeep { flusher, log, writer, groups: BTreeMap::new(), peers, sender, keep_bytes }
+        Maintenance { flusher, log, writer, groups: BTreeMap::new(), peers, sender, keep_bytes }
     }
 
     pub fn log(&self) -> &Arc<SegmentLog> {
@@ -167,12 +167,12 @@ impl Upkeep {
     }
 
     /// Called every tick for each group.
-    pub fn tick<K: Kind>(&mut self, group: &mut Group<K>, directory: &Directory, now_ms: u64) -> Result<(), Error> {
+    pub fn tick<K: Kind>(&mut self, group: &mut Group<K>, node_state: &NodeState, now_ms: u64) -> Result<(), Error> {
         let shard = group.shard;
-        let entry = self.groups.entry(shard).or_insert_with(|| GroupUpkeep {
+        let entry = self.groups.entry(shard).or_insert_with(|| GroupMaintenance {
             flushed_ms: now_ms,
             balance_at_ms: now_ms + BALANCE_MS,
-            ..GroupUpkeep::default()
+            ..GroupMaintenance::default()
         });
         if !entry.flushing && K::needs_flush(group, now_ms - entry.flushed_ms, self.keep_bytes) {
             // A write soon after the last one would store jobs that are about to end.
@@ -183,29 +183,29 @@ impl Upkeep {
                 shard,
                 store: group.store().clone(),
                 write: group.write_in_progress(),
-                keep_from_day: K::keep_from_day(group, directory),
-                keep_bodies: (KEPT_BYTES_MAX / directory.meta.load().setting(&setting::BODY_BYTES_MAX)) as usize,
+                keep_from_day: K::keep_from_day(group, node_state),
+                keep_bodies: (KEPT_BYTES_MAX / node_state.meta.load().setting(&setting::BODY_BYTES_MAX)) as usize,
             };
             if self.flusher.tasks.try_send(task).is_ok() {
                 (entry.flushing, entry.flushed_ms) = (true, now_ms);
                 entry.flushing_bytes = group.raft.begin_flush();
             }
         }
-        if now_ms >= entry.tend_at_ms {
-            entry.tend_at_ms = now_ms + TEND_MS;
-            for peer in group.raft.copies_wanted(now_ms) {
+        if now_ms >= entry.maintain_at_ms {
+            entry.maintain_at_ms = now_ms + MAINTAIN_MS;
+            for peer in group.raft.snapshots_wanted(now_ms) {
                 self.sender.begin(shard, peer, group.store().clone());
             }
-            group.tend(&directory.meta.load(), now_ms);
+            group.maintain(&node_state.meta.load(), now_ms);
         }
         if now_ms >= entry.balance_at_ms {
-            let done = balance(&self.peers, group, directory);
-            entry.balance_at_ms = now_ms + if done { BALANCE_MS } else { BALANCE_AGAIN_MS };
+            let done = balance(&self.peers, group, node_state);
+            entry.balance_at_ms = now_ms + if done { BALANCE_MS } else { BALANCE_RETRY_MS };
         }
-        if K::preferred(group, directory) == Some(directory.node)
-            && !directory.is_draining(directory.node)
+        if K::preferred(group, node_state) == Some(node_state.node)
+            && !node_state.is_draining(node_state.node)
             && now_ms >= entry.campaign_at_ms
-            && campaign(&self.peers, group.replica(), directory.node)
+            && campaign(&self.peers, group.replica(), node_state.node)
         {
             entry.campaign_at_ms = now_ms + CAMPAIGN_MS;
         }
@@ -214,11 +214,11 @@ impl Upkeep {
 
     /// Truncates the log after a flush, up to where every replica has it on disk. Replicas that lag too far behind are
     /// not waited for: they get a snapshot.
-    pub fn flushed<K: Kind>(&mut self, group: &mut Group<K>, directory: &Directory, durable: u64) {
+    pub fn flushed<K: Kind>(&mut self, group: &mut Group<K>, node_state: &NodeState, durable: u64) {
         let shard = group.shard;
         let entry = self.groups.get_mut(&shard);
         let floors = entry.map(|entry| entry.flush_ended(durable, self.keep_bytes)).unwrap_or_default();
-        let told = directory.shard(shard).map_or(0, |slot| slot.matched.load(Ordering::Relaxed));
+        let told = node_state.shard(shard).map_or(0, |slot| slot.matched.load(Ordering::Relaxed));
         if let Some(at) = group.cut(durable, told, floors) {
             self.writer.write(LogTask::Cut { shard, index: at.index, term: at.term });
         }
@@ -244,10 +244,10 @@ fn campaign(peers: &crate::net::peer::Peers, replica: &mut Replica, own: u32) ->
 
 /// Transfers the leadership to the group's preferred node once it is up and has the log. Returns `false` if it
 /// currently lags too far behind.
-fn balance<K: Kind>(peers: &crate::net::peer::Peers, group: &mut Group<K>, directory: &Directory) -> bool {
-    let Some(preferred) = K::preferred(group, directory).filter(|_| K::RETURNS) else { return true };
-    let able = peers.is_up(preferred) && !directory.is_draining(preferred);
-    if preferred == directory.node || !group.core().serves() || !able {
+fn balance<K: Kind>(peers: &crate::net::peer::Peers, group: &mut Group<K>, node_state: &NodeState) -> bool {
+    let Some(preferred) = K::preferred(group, node_state).filter(|_| K::RETURNS) else { return true };
+    let able = peers.is_up(preferred) && !node_state.is_draining(preferred);
+    if preferred == node_state.node || !group.core().serves() || !able {
         return true;
     }
     let replica = group.replica();
@@ -258,8 +258,8 @@ fn balance<K: Kind>(peers: &crate::net::peer::Peers, group: &mut Group<K>, direc
 /// Transfers the leadership to the replica that lags least, if one is close enough and not about to stop. Called when
 /// the node stops, or when its disk is full or hangs. If the disk has hung for long and no replica took over, the
 /// leader steps down.
-pub fn give_away(replica: &mut Replica, directory: &Directory, now_ms: u64) {
-    if directory.disk.must_not_lead(now_ms) && replica.step_down() {
+pub fn give_away(replica: &mut Replica, node_state: &NodeState, now_ms: u64) {
+    if node_state.disk.must_not_lead(now_ms) && replica.step_down() {
         tracing::error!(shard = replica.shard(), "the disk hangs: this node stops leading the shard");
         return;
     }
@@ -267,7 +267,7 @@ pub fn give_away(replica: &mut Replica, directory: &Directory, now_ms: u64) {
         return;
     }
     let voters = replica.conf_state().voters;
-    let able = |peer| voters.contains(&peer) && !directory.is_draining(node_of(peer));
+    let able = |peer| voters.contains(&peer) && !node_state.is_draining(node_of(peer));
     let others = replica.progress().into_iter().filter(|p| p.peer != replica.peer() && p.active && able(p.peer));
     if let Some(best) = others.min_by_key(|p| p.lag) {
         let _ = replica.transfer_leader(best.peer);
