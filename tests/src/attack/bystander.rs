@@ -41,8 +41,10 @@ impl Bystander {
             async move {
                 tokio::select! {
                     _ = finished.wait_for(|finished| *finished) => {}
-                    _ = job.stopped() => {
-                        stopped.fetch_add(1, Relaxed);
+                    stop = job.stopped() => {
+                        if stopped.fetch_add(1, Relaxed) == 0 {
+                            eprintln!("the bystander stops job {}: {stop:?}", job.id);
+                        }
                     }
                 }
                 JobOutcome::finished()
