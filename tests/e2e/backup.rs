@@ -24,8 +24,6 @@ const STILL: [&str; 4] = ["wait", "depend", "array", "ended"];
 /// The queue whose jobs are leased at that time.
 const LEASED: &str = "leased";
 const KINDS: [&str; 5] = [kind::QUEUE, kind::SHARE, kind::USER, kind::TIMEOUTS, kind::SETTING];
-/// Commands that read only a folder connect to no node.
-const NOWHERE: &str = "127.0.0.1:1";
 /// Jobs of the load that run before the backup, and again after it.
 const JOBS: u64 = 200;
 /// Jobs and tasks that are read at a time.
@@ -266,8 +264,9 @@ async fn a_cluster_under_load_is_restored_into_smaller_and_larger_ones() {
     assert_eq!((made["shards"].as_u64(), made["parts"].as_array().map(Vec::len)), (Some(6), Some(7)));
     let live: u64 = made["parts"].as_array().unwrap().iter().map(|part| part["live_jobs"].as_u64().unwrap()).sum();
     assert!(live >= 24 + 12 + 36, "{made}");
-    assert_eq!(moso(NOWHERE, &["backup", "verify", &path]).await.json(), made);
-    assert_eq!(moso(NOWHERE, &["backup", "show", &path]).await.json(), made);
+    // Commands that read only a folder connect to no node.
+    assert_eq!(moso(&common::nowhere().to_string(), &["backup", "verify", &path]).await.json(), made);
+    assert_eq!(moso(&common::nowhere().to_string(), &["backup", "show", &path]).await.json(), made);
     moso(&connect, &["backup", "create", &path]).await.refused(&["is not empty", &path]);
 
     load.progress(JOBS).await;
@@ -310,7 +309,7 @@ async fn damaged_backups_and_used_folders_are_refused() {
     let mut damaged = good.clone();
     damaged[good.len() / 2] ^= 1;
     std::fs::write(&file, damaged).unwrap();
-    moso(NOWHERE, &["backup", "verify", path]).await.refused(&[name]);
+    moso(&common::nowhere().to_string(), &["backup", "verify", path]).await.refused(&[name]);
     let target = prepare(2);
     let config = target.config(1);
     restore(&dir, &config).await.refused(&[name, "is damaged: wrong checksum"]);
@@ -382,7 +381,7 @@ async fn a_backup_survives_its_leader_and_leaves_nothing_if_cancelled() {
     cluster.nodes.kill(leader).unwrap();
     let run = made.end().await;
     assert_eq!(run.code, Some(0), "{run:?}");
-    let verified = moso(NOWHERE, &["backup", "verify", dir.to_str().unwrap()]).await;
+    let verified = moso(&common::nowhere().to_string(), &["backup", "verify", dir.to_str().unwrap()]).await;
     let parts = verified.json()["parts"].clone();
     let live: u64 = parts.as_array().unwrap().iter().map(|part| part["live_jobs"].as_u64().unwrap()).sum();
     assert_eq!(live, BODIES);

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::process::Command;
 
-const DEADLINE: Duration = Duration::from_secs(400);
+const DEADLINE: Duration = Duration::from_secs(600);
 
 /// Runs a program, which must succeed. Returns its output.
 async fn passes(name: &str, args: &str) -> String {
@@ -23,7 +23,7 @@ fn read(path: &Path) -> Value {
 async fn running_jobs_survive_an_overload_and_memory_stays_within_its_limit() {
     let folder = tempfile::tempdir().unwrap();
     let json = folder.path().join("report.json");
-    let args = "overload --connections 500 --seconds 5 --calibrate 2s --held 300 --workers 6 --recover 60s --json";
+    let args = "overload --connections 500 --seconds 5 --calibrate 2s --held 300 --workers 6 --recover 240s --json";
     passes("moso-bench", &format!("{args} {}", json.display())).await;
     let report = read(&json);
     assert_eq!(report["leases_lost"], 0, "{report}");

@@ -200,7 +200,7 @@ async fn people_find_what_failed_and_run_it_again() {
     );
     for page in ["Tasks", "Jobs", "Queues", "Workers", "Users", "Shares", "History", "Cluster", "Now"] {
         browser.click("link text", page).await;
-        assert!(browser.heading().await.starts_with(page), "{page}");
+        browser.shows(page).await;
     }
 
     for (what, heading) in [
@@ -211,27 +211,30 @@ async fn people_find_what_failed_and_run_it_again() {
     ] {
         browser.run(&format!("document.querySelector('.find input').value = '{what}'")).await;
         browser.click("css selector", ".find button").await;
-        until("it is found", async || browser.heading().await == heading).await;
+        browser.shows(&heading).await;
+        assert_eq!(browser.heading().await, heading);
     }
 
     // From the error to its jobs, which run again after a look at how many they are.
     browser.click("link text", "Errors").await;
+    browser.shows("What fails").await;
     browser.click("css selector", "td.number a").await;
+    browser.shows("Jobs").await;
     browser.click("css selector", "button[value=retry]").await;
-    assert_eq!(browser.heading().await, format!("retry {FAILING} jobs?"));
+    browser.shows(&format!("retry {FAILING} jobs?")).await;
     let state = async |state: &str| {
         let counts = world.cluster.task(world.mixed).await.counts;
         counts.iter().find(|count| count.state == state).map_or(0, |count| count.jobs)
     };
     assert_eq!(world.cluster.job(world.failed_job).await.attempt, 1, "nothing happens before it is confirmed");
     browser.click("css selector", "main button").await;
-    assert_eq!(browser.heading().await, "Done: retry");
+    browser.shows("Done: retry").await;
     until("the jobs run again", async || world.cluster.job(world.failed_job).await.attempt == 2).await;
     until("and fail again", async || state("failed").await == FAILING).await;
 
     world.open(&browser, &format!("/task/{}", world.waiting)).await;
     browser.click("css selector", "button[value=kill]").await;
-    assert_eq!(browser.heading().await, "kill 30 jobs?");
+    browser.shows("kill 30 jobs?").await;
     browser.click("css selector", "main button").await;
     until("all jobs are killed", async || world.cluster.task(world.waiting).await.ended_ms > 0).await;
     assert_eq!(world.cluster.task(world.waiting).await.state, "aborted");

@@ -206,8 +206,7 @@ async fn errors_have_codes_and_say_what_to_do() {
     })
     .await;
 
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let away = Moso { connect: nobody.to_string() };
+    let away = Moso { connect: common::nowhere().to_string() };
     away.fails("cluster", UNREACHABLE, "moso up").await;
     Moso { connect: "nonsense".into() }.fails("cluster", USAGE, "nonsense").await;
     for command in ["", "queue", "submit", "worker", "kill", "up", "timeouts"] {

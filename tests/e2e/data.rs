@@ -1,6 +1,6 @@
 //! Files of tasks: what `moso submit` sends along and lists, and what workers read and write.
 
-use crate::common::{Cluster, Program, Run, eventually, http, program, run, until};
+use crate::common::{Cluster, Program, ReservedPort, Run, eventually, http, program, run, until};
 use crate::web;
 use moso_client::proto::object::Queue;
 use nix::sys::signal::Signal;
@@ -20,6 +20,7 @@ struct Site {
     folder: tempfile::TempDir,
     /// Environment of `moso`.
     env: Vec<(&'static str, String)>,
+    rucio_port: ReservedPort,
 }
 
 impl Site {
@@ -36,7 +37,7 @@ impl Site {
         for number in 0..inputs {
             fs::write(folder.path().join(format!("in/{number:02}.txt")), format!("{number}\n")).unwrap();
         }
-        Site { cluster, folder, env: Vec::new() }
+        Site { cluster, folder, env: Vec::new(), rucio_port: ReservedPort::new() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -62,10 +63,10 @@ impl Site {
         Program::start(&mut self.command(&["worker", "--queue", "Q", "--slots", "2"]))
     }
 
-    /// Starts Rucio, and lets `moso` use it.
-    async fn rucio(&mut self, python: &Path) -> (Program, u16) {
+    /// Starts Rucio, with the data and the port of an earlier start, and lets `moso` use it.
+    async fn rucio(&mut self, python: &Path) -> Program {
         let folder = self.path("rucio").to_str().unwrap().to_owned();
-        let started = server(python, &["rucio", &folder]).await;
+        let (started, _) = server(python, &["rucio", &folder, &self.rucio_port.address().port().to_string()]).await;
         self.env = vec![("RUCIO_CONFIG", format!("{folder}/etc/rucio.cfg")), ("RUCIO_RSE", "CERN".into())];
         started
     }
@@ -196,7 +197,7 @@ pub async fn server(python: &Path, args: &[&str]) -> (Program, u16) {
 async fn data_go_from_folders_to_rucio_to_a_bucket_and_back() {
     let mut site = Site::start().await;
     let python = &stores().await;
-    let (_rucio, _) = site.rucio(python).await;
+    let _rucio = site.rucio(python).await;
     let (_s3, port) = server(python, &["s3"]).await;
     let address = format!("127.0.0.1:{port}");
     assert_eq!(http::request(&address, "PUT", "/bucket", &[], b"").await.code, 200);
@@ -246,7 +247,7 @@ async fn data_go_from_folders_to_rucio_to_a_bucket_and_back() {
 async fn outputs_are_complete_in_rucio_whatever_is_lost() {
     let files: usize = std::env::var(FILES).map_or(INPUTS, |files| files.parse().unwrap());
     let (mut site, python) = (Site::with(files).await, stores().await);
-    let (rucio, port) = site.rucio(&python).await;
+    let rucio = site.rucio(&python).await;
     let (first, second) = (site.worker(), site.worker());
     let per_job = (files / 500).max(2);
     let line = format!("--queue * --input file:@/in --files-per-job {per_job} --output rucio:user.me:sums");
@@ -260,8 +261,7 @@ async fn outputs_are_complete_in_rucio_whatever_is_lost() {
     rucio.signal(Signal::SIGKILL);
     rucio.end().await;
     site.cluster.kill_and_restart(2).await;
-    let folder = site.path("rucio").to_str().unwrap().to_owned();
-    let _rucio = server(&python, &["rucio", &folder, &port.to_string()]).await;
+    let _rucio = site.rucio(&python).await;
     let _third = site.worker();
     let (mut done, jobs) = (0, files.div_ceil(per_job));
     while done < jobs {
@@ -281,7 +281,7 @@ async fn outputs_are_complete_in_rucio_whatever_is_lost() {
 #[tokio::test]
 async fn jobs_wait_until_rucio_has_copied_their_files() {
     let (mut site, python) = (Site::start().await, stores().await);
-    let (_rucio, _) = site.rucio(&python).await;
+    let _rucio = site.rucio(&python).await;
     let tags = vec!["rse:BNL".to_owned(), format!("file:{}", site.folder.path().display())];
     let there = Queue { lease_ttl_ms: 15_000, heartbeat_ms: 5_000, tags, ..Queue::default() };
     site.cluster.queue_with("THERE", there).await;

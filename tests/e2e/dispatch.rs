@@ -54,7 +54,13 @@ async fn a_cap_is_never_exceeded_though_all_nodes_lease_at_once() {
                 let (running, done, most) = (running.clone(), done.clone(), most.clone());
                 async move {
                     most.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-                    tokio::time::sleep(Duration::from_millis(20)).await;
+                    // The first jobs wait for each other, so that a slow machine reaches the cap too.
+                    loop {
+                        tokio::time::sleep(Duration::from_millis(20)).await;
+                        if most.load(Ordering::SeqCst) >= CAP {
+                            break;
+                        }
+                    }
                     running.fetch_sub(1, Ordering::SeqCst);
                     done.fetch_add(1, Ordering::SeqCst);
                     JobOutcome::finished()

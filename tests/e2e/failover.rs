@@ -47,7 +47,8 @@ async fn submissions_beyond_those_that_wait_for_a_quorum_are_told_to_come_back()
 }
 
 async fn led_as_preferred(nodes: &LocalCluster) {
-    until("the preferred nodes lead", async || leaders(nodes).await == PREFERRED).await;
+    let led = until("the preferred nodes lead", async || leaders(nodes).await == PREFERRED);
+    tokio::time::timeout(Duration::from_secs(90), led).await.expect("there are leaders before any election timeout");
 }
 
 /// With election timeouts this long, only the preferred nodes' own campaigns can make leaders in time.

@@ -1,7 +1,7 @@
 //! Nodes join and leave, and replicas move, under load. Nothing acknowledged is lost, and every job ends exactly once.
 
 use crate::common::load::Load;
-use crate::common::{Cluster, eventually, http, set_level, until};
+use crate::common::{Cluster, ReservedPort, eventually, http, set_level, until};
 use moso_client::proto::level::LEVEL;
 use moso_client::proto::object::{Node, Setting, ShardTable, kind};
 use moso_client::proto::shards::node_of;
@@ -76,7 +76,8 @@ async fn a_node_is_added_and_another_one_leaves() {
 async fn clients_are_sent_to_a_nodes_new_port() {
     let mut cluster = Cluster::start().await;
     let old = cluster.nodes.addrs()[1].clone();
-    let new = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let port = ReservedPort::new();
+    let new = port.address().to_string();
     cluster.nodes.kill(2).unwrap();
     let file = cluster.nodes.config(2);
     std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(&old, &new)).unwrap();

@@ -307,19 +307,19 @@ async fn tasks_get_more_jobs_once_all_nodes_are_upgraded() {
     let old = cluster.submit_array(task("Q"), 2).await.task_id;
     let hasty = ClientOptions { retry_budget: Duration::from_millis(100), ..ClientOptions::default() };
     let client = Client::connect_with(cluster.nodes.addrs(), cluster.nodes.client_options(hasty)).await.unwrap();
-    let extend = async |task_id| client.extend(ExtendRequest { task_id, jobs: 1, ..ExtendRequest::default() }).await;
+    let one_more = |task_id| ExtendRequest { task_id, jobs: 1, ..ExtendRequest::default() };
     for node in 1..=3 {
         until("the cluster says what is missing", async || {
-            extend(old).await.unwrap_err().to_string().contains("once all nodes are upgraded")
+            client.extend(one_more(old)).await.unwrap_err().to_string().contains("once all nodes are upgraded")
         })
         .await;
         cluster.upgrade(node).await;
     }
     cluster.is_of_one_version().await;
-    let (code, told) = refusal(extend(old).await);
+    let (code, told) = refusal(cluster.client.extend(one_more(old)).await);
     assert!(code == Code::TooLarge && told.contains("submit a new task"), "{told}");
     let new = cluster.submit_array(task("Q"), 2).await.task_id;
-    assert_eq!(extend(new).await.unwrap().first_job_id, new + 3);
+    assert_eq!(cluster.client.extend(one_more(new)).await.unwrap().first_job_id, new + 3);
     let mut session = cluster.session("wn1").await;
     let leases = take(&mut session, "Q", 5).await;
     report(&mut session, leases.iter().map(|lease| result(lease, Outcome::Finished)).collect()).await;
@@ -343,17 +343,19 @@ async fn a_task_is_mended_measured_and_merged_at_two_sites_without_a_node() {
         let run = moso(cluster, &line).await;
         run.stdout.trim().parse().unwrap_or_else(|_| panic!("{run:?}"))
     };
-    // The jobs take long enough for both sites to get some.
-    let first = submit(&cluster, "--array 20 --scouts 10", format!("cat {at}/table && sleep 0.5")).await;
+    // Jobs wait until both sites have one, so that a slow worker gets some too.
+    let both = format!("touch {at}/$MOSO_QUEUE; until [ -e {at}/BNL -a -e {at}/CERN-1 ]; do sleep 0.1; done");
+    let first = submit(&cluster, "--array 20 --scouts 10", format!("cat {at}/table || exit; {both}")).await;
     // The fifth job is killed the first time, as if for its memory.
     let work = format!(
         "sleep 1; [ $MOSO_ARRAY_INDEX = 4 ] && mkdir {at}/killed && kill -9 $$; echo $MOSO_MEMORY_MIB > {at}/$MOSO_JOB_ID.out"
     );
     let second = submit(&cluster, &format!("--array 8 --scouts 4 --after {first}"), work).await;
     let third = submit(&cluster, &format!("--after {second}"), format!("cat {at}/*.out > {at}/merged")).await;
-    cluster.nodes.kill(1).unwrap();
 
     let broken = cluster.ended_task(first).await;
+    // Not earlier: a lease that is lost with its node would count as a scout's attempt.
+    cluster.nodes.kill(1).unwrap();
     assert_eq!((broken.state.as_str(), counts(&broken)), ("failed", [("closed", 10), ("failed", 10)].into()));
     let failed = cluster.list(of(first), 20).await.into_iter().filter(|job| job.state == "failed");
     for job in failed {

@@ -436,12 +436,12 @@ async fn certificates_and_tokens_are_renewed_without_a_restart() {
     // A client that reads its token from a file goes on with a new one.
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("token");
+    cluster.queue("Q").await;
     // Submissions share a stream, which ends when the token with which it was opened expires.
     let short = authority(&cluster).token(grants("anna", &[], &["submitter"]), Duration::from_secs(10)).unwrap();
     std::fs::write(&file, short).unwrap();
     let by_file = ClientOptions { token: Some(Token::File(file.clone())), ..options(&cluster, None) };
     let anna = Client::connect_with(cluster.nodes.addrs(), by_file).await.unwrap();
-    cluster.queue("Q").await;
     submit_one(&anna, own("Q")).await.unwrap();
     std::fs::write(&file, token(&cluster, "another", &[], &["submitter"])).unwrap();
     until("the new token is used", async || {

@@ -1,12 +1,13 @@
 """Servers for the tests of data: Rucio with two sites, whose storages are folders, or S3. Prints its port.
 
-usage: stores.py rucio FOLDER [PORT] | stores.py s3     PORT: that of an earlier server, whose data it has
+usage: stores.py rucio FOLDER [PORT] | stores.py s3     FOLDER may hold the data of an earlier server on PORT
 """
 
 import logging
 import os
 import socket
 import sys
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -64,7 +65,23 @@ def rucio_server(folder: Path, port: int) -> Callable[..., Any]:
         set_up(folder, port)
     from rucio.web.rest.flaskapi.v1.main import application
 
-    return application
+    return one_at_a_time(application)
+
+
+def one_at_a_time(application: Callable[..., Any]) -> Callable[..., Any]:
+    """Serves one request at a time. Rucio's usual databases queue concurrent transactions, but SQLite fails them."""
+    lock = threading.Lock()
+
+    def serve(environ: dict[str, Any], start_response: Callable[..., Any]) -> list[bytes]:
+        with lock:
+            reply = application(environ, start_response)
+            try:
+                # A list is read from the database while it is sent.
+                return list(reply)
+            finally:
+                reply.close()
+
+    return serve
 
 
 def set_up(folder: Path, port: int) -> None:

@@ -1,7 +1,7 @@
 //! Chromium without a window, driven over the WebDriver protocol: JSON over HTTP.
 
 use super::http::head;
-use super::{DEADLINE, Program, eventually};
+use super::{DEADLINE, Program, ReservedPort, eventually};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
@@ -23,13 +23,11 @@ pub struct Browser {
 
 impl Browser {
     pub async fn start() -> Browser {
-        let mut driver = Program::start(Command::new("chromedriver").arg("--port=0"));
-        let port = loop {
-            let line = driver.line().await;
-            if let Some((_, port)) = line.trim().trim_end_matches('.').split_once("successfully on port ") {
-                break port.to_owned();
-            }
-        };
+        // With `--port=0` the driver takes a port that is free for IPv6, and exits if that port is in use for IPv4.
+        let reserved = ReservedPort::new();
+        let port = reserved.address().port();
+        let mut driver = Program::start(Command::new("chromedriver").arg(format!("--port={port}")));
+        while !driver.line().await.contains("started successfully") {}
         // Through the pipe it notices when the driver is gone.
         let mut flags =
             vec!["--headless=new", "--remote-debugging-pipe", "--hide-scrollbars", "--disable-gpu", "--disable-quic"];
@@ -83,6 +81,15 @@ impl Browser {
     /// The text of the page's heading.
     pub async fn heading(&self) -> String {
         self.run("return document.querySelector('h1').textContent").await.as_str().unwrap().to_owned()
+    }
+
+    /// Waits for a page whose heading starts with this text: a click may return before the next page is loaded.
+    pub async fn shows(&self, heading: &str) {
+        let script = json!({ "script": "return document.querySelector('h1')?.textContent", "args": [] });
+        eventually(&format!("the page's heading starts with {heading:?}"), async || {
+            self.call("/execute/sync", script.clone()).await.ok()?.as_str()?.starts_with(heading).then_some(())
+        })
+        .await;
     }
 
     /// Presses a key as the reader does.

@@ -19,8 +19,8 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use tokio::net::TcpSocket;
 
-/// Longest wait for anything. A busy machine with two cores needs a tenth of it.
-pub const DEADLINE: Duration = Duration::from_secs(90);
+/// Maximum wait for anything. It is long because other programs may take all cores for a minute.
+pub const DEADLINE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(50);
 /// How long a worker waits before a test concludes that there is no job for it. A job that becomes ready wakes it at once.
 const NOTHING: Duration = Duration::from_millis(600);
@@ -44,12 +44,25 @@ pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 
 /// An address that refuses connections. This process holds the port without listening, so no other program can get it.
 pub fn nowhere() -> SocketAddr {
-    static HELD: LazyLock<TcpSocket> = LazyLock::new(|| {
+    static PORT: LazyLock<ReservedPort> = LazyLock::new(ReservedPort::new);
+    PORT.address()
+}
+
+/// A port for a server that cannot choose one itself, or must get the same one again. The system gives the port to
+/// nobody else while this value lives. The server can still listen on it, because this socket never does.
+pub struct ReservedPort(TcpSocket);
+
+impl ReservedPort {
+    pub fn new() -> ReservedPort {
         let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        socket
-    });
-    HELD.local_addr().unwrap()
+        ReservedPort(socket)
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.0.local_addr().unwrap()
+    }
 }
 
 /// Unix time, ms.

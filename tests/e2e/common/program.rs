@@ -70,7 +70,13 @@ impl Program {
         let mut line = Vec::new();
         while line.last() != Some(&b'\n') {
             let byte = tokio::time::timeout(DEADLINE, stdout.read_u8()).await.expect("the program says something");
-            line.push(byte.expect("the program goes on"));
+            let Ok(byte) = byte else {
+                let mut stderr = String::new();
+                let rest = self.0.stderr.as_mut().expect("errors are piped").read_to_string(&mut stderr);
+                let _ = tokio::time::timeout(DEADLINE, rest).await;
+                panic!("the program ended before a whole line ({:?}): {stderr}", self.0.try_wait());
+            };
+            line.push(byte);
         }
         String::from_utf8(line).unwrap()
     }

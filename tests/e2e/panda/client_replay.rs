@@ -6,11 +6,12 @@ use super::replay::{Replay, loose};
 use super::transcript::{Exchange, read};
 use super::{QUEUE, panda_cluster};
 use crate::common::http::{self, Answer};
-use crate::common::until;
+use crate::common::{DEADLINE, until};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 /// Fields of a pilot's job that depend on the server: its address, how it names jobs and places, and the default memory.
 const FREE: [&str; 8] = [
@@ -231,7 +232,8 @@ impl Client<'_> {
         let wanted = json!({"site_name": QUEUE, "prod_source_label": "user", "n_jobs": 2,
             "task_id": self.replay.here(&LAST.to_string()).parse::<u64>().unwrap()});
         let mut taken = 0;
-        for _ in 0..200 {
+        let started = Instant::now();
+        while started.elapsed() < DEADLINE {
             let answer = http::post(&self.replay.next(), "/api/v1/pilot/acquire_jobs", &wanted).await.json();
             for job in answer["data"]["jobs"].as_array().into_iter().flatten() {
                 let update = json!({"job_id": job["PandaID"], "job_status": "running", "attempt_nr": 1});

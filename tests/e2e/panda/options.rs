@@ -177,7 +177,7 @@ impl Secure {
         let script = format!("curl -sSf --cacert {} -o wrapper {url} && python3 wrapper {arguments}", ca.display());
         let mut command = Command::new("bash");
         command.args(["-c", &script]).current_dir(folder.path()).env("X509_CERT_DIR", self.folder.path());
-        let run = Program::start(&mut command).end_within(Duration::from_secs(60)).await;
+        let run = Program::start(&mut command).end().await;
         assert_eq!(run.code, Some(0), "{job}: {run:?}");
         let output = job["outFiles"].as_str().unwrap().split(',').next().unwrap().to_owned();
         let ended = json!({"job_id": job["PandaID"], "attempt_nr": job["attemptNr"], "job_status": "finished"});

@@ -3,9 +3,10 @@
 use super::transcript::{Exchange, read};
 use super::{QUEUE, harvester_replay, panda_cluster};
 use crate::common::http::{self, Answer};
-use crate::common::{Cluster, until};
+use crate::common::{Cluster, DEADLINE, until};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 /// Fields of a pilot's job that depend on the server: its clock, counts and defaults.
 const OTHER: [&str; 12] = [
@@ -115,11 +116,11 @@ impl<'a> Replay<'a> {
         let body = self.body(exchange);
         let recorded = job_of(exchange);
         let wanted = self.here(&text(recorded.get("PandaID").unwrap_or(&Value::Null)));
-        let mut tries = 0;
+        let started = Instant::now();
         let found = loop {
             let answer = self.send(exchange, &body).await;
             let found = job_in(&answer.body);
-            if recorded.is_empty() || !found.is_empty() || tries == 100 {
+            if recorded.is_empty() || !found.is_empty() || started.elapsed() > DEADLINE {
                 let code = |body: &str| Answer { code: 200, body: body.to_owned() }.pair("StatusCode");
                 if recorded.is_empty() && exchange.path.contains("/server/panda/") {
                     assert_eq!(code(&answer.body), code(&exchange.answer), "{}: {answer:?}", exchange.title);
@@ -131,7 +132,6 @@ impl<'a> Replay<'a> {
                 }
                 break found;
             }
-            tries += 1;
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         };
         assert_eq!(found.is_empty(), recorded.is_empty(), "{}: {found:?}", exchange.title);
@@ -173,7 +173,8 @@ impl<'a> Replay<'a> {
         let mut wanted: Vec<String> = ids(&recorded).iter().map(|id| self.here(id)).collect();
         let mut found = Vec::new();
         let body = self.body(exchange);
-        for _ in 0..100 {
+        let started = Instant::now();
+        while started.elapsed() < DEADLINE {
             let answer = self.send(exchange, &body).await.json();
             found.extend(ids(&answer));
             if wanted.is_empty() {

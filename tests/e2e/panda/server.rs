@@ -3,13 +3,13 @@
 use super::transcript;
 use super::{QUEUE, panda_cluster, pilots};
 use crate::common::http::{self, Answer};
-use crate::common::{Cluster, eventually};
+use crate::common::{Cluster, DEADLINE, eventually};
 use crate::security::raw;
 use moso_client::proto::grant::Grants;
 use moso_local::LocalOptions;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Fields of an archived job's row that must equal the recorded ones.
 const ROW: [&str; 28] = [
@@ -175,7 +175,8 @@ impl Replay<'_> {
             }
         }
         let mut found = Vec::new();
-        for _ in 0..100 {
+        let started = Instant::now();
+        while started.elapsed() < DEADLINE {
             let answer = self.send(probe, &body).await;
             let new = ids(&answer.body);
             if wanted.is_empty() {

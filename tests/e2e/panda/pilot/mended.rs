@@ -81,7 +81,8 @@ async fn a_broken_task_of_prun_is_mended_while_a_node_is_down() {
         at("first"),
         at("table")
     );
-    let more = ["--nJobs", "11", "--excludedSite", MEMORY, "--bexec", "sleep 15; echo echo built >> myscript.sh"];
+    let build = format!("until [ -e {} ]; do sleep 1; done; echo echo built >> myscript.sh", at("down"));
+    let more = ["--nJobs", "11", "--excludedSite", MEMORY, "--bexec", &build];
     let task = venv.prun(&address, "user.mock.broken", &work, &more).await;
     let id = task.to_string();
     let work = format!("mkdir {} && kill -9 $$; echo done > out.txt", at("killed"));
@@ -92,6 +93,7 @@ async fn a_broken_task_of_prun_is_mended_while_a_node_is_down() {
     cluster.job_in(task + 1, "running").await;
     assert_eq!(taken.load(Ordering::Relaxed), 0, "the pilot talks to the first node");
     cluster.nodes.kill(1).unwrap();
+    std::fs::write(at("down"), "").unwrap();
     let build = pilots[0].ends(&cluster, task + 1, &["finished"]).await;
     assert_eq!((build.attempt, taken.load(Ordering::Relaxed)), (1, 1));
 
