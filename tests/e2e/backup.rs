@@ -354,7 +354,7 @@ async fn a_backup_survives_its_leader_and_leaves_nothing_if_cancelled() {
         let mut command = Command::new(program("moso"));
         (Program::start(command.args(["--connect", &connect, "backup", "create"]).arg(&dir)), dir)
     };
-    let copies = |cluster: &Cluster| {
+    let snapshots = |cluster: &Cluster| {
         let count = |node| std::fs::read_dir(cluster.nodes.data(node).join("outgoing")).map_or(0, Iterator::count);
         (1..=3).map(count).sum::<usize>()
     };
@@ -368,9 +368,9 @@ async fn a_backup_survives_its_leader_and_leaves_nothing_if_cancelled() {
     };
     let (cancelled, dir) = start("cancelled");
     comes(&dir).await;
-    assert_eq!(copies(&cluster), 1);
+    assert_eq!(snapshots(&cluster), 1);
     drop(cancelled);
-    until("the node deletes its copy", async || copies(&cluster) == 0).await;
+    until("the node deletes its snapshot", async || snapshots(&cluster) == 0).await;
     let target = LocalCluster::prepare(LocalOptions { nodes: 1, shards: 2, ..LocalOptions::default() }).unwrap();
     restore(&dir, &target.config(1)).await.refused(&["BACKUP.json", "never completed"]);
 
@@ -386,6 +386,6 @@ async fn a_backup_survives_its_leader_and_leaves_nothing_if_cancelled() {
     let live: u64 = parts.as_array().unwrap().iter().map(|part| part["live_jobs"].as_u64().unwrap()).sum();
     assert_eq!(live, BODIES);
     cluster.nodes.restart(leader).await.unwrap();
-    until("the leader's copy is deleted", async || copies(&cluster) == 0).await;
+    until("the leader's snapshot is deleted", async || snapshots(&cluster) == 0).await;
     cluster.nodes.stop().await.unwrap();
 }

@@ -75,7 +75,7 @@ async fn a_replay_while_nodes_are_killed() {
 }
 
 #[tokio::test]
-async fn users_feel_no_upkeep() {
+async fn users_do_not_notice_maintenance() {
     let printed = passes("moso-bench", "upkeep --jobs 5000 --rate 100").await;
     assert!(printed.contains("5000 of 5000 jobs"), "{printed}");
 }

@@ -232,7 +232,7 @@ async fn data_go_from_folders_to_rucio_to_a_bucket_and_back() {
         let closing = tasks.as_array().unwrap().iter().find(|task| task["name"] == "close rucio:user.me:run7").cloned();
         closing.is_some_and(|task| task["state"] == "done")
     };
-    until("the data set is closed", closes).await;
+    until("the dataset is closed", closes).await;
     let copied = async || site.moso(&["history", "--copy", "s3://bucket/history", "--output", "json"]).await;
     until("the history is in a bucket", async || copied().await.code == Some(0)).await;
     let line = ["history", "--folder", "s3://bucket/history", "--by", "queue", "--output", "json"];

@@ -26,13 +26,13 @@ async fn node(client: &Client, id: u32) -> NodeView {
     view.nodes.into_iter().find(|node| node.id == id).unwrap()
 }
 
-/// Waits until the view of node 2 is so.
+/// Waits until the view of node 2 meets the condition.
 async fn node_2(cluster: &Cluster, what: &str, is: impl Fn(&NodeView) -> bool) {
     until(what, async || is(&node(&cluster.client, 2).await)).await;
 }
 
 /// A client that knows only these nodes, and does not retry.
-async fn impatient(addrs: Vec<String>) -> Client {
+async fn without_retries(addrs: Vec<String>) -> Client {
     let options = ClientOptions { retry_budget: Duration::ZERO, discover: false, ..ClientOptions::default() };
     Client::connect_with(addrs, options).await.unwrap()
 }
@@ -49,7 +49,7 @@ async fn a_node_whose_disk_is_low_refuses_submissions_and_lets_jobs_end() {
     // No disk has that much free space.
     let low = LocalOptions { env: env(&[("DISK_LOW_MIB", "1048576")]), ..options };
     let mut cluster = Cluster::start_with(low).await;
-    let alone = impatient(cluster.nodes.addrs()).await;
+    let alone = without_retries(cluster.nodes.addrs()).await;
     let refused = alone.submit(Submission::new(task("Q")).job("x")).await.unwrap_err();
     assert_eq!(refused.code(), Some(Code::Busy), "{refused}");
     for words in ["the disk of node 1 is nearly full", "try again later", "must free space for"] {
@@ -119,7 +119,7 @@ async fn a_full_disk_stops_nobody_and_comes_back() {
     node_2(&cluster, "node 2 leads nothing", |node| node.disk_low && node.leaders == 0).await;
     load.progress(JOBS).await;
     // No shard is closed to submissions.
-    let alone = impatient(cluster.nodes.addrs()[..1].to_vec()).await;
+    let alone = without_retries(cluster.nodes.addrs()[..1].to_vec()).await;
     until("submissions to all shards are taken", async || {
         let mut taken = 0;
         for _ in 0..30 {
@@ -219,7 +219,7 @@ async fn a_node_starts_without_a_damaged_replica_and_says_so() {
     assert!(shards.join(format!("damaged-{replica}")).exists() && !shards.join(&replica).exists());
     assert_eq!(cluster.metric(2, "moso_replicas_damaged").await, 1.0);
     node_2(&cluster, "all nodes are told", |node| node.damaged_replicas == [3]).await;
-    // It stays aside after another restart, and the node's other replicas serve.
+    // The damaged replica stays aside after another restart, and the node's other replicas serve.
     cluster.kill_and_restart(2).await;
     assert!(!shards.join(&replica).exists());
     load.progress(JOBS).await;

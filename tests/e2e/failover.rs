@@ -1,4 +1,5 @@
-//! Leaders after a start, and submissions without a majority of nodes. `bench.rs` kills, pauses and restarts nodes under load.
+//! Leaders after a start, and submissions without a majority of nodes. `bench.rs` kills, pauses and restarts nodes
+//! under load.
 
 use crate::common::{Cluster, DEADLINE, task, until};
 use futures::StreamExt;
@@ -7,8 +8,8 @@ use moso_client::{Client, ClientOptions, Submission};
 use moso_local::{LocalCluster, LocalOptions};
 use std::time::Duration;
 
-/// A third of them are for the node's own shards, and alone as many as a stream may have under way. The node must go on reading the
-/// stream while they wait for a quorum.
+/// Number of submissions. A third are for the node's own shards, and these alone reach a stream's maximum of pending
+/// submissions. The node must go on reading the stream while they wait for a quorum.
 const CROWD: usize = 13_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,7 +55,7 @@ async fn led_as_preferred(nodes: &LocalCluster) {
 /// With election timeouts this long, only the preferred nodes' own campaigns can make leaders in time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_starts_has_leaders_before_election_timeouts() {
-    let mut nodes = LocalCluster::start(patient()).await.unwrap();
+    let mut nodes = LocalCluster::start(slow_elections()).await.unwrap();
     led_as_preferred(&nodes).await;
     for node in 1..=3 {
         nodes.kill(node).unwrap();
@@ -71,7 +72,7 @@ async fn a_cluster_that_starts_has_leaders_before_election_timeouts() {
 const PREFERRED: [u32; 7] = [1, 1, 2, 3, 1, 2, 3];
 
 /// An election takes place after 100 s to 200 s without a leader.
-fn patient() -> LocalOptions {
+fn slow_elections() -> LocalOptions {
     LocalOptions {
         shards: PREFERRED.len() as u16 - 1,
         env: vec![("MOSO_NODE_ELECTION_TICKS".into(), "1000".into())],

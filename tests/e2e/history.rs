@@ -38,7 +38,8 @@ async fn in_files(folder: &Path) -> BTreeMap<u64, u64> {
     read.json().as_array().unwrap().iter().map(row).collect()
 }
 
-/// Waits until the files have what the cluster's archive has. Nothing ends meanwhile that would have them written again.
+/// Waits until the files have what the cluster's archive has. Nothing ends meanwhile that would have them written
+/// again.
 async fn compare(cluster: &Cluster, folder: &Path) {
     let all = cluster.list(Selector { queue: "Q".into(), ..Selector::default() }, 10_000).await;
     let archive: BTreeMap<u64, u64> = all.iter().map(|job| (job.job_id, 1)).collect();
@@ -55,7 +56,7 @@ async fn each_job_is_in_the_history_once_whoever_writes_it() {
 
     finish(&cluster, JOBS).await;
     let node = writer().await;
-    // It stands still while another node leads and writes, and then goes on where it was.
+    // The writing node is paused while another node leads and writes. Then it resumes its write.
     cluster.nodes.pause(node).unwrap();
     finish(&cluster, BATCH as u32).await;
     let others = async || in_files(&folder).await.len() == JOBS as usize + BATCH;

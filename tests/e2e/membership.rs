@@ -71,7 +71,7 @@ async fn a_node_is_added_and_another_one_leaves() {
     load.finish(&mut cluster).await;
 }
 
-/// The cluster was founded with the old port.
+/// The cluster was bootstrapped with the old port.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_are_sent_to_a_nodes_new_port() {
     let mut cluster = Cluster::start().await;

@@ -73,7 +73,7 @@ async fn ten_scouts_save_a_thousand_broken_jobs() {
     std::fs::write(table, "").unwrap();
     let retried = moso(&cluster, &["retry", &id.to_string()]).await;
     assert!(retried.stdout.contains("1000 run again"), "{retried:?}");
-    // One that had failed, and one that was closed. All would take too long on a busy machine.
+    // A job that had failed, and one that was closed. Waiting for all jobs would take too long on a busy machine.
     for job in [id + 1, id + 11] {
         cluster.job_in(job, "finished").await;
     }
@@ -288,7 +288,8 @@ async fn new_files_of_a_folder_extend_their_task() {
     let files = moso(&cluster, &["--output", "json", "data", "ls", &id, "--state", "done"]).await.json();
     assert_eq!(files.as_array().unwrap().len(), 4, "{files}");
 
-    // It takes the files of another task as they come: this one writes the second only after the first was read.
+    // The task takes the files of a writing task as they come. The writer makes its second file only after the first
+    // was read.
     let read = at("out/e");
     let script = format!("cp {input}/a {input}/e; until [ -e {read} ]; do sleep 0.1; done; cp {input}/a {input}/f");
     let writer = moso(&cluster, &["submit", "--queue", "Q", "--", "sh", "-c", &script]).await.stdout;

@@ -46,7 +46,7 @@ async fn a_job_runs_where_a_worker_has_room_first() {
     for task in [id, own] {
         cluster.ended_task(task).await;
     }
-    // This one wakes a worker that waits.
+    // This job wakes a worker that waits.
     let late = cluster.submit_one(task(POOL)).await;
     assert_eq!(cluster.job_in(late, "finished").await.queue, "CERN");
     handle.drain();
@@ -103,7 +103,7 @@ async fn a_job_that_failed_runs_elsewhere_if_it_can() {
 #[tokio::test]
 async fn explain_says_what_each_queue_would_do() {
     let cluster = cluster().await;
-    // Whoever knows the pool, which is created later, knows this too.
+    // The pool is created later, so a node that knows the pool knows this limit too.
     cluster.queue_with("CERN", Queue { max_memory_mib: 32_000, ..Queue::default() }).await;
     let needs = Some(Needs { memory_mib: 64_000, ..Needs::default() });
     let job = cluster.submit_one(TaskSpec { needs: needs.clone(), ..task(POOL) }).await;
@@ -152,7 +152,8 @@ async fn lists_of_queues_are_checked_and_are_no_queues() {
     assert_eq!(refusal(changed).0, Code::Invalid);
 }
 
-/// PanDA's programs know queues only: a pool's jobs are counted for one of them, and a pilot gets them as its queue's own.
+/// PanDA's programs know queues only: a pool's jobs are counted for one of them, and a pilot gets them as its queue's
+/// own.
 #[tokio::test]
 async fn pilots_get_the_jobs_of_pools() {
     let cluster = cluster().await;

@@ -1,4 +1,4 @@
-//! Clusters with TLS: who may connect, what they may do, and how keys and certificates are replaced under way.
+//! Clusters with TLS: who may connect, what they may do, and how keys and certificates are replaced while nodes run.
 
 mod issuer;
 pub mod raw;
@@ -373,9 +373,9 @@ async fn users_are_limited_locked_and_their_tokens_revoked() {
     let cluster = secure().await;
     cluster.queue("Q").await;
     let old = token(&cluster, "anna", &[], &["submitter", "worker:Q"]);
-    let impatient =
+    let without_retries =
         |token: &str| ClientOptions { retry_budget: Duration::ZERO, ..options(&cluster, Some(token.to_owned())) };
-    let anna = Client::connect_with(cluster.nodes.addrs(), impatient(&old)).await.unwrap();
+    let anna = Client::connect_with(cluster.nodes.addrs(), without_retries(&old)).await.unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, &old).unwrap();
     let by_file = ClientOptions { token: Some(Token::File(file.path().into())), ..options(&cluster, None) };
@@ -407,7 +407,7 @@ async fn users_are_limited_locked_and_their_tokens_revoked() {
     held.ends().await;
     let new = eventually("a new token is accepted", async || {
         let new = token(&cluster, "anna", &[], &["submitter"]);
-        Client::connect_with(cluster.nodes.addrs(), impatient(&new)).await.ok()
+        Client::connect_with(cluster.nodes.addrs(), without_retries(&new)).await.ok()
     })
     .await;
     // A worker whose token is renewed late goes on with its job.
@@ -539,7 +539,7 @@ async fn the_limit_of_live_jobs_holds_on_all_nodes() {
     let error = submit(&nodes[0], 1).await.unwrap_err();
     assert_eq!(error.code(), Some(Code::Busy), "{error}");
     assert!(error.to_string().contains("the limit of 50") && error.retry_after().is_some(), "{error}");
-    // Another node hears of them long before it has accepted as many by itself.
+    // Another node hears of these submissions long before it has accepted as many by itself.
     let mut taken = 0;
     eventually("another node refuses, too", async || match submit(&nodes[1], 1).await {
         Ok(_) => {

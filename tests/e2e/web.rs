@@ -1,6 +1,6 @@
 //! `moso web`, as a browser and as a script use it.
 
-use crate::common::http::{Answer, request};
+use crate::common::http::{Reply, request};
 use crate::common::{self, Cluster, Program, failure, program, report, retry, take, task, until};
 use crate::security::{raw, secure, token};
 use moso_client::Submission;
@@ -41,11 +41,11 @@ impl Site {
         Site { address: address.to_owned(), key: key.to_owned(), _program: program }
     }
 
-    async fn ask(&self, verb: &str, path: &str, lines: &[&str], form: &str) -> Answer {
+    async fn ask(&self, verb: &str, path: &str, lines: &[&str], form: &str) -> Reply {
         request(&self.address, verb, path, lines, form.as_bytes()).await
     }
 
-    pub async fn page(&self, path: &str) -> Answer {
+    pub async fn page(&self, path: &str) -> Reply {
         let name = self.address.rsplit_once(':').unwrap().1;
         self.ask("GET", path, &[&format!("Cookie: other=1; moso-{name}={}", self.key)], "").await
     }

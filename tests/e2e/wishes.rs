@@ -1,5 +1,5 @@
-//! Work that its owners kill, hold, let expire or run again, while queues pause, workers die and nodes are killed: every job
-//! ends as its owner asked, and its history says why.
+//! Work that its owners kill, hold, let expire or run again, while queues pause, workers die and nodes are killed:
+//! every job ends as its owner asked, and its history says why.
 
 use crate::common::{Cluster, now_ms, retry, task, until};
 use futures::future::ready;

@@ -6,9 +6,9 @@ use serde_json::{Map, Value};
 
 #[derive(Clone, Debug, Default)]
 pub struct Args {
-    /// By the names of the present API.
+    /// The arguments, by their names in the present API.
     pub map: Map<String, Value>,
-    /// They came in a query or form, where numbers are texts too.
+    /// Whether the arguments came in a query or form, where numbers are strings too.
     pub texts: bool,
 }
 
@@ -107,7 +107,7 @@ impl Args {
         }
     }
 
-    /// A list. In a query, a single value is one too.
+    /// A list. In a query, a single value counts as a list.
     pub fn list(&self, name: &str) -> Result<Vec<Value>, Refusal> {
         match self.required(name, self.get(name))? {
             Value::Array(list) => Ok(list.clone()),
@@ -126,7 +126,7 @@ impl Args {
         list.iter().map(|value| id(value).ok_or_else(|| mistyped(name, "list of int", value))).collect()
     }
 
-    /// An integer in whatever notation, ignored if it is none.
+    /// An integer in any notation. `None`: the argument is absent or not an integer.
     pub fn loose(&self, name: &str) -> Option<i64> {
         self.get(name).and_then(whole)
     }

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 const BEFORE: [&str; 7] = ["'", "\"", "%20", ":", " ", "=", ","];
 const AFTER: [&str; 6] = ["'", "\"", "%20", ":", " ", ","];
 
-/// Ends the names of outputs and log with the attempt's number, from the second attempt on, in the job's arguments too. As in
-/// PanDA, it replaces a number that is already there, unless two names would then be equal.
+/// From the second attempt on, appends the attempt's number to the names of outputs and log, in the job's arguments
+/// too. As in PanDA, the number replaces one that is already there, unless two names would then be equal.
 pub fn name_files(job: &mut Spec, attempt: u32) {
     if attempt <= 1 {
         return;
@@ -18,7 +18,7 @@ pub fn name_files(job: &mut Spec, attempt: u32) {
     let old: BTreeSet<String> = spec::files(job, &["output", "log"]).map(|file| spec::text(file, "lfn")).collect();
     let short: BTreeSet<&str> = old.iter().map(|name| stem(name)).collect();
     let apart = short.len() == old.len();
-    // Outputs by regular expression have the names that the command gives them.
+    // Outputs that are matched by a regular expression keep the names that the command gives them.
     let new = |name: &str| match name.starts_with("regex|") {
         true => name.to_owned(),
         false => format!("{}.{attempt}", if apart { stem(name) } else { name }),
@@ -31,7 +31,7 @@ pub fn name_files(job: &mut Spec, attempt: u32) {
     }
 }
 
-/// Gives files of these types other names, in the job's arguments too. Returns these files.
+/// Renames the files of these types, in the job's arguments too. Returns the renamed files.
 pub fn rename<'a>(job: &'a mut Spec, kinds: &[&str], new: impl Fn(&str) -> String) -> Vec<&'a mut Spec> {
     let old: BTreeSet<String> = spec::files(job, kinds).map(|file| spec::text(file, "lfn")).collect();
     let mut arguments = spec::text(job, "jobParameters");

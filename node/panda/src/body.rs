@@ -1,4 +1,4 @@
-//! Reads the body of a request, which is JSON or a form, and may be gzip whatever the head says.
+//! Reads the body of a request, which is JSON or a form, and may be gzipped, whatever the headers say.
 
 use super::args::Args;
 use super::limits::{BODY_BYTES_MAX, LARGE_BODIES_MAX, SMALL_BODY_BYTES};
@@ -13,7 +13,7 @@ use std::io::Read as _;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Arguments of one form or query.
+/// Maximum number of arguments in one form or query.
 const PAIRS_MAX: usize = 10_000;
 /// The first bytes of every gzip file.
 const GZIP: [u8; 2] = [0x1f, 0x8b];
@@ -41,7 +41,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// `time`: for each body to arrive.
+    /// `time`: the maximum time for each body to arrive.
     pub fn new(time: Duration) -> Self {
         Reader { large: Semaphore::new(LARGE_BODIES_MAX), time }
     }
@@ -52,8 +52,12 @@ impl Reader {
     }
 
     async fn read(&self, headers: &HeaderMap, body: Body) -> Result<Args, BadBody> {
-        let too_large =
-            || BadBody::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a body has at most {BODY_BYTES_MAX} bytes"));
+        let too_large = || {
+            BadBody::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                format!("the body is too large: it may have at most {BODY_BYTES_MAX} bytes"),
+            )
+        };
         let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
         if length.is_some_and(|length| length > BODY_BYTES_MAX) {
             return Err(too_large());
@@ -92,7 +96,7 @@ fn inflate(bytes: Bytes) -> Result<Bytes, BadBody> {
     from.read_to_end(&mut out)
         .map_err(|error| BadBody::new(StatusCode::BAD_REQUEST, format!("the body is not gzip: {error}")))?;
     if out.len() > BODY_BYTES_MAX {
-        let message = format!("a body inflates to at most {BODY_BYTES_MAX} bytes");
+        let message = format!("the body is too large: it may inflate to at most {BODY_BYTES_MAX} bytes");
         return Err(BadBody::new(StatusCode::PAYLOAD_TOO_LARGE, message));
     }
     Ok(out.into())

@@ -1,10 +1,10 @@
 //! A task's build: one job makes a library of the user's code, which the other jobs unpack.
 //!
-//! It is a moso task of its own, whose parameters follow from the client's, and the other jobs wait for it. Its wrapper
-//! uploads the library to moso, because sites have storages of many kinds. Pilots keep their credentials from users' code,
-//! so the wrapper gets a key that is good for one attempt.
+//! The build is a moso task of its own, whose parameters follow from those of the client's task, and the other jobs
+//! wait for it. Its wrapper uploads the library to moso, because sites have storages of many kinds. Pilots keep their
+//! credentials from users' code, so the wrapper gets a key that is good for one attempt.
 
-use super::Front;
+use super::PandaService;
 use super::files::{self, is_expired};
 use super::generate::{Params, guid};
 use super::reply::{Refusal, text};
@@ -21,10 +21,10 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-/// Parameters of a client's task that hold for its build and its merge jobs.
+/// Parameters of a client's task that also apply to its build and its merge jobs.
 const COMMON: &str = "taskName userName workingGroup vo processingType taskPriority sourceURL destination site includedSite \
     excludedSite architecture transUses transHome container_name log buildSpec";
-/// Most attempts of a build. Only faults of its site use up more than one.
+/// Maximum number of attempts of a build. Only faults of its site use up more than one.
 const ATTEMPTS: u32 = 3;
 
 fn asked(params: &Params) -> Option<&Params> {
@@ -70,8 +70,8 @@ fn sum(key: &str) -> String {
     hex(&Hash::from(Sha256::digest(key)))
 }
 
-impl Front {
-    /// Whether a task's library is there.
+impl PandaService {
+    /// Whether a task's library has been uploaded.
     pub async fn has_library(&self, task: u64, params: &Params) -> Result<bool, Fault> {
         let Some(name) = library(task, params) else { return Ok(false) };
         let kept = self.object(kind::PANDA_FILE, &name).await?.unwrap_or_default();
@@ -116,8 +116,8 @@ impl Front {
 }
 
 /// `PUT /cache/NAME`: stores a task's library.
-pub async fn upload(front: &Front, name: &str, headers: &HeaderMap, body: Body) -> Response {
-    match front.take_library(name, headers, body).await {
+pub async fn upload(service: &PandaService, name: &str, headers: &HeaderMap, body: Body) -> Response {
+    match service.take_library(name, headers, body).await {
         Ok(()) => text(StatusCode::CREATED, "True"),
         Err(refusal) if refusal.is_retryable => text(StatusCode::SERVICE_UNAVAILABLE, refusal.message),
         Err(refusal) => text(StatusCode::FORBIDDEN, refusal.message),

@@ -11,7 +11,7 @@ use moso_queue::limits::NAME_BYTES_MAX;
 use moso_queue::rights::Principal;
 use serde_json::Value;
 
-/// Longer tokens are ignored.
+/// Maximum length of a token, bytes. Longer ones are ignored.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
 /// The caller, by bearer token or certificate.
@@ -22,7 +22,7 @@ pub fn caller(node: &dyn Node, head: &Parts) -> Result<Principal, Fault> {
     node.identify(head).map(|principal| Principal::clone(&principal))
 }
 
-/// The caller at a node that asks nobody: allowed everything, under the name that the token claims without proof.
+/// The caller at a node without authentication: may do everything, under the name that the token claims without proof.
 fn trusted(headers: &HeaderMap) -> Principal {
     let user = token(headers).and_then(claimed_name).unwrap_or_default();
     Principal { user: user.as_str().into(), ..Principal::anyone() }

@@ -1,16 +1,16 @@
 //! A client's task is accepted whole, or leaves no jobs behind.
 //!
-//! Its moso tasks are submitted first, and then the task that lists them is stored. Meanwhile an object of the meta group claims
-//! the task's name. If this object expires, the node has ended in between: whoever finds it, the next call for the name or the
-//! sweep, kills the jobs that no task lists.
+//! Its moso tasks are submitted first, and then the task that lists them is stored. Meanwhile an object of the meta
+//! group claims the task's name. If this claim expires, the node has stopped between the two steps. The next call for
+//! the name, or else the sweep, then kills the jobs that no task lists.
 
 use super::job_calls::ABORTED;
 use super::limits::CALL_TIME;
-use super::reply::{Answer, Refusal};
+use super::reply::{Refusal, Reply};
 use super::sandbox::{Hash, hex};
 use super::spec::{BODY_TYPE, Body};
 use super::tasks::ClientTask;
-use super::{Front, files};
+use super::{PandaService, files};
 use moso_proto::object::kind;
 use moso_proto::v1::act_request::Action;
 use moso_proto::{Code, JobId, v1};
@@ -26,50 +26,55 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_millis(50);
 /// How much longer than a call its claim lives, because nodes' clocks differ.
 const MARGIN: Duration = Duration::from_secs(10);
-/// Bytes kept of a moso task's name.
+/// Maximum length of a moso task's name, bytes. Longer names are truncated.
 pub const NAME_BYTES: usize = 256;
 
 struct Claim {
     object: String,
-    /// The last call for this name has not ended as it should.
+    /// The last call for this name ended without releasing its claim.
     was_left: bool,
 }
 
-/// Whose task of which name an object claims, if it is a claim.
+/// The user and the task name that an object claims. `None`: the object is not a claim.
 pub fn owner(map: &Map<String, Value>) -> Option<(&str, &str)> {
     Some((map.get("user")?.as_str()?, map.get("claims")?.as_str()?))
 }
 
-/// Makes a call that submits jobs for the user's task of this name, once no other such call is under way. If it fails, they are
-/// killed.
-pub async fn alone(front: &Front, user: &str, name: &str, call: impl Future<Output = Answer>) -> Answer {
+/// Makes a call that submits jobs for the user's task of this name, once no other such call is under way. If the call
+/// fails, its jobs are killed.
+pub async fn alone(service: &PandaService, user: &str, name: &str, call: impl Future<Output = Reply>) -> Reply {
     let claim = loop {
-        match front.claim(user, name).await? {
+        match service.claim(user, name).await? {
             Some(claim) => break claim,
             None => tokio::time::sleep(PAUSE).await,
         }
     };
     let work = async {
         if claim.was_left {
-            front.end_unlisted(user, name).await?;
+            service.end_unlisted(user, name).await?;
         }
         call.await
     };
-    let late = |_| Err(Refusal { is_retryable: true, ..Refusal::new(format!("not done within {CALL_TIME:?}")) });
-    let answer = tokio::time::timeout(CALL_TIME, work).await.unwrap_or_else(late);
-    // A submission whose answer was lost may still arrive: then the claim expires, and the sweep looks again.
-    let is_over = match &answer {
+    let late = |_| {
+        Err(Refusal {
+            is_retryable: true,
+            ..Refusal::new(format!("the submission did not complete within {CALL_TIME:?}"))
+        })
+    };
+    let reply = tokio::time::timeout(CALL_TIME, work).await.unwrap_or_else(late);
+    // A submission whose reply was lost may still arrive: then the claim expires, and the sweep looks again.
+    let is_over = match &reply {
         Ok(_) => true,
-        Err(refusal) => front.end_unlisted(user, name).await.is_ok() && !refusal.is_retryable,
+        Err(refusal) => service.end_unlisted(user, name).await.is_ok() && !refusal.is_retryable,
     };
     match is_over && !claim.was_left {
-        true => front.forget_later(kind::PANDA_FILE, claim.object),
-        false => drop(front.put_claim(&claim.object, (user, name), Duration::ZERO, None).await),
+        true => service.forget_later(kind::PANDA_FILE, claim.object),
+        false => drop(service.put_claim(&claim.object, (user, name), Duration::ZERO, None).await),
     }
-    answer
+    reply
 }
 
-impl Front {
+impl PandaService {
     /// Claims a name, unless somebody else does.
     async fn claim(&self, user: &str, name: &str) -> Result<Option<Claim>, Fault> {
         let hash: Hash = Sha256::digest(format!("{user}\n{}", cut(name, NAME_BYTES))).into();
@@ -95,7 +100,7 @@ impl Front {
         self.put(kind::PANDA_FILE, object, claim.as_object().expect("it is one"), expected, user).await
     }
 
-    /// Clears up after a call that has left its claim.
+    /// Cleans up after a call that did not release its claim.
     pub async fn sweep_claim(&self, user: &str, name: &str) -> Result<(), Fault> {
         let Some(claim) = self.claim(user, name).await? else { return Ok(()) };
         self.end_unlisted(user, name).await?;
@@ -122,7 +127,8 @@ impl Front {
         self.end_tasks(unlisted, "the submission of their task was not completed").await
     }
 
-    /// Whether the jobs of a live moso task are those of a client's task. Others may have the same name.
+    /// Whether the jobs of a live moso task are those of a client's task. Tasks of other programs may have the same
+    /// name.
     async fn is_part(&self, task: u64) -> Result<bool, Fault> {
         let selector = v1::Selector { tasks: vec![task], ..v1::Selector::default() };
         let request = v1::ListRequest { selector: Some(selector), limit: 1, cursor: String::new() };

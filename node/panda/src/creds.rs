@@ -1,17 +1,17 @@
-//! Users' secrets. Proxies, tokens and key pairs are not stored; requests for them get PanDA's answer for a missing one.
+//! Users' secrets. Proxies, tokens and key pairs are not stored; requests for them get PanDA's reply for a missing one.
 
 use super::limits::SECRETS_BYTES_MAX;
-use super::reply::{Answer, Done, Pairs, Refusal, status};
-use super::{Call, Front, NOBODY};
+use super::reply::{Done, Pairs, Refusal, Reply, status};
+use super::{Call, NOBODY, PandaService};
 use moso_proto::JobId;
 use moso_proto::object::kind;
 use moso_queue::Fault;
 use moso_queue::codec::cut;
 use serde_json::{Map, Value};
 
-/// Bytes of a name in an answer.
+/// Maximum length of a name that a reply repeats, bytes.
 const NAMED_BYTES_MAX: usize = 200;
-/// Secrets of one user.
+/// Maximum number of secrets of one user.
 const SECRETS_MAX: usize = 100;
 
 fn done() -> Done {
@@ -19,12 +19,12 @@ fn done() -> Done {
 }
 
 /// `creds/set_user_secrets`: sets a secret, removes it if there is no value, or removes all if there is no key.
-pub async fn set_user_secrets(front: &Front, call: &Call) -> Answer {
+pub async fn set_user_secrets(service: &PandaService, call: &Call) -> Reply {
     let user = call.user()?;
     let key = call.args.opt_text("key")?;
     let value = call.args.opt_text("value")?;
     let Some(key) = key else {
-        front.forget(kind::PANDA_SECRETS, &user).await?;
+        service.forget(kind::PANDA_SECRETS, &user).await?;
         return Ok(done());
     };
     let set = |map: &mut Map<String, Value>| {
@@ -36,21 +36,21 @@ pub async fn set_user_secrets(front: &Front, call: &Call) -> Answer {
         map.len() <= SECRETS_MAX && bytes <= SECRETS_BYTES_MAX
     };
     // Tried on a copy first, so that nothing too large is stored.
-    let mut kept = front.object(kind::PANDA_SECRETS, &user).await?.unwrap_or_default().map;
+    let mut kept = service.object(kind::PANDA_SECRETS, &user).await?.unwrap_or_default().map;
     if !set(&mut kept) {
         return Err(Refusal::new(format!(
-            "a user may have {SECRETS_MAX} secrets and {SECRETS_BYTES_MAX} bytes in all"
+            "cannot store the secret: the maximum for a user is {SECRETS_MAX} secrets and {SECRETS_BYTES_MAX} bytes in all"
         )));
     }
-    front.change(kind::PANDA_SECRETS, &user, &user, set).await?;
+    service.change(kind::PANDA_SECRETS, &user, &user, set).await?;
     Ok(done())
 }
 
 /// `creds/get_user_secrets`: the secrets as JSON in a text, or only those in `keys`, a list with commas.
-pub async fn get_user_secrets(front: &Front, call: &Call) -> Answer {
+pub async fn get_user_secrets(service: &PandaService, call: &Call) -> Reply {
     let user = call.user()?;
     let keys = call.args.loose_text("keys");
-    let mut kept = front.object(kind::PANDA_SECRETS, &user).await?.unwrap_or_default().map;
+    let mut kept = service.object(kind::PANDA_SECRETS, &user).await?.unwrap_or_default().map;
     if !keys.is_empty() {
         let wanted: Vec<&str> = keys.split(',').map(str::trim).collect();
         kept.retain(|key, _| wanted.contains(&key.as_str()));
@@ -58,8 +58,8 @@ pub async fn get_user_secrets(front: &Front, call: &Call) -> Answer {
     Ok(Done::with(Value::Object(kept).to_string()))
 }
 
-impl Front {
-    /// The secrets of a job's owner, whom its shard knows for certain, as JSON.
+impl PandaService {
+    /// The secrets of a job's owner, as JSON. The owner is read from the job's shard, which is authoritative.
     pub async fn owners_secrets(&self, job: JobId) -> Result<String, Fault> {
         let owner = self.node.job(job, false).await?.owner;
         let kept = self.object(kind::PANDA_SECRETS, &owner).await?.unwrap_or_default();
@@ -94,32 +94,32 @@ fn caller(call: &Call) -> &str {
     if call.caller.user.is_empty() { NOBODY } else { &call.caller.user }
 }
 
-/// A text argument, cut to a length that an answer may repeat.
+/// A text argument, truncated to a length that a reply may repeat.
 fn named<'a>(call: &'a Call, name: &str) -> Result<&'a str, Refusal> {
     call.args.text(name).map(|text| cut(text, NAMED_BYTES_MAX))
 }
 
 /// `creds/get_proxy`.
-pub async fn get_proxy(_: &Front, call: &Call) -> Answer {
+pub async fn get_proxy(_: &PandaService, call: &Call) -> Reply {
     Err(Refusal::new(missing_proxy(call)?))
 }
 
 /// `creds/get_access_token`.
-pub async fn get_access_token(_: &Front, call: &Call) -> Answer {
+pub async fn get_access_token(_: &PandaService, call: &Call) -> Reply {
     Err(Refusal::new(missing_access_token(call)?))
 }
 
 /// `creds/get_key_pair`.
-pub async fn get_key_pair(_: &Front, call: &Call) -> Answer {
+pub async fn get_key_pair(_: &PandaService, call: &Call) -> Reply {
     Err(Refusal::new(missing_key_pair(call)?))
 }
 
 /// `creds/get_token_key`.
-pub async fn get_token_key(_: &Front, call: &Call) -> Answer {
+pub async fn get_token_key(_: &PandaService, call: &Call) -> Reply {
     Err(Refusal::new(missing_token_key(call)?))
 }
 
-/// The old calls for the same.
+/// The old calls for proxies, tokens and keys.
 pub fn get_old(call: &Call, name: &str) -> Pairs {
     let (message, code) = match name {
         "getKeyPair" => (missing_key_pair(call), status::NO_KEY),

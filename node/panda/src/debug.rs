@@ -1,16 +1,16 @@
-//! Debug commands for the pilot of a job, and their output. Kept in the meta group, where all nodes see them. As in PanDA, every
-//! answer to an update repeats the command until it is changed.
+//! Debug commands for the pilot of a job, and their output. Kept in the meta group, where all nodes see them. As in
+//! PanDA, every reply to an update repeats the command until it is changed.
 
 use super::args::Args;
 use super::keys::job_id;
 use super::limits::{COMMAND_BYTES_MAX, DEBUG_BYTES_MAX};
-use super::reply::{Answer, Done, Refusal};
-use super::{Call, Front, job_calls, report};
+use super::reply::{Done, Refusal, Reply};
+use super::{Call, PandaService, job_calls, report};
 use moso_proto::JobId;
 use moso_proto::object::kind;
 use serde_json::Value;
 
-impl Front {
+impl PandaService {
     /// Stores a debug command's output, if the update has any.
     pub async fn keep_debug_output(&self, job: u64, args: &Args) {
         let stdout = args.loose_text("stdout");
@@ -27,11 +27,11 @@ impl Front {
             }
         });
         if let Err(fault) = keep.await {
-            tracing::warn!(job, fault = %fault.message, "the output of a debug command is lost");
+            tracing::warn!(job, fault = %fault.message, "cannot store the output of a debug command");
         }
     }
 
-    async fn set_debug(&self, call: &Call, job: u64, command: &str) -> Answer {
+    async fn set_debug(&self, call: &Call, job: u64, command: &str) -> Reply {
         let Some(view) = self.look(JobId(job)).await? else {
             return Err(Refusal::new(format!("there is no job {job}")));
         };
@@ -61,39 +61,39 @@ impl Front {
 }
 
 /// `job/set_command`.
-pub async fn set_command(front: &Front, call: &Call) -> Answer {
+pub async fn set_command(service: &PandaService, call: &Call) -> Reply {
     let job = call.args.id("job_id")?;
     let command = call.args.text("command")?;
     if command.is_empty() || command.len() > COMMAND_BYTES_MAX || command.chars().any(char::is_control) {
-        return Err(Refusal::new(format!("a command is one line of 1 to {COMMAND_BYTES_MAX} bytes")));
+        return Err(Refusal::new(format!("a command must be one line of 1 to {COMMAND_BYTES_MAX} bytes")));
     }
     if command == "tobekilled" {
-        job_calls::kill_one(front, call, job, job_calls::ABORTED).await?;
+        job_calls::kill_one(service, call, job, job_calls::ABORTED).await?;
     } else {
-        front.set_debug(call, job, command).await?;
+        service.set_debug(call, job, command).await?;
     }
     Ok(Done::says(format!("command {command} registered")))
 }
 
 /// `job/set_debug_mode`.
-pub async fn set_mode(front: &Front, call: &Call) -> Answer {
+pub async fn set_mode(service: &PandaService, call: &Call) -> Reply {
     let job = call.args.id("job_id")?;
     let on = match call.args.get("mode") {
         Some(Value::String(text)) => matches!(text.to_ascii_lowercase().as_str(), "true" | "1" | "on"),
         _ => call.args.flag("mode")?,
     };
-    front.set_debug(call, job, if on { "debug" } else { "debugoff" }).await?;
+    service.set_debug(call, job, if on { "debug" } else { "debugoff" }).await?;
     Ok(Done::says("Succeeded"))
 }
 
 /// `setDebugMode`, the old call.
-pub async fn set_mode_old(front: &Front, call: &Call) -> Result<Value, Refusal> {
+pub async fn set_mode_old(service: &PandaService, call: &Call) -> Result<Value, Refusal> {
     let wanted = ["panda_id", "job_id"].iter().find_map(|name| call.args.loose(name));
     let job = wanted.and_then(|id| u64::try_from(id).ok()).map(job_id);
     let job = job.ok_or_else(|| Refusal::new("Argument error: missing a required argument: 'pandaID'"))?;
     let on = ["mode_on", "mode"]
         .iter()
         .any(|name| matches!(call.args.loose_text(name).to_ascii_lowercase().as_str(), "true" | "1"));
-    front.set_debug(call, job, if on { "debug" } else { "debugoff" }).await?;
+    service.set_debug(call, job, if on { "debug" } else { "debugoff" }).await?;
     Ok(Value::from("Succeeded"))
 }

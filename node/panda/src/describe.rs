@@ -4,14 +4,14 @@ use super::fields;
 use super::report;
 use super::spec::{Body, Spec};
 use super::tasks::ClientTask;
-use super::{Front, time};
+use super::{PandaService, time};
 use moso_proto::v1::JobView;
 use moso_proto::{Code, JobId, TaskId};
 use moso_queue::Fault;
 use serde_json::{Map, Value};
 use std::sync::LazyLock;
 
-/// Fields of a job, and their names in the pilot's report: the same in snake case, but for three.
+/// Fields of a job, and their names in the pilot's report: the same in snake case, with three exceptions.
 static MEASURES: LazyLock<Vec<(&str, String)>> = LazyLock::new(|| {
     let others =
         [("modificationHost", "node"), ("cpuConversion", "cpu_conversion_factor"), ("actualCoreCount", "core_count")];
@@ -63,7 +63,7 @@ pub fn row(view: &JobView, spec: Option<Spec>, debug: Option<(String, String)>) 
         for (name, _) in SOURCES {
             row.insert(format!("{name}ErrorCode"), 0.into());
         }
-        // PanDA has it as a text.
+        // PanDA returns this field as a string.
         row.insert("transExitCode".into(), view.exit_code.to_string().into());
     }
     for error in &view.errors {
@@ -160,7 +160,7 @@ fn files(spec: &Spec, report: &Map<String, Value>) -> Vec<Value> {
     rows.into_iter().map(Value::Object).collect()
 }
 
-impl Front {
+impl PandaService {
     /// Describes a job, or returns `null` if there is none.
     pub async fn describe(&self, id: u64, base: &str) -> Result<Value, Fault> {
         let view = match self.node.job(JobId(id), true).await {
@@ -173,8 +173,8 @@ impl Front {
         Ok(row(&view, spec, debug))
     }
 
-    /// The specification of a job, from its body while that exists, then from its task's parameters. That of a job without
-    /// task is gone once the job has ended.
+    /// The specification of a job, from its body while that exists, then from its task's parameters. The specification
+    /// of a job without a task is gone once the job has ended.
     async fn spec_of(&self, view: &JobView, base: &str) -> Result<Option<Spec>, Fault> {
         let index = |first: u64| u32::try_from(view.job_id.saturating_sub(first)).unwrap_or(u32::MAX);
         if let Some(body) = self.body(&view.body).await? {

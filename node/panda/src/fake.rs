@@ -1,6 +1,6 @@
 //! PanDA's API at a node that keeps tasks and objects in memory, for tests.
 
-use crate::Front;
+use crate::PandaService;
 use crate::limits::Times;
 use crate::node::{ClassCounts, Heartbeat, LeaseRequest, Node};
 use crate::sandbox::{Chunk, ChunkReply, ChunkRequest, Sandboxes};
@@ -25,10 +25,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tower::ServiceExt as _;
 
-/// The number of the first task. Each has so many more than the last.
+/// The number of the first task. Each further task's number is higher by this much.
 const TASKS: u64 = 1_000;
 
-/// Takes every caller for the same one.
+/// A node that gives every caller the same identity.
 pub struct FakeNode {
     caller: Arc<Principal>,
     view: Arc<MetaView>,
@@ -206,7 +206,7 @@ fn view() -> MetaView {
 /// PanDA's API as this caller finds it.
 pub struct Api {
     pub node: Arc<FakeNode>,
-    pub front: Arc<Front>,
+    pub service: Arc<PandaService>,
     _folder: tempfile::TempDir,
 }
 
@@ -226,8 +226,8 @@ impl Api {
             ends_at: Mutex::default(),
             lost: Notify::new(),
         });
-        let front = Front::new(node.clone(), sandboxes, Times { body: time, upload_life: time }, None);
-        Api { node, front: front.into(), _folder: folder }
+        let service = PandaService::new(node.clone(), sandboxes, Times { body: time, upload_life: time }, None);
+        Api { node, service: service.into(), _folder: folder }
     }
 
     pub async fn post(&self, uri: &str, json: String) -> (StatusCode, String) {
@@ -236,7 +236,7 @@ impl Api {
     }
 
     pub async fn send(&self, request: Request) -> (StatusCode, String) {
-        let response = crate::routes(self.front.clone()).oneshot(request).await.unwrap();
+        let response = crate::routes(self.service.clone()).oneshot(request).await.unwrap();
         let status = response.status();
         let body = to_bytes(response.into_body(), 1 << 20).await.unwrap();
         (status, String::from_utf8(body.into()).unwrap())

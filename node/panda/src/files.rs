@@ -1,10 +1,10 @@
 //! Uploads and downloads: sandboxes of users' tasks, and Harvester's logs.
 
 use super::limits::{LOG_BYTES_MAX, SANDBOX_BYTES_MAX, SOURCES_BYTES_MAX, UPLOAD_BYTES_PER_S, UPLOAD_GRACE};
-use super::reply::{Answer, Done, Refusal, text};
+use super::reply::{Done, Refusal, Reply, text};
 use super::sandbox::{Hash, hex, on_disk, unhex};
 use super::tasks::ClientTask;
-use super::{Call, Front, NOBODY, claim};
+use super::{Call, NOBODY, PandaService, claim};
 use axum::body::{Body, BodyDataStream};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -23,11 +23,12 @@ use std::time::Duration;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
-/// Bytes of a file's name.
+/// Maximum length of a file's name, bytes.
 const NAME_BYTES_MAX: usize = 100;
 /// Bytes read from disk at a time for a download.
 const READ_BYTES: usize = 256 << 10;
-/// Prefix of objects that find a user's file by size and checksum, or keep the name of a task. No file may have such a name.
+/// Prefix of objects that find a user's file by size and checksum, or keep the name of a task. No file may have such a
+/// name.
 pub const SUM: &str = "sum-";
 
 /// Whether a file may have this name: no folders, no hidden files.
@@ -60,7 +61,7 @@ pub struct Uploaded {
     checksum: u64,
 }
 
-/// The time by which more must have arrived of an upload with this many bytes so far.
+/// The deadline for the next data of an upload of which this many bytes have arrived.
 fn deadline(began: Instant, bytes: u64) -> Instant {
     began + UPLOAD_GRACE + Duration::from_secs(bytes / UPLOAD_BYTES_PER_S)
 }
@@ -74,7 +75,12 @@ fn too_slow(_: tokio::time::error::Elapsed) -> Refusal {
 }
 
 /// Stores the field `file` of a multipart body.
-async fn receive(front: &Front, headers: &HeaderMap, body: BodyDataStream, is_log: bool) -> Result<Uploaded, Refusal> {
+async fn receive(
+    service: &PandaService,
+    headers: &HeaderMap,
+    body: BodyDataStream,
+    is_log: bool,
+) -> Result<Uploaded, Refusal> {
     let missing = || Refusal::new("Argument error: missing a required argument: 'file'");
     let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let boundary = multer::parse_boundary(kind).map_err(|_| missing())?;
@@ -85,13 +91,13 @@ async fn receive(front: &Front, headers: &HeaderMap, body: BodyDataStream, is_lo
         let field = next.map_err(broken)?.ok_or_else(missing)?;
         if field.name() == Some("file") {
             let name = field.file_name().unwrap_or_default().rsplit('/').next().unwrap_or_default().to_owned();
-            return receive_file(front, &name, field, began, is_log).await;
+            return receive_file(service, &name, field, began, is_log).await;
         }
     }
 }
 
 pub async fn receive_file<E: Display>(
-    front: &Front,
+    service: &PandaService,
     name: &str,
     mut content: impl Stream<Item = Result<Bytes, E>> + Unpin,
     began: Instant,
@@ -99,11 +105,11 @@ pub async fn receive_file<E: Display>(
 ) -> Result<Uploaded, Refusal> {
     if !good_name(name) {
         return Err(Refusal::new(format!(
-            "ERROR : the name of a file has 1 to {NAME_BYTES_MAX} letters, digits, '.', '_', '-', '+', '=' and '@'"
+            "ERROR : the name of a file must have 1 to {NAME_BYTES_MAX} letters, digits, '.', '_', '-', '+', '=' and '@'"
         )));
     }
     let max = bytes_max(name, is_log);
-    let mut incoming = front.sandboxes.begin()?;
+    let mut incoming = service.sandboxes.begin()?;
     loop {
         let next = timeout_at(deadline(began, incoming.bytes), content.next()).await.map_err(too_slow)?;
         let Some(bytes) = next.transpose().map_err(broken)? else { break };
@@ -124,7 +130,7 @@ pub async fn receive_file<E: Display>(
         _ => 0,
     };
     let size = incoming.bytes;
-    let store = front.sandboxes.clone();
+    let store = service.sandboxes.clone();
     let hash = on_disk(move || store.finish(incoming)).await?;
     Ok(Uploaded { name: name.to_owned(), hash, size, checksum })
 }
@@ -134,79 +140,79 @@ fn not_written(error: io::Error) -> Fault {
 }
 
 /// `file_server/upload_cache_file`.
-pub async fn upload(front: &Front, call: &Call, body: Body) -> Answer {
+pub async fn upload(service: &PandaService, call: &Call, body: Body) -> Reply {
     let user = call.user().unwrap_or_else(|_| NOBODY.to_owned());
-    let _permit = admit(front, &call.headers)?;
-    let received = receive(front, &call.headers, body.into_data_stream(), false).await?;
+    let _permit = admit(service, &call.headers)?;
+    let received = receive(service, &call.headers, body.into_data_stream(), false).await?;
     let Uploaded { name, hash, size, checksum } = received;
-    if let Some(kept) = front.object(kind::PANDA_FILE, &name).await?
+    if let Some(kept) = service.object(kind::PANDA_FILE, &name).await?
         && kept.map["sha256"] != hex(&hash).as_str()
         && kept.map["user"] != user.as_str()
     {
         return Err(Refusal::new(format!("ERROR : another user has a different file {name}")));
     }
-    let expires_ms = keep(front, &name, &user, &hash, (size, checksum)).await?;
+    let expires_ms = keep(service, &name, &user, &hash, (size, checksum)).await?;
     let sum = Map::from_iter([("name".into(), name.into()), ("expires_ms".into(), expires_ms.into())]);
-    front.put(kind::PANDA_FILE, &sum_name(&user, size, checksum), &sum, None, &user).await?;
+    service.put(kind::PANDA_FILE, &sum_name(&user, size, checksum), &sum, None, &user).await?;
     Ok(Done::default())
 }
 
 /// `file_server/upload_jedi_log`: returns the log's address.
-pub async fn upload_log(front: &Front, call: &Call, body: Body) -> Answer {
+pub async fn upload_log(service: &PandaService, call: &Call, body: Body) -> Reply {
     let user = call.user().unwrap_or_else(|_| NOBODY.to_owned());
-    let _permit = admit(front, &call.headers)?;
-    let received = receive(front, &call.headers, body.into_data_stream(), true).await?;
+    let _permit = admit(service, &call.headers)?;
+    let received = receive(service, &call.headers, body.into_data_stream(), true).await?;
     let Uploaded { name, hash, size, checksum } = received;
     let name = format!("jedilog/{name}");
-    keep(front, &name, &user, &hash, (size, checksum)).await?;
+    keep(service, &name, &user, &hash, (size, checksum)).await?;
     let url = format!("{}/cache/{name}", call.base);
-    // Harvester reads it from the message, but PanDA's present server returns it in the data.
+    // Harvester reads the address from the message, but PanDA's present server returns it in the data.
     Ok(Done { message: url.clone(), data: url.into() })
 }
 
-/// Refuses an upload that is too large, or one too many.
-pub fn admit<'a>(front: &'a Front, headers: &HeaderMap) -> Result<SemaphorePermit<'a>, Refusal> {
+/// Refuses an upload that is too large, or exceeds the maximum number of concurrent uploads.
+pub fn admit<'a>(service: &'a PandaService, headers: &HeaderMap) -> Result<SemaphorePermit<'a>, Refusal> {
     let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     if length.is_some_and(|length| length > SOURCES_BYTES_MAX + (1 << 20)) {
         return Err(Refusal::new(format!("ERROR : Upload failure. Exceeded size limit {SOURCES_BYTES_MAX}")));
     }
     let busy = |_| Refusal { is_retryable: true, ..Refusal::new("too many uploads at this node: try again later") };
-    front.uploads.try_acquire().map_err(busy)
+    service.uploads.try_acquire().map_err(busy)
 }
 
 /// Copies a file to the other nodes.
-pub async fn copy(front: &Front, hash: &Hash) -> Result<(), Fault> {
-    front.sandboxes.touch(hash);
-    front.sandboxes.replicate(&*front.node, hash).await
+pub async fn copy(service: &PandaService, hash: &Hash) -> Result<(), Fault> {
+    service.sandboxes.touch(hash);
+    service.sandboxes.replicate(&*service.node, hash).await
 }
 
 /// Copies a file to the other nodes and gives it its name. Returns when it expires, Unix ms.
 pub async fn keep(
-    front: &Front,
+    service: &PandaService,
     name: &str,
     user: &str,
     hash: &Hash,
     (size, checksum): (u64, u64),
 ) -> Result<u64, Refusal> {
-    copy(front, hash).await?;
-    let expires_ms = front.now_ms() + front.times.upload_life_ms();
+    copy(service, hash).await?;
+    let expires_ms = service.now_ms() + service.times.upload_life_ms();
     let object = json!({
         "sha256": hex(hash), "size": size, "checksum": checksum, "user": user, "expires_ms": expires_ms,
     });
-    front.put(kind::PANDA_FILE, name, object.as_object().expect("it is one"), None, user).await?;
+    service.put(kind::PANDA_FILE, name, object.as_object().expect("it is one"), None, user).await?;
     Ok(expires_ms)
 }
 
 /// `file_server/validate_cache_file`: whether the user has already uploaded a file of this size and checksum.
-pub async fn validate(front: &Front, call: &Call) -> Answer {
+pub async fn validate(service: &PandaService, call: &Call) -> Reply {
     let size = call.args.id("file_size")?;
     let checksum = call.args.int("checksum")? as u32;
     let user = call.user()?;
-    let found = front.object(kind::PANDA_FILE, &sum_name(&user, size, checksum.into())).await?;
+    let found = service.object(kind::PANDA_FILE, &sum_name(&user, size, checksum.into())).await?;
     let name = found.and_then(|kept| kept.map.get("name")?.as_str().map(str::to_owned));
     let (Some(name), Some(host)) = (name, host_without_port(&call.base)) else { return Ok(Done::says("NOTFOUND")) };
-    match front.object(kind::PANDA_FILE, &name).await? {
-        Some(kept) if !is_expired(&kept.map, front.now_ms()) => Ok(Done::says(format!("FOUND:{host}:{name}"))),
+    match service.object(kind::PANDA_FILE, &name).await? {
+        Some(kept) if !is_expired(&kept.map, service.now_ms()) => Ok(Done::says(format!("FOUND:{host}:{name}"))),
         _ => Ok(Done::says("NOTFOUND")),
     }
 }
@@ -219,25 +225,25 @@ fn host_without_port(base: &str) -> Option<&str> {
 }
 
 /// `file_server/touch_cache_file`: keeps a file longer.
-pub async fn touch(front: &Front, call: &Call) -> Answer {
+pub async fn touch(service: &PandaService, call: &Call) -> Reply {
     let name = call.args.text("file_name")?;
-    if front.object(kind::PANDA_FILE, name).await?.is_none() {
+    if service.object(kind::PANDA_FILE, name).await?.is_none() {
         return Err(Refusal::new(format!("there is no file {name}")));
     }
-    front.keep_longer(name, &call.caller.user).await?;
+    service.keep_longer(name, &call.caller.user).await?;
     Ok(Done::default())
 }
 
 /// `file_server/delete_cache_file`: only for the user who uploaded the file.
-pub async fn delete(front: &Front, call: &Call) -> Answer {
+pub async fn delete(service: &PandaService, call: &Call) -> Reply {
     let name = call.args.text("file_name")?;
-    let Some(kept) = front.object(kind::PANDA_FILE, name).await? else {
+    let Some(kept) = service.object(kind::PANDA_FILE, name).await? else {
         return Err(Refusal::new(format!("there is no file {name}")));
     };
     if kept.map.get("user").and_then(Value::as_str) != Some(&*call.user()?) {
         return Err(Refusal::new(format!("the file {name} belongs to another user")));
     }
-    front.forget(kind::PANDA_FILE, name).await?;
+    service.forget(kind::PANDA_FILE, name).await?;
     Ok(Done::default())
 }
 
@@ -250,14 +256,14 @@ pub fn hash_of(map: &Map<String, Value>) -> Option<Hash> {
 }
 
 /// `GET /cache/…`: sends an uploaded file.
-pub async fn download(front: &Front, name: &str) -> Response {
-    let found = match front.object(kind::PANDA_FILE, name).await {
+pub async fn download(service: &PandaService, name: &str) -> Response {
+    let found = match service.object(kind::PANDA_FILE, name).await {
         Ok(found) => found,
         Err(fault) => return text(StatusCode::SERVICE_UNAVAILABLE, format!("ERROR : {}", fault.message)),
     };
-    let hash = found.filter(|kept| !is_expired(&kept.map, front.now_ms())).and_then(|kept| hash_of(&kept.map));
+    let hash = found.filter(|kept| !is_expired(&kept.map, service.now_ms())).and_then(|kept| hash_of(&kept.map));
     let Some(hash) = hash else { return text(StatusCode::NOT_FOUND, "ERROR : there is no such file") };
-    let path = match front.sandboxes.fetch(&*front.node, &hash).await {
+    let path = match service.sandboxes.fetch(&*service.node, &hash).await {
         Ok(path) => path,
         Err(fault) => return text(StatusCode::SERVICE_UNAVAILABLE, format!("ERROR : {}", fault.message)),
     };
@@ -288,7 +294,7 @@ pub fn content(file: io::Take<File>) -> impl Stream<Item = io::Result<Bytes>> + 
     })
 }
 
-impl Front {
+impl PandaService {
     async fn keep_longer(&self, name: &str, who: &str) -> Result<(), Fault> {
         let expires = self.now_ms() + self.times.upload_life_ms();
         let set = |map: &mut Map<String, Value>| drop(map.insert("expires_ms".into(), expires.into()));

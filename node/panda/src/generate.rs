@@ -1,14 +1,14 @@
 //! Makes the jobs of a client's task from its parameters.
 //!
 //! A task either has no input, and is split by events (`nEvents`, `nEventsPerJob`, `nJobs`), or names its input files
-//! (`pfnList`, or `files` of an input), and is split by number of files (`nFilesPerJob`, `nFiles`). A job is a pure function of
-//! the parameters and its position, so nothing needs to be stored for it before it runs.
+//! (`pfnList`, or `files` of an input), and is split by number of files (`nFilesPerJob`, `nFiles`). A job is a pure
+//! function of the parameters and its position, so nothing needs to be stored for it before it runs.
 
 use super::build;
 use super::reply::Refusal;
 use super::secondary::{Stream, primary};
 use super::spec::{self, Spec, TaskBody};
-use super::split::{self, Cut, Portion, positive};
+use super::split::{self, JobInput, SplitRule, positive};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -33,8 +33,8 @@ pub fn is_input(item: &Params) -> bool {
     spec::text(item, "param_type") == "input"
 }
 
-/// How a task is cut into jobs, and their number.
-pub fn cut(params: &Params) -> Result<(Cut, u32), Refusal> {
+/// The rule by which a task is split into jobs, and the number of jobs.
+pub fn split_task(params: &Params) -> Result<(SplitRule, u32), Refusal> {
     let files = split::chosen(params)?;
     let dataset = primary(params).map(|item| spec::text(item, "dataset"));
     if files.is_empty()
@@ -48,16 +48,16 @@ pub fn cut(params: &Params) -> Result<(Cut, u32), Refusal> {
             named => format!("none of the {named} input files is left after include, exclude, offset and nFiles"),
         }));
     }
-    let cut = Cut::of(params, &files)?;
-    let (count, max) = (cut.jobs(&files), moso_queue::limits::ARRAY_JOBS_MAX);
+    let split_rule = SplitRule::of(params, &files)?;
+    let (count, max) = (split_rule.jobs(&files), moso_queue::limits::ARRAY_JOBS_MAX);
     let Some(count) = u32::try_from(count).ok().filter(|&count| count <= max) else {
         return Err(Refusal::new(format!("the task has {count} jobs, at most {max} are allowed")));
     };
     let last = count.saturating_sub(1);
     for stream in Stream::all(params)? {
-        stream.check(params, last, &cut.portion(&files, last))?;
+        stream.check(params, last, &split_rule.job_input(&files, last))?;
     }
-    Ok((cut, count))
+    Ok((split_rule, count))
 }
 
 /// The names of files: as Python writes them, if `form` is `T`.
@@ -77,7 +77,7 @@ struct Names<'a> {
     source: String,
     /// The address of the task's library.
     library: Option<String>,
-    portion: Portion<'a>,
+    job_input: JobInput<'a>,
     streams: Vec<Stream<'a>>,
     position: u32,
     params: &'a Params,
@@ -103,7 +103,7 @@ impl Names<'_> {
     fn value(&self, placeholder: &str, offset: i64) -> Option<String> {
         let (name, form) = placeholder.split_once('/').unwrap_or((placeholder, ""));
         let number = |number: u64| Some(i64::try_from(number).unwrap_or(i64::MAX).saturating_add(offset).to_string());
-        let Portion { files, skip, first, events, .. } = self.portion;
+        let JobInput { files, skip, first, events, .. } = self.job_input;
         match name {
             "TASKID" => Some(self.task.clone()),
             "SN" => Some(self.serial.clone()),
@@ -118,7 +118,7 @@ impl Names<'_> {
             "IN" if !files.is_empty() => Some(list(files, form)),
             _ => {
                 let stream = self.streams.iter().find(|stream| stream.is_named(name))?;
-                Some(list(&stream.files(self.position, &self.portion), form))
+                Some(list(&stream.files(self.position, &self.job_input), form))
             }
         }
     }
@@ -136,7 +136,7 @@ impl Names<'_> {
             }
         }
         let optional: Vec<_> = outputs(self.params).filter(|item| item.contains_key("allowNoOutput")).collect();
-        // Version 2.2 of the client tells the wrapper itself.
+        // Version 2.2 of the client passes this option to the wrapper itself.
         if !optional.is_empty() && !self.params.contains_key("transPath") && !out.contains("--allowNoOutput") {
             let names: Vec<_> = optional.iter().map(|item| self.fill(&spec::text(item, "value"), 0)).collect();
             out += &format!("--allowNoOutput={}", names.join(","));
@@ -153,9 +153,9 @@ impl Names<'_> {
         if kind == "log" {
             file["GUID"] = guid(&format!("{}.{}.{lfn}", self.task, self.serial)).into();
         }
-        let place = ["destination", "destinationSE"].iter().find_map(|key| item.get(*key).and_then(Value::as_str));
-        if let Some(place) = place.or_else(|| self.params.get("destination").and_then(Value::as_str)) {
-            file["destinationSE"] = place.into();
+        let storage = ["destination", "destinationSE"].iter().find_map(|key| item.get(*key).and_then(Value::as_str));
+        if let Some(storage) = storage.or_else(|| self.params.get("destination").and_then(Value::as_str)) {
+            file["destinationSE"] = storage.into();
         }
         for (key, name) in [("destinationDBlockToken", "token"), ("allowNoOutput", "allowNoOutput")] {
             if let Some(value) = item.get(name) {
@@ -202,15 +202,15 @@ fn input(file: &Value, dataset: &str) -> Value {
 /// Makes the job at `position` of a client's task. `base`: scheme and host by which the pilot reaches this node.
 pub fn job(body: &TaskBody, task: u64, position: u32, base: &str) -> Spec {
     let params = &body.params;
-    let files = if body.cut.is_some() { split::chosen(params).unwrap_or_default() } else { inputs(params) };
+    let files = if body.split_rule.is_some() { split::chosen(params).unwrap_or_default() } else { inputs(params) };
     let given = spec::text(params, "sourceURL");
     let names = Names {
         task: task.to_string(),
         serial: format!("{:06}", u64::from(position) + 1),
         source: if body.here || given.is_empty() { base.to_owned() } else { given },
         library: build::library(task, params).map(|name| format!("{base}/cache/{name}")),
-        portion: match &body.cut {
-            Some(cut) => cut.portion(&files, position),
+        job_input: match &body.split_rule {
+            Some(split_rule) => split_rule.job_input(&files, position),
             None => split::portion_of_old(params, &files, position),
         },
         streams: Stream::all(params).unwrap_or_default(),
@@ -273,9 +273,9 @@ pub fn fetched(item: Option<&Params>, files: &[&Value]) -> Vec<Value> {
 /// A job's files: its inputs if the pilot must fetch them, its outputs and its log.
 fn job_files(names: &Names<'_>) -> Vec<Value> {
     let params = names.params;
-    let mut files = fetched(primary(params), names.portion.files);
+    let mut files = fetched(primary(params), names.job_input.files);
     for stream in &names.streams {
-        files.extend(fetched(Some(stream.item), &stream.files(names.position, &names.portion)));
+        files.extend(fetched(Some(stream.item), &stream.files(names.position, &names.job_input)));
     }
     files.extend(outputs(params).map(|item| names.output(item, "output")));
     files.extend(params.get("log").and_then(Value::as_object).map(|log| names.output(log, "log")));
@@ -291,7 +291,7 @@ pub fn sandbox(params: &Params) -> Option<String> {
 pub fn name_of(file: &Value) -> String {
     match file {
         Value::Object(file) => spec::text(file, "lfn"),
-        // The number of its events may follow its name.
+        // A file's name may be followed by its number of events.
         file => {
             let name = file.as_str().unwrap_or_default();
             let bare = name.rsplit_once('^').filter(|(_, events)| events.parse::<u64>().is_ok());
@@ -321,7 +321,7 @@ pub fn memory_mib(params: &Params) -> u32 {
     count.saturating_mul(if per_core { cores(params) } else { 1 }).saturating_add(spec::count(params, "baseRamCount"))
 }
 
-/// Longest run time of each job, s. 0: not given.
+/// Maximum run time of each job, s. 0: not given.
 pub fn wall_time_s(params: &Params) -> u32 {
     match spec::count(params, "maxWalltime") {
         0 => spec::count(params, "walltime"),
@@ -331,7 +331,7 @@ pub fn wall_time_s(params: &Params) -> u32 {
 
 /// Disk for each job, MiB: for its work, and for the output of its events.
 pub fn disk_mib(body: &TaskBody) -> u32 {
-    let events = body.cut.as_ref().map_or(0, |cut| cut.events);
+    let events = body.split_rule.as_ref().map_or(0, |split_rule| split_rule.events);
     let kib = |name: &str, unit: &str| {
         let count = positive(&body.params, name).unwrap_or(0);
         count.saturating_mul(if spec::text(&body.params, unit).starts_with("kB") { 1 } else { 1_024 })
@@ -360,7 +360,7 @@ pub fn priority(params: &Params) -> i32 {
     given.map_or(1_000, |name| spec::number(params, name).clamp(-max, max) as i32)
 }
 
-/// PanDA's number of the request that a task belongs to. Clients take numbers from ten million on for tasks.
+/// PanDA's number of the request that a task belongs to. Clients treat numbers from ten million on as task ids.
 pub fn request_id(task: u64) -> u64 {
     task % 10_000_000
 }

@@ -1,21 +1,21 @@
-//! Harvester's calls. One object for each Harvester holds its last heartbeat, its highest worker number, its statistics by
-//! queue, and commands for it. Single workers are not stored, since each job names its own.
+//! Harvester's calls. One object for each Harvester holds its last heartbeat, its highest worker number, its statistics
+//! by queue, and commands for it. Single workers are not stored, since each job names its own.
 
 use super::args::Args;
-use super::reply::{Answer, Done, Refusal};
-use super::{Call, Front, time};
+use super::reply::{Done, Refusal, Reply};
+use super::{Call, PandaService, time};
 use moso_proto::object::kind;
 use serde_json::{Map, Value, json};
 
-/// Workers in one report.
+/// Maximum number of workers in one report.
 const WORKERS_MAX: usize = 10_000;
-/// Commands waiting for one Harvester.
+/// Maximum number of commands that wait for one Harvester.
 const COMMANDS_MAX: usize = 100;
-/// Older statistics are ignored, as in PanDA, ms.
+/// Maximum age of statistics, ms. Older ones are ignored, as in PanDA.
 const STATISTICS_LIFE_MS: u64 = 4 * 3_600_000;
-/// Queues in the statistics of one Harvester.
+/// Maximum number of queues in the statistics of one Harvester.
 const QUEUES_MAX: usize = 500;
-/// Bytes of the statistics of one queue.
+/// Maximum size of the statistics of one queue, bytes.
 const STATISTICS_BYTES_MAX: usize = 4 << 10;
 
 fn id(args: &Args) -> Result<&str, Refusal> {
@@ -37,31 +37,31 @@ fn map_at<'a>(map: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String,
 }
 
 /// `harvester/heartbeat`.
-pub async fn heartbeat(front: &Front, call: &Call) -> Answer {
+pub async fn heartbeat(service: &PandaService, call: &Call) -> Reply {
     let id = id(&call.args)?;
     let data = call.args.object("data")?;
     let text =
         |key: &str| moso_queue::codec::cut(data.get(key).and_then(Value::as_str).unwrap_or_default(), 200).to_owned();
     let (version, stamp, started) = (text("sw_version"), text("commit_stamp"), text("startTime"));
-    let now_ms = front.now_ms();
+    let now_ms = service.now_ms();
     let set = |map: &mut Map<String, Value>| {
         map.insert("heard_ms".into(), now_ms.into());
         map.insert("sw_version".into(), version.clone().into());
         map.insert("commit_stamp".into(), stamp.clone().into());
         map.insert("started".into(), started.clone().into());
     };
-    front.change(kind::PANDA_HARVESTER, id, id, set).await?;
+    service.change(kind::PANDA_HARVESTER, id, id, set).await?;
     Ok(Done::default())
 }
 
 /// `harvester/get_current_worker_id`: the highest worker number so far.
-pub async fn get_current_worker_id(front: &Front, call: &Call) -> Answer {
-    let kept = front.object(kind::PANDA_HARVESTER, id(&call.args)?).await?.unwrap_or_default();
+pub async fn get_current_worker_id(service: &PandaService, call: &Call) -> Reply {
+    let kept = service.object(kind::PANDA_HARVESTER, id(&call.args)?).await?.unwrap_or_default();
     Ok(Done::with(kept.map.get("worker_id").and_then(Value::as_u64).unwrap_or(0)))
 }
 
 /// `harvester/update_workers`.
-pub async fn update_workers(front: &Front, call: &Call) -> Answer {
+pub async fn update_workers(service: &PandaService, call: &Call) -> Reply {
     let id = id(&call.args)?;
     let workers = call.args.list("workers")?;
     if workers.len() > WORKERS_MAX {
@@ -72,28 +72,30 @@ pub async fn update_workers(front: &Front, call: &Call) -> Answer {
     }
     let number = |worker: &Value| worker.get("workerID").and_then(super::args::whole).filter(|&id| id >= 0);
     let highest = workers.iter().filter_map(number).max().unwrap_or(0);
-    let kept = front.object(kind::PANDA_HARVESTER, id).await?.unwrap_or_default();
+    let kept = service.object(kind::PANDA_HARVESTER, id).await?.unwrap_or_default();
     if kept.map.get("worker_id").and_then(Value::as_i64).unwrap_or(-1) < highest {
         let raise = |map: &mut Map<String, Value>| {
             let before = map.get("worker_id").and_then(Value::as_i64).unwrap_or(0);
             map.insert("worker_id".into(), before.max(highest).into());
         };
-        front.change(kind::PANDA_HARVESTER, id, id, raise).await?;
+        service.change(kind::PANDA_HARVESTER, id, id, raise).await?;
     }
     Ok(Done::with(workers.iter().map(|worker| number(worker).is_some()).collect::<Vec<_>>()))
 }
 
 /// `harvester/report_worker_statistics`.
-pub async fn report_worker_statistics(front: &Front, call: &Call) -> Answer {
+pub async fn report_worker_statistics(service: &PandaService, call: &Call) -> Reply {
     let id = id(&call.args)?;
     let queue = call.args.loose_name("panda_queue");
     let text = call.args.text("statistics")?;
     if text.len() > STATISTICS_BYTES_MAX {
-        return Err(Refusal::new(format!("Argument error: 'statistics' has at most {STATISTICS_BYTES_MAX} bytes")));
+        return Err(Refusal::new(format!(
+            "Argument error: 'statistics' may have at most {STATISTICS_BYTES_MAX} bytes"
+        )));
     }
     let figures: Map<String, Value> = serde_json::from_str(text)
         .map_err(|error| Refusal::new(format!("Type error: 'statistics' must be JSON of an object: {error}")))?;
-    let now_ms = front.now_ms();
+    let now_ms = service.now_ms();
     let set = |map: &mut Map<String, Value>| {
         let all = map_at(map, "statistics");
         if all.len() >= QUEUES_MAX && !all.contains_key(&queue) {
@@ -102,18 +104,18 @@ pub async fn report_worker_statistics(front: &Front, call: &Call) -> Answer {
         all.insert(queue.clone(), figures.clone().into());
         map_at(map, "reported_ms").insert(queue.clone(), now_ms.into());
     };
-    front.change(kind::PANDA_HARVESTER, id, id, set).await?;
+    service.change(kind::PANDA_HARVESTER, id, id, set).await?;
     Ok(Done::says("OK"))
 }
 
 /// `harvester/get_worker_statistics`.
-pub async fn get_worker_statistics(front: &Front, _: &Call) -> Answer {
-    let all = front.objects(kind::PANDA_HARVESTER).await?;
+pub async fn get_worker_statistics(service: &PandaService, _: &Call) -> Reply {
+    let all = service.objects(kind::PANDA_HARVESTER).await?;
     let all = all.into_iter().map(|(id, kept)| (id, kept.map));
-    Ok(Done::with(statistics(all, front.now_ms().saturating_sub(STATISTICS_LIFE_MS))))
+    Ok(Done::with(statistics(all, service.now_ms().saturating_sub(STATISTICS_LIFE_MS))))
 }
 
-/// Statistics reported since then, by queue and Harvester.
+/// Statistics reported since the given time, by queue and Harvester.
 fn statistics(all: impl Iterator<Item = (String, Map<String, Value>)>, since_ms: u64) -> Map<String, Value> {
     let mut out = Map::new();
     for (id, map) in all {
@@ -128,10 +130,10 @@ fn statistics(all: impl Iterator<Item = (String, Map<String, Value>)>, since_ms:
 }
 
 /// `harvester/acquire_commands`: hands out commands, and deletes those that need no acknowledgement.
-pub async fn acquire_commands(front: &Front, call: &Call) -> Answer {
+pub async fn acquire_commands(service: &PandaService, call: &Call) -> Reply {
     let id = id(&call.args)?;
     let max = call.args.opt_int("n_commands")?.unwrap_or(1).clamp(0, COMMANDS_MAX as i64) as usize;
-    let kept = front.object(kind::PANDA_HARVESTER, id).await?.unwrap_or_default();
+    let kept = service.object(kind::PANDA_HARVESTER, id).await?.unwrap_or_default();
     let none = |map: &Map<String, Value>| map.get("commands").and_then(Value::as_array).is_none_or(Vec::is_empty);
     if none(&kept.map) || max == 0 {
         return Ok(Done::with(Vec::<Value>::new()));
@@ -140,21 +142,21 @@ pub async fn acquire_commands(front: &Front, call: &Call) -> Answer {
         let commands = map.get_mut("commands").and_then(Value::as_array_mut);
         let Some(commands) = commands else { return Vec::new() };
         let taken: Vec<Value> = commands.iter().take(max).cloned().collect();
-        let mut place = 0;
+        let mut position = 0;
         commands.retain(|command| {
-            place += 1;
-            place > max || command["ack_requested"] == 1
+            position += 1;
+            position > max || command["ack_requested"] == 1
         });
         taken
     };
-    Ok(Done::with(front.change(kind::PANDA_HARVESTER, id, id, take).await?))
+    Ok(Done::with(service.change(kind::PANDA_HARVESTER, id, id, take).await?))
 }
 
 /// `harvester/acknowledge_commands`.
-pub async fn acknowledge_commands(front: &Front, call: &Call) -> Answer {
+pub async fn acknowledge_commands(service: &PandaService, call: &Call) -> Reply {
     let ids = call.args.ids("command_ids", COMMANDS_MAX)?;
     let named = |command: &Value| command["command_id"].as_u64().is_some_and(|id| ids.contains(&id));
-    for (harvester, kept) in front.objects(kind::PANDA_HARVESTER).await? {
+    for (harvester, kept) in service.objects(kind::PANDA_HARVESTER).await? {
         let commands = kept.map.get("commands").and_then(Value::as_array);
         if commands.is_some_and(|commands| commands.iter().any(named)) {
             let drop_them = |map: &mut Map<String, Value>| {
@@ -162,27 +164,27 @@ pub async fn acknowledge_commands(front: &Front, call: &Call) -> Answer {
                     commands.retain(|command| !named(command));
                 }
             };
-            front.change(kind::PANDA_HARVESTER, &harvester, &harvester, drop_them).await?;
+            service.change(kind::PANDA_HARVESTER, &harvester, &harvester, drop_them).await?;
         }
     }
     Ok(Done::default())
 }
 
 /// `harvester/add_sweep_command`: tells every Harvester with statistics of the queue to kill its workers there.
-pub async fn add_sweep_command(front: &Front, call: &Call) -> Answer {
+pub async fn add_sweep_command(service: &PandaService, call: &Call) -> Reply {
     let queue = call.args.text("panda_queue")?.to_owned();
     // Harvester kills nothing if a list is empty.
     let list = |name: &str| call.args.get(name).cloned().unwrap_or_else(|| "ALL".into());
     let params = json!({"status": list("status_list"), "computingSite": [queue], "computingElement": list("ce_list"),
                "submissionHost": list("submission_host_list")});
     let mut count = 0;
-    for (id, kept) in front.objects(kind::PANDA_HARVESTER).await? {
+    for (id, kept) in service.objects(kind::PANDA_HARVESTER).await? {
         if kept.map.get("statistics").is_none_or(|figures| figures.get(&queue).is_none()) {
             continue;
         }
         let command = json!({
             "command_id": rand::random_range(1..i64::from(i32::MAX)), "command": "KILL_WORKERS", "params": params,
-            "ack_requested": 0, "creation_date": time::text(front.now_ms()),
+            "ack_requested": 0, "creation_date": time::text(service.now_ms()),
         });
         let add = |map: &mut Map<String, Value>| {
             let commands = map.entry("commands").or_insert_with(|| json!([]));
@@ -192,7 +194,7 @@ pub async fn add_sweep_command(front: &Front, call: &Call) -> Answer {
             }
             false
         };
-        count += u32::from(front.change(kind::PANDA_HARVESTER, &id, &call.caller.user, add).await?);
+        count += u32::from(service.change(kind::PANDA_HARVESTER, &id, &call.caller.user, add).await?);
     }
     match count {
         0 => Err(Refusal::new(format!("no Harvester has reported statistics of {queue}"))),
@@ -201,7 +203,7 @@ pub async fn add_sweep_command(front: &Front, call: &Call) -> Answer {
 }
 
 /// `harvester/add_dialogs`: writes Harvester's messages to the node's log.
-pub async fn add_dialogs(_: &Front, call: &Call) -> Answer {
+pub async fn add_dialogs(_: &PandaService, call: &Call) -> Reply {
     let id = id(&call.args)?;
     for dialog in call.args.list("dialogs")?.iter().take(100) {
         let text = dialog.get("diagMessage").and_then(Value::as_str).unwrap_or_default();
@@ -211,7 +213,7 @@ pub async fn add_dialogs(_: &Front, call: &Call) -> Answer {
 }
 
 /// `harvester/update_service_metrics`: accepted, but not stored.
-pub async fn update_service_metrics(_: &Front, call: &Call) -> Answer {
+pub async fn update_service_metrics(_: &PandaService, call: &Call) -> Reply {
     id(&call.args)?;
     Ok(Done::with(call.args.list("metrics")?.iter().map(|_| true).collect::<Vec<_>>()))
 }

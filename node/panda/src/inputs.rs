@@ -3,14 +3,14 @@
 use super::generate::{Params, is_input, scope};
 use super::outputs::Catalogue;
 use super::reply::Refusal;
-use super::{Front, spec, statics};
+use super::{PandaService, spec, statics};
 use moso_proto::pool::{self, Patterns};
 use moso_queue::meta::QueueEntry;
 use moso_rucio::{File, Rucio};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Files that each site has.
+/// The number of input files that each site has.
 pub type Files = BTreeMap<String, u64>;
 
 impl From<moso_rucio::Error> for Refusal {
@@ -19,7 +19,7 @@ impl From<moso_rucio::Error> for Refusal {
     }
 }
 
-/// Scope and name of a data set or container. Users may leave out the scope if the name begins with it.
+/// Scope and name of a dataset or container. Users may leave out the scope if the name begins with it.
 pub fn split(name: &str) -> (String, &str) {
     let name = name.trim().trim_end_matches('/');
     match name.split_once(':') {
@@ -28,7 +28,7 @@ pub fn split(name: &str) -> (String, &str) {
     }
 }
 
-/// The input items of a task that name data sets without listing their files.
+/// The input items of a task that name datasets without listing their files.
 fn unlisted(params: &mut Params) -> impl Iterator<Item = &mut Params> {
     let items = params.get_mut("jobParameters").and_then(Value::as_array_mut);
     let items = items.into_iter().flatten().filter_map(Value::as_object_mut);
@@ -63,7 +63,7 @@ fn entry(file: File, set: &str) -> Value {
     entry
 }
 
-/// The data sets that a user names: separated by commas, some by a pattern.
+/// The datasets that a user names: separated by commas, some by a pattern.
 async fn sets(rucio: &Rucio, names: &str) -> Result<Vec<(String, String)>, Refusal> {
     let mut sets = Vec::new();
     for named in names.split(',').filter(|name| !name.trim().is_empty()) {
@@ -79,7 +79,7 @@ async fn sets(rucio: &Rucio, names: &str) -> Result<Vec<(String, String)>, Refus
     Ok(sets)
 }
 
-/// How many files of a data set, or of those in a container, each site has.
+/// How many files of a dataset, or of those in a container, each site has.
 async fn count_files(rucio: &Rucio, scope: &str, name: &str, counts: &mut Files) -> Result<(), Refusal> {
     let mut sites = rucio.sites(scope, name).await?;
     if sites.is_empty() {
@@ -94,7 +94,7 @@ async fn count_files(rucio: &Rucio, scope: &str, name: &str, counts: &mut Files)
 }
 
 impl Catalogue {
-    /// Lists the files of the data sets that the task names. Returns how many of them each site has.
+    /// Lists the files of the datasets that the task names. Returns how many of them each site has.
     pub async fn list_inputs(&self, params: &mut Params) -> Result<Files, Refusal> {
         let mut counts = Files::new();
         for item in unlisted(params) {
@@ -115,11 +115,12 @@ impl Catalogue {
     }
 }
 
-impl Front {
-    /// The queues of a pool that are next to most of the input. All stay if none of them has any.
-    pub fn near(&self, place: String, files: &Files) -> String {
+impl PandaService {
+    /// Restricts a pool to the queues whose storage has the most input files. The pool is unchanged if no queue has
+    /// any.
+    pub fn near(&self, site: String, files: &Files) -> String {
         let view = self.view();
-        let listed = Patterns::new(&pool::name_of(&place));
+        let listed = Patterns::new(&pool::name_of(&site));
         let queues = view.queues().filter(|queue| !queue.is_pool() && listed.have(&queue.name));
         let count = |queue: &QueueEntry| {
             let read = ["pr", "read_lan"].into_iter();
@@ -127,8 +128,8 @@ impl Front {
             named.chain(queue.queue.rse()).filter_map(|storage| files.get(storage)).max().copied().unwrap_or(0)
         };
         let counts: Vec<(&str, u64)> = queues.map(|queue| (queue.name.as_str(), count(queue))).collect();
-        let most = counts.iter().map(|(_, count)| *count).max().filter(|&most| most > 0 && pool::is_pool(&place));
-        let Some(most) = most else { return place };
+        let most = counts.iter().map(|(_, count)| *count).max().filter(|&most| most > 0 && pool::is_pool(&site));
+        let Some(most) = most else { return site };
         counts.iter().filter(|(_, count)| *count == most).map(|(queue, _)| *queue).collect::<Vec<_>>().join(",")
     }
 }

@@ -1,9 +1,9 @@
 //! The calls of module `job`.
 
 use super::limits::BULK_MAX;
-use super::reply::{Answer, Done, Refusal};
+use super::reply::{Done, Refusal, Reply};
 use super::spec::{self, BODY_TYPE, Body, Spec};
-use super::{Call, Front, describe, submit};
+use super::{Call, PandaService, describe, submit};
 use moso_proto::JobId;
 use moso_proto::v1;
 use moso_queue::Fault;
@@ -105,7 +105,7 @@ fn specs(call: &Call) -> Result<Vec<Spec>, Refusal> {
 }
 
 /// `job/submit`: makes a moso task of each run of jobs with equal [`Common`] fields.
-pub async fn submit(front: &Front, call: &Call) -> Answer {
+pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     let specs = specs(call)?;
     let common: Vec<Common> = specs.iter().map(|spec| Common::of(call, spec)).collect::<Result<_, _>>()?;
     for one in &common {
@@ -114,21 +114,21 @@ pub async fn submit(front: &Front, call: &Call) -> Answer {
         }
     }
     let queues: BTreeSet<&str> = common.iter().map(|one| one.queue.as_str()).collect();
-    // Checked before the first job is submitted, so that an unknown queue refuses the whole call.
-    front.node.know_queues(&Vec::from_iter(queues)).await?;
+    // Queues are checked before the first job is submitted, so that an unknown queue refuses the whole call.
+    service.node.know_queues(&Vec::from_iter(queues)).await?;
     let mut out = Vec::with_capacity(specs.len());
     let mut start = 0;
     while start < specs.len() {
         let end = start + common[start..].iter().take_while(|one| **one == common[start]).count();
         let name = spec::text(&specs[start], "jobName");
-        let task = common[start].task(cut(&name, 256).to_owned(), &front.view());
+        let task = common[start].task(cut(&name, 256).to_owned(), &service.view());
         let request = v1::SubmitRequest {
-            submission_id: front.submission_id().to_vec().into(),
+            submission_id: service.submission_id().to_vec().into(),
             task: Some(task),
             jobs: common[start..end].iter().zip(&specs[start..end]).map(job).collect(),
             array: 0,
         };
-        match front.node.submit(&call.caller, request, v1::Plan::default()).await {
+        match service.node.submit(&call.caller, request, v1::Plan::default()).await {
             Ok(reply) => out.extend(specs[start..end].iter().zip(reply.first_job_id..).map(submitted)),
             Err(fault) if start == 0 => return Err(fault.into()),
             // The jobs before these are submitted, so the client gets their ids, and `null` for the rest.
@@ -149,17 +149,17 @@ fn submitted((spec, id): (&Spec, u64)) -> Value {
 }
 
 /// `job/get_description` and `job/get_description_incl_archive`.
-pub async fn get_description(front: &Front, call: &Call) -> Answer {
+pub async fn get_description(service: &PandaService, call: &Call) -> Reply {
     let ids = call.args.ids("job_ids", BULK_MAX)?;
-    let rows = futures::future::join_all(ids.into_iter().map(|id| front.describe(id, &call.base))).await;
+    let rows = futures::future::join_all(ids.into_iter().map(|id| service.describe(id, &call.base))).await;
     Ok(Done::with(rows.into_iter().collect::<Result<Vec<_>, Fault>>()?))
 }
 
 /// `job/get_status`.
-pub async fn get_status(front: &Front, call: &Call) -> Answer {
+pub async fn get_status(service: &PandaService, call: &Call) -> Reply {
     let mut rows = Vec::new();
     for id in call.args.ids("job_ids", BULK_MAX)? {
-        rows.push(match front.look(JobId(id)).await? {
+        rows.push(match service.look(JobId(id)).await? {
             Some(view) => {
                 let command = describe::is_to_be_killed(&view).then_some("tobekilled");
                 json!({ "status": view.state, "command": command })
@@ -171,7 +171,7 @@ pub async fn get_status(front: &Front, call: &Call) -> Answer {
 }
 
 /// `job/kill`: returns for each job whether it was found and the caller may kill it.
-pub async fn kill(front: &Front, call: &Call) -> Answer {
+pub async fn kill(service: &PandaService, call: &Call) -> Reply {
     let ids = call.args.ids("job_ids", BULK_MAX)?;
     let code = call.args.loose("code").and_then(|code| u32::try_from(code).ok()).unwrap_or(ABORTED);
     if code > 255 {
@@ -179,14 +179,14 @@ pub async fn kill(front: &Front, call: &Call) -> Answer {
     }
     let mut out = Vec::with_capacity(ids.len());
     for id in ids {
-        out.push(kill_one(front, call, id, code).await?);
+        out.push(kill_one(service, call, id, code).await?);
     }
     Ok(Done::with(out))
 }
 
-/// Kills a job. `false`: it is unknown, or the caller may not.
-pub async fn kill_one(front: &Front, call: &Call, id: u64, code: u32) -> Result<bool, Fault> {
-    let Some(view) = front.look(JobId(id)).await? else { return Ok(false) };
+/// Kills a job. `false`: it is unknown, or the caller may not kill it.
+pub async fn kill_one(service: &PandaService, call: &Call, id: u64, code: u32) -> Result<bool, Fault> {
+    let Some(view) = service.look(JobId(id)).await? else { return Ok(false) };
     if !call.caller.may_steer(&view.owner, &view.group) {
         return Ok(false);
     }
@@ -196,14 +196,14 @@ pub async fn kill_one(front: &Front, call: &Call, id: u64, code: u32) -> Result<
         dry_run: false,
         actor: cut(&call.caller.user, 256).to_owned(),
     };
-    front.node.act(&call.caller, request).await?;
+    service.node.act(&call.caller, request).await?;
     Ok(true)
 }
 
 /// `job/reassign`: a kill with PanDA's code 51.
-pub async fn reassign(front: &Front, call: &Call) -> Answer {
+pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
     for id in call.args.ids("job_ids", BULK_MAX)? {
-        kill_one(front, call, id, 51).await?;
+        kill_one(service, call, id, 51).await?;
     }
     Ok(Done::default())
 }

@@ -14,13 +14,13 @@ pub struct Leased<'a> {
     pub endpoint: &'a str,
 }
 
-/// A pilot cannot run the same number twice: it takes the job for the one that has failed, and loses it. So further attempts
-/// have the number of earlier ones before the job's id.
+/// A pilot cannot run the same number twice: it mistakes the new attempt for the failed one, and loses it. So further
+/// attempts have the number of earlier ones before the job's id.
 const EARLIER: u64 = 10_u64.pow(16);
 const _: () = assert!(EARLIER > 1 << 52, "no id is longer");
 
 fn number(job: u64, attempt: u32) -> u64 {
-    // More would not fit.
+    // A larger number would overflow a signed 64-bit integer.
     u64::from(attempt.saturating_sub(1) % 900) * EARLIER + job
 }
 
@@ -132,15 +132,15 @@ fn input_details(out: &mut Pairs, spec: &Spec, endpoint: &str) {
     let all: Vec<_> = spec::files(spec, &["output", "log"]).collect();
     let log = spec::files(spec, &["log"]).next();
     let se = |file: &Spec| Some(spec::text(file, "destinationSE")).filter(|se| !se.is_empty());
-    let place = |file: &Spec| se(file).unwrap_or_else(|| endpoint.to_owned());
+    let storage = |file: &Spec| se(file).unwrap_or_else(|| endpoint.to_owned());
     out.push("GUID", list(&inputs, field("GUID")));
     out.push("checksum", list(&inputs, field("checksum")));
     out.push("fsize", list(&inputs, field("fsize")));
     out.push("scopeIn", list(&inputs, field("scope")));
     out.push("scopeOut", list(&outputs, field("scope")));
     out.push("scopeLog", log.map(|log| spec::text(log, "scope")).unwrap_or_default());
-    out.push("ddmEndPointIn", list(&inputs, place));
-    out.push("ddmEndPointOut", list(&all, place));
+    out.push("ddmEndPointIn", list(&inputs, storage));
+    out.push("ddmEndPointOut", list(&all, storage));
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! PanDA's REST API, as PanDA's own programs speak it. Pilots, `prun`, `pbook` and Harvester work with moso unchanged.
 //!
-//! A pilot's request for jobs becomes a lease, its updates become heartbeats and results, and a client's task becomes an
-//! array. Any node answers any call.
+//! A pilot's request for jobs becomes a lease, its updates become heartbeats and results, and a client's task becomes
+//! an array. Any node answers any call.
 //!
 //! | module | job |
 //! |---|---|
 //! | `node` | what this crate needs of the node that it runs in |
-//! | `front` `caller` | a request's caller and arguments |
+//! | `service` `caller` | a request's caller and arguments |
 //! | `body` `args` `reply` | request bodies; arguments, with PanDA's messages; replies of both APIs |
 //! | `v1` `old` | the calls of `/api/v1/…`, one row each, and of `/server/panda/…` |
 //! | `pilot` `report` `keys` | jobs for pilots, their updates, the report stored when a job ends |
@@ -15,15 +15,15 @@
 //! | `parameters` `params` | what moso does with each parameter of a task, and where long ones are kept |
 //! | `plan` `build` | when a task's jobs run, and how often; the job that makes a library of a user's code |
 //! | `merge` | the jobs that merge outputs |
-//! | `inputs` `outputs` | data sets in Rucio |
+//! | `inputs` `outputs` | datasets in Rucio |
 //! | `tasks` `submit` `claim` `task_calls` `job_calls` `describe` | tasks and jobs of clients |
 //! | `files` `sandbox` `sent` | uploads, stored on the nodes under the hash of their content; those of moso's own API |
 //! | `harvester` `stats` `creds` `statics` | Harvester, statistics, secrets, queue data and the wrapper of user jobs |
 //! | `store` | objects of the meta group |
 //!
-//! Nothing is kept on one node alone. A job's specification is its body, and the pilot's final report is part of its archive
-//! record. Tasks, secrets, debug commands, names of uploads and Harvesters' reports are objects of the meta group. The
-//! content of uploads is on the disks of a majority of the meta group's voters.
+//! Nothing is kept on one node alone. A job's specification is its body, and the pilot's final report is part of its
+//! archive record. Tasks, secrets, debug commands, names of uploads and Harvesters' reports are objects of the meta
+//! group. The content of uploads is on the disks of a majority of the meta group's voters.
 //!
 //! `README.md` lists the calls and how moso differs from PanDA.
 
@@ -42,7 +42,6 @@ mod describe;
 mod fake;
 mod fields;
 mod files;
-mod front;
 mod generate;
 mod harvester;
 mod inputs;
@@ -62,6 +61,7 @@ mod report;
 pub mod sandbox;
 mod secondary;
 mod sent;
+mod service;
 mod spec;
 mod split;
 mod statics;
@@ -74,8 +74,8 @@ mod time;
 mod v1;
 mod worker;
 
-pub use front::Front;
 pub use node::{ClassCounts, Heartbeat, LeaseRequest, Node};
+pub use service::PandaService;
 pub use spec::BODY_TYPE;
 
 use axum::body::Body;
@@ -84,9 +84,9 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use axum::routing::{any, get};
-use front::{Call, NOBODY};
 use limits::{CALL_TIME, UPLOAD_TIME};
 use reply::text;
+use service::{Call, NOBODY};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -95,7 +95,7 @@ use tokio::sync::watch;
 const SWEEP: Duration = Duration::from_secs(600);
 
 /// The routes of PanDA's port.
-pub fn routes(front: Arc<Front>) -> axum::Router {
+pub fn routes(service: Arc<PandaService>) -> axum::Router {
     axum::Router::new()
         .route("/api/v1/{module}/{name}", any(api))
         .route("/server/panda/{name}", any(old_call))
@@ -104,10 +104,10 @@ pub fn routes(front: Arc<Front>) -> axum::Router {
         .route("/trf/user/{name}", get(wrapper))
         .fallback(missing)
         .layer(from_fn(in_time))
-        .with_state(front)
+        .with_state(service)
 }
 
-/// Gives up on a call that takes too long, so that its client need not.
+/// Gives up on a call that takes too long, before its client would time out.
 async fn in_time(request: Request, next: Next) -> Response {
     let path = request.uri().path();
     let is_file = path.contains("/file_server/") || path.starts_with("/cache/");
@@ -117,43 +117,43 @@ async fn in_time(request: Request, next: Next) -> Response {
 }
 
 async fn api(
-    State(front): State<Arc<Front>>,
+    State(service): State<Arc<PandaService>>,
     Path((module, name)): Path<(String, String)>,
     request: Request,
 ) -> Response {
     // A command for a task takes several steps. It is not left half done if its client hangs up.
     let finishes = module == "task";
-    let answer = async move { v1::answer(&front, &module, &name, request).await };
+    let reply = async move { v1::handle(&service, &module, &name, request).await };
     match finishes {
-        true => tokio::spawn(answer)
-            .await
-            .unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
-        false => answer.await,
+        true => {
+            tokio::spawn(reply).await.unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+        }
+        false => reply.await,
     }
 }
 
-async fn old_call(State(front): State<Arc<Front>>, Path(name): Path<String>, request: Request) -> Response {
-    match front.read(request).await {
-        Ok(call) => old::answer(&front, &name, call).await,
+async fn old_call(State(service): State<Arc<PandaService>>, Path(name): Path<String>, request: Request) -> Response {
+    match service.read(request).await {
+        Ok(call) => old::handle(&service, &name, call).await,
         Err(response) => response,
     }
 }
 
-async fn schedconfig(State(front): State<Arc<Front>>, Path(file): Path<String>) -> Response {
-    statics::schedconfig(&front, &file)
+async fn schedconfig(State(service): State<Arc<PandaService>>, Path(file): Path<String>) -> Response {
+    statics::schedconfig(&service, &file)
 }
 
-async fn cache(State(front): State<Arc<Front>>, Path(name): Path<String>) -> Response {
-    files::download(&front, &name).await
+async fn cache(State(service): State<Arc<PandaService>>, Path(name): Path<String>) -> Response {
+    files::download(&service, &name).await
 }
 
 async fn library(
-    State(front): State<Arc<Front>>,
+    State(service): State<Arc<PandaService>>,
     Path(name): Path<String>,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    build::upload(&front, &name, &headers, body).await
+    build::upload(&service, &name, &headers, body).await
 }
 
 async fn wrapper(Path(name): Path<String>) -> Response {
@@ -164,14 +164,14 @@ async fn missing() -> Response {
     text(StatusCode::NOT_FOUND, "ERROR : there is nothing at this address")
 }
 
-/// Deletes what has expired, fetches files that this node lacks, and registers outputs, until `stopping`. Runs on every node, also
-/// without a port for PanDA: other nodes may have one.
-pub async fn maintain(front: Arc<Front>, stopping: watch::Receiver<bool>) {
-    tokio::join!(sweep(&front, stopping.clone()), front.keep_catalogue(stopping));
+/// Deletes what has expired, fetches files that this node lacks, and registers outputs, until `stopping`. Runs on every
+/// node, also without a port for PanDA: other nodes may have one.
+pub async fn maintain(service: Arc<PandaService>, stopping: watch::Receiver<bool>) {
+    tokio::join!(sweep(&service, stopping.clone()), service.keep_catalogue(stopping));
 }
 
-async fn sweep(front: &Front, mut stopping: watch::Receiver<bool>) {
-    let every = SWEEP.min(front.times.upload_life / 4);
+async fn sweep(service: &PandaService, mut stopping: watch::Receiver<bool>) {
+    let every = SWEEP.min(service.times.upload_life / 4);
     // Nodes that start together do not sweep together.
     let mut wait = every.mul_f64(rand::random_range(0.5..1.0));
     loop {
@@ -180,13 +180,13 @@ async fn sweep(front: &Front, mut stopping: watch::Receiver<bool>) {
             _ = stopping.wait_for(|stopping| *stopping) => return,
         }
         wait = every;
-        let leads = front.node.leads_objects();
-        let mut swept = front.sweep_files().await;
+        let leads = service.node.leads_objects();
+        let mut swept = service.sweep_files().await;
         if leads && swept.is_ok() {
-            swept = front.sweep_tasks().await;
+            swept = service.sweep_tasks().await;
         }
         if leads && swept.is_ok() {
-            swept = front.sweep_debug().await;
+            swept = service.sweep_debug().await;
         }
         if let Err(fault) = swept {
             tracing::warn!(fault = %fault.message, "deleting expired PanDA data failed; trying again later");

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Times that operators set.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
-    /// For a request's body to arrive (`panda_body_s`).
+    /// Maximum time for a request's body to arrive (`panda_body_s`).
     pub body: Duration,
     /// How long an upload is kept (`panda_upload_s`).
     pub upload_life: Duration,
@@ -17,56 +17,59 @@ impl Times {
     }
 }
 
-/// Bytes of a request's body, also once inflated. A pilot's job report can reach several MiB. Uploads have their own limits.
+/// Maximum size of a request's body, also once inflated. A pilot's job report can reach several MiB. Uploads have their
+/// own limits.
 pub const BODY_BYTES_MAX: usize = 16 << 20;
-/// Larger bodies take turns, see [`LARGE_BODIES_MAX`].
+/// Bodies above this size count as large, see [`LARGE_BODIES_MAX`].
 pub const SMALL_BODY_BYTES: usize = 64 << 10;
-/// Large bodies read at once. Each can hold 32 MiB, as it came and inflated.
+/// Maximum number of large bodies that are read at once. Each can hold 32 MiB, as it came and inflated.
 pub const LARGE_BODIES_MAX: usize = 16;
-/// Time for a request's head to arrive. For the first one it counts from the connection.
+/// Maximum time for a request's head to arrive. For the first request, it counts from when the connection opens.
 pub const HEAD_TIME: Duration = Duration::from_secs(30);
-/// Bytes of a request's head.
+/// Maximum size of a request's head.
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Header fields of a request.
+/// Maximum number of header fields in a request.
 pub const HEADERS_MAX: usize = 100;
-/// Time to answer a call. Pilots wait 120 s.
+/// Maximum time to handle a call. Pilots wait 120 s.
 pub const CALL_TIME: Duration = Duration::from_secs(90);
-/// Connections. Each is a socket, and a few KiB while idle.
+/// Maximum number of connections. Each is a socket, and a few KiB while idle.
 pub const CONNECTIONS_MAX: usize = 50_000;
-/// Lease of a pilot's job at a queue with the default lease, ms: pilots report every half hour, and PanDA takes one for lost after
-/// this time.
+/// Lease of a pilot's job at a queue with the default lease, ms: pilots report every half hour, and PanDA considers a
+/// pilot lost after this time.
 pub const PILOT_LEASE_MS: u32 = 3 * 3_600_000;
-/// Jobs for one request of a pilot.
+/// Maximum number of jobs for one request of a pilot.
 pub const ACQUIRE_JOBS_MAX: i64 = 200;
-/// Updates or ids in one call.
+/// Maximum number of updates or ids in one call.
 pub const BULK_MAX: usize = 2_000;
-/// How long a pilot's update waits for the leader of the job's shard, so that the pilot's own timeout of 120 s is not reached.
+/// How long a pilot's update waits for the leader of the job's shard, so that the pilot's own timeout of 120 s is not
+/// reached.
 pub const LEADER_TIME: Duration = Duration::from_secs(45);
-/// Bytes kept of a debug command's output: the last ones.
+/// Maximum size of a debug command's stored output. The end is kept.
 pub const DEBUG_BYTES_MAX: usize = 32 << 10;
-/// Bytes of a debug command.
+/// Maximum length of a debug command.
 pub const COMMAND_BYTES_MAX: usize = 250;
-/// Bytes of a task's parameters in the body of its jobs and in an object of the meta group. Longer ones are kept as uploads are.
+/// Maximum size of a task's parameters in the body of its jobs and in an object of the meta group. Longer ones are
+/// stored like uploads.
 pub const TASK_BYTES_MAX: usize = 48 << 10;
-/// Bytes of a user's secrets, which are one object (PanDA: below 1 MB).
+/// Maximum size of a user's secrets, which are one object (PanDA: below 1 MB).
 pub const SECRETS_BYTES_MAX: usize = 60 << 10;
-/// Bytes of an upload with sources to build (PanDA: 768 MB).
+/// Maximum size of an upload with sources to build (PanDA: 768 MB).
 pub const SOURCES_BYTES_MAX: u64 = 768 << 20;
-/// Bytes of an upload without (PanDA: 10 MB).
+/// Maximum size of any other upload (PanDA: 10 MB).
 pub const SANDBOX_BYTES_MAX: u64 = 10 << 20;
-/// Bytes of an uploaded log (PanDA: 100 MB).
+/// Maximum size of an uploaded log (PanDA: 100 MB).
 pub const LOG_BYTES_MAX: u64 = 100 << 20;
 /// How long a debug command is kept after its job has ended, ms.
 pub const DEBUG_LIFE_MS: u64 = 7 * 86_400_000;
 /// How long a client's task is kept after its last change, ms. `pbook` shows tasks of 14 days.
 pub const TASK_LIFE_MS: u64 = 14 * 86_400_000;
-/// Uploads at once. Each may take hundreds of MiB on disk.
+/// Maximum number of concurrent uploads. Each may take hundreds of MiB on disk.
 pub const UPLOADS_MAX: usize = 8;
-/// Bytes of an uploaded file in one call between nodes.
+/// Maximum size of a file's chunk in one call between nodes.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// Time for an upload or download.
+/// Maximum time for an upload or download.
 pub const UPLOAD_TIME: Duration = Duration::from_secs(600);
-/// An upload slower than this is cut off, as it takes one of few places. See [`UPLOAD_GRACE`].
+/// Minimum speed of an upload. A slower one is aborted, because it occupies one of few slots. See [`UPLOAD_GRACE`].
 pub const UPLOAD_BYTES_PER_S: u64 = 32 << 10;
 /// How far an upload may fall behind [`UPLOAD_BYTES_PER_S`].
 pub const UPLOAD_GRACE: Duration = Duration::from_secs(15);

@@ -1,24 +1,24 @@
-//! Merging of outputs: once a task's jobs have ended, further ones make one file of many.
+//! Merging of outputs: once a task's jobs have ended, merge jobs combine their outputs.
 //!
-//! The jobs write their outputs under other names and to other datasets, as in PanDA. A merge job is told what to read when a
-//! pilot takes it, because only then is it known which jobs have finished, and at which attempt.
+//! The jobs write their outputs under other names and to other datasets, as in PanDA. A merge job is told what to read
+//! when a pilot takes it, because only then is it known which jobs have finished, and at which attempt.
 
 use super::generate::{Params, outputs};
 use super::spec::{self, Body, Role, Spec, TaskBody};
 use super::split::positive;
 use super::tasks::{ClientTask, TaskPart, ranges};
-use super::{Front, attempt, build, describe, report};
+use super::{PandaService, attempt, build, describe, report};
 use moso_proto::v1::{JobView, Lease};
 use moso_proto::{Code, JobId};
 use moso_queue::Fault;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
-/// Jobs whose outputs one job merges, if the task does not say: PanDA's default.
+/// Number of jobs whose outputs one job merges, if the task does not say: PanDA's default.
 const JOBS: u64 = 50;
-/// How names of files begin that are to be merged, as in PanDA.
+/// Prefix of the names of unmerged files, as in PanDA.
 const UNMERGED: &str = "panda.um.";
-/// How names of their datasets end. They begin with the user's scope, where Rucio lets them be.
+/// Suffix of the names of datasets with unmerged files. A prefix would move them out of the user's scope in Rucio.
 const APART: &str = ".unmerged";
 
 pub fn is_asked(params: &Params) -> bool {
@@ -30,7 +30,7 @@ fn share(params: &Params) -> u32 {
     u32::try_from(given.unwrap_or(JOBS)).unwrap_or(u32::MAX)
 }
 
-/// Merge jobs for the outputs of so many jobs.
+/// The number of merge jobs for the outputs of this many jobs.
 pub fn count(params: &Params, jobs: u32) -> u32 {
     jobs.div_ceil(share(params))
 }
@@ -65,7 +65,8 @@ pub fn set_apart(job: &mut Spec) {
     }
 }
 
-/// The positions whose outputs a retry must merge: those that run again, and those of merge jobs that have not finished.
+/// The positions whose outputs a retry must merge: those that run again, and those of merge jobs that have not
+/// finished.
 pub fn missing(task: &ClientTask, params: &Params, again: &[(u32, u32)], unfinished: &[(u32, u32)]) -> Vec<(u32, u32)> {
     let mut all: BTreeSet<u32> = again.iter().flat_map(|&(start, end)| start..end).collect();
     if let Some(last) = task.parts.iter().rfind(|part| part.role == Role::Merge) {
@@ -77,7 +78,7 @@ pub fn missing(task: &ClientTask, params: &Params, again: &[(u32, u32)], unfinis
     ranges(all.into_iter())
 }
 
-impl Front {
+impl PandaService {
     /// Tells a merge job what to read: the outputs of its share of the jobs.
     pub async fn add_inputs(&self, lease: &Lease, body: &TaskBody, job: &mut Spec) -> Result<(), Fault> {
         let task = ClientTask::load(self, body.task.unwrap_or(0)).await?;
@@ -102,7 +103,7 @@ impl Front {
                 }
             }
         }
-        // The merge job's pilot asks Rucio for them.
+        // The merge job's pilot looks its inputs up in Rucio, so they must be registered first.
         if let Some(catalogue) = self.catalogue.as_ref().filter(|_| !outputs.is_empty()) {
             let late = |error: moso_rucio::Error| Fault::new(Code::Unavailable, error.to_string());
             catalogue.register(&outputs).await.map_err(late)?;
@@ -123,7 +124,7 @@ impl Front {
         params: &Params,
         position: u32,
     ) -> Result<Option<(Spec, JobView)>, Fault> {
-        // Only jobs that had not finished are in a later part again.
+        // A later part repeats only the jobs that had not finished.
         let in_part = |part: &TaskPart| part.positions(task.jobs).position(|its| its == position);
         let mut parts = task.parts.iter().rev().filter(|part| part.role.is_work());
         let Some((part, index)) = parts.find_map(|part| Some((part, in_part(part)?))) else { return Ok(None) };

@@ -20,7 +20,7 @@ pub type ClassCounts = Vec<(u32, String, String, Vec<(JobState, u32)>)>;
 #[derive(Clone, Debug)]
 pub struct LeaseRequest {
     pub queue: u32,
-    /// Most jobs to lease.
+    /// Maximum number of jobs to lease.
     pub max: usize,
     pub offer: WorkerOffer,
     /// Only jobs of this task.
@@ -29,11 +29,11 @@ pub struct LeaseRequest {
     pub worker: Arc<str>,
 }
 
-/// What a shard's leader answers to a heartbeat.
+/// The reply of a shard's leader to a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heartbeat {
     Held,
-    /// The job is held, and its pilot is to kill it.
+    /// The lease is valid, but the pilot must kill the job.
     Kill,
     /// The attempt is not leased, as far as this leader knows.
     Lost,
@@ -80,10 +80,11 @@ pub trait Node: Send + Sync {
     /// Live jobs of all shards.
     async fn counts(&self) -> Result<ClassCounts, Fault>;
 
-    /// Leases jobs without waiting for new ones. Gives them back if the future is dropped.
+    /// Leases jobs without waiting for new ones. Releases the jobs if the future is dropped.
     async fn lease(&self, request: LeaseRequest) -> Result<Vec<v1::Lease>, Fault>;
 
-    /// Extends the lease of an attempt, which has used this much. `None`: the shard has no leader that answers.
+    /// Extends the lease of an attempt, and records the resources that it has used. `None`: the shard has no leader
+    /// that answers.
     async fn heartbeat(&self, job: JobId, attempt: u32, phase: u8, used: Used) -> Option<Heartbeat>;
 
     /// Ends an attempt. `false`: the shard's leader did not accept the result.

@@ -5,14 +5,14 @@ use super::limits::BULK_MAX;
 use super::pilot::Wanted;
 use super::reply::{Pairs, Refusal, forbidden, refuse, status, status_of, text};
 use super::v1::{NO_EVENT_SERVICE, Role};
-use super::{Call, Front, creds, debug, report, worker};
+use super::{Call, PandaService, creds, debug, report, worker};
 use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
 use moso_proto::JobId;
 use moso_queue::Fault;
 use serde_json::Value;
 
-pub async fn answer(front: &Front, name: &str, mut call: Call) -> Response {
+pub async fn handle(service: &PandaService, name: &str, mut call: Call) -> Response {
     let accept = call.headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let json = accept.contains("application/json");
     if name == "isAlive" {
@@ -25,18 +25,19 @@ pub async fn answer(front: &Front, name: &str, mut call: Call) -> Response {
         "updateJob" | "updateWorkerPilotStatus" if Role::Pilot.check(&call.caller).is_err() => {
             Pairs::error(status::NO_PERMISSION, "production or pilot role required")
         }
-        "getJob" => get_job(front, &call, json).await,
-        "updateJob" => match update_job(front, &call).await {
+        "getJob" => get_job(service, &call, json).await,
+        "updateJob" => match update_job(service, &call).await {
             Ok(pairs) => pairs,
-            // A pilot repeats its update after a 503, but takes one with a status code as delivered.
+            // A pilot repeats its update after a 503, but treats the update as delivered after any reply with a status
+            // code.
             Err(fault) => return refuse(&fault),
         },
-        "getStatus" => get_status(front, &call).await,
+        "getStatus" => get_status(service, &call).await,
         "updateWorkerPilotStatus" => worker::status_old(&call),
-        // Pilots read this as JSON whatever they accept.
+        // Pilots read this as JSON whatever their `Accept` header says.
         "getResourceTypes" => return resource_types().respond(true),
-        "setDebugMode" => from(debug::set_mode_old(front, &call).await),
-        "get_user_secrets" => from(creds::get_user_secrets(front, &call).await.map(|done| done.data)),
+        "setDebugMode" => from(debug::set_mode_old(service, &call).await),
+        "get_user_secrets" => from(creds::get_user_secrets(service, &call).await.map(|done| done.data)),
         "getProxy" | "get_access_token" | "getKeyPair" | "getTokenKey" => creds::get_old(&call, name),
         "getEventRanges" | "updateEventRange" | "updateEventRanges" => refused(NO_EVENT_SERVICE),
         _ => return forbidden(name),
@@ -52,18 +53,18 @@ fn faulty(fault: &Fault) -> Pairs {
     Pairs::error(status_of(fault), &fault.message)
 }
 
-fn from(answer: Result<Value, Refusal>) -> Pairs {
-    match answer {
+fn from(reply: Result<Value, Refusal>) -> Pairs {
+    match reply {
         Ok(data) => Pairs::status(status::OK).with("data", data),
         Err(refusal) => refused(&refusal.message),
     }
 }
 
-async fn get_job(front: &Front, call: &Call, json: bool) -> Pairs {
+async fn get_job(service: &PandaService, call: &Call, json: bool) -> Pairs {
     if call.args.loose_text("site_name").is_empty() {
         return refused("Argument error: missing a required argument: 'siteName'");
     }
-    match front.acquire(call, Wanted::read(&call.args)).await {
+    match service.acquire(call, Wanted::read(&call.args)).await {
         Ok(jobs) => jobs.into_iter().next().unwrap_or_else(|| {
             if json { Pairs::error(status::NO_JOBS, "no jobs in PanDA") } else { Pairs::status(status::NO_JOBS) }
         }),
@@ -72,7 +73,7 @@ async fn get_job(front: &Front, call: &Call, json: bool) -> Pairs {
 }
 
 /// `Err`: the same update may succeed later.
-async fn update_job(front: &Front, call: &Call) -> Result<Pairs, Fault> {
+async fn update_job(service: &PandaService, call: &Call) -> Result<Pairs, Fault> {
     let args = &call.args;
     for (name, old) in [("job_id", "jobId"), ("job_status", "state")] {
         if args.loose_text(name).is_empty() {
@@ -82,19 +83,19 @@ async fn update_job(front: &Front, call: &Call) -> Result<Pairs, Fault> {
     if args.loose("job_id").is_none() {
         return Ok(refused("Type error: 'jobId' must be of type int"));
     }
-    match front.update(&call.caller, args).await {
+    match service.update(&call.caller, args).await {
         Ok(command) => Ok(Pairs::status(status::OK).with("command", command)),
         Err(fault) if fault.code.is_retryable() => Err(fault),
         Err(fault) => Ok(faulty(&fault)),
     }
 }
 
-async fn get_status(front: &Front, call: &Call) -> Pairs {
+async fn get_status(service: &PandaService, call: &Call) -> Pairs {
     let ids = call.args.loose_text("ids");
     let (mut states, mut attempts) = (Vec::new(), Vec::new());
     for id in ids.split(',').take(BULK_MAX) {
         let job = match id.trim().parse() {
-            Ok(id) => match front.look(JobId(job_id(id))).await {
+            Ok(id) => match service.look(JobId(job_id(id))).await {
                 Ok(job) => job,
                 Err(fault) => return faulty(&fault),
             },

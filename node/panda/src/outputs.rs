@@ -1,14 +1,14 @@
 //! Outputs of jobs in Rucio: registered in batches while a task runs, and complete once it has ended.
 //!
-//! A node keeps in memory what its pilots have written until Rucio knows it. If the node is lost, so is this list, but before a
-//! data set is closed, the meta group's leader compares it with the reports of the task's jobs.
+//! A node keeps in memory what its pilots have written until Rucio knows it. This list is lost with the node. So before
+//! the meta group's leader closes a dataset, it compares the dataset with the reports of the task's jobs.
 
 use super::generate::Params;
 use super::inputs::split;
 use super::reply::Refusal;
 use super::spec::{self, Body, Spec};
 use super::tasks::ClientTask;
-use super::{Front, describe, generate, report};
+use super::{PandaService, describe, generate, report};
 use moso_proto::{Code, JobId};
 use moso_queue::Fault;
 use moso_rucio::{Attachment, Error, Replica, Rucio};
@@ -22,38 +22,40 @@ use tokio::time::Instant;
 
 /// How often outputs are registered.
 const EVERY: Duration = Duration::from_secs(1);
-/// Least time between two looks for tasks whose data sets can be closed. These looks take a twentieth of the time at most.
-const LOOK: Duration = Duration::from_secs(5);
-/// Time until Rucio is asked again for what it did not do.
+/// Minimum time between two scans for tasks whose datasets can be closed. The scans take at most a twentieth of the
+/// time.
+const SCAN: Duration = Duration::from_secs(5);
+/// Time before a failed call to Rucio is retried.
 const PAUSE: Duration = Duration::from_secs(30);
-/// Files registered in one call.
+/// Maximum number of files that are registered in one call.
 const BATCH: usize = 1_000;
-/// Data sets that a node remembers to have made.
+/// Maximum number of created datasets that a node remembers.
 const MADE_MAX: usize = 10_000;
-/// Files that wait at most. Others are found at the end of their task.
+/// Maximum number of files that wait for registration. Further ones are found at the end of their task.
 const WAITING_MAX: usize = 100_000;
 
-/// A data set for outputs, and the container that it belongs to.
+/// A dataset for outputs, and the container that it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Set {
+pub struct Dataset {
     scope: String,
     name: String,
     container: Option<String>,
 }
 
-impl Set {
-    /// Tasks write to containers, in which each has a data set of its own. A name without `/` at its end is that of a data set.
-    fn of(file: &Spec, task: u64) -> Set {
+impl Dataset {
+    /// Tasks write to containers, in which each has a dataset of its own. A name without `/` at its end is that of a
+    /// dataset.
+    fn of(file: &Spec, task: u64) -> Dataset {
         let dataset = spec::text(file, "dataset");
         let (scope, name) = split(&dataset);
         match dataset.ends_with('/') {
-            true => Set { scope, name: format!("{name}.{task}"), container: Some(name.to_owned()) },
-            false => Set { scope, name: name.to_owned(), container: None },
+            true => Dataset { scope, name: format!("{name}.{task}"), container: Some(name.to_owned()) },
+            false => Dataset { scope, name: name.to_owned(), container: None },
         }
     }
 
     async fn make(&self, rucio: &Rucio) -> Result<(), Error> {
-        let Set { scope, name, container } = self;
+        let Dataset { scope, name, container } = self;
         rucio.create(scope, name, false).await?;
         if let Some(container) = container {
             rucio.create(scope, container, true).await?;
@@ -62,7 +64,7 @@ impl Set {
         Ok(())
     }
 
-    /// Adds files of a retry, or late ones. A data set that was closed is closed again, because nobody else would do so.
+    /// Adds files of a retry, or late ones. A dataset that was closed is closed again, because nobody else would do so.
     async fn attach(&self, rucio: &Rucio, files: Attachment) -> Result<(), Error> {
         let was_closed = rucio.set_open(&self.scope, &self.name, true).await?;
         let attached = rucio.attach(&[files]).await;
@@ -75,7 +77,7 @@ impl Set {
 
 /// A file that a job has written.
 pub struct Written {
-    set: Set,
+    set: Dataset,
     rse: String,
     file: Replica,
 }
@@ -83,18 +85,19 @@ pub struct Written {
 /// What is known of a task's outputs in Rucio.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Registered {
-    /// Parts of the task whose outputs are complete.
+    /// Number of the task's parts whose outputs are all registered.
     pub parts: usize,
-    /// Why those of the others are not.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub trouble: String,
+    /// Why the outputs of the other parts are not registered.
+    #[serde(rename = "trouble", default, skip_serializing_if = "String::is_empty")]
+    pub error: String,
 }
 
 pub struct Catalogue {
     pub rucio: Rucio,
     waiting: Mutex<Vec<Written>>,
-    /// Data sets that are known to be in their containers. One that exists may not be, if Rucio failed in between.
-    made: Mutex<BTreeSet<Set>>,
+    /// Datasets that are known to be in their containers. A dataset can exist outside its container, if Rucio failed
+    /// between the two steps.
+    made: Mutex<BTreeSet<Dataset>>,
 }
 
 impl Catalogue {
@@ -113,14 +116,14 @@ impl Catalogue {
         std::mem::take(&mut *self.waiting.lock().unwrap_or_else(|poisoned| poisoned.into_inner()))
     }
 
-    /// Registers files, and makes data sets that are missing. Files that are registered already stay.
+    /// Registers files, and makes datasets that are missing. Files that are registered already stay.
     pub async fn register(&self, written: &[Written]) -> Result<(), Error> {
-        let mut groups: BTreeMap<(&Set, &str), Vec<Replica>> = BTreeMap::new();
+        let mut groups: BTreeMap<(&Dataset, &str), Vec<Replica>> = BTreeMap::new();
         for Written { set, rse, file } in written {
             groups.entry((set, rse)).or_default().push(file.clone());
         }
-        let sets: Vec<&Set> = groups.keys().map(|(set, _)| *set).collect();
-        let attachment = |((set, rse), files): ((&Set, &str), Vec<Replica>)| Attachment {
+        let sets: Vec<&Dataset> = groups.keys().map(|(set, _)| *set).collect();
+        let attachment = |((set, rse), files): ((&Dataset, &str), Vec<Replica>)| Attachment {
             scope: set.scope.clone(),
             name: set.name.clone(),
             rse: rse.to_owned(),
@@ -136,7 +139,7 @@ impl Catalogue {
             }
         }
         let mut last = Ok(());
-        // One that is refused does not hold up the others.
+        // A dataset that Rucio refuses does not hold up the others.
         for (set, files) in sets.into_iter().zip(all) {
             let done = match set.make(&self.rucio).await {
                 Ok(()) => set.attach(&self.rucio, files).await,
@@ -154,16 +157,16 @@ impl Catalogue {
         last
     }
 
-    /// Whether Rucio has all outputs of a job. `known`: the files of the data sets that were asked for before.
+    /// Whether Rucio has all outputs of a job. `known`: the files of the datasets that were asked for before.
     async fn has_outputs(
         &self,
         spec: &Spec,
         task: u64,
-        known: &mut BTreeMap<Set, BTreeSet<String>>,
+        known: &mut BTreeMap<Dataset, BTreeSet<String>>,
     ) -> Result<bool, Error> {
         let mut has_all = true;
         for file in spec::files(spec, &["output", "log"]) {
-            let set = Set::of(file, task);
+            let set = Dataset::of(file, task);
             if !known.contains_key(&set) {
                 let files = match self.rucio.files(&set.scope, &set.name).await {
                     Err(error) if error.is_missing() => Vec::new(),
@@ -205,10 +208,10 @@ impl Catalogue {
                     Err(error) if error.is_temporary() => {
                         written.extend(batch);
                         wait = PAUSE;
-                        tracing::warn!(%error, files = written.len(), "outputs are registered later");
+                        tracing::warn!(%error, files = written.len(), "cannot register outputs in Rucio; will retry");
                         break;
                     }
-                    Err(error) => tracing::warn!(%error, "an output was not registered"),
+                    Err(error) => tracing::warn!(%error, "Rucio refused to register an output"),
                 }
             }
             self.add(written);
@@ -217,7 +220,7 @@ impl Catalogue {
 }
 
 impl ClientTask {
-    /// Whether some of its outputs may be missing in Rucio.
+    /// Whether some of the task's outputs may be missing in Rucio.
     fn is_incomplete(&self) -> bool {
         self.registered.as_ref().is_some_and(|known| known.parts < self.parts.len())
     }
@@ -228,7 +231,7 @@ impl ClientTask {
     }
 }
 
-impl Front {
+impl PandaService {
     /// What a job at a queue has written, by its pilot's report.
     pub fn written(&self, spec: &Spec, task: u64, queue: &str, report: &Map<String, Value>) -> Vec<Written> {
         let storage = self.endpoint(queue);
@@ -236,7 +239,7 @@ impl Front {
         let written = |(lfn, found): (&String, &Spec)| {
             let named = files.iter().find(|file| spec::text(file, "lfn") == *lfn);
             let file = named.or_else(|| files.iter().find(|file| spec::text(file, "lfn").starts_with("regex|")))?;
-            let set = Set::of(file, task);
+            let set = Dataset::of(file, task);
             let replica = Replica {
                 scope: set.scope.clone(),
                 name: lfn.clone(),
@@ -249,7 +252,7 @@ impl Front {
             let rse = named.into_iter().find(|rse| !rse.is_empty());
             Some(Written { set, rse: rse.unwrap_or_else(|| storage.clone()), file: replica })
         };
-        // Without a storage that others know, the files are the site's own affair.
+        // Files are not registered at a queue without a storage that Rucio knows.
         report::outputs(report).filter(|_| !storage.is_empty()).filter_map(written).collect()
     }
 
@@ -259,7 +262,7 @@ impl Front {
             return Ok(Vec::new());
         }
         let job = match self.node.job(id, true).await {
-            // Its pilot is told so when the attempt is ended.
+            // The pilot learns that the job is gone when the attempt is ended.
             Err(fault) if fault.code == Code::NotFound => return Ok(Vec::new()),
             job => job?,
         };
@@ -272,14 +275,14 @@ impl Front {
         Ok(self.written(&body.spec(job.task_id, index, job.attempt, ""), task, &job.queue, report))
     }
 
-    /// Registers outputs, and closes data sets of tasks that have ended, until `stopping`.
+    /// Registers outputs, and closes datasets of tasks that have ended, until `stopping`.
     pub(crate) async fn keep_catalogue(&self, stopping: watch::Receiver<bool>) {
         let Some(catalogue) = &self.catalogue else { return };
         tokio::join!(catalogue.deliver(stopping.clone()), self.complete_tasks(catalogue, stopping));
     }
 
     async fn complete_tasks(&self, catalogue: &Catalogue, mut stopping: watch::Receiver<bool>) {
-        let (mut wait, mut later) = (LOOK, BTreeMap::new());
+        let (mut wait, mut later) = (SCAN, BTreeMap::new());
         loop {
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
@@ -290,24 +293,24 @@ impl Front {
             if self.node.leads_objects()
                 && let Err(fault) = self.complete_all(catalogue, &mut later).await
             {
-                tracing::warn!(fault = %fault.message, "data sets of ended tasks are closed later");
+                tracing::warn!(fault = %fault.message, "cannot close the datasets of ended tasks; will retry");
             }
-            wait = LOOK.max(started.elapsed() * 20);
+            wait = SCAN.max(started.elapsed() * 20);
         }
     }
 
-    /// `later`: tasks for which Rucio is not asked again before some time.
+    /// Completes all ended tasks. `later`: for tasks that failed to complete, the time of the next attempt.
     async fn complete_all(&self, catalogue: &Catalogue, later: &mut BTreeMap<u64, Instant>) -> Result<(), Fault> {
         for task in ClientTask::all(self).await?.into_iter().filter(ClientTask::is_incomplete) {
             if later.contains_key(&task.id) || !task.has_ended(self).await? {
                 continue;
             }
-            let trouble = self.complete(catalogue, &task).await.err().map(|refusal| refusal.message);
-            if trouble.is_some() {
+            let error = self.complete(catalogue, &task).await.err().map(|refusal| refusal.message);
+            if error.is_some() {
                 later.insert(task.id, Instant::now() + PAUSE);
             }
-            let parts = if trouble.is_none() { task.parts.len() } else { 0 };
-            let known = Registered { parts, trouble: trouble.unwrap_or_default() };
+            let parts = if error.is_none() { task.parts.len() } else { 0 };
+            let known = Registered { parts, error: error.unwrap_or_default() };
             if task.registered.as_ref() != Some(&known) {
                 task.change(self, "moso", |task| task.registered = Some(known.clone())).await?;
             }
@@ -315,7 +318,7 @@ impl Front {
         Ok(())
     }
 
-    /// Registers what is missing of an ended task's outputs, and closes its data sets.
+    /// Registers what is missing of an ended task's outputs, and closes its datasets.
     async fn complete(&self, catalogue: &Catalogue, task: &ClientTask) -> Result<(), Refusal> {
         let params = task.params(self).await?;
         let mut known = BTreeMap::new();
@@ -354,12 +357,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_has_a_data_set_in_each_container() {
+    fn a_task_has_a_dataset_in_each_container() {
         for (dataset, name, container) in
             [("user.me.out/", "user.me.out.7", Some("user.me.out")), ("user.me:user.me.out", "user.me.out", None)]
         {
             let file = json!({ "dataset": dataset });
-            let set = Set::of(file.as_object().unwrap(), 7);
+            let set = Dataset::of(file.as_object().unwrap(), 7);
             assert_eq!((set.scope.as_str(), set.name.as_str(), set.container.as_deref()), ("user.me", name, container));
         }
     }

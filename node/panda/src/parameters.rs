@@ -7,7 +7,7 @@ use super::spec::{self, TaskBody};
 use super::statics::RUN_GEN;
 use serde_json::Value;
 
-/// Done as PanDA does it.
+/// Parameters that moso obeys as PanDA does.
 const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup vo prodSourceLabel processingType taskPriority \
     currentPriority site includedSite excludedSite architecture transUses transHome transPath container_name sourceURL \
     jobParameters log destination noInput pfnList nFiles nFilesPerJob nMaxFilesPerJob nGBPerJob nJobs nEvents nEventsPerJob \
@@ -20,7 +20,7 @@ const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup v
 const IDLE: [(&str, &str); 10] = [
     ("cliParams osInfo framework campaign ticketID ticketSystemType reqID taskType", "kept for people to read"),
     ("noEmail", "moso sends no e-mail"),
-    ("respectSplitRule", "scouts are cut like the other jobs"),
+    ("respectSplitRule", "scouts are split like the other jobs"),
     ("messageDriven pushStatusChanges ddmBackEnd noAutoPause", "about PanDA's own daemons"),
     ("cpuTime cpuTimeUnit cpuEfficiency baseWalltime ioIntensity ioIntensityUnit", "estimates for PanDA's brokerage"),
     (
@@ -66,7 +66,7 @@ const ITEM: &str = "type value param_type dataset container hidden padding offse
 /// Keys that say how secondary inputs are shared out.
 const SECONDARY: [&str; 3] = ["nFilesPerJob", "ratio", "reusable"];
 
-/// Options of PanDA's wrapper that moso's takes without doing what they ask for.
+/// Options of PanDA's wrapper that moso's wrapper would accept without obeying them.
 const SETUP: &str = "--useAthenaPackages --useRootCore --useMana --rootVer";
 
 fn has(names: &str, name: &str) -> bool {

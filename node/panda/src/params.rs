@@ -1,7 +1,7 @@
-//! Parameters of tasks. Those with long lists of files are too large for an object or a job's body: they are kept as
-//! uploads are, and the hash of their content stands for them.
+//! Parameters of tasks. Those with long lists of files are too large for an object or a job's body: they are stored
+//! like uploads, and referred to by the hash of their content.
 
-use super::Front;
+use super::PandaService;
 use super::generate::Params;
 use super::limits::TASK_BYTES_MAX;
 use super::reply::Refusal;
@@ -12,7 +12,7 @@ use moso_queue::Fault;
 use serde_json::{Map, Value};
 use std::sync::PoisonError;
 
-/// The only key of what stands for long parameters. No task has a parameter of this name.
+/// The only key of a reference to long parameters. No task has a parameter of this name.
 const FILE: &str = "$file";
 
 /// The file that has the parameters, if they are long.
@@ -20,8 +20,8 @@ pub fn file_of(short: &Params) -> Option<Hash> {
     short.get(FILE).and_then(Value::as_str).and_then(unhex)
 }
 
-impl Front {
-    /// Returns what stands for the parameters: themselves, or a file that has them.
+impl PandaService {
+    /// Returns the short form of the parameters: the parameters themselves, or a reference to a file with them.
     pub async fn shorten(&self, params: &Params) -> Result<Params, Refusal> {
         let bytes = serde_json::to_vec(params).expect("texts, numbers and lists are JSON");
         if bytes.len() <= TASK_BYTES_MAX {
@@ -45,7 +45,7 @@ impl Front {
         Ok(Map::from_iter([(FILE.to_owned(), hex(&hash).into())]))
     }
 
-    /// The parameters for which [`Front::shorten`] returned this.
+    /// The parameters for which [`PandaService::shorten`] returned this short form.
     pub async fn lengthen(&self, short: Params) -> Result<Params, Fault> {
         let Some(hash) = file_of(&short) else { return Ok(short) };
         let last = || self.last_params.lock().unwrap_or_else(PoisonError::into_inner);
@@ -62,7 +62,7 @@ impl Front {
         Ok(params)
     }
 
-    /// Reads the body of a job. `None`: it was not submitted as PanDA's.
+    /// Reads the body of a job. `None`: the job was not submitted as PanDA's.
     pub async fn body(&self, bytes: &[u8]) -> Result<Option<Body>, Fault> {
         let mut body = Body::read(bytes);
         if let Some(Body::Task(task)) = &mut body {

@@ -1,17 +1,18 @@
 //! A pilot's calls: it asks for jobs and reports on them.
 //!
-//! No session is kept for a pilot. Its updates name job and attempt, by which the leader of the job's shard finds the lease,
-//! and an attempt that is over is refused like any other worker's. So a pilot may talk to a different node each time.
+//! No session is kept for a pilot. Its updates name job and attempt, by which the leader of the job's shard finds the
+//! lease, and an attempt that is over is refused like any other worker's. So a pilot may talk to a different node each
+//! time.
 
 use super::args::Args;
 use super::caller::clean_name;
 use super::keys::{self, Leased};
 use super::limits::{ACQUIRE_JOBS_MAX, BULK_MAX, LEADER_TIME};
 use super::node::{Heartbeat, LeaseRequest};
-use super::reply::{Answer, Done, Pairs, Refusal, envelope, status};
+use super::reply::{Done, Pairs, Refusal, Reply, envelope, status};
 use super::spec::{self, BODY_TYPE, Body, Role};
 use super::tasks::ClientTask;
-use super::{Call, Front, report};
+use super::{Call, PandaService, report};
 use moso_proto::v1::{JobView, Lease};
 use moso_proto::{Code, JobId, JobState, TaskId};
 use moso_queue::Fault;
@@ -40,7 +41,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A pilot's request for jobs.
 pub struct Wanted {
     pub site: String,
-    /// Most jobs to lease.
+    /// Maximum number of jobs to lease.
     pub jobs: i64,
     pub offer: WorkerOffer,
     /// Only jobs of this task.
@@ -50,7 +51,7 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    /// Reads the arguments, of the old call too once they are renamed.
+    /// Reads the arguments of the present call, or the renamed ones of the old call.
     pub fn read(args: &Args) -> Self {
         let size = |name: &str| args.loose(name).and_then(|n| u32::try_from(n).ok()).unwrap_or(0);
         let first =
@@ -84,7 +85,7 @@ impl Wanted {
     }
 }
 
-impl Front {
+impl PandaService {
     /// Leases jobs for a pilot. Empty if there are none.
     pub async fn acquire(&self, call: &Call, wanted: Wanted) -> Result<Vec<Pairs>, Fault> {
         let view = self.view();
@@ -123,7 +124,7 @@ impl Front {
                 continue;
             };
             let Some(body) = body else {
-                // It was submitted for other workers. No pilot could run it, so it is not retried.
+                // The job was submitted for other workers. No pilot could run it, so it is not retried.
                 let text = format!("a pilot cannot run a job with a body of type {:?}", lease.body_type);
                 let errors = vec![("jobDispatcher".into(), 102, text.into())];
                 self.decline(lease, Outcome::FailedForGood, Report { errors, ..Report::default() }).await;
@@ -165,7 +166,7 @@ impl Front {
         let result =
             JobResult { seq: id.seq(), attempt: lease.attempt, outcome, report: Some(Box::new(report)), then: None };
         if let Some(shard) = id.shard() {
-            // If it gets lost, the lease expires and the next pilot's request brings us here again.
+            // If the result gets lost, the lease expires and the next pilot's request brings us here again.
             let _ = self.node.result(shard.0, result).await;
         }
     }
@@ -189,7 +190,8 @@ impl Front {
         match report::last_word(&state, args) {
             "finished" => self.end(shard.0, id, attempt, Outcome::Finished, args).await,
             "failed" => {
-                // The heartbeat tells whether the job was killed. If so, it ends cancelled and the pilot is told once more.
+                // The heartbeat tells whether the job was killed. If so, it ends cancelled and the pilot is told once
+                // more.
                 let killed = self.beat(shard.0, id, attempt, 0, used).await? == KILL;
                 let of_task = self.client_task(id).await?;
                 let again = killed || report::may_retry(args) || of_task.is_some();
@@ -203,7 +205,7 @@ impl Front {
                 Ok(if killed && command == NO_COMMAND { KILL.into() } else { command })
             }
             "starting" => self.beat(shard.0, id, attempt, 1, used).await,
-            // While outputs are stored too, the pilot still has the job and goes on reporting.
+            // While the pilot stores outputs, it still has the job and goes on reporting.
             _ => self.beat(shard.0, id, attempt, 2, used).await,
         }
     }
@@ -287,7 +289,8 @@ impl Front {
         }
     }
 
-    /// The client's task to which the job belongs, and what it does for it. The task's attempts then cover its failures.
+    /// The client's task to which the job belongs, and the job's role in that task. The task's attempts then cover its
+    /// failures.
     async fn client_task(&self, id: JobId) -> Result<Option<(u64, Role)>, Fault> {
         match self.node.job(id, true).await {
             Ok(job) => Ok(match Body::read(&job.body) {
@@ -306,9 +309,9 @@ pub fn state_of(job: &JobView) -> JobState {
 }
 
 /// `pilot/acquire_jobs`.
-pub async fn acquire_jobs(front: &Front, call: &Call) -> Answer {
+pub async fn acquire_jobs(service: &PandaService, call: &Call) -> Reply {
     call.args.text("site_name")?;
-    let jobs = front.acquire(call, Wanted::read(&call.args)).await?;
+    let jobs = service.acquire(call, Wanted::read(&call.args)).await?;
     if jobs.is_empty() {
         return Err(Refusal::new(NO_JOBS));
     }
@@ -317,11 +320,11 @@ pub async fn acquire_jobs(front: &Front, call: &Call) -> Answer {
 }
 
 /// `pilot/update_job`.
-pub async fn update_job(front: &Front, call: &Call) -> Answer {
-    update(front, &call.caller, &call.args).await
+pub async fn update_job(service: &PandaService, call: &Call) -> Reply {
+    update(service, &call.caller, &call.args).await
 }
 
-async fn update(front: &Front, caller: &Principal, args: &Args) -> Answer {
+async fn update(service: &PandaService, caller: &Principal, args: &Args) -> Reply {
     args.id("job_id")?;
     let state = args.text("job_status")?;
     args.opt_int("attempt_nr")?;
@@ -329,22 +332,22 @@ async fn update(front: &Front, caller: &Principal, args: &Args) -> Answer {
         let data = json!({ "StatusCode": 50 });
         return Err(Refusal { data, ..Refusal::new(format!("Invalid job status: {}", cut(state, 80))) });
     }
-    let command = front.update(caller, args).await?;
+    let command = service.update(caller, args).await?;
     Ok(Done::with(json!({ "StatusCode": status::OK, "command": command })))
 }
 
 /// `pilot/update_jobs_bulk`: returns an envelope for each update.
-pub async fn update_jobs_bulk(front: &Front, call: &Call) -> Answer {
+pub async fn update_jobs_bulk(service: &PandaService, call: &Call) -> Reply {
     let list = call.args.list("job_list")?;
     if list.len() > BULK_MAX {
         return Err(Refusal::new(format!("Argument error: 'job_list' has {} items, at most {BULK_MAX}", list.len())));
     }
     let each = list.into_iter().map(|one| async move {
-        let answer = match one {
-            Value::Object(map) => update(front, &call.caller, &Args { map, texts: false }).await,
+        let reply = match one {
+            Value::Object(map) => update(service, &call.caller, &Args { map, texts: false }).await,
             _ => Err(Refusal::new("Type error: 'job_list' must be of type list of dict.")),
         };
-        let mut value = envelope(answer);
+        let mut value = envelope(reply);
         value.as_object_mut().expect("an envelope is an object").remove("command");
         value
     });
@@ -353,10 +356,10 @@ pub async fn update_jobs_bulk(front: &Front, call: &Call) -> Answer {
 }
 
 /// `pilot/get_job_status`.
-pub async fn get_job_status(front: &Front, call: &Call) -> Answer {
+pub async fn get_job_status(service: &PandaService, call: &Call) -> Reply {
     let mut out = Vec::new();
     for id in call.args.ids("job_ids", BULK_MAX)? {
-        let job = front.look(JobId(id)).await?;
+        let job = service.look(JobId(id)).await?;
         let (state, attempt) = job.map_or(("not found".to_owned(), 0), |job| (job.state, job.attempt));
         out.push(json!({ "job_id": id, "status": state, "attempt_number": attempt }));
     }

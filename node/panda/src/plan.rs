@@ -6,18 +6,18 @@ use super::split::positive;
 use moso_proto::v1::retry_rule::Then;
 use moso_proto::v1::{MoreMemory, Plan, RetryRule};
 
-/// Jobs that run first if a task has more.
+/// Number of scouts: the jobs that run first in a larger task.
 const SCOUTS: u32 = 10;
-/// What a job gets that lacked memory: so much more, and at most so much for each core, MiB.
+/// For a job that lacked memory: the increase, and the maximum for each core, MiB.
 const MEMORY_PERCENT: u32 = 150;
 const MEMORY_MAX_MIB: u32 = 8_000;
 /// Codes of jobs that lacked memory: the pilot's, and the exit code of a process that the system has killed.
 const NO_MEMORY: [i32; 4] = [1_212, 1_223, 1_235, 137];
-/// Codes of builds whose command has failed: the pilot's, and exit codes that it takes for trouble with its own tools. What does
-/// not compile will not compile the next time.
+/// Codes of builds whose command has failed: the pilot's, and exit codes that the pilot mistakes for errors of its own
+/// tools. What does not compile will not compile the next time.
 const NOT_BUILT: [i32; 3] = [1_305, 2, 3];
 
-/// `untried`: the number of the jobs, or 0 if some of the task have finished before.
+/// `untried`: the number of the jobs, or 0 if some jobs of the task have finished before.
 pub fn of(params: &Params, role: Role, untried: u32) -> Plan {
     let rules = |codes: &[i32], then| {
         codes.iter().map(|code| RetryRule { code: Some(*code), then: Some(then), ..RetryRule::default() }).collect()
@@ -35,7 +35,7 @@ pub fn of(params: &Params, role: Role, untried: u32) -> Plan {
     Plan { scouts, rules: rules(codes, Then::Memory(memory)), goal_permille, ..Plan::default() }
 }
 
-/// How many of the jobs suffice, thousandths; 0: all. Clients give a percentage.
+/// The share of the jobs that must finish, in thousandths; 0: all. Clients give a percentage.
 fn goal(params: &Params) -> u32 {
     let percent = params.get("goal").and_then(|goal| goal.as_f64().or_else(|| goal.as_str()?.parse().ok()));
     let permille = percent.map(|percent| (percent * 10.0).round()).filter(|permille| (1.0..1_000.0).contains(permille));

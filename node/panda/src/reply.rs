@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 /// PanDA's status codes of pilots' calls.
 pub mod status {
     pub const OK: i64 = 0;
-    /// No answer in time; pilots try again.
+    /// The call timed out; pilots try again.
     pub const TIMEOUT: i64 = 10;
     pub const NO_JOBS: i64 = 20;
     pub const FAILED: i64 = 30;
@@ -45,9 +45,9 @@ impl From<Fault> for Refusal {
 /// The result of a call that succeeded.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Done {
-    /// For people, but some clients parse it.
+    /// A message for people, but some clients parse it.
     pub message: String,
-    /// For programs.
+    /// Data for programs.
     pub data: Value,
 }
 
@@ -61,11 +61,11 @@ impl Done {
     }
 }
 
-pub type Answer = Result<Done, Refusal>;
+pub type Reply = Result<Done, Refusal>;
 
-/// Wraps an answer in the envelope of the present API.
-pub fn envelope(answer: Answer) -> Value {
-    match answer {
+/// Wraps a call's result in the envelope of the present API.
+pub fn envelope(reply: Reply) -> Value {
+    match reply {
         Ok(Done { message, data }) => {
             let mut value = json!({ "success": true, "message": message });
             // Some pilots look for the command at the top.
@@ -80,10 +80,10 @@ pub fn envelope(answer: Answer) -> Value {
 }
 
 /// Replies as PanDA does, always with 200, unless the same call may succeed later: programs try again after a 503.
-pub fn respond(answer: Answer) -> Response {
-    let retryable = answer.as_ref().is_err_and(|refusal| refusal.is_retryable);
+pub fn respond(reply: Reply) -> Response {
+    let retryable = reply.as_ref().is_err_and(|refusal| refusal.is_retryable);
     let code = if retryable { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-    text(code, envelope(answer).to_string())
+    text(code, envelope(reply).to_string())
 }
 
 /// Plain text, which is how PanDA sends even JSON.

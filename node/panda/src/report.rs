@@ -8,7 +8,7 @@ use moso_queue::job::{Report, Used};
 use moso_queue::limits::{DETAILS_BYTES_MAX, OUTPUT_BYTES_MAX, TEXT_BYTES_MAX};
 use serde_json::{Map, Value};
 
-/// Arguments that the old calls name differently, not only in other letters.
+/// Arguments that the old calls name differently, beyond writing them in camel case.
 const RENAMED: [(&str, &str); 4] =
     [("state", "job_status"), ("xml", "job_output_report"), ("metaData", "meta_data"), ("attemptNr", "attempt_nr")];
 /// Arguments that are in the job's record anyway.
@@ -52,7 +52,8 @@ pub fn used(args: &Args) -> Used {
     }
 }
 
-/// The state that an update reports. A pilot may end with `holding`: its last update has an end time, and no other follows.
+/// The state that an update reports. A pilot may end with `holding`: its last update has an end time, and no other
+/// follows.
 pub fn last_word<'a>(state: &'a str, args: &Args) -> &'a str {
     let failed = || !errors(args).is_empty() || args.loose("trans_exit_code").is_some_and(|code| code != 0);
     match state {
@@ -129,7 +130,8 @@ fn write(map: &Map<String, Value>) -> Vec<u8> {
     serde_json::to_vec(map).expect("it was read from JSON")
 }
 
-/// Whether to retry a failed job that has no task: the pilot asks for it with a negative code, or the machine was at fault.
+/// Whether to retry a failed job that has no task: the pilot asks for it with a negative code, or the machine was at
+/// fault.
 pub fn may_retry(args: &Args) -> bool {
     let code = args.loose("pilot_error_code").unwrap_or(0);
     code < 0 || matches!(code, 1_200 | 1_201 | 1_213)

@@ -26,7 +26,7 @@ EXIT_OUTPUT = 102
 TRIES = 3
 # Files of the pilot with what the command prints.
 PRINTED = ("payload.stdout", "payload.stderr")
-# How much of its end is told: pilots keep 256 characters of an error.
+# Maximum length of the end of that output in an error message: pilots keep 256 characters of an error.
 LAST_CHARACTERS = 180
 # Where pilots put the secrets of a job's owner, and what marks those that are files.
 SECRETS = "panda_secrets.json"

@@ -1,8 +1,8 @@
 //! Uploaded files on this node's disk, named by the hash of their content.
 //!
-//! An upload is acknowledged once a majority of the meta group's voters have it on disk; then an object of the meta group
-//! names it. A node that lacks a requested file fetches it from another and keeps it. Voters also fetch what they lack from
-//! time to time, so that an upload outlives the nodes that took it. Files that no object names are deleted.
+//! An upload is acknowledged once a majority of the meta group's voters have it on disk; then an object of the meta
+//! group names it. A node that lacks a requested file fetches it from another and keeps it. Voters also fetch what they
+//! lack from time to time, so that an upload outlives the nodes that took it. Files that no object names are deleted.
 
 use super::limits::{CHUNK_BYTES, LOG_BYTES_MAX, SOURCES_BYTES_MAX};
 use super::node::Node;
@@ -34,9 +34,9 @@ pub struct Chunk {
     pub size: u64,
     /// Offset of this chunk.
     pub at: u64,
-    /// At most [`CHUNK_BYTES`].
+    /// The chunk's content, at most [`CHUNK_BYTES`].
     pub bytes: Bytes,
-    /// Random number of this copy, which keeps copies apart that arrive at the same time.
+    /// A random id of this transfer, which tells concurrent transfers of the same file apart.
     pub copy: u64,
 }
 
@@ -53,7 +53,7 @@ pub type ChunkReply = (u64, Vec<u8>);
 pub struct Sandboxes {
     folder: PathBuf,
     uploads: AtomicU64,
-    /// Why there is no room for new files.
+    /// Returns why the disk has no space for new files, if it has none.
     refusal: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
@@ -62,7 +62,7 @@ pub struct Incoming {
     path: PathBuf,
     file: File,
     hash: Sha256,
-    /// Bytes so far.
+    /// Bytes written so far.
     pub bytes: u64,
     /// The last bytes, at most eight. In a gzip file they begin with the checksum of its content.
     pub tail: Vec<u8>,

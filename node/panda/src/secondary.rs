@@ -1,13 +1,13 @@
-//! Secondary inputs: data sets from which each job also gets files, beside those by which the task is cut.
+//! Secondary inputs: datasets from which each job also gets files, beside those by which the task is split.
 
 use super::generate::{Params, is_input, items};
 use super::parameters::is_set;
 use super::reply::Refusal;
 use super::spec;
-use super::split::{Portion, chosen_of, positive};
+use super::split::{JobInput, chosen_of, positive};
 use serde_json::Value;
 
-/// The input by whose files the task is cut, unless it has none, or lists them apart.
+/// The primary input, by whose files the task is split. `None`: the task has no input, or lists its files separately.
 pub fn primary(params: &Params) -> Option<&Params> {
     inputs(params).0
 }
@@ -45,22 +45,22 @@ impl<'a> Stream<'a> {
     }
 
     /// Where the files of a job begin, and how many it gets.
-    fn range(&self, position: u32, own: &Portion<'_>) -> (usize, usize) {
+    fn range(&self, position: u32, own: &JobInput<'_>) -> (usize, usize) {
         match self.by_ratio && !own.files.is_empty() {
             true => (own.at.saturating_mul(self.count), own.files.len().saturating_mul(self.count)),
             false => ((position as usize).saturating_mul(self.count), self.count),
         }
     }
 
-    /// The files for the job at `position`. After the last file, they begin again.
-    pub fn files(&self, position: u32, own: &Portion<'_>) -> Vec<&'a Value> {
+    /// The files for the job at `position`. After the last file, the list starts over.
+    pub fn files(&self, position: u32, own: &JobInput<'_>) -> Vec<&'a Value> {
         let (start, count) = self.range(position, own);
         let start = start.checked_rem(self.all.len()).unwrap_or(0);
         self.all.iter().cycle().skip(start).take(count.min(self.all.len())).copied().collect()
     }
 
     /// Refuses a stream that lacks files for the job at `last`.
-    pub fn check(&self, params: &Params, last: u32, own: &Portion<'_>) -> Result<(), Refusal> {
+    pub fn check(&self, params: &Params, last: u32, own: &JobInput<'_>) -> Result<(), Refusal> {
         let dataset = spec::text(self.item, "dataset");
         let (start, count) = self.range(last, own);
         let wanted = start.saturating_add(count);
@@ -83,18 +83,18 @@ impl<'a> Stream<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::generate::{cut, name_of};
+    use crate::generate::{name_of, split_task};
     use crate::split::chosen;
     use serde_json::json;
 
     /// The secondary files of each job, or why the task is refused.
     fn jobs(params: &Value) -> Result<Vec<String>, String> {
         let params = params.as_object().unwrap();
-        let (cut, jobs) = cut(params).map_err(|refusal| refusal.message)?;
+        let (split_rule, jobs) = split_task(params).map_err(|refusal| refusal.message)?;
         let files = chosen(params).unwrap();
         let streams = Stream::all(params).unwrap();
         let names = |position| {
-            let own = cut.portion(&files, position);
+            let own = split_rule.job_input(&files, position);
             streams.iter().flat_map(|stream| stream.files(position, &own)).map(name_of).collect()
         };
         Ok((0..jobs).map(names).collect())

@@ -1,6 +1,6 @@
-//! Files that users of moso's own API send with their tasks. They are stored as uploads of PanDA's clients are.
+//! Files that users of moso's own API send with their tasks. They are stored like the uploads of PanDA's clients.
 
-use super::Front;
+use super::PandaService;
 use super::files;
 use super::reply::Refusal;
 use super::sandbox::{Hash, hex, on_disk};
@@ -34,7 +34,7 @@ fn view(name: &str, map: &Map<String, Value>) -> v1::FileView {
     v1::FileView { name: name.to_owned(), bytes, expires_ms, task_id }
 }
 
-impl Front {
+impl PandaService {
     /// Stores a file and chooses its name.
     pub async fn take_file<E: Display>(
         &self,
@@ -93,7 +93,7 @@ impl Front {
     async fn sent(&self, who: &Principal, name: &str, reads: bool) -> Result<Kept, Fault> {
         let found = self.object(kind::PANDA_FILE, name).await?;
         let may = |kept: &Kept| if reads { may_read(who, kept) } else { owns(who, kept) };
-        // Nobody learns which names others have used.
+        // The error for a missing file and for another user's file alike, so that nobody learns which names others use.
         found.filter(|kept| name.ends_with(".moso") && may(kept)).ok_or_else(|| missing(name))
     }
 

@@ -1,9 +1,9 @@
 //! The specification of a PanDA job, and how it is stored as the body of a moso job.
 //!
-//! A job without task has its specification as body. The jobs of a task share a body with the task's parameters, from which
-//! [`super::generate`] makes each specification when it is needed.
+//! A job without task has its specification as body. The jobs of a task share a body with the task's parameters, from
+//! which [`super::generate`] makes each specification when it is needed.
 
-use super::split::Cut;
+use super::split::SplitRule;
 use super::{attempt, fields, generate, merge};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -18,12 +18,12 @@ pub type Spec = Map<String, Value>;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// They are the jobs that the client asked for.
+    /// The jobs that the client asked for.
     #[default]
     Work,
-    /// It makes their library.
+    /// The job that builds the library.
     Build,
-    /// They merge their outputs.
+    /// The jobs that merge outputs.
     Merge,
 }
 
@@ -51,9 +51,9 @@ pub struct TaskBody {
     /// Attempts of these jobs before this moso task. They count for the names of files.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub earlier: u32,
-    /// Tasks of version 0.1 have none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cut: Option<Cut>,
+    /// How the task is split into jobs. Tasks of version 0.1 have no rule.
+    #[serde(rename = "cut", default, skip_serializing_if = "Option::is_none")]
+    pub split_rule: Option<SplitRule>,
     #[serde(default, skip_serializing_if = "Role::is_work")]
     pub role: Role,
 }
@@ -102,8 +102,8 @@ impl Body {
         (stored.panda == FORMAT).then_some(stored.body)
     }
 
-    /// The specification of an attempt of the job at `index` of a moso task. `base`: scheme and host by which the caller
-    /// reaches this node.
+    /// The specification of an attempt of the job at `index` of a moso task. `base`: scheme and host by which the
+    /// caller reaches this node.
     pub fn spec(&self, task: u64, index: u32, attempt: u32, base: &str) -> Spec {
         let (mut spec, earlier) = match self {
             Body::Job(spec) => (spec.clone(), 0),
@@ -169,8 +169,8 @@ pub fn files<'a>(spec: &'a Spec, kinds: &'a [&str]) -> impl Iterator<Item = &'a 
     files.filter_map(Value::as_object).filter(|file| kinds.contains(&&*text(file, "type")))
 }
 
-/// The label by which pilots find a job or the jobs of a task. HammerCloud's tests have one of their own, because they also run
-/// at queues in state `test`.
+/// The label by which pilots find a job or the jobs of a task. HammerCloud's tests have one of their own, because they
+/// also run at queues in state `test`.
 pub fn label(spec: &Spec) -> String {
     match text(spec, "prodSourceLabel") {
         _ if text(spec, "processingType").starts_with("gangarobot") => "gangarobot".to_owned(),
@@ -179,7 +179,8 @@ pub fn label(spec: &Spec) -> String {
     }
 }
 
-/// Whether pilots get the secrets of the owner with a job. Tasks say it openly, jobs in a list of short words.
+/// Whether pilots get the secrets of the owner with a job. Tasks have a parameter for that, and jobs have `us` in
+/// `specialHandling`.
 pub fn uses_secrets(body: &Body) -> bool {
     match body {
         Body::Job(spec) => text(spec, "specialHandling").split(',').any(|word| word == "us"),

@@ -8,18 +8,19 @@ use regex::RegexSet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Files for a job whose size is limited, if the task does not say: PanDA's default.
+/// Maximum number of files for a job whose size is limited, if the task does not say: PanDA's default.
 const FILES_BY_SIZE: u64 = 200;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Cut {
+pub struct SplitRule {
     /// Input files for a job. 0: a job has one file at most, or a part of one.
     files: usize,
     /// Events for a job, if `files` is 0.
     pub events: u64,
-    /// Events in each file that does not say itself how many it has, or in the whole task if it has no input. 0: unknown.
+    /// Events in each file that does not say itself how many it has, or in the whole task if it has no input. 0:
+    /// unknown.
     events_in: u64,
-    /// Bytes of a job's files together, unless it has a single one. 0: any number.
+    /// Maximum total size of a job's files, unless the job has only one. 0: no limit.
     #[serde(default, skip_serializing_if = "is_any")]
     bytes: u64,
 }
@@ -30,7 +31,7 @@ fn is_any(bytes: &u64) -> bool {
 
 /// What one job works on.
 #[derive(Debug, PartialEq)]
-pub struct Portion<'a> {
+pub struct JobInput<'a> {
     pub files: &'a [&'a Value],
     /// Position of its first file in the task's list.
     pub at: usize,
@@ -68,7 +69,7 @@ fn patterns(item: &Params, name: &str) -> Result<Option<RegexSet>, Refusal> {
     set.map(Some).map_err(|error| Refusal::new(format!("{name} of an input must be regular expressions: {error}")))
 }
 
-/// Those of an input's files that it asks for.
+/// The files of an input that its parameters select.
 pub fn chosen_of<'a>(item: &Params, mut files: Vec<&'a Value>) -> Result<Vec<&'a Value>, Refusal> {
     let (include, exclude) = (patterns(item, "include")?, patterns(item, "exclude")?);
     let matches = |set: &Option<RegexSet>, file: &Value| set.as_ref().map(|set| set.is_match(&name_of(file)));
@@ -98,8 +99,8 @@ pub fn chosen(params: &Params) -> Result<Vec<&Value>, Refusal> {
     Ok(files)
 }
 
-impl Cut {
-    pub fn of(params: &Params, files: &[&Value]) -> Result<Cut, Refusal> {
+impl SplitRule {
+    pub fn of(params: &Params, files: &[&Value]) -> Result<SplitRule, Refusal> {
         let per_job = positive(params, "nEventsPerJob");
         if files.is_empty() {
             let jobs = positive(params, "nJobs");
@@ -107,7 +108,7 @@ impl Cut {
                 Some(all) => (all, jobs.map_or(per_job.unwrap_or(all), |jobs| all.div_ceil(jobs))),
                 None => (per_job.unwrap_or(1).saturating_mul(jobs.unwrap_or(1)), per_job.unwrap_or(1)),
             };
-            return Ok(Cut { events, events_in, ..Cut::default() });
+            return Ok(SplitRule { events, events_in, ..SplitRule::default() });
         }
         let in_file = positive(params, "nEventsPerFile").or_else(|| positive(params, "nEventsPerInputFile"));
         let events_in = in_file.unwrap_or(0);
@@ -128,11 +129,11 @@ impl Cut {
         }
         let whole = match (per_job, in_file) {
             (Some(events), Some(in_file)) if events >= in_file => events / in_file,
-            (Some(events), _) => return Ok(Cut { events, events_in, ..Cut::default() }),
+            (Some(events), _) => return Ok(SplitRule { events, events_in, ..SplitRule::default() }),
             _ => positive(params, "nFilesPerJob").or(max).unwrap_or(if bytes > 0 { FILES_BY_SIZE } else { 1 }),
         };
         let files = usize::try_from(whole.min(max.unwrap_or(u64::MAX))).unwrap_or(usize::MAX);
-        Ok(Cut { files, events: 0, events_in, bytes })
+        Ok(SplitRule { files, events: 0, events_in, bytes })
     }
 
     /// Events of each file, or those of the task if it has no input.
@@ -168,8 +169,8 @@ impl Cut {
         }
     }
 
-    /// What the job at `position` works on: nothing beyond the last one.
-    pub fn portion<'a>(&self, files: &'a [&'a Value], position: u32) -> Portion<'a> {
+    /// What the job at `position` works on. Empty for a position beyond the last job.
+    pub fn job_input<'a>(&self, files: &'a [&'a Value], position: u32) -> JobInput<'a> {
         if self.files > 0 {
             let (start, end) = match self.bytes {
                 0 => {
@@ -187,7 +188,7 @@ impl Cut {
                 _ => self.sizes(files).fold(0, u64::saturating_add),
             };
             let (first, events) = (sum(&files[..start]).saturating_add(1), sum(&files[start..end]));
-            return Portion { files: &files[start..end], at: start, skip: 0, first, events };
+            return JobInput { files: &files[start..end], at: start, skip: 0, first, events };
         }
         let (mut left, mut before) = (u64::from(position), 0);
         for (at, events) in self.sizes(files).enumerate() {
@@ -195,23 +196,23 @@ impl Cut {
             if skip < events {
                 let own = &files[at.min(files.len())..(at + 1).min(files.len())];
                 let first = skip.saturating_add(before).saturating_add(1);
-                return Portion { files: own, at, skip, first, events: self.events.min(events - skip) };
+                return JobInput { files: own, at, skip, first, events: self.events.min(events - skip) };
             }
             left -= events.div_ceil(self.events.max(1));
             before = events.saturating_add(before);
         }
-        Portion { files: &[], at: files.len(), skip: 0, first: 0, events: 0 }
+        JobInput { files: &[], at: files.len(), skip: 0, first: 0, events: 0 }
     }
 }
 
-/// Like [`Cut::portion`] for a task of version 0.1, which did not keep how it was cut.
-pub fn portion_of_old<'a>(params: &Params, files: &'a [&'a Value], position: u32) -> Portion<'a> {
+/// Like [`SplitRule::job_input`] for a task of version 0.1, which did not store its split rule.
+pub fn portion_of_old<'a>(params: &Params, files: &'a [&'a Value], position: u32) -> JobInput<'a> {
     let per_job = ["nFilesPerJob", "nMaxFilesPerJob"].iter().find_map(|name| positive(params, name)).unwrap_or(1);
-    let cut = Cut { files: usize::try_from(per_job).unwrap_or(usize::MAX), ..Cut::default() };
+    let split_rule = SplitRule { files: usize::try_from(per_job).unwrap_or(usize::MAX), ..SplitRule::default() };
     let used = positive(params, "nFiles").and_then(|max| usize::try_from(max).ok()).unwrap_or(usize::MAX);
     let events = positive(params, "nEventsPerJob").unwrap_or(0);
     let first = events.saturating_mul(position.into());
-    Portion { skip: first, first, events, ..cut.portion(&files[..files.len().min(used)], position) }
+    JobInput { skip: first, first, events, ..split_rule.job_input(&files[..files.len().min(used)], position) }
 }
 
 #[cfg(test)]
@@ -258,13 +259,14 @@ mod tests {
         ] {
             let Value::Object(map) = &params else { panic!("an object") };
             let files = chosen(map).unwrap();
-            let cut = Cut::of(map, &files).unwrap();
-            let found: Vec<_> = (0..cut.jobs(&files) as u32).map(|position| cut.portion(&files, position)).collect();
-            let names = |portion: &Portion| portion.files.iter().map(|file| name_of(file)).collect::<String>();
+            let split_rule = SplitRule::of(map, &files).unwrap();
+            let found: Vec<_> =
+                (0..split_rule.jobs(&files) as u32).map(|position| split_rule.job_input(&files, position)).collect();
+            let names = |job_input: &JobInput| job_input.files.iter().map(|file| name_of(file)).collect::<String>();
             let found: Vec<_> = found.iter().map(|p| (names(p), p.first, p.skip, p.events)).collect();
             let expected: Vec<_> = expected.into_iter().map(|(names, a, b, c)| (names.to_owned(), a, b, c)).collect();
             assert_eq!(found, expected, "{params}");
-            assert!(cut.portion(&files, u32::MAX).files.is_empty(), "{params}");
+            assert!(split_rule.job_input(&files, u32::MAX).files.is_empty(), "{params}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Files that pilots download: queue data, and the wrapper of user jobs.
 
-use super::Front;
+use super::PandaService;
 use super::reply::text;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -17,8 +17,8 @@ const TIME_FLOOR_MIN: u32 = 60;
 const WORK_DIR_MB: u32 = 14_336;
 
 /// The queue data that pilots and Harvester read. The operator's `panda_queue` object overrides single fields.
-pub fn queue_data(front: &Front, queue: &QueueEntry) -> Map<String, Value> {
-    let now = queue.state_at(front.now_ms());
+pub fn queue_data(service: &PandaService, queue: &QueueEntry) -> Map<String, Value> {
+    let now = queue.state_at(service.now_ms());
     let status = match now {
         QueueState::Online | QueueState::Standby => "online",
         QueueState::Test => "test",
@@ -45,7 +45,7 @@ pub fn queue_data(front: &Front, queue: &QueueEntry) -> Map<String, Value> {
         "direct_access_lan": false, "direct_access_wan": false, "allow_lan": true, "allow_wan": tool == "rucio", "use_newmover": "True",
     });
     let Value::Object(mut data) = data else { unreachable!("it was made as an object") };
-    if let Some(own) = front.view().queue_data(name) {
+    if let Some(own) = service.view().queue_data(name) {
         data.extend(own.clone());
     }
     data
@@ -57,12 +57,12 @@ fn local_storage(queue: &str) -> String {
 }
 
 /// `GET /cache/schedconfig/QUEUE.all.json`, also with other endings.
-pub fn schedconfig(front: &Front, file: &str) -> Response {
+pub fn schedconfig(service: &PandaService, file: &str) -> Response {
     let queue = file.split_once(".all.").or_else(|| file.split_once(".pilot.")).or_else(|| file.rsplit_once('.'));
-    let view = front.view();
+    let view = service.view();
     match queue.and_then(|(queue, _)| view.queue(queue)) {
         Some(queue) => {
-            let body = Value::Object(queue_data(front, queue)).to_string();
+            let body = Value::Object(queue_data(service, queue)).to_string();
             ([(header::CONTENT_TYPE, "application/json")], body).into_response()
         }
         None => text(StatusCode::NOT_FOUND, "ERROR : there is no such queue"),
@@ -77,7 +77,7 @@ pub fn wrapper(name: &str) -> Response {
     text(StatusCode::NOT_FOUND, "ERROR : there is no such transformation")
 }
 
-impl Front {
+impl PandaService {
     /// The storage that a job names for files that have none of their own. At a queue of the type `unified`, pilot 3.7
     /// takes no default from the queue's data, and fails a job that names no storage.
     pub fn default_storage(&self, queue: &str) -> String {
@@ -86,7 +86,7 @@ impl Front {
         if endpoint.is_empty() && !is_overridden { local_storage(queue) } else { endpoint }
     }
 
-    /// Default storage for outputs of a queue's jobs. Empty: none that is known elsewhere.
+    /// Default storage for outputs of a queue's jobs. Empty: the operator has named none.
     pub fn endpoint(&self, queue: &str) -> String {
         let view = self.view();
         let named = ["pw", "write_lan"].iter().find_map(|activity| storages(&view, queue, activity).next());

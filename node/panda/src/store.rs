@@ -1,6 +1,6 @@
 //! JSON objects of the meta group, read at its leader and changed by compare-and-swap.
 
-use super::Front;
+use super::PandaService;
 use moso_proto::Code;
 use moso_queue::Fault;
 use moso_queue::codec::cut;
@@ -8,13 +8,13 @@ use moso_queue::meta::limits::{AUTHOR_BYTES_MAX, NAME_BYTES_MAX};
 use moso_queue::meta::{MetaCommand, Object};
 use serde_json::{Map, Value};
 
-/// Retries of a change while others change the same object.
+/// Maximum number of retries of a change while others change the same object.
 const RETRIES: usize = 20;
 
 #[derive(Clone, Debug, Default)]
 pub struct Kept {
     pub map: Map<String, Value>,
-    /// 0: there is no such object.
+    /// The object's version. 0: there is no such object.
     pub version: u64,
     /// Last change, Unix ms.
     pub time_ms: u64,
@@ -30,7 +30,7 @@ fn deletion(kind: &str, name: &str) -> MetaCommand {
     MetaCommand::Delete { kind: kind.into(), name: name.into(), expected_version: None, author: "moso".into() }
 }
 
-impl Front {
+impl PandaService {
     pub async fn object(&self, kind: &str, name: &str) -> Result<Option<Kept>, Fault> {
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             return Ok(None);

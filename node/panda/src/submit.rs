@@ -5,20 +5,20 @@ use super::generate::{self, Params};
 use super::inputs::with_files_of;
 use super::outputs::Registered;
 use super::parameters::{self, check_placeholders};
-use super::reply::{Answer, Done, Refusal};
+use super::reply::{Done, Refusal, Reply};
 use super::sandbox::hex;
 use super::spec::{self, BODY_TYPE, Body, Role, TaskBody};
 use super::task_calls::{SPLIT, rerun};
 use super::tasks::{ClientTask, TaskPart};
-use super::{Call, Front, build, merge, params, plan};
+use super::{Call, PandaService, build, merge, params, plan};
 use moso_proto::{level, pool, v1};
 use moso_queue::codec::cut;
 use moso_queue::meta::MetaView;
 use moso_queue::rights::Principal;
 use serde_json::{Map, Value};
 
-/// PanDA's codes for a submission whose name is taken: by a task that still runs, and by one that the submission is about.
-/// Clients count the latter as success.
+/// PanDA's codes for a submission whose name is taken: by another task that still runs, and by a task that this
+/// submission repeats or retries. Clients count the latter as success.
 const TAKEN: i64 = 2;
 const KNOWN: i64 = 3;
 
@@ -27,7 +27,7 @@ fn refused(code: i64, message: String) -> Refusal {
 }
 
 /// The queue for a task, or the pool of those that it may use: its jobs run where there is room first.
-pub fn place(params: &Params) -> String {
+pub fn queue_of(params: &Params) -> String {
     let named = |key: &str, mark: &str| -> Vec<String> {
         let list = match params.get(key) {
             Some(Value::String(text)) => text.split(',').collect(),
@@ -51,36 +51,36 @@ pub fn share(view: &MetaView, group: &str, label: &str) -> String {
     share.unwrap_or_default().to_owned()
 }
 
-/// Submits parts of a client's task, and before them the build if its library is not there. They wait until the moso tasks in
-/// `parents` have ended. Adds these parts to the task, and returns what stands for the parameters.
+/// Submits parts of a client's task, and before them the build if its library is not there. They wait until the moso
+/// tasks in `parents` have ended. Adds these parts to the task, and returns the short form of the parameters.
 pub async fn start(
-    front: &Front,
+    service: &PandaService,
     who: &Principal,
     task: &mut ClientTask,
     params: &Params,
     mut parts: Vec<TaskPart>,
     parents: Vec<u64>,
 ) -> Result<Params, Refusal> {
-    if params.get("buildSpec").is_some_and(parameters::is_set) && !front.has_library(task.id, params).await? {
+    if params.get("buildSpec").is_some_and(parameters::is_set) && !service.has_library(task.id, params).await? {
         parts.insert(0, TaskPart::of(Role::Build));
     }
     for part in &parts {
         check_placeholders(&task.body_of(params.clone(), part))?;
     }
-    let short = front.shorten(params).await?;
+    let short = service.shorten(params).await?;
     let mut previous: Option<TaskPart> = None;
     for part in parts {
-        // Whatever has finished is merged.
+        // The outputs of finished jobs are merged even if other jobs have failed.
         let after_any = previous.as_ref().is_none_or(|previous| previous.role.is_work());
         let after = previous.map_or_else(|| parents.clone(), |previous| vec![previous.task]);
         let jobs = task.size(params, &part);
-        let plan = match front.view().level() >= level::PLANS || !after.is_empty() {
+        let plan = match service.view().level() >= level::PLANS || !after.is_empty() {
             true => {
                 v1::Plan { after, after_any, ..plan::of(params, part.role, if jobs == task.jobs { jobs } else { 0 }) }
             }
             false => v1::Plan::default(),
         };
-        submit_part(front, who, task, part, (params, &short), jobs, plan).await?;
+        submit_part(service, who, task, part, (params, &short), jobs, plan).await?;
         previous = task.parts.last().cloned();
     }
     task.sandbox = build::sources(params).or_else(|| generate::sandbox(params));
@@ -91,7 +91,7 @@ pub async fn start(
 
 /// Submits a part of a client's task as an array.
 async fn submit_part(
-    front: &Front,
+    service: &PandaService,
     who: &Principal,
     task: &mut ClientTask,
     part: TaskPart,
@@ -104,7 +104,7 @@ async fn submit_part(
     let stored = if part.role.is_work() { short } else { params };
     let (cores, memory_mib) = (generate::cores(params), generate::memory_mib(params));
     let label = spec::label(params);
-    let view = front.view();
+    let view = service.view();
     let spec = v1::TaskSpec {
         name: cut(&task.name, NAME_BYTES).to_owned(),
         queue: body.site.clone(),
@@ -127,9 +127,9 @@ async fn submit_part(
         label,
         ..v1::TaskSpec::default()
     };
-    let submission_id = front.submission_id().to_vec().into();
+    let submission_id = service.submission_id().to_vec().into();
     let request = v1::SubmitRequest { submission_id, task: Some(spec), jobs: Vec::new(), array: jobs };
-    let id = front.node.submit(who, request, plan).await?.task_id;
+    let id = service.node.submit(who, request, plan).await?.task_id;
     task.id = if task.id == 0 { id } else { task.id };
     task.parts.push(TaskPart { task: id, ..part });
     Ok(())
@@ -150,7 +150,7 @@ pub fn opt_object(call: &Call, name: &str) -> Result<Map<String, Value>, Refusal
 }
 
 /// `task/submit`.
-pub async fn submit(front: &Front, call: &Call) -> Answer {
+pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     let params = object(call, "task_parameters")?;
     let name = spec::text(&params, "taskName");
     if name.is_empty() {
@@ -164,23 +164,23 @@ pub async fn submit(front: &Front, call: &Call) -> Answer {
     }
     let is_unique = params.get("uniqueTaskName").is_some_and(|value| *value == true);
     let accept = async {
-        let before = if is_unique { known(front, call, &params, &user).await? } else { None };
+        let before = if is_unique { known(service, call, &params, &user).await? } else { None };
         match before {
             Some(done) => Ok(done),
-            None => submit_new(front, call, params.clone(), &user).await,
+            None => submit_new(service, call, params.clone(), &user).await,
         }
     };
-    alone(front, &user, &name, accept).await
+    alone(service, &user, &name, accept).await
 }
 
-/// What becomes of a submission whose name the user has given to a task before. `None`: there is none.
-async fn known(front: &Front, call: &Call, params: &Params, user: &str) -> Result<Option<Done>, Refusal> {
+/// Handles a submission whose name the user has given to a task before. `None`: there is no such task.
+async fn known(service: &PandaService, call: &Call, params: &Params, user: &str) -> Result<Option<Done>, Refusal> {
     let name = spec::text(params, "taskName");
-    let named = ClientTask::all(front).await?.into_iter().filter(|task| task.name == name && task.user == user);
+    let named = ClientTask::all(service).await?.into_iter().filter(|task| task.name == name && task.user == user);
     let Some(task) = named.max_by_key(|task| task.created_ms) else { return Ok(None) };
-    let old = task.params(front).await?;
+    let old = task.params(service).await?;
     let params = &with_files_of(&old, params);
-    let (id, status) = (task.id, task.progress(front).await?);
+    let (id, status) = (task.id, task.progress(service).await?);
     if status.ended_ms == 0 {
         return Err(match old == *params {
             true => refused(KNOWN, format!("the task has been submitted before: jediTaskID={id}")),
@@ -205,33 +205,33 @@ async fn known(front: &Front, call: &Call, params: &Params, user: &str) -> Resul
             ),
         ));
     }
-    let jobs = rerun(front, call, &task, &old, params.clone()).await?;
+    let jobs = rerun(service, call, &task, &old, params.clone()).await?;
     let message = format!("reactivation accepted. jediTaskID={id}: {jobs} job(s) will run again");
     Ok(Some(Done { message, data: id.into() }))
 }
 
 /// The parts of the parent task for whose end a new task waits.
-async fn parents(front: &Front, call: &Call, params: &Params) -> Result<Vec<u64>, Refusal> {
+async fn parents(service: &PandaService, call: &Call, params: &Params) -> Result<Vec<u64>, Refusal> {
     let given = call.args.get("parent_tid").filter(|_| params.get("noWaitParent").is_none_or(|value| *value != true));
     let Some(id) = given.and_then(super::args::whole) else { return Ok(Vec::new()) };
-    let parent = ClientTask::load(front, id.unsigned_abs()).await?;
+    let parent = ClientTask::load(service, id.unsigned_abs()).await?;
     let parent = parent.ok_or_else(|| Refusal::new(format!("there is no parent task jediTaskID={id}")))?;
-    let ended = parent.progress(front).await?.ended_ms > 0;
+    let ended = parent.progress(service).await?.ended_ms > 0;
     Ok(parent.present().iter().filter(|_| !ended).map(|part| part.task).collect())
 }
 
-async fn submit_new(front: &Front, call: &Call, mut params: Params, user: &str) -> Answer {
-    let mut site = place(&params);
-    if let Some(catalogue) = &front.catalogue {
-        site = front.near(site, &catalogue.list_inputs(&mut params).await?);
+async fn submit_new(service: &PandaService, call: &Call, mut params: Params, user: &str) -> Reply {
+    let mut site = queue_of(&params);
+    if let Some(catalogue) = &service.catalogue {
+        site = service.near(site, &catalogue.list_inputs(&mut params).await?);
         catalogue.make_containers(&params).await?;
     }
     let params = &params;
-    let (cut, jobs) = generate::cut(params)?;
-    let parents = parents(front, call, params).await?;
+    let (split_rule, jobs) = generate::split_task(params)?;
+    let parents = parents(service, call, params).await?;
     let host = |url: &str| url.split("://").nth(1).unwrap_or_default().trim_end_matches('/').to_owned();
     let here = host(&spec::text(params, "sourceURL")) == host(&call.base);
-    let now_ms = front.now_ms();
+    let now_ms = service.now_ms();
     let mut task = ClientTask {
         name: spec::text(params, "taskName"),
         group: spec::text(params, "workingGroup"),
@@ -244,14 +244,14 @@ async fn submit_new(front: &Front, call: &Call, mut params: Params, user: &str) 
         user: user.to_owned(),
         site,
         here,
-        cut: Some(cut),
-        registered: front.catalogue.as_ref().map(|_| Registered::default()),
+        split_rule: Some(split_rule),
+        registered: service.catalogue.as_ref().map(|_| Registered::default()),
         ..ClientTask::default()
     };
     let merge = merge::is_asked(params).then(|| TaskPart::of(Role::Merge));
     let parts = std::iter::once(TaskPart::default()).chain(merge).collect();
-    let short = start(front, &call.caller, &mut task, params, parts, parents).await?;
-    task.save(front, &short).await?;
+    let short = start(service, &call.caller, &mut task, params, parts, parents).await?;
+    task.save(service, &short).await?;
     Ok(Done { message: format!("succeeded. new jediTaskID={}", task.id), data: task.id.into() })
 }
 
@@ -269,7 +269,7 @@ mod tests {
             (json!({"includedSite": ["A", "B*"], "excludedSite": [" BNL "]}), "A,B*,!BNL"),
             (json!({"excludedSite": "A,B"}), "!A,!B"),
         ] {
-            assert_eq!(place(params.as_object().unwrap()), queue, "{params}");
+            assert_eq!(queue_of(params.as_object().unwrap()), queue, "{params}");
         }
     }
 }

@@ -2,11 +2,11 @@
 
 use super::claim::alone;
 use super::limits::BULK_MAX;
-use super::reply::{Answer, Done, Refusal};
+use super::reply::{Done, Refusal, Reply};
 use super::spec::{Body, Role};
-use super::submit::{opt_object, place, start};
+use super::submit::{opt_object, queue_of, start};
 use super::tasks::{ClientTask, JOBS_MAX, TaskPart, known};
-use super::{Call, Front, describe, generate, merge, parameters, secondary, split, time};
+use super::{Call, PandaService, describe, generate, merge, parameters, secondary, split, time};
 use moso_proto::object::kind;
 use moso_proto::v1::act_request::Action;
 use moso_proto::{JobId, v1};
@@ -24,7 +24,7 @@ const KILL: u32 = 50;
 const FINISH: u32 = 55;
 /// PanDA's code for a retry with new parameters.
 const WITH_PARAMETERS: i64 = 3;
-/// Tasks in a list.
+/// Maximum number of tasks in a list.
 const ROWS_MAX: i64 = 2_000;
 /// Parameters by which a task was split into jobs. A retry cannot change them.
 pub const SPLIT: [&str; 11] = [
@@ -46,7 +46,13 @@ fn refused(code: i64, message: impl Into<String>) -> Refusal {
 }
 
 /// Acts on the task's jobs in these states, or on all, and returns how many changed.
-async fn act(front: &Front, call: &Call, task: &ClientTask, states: &[&str], action: Action) -> Result<u64, Fault> {
+async fn act(
+    service: &PandaService,
+    call: &Call,
+    task: &ClientTask,
+    states: &[&str],
+    action: Action,
+) -> Result<u64, Fault> {
     let selector = v1::Selector {
         tasks: task.present().iter().map(|part| part.task).collect(),
         states: states.iter().map(|state| (*state).to_owned()).collect(),
@@ -54,12 +60,12 @@ async fn act(front: &Front, call: &Call, task: &ClientTask, states: &[&str], act
     };
     let actor = cut(&call.caller.user, 256).to_owned();
     let request = v1::ActRequest { selector: Some(selector), action: Some(action), dry_run: false, actor };
-    Ok(front.node.act(&call.caller, request).await?.changed)
+    Ok(service.node.act(&call.caller, request).await?.changed)
 }
 
-/// The task that the call names, if the caller may steer it.
-async fn steered(front: &Front, call: &Call) -> Result<ClientTask, Refusal> {
-    let task = known(front, call).await?;
+/// The task that the call names, if the caller may control it.
+async fn steered(service: &PandaService, call: &Call) -> Result<ClientTask, Refusal> {
+    let task = known(service, call).await?;
     if task.may_steer(call) {
         return Ok(task);
     }
@@ -71,32 +77,32 @@ fn registered(command: &str) -> Done {
 }
 
 /// Like [`steered`]. Refuses commands for a task that has ended.
-async fn live(front: &Front, call: &Call) -> Result<ClientTask, Refusal> {
-    let task = steered(front, call).await?;
-    let progress = task.progress(front).await?;
+async fn live(service: &PandaService, call: &Call) -> Result<ClientTask, Refusal> {
+    let task = steered(service, call).await?;
+    let progress = task.progress(service).await?;
     if progress.ended_ms == 0 {
         return Ok(task);
     }
     Err(refused(WRONG_STATE, format!("command rejected: the task has ended and is {}", progress.status)))
 }
 
-async fn note(front: &Front, call: &Call, task: &ClientTask, command: &str) -> Result<(), Fault> {
-    task.change(front, &call.caller.user, |task| task.command = command.to_owned()).await
+async fn note(service: &PandaService, call: &Call, task: &ClientTask, command: &str) -> Result<(), Fault> {
+    task.change(service, &call.caller.user, |task| task.command = command.to_owned()).await
 }
 
 /// `task/kill`: pilots of running jobs are told with their next update.
-pub async fn kill(front: &Front, call: &Call) -> Answer {
-    let task = live(front, call).await?;
-    note(front, call, &task, "kill").await?;
-    act(front, call, &task, &[], Action::Kill(v1::Kill { code: KILL })).await?;
+pub async fn kill(service: &PandaService, call: &Call) -> Reply {
+    let task = live(service, call).await?;
+    note(service, call, &task, "kill").await?;
+    act(service, call, &task, &[], Action::Kill(v1::Kill { code: KILL })).await?;
     Ok(registered("kill"))
 }
 
-/// `task/finish`: kills the jobs, but with `soft` lets those end that run.
-pub async fn finish(front: &Front, call: &Call) -> Answer {
+/// `task/finish`: kills the jobs, but with `soft` lets running jobs end by themselves.
+pub async fn finish(service: &PandaService, call: &Call) -> Reply {
     let soft = call.args.flag("soft")?;
-    let task = live(front, call).await?;
-    note(front, call, &task, "finish").await?;
+    let task = live(service, call).await?;
+    note(service, call, &task, "finish").await?;
     // Finished outputs are still merged.
     let parts = task.parts.iter().filter(|part| part.role != Role::Merge).cloned().collect();
     let task = ClientTask { parts, ..task };
@@ -104,48 +110,48 @@ pub async fn finish(front: &Front, call: &Call) -> Answer {
         true => Action::Finish(v1::Finish { code: FINISH }),
         false => Action::Kill(v1::Kill { code: FINISH }),
     };
-    act(front, call, &task, &[], action).await?;
+    act(service, call, &task, &[], action).await?;
     Ok(Done { message: "command=finish was registered".into(), data: 0.into() })
 }
 
 /// `task/pause`.
-pub async fn pause(front: &Front, call: &Call) -> Answer {
-    let task = live(front, call).await?;
+pub async fn pause(service: &PandaService, call: &Call) -> Reply {
+    let task = live(service, call).await?;
     let reason = "task paused".to_owned();
-    act(front, call, &task, &[], Action::Hold(v1::Hold { reason })).await?;
-    note(front, call, &task, "pause").await?;
+    act(service, call, &task, &[], Action::Hold(v1::Hold { reason })).await?;
+    note(service, call, &task, "pause").await?;
     Ok(registered("pause"))
 }
 
-/// `task/release` (do not wait for the rest of the input): nothing to do, as the parameters name the task's files, and its jobs
-/// do not wait for them.
-pub async fn release(front: &Front, call: &Call) -> Answer {
-    live(front, call).await?;
+/// `task/release` (do not wait for the rest of the input): nothing to do, as the parameters name the task's files, and
+/// its jobs do not wait for them.
+pub async fn release(service: &PandaService, call: &Call) -> Reply {
+    live(service, call).await?;
     Ok(registered("release"))
 }
 
 /// `task/avalanche`: all jobs run, whatever the scouts may show.
-pub async fn avalanche(front: &Front, call: &Call) -> Answer {
-    let task = live(front, call).await?;
-    let status = task.progress(front).await?.status;
+pub async fn avalanche(service: &PandaService, call: &Call) -> Reply {
+    let task = live(service, call).await?;
+    let status = task.progress(service).await?.status;
     if status != "scouting" {
         return Err(refused(WRONG_STATE, format!("command rejected: the task is {status}, not scouting")));
     }
-    act(front, call, &task, &["waiting"], Action::Release(v1::Release {})).await?;
+    act(service, call, &task, &["waiting"], Action::Release(v1::Release {})).await?;
     Ok(registered("avalanche"))
 }
 
 /// `task/resume`.
-pub async fn resume(front: &Front, call: &Call) -> Answer {
-    let task = live(front, call).await?;
+pub async fn resume(service: &PandaService, call: &Call) -> Reply {
+    let task = live(service, call).await?;
     let states = ["throttled", "defined", "sent", "starting", "running"];
-    act(front, call, &task, &states, Action::Release(v1::Release {})).await?;
-    note(front, call, &task, "").await?;
+    act(service, call, &task, &states, Action::Release(v1::Release {})).await?;
+    note(service, call, &task, "").await?;
     Ok(registered("resume"))
 }
 
-/// `task/reassign`: moves the jobs to another site. Those that run end where they are.
-pub async fn reassign(front: &Front, call: &Call) -> Answer {
+/// `task/reassign`: moves the jobs to another site. Running jobs end where they are.
+pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
     for (name, allowed, instead) in [
         ("cloud", "", "name a site, or several as SITE1,SITE2*"),
         ("nucleus", "", "name a site, or several as SITE1,SITE2*"),
@@ -156,49 +162,49 @@ pub async fn reassign(front: &Front, call: &Call) -> Answer {
         }
     }
     let site = call.args.text("site")?.to_owned();
-    let task = live(front, call).await?;
-    act(front, call, &task, &[], Action::Move(v1::Move { queue: site.clone() })).await?;
-    task.change(front, &call.caller.user, |task| task.site.clone_from(&site)).await?;
+    let task = live(service, call).await?;
+    act(service, call, &task, &[], Action::Move(v1::Move { queue: site.clone() })).await?;
+    task.change(service, &call.caller.user, |task| task.site.clone_from(&site)).await?;
     Ok(registered("reassign"))
 }
 
 /// `task/increase_attempts`.
-pub async fn increase_attempts(front: &Front, call: &Call) -> Answer {
+pub async fn increase_attempts(service: &PandaService, call: &Call) -> Reply {
     let more = call.args.opt_int("increase")?.unwrap_or(3).clamp(1, 1_000) as u32;
-    let task = live(front, call).await?;
-    act(front, call, &task, &[], Action::Retry(v1::Retry { attempts: more })).await?;
+    let task = live(service, call).await?;
+    act(service, call, &task, &[], Action::Retry(v1::Retry { attempts: more })).await?;
     Ok(registered("increase"))
 }
 
 /// `task/change_priority`.
-pub async fn change_priority(front: &Front, call: &Call) -> Answer {
+pub async fn change_priority(service: &PandaService, call: &Call) -> Reply {
     let priority = call.args.int("priority")?;
     let priority = i32::try_from(priority).map_err(|_| Refusal::new("Type error: 'priority' is out of range"))?;
-    let task = steered(front, call).await?;
-    act(front, call, &task, &[], Action::Priority(v1::SetPriority { priority })).await?;
-    task.change(front, &call.caller.user, |task| task.priority = priority).await?;
+    let task = steered(service, call).await?;
+    act(service, call, &task, &[], Action::Priority(v1::SetPriority { priority })).await?;
+    task.change(service, &call.caller.user, |task| task.priority = priority).await?;
     Ok(registered("priority"))
 }
 
 /// `task/kill_unfinished_jobs`.
-pub async fn kill_unfinished_jobs(front: &Front, call: &Call) -> Answer {
+pub async fn kill_unfinished_jobs(service: &PandaService, call: &Call) -> Reply {
     let code = call.args.opt_int("code")?.map_or(Ok(KILL), u32::try_from);
     let code = code.map_err(|_| Refusal::new("Type error: 'code' is out of range"))?;
-    let task = live(front, call).await?;
-    act(front, call, &task, &[], Action::Kill(v1::Kill { code })).await?;
+    let task = live(service, call).await?;
+    act(service, call, &task, &[], Action::Kill(v1::Kill { code })).await?;
     Ok(registered("kill"))
 }
 
 /// `task/reload_input`: nothing to do, as for [`release`].
-pub async fn reload_input(front: &Front, call: &Call) -> Answer {
-    live(front, call).await?;
+pub async fn reload_input(service: &PandaService, call: &Call) -> Reply {
+    live(service, call).await?;
     Ok(Done { message: "command=incexec was registered".into(), data: 0.into() })
 }
 
-/// `task/retry` and `task/reactivate`: runs the jobs again that did not finish.
-pub async fn retry(front: &Front, call: &Call) -> Answer {
+/// `task/retry` and `task/reactivate`: reruns the jobs that did not finish.
+pub async fn retry(service: &PandaService, call: &Call) -> Reply {
     let new = opt_object(call, "new_parameters")?;
-    let task = steered(front, call).await?;
+    let task = steered(service, call).await?;
     if let Some(name) = SPLIT.iter().find(|name| new.contains_key(**name)) {
         let text = format!(
             "command rejected: {name} cannot change, because it decided how the task was split: submit a new task"
@@ -206,41 +212,41 @@ pub async fn retry(front: &Front, call: &Call) -> Answer {
         return Err(refused(WRONG_STATE, text));
     }
     parameters::check(&new)?;
-    alone(front, &task.user, &task.name, retry_with(front, call, new)).await
+    alone(service, &task.user, &task.name, retry_with(service, call, new)).await
 }
 
-async fn retry_with(front: &Front, call: &Call, new: generate::Params) -> Answer {
+async fn retry_with(service: &PandaService, call: &Call, new: generate::Params) -> Reply {
     // Another retry may have ended just now.
-    let task = steered(front, call).await?;
+    let task = steered(service, call).await?;
     let code = if new.is_empty() { 0 } else { WITH_PARAMETERS };
     let said = |jobs: u64| Done {
         message: format!("command=retry was registered. {jobs} job(s) will be retried"),
         data: code.into(),
     };
-    if task.progress(front).await?.ended_ms == 0 {
+    if task.progress(service).await?.ended_ms == 0 {
         if !new.is_empty() {
             let text = "command rejected: the task has not ended. New parameters are for a retry of an ended task";
             return Err(refused(WRONG_STATE, text));
         }
         let more = Action::Retry(v1::Retry { attempts: 3 });
-        return Ok(said(act(front, call, &task, &[], more).await?));
+        return Ok(said(act(service, call, &task, &[], more).await?));
     }
-    let old = task.params(front).await?;
+    let old = task.params(service).await?;
     let mut params = old.clone();
     params.extend(new);
-    rerun(front, call, &task, &old, params).await.map(|jobs| said(jobs.into()))
+    rerun(service, call, &task, &old, params).await.map(|jobs| said(jobs.into()))
 }
 
-/// Runs the jobs of an ended task again that did not finish, and merges what is not merged. This and later retries use these
+/// Reruns the unfinished jobs of an ended task, and merges what is not merged. This and later retries use these
 /// parameters. Returns the number of the jobs.
 pub async fn rerun(
-    front: &Front,
+    service: &PandaService,
     call: &Call,
     task: &ClientTask,
     old: &generate::Params,
     params: generate::Params,
 ) -> Result<u32, Refusal> {
-    let (work, merges) = (task.missing(front, Role::Work).await?, task.missing(front, Role::Merge).await?);
+    let (work, merges) = (task.missing(service, Role::Work).await?, task.missing(service, Role::Merge).await?);
     let unmerged = match merge::is_asked(&params) {
         true => merge::missing(task, old, &work.positions, &merges.positions),
         false => Vec::new(),
@@ -253,49 +259,50 @@ pub async fn rerun(
         let text = format!("command rejected: all jobs of jediTaskID={} have finished", task.id);
         return Err(refused(WRONG_STATE, text));
     };
-    // It stays where it was moved, unless the retry names other sites.
-    let site = if place(old) == place(&params) { task.site.clone() } else { place(&params) };
+    // The task stays where it was moved, unless the retry names other sites.
+    let site = if queue_of(old) == queue_of(&params) { task.site.clone() } else { queue_of(&params) };
     let mut next = ClientTask { site, ..task.clone() };
-    // Whoever retries the task, it still belongs to its owner, for whom the caller may not submit otherwise.
+    // A retry is submitted in the name of the task's owner, although the caller may have no right to submit for that
+    // user.
     let trusted = Principal::anyone();
-    let short = start(front, &trusted, &mut next, &params, parts, Vec::new()).await?;
+    let short = start(service, &trusted, &mut next, &params, parts, Vec::new()).await?;
     let new = &next.parts[task.parts.len()..];
     let add = |task: &mut ClientTask| {
         let parts = [std::mem::take(&mut task.parts), new.to_vec()].concat();
         *task = ClientTask { parts, command: String::new(), ..next.clone() };
     };
     if *old != params {
-        front.put(kind::PANDA_PARAMS, &task.id.to_string(), &short, None, &call.caller.user).await?;
+        service.put(kind::PANDA_PARAMS, &task.id.to_string(), &short, None, &call.caller.user).await?;
     }
-    task.change(front, &call.caller.user, add).await?;
+    task.change(service, &call.caller.user, add).await?;
     Ok(count)
 }
 
 /// `task/get_status`.
-pub async fn get_status(front: &Front, call: &Call) -> Answer {
-    let task = known(front, call).await?;
-    Ok(Done::with(task.progress(front).await?.status))
+pub async fn get_status(service: &PandaService, call: &Call) -> Reply {
+    let task = known(service, call).await?;
+    Ok(Done::with(task.progress(service).await?.status))
 }
 
 /// `task/get_detailed_info`.
-pub async fn get_detailed_info(front: &Front, call: &Call) -> Answer {
-    let task = known(front, call).await?;
-    Ok(Done::with(full_row(front, &task).await?))
+pub async fn get_detailed_info(service: &PandaService, call: &Call) -> Reply {
+    let task = known(service, call).await?;
+    Ok(Done::with(full_row(service, &task).await?))
 }
 
 /// The task as clients show it, with its parameters and why its jobs failed.
-async fn full_row(front: &Front, task: &ClientTask) -> Result<Value, Fault> {
-    let progress = task.progress(front).await?;
-    let mut row = task.row(&progress, Some(task.params(front).await?));
-    row["errorDialog"] = task.complaint(front, &progress).await?.into();
+async fn full_row(service: &PandaService, task: &ClientTask) -> Result<Value, Fault> {
+    let progress = task.progress(service).await?;
+    let mut row = task.row(&progress, Some(task.params(service).await?));
+    row["errorDialog"] = task.complaint(service, &progress).await?.into();
     Ok(row)
 }
 
 /// `task/get_details`.
-pub async fn get_details(front: &Front, call: &Call) -> Answer {
+pub async fn get_details(service: &PandaService, call: &Call) -> Reply {
     let with_params = call.args.flag("include_parameters")?;
-    let task = known(front, call).await?;
-    let mut row = full_row(front, &task).await?;
+    let task = known(service, call).await?;
+    let mut row = full_row(service, &task).await?;
     if !with_params {
         row["taskParams"] = Value::Null;
     }
@@ -309,9 +316,9 @@ pub async fn get_details(front: &Front, call: &Call) -> Answer {
 }
 
 /// `task/get_task_parameters`.
-pub async fn get_task_parameters(front: &Front, call: &Call) -> Answer {
-    let task = known(front, call).await?;
-    Ok(Done::with(task.params(front).await?))
+pub async fn get_task_parameters(service: &PandaService, call: &Call) -> Reply {
+    let task = known(service, call).await?;
+    Ok(Done::with(task.params(service).await?))
 }
 
 /// The ids of a task's jobs, at most [`JOBS_MAX`].
@@ -324,21 +331,21 @@ fn job_ids(task: &ClientTask) -> Vec<u64> {
 }
 
 /// `task/get_job_ids`.
-pub async fn get_job_ids(front: &Front, call: &Call) -> Answer {
-    Ok(Done::with(job_ids(&known(front, call).await?)))
+pub async fn get_job_ids(service: &PandaService, call: &Call) -> Reply {
+    Ok(Done::with(job_ids(&known(service, call).await?)))
 }
 
 /// `task/get_job_descriptions`: describes the first [`BULK_MAX`] jobs.
-pub async fn get_job_descriptions(front: &Front, call: &Call) -> Answer {
+pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply {
     let unsuccessful = call.args.flag("unsuccessful_only")?;
-    let task = known(front, call).await?;
-    let params = task.params(front).await?;
+    let task = known(service, call).await?;
+    let params = task.params(service).await?;
     let ids: Vec<u64> = job_ids(&task).into_iter().take(BULK_MAX).collect();
     let bodies: BTreeMap<u64, Body> = (task.parts.iter())
         .filter_map(|part| Some((part.task, Body::Task(task.body(params.clone(), part.task)?))))
         .collect();
     let mut rows = Vec::new();
-    for view in ClientTask::views_of(front, &ids).await? {
+    for view in ClientTask::views_of(service, &ids).await? {
         if unsuccessful && !matches!(view.state.as_str(), "failed" | "cancelled" | "closed") {
             continue;
         }
@@ -350,13 +357,13 @@ pub async fn get_job_descriptions(front: &Front, call: &Call) -> Answer {
 }
 
 /// `task/get_datasets_and_files`: the files that the parameters name.
-pub async fn get_datasets_and_files(front: &Front, call: &Call) -> Answer {
-    let task = known(front, call).await?;
+pub async fn get_datasets_and_files(service: &PandaService, call: &Call) -> Reply {
+    let task = known(service, call).await?;
     let types = if call.args.get("dataset_types").is_some() { call.args.list("dataset_types")? } else { Vec::new() };
     if !types.is_empty() && !types.contains(&"input".into()) {
         return Ok(Done::with(Vec::<Value>::new()));
     }
-    let params = task.params(front).await?;
+    let params = task.params(service).await?;
     let first = generate::fetched(secondary::primary(&params), &split::chosen(&params)?);
     let streams = secondary::Stream::all(&params)?;
     let others = streams.iter().map(|stream| generate::fetched(Some(stream.item), &stream.all));
@@ -370,27 +377,27 @@ pub async fn get_datasets_and_files(front: &Front, call: &Call) -> Answer {
 }
 
 /// `task/get_tasks_detailed_info_since` and `task/get_tasks_modified_since`.
-pub async fn list_since(front: &Front, call: &Call) -> Answer {
+pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     let args = &call.args;
     let since = args.get("since").and_then(time::read).unwrap_or(0);
     let max = args.opt_int("n_tasks")?.unwrap_or(500).clamp(0, ROWS_MAX) as usize;
     let filters = opt_object(call, "filters")?;
     if let Some(id) = filters.get("jediTaskID").and_then(super::args::whole) {
-        let task = ClientTask::load(front, id.unsigned_abs()).await?;
+        let task = ClientTask::load(service, id.unsigned_abs()).await?;
         let Some(task) = task else { return Ok(Done::with(Vec::<Value>::new())) };
-        return Ok(Done::with(vec![full_row(front, &task).await?]));
+        return Ok(Done::with(vec![full_row(service, &task).await?]));
     }
     let named = filters.get("userName").and_then(Value::as_str).or(args.opt_text("dn")?);
     let user = named.unwrap_or(&call.caller.user).to_owned();
     let first = args.opt_int("min_task_id")?.map_or(0, i64::unsigned_abs);
     let label = args.opt_text("prod_source_label")?;
-    let mut tasks = ClientTask::all(front).await?;
+    let mut tasks = ClientTask::all(service).await?;
     tasks.retain(|task| (user.is_empty() || task.user == user) && task.changed_ms >= since);
     tasks.retain(|task| task.id >= first && label.is_none_or(|label| task.label == label));
     tasks.sort_by_key(|task| std::cmp::Reverse(task.created_ms));
     let mut rows = Vec::new();
     for task in tasks {
-        let row = task.row(&task.progress(front).await?, None);
+        let row = task.row(&task.progress(service).await?, None);
         let same = |(key, wanted): (&String, &Value)| {
             let any = |value: &Value| text(wanted).split('|').any(|wanted| text(value) == wanted);
             key == "userName" || row.get(key).is_some_and(any)
@@ -410,11 +417,11 @@ fn text(value: &Value) -> String {
 }
 
 /// `job/get_metadata_for_analysis_jobs`: metadata of the task's finished jobs.
-pub async fn get_metadata(front: &Front, call: &Call) -> Answer {
-    let task = known(front, call).await?;
+pub async fn get_metadata(service: &PandaService, call: &Call) -> Reply {
+    let task = known(service, call).await?;
     let mut rows = Vec::new();
-    for (_, view) in task.jobs(front, Some("finished")).await?.into_iter().take(BULK_MAX) {
-        let view = front.node.job(JobId(view.job_id), false).await?;
+    for (_, view) in task.jobs(service, Some("finished")).await?.into_iter().take(BULK_MAX) {
+        let view = service.node.job(JobId(view.job_id), false).await?;
         let report = describe::details(&view);
         let get = |name: &str| report.get(name).cloned().unwrap_or_default();
         rows.push(json!({"PandaID": view.job_id, "jobMetrics": get("job_metrics"), "metaData": get("meta_data")}));

@@ -1,15 +1,15 @@
 //! Tasks of clients: how they are stored, and their progress.
 //!
-//! A client's task is made of parts, which are moso tasks: the build if there is one, the jobs, those that merge, and further
-//! ones for each retry of the ended task. The first part's id is the task's. The meta group holds two objects for it: a small one
-//! that lists the parts, and the client's parameters.
+//! A client's task is made of parts, which are moso tasks: the build if there is one, the jobs, those that merge, and
+//! further ones for each retry of the ended task. The first part's id is the task's. The meta group holds two objects
+//! for each task: a small one that lists the parts, and the client's parameters.
 
 use super::limits::{DEBUG_LIFE_MS, TASK_LIFE_MS};
 use super::outputs::Registered;
 use super::reply::Refusal;
 use super::spec::{Role, TaskBody, is_zero};
-use super::split::Cut;
-use super::{Call, Front, build, generate, merge, time};
+use super::split::SplitRule;
+use super::{Call, PandaService, build, generate, merge, time};
 use moso_proto::object::kind;
 use moso_proto::v1::{self, JobView, TaskView};
 use moso_proto::{Code, JobId, TaskId};
@@ -22,9 +22,9 @@ use std::collections::BTreeSet;
 const PAGE: u32 = 5_000;
 /// Jobs looked up by id at a time.
 const IDS_STEP: usize = 200;
-/// Jobs of one task in a list.
+/// Maximum number of jobs of one task in a list.
 pub const JOBS_MAX: usize = 100_000;
-/// Ranges of missing jobs that are kept with a task, so that its object stays small.
+/// Maximum number of ranges of missing jobs that are kept with a task, so that its object stays small.
 const RANGES_MAX: usize = 1_000;
 
 /// A moso task with jobs of a client's task.
@@ -49,7 +49,8 @@ impl TaskPart {
         TaskPart { role, ..TaskPart::default() }
     }
 
-    /// Its positions in a client's task with this many jobs: of its own jobs, or of those whose outputs it merges.
+    /// The positions that this part covers in a client's task with this many jobs: those of the part's own jobs, or of
+    /// the jobs whose outputs it merges.
     pub fn positions(&self, jobs: u32) -> impl Iterator<Item = u32> {
         let whole = self.positions.is_empty().then_some((0, jobs));
         whole.into_iter().chain(self.positions.iter().copied()).flat_map(|(start, end)| start..end)
@@ -75,7 +76,7 @@ pub struct PartEnd {
 pub struct Missing {
     /// Their positions in the client's task, as half-open ranges. Of merge jobs: their indexes in their part.
     pub positions: Vec<(u32, u32)>,
-    /// The most attempts that one of them had, in all parts.
+    /// The highest number of attempts of any of these jobs, in all parts.
     pub attempts: u32,
 }
 
@@ -100,18 +101,18 @@ pub struct ClientTask {
     pub created_ms: u64,
     /// Last change, Unix ms.
     pub changed_ms: u64,
-    /// Its sandbox was uploaded to moso.
+    /// Whether the task's sandbox was uploaded to moso.
     pub here: bool,
-    /// Tasks of version 0.1 have none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cut: Option<Cut>,
+    /// How the task is split into jobs. Tasks of version 0.1 have no rule.
+    #[serde(rename = "cut", skip_serializing_if = "Option::is_none")]
+    pub split_rule: Option<SplitRule>,
     /// The upload that its jobs unpack.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<String>,
     /// The upload that its build has made, or will make.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub library: Option<String>,
-    /// What Rucio knows of its outputs. None: Rucio does not get them.
+    /// How far the task's outputs are registered in Rucio. `None`: they are not meant to be.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub registered: Option<Registered>,
     /// The file with its parameters, if they are long.
@@ -136,35 +137,40 @@ impl ClientTask {
         map
     }
 
-    pub async fn load(front: &Front, id: u64) -> Result<Option<ClientTask>, Fault> {
-        let kept = front.object(kind::PANDA_TASK, &id.to_string()).await?;
+    pub async fn load(service: &PandaService, id: u64) -> Result<Option<ClientTask>, Fault> {
+        let kept = service.object(kind::PANDA_TASK, &id.to_string()).await?;
         Ok(kept.and_then(|kept| serde_json::from_value(kept.map.into()).ok()))
     }
 
     /// The client's task that has this moso task as a part.
-    pub async fn of_part(front: &Front, task: TaskId) -> Result<Option<ClientTask>, Fault> {
-        if let Some(found) = ClientTask::load(front, task.0).await? {
+    pub async fn of_part(service: &PandaService, task: TaskId) -> Result<Option<ClientTask>, Fault> {
+        if let Some(found) = ClientTask::load(service, task.0).await? {
             return Ok(Some(found));
         }
         let holds = |found: &ClientTask| found.parts.iter().any(|part| part.task == task.0);
-        Ok(ClientTask::all(front).await?.into_iter().find(holds))
+        Ok(ClientTask::all(service).await?.into_iter().find(holds))
     }
 
-    pub async fn all(front: &Front) -> Result<Vec<ClientTask>, Fault> {
-        let all = front.objects(kind::PANDA_TASK).await?;
+    pub async fn all(service: &PandaService) -> Result<Vec<ClientTask>, Fault> {
+        let all = service.objects(kind::PANDA_TASK).await?;
         Ok(all.into_iter().filter_map(|(_, kept)| serde_json::from_value(kept.map.into()).ok()).collect())
     }
 
-    /// Stores a new task. `short`: what stands for its parameters.
-    pub async fn save(&self, front: &Front, short: &generate::Params) -> Result<(), Fault> {
+    /// Stores a new task. `short`: the short form of its parameters.
+    pub async fn save(&self, service: &PandaService, short: &generate::Params) -> Result<(), Fault> {
         let name = self.id.to_string();
-        front.put(kind::PANDA_PARAMS, &name, short, None, &self.user).await?;
-        front.put(kind::PANDA_TASK, &name, &self.map(), Some(0), &self.user).await
+        service.put(kind::PANDA_PARAMS, &name, short, None, &self.user).await?;
+        service.put(kind::PANDA_TASK, &name, &self.map(), Some(0), &self.user).await
     }
 
     /// Changes the stored task.
-    pub async fn change(&self, front: &Front, who: &str, mut change: impl FnMut(&mut ClientTask)) -> Result<(), Fault> {
-        let now_ms = front.now_ms();
+    pub async fn change(
+        &self,
+        service: &PandaService,
+        who: &str,
+        mut change: impl FnMut(&mut ClientTask),
+    ) -> Result<(), Fault> {
+        let now_ms = service.now_ms();
         let set = |map: &mut Map<String, Value>| {
             if let Ok(mut task) = serde_json::from_value::<ClientTask>(map.clone().into()) {
                 change(&mut task);
@@ -172,12 +178,12 @@ impl ClientTask {
                 *map = task.map();
             }
         };
-        front.change(kind::PANDA_TASK, &self.id.to_string(), who, set).await
+        service.change(kind::PANDA_TASK, &self.id.to_string(), who, set).await
     }
 
-    pub async fn params(&self, front: &Front) -> Result<generate::Params, Fault> {
-        let kept = front.object(kind::PANDA_PARAMS, &self.id.to_string()).await?;
-        front.lengthen(kept.unwrap_or_default().map).await
+    pub async fn params(&self, service: &PandaService) -> Result<generate::Params, Fault> {
+        let kept = service.object(kind::PANDA_PARAMS, &self.id.to_string()).await?;
+        service.lengthen(kept.unwrap_or_default().map).await
     }
 
     /// The body of the jobs of a part that the task has.
@@ -187,10 +193,10 @@ impl ClientTask {
 
     /// The body of the jobs of a part.
     pub fn body_of(&self, params: generate::Params, part: &TaskPart) -> TaskBody {
-        let (params, cut) = match part.role {
-            Role::Work => (params, self.cut.clone()),
-            Role::Build => (build::params(&params).unwrap_or_default(), Some(Cut::default())),
-            Role::Merge => (merge::params(&params), Some(Cut::default())),
+        let (params, split_rule) = match part.role {
+            Role::Work => (params, self.split_rule.clone()),
+            Role::Build => (build::params(&params).unwrap_or_default(), Some(SplitRule::default())),
+            Role::Merge => (merge::params(&params), Some(SplitRule::default())),
         };
         TaskBody {
             params,
@@ -200,17 +206,17 @@ impl ClientTask {
             positions: part.positions.clone(),
             here: self.here,
             earlier: part.earlier,
-            cut,
+            split_rule,
             role: part.role,
         }
     }
 
-    /// The parts that count, in the order in which they run: what the earlier ones lacked is in these.
+    /// The current parts, in the order in which they run. They contain every job that earlier parts did not finish.
     pub fn present(&self) -> Vec<&TaskPart> {
         self.present_of(&self.parts).into_iter().map(|(part, _)| part).collect()
     }
 
-    /// The same, each with its item of a list that has one for every part.
+    /// The current parts, each with its item from a list that has one item for every part.
     fn present_of<'a, T>(&'a self, items: &'a [T]) -> Vec<(&'a TaskPart, &'a T)> {
         let work = self.parts.iter().rposition(|part| part.role.is_work()).unwrap_or(0);
         let has_build = work > 0 && self.parts[work - 1].role == Role::Build;
@@ -237,9 +243,9 @@ impl ClientTask {
         }
     }
 
-    async fn views(&self, front: &Front) -> Result<Vec<Option<TaskView>>, Fault> {
+    async fn views(&self, service: &PandaService) -> Result<Vec<Option<TaskView>>, Fault> {
         let each = self.parts.iter().map(|part| async {
-            match front.node.task(TaskId(part.task)).await {
+            match service.node.task(TaskId(part.task)).await {
                 Ok(view) => Ok(Some(view)),
                 Err(fault) if fault.code == Code::NotFound => Ok(None),
                 Err(fault) => Err(fault),
@@ -249,25 +255,25 @@ impl ClientTask {
     }
 
     /// Whether all its jobs have ended.
-    pub async fn has_ended(&self, front: &Front) -> Result<bool, Fault> {
-        Ok(self.views(front).await?.iter().flatten().all(|view| view.ended_ms > 0))
+    pub async fn has_ended(&self, service: &PandaService) -> Result<bool, Fault> {
+        Ok(self.views(service).await?.iter().flatten().all(|view| view.ended_ms > 0))
     }
 
-    pub async fn progress(&self, front: &Front) -> Result<Progress, Fault> {
-        Ok(self.summary(&self.views(front).await?))
+    pub async fn progress(&self, service: &PandaService) -> Result<Progress, Fault> {
+        Ok(self.summary(&self.views(service).await?))
     }
 
     /// Ends the jobs that wait for a build that has failed.
-    pub async fn end_unbuilt(&self, front: &Front) -> Result<(), Fault> {
+    pub async fn end_unbuilt(&self, service: &PandaService) -> Result<(), Fault> {
         if self.present().iter().all(|part| part.role != Role::Build) {
             return Ok(());
         }
-        let views = self.views(front).await?;
+        let views = self.views(service).await?;
         let mut parts = self.present_of(&views).into_iter();
         let failed = |view: &TaskView| view.ended_ms > 0 && unsuccessful(view) > 0;
         if parts.any(|(part, view)| part.role == Role::Build && view.as_ref().is_some_and(failed)) {
             let live = parts.filter(|(_, view)| view.as_ref().is_some_and(|view| view.ended_ms == 0));
-            front.end_tasks(live.map(|(part, _)| part.task).collect(), "the build of their library failed").await?;
+            service.end_tasks(live.map(|(part, _)| part.task).collect(), "the build of their library failed").await?;
         }
         Ok(())
     }
@@ -282,7 +288,7 @@ impl ClientTask {
         let ends: Vec<PartEnd> = present.iter().copied().filter_map(end).collect();
         let failed = ends.iter().any(|end| end.failed > 0);
         let stopped = ends.iter().any(|end| end.stopped);
-        // The parts wait for each other, so the first one that lives shows what the task does.
+        // The parts wait for each other, so the first live one determines the task's state.
         let live = present.iter().filter_map(|(_, view)| view.as_ref()).find(|view| view.ended_ms == 0);
         let status = match (live, self.command.as_str()) {
             (Some(_), "kill") => "aborting",
@@ -332,23 +338,23 @@ impl ClientTask {
     }
 
     /// Why jobs of the task failed: the errors of one of them, and the end of its output.
-    pub async fn complaint(&self, front: &Front, progress: &Progress) -> Result<Option<String>, Fault> {
-        if let Some(Registered { trouble, .. }) = self.registered.as_ref().filter(|known| !known.trouble.is_empty()) {
-            return Ok(Some(format!("the jobs have ended, but not all outputs are registered yet: {trouble}")));
+    pub async fn complaint(&self, service: &PandaService, progress: &Progress) -> Result<Option<String>, Fault> {
+        if let Some(Registered { error, .. }) = self.registered.as_ref().filter(|known| !known.error.is_empty()) {
+            return Ok(Some(format!("the jobs have ended, but not all outputs are registered yet: {error}")));
         }
         let is_done = progress.status == "done" || progress.ended_ms == 0 && progress.failed == 0;
         for part in self.present().into_iter().filter(|_| !is_done) {
             let selector =
                 v1::Selector { tasks: vec![part.task], states: vec!["failed".into()], ..v1::Selector::default() };
             let request = v1::ListRequest { selector: Some(selector), limit: 1, cursor: String::new() };
-            let Some(job) = front.node.list_jobs(request).await?.jobs.pop() else { continue };
-            let job = front.node.job(JobId(job.job_id), false).await?;
+            let Some(job) = service.node.list_jobs(request).await?.jobs.pop() else { continue };
+            let job = service.node.job(JobId(job.job_id), false).await?;
             let what = match part.role {
                 Role::Work => "job",
                 Role::Build => "the build, job",
                 Role::Merge => "the merging, job",
             };
-            let verdict = front.node.task(TaskId(part.task)).await?.verdict;
+            let verdict = service.node.task(TaskId(part.task)).await?.verdict;
             let errors: Vec<_> =
                 job.errors.iter().map(|error| format!("{} {}: {}", error.source, error.code, error.text)).collect();
             let output = String::from_utf8_lossy(&job.output);
@@ -359,12 +365,12 @@ impl ClientTask {
     }
 
     /// The task's jobs, or those in one state, each with the index of its part.
-    pub async fn jobs(&self, front: &Front, state: Option<&str>) -> Result<Vec<(usize, JobView)>, Fault> {
+    pub async fn jobs(&self, service: &PandaService, state: Option<&str>) -> Result<Vec<(usize, JobView)>, Fault> {
         let mut found = Vec::new();
         for (number, part) in self.parts.iter().enumerate() {
             let mut cursor = Some(String::new());
             while let Some(from) = cursor.filter(|_| found.len() < JOBS_MAX) {
-                let (jobs, next) = front.page_of(part.task, state, from).await?;
+                let (jobs, next) = service.page_of(part.task, state, from).await?;
                 found.extend(jobs.into_iter().map(|job| (number, job)));
                 cursor = next;
             }
@@ -373,36 +379,42 @@ impl ClientTask {
     }
 
     /// Looks up jobs by id. That also finds jobs of an array that have no record of their own yet.
-    pub async fn views_of(front: &Front, ids: &[u64]) -> Result<Vec<JobView>, Fault> {
+    pub async fn views_of(service: &PandaService, ids: &[u64]) -> Result<Vec<JobView>, Fault> {
         let mut found = Vec::with_capacity(ids.len());
         for jobs in ids.chunks(IDS_STEP) {
             let selector = v1::Selector { jobs: jobs.to_vec(), ..v1::Selector::default() };
             let request = v1::ListRequest { selector: Some(selector), limit: PAGE, cursor: String::new() };
-            found.extend(front.node.list_jobs(request).await?.jobs);
+            found.extend(service.node.list_jobs(request).await?.jobs);
         }
         Ok(found)
     }
 
-    /// The jobs of this kind that a retry of the ended task must run: the last part had everything that was missing before it.
-    pub async fn missing(&self, front: &Front, role: Role) -> Result<Missing, Refusal> {
+    /// The jobs of this kind that a retry of the ended task must run: the last part had everything that was missing
+    /// before it.
+    pub async fn missing(&self, service: &PandaService, role: Role) -> Result<Missing, Refusal> {
         let Some(part) = self.parts.iter().rfind(|part| part.role == role) else { return Ok(Missing::default()) };
         if let Some(missing) = part.ended.as_ref().and_then(|end| end.missing.clone()) {
             return Ok(missing);
         }
-        match front.node.task(TaskId(part.task)).await {
-            Ok(view) => self.missing_of(front, part, &view).await?.ok_or_else(forgotten),
+        match service.node.task(TaskId(part.task)).await {
+            Ok(view) => self.missing_of(service, part, &view).await?.ok_or_else(forgotten),
             Err(fault) if fault.code == Code::NotFound => Err(forgotten()),
             Err(fault) => Err(fault.into()),
         }
     }
 
-    /// The jobs of a part that have not finished. `None`: the archive has forgotten some that have.
-    async fn missing_of(&self, front: &Front, part: &TaskPart, view: &TaskView) -> Result<Option<Missing>, Fault> {
+    /// The jobs of a part that have not finished. `None`: the archive has forgotten some finished jobs.
+    async fn missing_of(
+        &self,
+        service: &PandaService,
+        part: &TaskPart,
+        view: &TaskView,
+    ) -> Result<Option<Missing>, Fault> {
         let mut finished = BTreeSet::new();
         let mut attempts = 1;
         let mut cursor = Some(String::new());
         while let Some(from) = cursor {
-            let (jobs, next) = front.page_of(part.task, None, from).await?;
+            let (jobs, next) = service.page_of(part.task, None, from).await?;
             for job in jobs {
                 attempts = attempts.max(job.attempt);
                 if job.state == "finished" {
@@ -463,8 +475,8 @@ fn unsuccessful(view: &TaskView) -> u32 {
     ["failed", "cancelled", "closed"].iter().map(|state| of_state(view, state)).sum()
 }
 
-impl Front {
-    /// Some jobs of a moso task, and where the next ones begin.
+impl PandaService {
+    /// A page of a moso task's jobs, and the cursor of the next page.
     pub async fn page_of(
         &self,
         task: u64,
@@ -532,10 +544,10 @@ impl Front {
 }
 
 /// The task that the call names.
-pub async fn known(front: &Front, call: &Call) -> Result<ClientTask, Refusal> {
+pub async fn known(service: &PandaService, call: &Call) -> Result<ClientTask, Refusal> {
     let id = call.args.id("task_id")?;
     let missing = || Refusal { data: 2.into(), ..Refusal::new(format!("jediTaskID={id} is not found")) };
-    ClientTask::load(front, id).await?.ok_or_else(missing)
+    ClientTask::load(service, id).await?.ok_or_else(missing)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The calls of `/api/v1`: one row each.
 
-use super::reply::{Answer, Done, Refusal, forbidden, respond};
-use super::{Call, Front, creds, debug, files, harvester, job_calls, pilot, stats, submit, task_calls, worker};
+use super::reply::{Done, Refusal, Reply, forbidden, respond};
+use super::{Call, PandaService, creds, debug, files, harvester, job_calls, pilot, stats, submit, task_calls, worker};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method};
@@ -30,9 +30,9 @@ pub enum Role {
 }
 
 enum Handler {
-    Run(for<'a> fn(&'a Front, &'a Call) -> BoxFuture<'a, Answer>),
+    Run(for<'a> fn(&'a PandaService, &'a Call) -> BoxFuture<'a, Reply>),
     /// Takes a file instead of arguments.
-    Upload(for<'a> fn(&'a Front, &'a Call, Body) -> BoxFuture<'a, Answer>),
+    Upload(for<'a> fn(&'a PandaService, &'a Call, Body) -> BoxFuture<'a, Reply>),
     NotServed,
 }
 
@@ -42,7 +42,7 @@ struct Row {
     verb: Verb,
     role: Role,
     handler: Handler,
-    /// Its arguments. `None`: any, because newer pilots and Harvesters send more than the call needs.
+    /// The call's arguments. `None`: any, because newer pilots and Harvesters send more than the call needs.
     takes: Option<&'static str>,
 }
 
@@ -64,13 +64,13 @@ const IDLE: [(&str, &str); 5] = [
 
 macro_rules! run {
     ($function:path) => {
-        Handler::Run(|front, call| Box::pin($function(front, call)))
+        Handler::Run(|service, call| Box::pin($function(service, call)))
     };
 }
 
 macro_rules! upload {
     ($function:path) => {
-        Handler::Upload(|front, call, body| Box::pin($function(front, call, body)))
+        Handler::Upload(|service, call, body| Box::pin($function(service, call, body)))
     };
 }
 
@@ -235,15 +235,15 @@ impl Row {
 }
 
 /// Answers a request for `/api/v1/{module}/{name}`.
-pub async fn answer(front: &Front, module: &str, name: &str, request: Request) -> Response {
+pub async fn handle(service: &PandaService, module: &str, name: &str, request: Request) -> Response {
     let row = CALLS.iter().find(|row| row.module == module && row.name == name);
     let (head, mut body) = request.into_parts();
-    let mut call = match front.read_head(head) {
+    let mut call = match service.read_head(head) {
         Ok(call) => call,
         Err(response) => return response,
     };
     let is_upload = row.is_some_and(|row| matches!(row.handler, Handler::Upload(_)));
-    if !is_upload && let Err(response) = front.read_body(&mut call, std::mem::take(&mut body)).await {
+    if !is_upload && let Err(response) = service.read_body(&mut call, std::mem::take(&mut body)).await {
         return response;
     }
     let Some(row) = row else { return forbidden(name) };
@@ -251,25 +251,25 @@ pub async fn answer(front: &Front, module: &str, name: &str, request: Request) -
         return respond(Err(refusal));
     }
     respond(match row.handler {
-        Handler::Run(run) => run(front, &call).await,
-        Handler::Upload(upload) => upload(front, &call, body).await,
+        Handler::Run(run) => run(service, &call).await,
+        Handler::Upload(upload) => upload(service, &call, body).await,
         Handler::NotServed => Err(Refusal::new(format!("{module}/{name} is not served here"))),
     })
 }
 
 pub const NO_EVENT_SERVICE: &str = "event service is not served here";
 
-/// Refused in words by which a pilot ends in order.
-async fn no_events(_: &Front, _: &Call) -> Answer {
+/// These calls are refused with a message that makes a pilot shut down cleanly.
+async fn no_events(_: &PandaService, _: &Call) -> Reply {
     Err(Refusal::new(NO_EVENT_SERVICE))
 }
 
-async fn is_alive(_: &Front, _: &Call) -> Answer {
+async fn is_alive(_: &PandaService, _: &Call) -> Reply {
     Ok(Done::default())
 }
 
 /// The caller's name and the request's headers, without secrets.
-async fn attributes(_: &Front, call: &Call) -> Answer {
+async fn attributes(_: &PandaService, call: &Call) -> Reply {
     let secret = |name: &str| matches!(name, "authorization" | "cookie" | "proxy-authorization");
     let headers = call.headers.iter().filter(|(name, _)| !secret(name.as_str()));
     let text = |value: &HeaderValue| Value::from(String::from_utf8_lossy(value.as_bytes()).into_owned());

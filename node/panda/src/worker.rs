@@ -1,7 +1,7 @@
-//! What pilots report about their workers. It is counted in the metrics, but not stored.
+//! What pilots report about their workers. The reports are counted in the metrics, but not stored.
 
-use super::reply::{Answer, Done, Pairs, status};
-use super::{Call, Front};
+use super::reply::{Done, Pairs, Reply, status};
+use super::{Call, PandaService};
 use serde_json::{Value, json};
 
 /// PanDA's resource types, with memory in MB per core.
@@ -43,7 +43,7 @@ pub fn status_old(call: &Call) -> Pairs {
 }
 
 /// `pilot/update_worker_status`.
-pub async fn update_status(_: &Front, call: &Call) -> Answer {
+pub async fn update_status(_: &PandaService, call: &Call) -> Reply {
     call.args.text("harvester_id")?;
     // Pilots send the number as a text too.
     if call.args.get("worker_id").is_none() {
@@ -54,7 +54,7 @@ pub async fn update_status(_: &Front, call: &Call) -> Answer {
 }
 
 /// `pilot/update_worker_node` and `pilot/update_worker_node_gpu`.
-pub async fn update_node(_: &Front, call: &Call) -> Answer {
+pub async fn update_node(_: &PandaService, call: &Call) -> Reply {
     call.args.text("site")?;
     call.args.text("host_name")?;
     metrics::counter!("moso_panda_worker_reports_total", "status" => "node").increment(1);

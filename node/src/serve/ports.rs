@@ -28,7 +28,7 @@ use crate::serve::pages::{self, HttpState};
 use crate::serve::panda::PandaNode;
 use gate::http::Heads;
 use metrics_exporter_prometheus::PrometheusHandle;
-use moso_panda::Front;
+use moso_panda::PandaService;
 use moso_panda::limits::{self as panda_limits, Times};
 use moso_panda::sandbox::Sandboxes;
 use moso_proto::MESSAGE_BYTES_MAX;
@@ -121,11 +121,11 @@ impl Ports {
         let api = incoming(listeners.api, config.api_connections, Port::Api);
         let heads = Heads { time: PAGE_CONNECTION_IDLE_MAX, bytes: PAGE_HEAD_BYTES, fields: PAGE_HEADERS_MAX };
         let rucio = services.rucio.take();
-        let front = front(&services, rucio, config, &gate, &stop);
-        let files = FilesApi { front: front.clone() };
+        let service = panda_service(&services, rucio, config, &gate, &stop);
+        let files = FilesApi { service: service.clone() };
         let served = vec![
             tokio::spawn(gate::http::serve(http, pages, heads, stop.clone())),
-            tokio::spawn(serve_panda(panda, front, stop.clone())),
+            tokio::spawn(serve_panda(panda, service, stop.clone())),
             tokio::spawn(async move {
                 if let Err(error) = serve_api(api, services, files, gate, stop).await {
                     tracing::error!(%error, "the gRPC server has stopped");
@@ -144,13 +144,13 @@ impl Ports {
     }
 }
 
-fn front(
+fn panda_service(
     services: &Services,
     rucio: Option<Rucio>,
     config: &Config,
     gate: &Arc<Gate>,
     stop: &watch::Receiver<bool>,
-) -> Arc<Front> {
+) -> Arc<PandaService> {
     let Services { router, dispatcher, guard, sandboxes, clock, .. } = services;
     let jobs = JobsApi::new(router.clone(), guard.clone(), *clock, gate.clone(), stop.clone());
     let node = PandaNode { router: router.clone(), dispatcher: dispatcher.clone(), jobs, guard: guard.clone() };
@@ -158,17 +158,17 @@ fn front(
         body: Duration::from_secs(config.panda_body_s),
         upload_life: Duration::from_secs(config.panda_upload_s),
     };
-    Arc::new(Front::new(Arc::new(node), sandboxes.clone(), times, rucio))
+    Arc::new(PandaService::new(Arc::new(node), sandboxes.clone(), times, rucio))
 }
 
 /// Serves PanDA's API if the node has a port for it. Always maintains uploaded files, because other nodes may have such
 /// a port.
-async fn serve_panda(incoming: Option<Incoming>, front: Arc<Front>, stopping: watch::Receiver<bool>) {
-    let sweep = moso_panda::maintain(front.clone(), stopping.clone());
+async fn serve_panda(incoming: Option<Incoming>, service: Arc<PandaService>, stopping: watch::Receiver<bool>) {
+    let sweep = moso_panda::maintain(service.clone(), stopping.clone());
     let Some(incoming) = incoming else { return sweep.await };
     let heads =
         Heads { time: panda_limits::HEAD_TIME, bytes: panda_limits::HEAD_BYTES_MAX, fields: panda_limits::HEADERS_MAX };
-    tokio::join!(gate::http::serve(incoming, moso_panda::routes(front), heads, stopping), sweep);
+    tokio::join!(gate::http::serve(incoming, moso_panda::routes(service), heads, stopping), sweep);
 }
 
 async fn serve_api(

@@ -28,7 +28,7 @@ impl Browser {
         let port = reserved.address().port();
         let mut driver = Program::start(Command::new("chromedriver").arg(format!("--port={port}")));
         while !driver.line().await.contains("started successfully") {}
-        // Through the pipe it notices when the driver is gone.
+        // Through the pipe, Chromium notices when the driver is gone.
         let mut flags =
             vec!["--headless=new", "--remote-debugging-pipe", "--hide-scrollbars", "--disable-gpu", "--disable-quic"];
         flags.extend([
@@ -47,12 +47,12 @@ impl Browser {
         browser
     }
 
-    /// Its answer, or the error's name.
+    /// Sends a command to the driver. Returns its reply, or the error's name and message.
     async fn call(&self, path: &str, body: Value) -> Result<Value, String> {
         let (path, body) = (format!("{}{path}", self.session), body.to_string());
-        let answer = tokio::time::timeout(DEADLINE, post(&self.address, &path, &body)).await;
-        let answer = answer.unwrap_or_else(|_| panic!("the browser does not answer {path} {body}")).unwrap();
-        let value = answer["value"].clone();
+        let reply = tokio::time::timeout(DEADLINE, post(&self.address, &path, &body)).await;
+        let reply = reply.unwrap_or_else(|_| panic!("the browser does not answer {path} {body}")).unwrap();
+        let value = reply["value"].clone();
         match value.get("error") {
             Some(error) => Err(format!("{error} {}", value["message"])),
             None => Ok(value),
@@ -139,7 +139,7 @@ async fn post(address: &str, path: &str, body: &str) -> std::io::Result<Value> {
         }
         line.clear();
     }
-    let mut answer = vec![0; length];
-    stream.read_exact(&mut answer).await?;
-    Ok(serde_json::from_slice(&answer)?)
+    let mut reply = vec![0; length];
+    stream.read_exact(&mut reply).await?;
+    Ok(serde_json::from_slice(&reply)?)
 }

@@ -56,8 +56,8 @@ impl Cluster {
         Cluster { nodes, client }
     }
 
-    /// Waits until each shard knows that no node is of an older version, some seconds after the cluster's start. Before, its tasks
-    /// cannot have more jobs, for example.
+    /// Waits until each shard knows that no node is of an older version, some seconds after the cluster's start. Until
+    /// then, tasks cannot be extended, for example.
     pub async fn is_of_one_version(&self) {
         self.queue("EARLY").await;
         let mut shards = BTreeSet::new();
@@ -171,7 +171,7 @@ impl Cluster {
     pub async fn metric(&self, node: u32, name: &str) -> f64 {
         let address = &self.nodes.http_addrs()[node as usize - 1];
         let head = http::head(address, "GET", "/metrics", &[], 0);
-        let page = http::raw(address, &head, b"").await.map(|answer| answer.body).unwrap_or_default();
+        let page = http::raw(address, &head, b"").await.map(|reply| reply.body).unwrap_or_default();
         let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         value.and_then(|value| value.trim().parse().ok()).unwrap_or(0.0)
     }

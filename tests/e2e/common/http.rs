@@ -9,12 +9,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer {
+pub struct Reply {
     pub code: u16,
     pub body: String,
 }
 
-impl Answer {
+impl Reply {
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("no JSON ({error}): {self:?}"))
@@ -32,9 +32,9 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     out.finish().unwrap()
 }
 
-/// Sends a request and reads until the server closes the connection. `None`: it closed it without an answer.
-pub async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, head: &str, body: &[u8]) -> Option<Answer> {
-    let answer = async {
+/// Sends a request and reads until the server closes the connection. `None`: it closed it without a reply.
+pub async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, head: &str, body: &[u8]) -> Option<Reply> {
+    let reply = async {
         // The server may answer and hang up before it has read everything.
         let _ = stream.write_all(head.as_bytes()).await;
         let _ = stream.write_all(body).await;
@@ -45,9 +45,9 @@ pub async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, head: &st
         let (head, body) = text.split_once("\r\n\r\n")?;
         let code = head.split(' ').nth(1)?.parse().ok()?;
         let chunked = head.to_ascii_lowercase().contains("transfer-encoding: chunked");
-        Some(Answer { code, body: if chunked { unchunked(body) } else { body.to_owned() } })
+        Some(Reply { code, body: if chunked { unchunked(body) } else { body.to_owned() } })
     };
-    tokio::time::timeout(DEADLINE, answer).await.expect("the server answers in time")
+    tokio::time::timeout(DEADLINE, reply).await.expect("the server answers in time")
 }
 
 fn unchunked(mut text: &str) -> String {
@@ -70,32 +70,32 @@ pub fn head(address: &str, verb: &str, path: &str, lines: &[&str], length: usize
 }
 
 /// Sends a request over plain text. `None`: the server hung up, or could not be reached.
-pub async fn raw(address: &str, head: &str, body: &[u8]) -> Option<Answer> {
+pub async fn raw(address: &str, head: &str, body: &[u8]) -> Option<Reply> {
     exchange(TcpStream::connect(address).await.ok()?, head, body).await
 }
 
-pub async fn request(address: &str, verb: &str, path: &str, lines: &[&str], body: &[u8]) -> Answer {
+pub async fn request(address: &str, verb: &str, path: &str, lines: &[&str], body: &[u8]) -> Reply {
     let head = head(address, verb, path, lines, body.len());
     raw(address, &head, body).await.unwrap_or_else(|| panic!("{verb} {path}: the server hung up"))
 }
 
-pub async fn get(address: &str, path: &str) -> Answer {
+pub async fn get(address: &str, path: &str) -> Reply {
     request(address, "GET", path, &["Accept: application/json"], b"").await
 }
 
-pub async fn post(address: &str, path: &str, body: &Value) -> Answer {
+pub async fn post(address: &str, path: &str, body: &Value) -> Reply {
     let body = body.to_string();
     request(address, "POST", path, &["Content-Type: application/json"], body.as_bytes()).await
 }
 
 /// Posts gzipped JSON without saying that it is gzipped, as pilots do.
-pub async fn post_gzip(address: &str, path: &str, body: &Value) -> Answer {
+pub async fn post_gzip(address: &str, path: &str, body: &Value) -> Reply {
     let body = gzip(body.to_string().as_bytes());
     request(address, "POST", path, &["Content-Type: application/json"], &body).await
 }
 
 /// Posts a form and accepts JSON, as the pilots' `curl` does.
-pub async fn post_form(address: &str, path: &str, body: &Value) -> Answer {
+pub async fn post_form(address: &str, path: &str, body: &Value) -> Reply {
     let mut form = form_urlencoded::Serializer::new(String::new());
     for (key, value) in body.as_object().unwrap() {
         form.append_pair(key, &value.as_str().map_or_else(|| value.to_string(), str::to_owned));
@@ -105,7 +105,7 @@ pub async fn post_form(address: &str, path: &str, body: &Value) -> Answer {
 }
 
 /// Posts a file as the part `file` of a form. An empty token is not sent.
-pub async fn upload(address: &str, path: &str, name: &str, bytes: &[u8], token: &str) -> Answer {
+pub async fn upload(address: &str, path: &str, name: &str, bytes: &[u8], token: &str) -> Reply {
     let head = format!("--b7f\r\nContent-Disposition: form-data; name=\"file\"; filename=\"{name}\"\r\n\r\n");
     let body = [head.as_bytes(), bytes, b"\r\n--b7f--\r\n"].concat();
     let authorization = format!("Authorization: Bearer {token}");

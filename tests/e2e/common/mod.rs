@@ -22,7 +22,8 @@ use tokio::net::TcpSocket;
 /// Maximum wait for anything. It is long because other programs may take all cores for a minute.
 pub const DEADLINE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(50);
-/// How long a worker waits before a test concludes that there is no job for it. A job that becomes ready wakes it at once.
+/// How long a worker waits before a test concludes that there is no job for it. A job that becomes ready wakes it at
+/// once.
 const NOTHING: Duration = Duration::from_millis(600);
 
 /// Waits until `look` returns something.

@@ -146,7 +146,7 @@ async fn the_calls_of_the_library_answer_as_pandas_do() {
     let addresses = cluster.nodes.panda_addrs();
     let more = ["--noBuild", "--site", QUEUE, "--nJobs", "2"];
     let task = venv.prun(&addresses[0], "user.mock.two", "true", &more).await;
-    for (code, answer) in [
+    for (code, reply) in [
         ("Client.getTaskParamsMap(TASK)[1]['taskName']", json!("user.mock.two/")),
         ("Client.pauseTask(TASK)", json!([0, [true, 0]])),
         ("Client.getTaskStatus(TASK)", json!([0, "paused"])),
@@ -157,7 +157,7 @@ async fn the_calls_of_the_library_answer_as_pandas_do() {
         ("Client.killTask(7)[1][0]", json!(false)),
     ] {
         let code = format!("out = {}", code.replace("TASK", &task.to_string()));
-        assert_eq!(venv.python(&addresses[1], &code).await, answer, "{code}");
+        assert_eq!(venv.python(&addresses[1], &code).await, reply, "{code}");
     }
     assert_eq!(cluster.job(task + 1).await.state, "cancelled");
 }

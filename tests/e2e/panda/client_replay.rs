@@ -1,11 +1,11 @@
-//! Recorded requests of panda-client 2.2.0 and 2.0.2, and of the pilot that ran one of their jobs, sent again. Each answer is
-//! compared with the recorded one. The recorded server made tasks of one job, and acted only on kill and retry, so the
-//! answers about the last task, which the client finishes, are written here.
+//! Recorded requests of panda-client 2.2.0 and 2.0.2, and of the pilot that ran one of their jobs, sent again. Each
+//! reply is compared with the recorded one. The recorded server made tasks of one job, and acted only on kill and
+//! retry, so the replies about the last task, which the client finishes, are written here.
 
 use super::replay::{Replay, loose};
 use super::transcript::{Exchange, read};
 use super::{QUEUE, panda_cluster};
-use crate::common::http::{self, Answer};
+use crate::common::http::{self, Reply};
 use crate::common::{DEADLINE, until};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,7 +13,8 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-/// Fields of a pilot's job that depend on the server: its address, how it names jobs and places, and the default memory.
+/// Fields of a pilot's job that depend on the server: its address, how it names jobs and places, and the default
+/// memory.
 const FREE: [&str; 8] = [
     "minRamCount",
     "transformation",
@@ -70,30 +71,30 @@ fn name_of(exchange: &Exchange) -> &str {
 }
 
 /// A job's row, whose end may be missing in the transcript.
-fn row_of(answer: &str) -> Value {
-    let cuts = std::iter::once(answer.len()).chain(answer.rmatch_indices(", \"").map(|(at, _)| at));
-    let whole = |end: usize| ["", "}]}", "}]}]}"].map(|rest| format!("{}{rest}", &answer[..end]));
+fn row_of(reply: &str) -> Value {
+    let cuts = std::iter::once(reply.len()).chain(reply.rmatch_indices(", \"").map(|(at, _)| at));
+    let whole = |end: usize| ["", "}]}", "}]}]}"].map(|rest| format!("{}{rest}", &reply[..end]));
     let parsed = cuts.flat_map(whole).find_map(|text| serde_json::from_str::<Value>(&text).ok());
     parsed.expect("the answer begins with JSON")["data"][0].clone()
 }
 
 impl Client<'_> {
-    async fn send(&mut self, exchange: &Exchange) -> Answer {
+    async fn send(&mut self, exchange: &Exchange) -> Reply {
         let body = self.replay.body(exchange);
-        let answer = self.replay.send(exchange, &body).await;
-        assert_eq!(answer.code, exchange.code, "{}: {answer:?}", exchange.title);
+        let reply = self.replay.send(exchange, &body).await;
+        assert_eq!(reply.code, exchange.code, "{}: {reply:?}", exchange.title);
         self.replay.compared += 1;
-        answer
+        reply
     }
 
-    /// The answer must equal the recorded one, but for the ids.
+    /// The reply must equal the recorded one, but for the ids.
     async fn exact(&mut self, exchange: &Exchange) {
-        let recorded: Value = serde_json::from_str(&self.replay.here(&exchange.answer)).unwrap();
+        let recorded: Value = serde_json::from_str(&self.replay.here(&exchange.reply)).unwrap();
         let found = self.send(exchange).await.json();
         assert_eq!(found, recorded, "{}", exchange.title);
     }
 
-    /// The answer must be this one instead of the recorded one.
+    /// The reply must be this one instead of the recorded one.
     async fn own(&mut self, exchange: &Exchange, expected: Value) {
         let found = self.send(exchange).await.json();
         assert_eq!(found, expected, "{}", exchange.title);
@@ -101,7 +102,7 @@ impl Client<'_> {
 
     /// Like [`Client::exact`], but the state may change a moment later.
     async fn settles(&mut self, exchange: &Exchange) {
-        let recorded: Value = serde_json::from_str(&self.replay.here(&exchange.answer)).unwrap();
+        let recorded: Value = serde_json::from_str(&self.replay.here(&exchange.reply)).unwrap();
         let replay = &mut self.replay;
         until(&exchange.title, async || {
             let found = replay.send(exchange, &json!({})).await;
@@ -118,15 +119,15 @@ impl Client<'_> {
         let mut bytes = vec![b'z'; size - 8];
         bytes.extend(self.checksum.to_le_bytes());
         bytes.extend((size as u32).to_le_bytes());
-        let answer = http::upload(&self.replay.next(), &exchange.path, name, &bytes, &self.replay.token).await;
-        let recorded: Value = serde_json::from_str(&exchange.answer).unwrap();
-        assert_eq!((answer.code, answer.json()), (exchange.code, recorded), "{}", exchange.title);
+        let reply = http::upload(&self.replay.next(), &exchange.path, name, &bytes, &self.replay.token).await;
+        let recorded: Value = serde_json::from_str(&exchange.reply).unwrap();
+        assert_eq!((reply.code, reply.json()), (exchange.code, recorded), "{}", exchange.title);
         self.files.insert(name.to_owned(), bytes);
         self.replay.compared += 1;
     }
 
     async fn submit(&mut self, exchange: &Exchange) {
-        let recorded: Value = serde_json::from_str(&exchange.answer).unwrap();
+        let recorded: Value = serde_json::from_str(&exchange.reply).unwrap();
         let found = self.send(exchange).await.json();
         let id = &found["data"];
         assert!(id.is_u64(), "{}: {found}", exchange.title);
@@ -136,7 +137,7 @@ impl Client<'_> {
     }
 
     async fn job_ids(&mut self, exchange: &Exchange) {
-        let recorded: Value = serde_json::from_str(&exchange.answer).unwrap();
+        let recorded: Value = serde_json::from_str(&exchange.reply).unwrap();
         let task: u64 = self.replay.here(&exchange.path).rsplit('=').next().unwrap().parse().unwrap();
         let found = self.send(exchange).await.json();
         let jobs = if exchange.path.ends_with(&LAST.to_string()) { 2 } else { 1 };
@@ -147,7 +148,7 @@ impl Client<'_> {
 
     /// Compares the row of a task.
     async fn tasks(&mut self, exchange: &Exchange) {
-        let recorded: Value = serde_json::from_str(&self.replay.here(&exchange.answer)).unwrap();
+        let recorded: Value = serde_json::from_str(&self.replay.here(&exchange.reply)).unwrap();
         let found = self.send(exchange).await.json();
         assert_eq!((&found["success"], &found["message"]), (&json!(true), &json!("")), "{}", exchange.title);
         let (found, recorded) = match recorded["data"].is_array() {
@@ -184,7 +185,7 @@ impl Client<'_> {
 
     /// Compares a job's row: the values of some fields, and that no field is missing.
     async fn rows(&mut self, exchange: &Exchange) {
-        let recorded = row_of(&self.replay.here(&exchange.answer));
+        let recorded = row_of(&self.replay.here(&exchange.reply));
         let found = self.send(exchange).await.json();
         assert_eq!(found["data"].as_array().map(Vec::len), Some(1), "{}: {found}", exchange.title);
         let found = &found["data"][0];
@@ -211,10 +212,10 @@ impl Client<'_> {
 
     /// Compares a file.
     async fn file(&mut self, exchange: &Exchange) {
-        let answer = self.send(exchange).await;
+        let reply = self.send(exchange).await;
         match self.files.get(name_of(exchange)) {
-            Some(bytes) => assert_eq!(answer.body, String::from_utf8_lossy(bytes), "{}", exchange.title),
-            None => assert_eq!(answer.body.lines().next(), exchange.answer.lines().next(), "{}", exchange.title),
+            Some(bytes) => assert_eq!(reply.body, String::from_utf8_lossy(bytes), "{}", exchange.title),
+            None => assert_eq!(reply.body.lines().next(), exchange.reply.lines().next(), "{}", exchange.title),
         }
     }
 
@@ -234,8 +235,8 @@ impl Client<'_> {
         let mut taken = 0;
         let started = Instant::now();
         while started.elapsed() < DEADLINE {
-            let answer = http::post(&self.replay.next(), "/api/v1/pilot/acquire_jobs", &wanted).await.json();
-            for job in answer["data"]["jobs"].as_array().into_iter().flatten() {
+            let reply = http::post(&self.replay.next(), "/api/v1/pilot/acquire_jobs", &wanted).await.json();
+            for job in reply["data"]["jobs"].as_array().into_iter().flatten() {
                 let update = json!({"job_id": job["PandaID"], "job_status": "running", "attempt_nr": 1});
                 http::post(&self.replay.next(), "/api/v1/pilot/update_job", &update).await;
                 taken += 1;
@@ -279,7 +280,7 @@ impl Client<'_> {
                 self.own(exchange, json!({"success": false, "message": words, "data": 4})).await;
             }
             "get_user_secrets" => {
-                let recorded: Value = serde_json::from_str(&exchange.answer).unwrap();
+                let recorded: Value = serde_json::from_str(&exchange.reply).unwrap();
                 let mut found = self.send(exchange).await.json();
                 // The data is JSON in a string, which Python writes with spaces.
                 let inside = |value: &Value| serde_json::from_str::<Value>(value["data"].as_str().unwrap()).unwrap();

@@ -14,8 +14,8 @@ pub async fn acquired(address: &str) -> Value {
 pub async fn acquired_at(address: &str, queue: &str) -> Value {
     let wanted = json!({"site_name": queue, "prod_source_label": "user"});
     eventually("a job comes", async || {
-        let answer = http::post(address, "/api/v1/pilot/acquire_jobs", &wanted).await.json();
-        answer["data"]["jobs"].get(0).cloned()
+        let reply = http::post(address, "/api/v1/pilot/acquire_jobs", &wanted).await.json();
+        reply["data"]["jobs"].get(0).cloned()
     })
     .await
 }
@@ -23,8 +23,8 @@ pub async fn acquired_at(address: &str, queue: &str) -> Value {
 pub async fn update(address: &str, job: &Value, more: Value) {
     let mut body = json!({"job_id": job["PandaID"], "attempt_nr": job["attemptNr"]});
     body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    let answer = http::post(address, "/api/v1/pilot/update_job", &body).await.json();
-    assert_eq!(answer["data"]["command"], "NULL", "{answer}");
+    let reply = http::post(address, "/api/v1/pilot/update_job", &body).await.json();
+    assert_eq!(reply["data"]["command"], "NULL", "{reply}");
 }
 
 #[tokio::test]

@@ -1,10 +1,10 @@
-//! Calls of a Harvester whose answers depend on the server: proxies, commands and statistics. Each answer is compared with
-//! what this cluster should say.
+//! Calls of a Harvester whose replies depend on the server: proxies, commands and statistics. Each reply is compared
+//! with what this cluster should say.
 
 use super::QUEUE;
 use super::replay::{Replay, same};
 use super::transcript::Exchange;
-use crate::common::http::{self, Answer};
+use crate::common::http::{self, Reply};
 use serde_json::{Value, json};
 
 /// Replays the exchange if it is one of these calls. Returns whether it was.
@@ -27,10 +27,10 @@ pub async fn compare(replay: &mut Replay<'_>, exchange: &Exchange) -> bool {
 }
 
 async fn refused(replay: &mut Replay<'_>, exchange: &Exchange, words: &str) {
-    let answer = replay.send(exchange, &json!({})).await;
+    let reply = replay.send(exchange, &json!({})).await;
     let message = words.replace("NODE", &replay.last);
-    assert_eq!(answer.code, exchange.code, "{}", exchange.title);
-    assert_eq!(answer.json(), json!({"success": false, "message": message, "data": null}), "{}", exchange.title);
+    assert_eq!(reply.code, exchange.code, "{}", exchange.title);
+    assert_eq!(reply.json(), json!({"success": false, "message": message, "data": null}), "{}", exchange.title);
 }
 
 /// There is no command. Then an operator gives one, which is delivered once.
@@ -43,7 +43,7 @@ async fn commands(replay: &mut Replay<'_>, exchange: &Exchange) {
     let given = http::post(&replay.next(), "/api/v1/harvester/add_sweep_command", &sweep).await.json();
     assert_eq!(given["success"], true, "{given}");
     let found = replay.send(exchange, &body).await.json();
-    let recorded: Value = serde_json::from_str(&exchange.answer).unwrap();
+    let recorded: Value = serde_json::from_str(&exchange.reply).unwrap();
     let (mine, theirs) = (&found["data"][0], &recorded["data"][0]);
     let mut keys = [mine, theirs].map(|one| one.as_object().unwrap().keys().cloned().collect::<Vec<_>>());
     keys.iter_mut().for_each(|keys| keys.sort());
@@ -63,8 +63,8 @@ async fn commands(replay: &mut Replay<'_>, exchange: &Exchange) {
 
 async fn acknowledge(replay: &mut Replay<'_>, exchange: &Exchange) {
     let body = json!({"command_ids": [replay.command.expect("a command came before")]});
-    let answer = replay.send(exchange, &body).await.json();
-    assert_eq!(answer, serde_json::from_str::<Value>(&exchange.answer).unwrap(), "{}", exchange.title);
+    let reply = replay.send(exchange, &body).await.json();
+    assert_eq!(reply, serde_json::from_str::<Value>(&exchange.reply).unwrap(), "{}", exchange.title);
 }
 
 /// Statistics with one job waiting, and with none after it was killed.
@@ -83,12 +83,12 @@ async fn figures(replay: &mut Replay<'_>, exchange: &Exchange) {
         (true, 0) => json!({QUEUE: {}}),
         (true, _) => json!({QUEUE: {"SCORE": {"other": {"activated": activated}}}}),
     };
-    let check = |answer: Answer, activated: u64| {
-        let found = answer.json();
+    let check = |reply: Reply, activated: u64| {
+        let found = reply.json();
         same(&exchange.title, "", &found["data"], &expected(activated));
         assert_eq!((&found["success"], &found["message"]), (&json!(true), &json!("")), "{}", exchange.title);
         // The recorded server's queue had another name. Each of its states must be here.
-        let recorded: Value = serde_json::from_str(&exchange.answer).unwrap();
+        let recorded: Value = serde_json::from_str(&exchange.reply).unwrap();
         for state in recorded["data"]["MOCK_IDLE"].as_object().unwrap().keys() {
             assert!(found["data"][QUEUE][state].is_u64(), "{}: {state} in {found}", exchange.title);
         }
@@ -101,10 +101,10 @@ async fn figures(replay: &mut Replay<'_>, exchange: &Exchange) {
 
 /// The statistics that this Harvester has reported.
 async fn worker_figures(replay: &mut Replay<'_>, exchange: &Exchange) {
-    let answer = replay.send(exchange, &json!({})).await.json();
+    let reply = replay.send(exchange, &json!({})).await.json();
     let figures = json!({"user": {"SCORE": {"running": 0, "submitted": 0, "to_submit": 0}}});
     let expected = json!({"success": true, "message": "", "data": {QUEUE: {"mockharvester": figures}}});
-    assert_eq!(answer, expected, "{}", exchange.title);
+    assert_eq!(reply, expected, "{}", exchange.title);
 }
 
 /// Every node serves the uploaded log. A later upload replaces it.
@@ -113,13 +113,13 @@ async fn log(replay: &mut Replay<'_>, exchange: &Exchange) {
     let (name, bytes) = (file["filename"].as_str().unwrap(), file["bytes"].as_u64().unwrap() as usize);
     for text in ["x", "y"] {
         let (address, content) = (replay.next(), text.repeat(bytes));
-        let answer = http::upload(&address, &exchange.path, name, content.as_bytes(), "").await;
+        let reply = http::upload(&address, &exchange.path, name, content.as_bytes(), "").await;
         let url = format!("http://{address}/cache/jedilog/{name}");
         let expected = json!({"success": true, "message": url, "data": url});
-        assert_eq!((answer.code, answer.json()), (exchange.code, expected), "{}", exchange.title);
+        assert_eq!((reply.code, reply.json()), (exchange.code, expected), "{}", exchange.title);
         for address in replay.cluster.nodes.panda_addrs() {
             let found = http::get(&address, &format!("/cache/jedilog/{name}")).await;
-            assert_eq!(found, Answer { code: 200, body: content.clone() }, "{}", exchange.title);
+            assert_eq!(found, Reply { code: 200, body: content.clone() }, "{}", exchange.title);
         }
     }
 }

@@ -18,14 +18,14 @@ async fn hammerclouds_tests_run_at_a_queue_in_test_with_their_owners_secrets() {
     until("every node knows the queue's state", async || {
         let path = format!("/cache/schedconfig/{QUEUE}.all.json");
         let all = futures::future::join_all(addresses.iter().map(|address| get(address, &path))).await;
-        all.iter().all(|answer| answer.json()["status"] == "test")
+        all.iter().all(|reply| reply.json()["status"] == "test")
     })
     .await;
     let by_ann = async |path: &str, body: Value| {
         let lines = ["Content-Type: application/json", ANN];
-        let answer = request(&addresses[0], "POST", path, &lines, body.to_string().as_bytes()).await.json();
-        assert_eq!(answer["success"], true, "{answer}");
-        answer["data"].clone()
+        let reply = request(&addresses[0], "POST", path, &lines, body.to_string().as_bytes()).await.json();
+        assert_eq!(reply["success"], true, "{reply}");
+        reply["data"].clone()
     };
     by_ann("/api/v1/creds/set_user_secrets", json!({"key": "K", "value": "V"})).await;
     let job = |kind: &str| {
@@ -52,7 +52,7 @@ async fn hammerclouds_tests_run_at_a_queue_in_test_with_their_owners_secrets() {
     assert_eq!((&jobs[0]["secrets"], &jobs[0]["prodSourceLabel"]), (&json!(r#"{"K":"V"}"#), &json!("user")));
 }
 
-/// A pilot repeats its final report after a 503, and takes any other answer as delivered.
+/// A pilot repeats its final report after a 503, and takes any other reply as delivered.
 #[tokio::test]
 async fn a_final_report_that_no_leader_takes_is_to_be_repeated() {
     let mut cluster = panda_cluster().await;

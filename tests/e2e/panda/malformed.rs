@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 const JSON: &str = "Content-Type: application/json";
 
-/// Verb, call, body, and of the answer `success` and a part of `message`.
+/// Verb, call, body, and of the reply `success` and a part of `message`.
 type Case = (&'static str, &'static str, Value, bool, &'static str);
 
 fn cases() -> Vec<Case> {
@@ -72,16 +72,16 @@ async fn malformed_calls_get_pandas_messages() {
     for (verb, call, body, success, words) in cases() {
         let path = format!("/api/v1/{call}");
         let body = if verb == "GET" { String::new() } else { body.to_string() };
-        let answer = request(&address, verb, &path, &[JSON], body.as_bytes()).await;
-        assert_eq!(answer.code, 200, "{call}: {answer:?}");
-        let value = answer.json();
+        let reply = request(&address, verb, &path, &[JSON], body.as_bytes()).await;
+        assert_eq!(reply.code, 200, "{call}: {reply:?}");
+        let value = reply.json();
         assert_eq!(value["success"], success, "{call} {body}: {value}");
         assert!(value["message"].as_str().unwrap().contains(words), "{call} {body}: {value}");
     }
     for path in ["/api/v1/pilot/no_such", "/api/v1/no_such/is_alive", "/server/panda/noSuchMethod"] {
-        let answer = http::post(&address, path, &json!({})).await;
+        let reply = http::post(&address, path, &json!({})).await;
         let method = path.rsplit('/').next().unwrap();
-        assert_eq!((answer.code, answer.body), (403, format!("ERROR : method {method} is forbidden")), "{path}");
+        assert_eq!((reply.code, reply.body), (403, format!("ERROR : method {method} is forbidden")), "{path}");
     }
     for path in ["/", "/cache/none", "/cache/../../etc/passwd", "/cache/schedconfig/NONE.all.json", "/trf/user/none"] {
         assert_eq!(http::get(&address, path).await.code, 404, "{path}");
@@ -109,21 +109,21 @@ async fn old_calls(address: &str) {
         ("getTokenKey", json!({"client_name": "c"}), "errorDialog", "Token key is missing for 'c"),
         ("getKeyPair", json!({"publicKeyName": "p", "privateKeyName": "q"}), "StatusCode", "80"),
     ] {
-        let answer = http::post_gzip(address, &format!("/server/panda/{call}"), &body).await;
-        assert_eq!(answer.pair(key).as_deref(), Some(value), "{call} {body}: {answer:?}");
+        let reply = http::post_gzip(address, &format!("/server/panda/{call}"), &body).await;
+        assert_eq!(reply.pair(key).as_deref(), Some(value), "{call} {body}: {reply:?}");
     }
 }
 
 async fn malformed_bodies(address: &str) {
     for body in [&b"{"[..], b"[1]", &[0xff; 100]] {
-        let answer = request(address, "POST", "/api/v1/pilot/update_job", &[JSON], body).await;
-        assert!(answer.code == 400 && answer.body.starts_with("ERROR : "), "{answer:?}");
+        let reply = request(address, "POST", "/api/v1/pilot/update_job", &[JSON], body).await;
+        assert!(reply.code == 400 && reply.body.starts_with("ERROR : "), "{reply:?}");
     }
     // A sandbox without a build step may have up to 10 MB. The server may hang up before it has read everything.
     let (path, name) = ("/api/v1/file_server/upload_cache_file", "jobO.x.tar.gz");
     let head = format!("--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"{name}\"\r\n\r\n");
     let body = [head.as_bytes(), &vec![7; (10 << 20) + 1], b"\r\n--b--\r\n"].concat();
     let head = http::head(address, "POST", path, &["Content-Type: multipart/form-data; boundary=b"], body.len());
-    let answer = http::raw(address, &head, &body).await;
-    assert!(answer.as_ref().is_none_or(|answer| answer.body.contains("Exceeded size limit")), "{answer:?}");
+    let reply = http::raw(address, &head, &body).await;
+    assert!(reply.as_ref().is_none_or(|reply| reply.body.contains("Exceeded size limit")), "{reply:?}");
 }

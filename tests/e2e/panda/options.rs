@@ -89,7 +89,7 @@ const ARGUMENTS: &str = "
     --oldContMode --containerImage docker://busybox
 ";
 
-/// Submits a task for each line of arguments, and prints the answers and all options of the client.
+/// Submits a task for each line of arguments, and prints the replies and all options of the client.
 const SUBMIT: &str = r#"
 import argparse, contextlib, io, json, sys
 from pandaclient import Client, PrunScript
@@ -166,10 +166,9 @@ impl Secure {
         let ca: PathBuf = self.folder.path().join("ca.pem");
         let wanted = json!({"site_name": QUEUE, "prod_source_label": "user", "task_id": task}).to_string();
         let job = eventually("a job comes", async || {
-            let answer =
-                raw::post(&ca, &self.address(), "/api/v1/pilot/acquire_jobs", &wanted, Some(&self.token)).await;
-            let answer: Value = serde_json::from_str(&answer.body).ok()?;
-            answer["data"]["jobs"].get(0).cloned()
+            let reply = raw::post(&ca, &self.address(), "/api/v1/pilot/acquire_jobs", &wanted, Some(&self.token)).await;
+            let reply: Value = serde_json::from_str(&reply.body).ok()?;
+            reply["data"]["jobs"].get(0).cloned()
         })
         .await;
         let folder = tempfile::tempdir().unwrap();
@@ -231,9 +230,9 @@ async fn check_table(secure: &Secure, venv: &Venv, table: &BTreeMap<&str, &str>,
     let missing: Vec<&&str> = options.iter().filter(|option| !table.contains_key(**option)).collect();
     assert!(missing.is_empty(), "{version}: the table lacks {missing:?}");
     let mut wrong = Vec::new();
-    for (((option, here), answer), args) in submitted.iter().zip(out["answers"].as_array().unwrap()).zip(&cases) {
-        if options.contains(option) && (answer[0] == 0) == here.starts_with("refused") {
-            wrong.push(format!("{option} ({}): {here}, but {answer}", args.join(" ")));
+    for (((option, here), reply), args) in submitted.iter().zip(out["answers"].as_array().unwrap()).zip(&cases) {
+        if options.contains(option) && (reply[0] == 0) == here.starts_with("refused") {
+            wrong.push(format!("{option} ({}): {here}, but {reply}", args.join(" ")));
         }
     }
     assert!(wrong.is_empty(), "{version}:\n{}", wrong.join("\n"));

@@ -85,7 +85,7 @@ impl Arguments<'_> {
         }
     }
 
-    /// Of a pilot that moves files by this Rucio server.
+    /// Arguments for a pilot that moves files by this Rucio server.
     pub fn with_rucio<'a>(
         address: &str,
         (queue, rse): (&'a str, &str),
@@ -153,13 +153,13 @@ pub async fn start(arguments: Arguments<'_>, cluster: &Cluster) -> Pilot {
     let (programs, tree) = (programs().await, arguments.version.tree().await);
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path();
-    let Arguments { version, address, queue, storage: place, rucio, env, jobs, token, more } = arguments;
+    let Arguments { version, address, queue, storage: storage_name, rucio, env, jobs, token, more } = arguments;
     std::fs::create_dir_all(at.join("run/w")).unwrap();
     std::fs::write(at.join("run/input.txt"), INPUT).unwrap();
     let configuration = configuration(&tree, at, &format!("http://{address}"));
     let configuration = configuration.replace(&format!("\nhost = http://{}", nowhere()), &format!("\nhost = {rucio}"));
     std::fs::write(at.join("pilot.cfg"), configuration).unwrap();
-    std::fs::write(at.join("ddm.json"), storage(queue, &place).to_string()).unwrap();
+    std::fs::write(at.join("ddm.json"), storage(queue, &storage_name).to_string()).unwrap();
     let data = get(&address, &format!("/cache/schedconfig/{queue}.all.json")).await.json();
     std::fs::write(at.join(format!("{queue}.schedconf.json")), json!({ queue: data }).to_string()).unwrap();
     let (host, port) = address.rsplit_once(':').unwrap();
@@ -174,9 +174,9 @@ pub async fn start(arguments: Arguments<'_>, cluster: &Cluster) -> Pilot {
     command.args(["--url", &format!("http://{host}"), "-p", port]).arg("-a").arg(at.join("run/w"));
     command.args(["--queuedata-url", &format!("http://{address}/cache/schedconfig/{{pandaqueue}}.all.json")]);
     command.arg("--storagedata-url").arg(at.join("ddm.json"));
-    let places = [&[address.clone()][..], &cluster.nodes.panda_addrs()].concat();
-    let places: Vec<String> = places.iter().map(|place| format!("http://{place}")).collect();
-    command.args(["--baseurls", &places.join(","), "-t", "--use-https", "False"]);
+    let base_urls = [&[address.clone()][..], &cluster.nodes.panda_addrs()].concat();
+    let base_urls: Vec<String> = base_urls.iter().map(|host| format!("http://{host}")).collect();
+    command.args(["--baseurls", &base_urls.join(","), "-t", "--use-https", "False"]);
     command.args(["--use-rucio-traces", "False", "--allow-same-user", "False", "--cleanup", "False"]);
     let jobs = jobs.to_string();
     command.args(["-v", &jobs, "-x", &jobs, "-l", "380", "-d"]).args(more);
@@ -194,7 +194,8 @@ impl Pilot {
         String::from_utf8_lossy(&std::fs::read(self.folder.path().join("log")).unwrap()).into_owned()
     }
 
-    /// Waits until a job is in one of these states, and fails if it ends otherwise. The pilot itself goes on for a minute.
+    /// Waits until a job is in one of these states, and fails if it ends otherwise. The pilot itself goes on for a
+    /// minute.
     pub async fn ends(&self, cluster: &Cluster, id: u64, states: &[&str]) -> JobView {
         let started = Instant::now();
         loop {
@@ -228,16 +229,16 @@ async fn submit(cluster: &Cluster, queue: &str, command: &str, files: &[Value]) 
     let outputs = files.iter().filter(|file| file["type"] == "output").map(|file| file["lfn"].as_str().unwrap());
     let outputs: Vec<String> = outputs.map(|lfn| format!("'{lfn}': '{lfn}'")).collect();
     let inputs: Vec<&str> = files.iter().filter(|f| f["type"] == "input").map(|f| f["lfn"].as_str().unwrap()).collect();
-    let place = format!("{queue}_DATADISK");
+    let storage = format!("{queue}_DATADISK");
     let mut all = vec![json!({"lfn": "log.tgz", "type": "log", "GUID": "11111111-1111-4111-8111-111111111112",
-        "scope": "user.me", "dataset": "user.me.x", "destinationDBlock": "user.me.x", "destinationSE": place})];
+        "scope": "user.me", "dataset": "user.me.x", "destinationDBlock": "user.me.x", "destinationSE": storage})];
     for file in files {
         let mut file = file.clone();
         for (key, value) in [
             ("scope", "user.me"),
             ("dataset", "user.me.x"),
             ("destinationDBlock", "user.me.x"),
-            ("destinationSE", &place),
+            ("destinationSE", &storage),
         ] {
             file[key] = value.into();
         }
@@ -250,8 +251,8 @@ async fn submit(cluster: &Cluster, queue: &str, command: &str, files: &[Value]) 
         "computingSite": queue, "prodSourceLabel": "user", "currentPriority": 1000, "maxAttempt": 1, "prodUserName": "me",
         "destinationDBlock": "user.me.x", "Files": all,
     });
-    let answer = post(address, "/api/v1/job/submit", &json!({ "jobs": json!([job]).to_string() })).await.json();
-    let id = answer["data"][0][0].as_u64().unwrap_or_else(|| panic!("{answer}"));
+    let reply = post(address, "/api/v1/job/submit", &json!({ "jobs": json!([job]).to_string() })).await.json();
+    let id = reply["data"][0][0].as_u64().unwrap_or_else(|| panic!("{reply}"));
     offered(&cluster.nodes.panda_addrs(), &[queue], 1).await;
     id
 }
@@ -262,7 +263,7 @@ async fn offers(address: &str, queues: &[&str]) -> u64 {
     queues.iter().filter_map(|queue| sites[queue]["activated"].as_u64()).sum()
 }
 
-/// Waits until each of these nodes offers so many jobs of the queues.
+/// Waits until each of these nodes offers this many jobs of the queues.
 pub async fn offered(addresses: &[String], queues: &[&str], jobs: u64) {
     for address in addresses {
         until("the jobs are offered", async || offers(address, queues).await >= jobs).await;
@@ -342,10 +343,10 @@ async fn with_input(cluster: &Cluster, version: Version) {
     let file = json!({"lfn": "input.txt", "type": "input", "fsize": INPUT.len(), "checksum": "ad:19dc040f",
         "GUID": "11111111-1111-4111-8111-111111111111"});
     let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().join("below");
-    std::fs::create_dir(&place).unwrap();
+    let input_folder = folder.path().join("below");
+    std::fs::create_dir(&input_folder).unwrap();
     std::fs::write(folder.path().join("input.txt"), INPUT).unwrap();
-    let more = vec!["--input-destination-dir".into(), place.display().to_string()];
+    let more = vec!["--input-destination-dir".into(), input_folder.display().to_string()];
     let arguments = Arguments { version, more, ..Arguments::of(&cluster.nodes.panda_addrs()[1], "P_INPUT") };
     let command = "cat input.txt > copy.txt; cat copy.txt";
     let job = run(cluster, arguments, command, &[file, output("copy.txt")], "finished").await;

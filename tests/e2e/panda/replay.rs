@@ -1,8 +1,8 @@
-//! Recorded requests of real pilots and a real Harvester, sent again. Each answer is compared with the recorded one.
+//! Recorded requests of real pilots and a real Harvester, sent again. Each reply is compared with the recorded one.
 
 use super::transcript::{Exchange, read};
 use super::{QUEUE, harvester_replay, panda_cluster};
-use crate::common::http::{self, Answer};
+use crate::common::http::{self, Reply};
 use crate::common::{Cluster, DEADLINE, until};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +39,7 @@ pub struct Replay<'a> {
     /// Id of the command that the Harvester got.
     pub command: Option<u64>,
     sent: usize,
-    /// Number of answers that were compared.
+    /// Number of replies that were compared.
     pub compared: usize,
 }
 
@@ -58,7 +58,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// The node for the next request. They take turns, since any must do.
+    /// The node for the next request. Nodes take turns, since each must be able to serve any request.
     pub fn next(&mut self) -> String {
         let addresses = self.cluster.nodes.panda_addrs();
         self.last = addresses[self.sent % addresses.len()].clone();
@@ -66,7 +66,7 @@ impl<'a> Replay<'a> {
         self.last.clone()
     }
 
-    pub async fn send(&mut self, exchange: &Exchange, body: &Value) -> Answer {
+    pub async fn send(&mut self, exchange: &Exchange, body: &Value) -> Reply {
         let address = &self.next();
         let path = self.here(&exchange.path);
         if !self.token.is_empty() && path.starts_with("/api/v1/") {
@@ -95,7 +95,7 @@ impl<'a> Replay<'a> {
 
     /// Replays a submission. If the transcript does not have all of it, the job is made from what its pilot got later.
     async fn submit(&mut self, exchange: &Exchange, later: &[Exchange]) {
-        let recorded: Value = serde_json::from_str(&exchange.answer).unwrap();
+        let recorded: Value = serde_json::from_str(&exchange.reply).unwrap();
         let id = recorded["data"][0][0].to_string();
         let mut body = self.body(exchange);
         if exchange.cut {
@@ -104,10 +104,10 @@ impl<'a> Replay<'a> {
             let Some(got) = got else { return };
             body = json!({ "jobs": json!([specification(&got)]).to_string() });
         }
-        let answer = self.send(exchange, &body).await.json();
-        assert_eq!(answer["success"], true, "{}: {answer}", exchange.title);
-        assert_eq!(answer["data"][0][1], recorded["data"][0][1], "{}", exchange.title);
-        self.jobs.insert(id, answer["data"][0][0].to_string());
+        let reply = self.send(exchange, &body).await.json();
+        assert_eq!(reply["success"], true, "{}: {reply}", exchange.title);
+        assert_eq!(reply["data"][0][1], recorded["data"][0][1], "{}", exchange.title);
+        self.jobs.insert(id, reply["data"][0][0].to_string());
         self.compared += 1;
     }
 
@@ -118,16 +118,16 @@ impl<'a> Replay<'a> {
         let wanted = self.here(&text(recorded.get("PandaID").unwrap_or(&Value::Null)));
         let started = Instant::now();
         let found = loop {
-            let answer = self.send(exchange, &body).await;
-            let found = job_in(&answer.body);
+            let reply = self.send(exchange, &body).await;
+            let found = job_in(&reply.body);
             if recorded.is_empty() || !found.is_empty() || started.elapsed() > DEADLINE {
-                let code = |body: &str| Answer { code: 200, body: body.to_owned() }.pair("StatusCode");
+                let code = |body: &str| Reply { code: 200, body: body.to_owned() }.pair("StatusCode");
                 if recorded.is_empty() && exchange.path.contains("/server/panda/") {
-                    assert_eq!(code(&answer.body), code(&exchange.answer), "{}: {answer:?}", exchange.title);
+                    assert_eq!(code(&reply.body), code(&exchange.reply), "{}: {reply:?}", exchange.title);
                 } else if recorded.is_empty() {
                     self.compared += 1;
-                    let recorded: Value = serde_json::from_str(&exchange.answer).unwrap();
-                    same(&exchange.title, "", &answer.json(), &recorded);
+                    let recorded: Value = serde_json::from_str(&exchange.reply).unwrap();
+                    same(&exchange.title, "", &reply.json(), &recorded);
                     return;
                 }
                 break found;
@@ -164,30 +164,26 @@ impl<'a> Replay<'a> {
         self.compared += 1;
     }
 
-    /// Replays a request for several jobs, which may come in several answers.
+    /// Replays a request for several jobs, which may come in several replies.
     async fn acquire_some(&mut self, exchange: &Exchange) {
-        let recorded: Value = serde_json::from_str(&exchange.answer).unwrap();
-        let ids = |answer: &Value| -> Vec<String> {
-            answer["data"]["jobs"].as_array().into_iter().flatten().map(|job| text(&job["PandaID"])).collect()
+        let recorded: Value = serde_json::from_str(&exchange.reply).unwrap();
+        let ids = |reply: &Value| -> Vec<String> {
+            reply["data"]["jobs"].as_array().into_iter().flatten().map(|job| text(&job["PandaID"])).collect()
         };
         let mut wanted: Vec<String> = ids(&recorded).iter().map(|id| self.here(id)).collect();
         let mut found = Vec::new();
         let body = self.body(exchange);
         let started = Instant::now();
         while started.elapsed() < DEADLINE {
-            let answer = self.send(exchange, &body).await.json();
-            found.extend(ids(&answer));
+            let reply = self.send(exchange, &body).await.json();
+            found.extend(ids(&reply));
             if wanted.is_empty() {
-                same(&exchange.title, "", &answer, &recorded);
+                same(&exchange.title, "", &reply, &recorded);
             }
             if found.len() >= wanted.len() {
                 break;
             }
-            assert!(
-                answer["success"] == true || answer["message"] == "No jobs in PanDA",
-                "{}: {answer}",
-                exchange.title
-            );
+            assert!(reply["success"] == true || reply["message"] == "No jobs in PanDA", "{}: {reply}", exchange.title);
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
         wanted.sort();
@@ -198,30 +194,30 @@ impl<'a> Replay<'a> {
 
     /// Replays any other call. Status and values must equal the recorded ones.
     pub async fn other(&mut self, exchange: &Exchange) {
-        let answer = self.send(exchange, &self.body(exchange)).await;
-        assert_eq!(answer.code, exchange.code, "{}: {answer:?}", exchange.title);
-        if exchange.path.contains("/server/panda/") && !exchange.answer.starts_with('{') {
-            let recorded = Answer { code: 200, body: exchange.answer.clone() };
+        let reply = self.send(exchange, &self.body(exchange)).await;
+        assert_eq!(reply.code, exchange.code, "{}: {reply:?}", exchange.title);
+        if exchange.path.contains("/server/panda/") && !exchange.reply.starts_with('{') {
+            let recorded = Reply { code: 200, body: exchange.reply.clone() };
             for key in ["StatusCode", "command"] {
-                assert_eq!(answer.pair(key), recorded.pair(key), "{}: {key} in {answer:?}", exchange.title);
+                assert_eq!(reply.pair(key), recorded.pair(key), "{}: {key} in {reply:?}", exchange.title);
             }
             self.compared += 1;
             return;
         }
         self.compared += 1;
-        if !exchange.answer.starts_with('{') {
-            assert_eq!(answer.body, exchange.answer, "{}", exchange.title);
+        if !exchange.reply.starts_with('{') {
+            assert_eq!(reply.body, exchange.reply, "{}", exchange.title);
             return;
         }
         let (found, recorded): (Value, Value) =
-            (answer.json(), serde_json::from_str(&self.here(&exchange.answer)).unwrap());
+            (reply.json(), serde_json::from_str(&self.here(&exchange.reply)).unwrap());
         same(&exchange.title, "", &found, &recorded);
     }
 
     /// Compares the fields of a job that show its state. The transcript does not have all of them.
     pub async fn describe(&mut self, exchange: &Exchange) {
         let wanted = |name: &str| {
-            let (_, rest) = exchange.answer.split_once(&format!("\"{name}\": "))?;
+            let (_, rest) = exchange.reply.split_once(&format!("\"{name}\": "))?;
             rest.split(&[',', '}'][..]).next().map(|value| value.trim_matches('"').to_owned())
         };
         let state = wanted("jobStatus");
@@ -229,8 +225,8 @@ impl<'a> Replay<'a> {
             return;
         }
         let body = self.body(exchange);
-        let answer = self.send(exchange, &body).await.json();
-        let job = &answer["data"][0];
+        let reply = self.send(exchange, &body).await.json();
+        let job = &reply["data"][0];
         for name in
             ["jobStatus", "attemptNr", "pilotErrorCode", "transExitCode", "computingSite", "prodSourceLabel", "pilotID"]
         {
@@ -258,7 +254,7 @@ pub fn loose(value: &Value) -> String {
     if matches!(text.as_str(), "NULL" | "None" | "null" | "NULL,NULL") { String::new() } else { text }
 }
 
-/// The job in an answer of either API; empty if there is none.
+/// The job in a reply of either API; empty if there is none.
 fn job_in(body: &str) -> Map<String, Value> {
     if body.starts_with('{') {
         let value: Value = serde_json::from_str(body).unwrap();
@@ -271,7 +267,7 @@ fn job_in(body: &str) -> Map<String, Value> {
 }
 
 fn job_of(exchange: &Exchange) -> Map<String, Value> {
-    job_in(&exchange.answer)
+    job_in(&exchange.reply)
 }
 
 /// Makes the specification of a job from what its pilot got.
@@ -384,8 +380,8 @@ async fn seen_everywhere(replay: &Replay<'_>, exchange: &Exchange) {
         let update = json!({"jobId": body["job_id"].to_string(), "state": "running", "attemptNr": 1});
         let command = body["command"].as_str().unwrap();
         until("every node knows the command", async || {
-            let answer = http::post(&address, "/server/panda/updateJob", &update).await;
-            answer.pair("command").as_deref() == Some(command)
+            let reply = http::post(&address, "/server/panda/updateJob", &update).await;
+            reply.pair("command").as_deref() == Some(command)
         })
         .await;
     }

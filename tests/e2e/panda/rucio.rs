@@ -22,8 +22,8 @@ const LOCAL: &str = "import socket\n\n\nclass Local(socket.socket):\n    def con
     if address[0] not in ('127.0.0.1', 'localhost'):\n            raise OSError('there are no other hosts')\n        \
     super().connect(address)\n\n\nsocket.socket = Local\n";
 
-/// For Rucio's client on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Maximum run time of Rucio's client on a busy machine.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A cluster that knows Rucio, with queues at its two sites.
 struct Grid {
@@ -67,7 +67,7 @@ impl Grid {
             format!("import json\nfrom rucio.client import Client\nc = Client()\n{code}\nprint(json.dumps(out))\n");
         let mut command = Command::new(&self.python);
         command.args(["-c", &code]).current_dir(self.folder.path()).envs(self.env());
-        let run = Program::start(&mut command).end_within(PATIENCE).await;
+        let run = Program::start(&mut command).end_within(CLIENT_TIMEOUT).await;
         assert_eq!(run.code, Some(0), "{code}\n{run:?}");
         serde_json::from_str(run.stdout.lines().last().unwrap()).unwrap()
     }
@@ -83,7 +83,7 @@ impl Grid {
         assert_eq!(self.python(&code).await, 0);
     }
 
-    /// The names of the files in a container, and whether its data sets are open.
+    /// The names of the files in a container, and whether its datasets are open.
     async fn content(&self, container: &str) -> (Vec<String>, Value) {
         let code = format!(
             "files = sorted(f['name'] for f in c.list_files('user.mock', '{container}'))\n\
@@ -107,7 +107,7 @@ fn read(folder: &Path, name: &str) -> Option<String> {
 }
 
 #[tokio::test]
-async fn prun_reads_writes_and_merges_data_sets() {
+async fn prun_reads_writes_and_merges_datasets() {
     let (grid, venv) = (Grid::start().await, Venv::make().await);
     grid.upload("user.mock.run7").await;
     grid.upload("user.mock.noise").await;

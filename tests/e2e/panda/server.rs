@@ -1,8 +1,8 @@
-//! Probes of both of PanDA's APIs, sent again: each answer is compared with the one of the real PanDA server.
+//! Probes of both of PanDA's APIs, sent again: each reply is compared with the one of the real PanDA server.
 
 use super::transcript;
 use super::{QUEUE, panda_cluster, pilots};
-use crate::common::http::{self, Answer};
+use crate::common::http::{self, Reply};
 use crate::common::{Cluster, DEADLINE, eventually};
 use crate::security::raw;
 use moso_client::proto::grant::Grants;
@@ -51,7 +51,7 @@ struct Probe {
     path: String,
     head: String,
     body: String,
-    answer: String,
+    reply: String,
     code: u16,
     /// The state of each job afterwards.
     states: Vec<(u64, String)>,
@@ -70,8 +70,8 @@ fn probes() -> Vec<Probe> {
         let code = got.first()?.split(' ').nth(1)?.parse().ok()?;
         let body = sent.get(1).copied().unwrap_or_default().to_owned();
         let after = rest.split("DB rows after").nth(1).and_then(|after| after.split("```").nth(1)).unwrap_or_default();
-        let (title, answer, states) = (title.to_owned(), (*got.last()?).to_owned(), states(after));
-        Some(Probe { title, verb, path, head, body, answer, code, states })
+        let (title, reply, states) = (title.to_owned(), (*got.last()?).to_owned(), states(after));
+        Some(Probe { title, verb, path, head, body, reply, code, states })
     };
     text.split("\n### ").skip(1).filter_map(read).collect()
 }
@@ -133,7 +133,7 @@ impl Replay<'_> {
         }
     }
 
-    async fn send(&mut self, probe: &Probe, body: &Value) -> Answer {
+    async fn send(&mut self, probe: &Probe, body: &Value) -> Reply {
         let addresses = self.cluster.nodes.panda_addrs();
         let address = &addresses[self.sent % addresses.len()];
         self.sent += 1;
@@ -155,19 +155,19 @@ impl Replay<'_> {
 
     /// Submits as many jobs as were recorded. The transcript does not have their contents.
     async fn submit(&mut self, probe: &Probe) {
-        let recorded: Value = serde_json::from_str(&probe.answer).unwrap();
+        let recorded: Value = serde_json::from_str(&probe.reply).unwrap();
         let job = json!({"computingSite": QUEUE, "prodSourceLabel": "managed", "maxAttempt": 3, "jobDefinitionID": 1,
             "currentPriority": 1000, "maxWalltime": 3600, "minRamCount": 2000, "maxDiskCount": 1000, "prodUserName": "me"});
         let jobs = vec![job; recorded["data"].as_array().unwrap().len()];
         let body = json!({ "jobs": serde_json::to_string(&jobs).unwrap() });
-        let answer = http::post(&self.cluster.nodes.panda_addrs()[0], &probe.path, &body).await.json();
-        assert_eq!(answer["data"].as_array().unwrap().len(), jobs.len(), "{}: {answer}", probe.title);
+        let reply = http::post(&self.cluster.nodes.panda_addrs()[0], &probe.path, &body).await.json();
+        assert_eq!(reply["data"].as_array().unwrap().len(), jobs.len(), "{}: {reply}", probe.title);
         self.compared += 1;
     }
 
     /// Leases jobs, which take the places of the recorded ones.
     async fn acquire(&mut self, probe: &Probe) {
-        let wanted = ids(&probe.answer);
+        let wanted = ids(&probe.reply);
         let mut body: Value = serde_json::from_str(&probe.body).unwrap();
         for key in ["site_name", "siteName"] {
             if body.get(key).is_some_and(|site| site != "NO_SUCH") {
@@ -177,17 +177,17 @@ impl Replay<'_> {
         let mut found = Vec::new();
         let started = Instant::now();
         while started.elapsed() < DEADLINE {
-            let answer = self.send(probe, &body).await;
-            let new = ids(&answer.body);
+            let reply = self.send(probe, &body).await;
+            let new = ids(&reply.body);
             if wanted.is_empty() {
-                assert!(new.is_empty(), "{}: {answer:?}", probe.title);
-                self.compare(probe, &answer);
+                assert!(new.is_empty(), "{}: {reply:?}", probe.title);
+                self.compare(probe, &reply);
                 return;
             }
-            if let (false, false) = (new.is_empty(), answer.body.starts_with('{')) {
+            if let (false, false) = (new.is_empty(), reply.body.starts_with('{')) {
                 let keys =
                     |text: &str| form_urlencoded::parse(text.as_bytes()).map(|p| p.0.into_owned()).collect::<Vec<_>>();
-                assert_eq!(keys(&answer.body), keys(&probe.answer), "{}", probe.title);
+                assert_eq!(keys(&reply.body), keys(&probe.reply), "{}", probe.title);
             }
             found.extend(new);
             if found.len() >= wanted.len() {
@@ -200,22 +200,22 @@ impl Replay<'_> {
         self.compared += 1;
     }
 
-    fn compare(&mut self, probe: &Probe, answer: &Answer) {
-        assert_eq!(answer.code, probe.code, "{}: {answer:?}", probe.title);
-        let recorded: Result<Value, _> = serde_json::from_str(&probe.answer);
+    fn compare(&mut self, probe: &Probe, reply: &Reply) {
+        assert_eq!(reply.code, probe.code, "{}: {reply:?}", probe.title);
+        let recorded: Result<Value, _> = serde_json::from_str(&probe.reply);
         match recorded {
             Ok(recorded) => {
-                let mut found = answer.json();
+                let mut found = reply.json();
                 // This cluster adds fields for some pilots.
                 found.as_object_mut().unwrap().retain(|key, _| recorded.get(key).is_some());
                 assert_eq!(found, recorded, "{}", probe.title);
             }
-            Err(_) => assert_eq!(answer.body, probe.answer, "{}", probe.title),
+            Err(_) => assert_eq!(reply.body, probe.reply, "{}", probe.title),
         }
         self.compared += 1;
     }
 
-    /// The answers that differ from the recorded server's on purpose, as documented in `node/panda/README.md`.
+    /// The replies that differ from the recorded server's on purpose, as documented in `node/panda/README.md`.
     fn own(&self, title: &str) -> Option<String> {
         let job = |recorded: u64| self.jobs[&recorded];
         let done = |data: Value| json!({"success": true, "message": "", "data": data}).to_string();
@@ -239,7 +239,7 @@ impl Replay<'_> {
             "job/get_status" => {
                 done(json!([{"command": null, "status": "finished"}, {"command": null, "status": "sent"}]))
             }
-            // The answer covers all jobs, as JSON if that was asked for.
+            // The reply covers all jobs, as JSON if that was asked for.
             "getStatus" => json!({"StatusCode": 0, "status": "finished,notfound", "attemptNr": "1,0"}).to_string(),
             "getStatus plain" => "StatusCode=0&status=finished%2Cnotfound&attemptNr=1%2C0".to_owned(),
             // A job is known as long as it is in the archive.
@@ -251,8 +251,8 @@ impl Replay<'_> {
     }
 
     /// Compares the row of a job that has ended.
-    fn describe(&mut self, probe: &Probe, answer: &Answer) {
-        let (found, recorded) = (answer.json(), serde_json::from_str::<Value>(&probe.answer).unwrap());
+    fn describe(&mut self, probe: &Probe, reply: &Reply) {
+        let (found, recorded) = (reply.json(), serde_json::from_str::<Value>(&probe.reply).unwrap());
         let (row, mut wanted) = (&found["data"][0], recorded["data"][0].clone());
         wanted["PandaID"] = self.jobs[&303].into();
         wanted["computingSite"] = QUEUE.into();
@@ -289,18 +289,18 @@ impl Replay<'_> {
     }
 }
 
-/// The job ids in an answer of either API.
-fn ids(answer: &str) -> Vec<u64> {
-    if let Ok(value) = serde_json::from_str::<Value>(answer) {
+/// The job ids in a reply of either API.
+fn ids(reply: &str) -> Vec<u64> {
+    if let Ok(value) = serde_json::from_str::<Value>(reply) {
         let jobs = value["data"]["jobs"].as_array().cloned().unwrap_or_else(|| vec![value.clone()]);
         return jobs.iter().filter_map(|job| job["PandaID"].as_u64()).collect();
     }
-    let pairs = form_urlencoded::parse(answer.as_bytes());
+    let pairs = form_urlencoded::parse(reply.as_bytes());
     pairs.filter(|(key, _)| key == "PandaID").filter_map(|(_, value)| value.parse().ok()).collect()
 }
 
 #[tokio::test]
-async fn answers_equal_those_of_the_real_server() {
+async fn replies_equal_those_of_the_real_server() {
     let probes = probes();
     let cluster = panda_cluster().await;
     let (jobs, ended) = (BTreeMap::new(), BTreeSet::new());
@@ -315,16 +315,16 @@ async fn answers_equal_those_of_the_real_server() {
                 if body.get("site_name").is_some() {
                     body["site_name"] = QUEUE.into();
                 }
-                let answer = replay.send(probe, &body).await;
-                let same = Probe { answer: own, ..probe.clone() };
-                replay.compare(&same, &answer);
+                let reply = replay.send(probe, &body).await;
+                let same = Probe { reply: own, ..probe.clone() };
+                replay.compare(&same, &reply);
             }
             ("acquire_jobs" | "getJob", _) => replay.acquire(probe).await,
             (name, _) => {
-                let answer = replay.send(probe, &body).await;
+                let reply = replay.send(probe, &body).await;
                 match name {
-                    "get_description" => replay.describe(probe, &answer),
-                    _ => replay.compare(probe, &answer),
+                    "get_description" => replay.describe(probe, &reply),
+                    _ => replay.compare(probe, &reply),
                 }
             }
         }
@@ -352,7 +352,7 @@ async fn callers_without_rights_get_the_real_servers_words() {
         if body.get("site_name").is_some() {
             body["site_name"] = QUEUE.into();
         }
-        let mut wanted: Value = serde_json::from_str(&probe.answer).unwrap();
+        let mut wanted: Value = serde_json::from_str(&probe.reply).unwrap();
         if known.is_none() {
             // The real server accepts only certificates. This one also names tokens.
             let more = "authentication is required: send a token or a user's certificate";
@@ -360,8 +360,8 @@ async fn callers_without_rights_get_the_real_servers_words() {
         }
         for address in cluster.nodes.panda_addrs() {
             let found = eventually("the node serves PanDA's programs and knows the queue", async || {
-                let answer = raw::post(&ca, &address, &probe.path, &body.to_string(), known).await;
-                let found: Value = serde_json::from_str(&answer.body).ok()?;
+                let reply = raw::post(&ca, &address, &probe.path, &body.to_string(), known).await;
+                let found: Value = serde_json::from_str(&reply.body).ok()?;
                 (found["message"] != "No jobs in PanDA").then_some(found)
             });
             assert_eq!(found.await, wanted, "{}", probe.title);

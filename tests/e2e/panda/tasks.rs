@@ -1,4 +1,5 @@
-//! Tasks that clients submit: one for each name, with as many files as they list, and with new parameters when they are retried.
+//! Tasks that clients submit: one for each name, with as many files as they list, and with new parameters when they are
+//! retried.
 
 use super::files::{acquired, acquired_at, update};
 use super::{QUEUE, panda_cluster, pilots};
@@ -29,13 +30,13 @@ async fn a_name_is_one_task() {
     let addresses = cluster.nodes.panda_addrs();
     let one = task("user.ann.one/", json!({"maxAttempt": 1, "nJobs": 2}));
     let answers = join_all((0..9).map(|at| submit(&addresses[at % 3], &one))).await;
-    let (taken, known): (Vec<&Value>, Vec<&Value>) = answers.iter().partition(|answer| answer["success"] == true);
+    let (taken, known): (Vec<&Value>, Vec<&Value>) = answers.iter().partition(|reply| reply["success"] == true);
     assert_eq!(taken.len(), 1, "{answers:?}");
     let id = &taken[0]["data"];
     // Clients count the code 3 as success, and show the message.
     let said =
         json!({"success": false, "message": format!("the task has been submitted before: jediTaskID={id}"), "data": 3});
-    assert!(known.iter().all(|answer| **answer == said), "{known:?}");
+    assert!(known.iter().all(|reply| **reply == said), "{known:?}");
     let mut other = one.clone();
     other["jobParameters"][0]["value"] = "-p y".into();
     assert_eq!(submit(&addresses[0], &other).await["data"], 2, "the name is taken");
@@ -62,15 +63,15 @@ async fn a_task_has_thousands_of_input_files() {
     };
     let files: Vec<String> = (0..10_000).map(name).collect();
     let input = json!({"pfnList": files, "nFilesPerJob": 2, "jobParameters": [{"value": "-i \"${IN/T}\" --givenPFN"}]});
-    let answer = submit(&addresses[0], &task("user.ann.many/", input.clone())).await;
-    assert_eq!(answer["success"], true, "{answer}");
+    let reply = submit(&addresses[0], &task("user.ann.many/", input.clone())).await;
+    assert_eq!(reply["success"], true, "{reply}");
     for (job, address) in addresses.iter().enumerate() {
         let wanted = format!("-i \"['{}', '{}']\" --givenPFN", name(2 * job), name(2 * job + 1));
         let found = acquired(address).await;
-        let at = found["PandaID"].as_u64().unwrap() - answer["data"].as_u64().unwrap() - 1;
+        let at = found["PandaID"].as_u64().unwrap() - reply["data"].as_u64().unwrap() - 1;
         assert_eq!((at, &found["jobPars"]), (job as u64, &json!(wanted)));
     }
-    let path = format!("/api/v1/task/get_task_parameters?task_id={}", answer["data"]);
+    let path = format!("/api/v1/task/get_task_parameters?task_id={}", reply["data"]);
     assert_eq!(http::get(&addresses[1], &path).await.json()["data"]["pfnList"], input["pfnList"]);
 }
 
@@ -86,8 +87,8 @@ async fn a_retry_changes_parameters_for_good() {
     assert!(early["message"].as_str().unwrap().contains("has not ended"), "{early}");
     for (retry, memory) in [(None, 1_000), (Some(more), 4_000), (Some(json!({"task_id": id})), 4_000)] {
         if let Some(retry) = retry {
-            let answer = call(&addresses[1], "retry", retry).await;
-            assert_eq!(answer["success"], true, "{answer}");
+            let reply = call(&addresses[1], "retry", retry).await;
+            assert_eq!(reply["success"], true, "{reply}");
         }
         let job = acquired(&addresses[2]).await;
         assert_eq!(job["minRamCount"], memory, "{job}");
@@ -174,7 +175,7 @@ async fn scouts_run_first() {
             update(&addresses[0], &scout, used).await;
         }
     }
-    // By hand: a tenth more than half of them needed, in steps of 64.
+    // Expected: the scouts' 3,000 MiB plus 10 %, rounded up to 64 MiB.
     assert_eq!((&memory[0], &memory[10]), (&json!(2_000), &json!(3_328)), "{memory:?}");
     let other = submit(&addresses[0], &task("user.ann.others/", json!({"nJobs": 11}))).await["data"].clone();
     assert_eq!(call(&addresses[2], "avalanche", json!({"task_id": other})).await["success"], true);
@@ -247,7 +248,7 @@ async fn a_task_without_a_site_runs_at_any_until_it_is_moved() {
     for (job, site) in jobs.iter().zip([QUEUE, "OTHER", "OTHER"]) {
         let path = format!("/api/v1/job/get_description?job_ids={}", job["PandaID"]);
         assert_eq!(http::get(&addresses[1], &path).await.json()["data"][0]["computingSite"], site);
-        // Those that ran when the task was moved end where they are.
+        // Jobs that were running when the task was moved end where they are.
         update(&addresses[0], job, json!({"job_status": "failed"})).await;
     }
     let retried = call(&addresses[1], "retry", json!({"task_id": id})).await;
@@ -261,8 +262,8 @@ async fn a_task_without_a_site_runs_at_any_until_it_is_moved() {
 async fn acquired_of(address: &str, task: &Value) -> Value {
     let wanted = json!({"site_name": QUEUE, "prod_source_label": "user", "task_id": task});
     eventually("a job of the task comes", async || {
-        let answer = http::post(address, "/api/v1/pilot/acquire_jobs", &wanted).await.json();
-        answer["data"]["jobs"].get(0).cloned()
+        let reply = http::post(address, "/api/v1/pilot/acquire_jobs", &wanted).await.json();
+        reply["data"]["jobs"].get(0).cloned()
     })
     .await
 }

@@ -17,7 +17,7 @@ pub struct Exchange {
     /// The transcript has only a part of the body.
     pub cut: bool,
     pub code: u16,
-    pub answer: String,
+    pub reply: String,
 }
 
 /// Text of a transcript.
@@ -46,10 +46,10 @@ pub fn read(file: &str, from: &str) -> Vec<Exchange> {
         let Some((_, request)) = title.split_once('`') else { continue };
         let (request, code) = request.split_once("` -> ").unwrap();
         let (verb, path) = request.split_once(' ').unwrap();
-        let (head, answer) = rest.split_once("\nresponse (").unwrap();
+        let (head, reply) = rest.split_once("\nresponse (").unwrap();
         let written = fenced(head, "json");
         let body = written.and_then(|body| serde_json::from_str(body).ok());
-        let answer = fenced(answer, "json").or_else(|| fenced(answer, "text")).unwrap_or_default();
+        let reply = fenced(reply, "json").or_else(|| fenced(reply, "text")).unwrap_or_default();
         exchanges.push(Exchange {
             title: title.to_owned(),
             verb: verb.to_owned(),
@@ -59,7 +59,7 @@ pub fn read(file: &str, from: &str) -> Vec<Exchange> {
             cut: written.is_some_and(|body| body.contains("...\"")),
             body,
             code: code.trim().parse().unwrap(),
-            answer: answer.to_owned(),
+            reply: reply.to_owned(),
         });
     }
     exchanges

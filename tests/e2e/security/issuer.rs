@@ -48,8 +48,8 @@ impl Issuer {
                         false => json!({ "keys": *keys.lock().unwrap() }),
                     };
                     let body = body.to_string();
-                    let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-                    stream.write_all(answer.as_bytes()).await?;
+                    let reply = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+                    stream.write_all(reply.as_bytes()).await?;
                     stream.shutdown().await
                 });
             }

@@ -1,6 +1,6 @@
 //! Clients written by hand, for what the client library does not do: sessions under any number, old versions of TLS.
 
-use crate::common::http::{self, Answer};
+use crate::common::http::{self, Reply};
 use crate::common::{Cluster, DEADLINE};
 use hyper_util::rt::TokioIo;
 use moso_client::v1::workers_client::WorkersClient;
@@ -44,16 +44,16 @@ pub async fn certificate(ca: &Path, address: &str) -> Vec<u8> {
     stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
 }
 
-pub async fn get(ca: &Path, address: &str, path: &str, token: Option<&str>) -> Answer {
+pub async fn get(ca: &Path, address: &str, path: &str, token: Option<&str>) -> Reply {
     ask(ca, address, "GET", path, "", token).await
 }
 
 /// Posts JSON.
-pub async fn post(ca: &Path, address: &str, path: &str, json: &str, token: Option<&str>) -> Answer {
+pub async fn post(ca: &Path, address: &str, path: &str, json: &str, token: Option<&str>) -> Reply {
     ask(ca, address, "POST", path, json, token).await
 }
 
-async fn ask(ca: &Path, address: &str, verb: &str, path: &str, json: &str, token: Option<&str>) -> Answer {
+async fn ask(ca: &Path, address: &str, verb: &str, path: &str, json: &str, token: Option<&str>) -> Reply {
     let stream = connect(config(ca, b"http/1.1"), address).await.unwrap();
     let bearer = token.map(|token| format!("Authorization: Bearer {token}"));
     let kind = (!json.is_empty()).then_some("Content-Type: application/json");

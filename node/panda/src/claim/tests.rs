@@ -14,7 +14,7 @@ async fn submit(api: &Api, unique: bool) -> Value {
 async fn lose_node(api: &Api, unique: bool) {
     *api.node.ends_at.lock().unwrap() = kind::PANDA_TASK;
     tokio::select! {
-        answer = submit(api, unique) => panic!("{answer}"),
+        reply = submit(api, unique) => panic!("{reply}"),
         () = api.node.lost.notified() => {}
     }
     *api.node.ends_at.lock().unwrap() = "";
@@ -25,14 +25,14 @@ async fn a_node_that_ends_while_it_takes_a_task_leaves_no_jobs() {
     let api = Api::of(Principal::anyone());
     assert_eq!(submit(&api, false).await["success"], true);
     lose_node(&api, false).await;
-    api.front.sweep_files().await.unwrap();
+    api.service.sweep_files().await.unwrap();
     assert_eq!(api.node.live(), [1_000, 2_000], "the call may still be under way");
     api.node.now_ms.fetch_add(100_000, Ordering::Relaxed);
-    api.front.sweep_files().await.unwrap();
+    api.service.sweep_files().await.unwrap();
     assert_eq!(api.node.live(), [1_000], "only the jobs of a recorded task are left");
     let acts = api.node.acts.lock().unwrap().clone();
     assert!(matches!(&acts[0].1, Action::Hold(hold) if hold.reason.contains("not completed")), "{acts:?}");
-    assert_eq!(api.front.objects(kind::PANDA_FILE).await.unwrap().len(), 0);
+    assert_eq!(api.service.objects(kind::PANDA_FILE).await.unwrap().len(), 0);
 }
 
 #[tokio::test]
@@ -40,8 +40,8 @@ async fn the_next_submission_clears_up_after_a_lost_node() {
     let api = Api::of(Principal::anyone());
     lose_node(&api, true).await;
     api.node.now_ms.fetch_add(100_000, Ordering::Relaxed);
-    let answer = submit(&api, true).await;
-    assert_eq!((&answer["success"], &answer["data"]), (&json!(true), &json!(2_000)), "{answer}");
+    let reply = submit(&api, true).await;
+    assert_eq!((&reply["success"], &reply["data"]), (&json!(true), &json!(2_000)), "{reply}");
     assert_eq!(api.node.live(), [2_000]);
 }
 
@@ -51,7 +51,7 @@ async fn a_retry_knows_what_is_missing_when_the_archive_has_forgotten_it() {
     submit(&api, true).await;
     for states in [vec!["finished", "failed"], vec![]] {
         api.node.ended.lock().unwrap().insert(1_000, states);
-        api.front.sweep_tasks().await.unwrap();
+        api.service.sweep_tasks().await.unwrap();
     }
     let (_, said) = api.post("/api/v1/task/retry", json!({"task_id": 1_000}).to_string()).await;
     assert!(said.contains("1 job(s) will be retried"), "{said}");

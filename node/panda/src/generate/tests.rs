@@ -6,8 +6,8 @@ fn params(value: Value) -> Params {
 }
 
 fn body(params: &Params) -> (TaskBody, u32) {
-    let (cut, jobs) = cut(params).unwrap();
-    (TaskBody { params: params.clone(), user: "ann".into(), cut: Some(cut), ..TaskBody::default() }, jobs)
+    let (split_rule, jobs) = split_task(params).unwrap();
+    (TaskBody { params: params.clone(), user: "ann".into(), split_rule: Some(split_rule), ..TaskBody::default() }, jobs)
 }
 
 fn prun() -> Params {
@@ -141,8 +141,8 @@ fn tasks_that_cannot_be_cut_are_refused_with_a_reason() {
         (json!({"noInput": true, "nEvents": 1e15, "nEventsPerJob": 1}), "at most"),
         (json!({"pfnList": ["a"], "nEventsPerJob": 5}), "nEventsPerFile"),
     ] {
-        let refused = cut(&params(task.clone())).expect_err(&task.to_string()).message;
+        let refused = split_task(&params(task.clone())).expect_err(&task.to_string()).message;
         assert!(refused.contains(word), "{task}: {refused}");
     }
-    assert_eq!(cut(&params(json!({"nJobs": -4, "nEvents": "x"}))).unwrap().1, 1);
+    assert_eq!(split_task(&params(json!({"nJobs": -4, "nEvents": "x"}))).unwrap().1, 1);
 }

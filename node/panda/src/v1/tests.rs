@@ -59,7 +59,7 @@ async fn every_role_is_enforced() {
     }
 }
 
-/// A pilot repeats its last report only after a 503; after any other answer the result would be lost.
+/// A pilot repeats its last report only after a 503; after any other reply the result would be lost.
 #[tokio::test]
 async fn a_report_without_a_leader_is_answered_with_503() {
     let api = Api::of(Principal::anyone());

@@ -3,7 +3,7 @@
 use super::caller::caller;
 use crate::serve::status::status_of;
 use futures::StreamExt as _;
-use moso_panda::Front;
+use moso_panda::PandaService;
 use moso_proto::v1::{self, files_server::Files};
 use moso_queue::Fault;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 #[derive(Clone)]
 pub struct FilesApi {
-    pub front: Arc<Front>,
+    pub service: Arc<PandaService>,
 }
 
 fn answer<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {
@@ -27,17 +27,17 @@ impl Files for FilesApi {
     async fn put_file(&self, request: Request<Streaming<v1::FileBytes>>) -> Result<Response<v1::FileView>, Status> {
         let who = caller(&request)?;
         let content = request.into_inner().map(|part| part.map(|part| part.data));
-        answer(self.front.take_file(&who, content).await)
+        answer(self.service.take_file(&who, content).await)
     }
 
     async fn keep_file(&self, request: Request<v1::KeepRequest>) -> Result<Response<v1::FileView>, Status> {
         let who = caller(&request)?;
-        answer(self.front.keep_file(&who, request.into_inner()).await)
+        answer(self.service.keep_file(&who, request.into_inner()).await)
     }
 
     async fn get_file(&self, request: Request<v1::FilePart>) -> Result<Response<Self::GetFileStream>, Status> {
         let who = caller(&request)?;
-        let content = self.front.give_file(&who, request.into_inner()).await.map_err(status_of)?;
+        let content = self.service.give_file(&who, request.into_inner()).await.map_err(status_of)?;
         let parts = content.map(|part| match part {
             Ok(data) => Ok(v1::FileBytes { data }),
             Err(error) => Err(Status::unavailable(format!("this node cannot read the file: {error}"))),
@@ -47,6 +47,6 @@ impl Files for FilesApi {
 
     async fn list_files(&self, request: Request<v1::TaskRequest>) -> Result<Response<v1::FileList>, Status> {
         let who = caller(&request)?;
-        answer(self.front.files_of(&who, request.into_inner().task_id).await)
+        answer(self.service.files_of(&who, request.into_inner().task_id).await)
     }
 }

@@ -33,8 +33,8 @@ async fn found(cluster: &Cluster, address: &str, job: u64, queues: &[&str]) {
     .await;
 }
 
-/// Runs the jobs of a task that may run, of which there must be so many, with as many more pilots. These go on with whatever comes
-/// next.
+/// Waits until this many jobs of a task may run, starts one more pilot for each, and waits for the jobs' end. The
+/// pilots then go on with later jobs.
 async fn run(
     (cluster, address): (&Cluster, &str),
     pilots: &mut Vec<Pilot>,

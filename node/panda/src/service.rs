@@ -27,8 +27,8 @@ use tokio::sync::Semaphore;
 /// Owner of jobs whose submitter is unknown.
 pub const NOBODY: &str = "nobody";
 
-/// What all calls share.
-pub struct Front {
+/// PanDA's API at one node: the state that all calls share.
+pub struct PandaService {
     pub(crate) node: Arc<dyn Node>,
     pub(crate) sandboxes: Arc<Sandboxes>,
     pub(crate) times: Times,
@@ -75,9 +75,9 @@ impl Call {
     }
 }
 
-impl Front {
+impl PandaService {
     pub fn new(node: Arc<dyn Node>, sandboxes: Arc<Sandboxes>, times: Times, rucio: Option<Rucio>) -> Self {
-        Front {
+        PandaService {
             node,
             sandboxes,
             bodies: body::Reader::new(times.body),
@@ -104,7 +104,7 @@ impl Front {
         id
     }
 
-    /// Reads a request. `Err` is the answer to one that cannot become a call.
+    /// Reads a request. `Err` is the reply to one that cannot become a call.
     pub(crate) async fn read(&self, request: Request) -> Result<Call, Response> {
         let (head, body) = request.into_parts();
         let mut call = self.read_head(head)?;
@@ -160,8 +160,8 @@ impl Front {
     }
 }
 
-/// The answer to a caller that was not identified, in PanDA's words: 403 for a bad token, a refusal of the present API for
-/// neither token nor certificate.
+/// The reply to a caller that was not identified, in PanDA's words: 403 for a bad token, a refusal of the present API
+/// for neither token nor certificate.
 fn unidentified(fault: &Fault, head: &Parts) -> Response {
     match fault.code {
         Code::Unauthenticated if head.headers.contains_key(header::AUTHORIZATION) => {
