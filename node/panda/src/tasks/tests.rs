@@ -47,3 +47,13 @@ fn the_state_of_a_task_follows_from_its_parts() {
     assert_eq!(status(&merged, &[all.clone(), failed.clone(), view("running", 0, &[])]), "running");
     assert_eq!(status(&merged, &[all.clone(), failed, all]), "done");
 }
+
+#[test]
+fn renamed_fields_keep_their_stored_names() {
+    let (split_rule, registered) = (Some(SplitRule::default()), Some(Registered { parts: 0, error: "down".into() }));
+    let task = ClientTask { split_rule: split_rule.clone(), registered, ..ClientTask::default() };
+    let stored = serde_json::to_value(task).unwrap();
+    assert!(stored["cut"].is_object() && stored["registered"]["trouble"] == "down", "{stored}");
+    let body = serde_json::to_value(TaskBody { split_rule, ..TaskBody::default() }).unwrap();
+    assert!(body["cut"].is_object(), "{body}");
+}
