@@ -10,8 +10,8 @@ use crate::cluster::router::Router;
 use crate::config::Config;
 use crate::model::clock::Clock;
 use crate::model::error::Error;
+use crate::net::notifier::Notifier;
 use crate::net::peer::{PeerConfig, Peers};
-use crate::net::post::Post;
 use crate::net::runtime::{listen, within};
 use crate::net::tls;
 use crate::node_state::inbox::{INBOX, Inbox};
@@ -313,7 +313,7 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
         meta_voters: arc_swap::ArcSwap::from_pointee(meta.voters()),
         meta_inbox: Some(Inbox::new(META_INBOX, mailboxes[0].waker())),
         damaged: arc_swap::ArcSwap::from_pointee(damaged),
-        post: Post::new(config).map_err(|why| Error::Config(vec![why]))?,
+        notifier: Notifier::new(config).map_err(|why| Error::Config(vec![why]))?,
         ..NodeState::new(config.node, config.cluster.clone(), slots, clock, disk)
     });
     node_state.set_others(config.members.iter().map(|member| member.node));

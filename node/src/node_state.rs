@@ -18,7 +18,7 @@ pub mod waiting;
 
 use crate::model::clock::Clock;
 use crate::model::hints::{ShardStatus, Usage};
-use crate::net::post::Post;
+use crate::net::notifier::Notifier;
 use crate::node_state::inbox::Inbox;
 use crate::node_state::live::LiveJobs;
 use crate::node_state::offers::{Offers, Workers};
@@ -168,7 +168,7 @@ pub struct NodeState {
     pub past_usage: ArcSwap<BTreeMap<String, u64>>,
     pub registry: WorkerRegistry,
     /// Sends notifications to the allowed destinations.
-    pub post: Post,
+    pub notifier: Notifier,
     /// The disk of the data folder.
     pub disk: Arc<Disk>,
     /// Shards whose replica on this node was damaged and set aside. It must be replaced by one with another id.
@@ -205,7 +205,7 @@ impl NodeState {
             turns: Default::default(),
             past_usage: Default::default(),
             registry: Default::default(),
-            post: Default::default(),
+            notifier: Default::default(),
             disk,
             damaged: Default::default(),
             draining: Default::default(),

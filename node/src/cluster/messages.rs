@@ -1,12 +1,12 @@
-//! Messages when a task ends or is paused.
+//! Notifications when a task ends or is paused.
 //!
-//! Where to send them is an object of the meta group, named after the task. The node that leads this group looks at these tasks
-//! again and again, sends what is due, and notes what has arrived. If it fails in between, the next leader sends the same message
-//! again, with the same id.
+//! A task's targets are an object of the meta group, named after the task. The leader of that group polls these tasks,
+//! sends the notifications that are due, and records which have arrived. If the leader fails in between, the next one
+//! sends the same notification again, with the same id.
 
 use super::router::Router;
 use super::successors::{locate, read};
-use crate::net::post::{Letter, Undelivered};
+use crate::net::notifier::{Notification, Undelivered};
 use crate::shards::query::MetaQueryCall;
 use futures::StreamExt as _;
 use moso_proto::object::kind::NOTIFY;
@@ -21,50 +21,50 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Targets of one task.
+/// Maximum number of targets of one task.
 const TARGETS_MAX: usize = 5;
-/// Pause between two looks: so many times as long as the last one took.
-const PAUSE_LOOKS: u32 = 30;
+/// The pause between two polls, as a multiple of the last poll's duration.
+const PAUSE_FACTOR: u32 = 30;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Tasks read and messages sent at the same time.
-const AT_ONCE: usize = 32;
-/// A target that fails rests for this long, and twice as long each further time.
-const REST_MIN: Duration = Duration::from_secs(5);
-const REST_MAX: Duration = Duration::from_secs(1_800);
-/// A task that has ended may run again. If it does so within this time, its next end is told as well.
+/// Maximum number of concurrent task lookups and notifications.
+const CONCURRENCY_MAX: usize = 32;
+/// Backoff after a target's first failure. Each further failure doubles it.
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(1_800);
+/// How long the targets of an ended task are kept. If the task runs again within this time, they are notified again.
 const KEPT_MS: u64 = 24 * 3_600_000;
-/// Attempts at a change while others change the same object.
+/// Maximum number of attempts to change an object that others change concurrently.
 const CHANGES_MAX: u32 = 20;
 
-/// What a target knows of the task.
+/// The last notification of a target. Stored as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Told {
-    /// Messages so far.
+struct Notified {
+    /// Number of notifications so far.
     count: u32,
-    /// The task's state. Empty: it goes on.
+    /// The task's state, as notified. Empty: the task is still running.
     state: String,
     ended_ms: u64,
-    /// Why the last message did not arrive.
+    /// Why the last notification did not arrive.
     error: String,
 }
 
-type Targets = BTreeMap<String, Told>;
-/// Until when targets rest, and for how long they did.
-type Rests = HashMap<String, (Instant, Duration)>;
+type Targets = BTreeMap<String, Notified>;
+/// The end and the length of each failing target's backoff.
+type Backoffs = HashMap<String, (Instant, Duration)>;
 
-/// A message to send.
+/// A notification to send.
 struct Due {
     task: u64,
     target: String,
-    told: Told,
-    letter: Letter,
+    notified: Notified,
+    notification: Notification,
 }
 
-/// Adds targets for messages about a task, or removes all. Returns them.
+/// Adds targets for notifications about a task, or removes all. Returns the task's targets.
 pub async fn notify(router: &Router, who: &Principal, request: v1::NotifyRequest) -> Result<v1::NotifyReply, Fault> {
-    let (v1::NotifyRequest { task_id, targets, stop }, post) = (request, &router.node_state.post);
-    targets.iter().try_for_each(|target| post.check(target)).map_err(|why| Fault::new(Code::Forbidden, why))?;
+    let (v1::NotifyRequest { task_id, targets, stop }, notifier) = (request, &router.node_state.notifier);
+    targets.iter().try_for_each(|target| notifier.check(target)).map_err(|why| Fault::new(Code::Forbidden, why))?;
     if router.node_state.meta.load().level() < level::PLANS {
         return Err(Fault::new(Code::Unavailable, "messages are possible once all nodes are upgraded"));
     }
@@ -72,7 +72,7 @@ pub async fn notify(router: &Router, who: &Principal, request: v1::NotifyRequest
     if task_id > 0 {
         let task = read(router, locate(task_id)).await?;
         if !who.may_steer(&task.owner, &task.group) {
-            let text = format!("task {task_id} belongs to {}: only they choose who is told of its end", task.owner);
+            let text = format!("task {task_id} belongs to {}: only its owner chooses who is notified", task.owner);
             return Err(Fault::new(Code::Forbidden, text));
         }
         notices = change(router, task_id, |known| {
@@ -85,11 +85,11 @@ pub async fn notify(router: &Router, who: &Principal, request: v1::NotifyRequest
         })
         .await?;
     }
-    let notice = |(target, Told { state, error, .. })| v1::Notice { target, told: state, error };
+    let notice = |(target, Notified { state, error, .. })| v1::Notice { target, told: state, error };
     Ok(v1::NotifyReply { notices: notices.into_iter().map(notice).collect() })
 }
 
-/// Changes the targets of a task. Returns the new ones.
+/// Changes the targets of a task. Returns the new targets.
 async fn change(router: &Router, task: u64, change: impl Fn(&mut Targets)) -> Result<Targets, Fault> {
     for tries in 1.. {
         let (kind, name) = (NOTIFY.to_owned(), task.to_string());
@@ -102,7 +102,10 @@ async fn change(router: &Router, task: u64, change: impl Fn(&mut Targets)) -> Re
             return Ok(after);
         }
         if after.len() > TARGETS_MAX {
-            return Err(Fault::new(Code::TooLarge, format!("a task has at most {TARGETS_MAX} targets for messages")));
+            return Err(Fault::new(
+                Code::TooLarge,
+                format!("too many targets for messages: {}, the maximum is {TARGETS_MAX}", after.len()),
+            ));
         }
         let (expected_version, author) = (Some(object.map_or(0, |object| object.version)), "moso".to_owned());
         let command = match after.is_empty() {
@@ -127,28 +130,28 @@ fn targets(object: &Object) -> Result<Targets, Fault> {
 
 /// Runs until the node stops.
 pub async fn run(router: Arc<Router>) {
-    let mut rests = Rests::new();
+    let mut backoffs = Backoffs::new();
     loop {
         let start = Instant::now();
         let leads = router.node_state.meta_leader.load(Ordering::Relaxed) == router.node_state.node;
-        let due = if leads { look(&router).await } else { Ok(Vec::new()) };
-        let pause = (start.elapsed() * PAUSE_LOOKS).clamp(PAUSE_MIN, PAUSE_MAX);
+        let due = if leads { poll(&router).await } else { Ok(Vec::new()) };
+        let pause = (start.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         match due {
-            Ok(due) => send(&router, due, &mut rests).await,
+            Ok(due) => send(&router, due, &mut backoffs).await,
             Err(fault) => tracing::warn!(reason = fault.message, "cannot look for messages to send: trying again"),
         }
         sleep(pause).await;
     }
 }
 
-/// Finds the messages that are due, and forgets tasks of which nothing more will be told.
-async fn look(router: &Router) -> Result<Vec<Due>, Fault> {
+/// Finds the notifications that are due, and removes the targets of tasks that need no more.
+async fn poll(router: &Router) -> Result<Vec<Due>, Fault> {
     let objects = router.meta_query(&MetaQueryCall::List { kind: NOTIFY.into() }).await?;
     let read = |object: Object| async move {
         let task: u64 = object.name.parse().unwrap_or_default();
         (task, object, read(router, locate(task)).await)
     };
-    let mut reads = futures::stream::iter(objects).map(read).buffer_unordered(AT_ONCE);
+    let mut reads = futures::stream::iter(objects).map(read).buffer_unordered(CONCURRENCY_MAX);
     let mut due = Vec::new();
     while let Some((task, object, view)) = reads.next().await {
         let targets = targets(&object)?;
@@ -159,40 +162,41 @@ async fn look(router: &Router) -> Result<Vec<Due>, Fault> {
                 change(router, task, Targets::clear).await?;
                 continue;
             }
-            // Its shard has no leader for a moment.
+            // The task's shard has no leader for a moment.
             Err(_) => continue,
         };
-        let now = updates(&view);
-        let late = targets.into_iter().filter(|(_, told)| (told.state.as_str(), told.ended_ms) != now);
-        let late: Vec<(String, Told)> = late.collect();
+        let now = reportable(&view);
+        let late = targets.into_iter().filter(|(_, notified)| (notified.state.as_str(), notified.ended_ms) != now);
+        let late: Vec<(String, Notified)> = late.collect();
         if late.is_empty() {
             if view.ended_ms > 0 && view.ended_ms + KEPT_MS < router.node_state.clock.wall_ms() {
                 change(router, task, Targets::clear).await?;
             }
         } else if now.0.is_empty() {
             change(router, task, |targets| {
-                targets.values_mut().for_each(|told| (told.state, told.ended_ms) = Default::default());
+                targets.values_mut().for_each(|notified| (notified.state, notified.ended_ms) = Default::default());
             })
             .await?;
         } else {
             let cluster = &router.node_state.cluster;
-            due.extend(late.into_iter().map(|(target, told)| {
-                let letter = letter(cluster, &view, told.count);
-                let told = Told { count: told.count + 1, state: now.0.into(), ended_ms: now.1, error: String::new() };
-                Due { task, target, told, letter }
+            due.extend(late.into_iter().map(|(target, notified)| {
+                let notification = notification(cluster, &view, notified.count);
+                let notified =
+                    Notified { count: notified.count + 1, state: now.0.into(), ended_ms: now.1, error: String::new() };
+                Due { task, target, notified, notification }
             }));
         }
     }
     Ok(due)
 }
 
-/// The state of which to tell, and when the task ended. Empty: it goes on.
-fn updates(task: &v1::TaskView) -> (&str, u64) {
-    let parked = task.ended_ms > 0 || task.state == TaskState::Paused.name();
-    (if parked { &task.state } else { "" }, task.ended_ms)
+/// The state to report, and when the task ended. The state is empty while the task is running.
+fn reportable(task: &v1::TaskView) -> (&str, u64) {
+    let has_stopped = task.ended_ms > 0 || task.state == TaskState::Paused.name();
+    (if has_stopped { &task.state } else { "" }, task.ended_ms)
 }
 
-fn letter(cluster: &str, task: &v1::TaskView, number: u32) -> Letter {
+fn notification(cluster: &str, task: &v1::TaskView, number: u32) -> Notification {
     let v1::TaskView { task_id, state, name, owner, queue, verdict, .. } = task;
     let id = format!("{cluster}-{task_id}-{number}-{state}");
     let counts = task.counts.iter().filter(|count| count.jobs > 0);
@@ -205,32 +209,32 @@ fn letter(cluster: &str, task: &v1::TaskView, number: u32) -> Letter {
     // Chat programs show `text`, and would take names for markup.
     let json = serde_json::json!({ "id": id, "text": text, "cluster": cluster, "task": task }).to_string();
     text += &format!("\n\nName: {name}\nOwner: {owner}\nQueue: {queue}\n\n`moso task {task_id}` shows more.\n");
-    Letter { id, subject, text, json }
+    Notification { id, subject, text, json }
 }
 
-/// Sends messages, and notes which have arrived.
-async fn send(router: &Router, due: Vec<Due>, rests: &mut Rests) {
+/// Sends notifications, and records which have arrived.
+async fn send(router: &Router, due: Vec<Due>, backoffs: &mut Backoffs) {
     let now = Instant::now();
     // Targets that nobody has used for long are forgotten.
-    rests.retain(|_, (until, _)| *until + REST_MAX > now);
-    let awake = due.into_iter().filter(|due| rests.get(&due.target).is_none_or(|(until, _)| *until <= now));
+    backoffs.retain(|_, (until, _)| *until + BACKOFF_MAX > now);
+    let ready = due.into_iter().filter(|due| backoffs.get(&due.target).is_none_or(|(until, _)| *until <= now));
     let send = |mut due: Due| async move {
-        let sent = router.node_state.post.send(&due.target, &due.letter).await;
+        let sent = router.node_state.notifier.send(&due.target, &due.notification).await;
         let (result, tries_again) = match &sent {
             Ok(()) => ("delivered", false),
-            Err(Undelivered::Yet(_)) => ("late", true),
-            Err(Undelivered::Ever(_)) => ("refused", false),
+            Err(Undelivered::Temporary(_)) => ("late", true),
+            Err(Undelivered::Permanent(_)) => ("refused", false),
         };
         metrics::counter!("moso_messages_total", "result" => result).increment(1);
-        if let Err(Undelivered::Yet(error) | Undelivered::Ever(error)) = sent {
+        if let Err(Undelivered::Temporary(error) | Undelivered::Permanent(error)) = sent {
             tracing::warn!(task = due.task, error, tries_again, "a message did not arrive");
-            due.told.error = error;
+            due.notified.error = error;
         }
         let noted = change(router, due.task, |targets| {
-            let Some(told) = targets.get_mut(&due.target) else { return };
+            let Some(notified) = targets.get_mut(&due.target) else { return };
             match tries_again {
-                true => told.error.clone_from(&due.told.error),
-                false => told.clone_from(&due.told),
+                true => notified.error.clone_from(&due.notified.error),
+                false => notified.clone_from(&due.notified),
             }
         });
         if let Err(fault) = noted.await {
@@ -238,7 +242,7 @@ async fn send(router: &Router, due: Vec<Due>, rests: &mut Rests) {
         }
         (due.target, tries_again)
     };
-    let mut sent = futures::stream::iter(awake.collect::<Vec<_>>()).map(send).buffer_unordered(AT_ONCE);
+    let mut sent = futures::stream::iter(ready.collect::<Vec<_>>()).map(send).buffer_unordered(CONCURRENCY_MAX);
     let mut done = Vec::new();
     while let Some(one) = sent.next().await {
         done.push(one);
@@ -246,10 +250,10 @@ async fn send(router: &Router, due: Vec<Due>, rests: &mut Rests) {
     for (target, tries_again) in done {
         match tries_again {
             true => {
-                let rest = rests.get(&target).map_or(REST_MIN, |(_, rest)| (*rest * 2).min(REST_MAX));
-                rests.insert(target, (Instant::now() + rest, rest));
+                let backoff = backoffs.get(&target).map_or(BACKOFF_MIN, |(_, backoff)| (*backoff * 2).min(BACKOFF_MAX));
+                backoffs.insert(target, (Instant::now() + backoff, backoff));
             }
-            false => drop(rests.remove(&target)),
+            false => drop(backoffs.remove(&target)),
         }
     }
 }
@@ -269,14 +273,14 @@ mod tests {
             counts,
             ..v1::TaskView::default()
         };
-        assert_eq!(updates(&task), ("failed", 5));
-        let Letter { id, subject, text, json } = letter("grid", &task, 3);
+        assert_eq!(reportable(&task), ("failed", 5));
+        let Notification { id, subject, text, json } = notification("grid", &task, 3);
         assert_eq!((&*id, &*subject), ("grid-17-3-failed", "Task 17: failed (2 failed)"));
         assert!(text.starts_with("Task 17: failed (2 failed)\n\nName: <!channel>"), "{text}");
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();
         assert_eq!((&json["text"], &json["task"]["task_id"]), (&"Task 17: failed (2 failed)".into(), &17.into()));
-        for (state, told) in [("running", ""), ("paused", "paused")] {
-            assert_eq!(updates(&v1::TaskView { state: state.into(), ..v1::TaskView::default() }).0, told);
+        for (state, notified) in [("running", ""), ("paused", "paused")] {
+            assert_eq!(reportable(&v1::TaskView { state: state.into(), ..v1::TaskView::default() }).0, notified);
         }
     }
 }

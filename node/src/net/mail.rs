@@ -1,6 +1,6 @@
 //! Gives mail to a server (SMTP, RFC 5321).
 
-use super::post::{Letter, Undelivered, trusted};
+use super::notifier::{Notification, Undelivered, trusted};
 use super::web::{Stream, connect, secure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -68,20 +68,20 @@ impl Server {
         Ok(Server { tls, host: host.to_owned(), port, login, from: from.to_owned() })
     }
 
-    /// Sends a letter to an address that has a [`domain`].
-    pub async fn send(&self, to: &str, letter: &Letter) -> Result<(), Undelivered> {
-        // A server that does not let the node in says nothing about the letter.
-        let later = |(Undelivered::Yet(text) | Undelivered::Ever(text))| Undelivered::Yet(text);
+    /// Sends a notification to an address that has a [`domain`].
+    pub async fn send(&self, to: &str, notification: &Notification) -> Result<(), Undelivered> {
+        // A server that does not let the node in says nothing about the notification.
+        let later = |(Undelivered::Temporary(text) | Undelivered::Permanent(text))| Undelivered::Temporary(text);
         let mut stream = self.open().await.map_err(later)?;
         say(&mut stream, &format!("MAIL FROM:<{}>", self.from)).await?;
         say(&mut stream, &format!("RCPT TO:<{to}>")).await?;
         say(&mut stream, "DATA").await?;
-        say(&mut stream, &format!("{}\r\n.", self.message(to, letter))).await
+        say(&mut stream, &format!("{}\r\n.", self.message(to, notification))).await
     }
 
     /// A connection to the server, which knows who sends.
     async fn open(&self) -> Result<Line, Undelivered> {
-        let lost = |error| Undelivered::Yet(format!("{}: {error}", self.host));
+        let lost = |error| Undelivered::Temporary(format!("{}: {error}", self.host));
         let tls = if self.tls == Tls::Never { None } else { Some(trusted().await?) };
         let tls = tls.map(|mut tls| {
             // Some servers refuse those who ask for HTTP.
@@ -109,7 +109,7 @@ impl Server {
     }
 
     /// The text is encoded, so that names in it remain text.
-    fn message(&self, to: &str, Letter { id, subject, text, .. }: &Letter) -> String {
+    fn message(&self, to: &str, Notification { id, subject, text, .. }: &Notification) -> String {
         let (from, date) = (&self.from, httpdate::fmt_http_date(SystemTime::now()));
         let at = domain(from).unwrap_or_default();
         let text: Vec<_> = text.as_bytes().chunks(TEXT_BYTES).map(|line| BASE64_STANDARD.encode(line)).collect();
@@ -124,7 +124,7 @@ impl Server {
 type Line = BufReader<Box<dyn Stream>>;
 
 async fn say(stream: &mut Line, text: &str) -> Result<(), Undelivered> {
-    let lost = |error: std::io::Error| Undelivered::Yet(error.to_string());
+    let lost = |error: std::io::Error| Undelivered::Temporary(error.to_string());
     stream.write_all(format!("{text}\r\n").as_bytes()).await.map_err(lost)?;
     stream.flush().await.map_err(lost)?;
     answer(stream).await
@@ -139,9 +139,9 @@ async fn answer(stream: &mut Line) -> Result<(), Undelivered> {
         match (read, line.as_bytes()) {
             (Ok(_), [b'2' | b'3', _, _, b'-', ..]) => {}
             (Ok(_), [b'2' | b'3', ..]) => return Ok(()),
-            (Ok(_), [b'5', ..]) => return Err(Undelivered::Ever(text)),
-            (Ok(_), _) => return Err(Undelivered::Yet(text)),
-            (Err(error), _) => return Err(Undelivered::Yet(error.to_string())),
+            (Ok(_), [b'5', ..]) => return Err(Undelivered::Permanent(text)),
+            (Ok(_), _) => return Err(Undelivered::Temporary(text)),
+            (Err(error), _) => return Err(Undelivered::Temporary(error.to_string())),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Connections: TLS for all ports, messages between nodes, and calls of other servers.
 
 pub mod mail;
+pub mod notifier;
 pub mod peer;
-pub mod post;
 pub mod runtime;
 pub mod tls;
 pub mod web;

@@ -30,7 +30,7 @@ pub(super) struct Pace {
     pub fresh: Duration,
     /// Pause after a failed fetch.
     pub retry: Duration,
-    /// Shortest time between the starts of two fetches for unknown keys.
+    /// Minimum time between the starts of two fetches for unknown keys.
     pub again: Duration,
     /// Age at which keys are dropped if they cannot be fetched again.
     pub kept: Duration,
@@ -53,7 +53,7 @@ impl Default for Pace {
 /// The result of looking for a token's key.
 #[derive(Debug)]
 pub(super) enum Found {
-    /// Look in this set. If it does not contain the key, the token is invalid.
+    /// Look in this set. If the set does not contain the key, the token is invalid.
     Set(Arc<KeySet>),
     /// Try again once the keys have been fetched.
     Soon,
@@ -64,11 +64,11 @@ pub(super) struct RemoteKeys {
     source: Source,
     pace: Pace,
     set: ArcSwapOption<KeySet>,
-    /// Start of the last successful fetch, ms since `born`, plus 1; 0: none.
+    /// Start of the last successful fetch, ms since `created`, plus 1; 0: none.
     fetched_ms: AtomicU64,
     wanted: Arc<Notify>,
     served: AtomicBool,
-    born: Instant,
+    created: Instant,
 }
 
 impl RemoteKeys {
@@ -85,20 +85,20 @@ impl RemoteKeys {
             fetched_ms: AtomicU64::new(0),
             wanted: Arc::default(),
             served: AtomicBool::new(false),
-            born: Instant::now(),
+            created: Instant::now(),
         })
     }
 
-    /// Whether both fetch the same issuer's keys from the same place.
+    /// Whether `self` and `other` fetch the same issuer's keys from the same URL.
     pub fn is_as(&self, other: &RemoteKeys) -> bool {
         self.source == other.source
     }
 
-    /// Finds the keys for a token that names the key `id`. Requests a fetch if it is unknown.
+    /// Finds the keys for a token that names the key `id`. Requests a fetch if the key is unknown.
     pub fn find(&self, id: &str) -> Found {
         match self.set.load_full() {
             Some(set) if set.has(id) => Found::Set(set),
-            // They were just fetched, and another fetch would bring the same. Invented key ids must not cause one each.
+            // The keys were just fetched, and would not differ now. Invented key ids must not cause a fetch each.
             Some(set) if self.age_ms() < self.pace.again.as_millis() as u64 => Found::Set(set),
             _ => {
                 self.wanted.notify_one();
@@ -116,14 +116,14 @@ impl RemoteKeys {
     }
 
     fn now_ms(&self) -> u64 {
-        self.born.elapsed().as_millis() as u64
+        self.created.elapsed().as_millis() as u64
     }
 
     /// Fetches once, and returns whether the keys have changed.
     async fn fetch(&self) -> bool {
         let began_ms = self.now_ms();
         let fetched = tokio::time::timeout(self.pace.time, self.source.fetch()).await;
-        let fetched = fetched.unwrap_or_else(|_| Err(format!("no answer within {:?}", self.pace.time)));
+        let fetched = fetched.unwrap_or_else(|_| Err(format!("no reply within {:?}", self.pace.time)));
         match fetched {
             Ok(set) => {
                 let new = self.set.load().as_ref().is_none_or(|old| **old != set);
@@ -161,9 +161,9 @@ impl RemoteKeys {
             }
             let failed = held.fetched_ms.load(Ordering::Acquire) == before_ms;
             drop(held);
-            let rest = if failed { pace.retry } else { pace.fresh };
-            // Requests made during the fetch are still pending, although it may have answered them.
-            let _ = tokio::time::timeout(rest, wanted.notified()).await;
+            let pause = if failed { pace.retry } else { pace.fresh };
+            // Requests made during the fetch are still pending, although the fetch may have served them.
+            let _ = tokio::time::timeout(pause, wanted.notified()).await;
             tokio::time::sleep_until(began + pace.again).await;
         }
     }

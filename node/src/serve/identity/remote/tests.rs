@@ -15,17 +15,17 @@ use tokio_rustls::TlsAcceptor;
 /// Time limit for whatever must happen.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The server's next answer. If it is empty, the server does not answer and keeps the connection open.
-type Says = Arc<Mutex<Vec<u8>>>;
+/// The server's next reply. If it is empty, the server does not reply and keeps the connection open.
+type NextReply = Arc<Mutex<Vec<u8>>>;
 
 struct Server {
     folder: TempDir,
     address: String,
-    says: Says,
+    says: NextReply,
     asked: Arc<AtomicUsize>,
 }
 
-fn answer(status: &str, body: &str) -> Vec<u8> {
+fn reply(status: &str, body: &str) -> Vec<u8> {
     format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).into_bytes()
 }
 
@@ -54,7 +54,7 @@ impl Server {
         let config = config.with_no_client_auth().with_single_cert(vec![certificate.der().clone()], key).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (says, asked) = (Says::default(), Arc::<AtomicUsize>::default());
+        let (says, asked) = (NextReply::default(), Arc::<AtomicUsize>::default());
         tokio::spawn(serve(listener, TlsAcceptor::from(Arc::new(config)), says.clone(), asked.clone()));
         Server { folder, address, says, asked }
     }
@@ -74,7 +74,7 @@ impl Server {
     }
 }
 
-async fn serve(listener: TcpListener, acceptor: TlsAcceptor, says: Says, asked: Arc<AtomicUsize>) {
+async fn serve(listener: TcpListener, acceptor: TlsAcceptor, says: NextReply, asked: Arc<AtomicUsize>) {
     loop {
         let (stream, _) = listener.accept().await.unwrap();
         let (acceptor, says, asked) = (acceptor.clone(), says.clone(), asked.clone());
@@ -91,7 +91,7 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, says: Says, asked: 
                 let host = stream.get_ref().0.local_addr().unwrap();
                 let body =
                     serde_json::json!({ "issuer": format!("https://{host}"), "jwks_uri": format!("https://{host}/k") });
-                said = answer("200 OK", &body.to_string());
+                said = reply("200 OK", &body.to_string());
             }
             if said.is_empty() {
                 // Nothing more is sent until the client closes the connection.
@@ -104,7 +104,7 @@ async fn serve(listener: TcpListener, acceptor: TlsAcceptor, says: Says, asked: 
     }
 }
 
-/// Fetches all the time, but at most once an hour for unknown keys.
+/// Fetches at once for an unknown key, and otherwise once an hour.
 fn quick() -> Pace {
     let hour = Duration::from_secs(3_600);
     Pace { fresh: hour, retry: hour, again: Duration::ZERO, kept: hour, time: DEADLINE }
@@ -126,14 +126,14 @@ async fn eventually(what: &str, mut is: impl FnMut() -> bool) {
 async fn a_key_that_is_new_is_fetched_and_an_old_one_goes() {
     let server = Server::start().await;
     let ((one, old), (two, new)) = (set(1), set(2));
-    server.says(answer("200 OK", &one));
+    server.says(reply("200 OK", &one));
     let keys = server.keys("ca.pem", quick());
     assert!(matches!(keys.find(&old), Found::Soon), "nothing is fetched yet");
     let changes = Arc::new(AtomicUsize::new(0));
     let (of, counted) = (keys.clone(), changes.clone());
     let runner = tokio::spawn(run(move || vec![of.clone()], move || _ = counted.fetch_add(1, Ordering::SeqCst)));
     eventually("the first keys", || has(&keys, &old)).await;
-    server.says(answer("200 OK", &two));
+    server.says(reply("200 OK", &two));
     eventually("the new key", || has(&keys, &new)).await;
     assert!(!has(&keys, &old));
     assert_eq!(changes.load(Ordering::SeqCst), 2, "tokens verified by the old keys are forgotten");
@@ -144,7 +144,7 @@ async fn a_key_that_is_new_is_fetched_and_an_old_one_goes() {
 async fn invented_keys_cause_no_flood_of_fetches() {
     let server = Server::start().await;
     let (one, known) = set(1);
-    server.says(answer("200 OK", &one));
+    server.says(reply("200 OK", &one));
     let keys = server.keys("ca.pem", Pace { again: Duration::from_secs(3_600), ..quick() });
     let of = keys.clone();
     let runner = tokio::spawn(run(move || vec![of.clone()], || {}));
@@ -158,10 +158,10 @@ async fn invented_keys_cause_no_flood_of_fetches() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_none_changes_nothing() {
+async fn an_invalid_reply_changes_nothing() {
     let server = Server::start().await;
     let (one, known) = set(1);
-    server.says(answer("200 OK", &one));
+    server.says(reply("200 OK", &one));
     let keys = server.keys("ca.pem", Pace { time: Duration::from_secs(20), ..quick() });
     assert!(keys.fetch().await && has(&keys, &known));
     let huge = format!("{{\"keys\": [{}]}}", " ".repeat(300 * 1024));
@@ -169,11 +169,11 @@ async fn an_answer_that_is_none_changes_nothing() {
         [b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n".to_vec(), b"1000\r\n".to_vec(), vec![b' '; 0x1000]];
     let moved = format!("HTTP/1.1 302 Found\r\nLocation: https://{}/else\r\nContent-Length: 0\r\n\r\n", server.address);
     for bad in [
-        answer("200 OK", "{"),
-        answer("200 OK", "{\"keys\": []}"),
-        answer("200 OK", "<html>"),
-        answer("500 Internal Server Error", &set(2).0),
-        answer("200 OK", &huge),
+        reply("200 OK", "{"),
+        reply("200 OK", "{\"keys\": []}"),
+        reply("200 OK", "<html>"),
+        reply("500 Internal Server Error", &set(2).0),
+        reply("200 OK", &huge),
         endless.concat(),
         moved.into_bytes(),
         [b"HTTP/1.1 200 OK\r\n".to_vec(), b"X: y\r\n".repeat(100_000)].concat(),
@@ -187,10 +187,10 @@ async fn an_answer_that_is_none_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_slow_answer_is_given_up_and_too_old_keys_too() {
+async fn a_slow_fetch_times_out_and_expired_keys_are_dropped() {
     let server = Server::start().await;
     let (one, known) = set(1);
-    server.says(answer("200 OK", &one));
+    server.says(reply("200 OK", &one));
     let keys = server.keys("ca.pem", quick());
     assert!(keys.fetch().await);
     let slow = Pace { time: Duration::from_millis(50), ..quick() };
@@ -209,7 +209,7 @@ async fn a_slow_answer_is_given_up_and_too_old_keys_too() {
 #[tokio::test]
 async fn a_server_that_another_authority_vouches_for_is_not_asked() {
     let server = Server::start().await;
-    server.says(answer("200 OK", &set(1).0));
+    server.says(reply("200 OK", &set(1).0));
     let keys = server.keys("other.pem", quick());
     assert!(!keys.fetch().await && matches!(keys.find(&set(1).1), Found::Soon));
     assert!(!server.keys("nowhere.pem", quick()).fetch().await);
@@ -220,7 +220,7 @@ async fn a_server_that_another_authority_vouches_for_is_not_asked() {
 async fn an_issuer_says_where_its_keys_are() {
     let server = Server::start().await;
     let (one, known) = set(1);
-    server.says(answer("200 OK", &one));
+    server.says(reply("200 OK", &one));
     let ca = || Some(server.folder.path().join("ca.pem"));
     let keys = RemoteKeys::new(&format!("https://{}", server.address), None, ca(), quick()).unwrap();
     assert!(keys.fetch().await && has(&keys, &known));
