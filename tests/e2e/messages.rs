@@ -11,10 +11,12 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
 
 /// A web hook that is overloaded at first. Returns its address, and what it is told: an id in the head, and JSON.
@@ -54,13 +56,12 @@ async fn mail_server() -> (String, String, UnboundedReceiver<String>) {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let (mut stream, mut mail, mut line) = (BufReader::new(stream), String::new(), String::new());
-            for (answer, next) in
-                [("220 here", "EHLO moso"), ("250-here\r\n250 STARTTLS", "STARTTLS"), ("220 go on", "")]
-            {
+            for (answer, next) in [("220 here", "EHLO"), ("250-here\r\n250 STARTTLS", "STARTTLS"), ("220 go on", "")] {
                 stream.write_all(format!("{answer}\r\n").as_bytes()).await.unwrap();
                 if !next.is_empty() {
                     stream.read_line(&mut line).await.unwrap();
-                    assert_eq!(std::mem::take(&mut line).trim_end(), next, "nothing else comes in plain text");
+                    let command = std::mem::take(&mut line);
+                    assert_eq!(command.split_whitespace().next(), Some(next), "nothing else comes in plain text");
                 }
             }
             let mut stream = BufReader::new(tls.accept(stream.into_inner()).await.unwrap());
@@ -150,6 +151,68 @@ async fn people_and_programs_are_told_when_a_task_ends() {
 
     let foreign = NotifyRequest { task_id: id, targets: vec!["ann@elsewhere.example".into()], stop: false };
     assert_eq!(refusal(cluster.client.notify(foreign).await).0, Code::Forbidden);
+}
+
+/// A relay that confirms a mail only when the test says so. For each mail it sends the means to do that.
+async fn slow_relay() -> (String, UnboundedReceiver<oneshot::Sender<()>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (url, (send, mails)) = (format!("smtp://{}", listener.local_addr().unwrap()), unbounded_channel());
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let send = send.clone();
+            tokio::spawn(async move {
+                stream.write_all(b"220 here\r\n").await?;
+                let (mut lines, mut is_text) = (BufReader::new(stream).lines(), false);
+                while let Some(line) = lines.next_line().await? {
+                    if line == "." {
+                        let (confirm, confirmed) = oneshot::channel();
+                        send.send(confirm).unwrap();
+                        let _ = confirmed.await;
+                    } else if is_text {
+                        continue;
+                    }
+                    is_text = line == "DATA";
+                    lines.get_mut().write_all(if is_text { b"354 text\r\n" } else { b"250 fine\r\n" }).await?;
+                }
+                std::io::Result::Ok(())
+            });
+        }
+    });
+    (url, mails)
+}
+
+#[tokio::test]
+async fn a_slow_relay_gets_a_mail_once_and_delays_no_web_hook() {
+    let ((hook, mut calls), (relay, mut mails)) = (hook().await, slow_relay().await);
+    let env = [
+        ("MOSO_NODE_NOTIFY", format!("{hook}, @example.org")),
+        ("MOSO_NODE_MAIL_SERVER", relay),
+        ("MOSO_NODE_MAIL_FROM", "moso@example.org".to_owned()),
+    ];
+    let env = env.map(|(key, value)| (key.to_owned(), value)).to_vec();
+    let cluster = Cluster::start_with(LocalOptions { nodes: 1, env, ..LocalOptions::default() }).await;
+    cluster.queue("Q").await;
+    let task_id = cluster.submit_array(task("Q"), 1).await.task_id;
+    let mut session = cluster.session("w").await;
+    let leases = take(&mut session, "Q", 1).await;
+    report(&mut session, vec![result(&leases[0], Outcome::Finished)]).await;
+    let notify = async |targets: &[&str]| {
+        let targets = targets.iter().map(|target| (*target).to_owned()).collect();
+        cluster.client.notify(NotifyRequest { task_id, targets, stop: false }).await.ok()
+    };
+    eventually("the target is added", async || notify(&["ann@example.org"]).await).await;
+    let confirm = eventually("the mail comes", async || mails.try_recv().ok()).await;
+    // Longer than the time limit of a web hook.
+    let delay = tokio::time::sleep(Duration::from_secs(11));
+    notify(&[&format!("{hook}/secret")]).await.unwrap();
+    for call in ["the web hook is called", "the web hook is called again"] {
+        eventually(call, async || calls.try_recv().ok()).await;
+    }
+    delay.await;
+    confirm.send(()).unwrap();
+    let all_arrived = async || notify(&[]).await.unwrap().notices.iter().all(|notice| notice.told == "done");
+    until("the cluster knows that both have arrived", all_arrived).await;
+    assert!(mails.try_recv().is_err(), "the mail is sent once");
 }
 
 /// Numbers and ends of what `moso watch` prints.

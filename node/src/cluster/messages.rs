@@ -6,7 +6,7 @@
 
 use super::router::Router;
 use super::successors::{locate, read};
-use crate::net::notifier::{Notification, Undelivered};
+use crate::net::notifier::{Notification, Undelivered, is_mail};
 use crate::shards::query::MetaQueryCall;
 use futures::StreamExt as _;
 use moso_proto::object::kind::NOTIFY;
@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 /// Maximum number of targets of one task.
@@ -27,7 +28,7 @@ const TARGETS_MAX: usize = 5;
 const PAUSE_FACTOR: u32 = 30;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of concurrent task lookups and notifications.
+/// Maximum number of concurrent task lookups, of concurrent mails, and of concurrent calls of web hooks.
 const CONCURRENCY_MAX: usize = 32;
 /// Backoff after a target's first failure. Each further failure doubles it.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
@@ -128,16 +129,53 @@ fn targets(object: &Object) -> Result<Targets, Fault> {
     serde_json::from_str(&object.json).map_err(damaged)
 }
 
+/// Sends one batch of notifications at a time, in the background. Mail and web hooks have a sender each, because a
+/// relay may take minutes.
+#[derive(Default)]
+struct Sender {
+    backoffs: Backoffs,
+    batch: JoinSet<Backoffs>,
+}
+
+impl Sender {
+    fn is_idle(&mut self) -> bool {
+        if let Some(ended) = self.batch.try_join_next() {
+            self.backoffs = ended.unwrap_or_default();
+        }
+        self.batch.is_empty()
+    }
+
+    fn start(&mut self, router: Arc<Router>, due: Vec<Due>) {
+        let mut backoffs = std::mem::take(&mut self.backoffs);
+        self.batch.spawn(async move {
+            send(&router, due, &mut backoffs).await;
+            backoffs
+        });
+    }
+}
+
+fn leads(router: &Router) -> bool {
+    router.node_state.meta_leader.load(Ordering::Relaxed) == router.node_state.node
+}
+
 /// Runs until the node stops.
 pub async fn run(router: Arc<Router>) {
-    let mut backoffs = Backoffs::new();
+    let (mut mails, mut hooks) = (Sender::default(), Sender::default());
     loop {
         let start = Instant::now();
-        let leads = router.node_state.meta_leader.load(Ordering::Relaxed) == router.node_state.node;
-        let due = if leads { poll(&router).await } else { Ok(Vec::new()) };
+        // This must precede the poll, which still finds those notifications due that a batch is sending.
+        let (mails_idle, hooks_idle) = (mails.is_idle(), hooks.is_idle());
+        let due = if leads(&router) { poll(&router).await } else { Ok(Vec::new()) };
         let pause = (start.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         match due {
-            Ok(due) => send(&router, due, &mut backoffs).await,
+            Ok(due) => {
+                let (to_mail, to_hooks): (Vec<_>, Vec<_>) = due.into_iter().partition(|due| is_mail(&due.target));
+                for (sender, idle, due) in [(&mut mails, mails_idle, to_mail), (&mut hooks, hooks_idle, to_hooks)] {
+                    if idle && !due.is_empty() {
+                        sender.start(router.clone(), due);
+                    }
+                }
+            }
             Err(fault) => tracing::warn!(reason = fault.message, "cannot look for messages to send: trying again"),
         }
         sleep(pause).await;
@@ -242,7 +280,9 @@ async fn send(router: &Router, due: Vec<Due>, backoffs: &mut Backoffs) {
         }
         (due.target, tries_again)
     };
-    let mut sent = futures::stream::iter(ready.collect::<Vec<_>>()).map(send).buffer_unordered(CONCURRENCY_MAX);
+    // A new leader sends the rest of the batch.
+    let ready = ready.collect::<Vec<_>>().into_iter().take_while(|_| leads(router));
+    let mut sent = futures::stream::iter(ready).map(send).buffer_unordered(CONCURRENCY_MAX);
     let mut done = Vec::new();
     while let Some(one) = sent.next().await {
         done.push(one);

@@ -2,17 +2,14 @@
 //! any address that a user names would be a way into the private network.
 
 use super::mail::{Server, domain};
-use super::web::{Address, call, trusting};
+use super::web::{Address, Roots, load_roots};
 use crate::config::Config;
-use hyper::body::Bytes;
-use hyper::{Request, StatusCode, header};
-use rustls::ClientConfig;
-use std::sync::Arc;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Method, StatusCode};
 use std::time::Duration;
-use tokio::time::timeout;
 
-/// A server must take a message within this time.
-const TIME: Duration = Duration::from_secs(10);
+/// Maximum time for a request to a web hook.
+const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A message about a task, in the forms for mail and for web hooks.
 pub struct Notification {
@@ -48,7 +45,7 @@ impl Notifier {
         let items = config.notify.split(',').map(str::trim).filter(|item| !item.is_empty());
         let site = |item: &str| match Address::new(item) {
             _ if item.starts_with('@') => Ok(item.to_ascii_lowercase()),
-            Ok(address) if address.path == "/" => Ok(address.site()),
+            Ok(address) if !address.has_path() => Ok(address.site()),
             Ok(_) => Err(format!("notify: {item} must be a server without a path, such as https://hooks.example.org")),
             Err(why) => Err(format!("notify: {item}: {why}, or be a mail domain such as @example.org")),
         };
@@ -82,44 +79,73 @@ impl Notifier {
     /// [`Undelivered`].
     pub async fn send(&self, target: &str, notification: &Notification) -> Result<(), Undelivered> {
         self.check(target).map_err(Undelivered::Temporary)?;
-        let sent = async {
-            match &self.mail {
-                Some(mail) if domain(target).is_some() => mail.send(target, notification).await,
-                _ => to_hook(target, notification).await,
-            }
-        };
-        timeout(TIME, sent).await.unwrap_or_else(|_| Err(Undelivered::Temporary(format!("no answer within {TIME:?}"))))
+        match &self.mail {
+            Some(mail) if is_mail(target) => mail.send(target, notification, &roots(mail.is_verified()).await?).await,
+            _ => to_hook(target, notification).await,
+        }
     }
 }
 
-/// Trusts the servers that the system trusts.
-pub async fn trusted() -> Result<ClientConfig, Undelivered> {
-    let tls = tokio::task::spawn_blocking(|| trusting("SSL_CERT_FILE", None)).await;
-    tls.map_err(|error| error.to_string()).flatten().map_err(Undelivered::Temporary)
+/// Whether a target is a mail address. Any other is a web hook.
+pub fn is_mail(target: &str) -> bool {
+    domain(target).is_some()
+}
+
+/// The certificates that the system trusts, if they are needed.
+async fn roots(needed: bool) -> Result<Box<Roots>, Undelivered> {
+    if needed { load_roots("SSL_CERT_FILE", None).await.map_err(Undelivered::Temporary) } else { Ok(Box::default()) }
 }
 
 async fn to_hook(target: &str, notification: &Notification) -> Result<(), Undelivered> {
     let address = Address::new(target).map_err(Undelivered::Permanent)?;
-    let tls = trusted().await?;
-    let request = Request::post(&address.path)
-        .header(header::CONTENT_TYPE, "application/json")
-        .header("Idempotency-Key", &notification.id);
-    // What a hook answers does not matter.
-    match call(&address, Arc::new(tls), request, Bytes::from(notification.json.clone()), 0).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(status)) => {
-            let again = status.is_server_error()
-                || [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT].contains(&status);
-            let text = format!("the server answered {status}");
-            Err(if again { Undelivered::Temporary(text) } else { Undelivered::Permanent(text) })
-        }
-        Err(error) => Err(Undelivered::Temporary(error)),
+    let request = address.request(Method::POST, &roots(address.is_secure()).await?).map_err(Undelivered::Temporary)?;
+    let request = request.header(CONTENT_TYPE, "application/json").header("Idempotency-Key", &notification.id);
+    // The body of the reply does not matter, and is not read.
+    let reply = request.body(notification.json.clone()).timeout(HOOK_TIMEOUT).send().await;
+    let status = reply.map_err(|error| Undelivered::Temporary(address.explain(error)))?.status();
+    let text = format!("the server answered {status}");
+    match status {
+        _ if status.is_success() => Ok(()),
+        _ if status.is_server_error() => Err(Undelivered::Temporary(text)),
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT => Err(Undelivered::Temporary(text)),
+        _ => Err(Undelivered::Permanent(text)),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    #[tokio::test]
+    async fn a_hook_is_retried_only_if_that_may_help_and_errors_keep_its_path_secret() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = format!("http://{}/secret", listener.local_addr().unwrap());
+        let notification = Notification { id: "1".into(), subject: "".into(), text: "".into(), json: "{}".into() };
+        for (status, expected) in [
+            ("200 OK", "delivered"),
+            ("429 Slow", "temporary"),
+            ("408 Late", "temporary"),
+            ("502 Down", "temporary"),
+            ("nonsense", "temporary"),
+            ("404 Gone", "permanent"),
+            ("307 Moved\r\nLocation: /other", "permanent"),
+        ] {
+            let hook = async {
+                let mut stream = listener.accept().await.unwrap().0;
+                while stream.read_u8().await.unwrap() != b'}' {}
+                // The body never comes.
+                stream.write_all(format!("HTTP/1.1 {status}\r\nContent-Length: 9\r\n\r\n").as_bytes()).await.unwrap();
+                stream
+            };
+            let (result, error) = match tokio::join!(to_hook(&target, &notification), hook).0 {
+                Ok(()) => ("delivered", String::new()),
+                Err(Undelivered::Temporary(error)) => ("temporary", error),
+                Err(Undelivered::Permanent(error)) => ("permanent", error),
+            };
+            assert!(result == expected && !error.contains("secret"), "{status}: {result}: {error}");
+        }
+    }
 
     #[test]
     fn messages_go_only_where_the_operator_allows() {

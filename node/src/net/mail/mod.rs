@@ -1,39 +1,63 @@
-//! Gives mail to a server (SMTP, RFC 5321).
+//! Sends mail through a relay. `lettre` speaks SMTP (RFC 5321); this module chooses TLS, credentials and time limits.
 
-use super::notifier::{Notification, Undelivered, trusted};
-use super::web::{Stream, connect, secure};
+#[cfg(test)]
+mod tests;
+
+use super::notifier::{Notification, Undelivered};
+use super::web::Roots;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use std::sync::Arc;
-use std::time::SystemTime;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use lettre::address::{Address, Envelope};
+use lettre::transport::smtp::Error;
+use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS, Mechanism};
+use lettre::transport::smtp::client::{AsyncSmtpConnection, Certificate, CertificateStore, TlsParameters};
+use lettre::transport::smtp::commands::Auth;
+use lettre::transport::smtp::extension::ClientId;
+use percent_encoding::percent_decode_str;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, SystemTime};
+use tokio::net::UdpSocket;
+use tokio::time::timeout;
 
-/// Bytes of a line of an answer.
-const LINE_BYTES_MAX: u64 = 1_000;
-/// Bytes of a line of encoded text: 76 characters.
+/// Maximum time to connect to one of the relay's addresses.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time for the greeting, TLS and authentication (RFC 5321, 4.5.3.2.1).
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Maximum time for a mail: the sum of what RFC 5321, 4.5.3.2 grants its steps. A client that gives up earlier sends
+/// duplicates, because the relay may have queued the mail already.
+const SEND_TIMEOUT: Duration = Duration::from_secs(25 * 60);
+/// Maximum time for a step that the mail does not need: QUIT, and STARTTLS without a password.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bytes of text in a line of Base64, which makes 76 characters.
 const TEXT_BYTES: usize = 57;
 
 /// When TLS begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tls {
-    Never,
-    /// After a greeting in plain text (STARTTLS, RFC 3207).
-    Greeted,
-    AtOnce,
+    /// By STARTTLS if the relay offers it, with any certificate (RFC 7435). The alternative is plain text, so a failure
+    /// of TLS must not stop the mail.
+    Opportunistic,
+    /// By STARTTLS (RFC 3207), with a trusted certificate.
+    Required,
+    /// Before the greeting, with a trusted certificate.
+    Implicit,
 }
 
-/// A server that takes mail, and the address from which it comes.
-#[derive(Debug, PartialEq, Eq)]
+/// A mail relay, and the sender's address.
+#[derive(Debug)]
 pub struct Server {
     tls: Tls,
     host: String,
     port: u16,
-    /// Name and password.
-    login: Option<(String, String)>,
+    /// User and password, percent-decoded, and then as they are written if that differs: `%41` may be meant literally.
+    credentials: Vec<Credentials>,
+    /// Index of the credentials to use. If the relay refuses them, the retry uses the others.
+    current: AtomicUsize,
     from: String,
 }
 
-/// The domain of a mail address.
+/// The domain of a mail address, if the address is valid.
 pub fn domain(address: &str) -> Option<&str> {
     let is_word = |text: &str, more: &str| {
         !text.is_empty() && text.len() <= 250 && text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(c))
@@ -43,72 +67,111 @@ pub fn domain(address: &str) -> Option<&str> {
 }
 
 impl Server {
-    /// `url`: `smtp://HOST:PORT`, or with a password, which is only sent over TLS, `smtp://USER:PASSWORD@HOST:PORT` or `smtps://…`.
+    /// `url`: `smtp://HOST:PORT`, `smtp://USER:PASSWORD@HOST:PORT` or `smtps://…`. A password is only sent over TLS.
     pub fn new(url: &str, from: &str) -> Result<Server, String> {
+        // A URL parser would misread passwords with `/`, `?` or `#`, which need no escaping here.
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
-        let (login, place) = rest.rsplit_once('@').map_or((None, rest), |(login, place)| (Some(login), place));
-        let login =
-            login.map(|login| login.split_once(':').ok_or("mail_server: expected USER:PASSWORD before the host"));
-        let login = login.transpose()?.map(|(name, password)| (name.to_owned(), password.to_owned()));
+        let (login, server) = rest.rsplit_once('@').map_or((None, rest), |(login, server)| (Some(login), server));
+        let credentials = login.map(credentials).transpose()?.unwrap_or_default();
         let (tls, port) = match scheme {
-            "smtp" if login.is_none() => (Tls::Never, 25),
-            "smtp" => (Tls::Greeted, 587),
-            "smtps" => (Tls::AtOnce, 465),
+            "smtp" if credentials.is_empty() => (Tls::Opportunistic, 25),
+            "smtp" => (Tls::Required, 587),
+            "smtps" => (Tls::Implicit, 465),
             _ => return Err("mail_server: expected smtp://HOST, or smtps://HOST for TLS".to_owned()),
         };
-        let (host, port) = match place.trim_end_matches('/').rsplit_once(':') {
-            Some((host, port)) => (host, port.parse().map_err(|_| format!("mail_server: {port} is no port"))?),
-            None => (place.trim_end_matches('/'), port),
+        let server = server.trim_end_matches('/');
+        let (host, port) = match server.rsplit_once(':').filter(|_| !server.ends_with(']')) {
+            Some((host, port)) => (host, port.parse().map_err(|_| format!("mail_server: {port} is not a port"))?),
+            None => (server, port),
         };
+        let host = host.trim_matches(['[', ']']).to_owned();
         if host.is_empty() || domain(from).is_none() {
             return Err(
                 "mail_server and mail_from: expected a host, and an address such as moso@example.org".to_owned()
             );
         }
-        Ok(Server { tls, host: host.to_owned(), port, login, from: from.to_owned() })
+        Ok(Server { tls, host, port, credentials, current: AtomicUsize::new(0), from: from.to_owned() })
+    }
+
+    /// Whether the relay needs a trusted certificate.
+    pub fn is_verified(&self) -> bool {
+        self.tls != Tls::Opportunistic
     }
 
     /// Sends a notification to an address that has a [`domain`].
-    pub async fn send(&self, to: &str, notification: &Notification) -> Result<(), Undelivered> {
-        // A server that does not let the node in says nothing about the notification.
-        let later = |(Undelivered::Temporary(text) | Undelivered::Permanent(text))| Undelivered::Temporary(text);
-        let mut stream = self.open().await.map_err(later)?;
-        say(&mut stream, &format!("MAIL FROM:<{}>", self.from)).await?;
-        say(&mut stream, &format!("RCPT TO:<{to}>")).await?;
-        say(&mut stream, "DATA").await?;
-        say(&mut stream, &format!("{}\r\n.", self.message(to, notification))).await
-    }
-
-    /// A connection to the server, which knows who sends.
-    async fn open(&self) -> Result<Line, Undelivered> {
-        let lost = |error| Undelivered::Temporary(format!("{}: {error}", self.host));
-        let tls = if self.tls == Tls::Never { None } else { Some(trusted().await?) };
-        let tls = tls.map(|mut tls| {
-            // Some servers refuse those who ask for HTTP.
-            tls.alpn_protocols.clear();
-            Arc::new(tls)
-        });
-        let first = tls.clone().filter(|_| self.tls == Tls::AtOnce);
-        let mut stream = BufReader::new(connect(&self.host, self.port, first).await.map_err(lost)?);
-        answer(&mut stream).await?;
-        say(&mut stream, "EHLO moso").await?;
-        if let (Some(tls), Tls::Greeted) = (tls, self.tls) {
-            say(&mut stream, "STARTTLS").await?;
-            // Somebody else may have added it, and it would count as an answer over TLS.
-            if !stream.buffer().is_empty() {
-                return Err(lost("it sent more than an answer before TLS began".to_owned()));
+    pub async fn send(&self, to: &str, notification: &Notification, roots: &Roots) -> Result<(), Undelivered> {
+        let explain = |why: &dyn std::fmt::Display| format!("mail server {}: {:.500}", self.host, why.to_string());
+        let late = |limit: Duration| Undelivered::Temporary(explain(&format!("no reply within {limit:?}")));
+        // `domain` has checked both addresses. Whether a mailbox exists is for the relay to say.
+        let address = |text: &str| text.split_once('@').map(|(user, domain)| Address::new_dangerous(user, domain));
+        let envelope = Envelope::new(address(&self.from), address(to).into_iter().collect());
+        let envelope = envelope.map_err(|error| Undelivered::Permanent(explain(&error)))?;
+        // A relay that refuses the node has not refused this mail, so even 5xx is temporary here.
+        let opened = timeout(OPEN_TIMEOUT, self.open(roots)).await.map_err(|_| late(OPEN_TIMEOUT))?;
+        let mut connection = opened.map_err(|error| Undelivered::Temporary(explain(&error)))?;
+        let message = self.message(to, notification);
+        let sent = timeout(SEND_TIMEOUT, connection.send(&envelope, message.as_bytes())).await;
+        match sent.map_err(|_| late(SEND_TIMEOUT))? {
+            Ok(_) => {
+                let _ = timeout(OPTIONAL_TIMEOUT, connection.quit()).await;
+                Ok(())
             }
-            stream = BufReader::new(secure(stream.into_inner(), &self.host, tls).await.map_err(lost)?);
-            say(&mut stream, "EHLO moso").await?;
+            Err(error) if error.is_permanent() => Err(Undelivered::Permanent(explain(&error))),
+            Err(error) => Err(Undelivered::Temporary(explain(&error))),
         }
-        if let Some((name, password)) = &self.login {
-            let login = BASE64_STANDARD.encode(format!("\0{name}\0{password}"));
-            say(&mut stream, &format!("AUTH PLAIN {login}")).await?;
-        }
-        Ok(stream)
     }
 
-    /// The text is encoded, so that names in it remain text.
+    /// A connection that is ready for a mail.
+    async fn open(&self, roots: &Roots) -> anyhow::Result<AsyncSmtpConnection> {
+        let relay: Vec<SocketAddr> = tokio::net::lookup_host((&*self.host, self.port)).await?.collect();
+        let host = nix::sys::utsname::uname()?.nodename().to_string_lossy().into_owned();
+        let name = ehlo_name(&host, own_address(&relay).await);
+        let tls = self.tls_parameters(roots)?;
+        let connect = |tls| AsyncSmtpConnection::connect_tokio1(&relay[..], Some(CONNECT_TIMEOUT), &name, tls, None);
+        let mut connection = connect((self.tls == Tls::Implicit).then(|| tls.clone())).await?;
+        if self.tls == Tls::Required {
+            connection.starttls(tls, &name).await?;
+        } else if self.tls == Tls::Opportunistic && connection.can_starttls() {
+            let secured = timeout(OPTIONAL_TIMEOUT, connection.starttls(tls, &name)).await;
+            if let Err(error) = secured.map_err(anyhow::Error::from).and_then(|secured| Ok(secured?)) {
+                tracing::warn!(%error, host = self.host, "STARTTLS with the mail server failed; sending in plain text");
+                drop(connection);
+                return Ok(connect(None).await?);
+            }
+        }
+        if let Err(error) = self.authenticate(&mut connection).await {
+            let _ = timeout(OPTIONAL_TIMEOUT, connection.abort()).await;
+            return Err(error.into());
+        }
+        Ok(connection)
+    }
+
+    fn tls_parameters(&self, roots: &Roots) -> Result<TlsParameters, Error> {
+        let mut builder = TlsParameters::builder(self.host.clone()).certificate_store(CertificateStore::None);
+        for root in roots {
+            builder = builder.add_root_certificate(Certificate::from_der(root.to_vec())?);
+        }
+        let any = !self.is_verified();
+        builder.dangerous_accept_invalid_certs(any).dangerous_accept_invalid_hostnames(any).build_rustls()
+    }
+
+    /// Logs in, if there is a password.
+    async fn authenticate(&self, connection: &mut AsyncSmtpConnection) -> Result<(), Error> {
+        let Some(last) = self.credentials.len().checked_sub(1) else { return Ok(()) };
+        let index = self.current.load(Ordering::Relaxed);
+        let credentials = &self.credentials[index];
+        let reply = match connection.server_info().get_auth_mechanism(DEFAULT_MECHANISMS) {
+            Some(mechanism) => connection.auth(&[mechanism], credentials).await,
+            // Some relays accept PLAIN without offering it.
+            None => connection.command(Auth::new(Mechanism::Plain, credentials.clone(), None)?).await,
+        };
+        if reply.as_ref().is_err_and(Error::is_permanent) {
+            self.current.store(last - index, Ordering::Relaxed);
+        }
+        reply.map(drop)
+    }
+
+    /// The mail with its headers. The text is in Base64, so that no name in it can be taken for a header or a command.
     fn message(&self, to: &str, Notification { id, subject, text, .. }: &Notification) -> String {
         let (from, date) = (&self.from, httpdate::fmt_http_date(SystemTime::now()));
         let at = domain(from).unwrap_or_default();
@@ -121,51 +184,36 @@ impl Server {
     }
 }
 
-type Line = BufReader<Box<dyn Stream>>;
-
-async fn say(stream: &mut Line, text: &str) -> Result<(), Undelivered> {
-    let lost = |error: std::io::Error| Undelivered::Temporary(error.to_string());
-    stream.write_all(format!("{text}\r\n").as_bytes()).await.map_err(lost)?;
-    stream.flush().await.map_err(lost)?;
-    answer(stream).await
+/// The one or two possible readings of `USER:PASSWORD`.
+fn credentials(login: &str) -> Result<Vec<Credentials>, &'static str> {
+    let (user, password) = login.split_once(':').ok_or("mail_server: expected USER:PASSWORD before the host")?;
+    let decode = |text: &str| percent_decode_str(text).decode_utf8().unwrap_or(text.into()).into_owned();
+    let mut readings = vec![Credentials::new(decode(user), decode(password)), (user, password).into()];
+    readings.dedup();
+    Ok(readings)
 }
 
-/// Reads an answer, whose last line has a space after its code.
-async fn answer(stream: &mut Line) -> Result<(), Undelivered> {
-    loop {
-        let mut line = String::new();
-        let read = (&mut *stream).take(LINE_BYTES_MAX).read_line(&mut line).await;
-        let text = format!("the mail server said {:?}", line.trim_end());
-        match (read, line.as_bytes()) {
-            (Ok(_), [b'2' | b'3', _, _, b'-', ..]) => {}
-            (Ok(_), [b'2' | b'3', ..]) => return Ok(()),
-            (Ok(_), [b'5', ..]) => return Err(Undelivered::Permanent(text)),
-            (Ok(_), _) => return Err(Undelivered::Temporary(text)),
-            (Err(error), _) => return Err(Undelivered::Temporary(error.to_string())),
+/// The address from which this host reaches the relay. Connecting a UDP socket finds the route, and sends nothing.
+async fn own_address(relay: &[SocketAddr]) -> IpAddr {
+    for address in relay {
+        let any = if address.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+        if let Ok(socket) = UdpSocket::bind((any, 0)).await
+            && socket.connect(address).await.is_ok()
+            && let Ok(own) = socket.local_addr()
+        {
+            return own.ip();
         }
     }
+    Ipv4Addr::LOCALHOST.into()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn servers_and_addresses_are_read() {
-        let server = |url| Server::new(url, "moso@example.org");
-        let relay = server("smtp://relay.example.org").unwrap();
-        assert_eq!((relay.tls, &*relay.host, relay.port, relay.login), (Tls::Never, "relay.example.org", 25, None));
-        let own = server("smtps://me@x:p:w@mail.example.org:466/").unwrap();
-        assert_eq!((own.tls, &*own.host, own.port), (Tls::AtOnce, "mail.example.org", 466));
-        let greeted = server("smtp://me:word@mail.example.org").unwrap();
-        assert_eq!((greeted.tls, greeted.port), (Tls::Greeted, 587), "a password needs TLS");
-        assert_eq!(own.login, Some(("me@x".into(), "p:w".into())));
-        for wrong in ["", "relay.example.org", "smtp://", "smtp://x:y", "smtps://me@mail.example.org"] {
-            assert!(server(wrong).is_err(), "{wrong}");
-        }
-        assert_eq!(domain("ann.b+c@Example.org"), Some("Example.org"));
-        for wrong in ["ann", "@x", "ann@", "a@b@c", "a b@c", "a@b>\r\nRCPT TO:<x@y", "a:b@c", "a@b, c@d", "ü@b"] {
-            assert_eq!(domain(wrong), None, "{wrong}");
-        }
+/// The host's name if it is fully qualified, or else its address (RFC 5321, 2.3.5 and 4.1.4).
+fn ehlo_name(host: &str, address: IpAddr) -> ClientId {
+    let is_label = |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    let is_name = host.contains('.') && host.split('.').all(is_label) && host.parse::<IpAddr>().is_err();
+    match address {
+        _ if is_name && !host.starts_with("localhost.") => ClientId::Domain(host.to_owned()),
+        IpAddr::V4(address) => ClientId::Ipv4(address),
+        IpAddr::V6(address) => ClientId::Ipv6(address),
     }
 }

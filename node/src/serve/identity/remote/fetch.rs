@@ -1,13 +1,11 @@
 //! Fetches keys over https.
 
-use crate::net::web::{Address, call, trusting};
-use hyper::body::Bytes;
-use hyper::{Request, header};
+use crate::net::web::{Address, Roots, load_roots};
 use moso_proto::token::{KEY_SET_BYTES_MAX, KeySet};
-use rustls::ClientConfig;
+use reqwest::Method;
+use reqwest::header::ACCEPT;
 use serde::Deserialize;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 /// Path of an issuer's discovery document (OpenID Connect Discovery 1.0, section 4).
 const WELL_KNOWN: &str = ".well-known/openid-configuration";
@@ -24,7 +22,7 @@ pub(super) struct Source {
 
 /// Where keys may come from: https, and nothing else.
 fn at(text: &str) -> Result<Address, String> {
-    let address = Address::new(text).and_then(|address| match address.secure {
+    let address = Address::new(text).and_then(|address| match address.is_secure() {
         true => Ok(address),
         false => Err("it must begin with https://".to_owned()),
     });
@@ -66,28 +64,22 @@ impl Source {
     }
 
     pub async fn fetch(&self) -> Result<KeySet, String> {
-        let ca = self.ca.clone();
-        // This reads files.
-        let config =
-            tokio::task::spawn_blocking(move || trusting("keys_ca", ca)).await.map_err(|error| error.to_string())??;
-        let config = Arc::new(config);
-        let bytes = match self.discovers {
-            false => get(&self.address, config).await?,
-            true => {
-                let document = get(&self.address, config.clone()).await?;
-                get(&at(&jwks_uri(&document, &self.issuer)?)?, config).await?
-            }
-        };
+        let roots = load_roots("keys_ca", self.ca.clone()).await?;
+        let mut bytes = get(&self.address, &roots).await?;
+        if self.discovers {
+            bytes = get(&at(&jwks_uri(&bytes, &self.issuer)?)?, &roots).await?;
+        }
         KeySet::from_json(&bytes).map_err(|error| error.to_string())
     }
 }
 
-async fn get(address: &Address, config: Arc<ClientConfig>) -> Result<Bytes, String> {
-    let request = Request::get(&address.path).header(header::ACCEPT, "application/json");
-    match call(address, config, request, Bytes::new(), KEY_SET_BYTES_MAX).await? {
-        Ok(body) => Ok(body),
-        Err(status) => Err(format!("{address}: expected 200 OK: {status}")),
+async fn get(address: &Address, roots: &Roots) -> Result<Vec<u8>, String> {
+    let request = address.request(Method::GET, roots)?.header(ACCEPT, "application/json");
+    let reply = request.send().await.map_err(|error| address.explain(error))?;
+    if !reply.status().is_success() {
+        return Err(format!("{address}: expected 200 OK: {}", reply.status()));
     }
+    address.read(reply, KEY_SET_BYTES_MAX).await
 }
 
 #[cfg(test)]
@@ -121,7 +113,7 @@ mod tests {
         // or not.
         for issuer in ["https://idp.example/realm", "https://idp.example/realm/"] {
             let source = Source::new(issuer, None, None).unwrap();
-            assert_eq!(source.address.path, "/realm/.well-known/openid-configuration");
+            assert_eq!(source.address.to_string(), "https://idp.example/realm/.well-known/openid-configuration");
         }
     }
 }
