@@ -3,17 +3,21 @@
 
 use super::filter::address;
 use crate::cli::connect::is_here;
-use anyhow::{Context, Result, bail};
-use base64::Engine as _;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
-use form_urlencoded::Serializer;
-use rand::Rng as _;
-use reqwest::header::CONTENT_TYPE;
+use futures::future::BoxFuture;
+use oauth2::basic::{
+    BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType,
+};
+use oauth2::{
+    AccessToken, AsyncHttpClient, AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken,
+    EndpointNotSet, EndpointSet, HttpRequest, HttpResponse, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl,
+    RefreshToken, RequestTokenError, Scope, StandardRevocableToken, TokenResponse, TokenUrl,
+};
+use reqwest::header::AUTHORIZATION;
 use reqwest::redirect::Policy;
-use reqwest::{Client, Url};
-use ring::digest::{SHA256, digest};
-use serde::Deserialize;
+use reqwest::{Client, StatusCode, Url};
+use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -21,6 +25,9 @@ use std::time::Duration;
 pub const PATH: &str = "/login";
 /// A person waits for the provider.
 const TIME: Duration = Duration::from_secs(10);
+const DEFAULT_SCOPES: [&str; 2] = ["openid", "profile"];
+/// Providers of the WLCG profile put groups into a token only if this scope is requested.
+const GROUPS_SCOPE: &str = "wlcg.groups";
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct Oidc {
@@ -33,41 +40,108 @@ pub struct Oidc {
     /// File with the client's secret, if it has one.
     #[arg(long = "login-secret", value_name = "FILE", requires = "issuer")]
     secret: Option<PathBuf>,
-    /// What to ask the provider for.
-    #[arg(long = "login-scope", value_name = "SCOPES", default_value = "openid profile")]
-    scope: String,
+    /// Scopes to request, separated by spaces. Default: `openid profile`, and `wlcg.groups` if the provider offers it.
+    #[arg(long = "login-scope", value_name = "SCOPES")]
+    scope: Option<String>,
 }
 
-/// The fields that matter of a provider's configuration.
+/// The fields that matter of a provider's discovery document.
 #[derive(Deserialize)]
 struct Document {
     issuer: String,
-    authorization_endpoint: String,
-    token_endpoint: String,
+    authorization_endpoint: AuthUrl,
+    token_endpoint: TokenUrl,
+    scopes_supported: Option<Vec<String>>,
+    token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
 
-#[derive(Deserialize)]
-struct Tokens {
-    access_token: String,
-    id_token: Option<String>,
+/// A reply of the token endpoint. Unlike the type of `oauth2`, it ignores the fields that are not needed here, which
+/// some providers omit or give in another form.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Tokens {
+    access_token: AccessToken,
+    id_token: Option<AccessToken>,
+    pub refresh_token: Option<RefreshToken>,
+}
+
+#[derive(Clone, Copy)]
+pub enum TokenKind {
+    Access,
+    Id,
+}
+
+impl Tokens {
+    pub fn get(&self, kind: TokenKind) -> Option<&str> {
+        match kind {
+            TokenKind::Access => Some(self.access_token.secret()),
+            TokenKind::Id => Some(self.id_token.as_ref()?.secret()),
+        }
+    }
+}
+
+impl TokenResponse for Tokens {
+    type TokenType = BasicTokenType;
+
+    fn access_token(&self) -> &AccessToken {
+        &self.access_token
+    }
+
+    fn token_type(&self) -> &BasicTokenType {
+        &BasicTokenType::Bearer
+    }
+
+    fn expires_in(&self) -> Option<Duration> {
+        None
+    }
+
+    fn refresh_token(&self) -> Option<&RefreshToken> {
+        self.refresh_token.as_ref()
+    }
+
+    fn scopes(&self) -> Option<&Vec<Scope>> {
+        None
+    }
+}
+
+/// A client with an authorization endpoint and a token endpoint.
+type OAuth = oauth2::Client<
+    BasicErrorResponse,
+    Tokens,
+    BasicTokenIntrospectionResponse,
+    StandardRevocableToken,
+    BasicRevocationErrorResponse,
+    EndpointSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointSet,
+>;
+
+pub enum RefreshError {
+    /// The provider has ended the login.
+    Refused,
+    /// A retry may succeed.
+    Failed(anyhow::Error),
 }
 
 pub struct Provider {
     issuer: String,
     client: String,
     secret: Option<String>,
-    scope: String,
-    /// Where people come back to.
-    back: String,
+    scope: Option<String>,
+    /// Where the provider sends people back to.
+    redirect: RedirectUrl,
     http: Client,
 }
 
-/// What the browser keeps while somebody logs in.
+/// A login that has begun. The browser keeps its state and verifier.
 pub struct Started {
-    /// Where to send them.
+    /// The provider's page, to which the browser goes.
     pub to: String,
     pub state: String,
     pub verifier: String,
+    /// Whether [`GROUPS_SCOPE`] was added, which the provider may not allow this client.
+    pub added_groups: bool,
 }
 
 impl Oidc {
@@ -82,12 +156,9 @@ impl Oidc {
         let secret = self.secret.map(read).transpose()?.map(|secret| secret.trim().to_owned());
         // Redirects could lead anywhere, with the secret.
         let http = Client::builder().timeout(TIME).redirect(Policy::none()).build()?;
-        Ok(Some(Provider { issuer, client, secret, scope: self.scope, back: format!("{url}{PATH}"), http }))
+        let redirect = RedirectUrl::new(format!("{url}{PATH}")).with_context(|| format!("--url {url}"))?;
+        Ok(Some(Provider { issuer, client, secret, scope: self.scope, redirect, http }))
     }
-}
-
-fn random() -> String {
-    BASE64_URL_SAFE_NO_PAD.encode(rand::rng().random::<[u8; 32]>())
 }
 
 impl Provider {
@@ -105,43 +176,91 @@ impl Provider {
         Ok(found)
     }
 
-    pub async fn start(&self) -> Result<Started> {
-        let (state, verifier) = (random(), random());
-        let challenge = BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
-        let mut to = Url::parse(&self.document().await?.authorization_endpoint)?;
-        to.query_pairs_mut().extend_pairs([
-            ("response_type", "code"),
-            ("client_id", &self.client),
-            ("redirect_uri", &self.back),
-            ("scope", &self.scope),
-            ("state", &state),
-            ("code_challenge", &challenge),
-            ("code_challenge_method", "S256"),
-        ]);
-        Ok(Started { to: to.into(), state, verifier })
+    fn oauth(&self, document: Document) -> OAuth {
+        let methods = document.token_endpoint_auth_methods_supported.unwrap_or_default();
+        let offers = |method| methods.iter().any(|offered| offered == method);
+        let in_body = offers("client_secret_post") && !offers("client_secret_basic");
+        let client = oauth2::Client::new(ClientId::new(self.client.clone()))
+            .set_auth_uri(document.authorization_endpoint)
+            .set_token_uri(document.token_endpoint)
+            .set_redirect_uri(self.redirect.clone())
+            .set_auth_type(if in_body { AuthType::RequestBody } else { AuthType::BasicAuth });
+        match &self.secret {
+            Some(secret) => client.set_client_secret(ClientSecret::new(secret.clone())),
+            None => client,
+        }
     }
 
-    /// The tokens for a code, the better one first. Nodes accept what their `token_issuers` say.
-    pub async fn tokens(&self, code: &str, verifier: &str) -> Result<Vec<String>> {
-        let fields = [
-            ("grant_type", "authorization_code"),
-            ("code", code),
-            ("redirect_uri", &self.back),
-            ("client_id", &self.client),
-            ("code_verifier", verifier),
-        ];
-        let form = Serializer::new(String::new()).extend_pairs(fields).finish();
-        let mut request = self.http.post(self.document().await?.token_endpoint);
-        if let Some(secret) = &self.secret {
-            request = request.basic_auth(&self.client, Some(secret));
-        }
-        let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form);
-        let answer = request.send().await?;
-        if !answer.status().is_success() {
-            bail!("{} answered {}: {:.300}", self.name(), answer.status(), answer.text().await?);
-        }
-        let Tokens { access_token, id_token } = answer.json().await?;
-        Ok([access_token].into_iter().chain(id_token).collect())
+    /// Begins a login. `may_add_groups`: whether the default scopes include [`GROUPS_SCOPE`] if it is offered.
+    pub async fn start(&self, may_add_groups: bool) -> Result<Started> {
+        let document = self.document().await?;
+        let offers_groups = document.scopes_supported.iter().flatten().any(|scope| scope == GROUPS_SCOPE);
+        let added_groups = self.scope.is_none() && may_add_groups && offers_groups;
+        let scopes: Vec<&str> = match &self.scope {
+            Some(scopes) => scopes.split_whitespace().collect(),
+            None => DEFAULT_SCOPES.into_iter().chain(added_groups.then_some(GROUPS_SCOPE)).collect(),
+        };
+        let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
+        let (to, state) = self
+            .oauth(document)
+            .authorize_url(|| CsrfToken::new_random_len(32))
+            .add_scopes(scopes.into_iter().map(|scope| Scope::new(scope.to_owned())))
+            .set_pkce_challenge(challenge)
+            .url();
+        Ok(Started { to: to.into(), state: state.into_secret(), verifier: verifier.into_secret(), added_groups })
+    }
+
+    /// Exchanges a code for tokens.
+    pub async fn tokens(&self, code: &str, verifier: &str) -> Result<Tokens> {
+        let oauth = self.oauth(self.document().await?);
+        let request = oauth.exchange_code(AuthorizationCode::new(code.to_owned()));
+        let request = request.set_pkce_verifier(PkceCodeVerifier::new(verifier.to_owned()));
+        request.request_async(self).await.map_err(|error| self.explain(error))
+    }
+
+    pub async fn refresh(&self, token: &RefreshToken) -> Result<Tokens, RefreshError> {
+        let oauth = self.oauth(self.document().await.map_err(RefreshError::Failed)?);
+        let reply = oauth.exchange_refresh_token(token).request_async(self).await;
+        reply.map_err(|error| match error {
+            RequestTokenError::ServerResponse(reply) if reply.error().as_ref() == "invalid_grant" => {
+                RefreshError::Refused
+            }
+            error => RefreshError::Failed(self.explain(error)),
+        })
+    }
+
+    fn explain(&self, error: RequestTokenError<reqwest::Error, BasicErrorResponse>) -> anyhow::Error {
+        anyhow!("{} gave no token: {:.300}", self.name(), format!("{:#}", anyhow!(error)))
+    }
+
+    async fn send_as_client(&self, request: HttpRequest) -> reqwest::Result<HttpResponse> {
+        let reply = self.send(request.clone().try_into()?).await?;
+        let is_refused = reply.status() == StatusCode::UNAUTHORIZED
+            || (reply.status().is_client_error() && String::from_utf8_lossy(reply.body()).contains("invalid_client"));
+        // Id and secret are form-encoded in the header (RFC 6749, 2.3.1), but some providers do not decode them.
+        let (mut head, body) = request.into_parts();
+        let Some(encoded) = head.headers.remove(AUTHORIZATION).filter(|_| is_refused) else { return Ok(reply) };
+        let plain = self.http.post(head.uri.to_string()).headers(head.headers).body(body);
+        let plain = plain.basic_auth(&self.client, self.secret.as_ref()).build()?;
+        if plain.headers().get(AUTHORIZATION) == Some(&encoded) { Ok(reply) } else { self.send(plain).await }
+    }
+
+    async fn send(&self, request: reqwest::Request) -> reqwest::Result<HttpResponse> {
+        let received = self.http.execute(request).await?;
+        let status = received.status();
+        let mut reply = HttpResponse::new(received.bytes().await?.into());
+        *reply.status_mut() = status;
+        Ok(reply)
+    }
+}
+
+/// The HTTP client that comes with `oauth2` would be a second version of `reqwest`.
+impl<'a> AsyncHttpClient<'a> for Provider {
+    type Error = reqwest::Error;
+    type Future = BoxFuture<'a, reqwest::Result<HttpResponse>>;
+
+    fn call(&'a self, request: HttpRequest) -> Self::Future {
+        Box::pin(self.send_as_client(request))
     }
 }
 

@@ -2,18 +2,21 @@
 //! token of the cluster. Browsers keep either in a cookie.
 
 use super::filter::address;
-use super::oidc::{self, Provider};
-use super::{Ask, Trouble};
+use super::oidc::{self, Provider, Started, TokenKind};
+use super::sessions::Sessions;
+use super::{Ask, Trouble, cookies};
 use crate::cli::users::EVERYBODY;
 use askama::Template;
-use axum::http::header::{AUTHORIZATION, COOKIE, HOST, LOCATION, ORIGIN, SET_COOKIE};
+use axum::http::header::{AUTHORIZATION, HOST, LOCATION, ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::response::{AppendHeaders, IntoResponse, Response};
 use moso_client::{Client, ClientOptions, Code, Secret, TlsOptions, Token};
 use moso_proto::object::kind;
 use rand::Rng;
+use reqwest::Url;
 use serde::Serialize;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
@@ -21,12 +24,17 @@ use tokio::sync::Mutex;
 const VISITORS_MAX: usize = 500;
 /// How long a token counts as good once a node has accepted it.
 const TRUST: Duration = Duration::from_secs(10);
+/// Ends of the cookies' names: for the token or key, for the id of a session, and for a login in progress.
+const TOKEN: &str = "";
+const SESSION: &str = "-session";
+const LOGIN: &str = "-login";
 
 pub struct Door {
     /// Where browsers find these pages.
     url: String,
     port: u16,
-    provider: Option<Provider>,
+    provider: Option<Arc<Provider>>,
+    sessions: Sessions,
     /// What this process may do is open to those who have the key.
     own: Client,
     key: String,
@@ -37,22 +45,23 @@ pub struct Door {
 impl Door {
     pub fn new(url: String, port: u16, own: Client, provider: Option<Provider>) -> Self {
         let key = format!("{:032x}", rand::rng().random::<u128>());
-        Door { url, port, provider, own, key, visitors: Mutex::default() }
+        let provider = provider.map(Arc::new);
+        Door { url, port, provider, sessions: Sessions::default(), own, key, visitors: Mutex::default() }
     }
 
     pub fn address(&self) -> String {
         format!("{}/?key={}", self.url, self.key)
     }
 
-    /// Programs on other ports of this machine have other cookies.
-    fn cookie(&self) -> String {
-        format!("moso-{}", self.port)
+    /// A cookie's name. It has the port, because browsers share cookies between the ports of a host.
+    fn cookie(&self, suffix: &str) -> String {
+        format!("moso-{}{suffix}", self.port)
     }
 
-    /// A cookie, which other sites cannot use to change anything, because their forms are refused.
-    fn keep(&self, name: &str, value: &str, more: &str) -> String {
+    /// The headers that set a cookie. Other sites cannot use it to change anything, because their forms are refused.
+    fn set_cookie(&self, suffix: &str, value: &str, more: &str) -> Vec<String> {
         let secure = if self.url.starts_with("https:") { "; Secure" } else { "" };
-        format!("{name}={value}; HttpOnly; SameSite=Lax; Path=/{secure}{more}")
+        cookies::set(&self.cookie(suffix), value, &format!("HttpOnly; SameSite=Lax; Path=/{secure}{more}"))
     }
 
     /// Whether it is the key that this process printed.
@@ -72,7 +81,7 @@ impl Door {
         if !given.is_empty() {
             return Err(self.log_in(ask, given).await);
         }
-        let reason = match self.secret(headers) {
+        let reason = match self.secret(headers).await {
             Some(secret) => match self.client(&secret).await {
                 Ok(client) => return Ok((client, secret)),
                 Err(reason) => reason,
@@ -86,36 +95,35 @@ impl Door {
     pub fn login(&self, ask: &Ask, reason: String) -> Result<Response, Trouble> {
         let to = if ask.method == Method::GET { without_key(ask) } else { "/".to_owned() };
         let provider = self.provider.as_ref().map(|provider| (provider.name(), oidc::link(&to)));
-        Ok((StatusCode::UNAUTHORIZED, ask.show(&Login { path: &ask.path, provider, reason })?).into_response())
+        Ok((StatusCode::UNAUTHORIZED, ask.show(&Login { path: &on_this_site(&ask.path), provider, reason })?)
+            .into_response())
     }
 
     /// Sends people to their provider, or takes them back from there.
     async fn by_provider(&self, provider: &Provider, ask: &Ask, headers: &HeaderMap) -> Result<Response, Trouble> {
-        let cookie = format!("{}-login", self.cookie());
-        let code = ask.field("code");
-        if code.is_empty() && ask.field("error").is_empty() {
-            let started = provider.start().await?;
-            let to: String = form_urlencoded::byte_serialize(ask.field("to").as_bytes()).collect();
-            let value = format!("{}.{}.{}", started.state, started.verifier, to);
-            let kept = self.keep(&cookie, &value, "; Max-Age=600");
-            let headers = [(SET_COOKIE, kept), (LOCATION, started.to)];
-            return Ok((StatusCode::SEE_OTHER, headers).into_response());
+        let (code, error) = (ask.field("code"), ask.field("error"));
+        if code.is_empty() && error.is_empty() {
+            return Ok(self.to_provider(provider.start(true).await?, ask.field("to")));
         }
-        let kept = kept(headers, &cookie).unwrap_or_default();
-        let mut parts = kept.splitn(3, '.');
-        let (state, verifier, to) = (parts.next(), parts.next(), parts.next());
-        let (Some(verifier), true) = (verifier, state == Some(ask.field("state"))) else {
+        let pending = cookies::get(headers, &self.cookie(LOGIN)).unwrap_or_default();
+        let pending: HashMap<_, _> = form_urlencoded::parse(pending.as_bytes()).collect();
+        let field = |name| pending.get(name).map_or("", |value| value);
+        if field("state").is_empty() || field("state") != ask.field("state") {
             return self.login(&Ask::of("/"), "this login took too long, or began in another browser".to_owned());
-        };
-        let to: String =
-            to.into_iter().flat_map(|to| form_urlencoded::parse(to.as_bytes())).map(|(to, _)| to).collect();
-        // Only to a page of this site.
-        let to = if to.starts_with('/') && !to[1..].starts_with(['/', '\\']) { to } else { "/".to_owned() };
-        let mut reason = format!("{} {}", ask.field("error"), ask.field("error_description"));
+        }
+        let to = on_this_site(field("to"));
+        if error == "invalid_scope" && field("added_groups") == "true" {
+            tracing::warn!("the provider does not allow this client the scope wlcg.groups: logging in without it");
+            return Ok(self.to_provider(provider.start(false).await?, &to));
+        }
+        let mut reason = format!("{error} {}", ask.field("error_description"));
         if !code.is_empty() {
-            for token in provider.tokens(code, verifier).await? {
-                match self.client(&token).await {
-                    Ok(_) => return Ok(self.admit(&token, &to)),
+            let tokens = provider.tokens(code, field("verifier")).await?;
+            // Which of the two the nodes accept depends on their `token_issuers`.
+            for kind in [TokenKind::Access, TokenKind::Id] {
+                let Some(token) = tokens.get(kind) else { continue };
+                match self.client(token).await {
+                    Ok(_) => return Ok(self.admit(token, self.sessions.start(&tokens, kind).await, &to)),
                     Err(why) => reason = why,
                 }
             }
@@ -123,9 +131,21 @@ impl Door {
         self.login(&Ask::of(&to), reason)
     }
 
-    fn admit(&self, secret: &str, to: &str) -> Response {
-        let headers = [(SET_COOKIE, self.keep(&self.cookie(), secret, "")), (LOCATION, to.to_owned())];
-        (StatusCode::SEE_OTHER, headers).into_response()
+    /// Sends the browser to the provider. `to`: the page to show after the login.
+    fn to_provider(&self, started: Started, to: &str) -> Response {
+        let pending = form_urlencoded::Serializer::new(String::new())
+            .append_pair("state", &started.state)
+            .append_pair("verifier", &started.verifier)
+            .append_pair("added_groups", &started.added_groups.to_string())
+            .append_pair("to", to)
+            .finish();
+        redirect(started.to, self.set_cookie(LOGIN, &pending, "; Max-Age=600"))
+    }
+
+    /// Completes a login. Without a session, the one of an earlier login is removed from the browser.
+    fn admit(&self, secret: &str, session: Option<String>, to: &str) -> Response {
+        let cookies = [(TOKEN, secret), (SESSION, session.as_deref().unwrap_or_default()), (LOGIN, "")];
+        redirect(on_this_site(to), cookies.map(|(name, value)| self.set_cookie(name, value, "")).concat())
     }
 
     /// Keeps the key in a cookie, so that it disappears from the address.
@@ -133,12 +153,19 @@ impl Door {
         if let Err(reason) = self.client(secret).await {
             return self.login(ask, reason);
         }
-        Ok(self.admit(secret, &without_key(ask)))
+        Ok(self.admit(secret, None, &without_key(ask)))
     }
 
-    fn secret(&self, headers: &HeaderMap) -> Option<String> {
-        let bearer = text(headers, AUTHORIZATION).and_then(|value| value.strip_prefix("Bearer "));
-        bearer.or_else(|| kept(headers, &self.cookie())).map(str::to_owned)
+    async fn secret(&self, headers: &HeaderMap) -> Option<String> {
+        if let Some(token) = text(headers, AUTHORIZATION).and_then(|value| value.strip_prefix("Bearer ")) {
+            return Some(token.to_owned());
+        }
+        if let (Some(provider), Some(id)) = (&self.provider, cookies::get(headers, &self.cookie(SESSION)))
+            && let Some(token) = self.sessions.token(&id, provider.clone()).await
+        {
+            return Some(token);
+        }
+        cookies::get(headers, &self.cookie(TOKEN))
     }
 
     async fn client(&self, secret: &str) -> Result<Client, String> {
@@ -194,11 +221,22 @@ fn without_key(ask: &Ask) -> String {
     to.trim_end_matches('?').to_owned()
 }
 
-/// The value of a cookie.
-fn kept<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-    let mut cookies = cookies.flat_map(|line| line.split("; ")).filter_map(|pair| pair.split_once('='));
-    Some(cookies.find(|(found, _)| *found == name)?.1)
+/// The path and query of `to` if a browser would find it on this site, or else the start page.
+fn on_this_site(to: &str) -> String {
+    // `Url` resolves as browsers do, which drop tabs, for example. Any base will do, as only the path is returned.
+    let base = Url::parse("http://site.invalid/").expect("the URL is valid");
+    match base.join(to) {
+        // `/.//host` resolves to the path `//host`, which on its own would name another site.
+        Ok(url) if to.starts_with('/') && url.origin() == base.origin() && !url.path().starts_with("//") => {
+            url.query().map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path()))
+        }
+        _ => "/".to_owned(),
+    }
+}
+
+fn redirect(to: String, cookies: Vec<String>) -> Response {
+    let cookies = AppendHeaders(cookies.into_iter().map(|cookie| (SET_COOKIE, cookie)));
+    (StatusCode::SEE_OTHER, [(LOCATION, to)], cookies).into_response()
 }
 
 fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
