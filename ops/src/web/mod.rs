@@ -51,7 +51,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tls::{Pair, Secured};
 use tokio::net::TcpListener;
-use visitor::Door;
+use visitor::Authenticator;
 
 /// Where the pages are, unless another address is given.
 pub const PAGES: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
@@ -102,7 +102,7 @@ pub struct Site {
 
 /// What all pages share.
 struct Rooms {
-    door: Door,
+    authenticator: Authenticator,
     answers: Answers,
     past: Arc<Past>,
 }
@@ -119,8 +119,8 @@ impl Site {
         let url = url.map_or_else(|| format!("{scheme}://{address}"), |url| url.trim_end_matches('/').to_owned());
         let provider = oidc.provider(&url)?;
         let answers = Answers::new(client.clone());
-        let door = Door::new(url, address.port(), client, provider);
-        Ok(Site { listener, pair, rooms: Rooms { door, answers, past: Past::new(history)?.into() } })
+        let authenticator = Authenticator::new(url, address.port(), client, provider);
+        Ok(Site { listener, pair, rooms: Rooms { authenticator, answers, past: Past::new(history)?.into() } })
     }
 
     /// Listens at this address, or if it is taken, on another port.
@@ -134,7 +134,7 @@ impl Site {
 
     /// The address with the key. Whoever has it may do what this process may do.
     pub fn address(&self) -> String {
-        self.rooms.door.address()
+        self.rooms.authenticator.address()
     }
 
     pub async fn serve(self) -> Result<()> {
@@ -261,10 +261,10 @@ async fn answer(
     body: Bytes,
 ) -> Response {
     let ask = Ask::new(method, &uri, &headers, &body);
-    let page = match rooms.door.open(&ask, &headers).await {
+    let page = match rooms.authenticator.authenticate(&ask, &headers).await {
         Ok((client, secret)) => {
-            let Rooms { door, answers, past } = &*rooms;
-            let page = Visit { client, own: door.is_own(&secret), secret, answers, past }.answer(&ask).await;
+            let Rooms { authenticator, answers, past } = &*rooms;
+            let page = Visit { client, own: authenticator.is_own(&secret), secret, answers, past }.answer(&ask).await;
             if ask.method != Method::GET {
                 answers.forget();
             }
@@ -274,7 +274,7 @@ async fn answer(
     };
     // A token that has expired, for example.
     let page = match page {
-        Err(trouble) if trouble.status == StatusCode::UNAUTHORIZED => rooms.door.login(&ask, trouble.text),
+        Err(trouble) if trouble.status == StatusCode::UNAUTHORIZED => rooms.authenticator.login(&ask, trouble.text),
         page => page,
     };
     page.unwrap_or_else(|trouble| {

@@ -1,5 +1,5 @@
-//! Login by an OpenID Connect provider: the authorization code flow with PKCE. The provider's token then goes to the nodes, which
-//! verify it.
+//! Login by an OpenID Connect provider: the authorization code flow with PKCE. The provider's token then goes to the
+//! nodes, which verify it.
 
 use super::filter::address;
 use crate::cli::connect::is_here;
@@ -21,10 +21,10 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Where people are sent from and come back to.
+/// The page that sends people to the provider, and to which the provider sends them back.
 pub const PATH: &str = "/login";
-/// A person waits for the provider.
-const TIME: Duration = Duration::from_secs(10);
+/// Maximum time for a request to the provider, during which a person waits.
+const TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_SCOPES: [&str; 2] = ["openid", "profile"];
 /// Providers of the WLCG profile put groups into a token only if this scope is requested.
 const GROUPS_SCOPE: &str = "wlcg.groups";
@@ -34,7 +34,7 @@ pub struct Oidc {
     /// OpenID Connect provider with which people log in. The nodes must accept its tokens (`token_issuers`).
     #[arg(long = "login", value_name = "URL", requires = "client")]
     issuer: Option<String>,
-    /// Name of these pages at the provider, as its `client_id`. Their address there is `--url` with `/login`.
+    /// The `client_id` of these pages at the provider. Their redirect URI is `--url` followed by `/login`.
     #[arg(long = "login-client", value_name = "ID", requires = "issuer")]
     client: Option<String>,
     /// File with the client's secret, if it has one.
@@ -154,24 +154,24 @@ impl Oidc {
         }
         let read = |file: PathBuf| std::fs::read_to_string(&file).with_context(|| file.display().to_string());
         let secret = self.secret.map(read).transpose()?.map(|secret| secret.trim().to_owned());
-        // Redirects could lead anywhere, with the secret.
-        let http = Client::builder().timeout(TIME).redirect(Policy::none()).build()?;
+        // A redirect could take the secret anywhere.
+        let http = Client::builder().timeout(TIMEOUT).redirect(Policy::none()).build()?;
         let redirect = RedirectUrl::new(format!("{url}{PATH}")).with_context(|| format!("--url {url}"))?;
         Ok(Some(Provider { issuer, client, secret, scope: self.scope, redirect, http }))
     }
 }
 
 impl Provider {
-    /// The provider's name for people.
+    /// The provider's name, as the login page shows it.
     pub fn name(&self) -> &str {
         self.issuer.split("://").last().unwrap_or_default().trim_end_matches('/')
     }
 
     async fn document(&self) -> Result<Document> {
-        let place = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
-        let found: Document = self.http.get(&place).send().await?.error_for_status()?.json().await?;
+        let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
+        let found: Document = self.http.get(&url).send().await?.error_for_status()?.json().await?;
         if found.issuer != self.issuer {
-            bail!("{place} belongs to {}, not to {}", found.issuer, self.issuer);
+            bail!("{url} belongs to {}, not to {}", found.issuer, self.issuer);
         }
         Ok(found)
     }

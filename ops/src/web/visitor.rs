@@ -1,5 +1,5 @@
-//! Who may see the pages: the holder of the key that `moso web` prints, who acts as this process does, and everybody with a
-//! token of the cluster. Browsers keep either in a cookie.
+//! Who may see the pages: whoever has the key that `moso web` prints, with the rights of this process, and everybody
+//! with a token that the cluster accepts. Browsers keep the key or the token in cookies.
 
 use super::filter::address;
 use super::oidc::{self, Provider, Started, TokenKind};
@@ -20,33 +20,33 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// People with tokens whose connections are kept.
+/// Maximum number of tokens for which a connection to the cluster is kept.
 const VISITORS_MAX: usize = 500;
-/// How long a token counts as good once a node has accepted it.
-const TRUST: Duration = Duration::from_secs(10);
+/// How long a token counts as valid after a node has accepted it.
+const RECHECK_AFTER: Duration = Duration::from_secs(10);
 /// Ends of the cookies' names: for the token or key, for the id of a session, and for a login in progress.
 const TOKEN: &str = "";
 const SESSION: &str = "-session";
 const LOGIN: &str = "-login";
 
-pub struct Door {
+pub struct Authenticator {
     /// Where browsers find these pages.
     url: String,
     port: u16,
     provider: Option<Arc<Provider>>,
     sessions: Sessions,
-    /// What this process may do is open to those who have the key.
+    /// This process's own client, which acts for visitors who have the key.
     own: Client,
     key: String,
-    /// With when a node last accepted their token.
+    /// A client for each token, and when a node last accepted the token.
     visitors: Mutex<HashMap<String, (Client, Instant)>>,
 }
 
-impl Door {
+impl Authenticator {
     pub fn new(url: String, port: u16, own: Client, provider: Option<Provider>) -> Self {
         let key = format!("{:032x}", rand::rng().random::<u128>());
         let provider = provider.map(Arc::new);
-        Door { url, port, provider, sessions: Sessions::default(), own, key, visitors: Mutex::default() }
+        Authenticator { url, port, provider, sessions: Sessions::default(), own, key, visitors: Mutex::default() }
     }
 
     pub fn address(&self) -> String {
@@ -64,13 +64,17 @@ impl Door {
         cookies::set(&self.cookie(suffix), value, &format!("HttpOnly; SameSite=Lax; Path=/{secure}{more}"))
     }
 
-    /// Whether it is the key that this process printed.
+    /// Whether the secret is the key that this process printed.
     pub fn is_own(&self, secret: &str) -> bool {
         secret == self.key
     }
 
     /// The client that acts for the caller, and their secret, or else the page on which they can log in.
-    pub async fn open(&self, ask: &Ask, headers: &HeaderMap) -> Result<(Client, String), Result<Response, Trouble>> {
+    pub async fn authenticate(
+        &self,
+        ask: &Ask,
+        headers: &HeaderMap,
+    ) -> Result<(Client, String), Result<Response, Trouble>> {
         if ask.method != Method::GET && !is_from_here(headers) {
             return Err(Err(Trouble::new(StatusCode::FORBIDDEN, "another site sent this form")));
         }
@@ -148,7 +152,7 @@ impl Door {
         redirect(on_this_site(to), cookies.map(|(name, value)| self.set_cookie(name, value, "")).concat())
     }
 
-    /// Keeps the key in a cookie, so that it disappears from the address.
+    /// Stores a key or token in a cookie, so that it disappears from the address.
     async fn log_in(&self, ask: &Ask, secret: &str) -> Result<Response, Trouble> {
         if let Err(reason) = self.client(secret).await {
             return self.login(ask, reason);
@@ -176,8 +180,8 @@ impl Door {
         let Some(tls) = &options.tls else { return Err("this is not the key that `moso web` printed".into()) };
         let known = self.visitors.lock().await.get(secret).cloned();
         if let Some((client, accepted)) = known {
-            // Much of what they see was not asked for with their token.
-            if accepted.elapsed() > TRUST {
+            // Much of a page comes from the shared cache, so the nodes would not see this token otherwise.
+            if accepted.elapsed() > RECHECK_AFTER {
                 let refused = client
                     .get_object(kind::USER, EVERYBODY)
                     .await
@@ -208,13 +212,13 @@ impl Door {
 #[template(path = "login.html")]
 struct Login<'a> {
     path: &'a str,
-    /// Its name, and the link to it.
+    /// The provider's name, and the link that starts a login there.
     provider: Option<(&'a str, String)>,
     #[serde(rename = "error")]
     reason: String,
 }
 
-/// The address of a page.
+/// The address of the requested page, without the field `key`.
 fn without_key(ask: &Ask) -> String {
     let others = ask.fields.iter().filter(|(name, _)| *name != "key");
     let to = address(&ask.path, others.map(|(name, value)| (name.as_str(), value.as_str())));
@@ -243,7 +247,7 @@ fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// Browsers say which site a form comes from. Scripts don't, and have no cookies that a stranger could use.
+/// Browsers say which site a form comes from. Scripts do not, but they have no cookies that another site could use.
 fn is_from_here(headers: &HeaderMap) -> bool {
     text(headers, ORIGIN).is_none_or(|origin| origin.split_once("://").map(|(_, from)| from) == text(headers, HOST))
 }
