@@ -12,9 +12,11 @@ pub mod codec;
 #[cfg(any(feature = "client", feature = "server"))]
 pub mod corked;
 pub mod grant;
+pub mod history;
 pub mod id;
 pub mod level;
 pub mod object;
+pub mod pilot;
 pub mod pool;
 #[cfg(feature = "messages")]
 mod resources;
