@@ -20,8 +20,9 @@
 //! # }
 //! ```
 //!
-//! On a cluster that requires authentication, set [`ClientOptions::tls`] to the certificate of the cluster's authority,
-//! and identify yourself with a [`Token`] or a user's certificate. Files are read again when they change.
+//! [`Client::from_env`] finds the cluster and the caller's credentials as the command `moso` does. With explicit
+//! addresses on a cluster that requires authentication, set [`ClientOptions::tls`] to the certificate of the cluster's
+//! authority, and identify yourself with a [`Token`] or a user's certificate. Files are read again when they change.
 //!
 //! A [`Worker`] leases jobs and runs an async closure for each. It takes care of heartbeats, kill signals, lost leases,
 //! results and retries.
@@ -50,6 +51,14 @@
 //! ```
 //!
 //! Programs that hold many leases without a task for each use a [`Session`].
+//!
+//! Three crates build on this one: `moso-data` submits tasks over files, `moso-runner` runs jobs as processes, and
+//! `moso-history` sums up ended jobs.
+//!
+//! # Compatibility
+//!
+//! The types in [`v1`] are generated from the API's messages, and later versions add fields to them. Build them with
+//! `..Default::default()` and match them with `..`, as the examples do, so that your program keeps compiling.
 
 #![warn(missing_docs)]
 
@@ -57,14 +66,20 @@ mod admin;
 mod backup;
 mod client;
 mod command;
+mod discover;
 mod error;
 mod files;
 pub mod limits;
+mod lists;
+#[cfg(unix)]
+pub mod local;
+mod objects;
 mod options;
 mod pool;
 mod query;
 mod retry;
 mod session;
+mod staged;
 mod submissions;
 mod submit;
 mod tls;
@@ -75,12 +90,14 @@ mod worker;
 pub use backup::ShardCopy;
 pub use client::Client;
 pub use command::{BadCommand, Command};
+pub use discover::{ConnectError, Discovery, is_loopback};
 pub use error::{Error, Result};
 pub use moso_proto as proto;
 pub use moso_proto::v1;
 pub use moso_proto::{Code, Secret};
 pub use options::ClientOptions;
 pub use session::{NodeRef, Session, SessionOptions, Turn};
+pub use staged::{BadBody, StagedCommand};
 pub use submit::Submission;
 pub use tls::{TlsOptions, Token};
 pub use worker::job::{Job, Phase, Stop};

@@ -34,6 +34,20 @@ impl Client {
         })
         .boxed()
     }
+
+    /// Waits until a task has ended, and returns its last view. `succeeded` there says whether it did.
+    ///
+    /// # Errors
+    /// The same as [`watch_task`](Self::watch_task).
+    pub async fn wait_for_task(&self, id: u64) -> Result<TaskView> {
+        let mut watch = Watch { client: self.clone(), task: id, views: None, ended: false };
+        loop {
+            let view = watch.next().await?;
+            if has_ended(&view.state) {
+                return Ok(view);
+            }
+        }
+    }
 }
 
 impl Watch {

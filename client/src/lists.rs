@@ -1,0 +1,153 @@
+//! Long lists of jobs and tasks as streams, which fetch their pages as they are read.
+
+use crate::client::Client;
+use crate::error::{Error, Result};
+use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
+use moso_proto::Code;
+use moso_proto::v1::{JobView, ListRequest, Selector, TaskView};
+use std::cmp::Reverse;
+
+/// Entries of the first page. Each further page is ten times as long, so the cost follows what the caller reads.
+const PAGE_FIRST: u32 = 128;
+/// Maximum number of entries in a page; nodes return no more.
+const PAGE_MAX: u32 = 10_000;
+/// The cursor that asks for a single page with the newest entries.
+const NEWEST: &str = "newest";
+
+impl Client {
+    /// All jobs that match a selector. The stream ends after its first error.
+    ///
+    /// ```no_run
+    /// use futures::TryStreamExt;
+    /// use moso_client::v1::Selector;
+    ///
+    /// # async fn example(client: moso_client::Client) -> moso_client::Result<()> {
+    /// let mut failed = client.stream_jobs(Selector { states: vec!["failed".into()], ..Selector::default() });
+    /// while let Some(job) = failed.try_next().await? {
+    ///     println!("job {} ended with exit code {}", job.job_id, job.exit_code);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn stream_jobs(&self, selector: Selector) -> BoxStream<'static, Result<JobView>> {
+        let client = self.clone();
+        paged(selector, move |request| {
+            let client = client.clone();
+            async move { client.list_jobs(request).await.map(|page| (page.jobs, page.cursor)) }
+        })
+    }
+
+    /// All tasks that match a selector. The stream ends after its first error.
+    pub fn stream_tasks(&self, selector: Selector) -> BoxStream<'static, Result<TaskView>> {
+        let client = self.clone();
+        paged(selector, move |request| {
+            let client = client.clone();
+            async move { client.list_tasks(request).await.map(|page| (page.tasks, page.cursor)) }
+        })
+    }
+
+    /// The `limit` newest tasks that match a selector, newest first, and whether there may be older ones. The maximum
+    /// is 10,000 tasks.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn newest_tasks(&self, selector: Selector, limit: u32) -> Result<(Vec<TaskView>, bool)> {
+        let request =
+            ListRequest { selector: Some(selector.clone()), limit: limit.saturating_add(1), cursor: NEWEST.into() };
+        let mut has_older = false;
+        let mut found = match self.list_tasks(request).await {
+            // Nodes of version 0.1 cannot look for the newest tasks.
+            Err(Error::Refused { code: Code::Invalid, .. }) => self.stream_tasks(selector),
+            page => {
+                let tasks = page?.tasks;
+                has_older = tasks.len() >= PAGE_MAX as usize;
+                stream::iter(tasks).map(Ok).boxed()
+            }
+        };
+        let mut tasks = Vec::new();
+        while let Some(task) = found.try_next().await? {
+            tasks.push(task);
+            if tasks.len() >= limit as usize + PAGE_MAX as usize {
+                has_older |= keep_newest(&mut tasks, limit as usize);
+            }
+        }
+        has_older |= keep_newest(&mut tasks, limit as usize);
+        Ok((tasks, has_older))
+    }
+}
+
+/// The entries of all pages. `fetch` returns a page's entries and the cursor of the next page.
+fn paged<T, F>(selector: Selector, fetch: impl Fn(ListRequest) -> F + Send + 'static) -> BoxStream<'static, Result<T>>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<(Vec<T>, String)>> + Send + 'static,
+{
+    let first = ListRequest { selector: Some(selector), limit: PAGE_FIRST, cursor: String::new() };
+    let pages = stream::try_unfold(Some(first), move |request: Option<ListRequest>| {
+        let page = request.map(|request| (fetch(request.clone()), request));
+        async move {
+            let Some((page, request)) = page else { return Result::Ok(None) };
+            let (entries, cursor) = page.await?;
+            let limit = (request.limit * 10).min(PAGE_MAX);
+            let next = (!cursor.is_empty()).then_some(ListRequest { limit, cursor, ..request });
+            Ok(Some((stream::iter(entries).map(Ok), next)))
+        }
+    });
+    pages.try_flatten().boxed()
+}
+
+/// Sorts the newest tasks first and drops those beyond the limit. Returns whether it dropped any.
+fn keep_newest(tasks: &mut Vec<TaskView>, limit: usize) -> bool {
+    tasks.sort_by_key(|task| Reverse((task.created_ms, task.task_id)));
+    let has_older = tasks.len() > limit;
+    tasks.truncate(limit);
+    has_older
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc;
+
+    /// The numbers below `end` in pages, of which the second is empty, and the limits that were asked for.
+    fn numbers(end: u32) -> (BoxStream<'static, Result<u32>>, mpsc::Receiver<u32>) {
+        let (asked, limits) = mpsc::channel();
+        let fetch = move |request: ListRequest| {
+            asked.send(request.limit).unwrap();
+            let first: u32 = request.cursor.parse().unwrap_or(0);
+            let next = if request.limit == 10 * PAGE_FIRST { first } else { (first + request.limit).min(end) };
+            let cursor = if next == end { String::new() } else { next.to_string() };
+            async move { Ok(((first..next).collect(), cursor)) }
+        };
+        (paged(Selector::default(), fetch), limits)
+    }
+
+    #[tokio::test]
+    async fn a_stream_has_the_entries_of_all_pages() {
+        let (all, limits) = numbers(25_000);
+        assert_eq!(all.try_collect::<Vec<_>>().await.unwrap(), (0..25_000).collect::<Vec<_>>());
+        assert_eq!(limits.try_iter().collect::<Vec<_>>(), [128, 1_280, 10_000, 10_000, 10_000]);
+    }
+
+    #[tokio::test]
+    async fn pages_that_nobody_reads_are_not_fetched() {
+        let (all, limits) = numbers(25_000);
+        assert_eq!(all.take(101).count().await, 101);
+        assert_eq!(limits.try_iter().count(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_stream_ends_after_an_error() {
+        let failing = paged::<u32, _>(Selector::default(), |_| async { Err(Error::invalid("no")) });
+        assert_eq!(failing.map(|entry| entry.is_err()).collect::<Vec<_>>().await, [true]);
+    }
+
+    #[test]
+    fn the_newest_tasks_are_kept() {
+        let task = |(task_id, created_ms)| TaskView { task_id, created_ms, ..TaskView::default() };
+        let mut tasks = [(1, 10), (2, 30), (9, 20), (10, 20)].map(task).to_vec();
+        assert!(keep_newest(&mut tasks, 3));
+        assert_eq!(tasks.iter().map(|task| task.task_id).collect::<Vec<_>>(), [2, 10, 9]);
+        assert!(!keep_newest(&mut tasks, 3));
+    }
+}

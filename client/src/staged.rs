@@ -1,0 +1,86 @@
+//! Jobs that run a command line with files, which their worker stages in and out.
+
+use crate::command::Command;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// A command with files: the body of jobs with the body type [`StagedCommand::BODY_TYPE`], encoded as JSON. The crate
+/// `moso-data` submits such jobs, and `moso-runner` runs them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StagedCommand {
+    /// The command, with placeholders such as `{inputs}`.
+    #[serde(flatten)]
+    pub command: Command,
+    /// Name of a stored archive, which the worker unpacks in the job's own folder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bundle: Option<String>,
+    /// Name of the stored manifest, which lists the input files and says where the jobs write.
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "list")]
+    pub manifest: Option<String>,
+    /// A dataset that the worker closes, instead of running a command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub closes: Option<String>,
+    /// A dataset and a site. Instead of running a command, the worker has Rucio copy the dataset to the site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub brings: Option<(String, String)>,
+}
+
+/// A job's body is not a command. Its submitter must correct it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct BadBody(String);
+
+impl StagedCommand {
+    /// The body type of commands with files.
+    pub const BODY_TYPE: &'static str = "command with files";
+
+    /// Encodes the command as a body.
+    pub fn encode(&self) -> Bytes {
+        serde_json::to_vec(self).expect("strings and maps of strings are always JSON").into()
+    }
+
+    /// Decodes a body of this type, or that of a plain [`Command`], which has no files.
+    ///
+    /// # Errors
+    /// [`BadBody`] if the body has another type, is malformed, or names no program.
+    pub fn decode(body_type: &str, body: &[u8]) -> Result<Self, BadBody> {
+        match body_type {
+            Command::BODY_TYPE => Command::decode(body).map(Self::from).map_err(|error| BadBody(error.to_string())),
+            Self::BODY_TYPE => {
+                let staged: Self = serde_json::from_slice(body)
+                    .map_err(|error| BadBody(format!("the body is not a command with files: {error}")))?;
+                let runs_command = staged.closes.is_none() && staged.brings.is_none();
+                match runs_command && staged.command.argv.first().is_none_or(String::is_empty) {
+                    true => Err(BadBody("the body names no program".into())),
+                    false => Ok(staged),
+                }
+            }
+            other => Err(BadBody(format!("this worker runs commands, not bodies of type {other:?}"))),
+        }
+    }
+}
+
+impl From<Command> for StagedCommand {
+    fn from(command: Command) -> Self {
+        StagedCommand { command, ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_commands_are_decoded() {
+        let command = Command::new(["true"]);
+        assert_eq!(StagedCommand::decode(Command::BODY_TYPE, &command.encode()).unwrap(), command.into());
+        for (body_type, body, why) in [
+            ("panda", "{}", "not bodies of type \"panda\""),
+            (StagedCommand::BODY_TYPE, "[", "not a command with files"),
+            (StagedCommand::BODY_TYPE, r#"{"argv":[],"list":"x"}"#, "names no program"),
+        ] {
+            assert!(StagedCommand::decode(body_type, body.as_bytes()).unwrap_err().to_string().contains(why), "{body}");
+        }
+    }
+}
