@@ -5,6 +5,7 @@ mod audit;
 mod backup;
 mod ca;
 mod cluster;
+#[path = "../../../client/history/src/column.rs"]
 mod column;
 pub mod connect;
 mod data;
@@ -19,12 +20,14 @@ pub mod jobs;
 mod last;
 pub mod logs;
 mod members;
+#[path = "../../../client/history/src/mirror.rs"]
 pub mod mirror;
 mod notify;
 pub mod object;
 pub mod output;
 mod plan;
 mod policy;
+#[path = "../../../client/runner/src/process/mod.rs"]
 pub mod process;
 pub mod queue;
 mod rules;

@@ -4,16 +4,27 @@
 //! and the user's code ([`bundle`]) beside the task. A worker gives each job its files, and moves what it has written to its
 //! place once the job has succeeded ([`stage`]). The bytes of data never pass through a node.
 
+#[path = "../../../client/data/src/bundle.rs"]
 pub mod bundle;
+#[path = "../../../client/data/src/split.rs"]
 pub mod cut;
+#[path = "../../../client/runner/src/cache.rs"]
 mod depot;
+#[path = "../../../client/data/src/placeholders.rs"]
 mod fill;
+#[path = "../../../client/data/src/find.rs"]
 pub mod find;
+#[path = "../../../client/data/src/manifest.rs"]
 pub mod list;
+#[path = "../../../client/data/src/location.rs"]
 pub mod place;
+#[path = "../../../client/data/src/storage/rucio.rs"]
 pub mod rucio;
+#[path = "../../../client/data/src/locality.rs"]
 pub mod sees;
+#[path = "../../../client/runner/src/stage.rs"]
 pub mod stage;
+#[path = "../../../client/data/src/target.rs"]
 pub mod target;
 
 pub use depot::Depot;
