@@ -93,7 +93,7 @@ where
             Ok(Some((stream::iter(entries).map(Ok), next)))
         }
     });
-    pages.try_flatten().boxed()
+    pages.try_flatten().fuse().boxed()
 }
 
 /// Sorts the newest tasks first and drops those beyond the limit. Returns whether it dropped any.

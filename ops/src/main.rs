@@ -1,7 +1,8 @@
 //! `moso`: the command of users and operators.
 
 mod cli;
-mod data;
+mod error;
+mod format;
 mod web;
 
 use std::process::ExitCode;
@@ -11,14 +12,9 @@ fn main() -> ExitCode {
     let log = tracing_subscriber::EnvFilter::try_from_env("MOSO_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn"));
     tracing_subscriber::fmt().with_env_filter(log).with_writer(std::io::stderr).init();
-    // For servers of data; connections to nodes name theirs. It fails only if it was done before.
+    // For the login provider; connections to nodes name their own. This fails only if it was done before.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let result = match runtime {
-        Ok(runtime) => runtime.block_on(cli::run(args)),
-        Err(error) => Err(anyhow::Error::new(error).context("cannot start the async runtime")),
-    };
-    match result {
+    match cli::run(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // `head` and the like close the pipe when they have seen enough.

@@ -1,124 +1,132 @@
 //! Finds the files that a task reads.
 
-use super::Input;
-use super::place::{self, is_remote, name_of};
-use anyhow::{Context, Result, bail};
+use crate::error::{Error, IoContext as _, Result, blocking, refuse};
+use crate::location::{Input, Location};
+use crate::storage;
+use crate::text::decode_text;
 use std::fs::{self, Metadata};
 use std::path::{Path, PathBuf};
 
-/// Input files of a task. Their list takes some 10 bytes a file on disk.
+/// Maximum number of input files of a task. Their manifest takes about 10 bytes a file.
 const INPUTS_MAX: usize = 10_000_000;
-/// Threads that look at files.
-const LOOKS: usize = 32;
+/// Maximum number of threads that look at files. A shared file system takes a millisecond to answer, but answers many
+/// requests at a time.
+const THREADS_MAX: usize = 32;
 
-/// All files that these words name, each once, by name: files, folders without their subfolders, patterns, and `@FILE` for a
-/// list with a line for each.
-pub async fn find(words: &[String]) -> Result<Vec<Input>> {
+/// All files that these words name, each once, sorted by name. A word is the [`Location`] of a file, of a folder
+/// without its subfolders, of a pattern or of a dataset, or `@FILE` for a list with such a location on each line.
+///
+/// # Errors
+/// If a location cannot be read or has no files, or if there are more than ten million files.
+pub async fn find(words: &[impl AsRef<str>]) -> Result<Vec<Input>> {
+    let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
     let mut found = Vec::new();
-    for word in words {
-        match word.strip_prefix('@') {
+    for word in &words {
+        found.extend(match word.strip_prefix('@') {
             Some(list) => {
-                let text = fs::read(list).with_context(|| format!("cannot read the list {list}"))?;
-                for line in lines(&text).with_context(|| format!("cannot read the list {list}"))? {
-                    add(&line, &mut found).await.with_context(|| format!("in the list {list}"))?;
-                }
+                let lines = lines(list).await.map_err(|error| error.during(format!("cannot read the list {list}")))?;
+                find_all(&lines).await.map_err(|error| error.during(format!("in the list {list}")))?
             }
-            None => add(word, &mut found).await?,
-        }
+            None => find_all(&[(*word).to_owned()]).await?,
+        });
     }
     found.sort();
     found.dedup();
     match found.len() {
-        0 => bail!("{} has no files; `DIR/**/*` also finds those in subfolders", words.join(" ")),
-        files if files > INPUTS_MAX => bail!("{files} input files are too many: a task may have {INPUTS_MAX}"),
+        0 => refuse!("{} has no files; `DIR/**/*` also finds those in subfolders", words.join(" ")),
+        files if files > INPUTS_MAX => refuse!("{files} input files are too many: the maximum is {INPUTS_MAX}"),
         _ => Ok(found),
     }
 }
 
-/// A text file as people save it: with a byte order mark, or in UTF-16.
-pub fn decode(text: &[u8]) -> Result<String> {
-    let wide = |rest: &[u8], read: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.chunks_exact(2).map(|pair| read([pair[0], pair[1]])).collect();
-        String::from_utf16(&units).context("it is not UTF-16, as its first bytes say")
-    };
-    match text {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => Ok(std::str::from_utf8(rest).context("it is not UTF-8")?.to_owned()),
+/// A word for [`find`] that means the same in every working directory.
+pub(crate) fn absolute(word: &str) -> Result<String> {
+    match word.strip_prefix('@') {
+        Some(list) => Ok(format!("@{}", list.parse::<Location>()?)),
+        None => word.parse::<Location>().map(String::from),
     }
 }
 
-/// The lines of such a file that have text.
-fn lines(text: &[u8]) -> Result<Vec<String>> {
-    Ok(decode(text)?.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect())
+/// The lines of a list that are not empty.
+async fn lines(list: &str) -> Result<Vec<String>> {
+    let text = decode_text(&tokio::fs::read(list).await.context(|| "the file cannot be opened")?)?;
+    Ok(text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect())
 }
 
-async fn add(word: &str, found: &mut Vec<Input>) -> Result<()> {
-    let name = name_of(word)?;
-    if is_remote(&name) {
-        let files = place::find(&name).await?;
-        if files.is_empty() {
-            bail!("{name} has no files");
+async fn find_all(locations: &[String]) -> Result<Vec<Input>> {
+    let (mut paths, mut found) = (Vec::new(), Vec::new());
+    for text in locations {
+        match text.parse()? {
+            Location::Path(path) => paths.push(path),
+            remote => match storage::list(&remote).await? {
+                files if files.is_empty() => refuse!("{remote} has no files"),
+                files => found.extend(files),
+            },
         }
-        found.extend(files);
-        return Ok(());
     }
-    let path = PathBuf::from(&name);
-    match fs::metadata(&path) {
+    blocking(move || paths.iter().try_for_each(|path| add(path, &mut found)).map(|()| found)).await
+}
+
+fn add(path: &Path, found: &mut Vec<Input>) -> Result<()> {
+    let name = text(path)?;
+    match fs::metadata(path) {
         Ok(metadata) if metadata.is_dir() => {
-            let entries = fs::read_dir(&path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-            add_files(entries.with_context(|| format!("cannot list {}", path.display()))?, found)
+            let entries = fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+            add_files(entries.context(|| format!("cannot list {name}"))?, found)
         }
-        Ok(metadata) => push(&path, &metadata, found),
-        Err(error) => {
-            if !name.contains(['*', '?', '[']) {
-                return Err(error).with_context(|| format!("cannot read {name}"));
-            }
+        Ok(metadata) => input(path, &metadata).map(|input| found.push(input)),
+        Err(error) if !name.contains(['*', '?', '[']) => Err(Error::io(format!("cannot read {name}"), error)),
+        Err(_) => {
             let before = found.len();
-            let paths = glob::glob(&name).with_context(|| format!("{name} is not a pattern"))?;
-            add_files(paths.collect::<Result<_, _>>()?, found)?;
-            if found.len() == before { bail!("no file matches {name}") } else { Ok(()) }
+            let paths =
+                glob::glob(name).map_err(|error| Error::Refused(format!("{name} is not a pattern: {error}")))?;
+            let unreadable =
+                |error: glob::GlobError| Error::io(format!("cannot list {}", error.path().display()), error.into());
+            add_files(paths.map(|path| path.map_err(unreadable)).collect::<Result<_>>()?, found)?;
+            if found.len() == before { refuse!("no file matches {name}") } else { Ok(()) }
         }
     }
 }
 
-/// Adds what a folder or a pattern has, without folders, hidden files and what has gone meanwhile.
+/// Adds the entries of a folder or a pattern, without folders, hidden files and files that have gone meanwhile.
 fn add_files(paths: Vec<PathBuf>, found: &mut Vec<Input>) -> Result<()> {
-    let look = |paths: &[PathBuf]| -> Result<Vec<Input>> {
-        let mut found = Vec::with_capacity(paths.len());
-        for path in paths {
-            let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-            match fs::metadata(path) {
-                Ok(metadata) if metadata.is_file() && !is_hidden => push(path, &metadata, &mut found)?,
-                _ => {}
-            }
+    let look = |path: &PathBuf| {
+        let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+        let file = fs::metadata(path).ok().filter(|metadata| metadata.is_file() && !is_hidden);
+        file.map(|metadata| input(path, &metadata)).transpose()
+    };
+    found.extend(in_parallel(&paths, look)?);
+    Ok(())
+}
+
+/// Looks at many files at a time. Returns what `look` has found, in the order of the files.
+pub(crate) fn in_parallel<T: Sync, R: Send>(
+    files: &[T],
+    look: impl Fn(&T) -> Result<Option<R>> + Sync,
+) -> Result<Vec<R>> {
+    let look = |part: &[T]| part.iter().filter_map(|file| look(file).transpose()).collect::<Result<Vec<R>>>();
+    if files.len() <= THREADS_MAX {
+        return look(files);
+    }
+    std::thread::scope(|scope| {
+        let parts = files.chunks(files.len().div_ceil(THREADS_MAX).max(THREADS_MAX));
+        let threads: Vec<_> = parts.map(|part| scope.spawn(|| look(part))).collect();
+        let mut found = Vec::new();
+        for thread in threads {
+            found.extend(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
         }
         Ok(found)
-    };
-    // A shared file system takes a millisecond to answer, but answers many at a time.
-    let parts: Vec<Result<Vec<Input>>> = std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            paths.chunks(paths.len().div_ceil(LOOKS).max(LOOKS)).map(|part| scope.spawn(move || look(part))).collect();
-        let join = |thread: std::thread::ScopedJoinHandle<'_, _>| {
-            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        };
-        threads.into_iter().map(join).collect()
-    });
-    for part in parts {
-        found.append(&mut part?);
-    }
-    Ok(())
+    })
 }
 
-fn push(path: &Path, metadata: &Metadata, found: &mut Vec<Input>) -> Result<()> {
-    found.push(Input { path: text(path)?.to_owned(), bytes: metadata.len() });
-    Ok(())
+fn input(path: &Path, metadata: &Metadata) -> Result<Input> {
+    Ok(Input::new(text(path)?, metadata.len()))
 }
 
 fn text(path: &Path) -> Result<&str> {
     match path.to_str() {
         Some(text) if !text.contains(['\n', '\0']) => Ok(text),
-        _ => bail!("the name {path:?} is not UTF-8, or has a line break: rename the file"),
+        _ => refuse!("the name {path:?} is not UTF-8, or has a line break: rename the file"),
     }
 }
 
@@ -154,7 +162,7 @@ mod tests {
         for (word, why) in
             [(at("c.root"), "cannot read"), (at("*.txt2"), "no file matches"), ("gsiftp://x".into(), "not in gsiftp:")]
         {
-            let error = format!("{:#}", find(std::slice::from_ref(&word)).await.unwrap_err());
+            let error = find(&[&word]).await.unwrap_err().to_string();
             assert!(error.contains(why), "{word}: {error}");
         }
     }

@@ -1,180 +1,162 @@
-//! Where files are: in folders that submitters and workers see, in buckets of an S3 server, or in data sets of Rucio.
+//! Where files are: in folders that submitters and workers see, in buckets of an S3 server, or in datasets of Rucio.
 
-use super::Input;
-use super::rucio::{self, RUCIO};
-use anyhow::{Context, Result, bail};
-use futures::TryStreamExt as _;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
-use object_store::buffered::BufWriter;
-use object_store::path::Path as Key;
-use object_store::{ObjectStore as _, ObjectStoreExt as _};
-use std::path::{Path, PathBuf, absolute};
-use std::sync::Arc;
-use tokio::fs::File;
-use tokio::io::{self, AsyncWriteExt as _};
+use crate::error::{Error, IoContext as _, Result, refuse};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::path::{PathBuf, absolute};
+use std::str::FromStr;
 
-/// Begins the names of objects in buckets.
 const S3: &str = "s3://";
+const RUCIO: &str = "rucio:";
 
-/// The name by which tasks know a place: a whole path, `s3://BUCKET/KEY` or `rucio:SCOPE:NAME`. Folders may be given as `file:/data/run7` or as
-/// they are.
-pub fn name_of(place: &str) -> Result<String> {
-    if let Some(rest) = place.strip_prefix(S3) {
-        return match rest.split('/').next() {
-            None | Some("") => bail!("{place}: expected s3://BUCKET/KEY"),
-            Some(_) => Ok(place.to_owned()),
+/// A file, or a folder, pattern or dataset of files. Its text form is what tasks store and users type.
+///
+/// ```
+/// use moso_data::Location;
+///
+/// assert_eq!("file:/data/run7".parse::<Location>()?, Location::Path("/data/run7".into()));
+/// assert_eq!("s3://bucket/run7".parse::<Location>()?.join("a.root").to_string(), "s3://bucket/run7/a.root");
+/// # Ok::<(), moso_data::Error>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+#[non_exhaustive]
+pub enum Location {
+    /// An absolute path, written as it is or as `file:/data/run7`. Parsing makes a relative path absolute.
+    Path(PathBuf),
+    /// `s3://BUCKET/KEY`.
+    S3 {
+        /// The bucket's name.
+        bucket: String,
+        /// An object's key, a prefix or a pattern.
+        key: String,
+    },
+    /// `rucio:SCOPE:NAME`.
+    Rucio {
+        /// The scope, within which names are unique.
+        scope: String,
+        /// The name of a file, dataset or container.
+        name: String,
+    },
+}
+
+impl Location {
+    /// The file with this name in a folder. A file of a Rucio dataset is named within the dataset's scope.
+    pub fn join(&self, name: &str) -> Location {
+        match self {
+            Location::Path(folder) => Location::Path(folder.join(name)),
+            Location::S3 { bucket, key } => {
+                let parts: Vec<&str> = key.split('/').chain([name]).filter(|part| !part.is_empty()).collect();
+                Location::S3 { bucket: bucket.clone(), key: parts.join("/") }
+            }
+            Location::Rucio { scope, .. } => Location::Rucio { scope: scope.clone(), name: name.to_owned() },
+        }
+    }
+}
+
+impl FromStr for Location {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Location> {
+        if let Some(rest) = text.strip_prefix(S3) {
+            return match rest.split_once('/').unwrap_or((rest, "")) {
+                ("", _) => refuse!("{text}: expected s3://BUCKET/KEY"),
+                (bucket, key) => Ok(Location::S3 { bucket: bucket.into(), key: key.into() }),
+            };
+        }
+        if let Some(rest) = text.strip_prefix(RUCIO) {
+            return match rest.split_once(':') {
+                None | Some(("", _) | (_, "")) => refuse!("{text}: expected rucio:SCOPE:NAME"),
+                Some((scope, name)) => Ok(Location::Rucio { scope: scope.into(), name: name.into() }),
+            };
+        }
+        let path = match text.split_once(':') {
+            Some(("file", path)) => path.strip_prefix("//").unwrap_or(path),
+            Some((scheme, _)) if scheme.len() > 1 && scheme.chars().all(|c| c.is_ascii_alphanumeric()) => {
+                refuse!("{text}: files can be in file:/FOLDER, s3://BUCKET/KEY or rucio:SCOPE:NAME, not in {scheme}:")
+            }
+            _ => text,
         };
-    }
-    if place.starts_with(RUCIO) {
-        return rucio::split(place).map(|_| place.to_owned());
-    }
-    let path = match place.split_once(':') {
-        Some(("file", path)) => path.strip_prefix("//").unwrap_or(path),
-        Some((scheme, _)) if scheme.len() > 1 && scheme.chars().all(|c| c.is_ascii_alphanumeric()) => {
-            bail!("{place}: files can be in file:/FOLDER, s3://BUCKET/KEY or rucio:SCOPE:NAME, not in {scheme}:")
+        if path.is_empty() || text.starts_with("file:") && !path.starts_with('/') {
+            refuse!("{text}: expected an absolute path, such as file:/data/run7");
         }
-        _ => place,
-    };
-    if path.is_empty() || place.starts_with("file:") && !path.starts_with('/') {
-        bail!("{place}: expected a whole path, such as file:/data/run7");
-    }
-    let path = absolute(path)?;
-    Ok(path.to_str().with_context(|| format!("{path:?} is not UTF-8: rename it"))?.to_owned())
-}
-
-/// Whether files there must be copied to be read or written.
-pub fn is_remote(name: &str) -> bool {
-    !name.starts_with('/')
-}
-
-/// A file's own name, without where it is.
-pub fn base(name: &str) -> &str {
-    let name = name.rsplit('/').next().unwrap_or_default();
-    if name.starts_with(RUCIO) { name.rsplit(':').next().unwrap_or_default() } else { name }
-}
-
-/// The files that a name stands for.
-pub async fn find(name: &str) -> Result<Vec<Input>> {
-    if name.starts_with(RUCIO) { rucio::files(name).await } else { objects(name).await }
-}
-
-/// The server of a bucket, and the key. Variables such as `AWS_ACCESS_KEY_ID` and `AWS_ENDPOINT_URL` say how to reach it. With
-/// `MOSO_` before them, jobs do not see them.
-pub fn bucket(name: &str) -> Result<(AmazonS3, String)> {
-    let (bucket, key) = name.strip_prefix(S3).and_then(|rest| rest.split_once('/')).unwrap_or_default();
-    let mut builder = AmazonS3Builder::new().with_bucket_name(bucket);
-    for prefix in ["AWS_", "MOSO_AWS_"] {
-        for (variable, value) in std::env::vars().filter(|(variable, _)| variable.starts_with(prefix)) {
-            let setting = variable.trim_start_matches("MOSO_").to_ascii_lowercase();
-            if setting == "aws_endpoint_url" {
-                builder = builder.with_allow_http(value.starts_with("http:"));
-            }
-            if let Ok(setting) = setting.parse() {
-                builder = builder.with_config(setting, value);
-            }
+        match absolute(path).context(|| format!("cannot make {path} absolute"))? {
+            path if path.to_str().is_none() => refuse!("the path {path:?} is not UTF-8: rename it"),
+            path => Ok(Location::Path(path)),
         }
     }
-    Ok((builder.build().with_context(|| format!("cannot use the bucket {bucket}"))?, key.to_owned()))
 }
 
-/// The objects that a name stands for: those that match a pattern, or those of a folder without its subfolders, or one.
-async fn objects(name: &str) -> Result<Vec<Input>> {
-    let (server, key) = bucket(name)?;
-    let start = &name[..name.len() - key.len()];
-    let pattern = glob::Pattern::new(&key).with_context(|| format!("{name} is not a pattern"))?;
-    let folder = key.trim_end_matches('/');
-    let fixed = key.split(['*', '?', '[']).next().unwrap_or_default();
-    let prefix = if fixed.len() < key.len() { fixed.rsplit_once('/').map_or("", |(folder, _)| folder) } else { folder };
-    let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::default() };
-    let is_wanted = |found: &str| {
-        let inside = if folder.is_empty() { Some(found) } else { found.strip_prefix(folder) };
-        let is_inside = inside.is_some_and(|rest| !rest.trim_start_matches('/').contains('/'));
-        pattern.matches_with(found, options) || fixed.len() == key.len() && is_inside
-    };
-    let cannot = || format!("cannot list {name}");
-    let mut found = Vec::new();
-    // A prefix ends at a slash, so that of a single object finds nothing.
-    if fixed.len() == key.len()
-        && !folder.is_empty()
-        && let Ok(object) = server.head(&Key::from(folder)).await
-    {
-        found.push(Input { path: format!("{start}{folder}"), bytes: object.size });
-    }
-    let mut all = server.list(Some(&Key::from(prefix)));
-    while let Some(object) = all.try_next().await.with_context(cannot)? {
-        if is_wanted(object.location.as_ref()) {
-            found.push(Input { path: format!("{start}{}", object.location), bytes: object.size });
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Location::Path(path) => path.display().fmt(f),
+            Location::S3 { bucket, key } if key.is_empty() => write!(f, "{S3}{bucket}"),
+            Location::S3 { bucket, key } => write!(f, "{S3}{bucket}/{key}"),
+            Location::Rucio { scope, name } => write!(f, "{RUCIO}{scope}:{name}"),
         }
     }
-    Ok(found)
 }
 
-/// Prepares a place for outputs. Folders are created here, because a worker without one may lack the whole file system.
-pub async fn prepare(name: &str) -> Result<()> {
-    match name {
-        _ if name.starts_with(RUCIO) => rucio::create(name).await,
-        _ if is_remote(name) => Ok(()),
-        _ => std::fs::create_dir_all(name).with_context(|| format!("cannot create {name}")),
-    }
-}
+impl TryFrom<String> for Location {
+    type Error = Error;
 
-/// Whether a place must be closed once all outputs are there.
-pub fn can_close(name: &str) -> bool {
-    name.starts_with(RUCIO)
-}
-
-/// Whether trying again does not help. Other errors come from the network, or from a server that is down or busy.
-pub fn is_final(error: &anyhow::Error) -> bool {
-    use object_store::Error as Object;
-    match (
-        error.downcast_ref::<Object>(),
-        error.downcast_ref::<moso_rucio::Error>(),
-        error.downcast_ref::<reqwest::Error>(),
-    ) {
-        (Some(Object::Generic { .. }), ..) => false,
-        (_, Some(error), _) => !error.is_temporary(),
-        (.., Some(error)) => error.is_builder() || error.status().is_some_and(|status| status.is_client_error()),
-        _ => true,
+    fn try_from(text: String) -> Result<Location> {
+        text.parse()
     }
 }
 
-/// Brings a file here, unless this machine sees it. Returns where it is.
-pub async fn fetch(name: &str, to: &Path) -> Result<PathBuf> {
-    if !is_remote(name) {
-        return Ok(PathBuf::from(name));
+impl From<Location> for String {
+    fn from(location: Location) -> String {
+        location.to_string()
     }
-    let cannot = || format!("cannot copy {name} to {}", to.display());
-    if name.starts_with(RUCIO) {
-        return rucio::fetch(name, to).await.with_context(cannot);
-    }
-    let (server, key) = bucket(name)?;
-    let object = server.get(&Key::from(key)).await.with_context(cannot)?;
-    let size = object.meta.size;
-    let mut content = object.into_stream();
-    let mut file = File::create(to).await.with_context(cannot)?;
-    let mut bytes = 0;
-    while let Some(part) = content.try_next().await.with_context(cannot)? {
-        file.write_all(&part).await.with_context(cannot)?;
-        bytes += part.len() as u64;
-    }
-    file.flush().await.with_context(cannot)?;
-    if bytes != size {
-        bail!("{name} has {size} bytes, but only {bytes} came");
-    }
-    Ok(to.to_owned())
 }
 
-/// Copies a file of this machine to a bucket or data set, where it appears once it is complete.
-pub async fn put(from: &Path, name: &str) -> Result<()> {
-    let cannot = || format!("cannot copy {} to {name}", from.display());
-    if name.starts_with(RUCIO) {
-        return rucio::put(from, name).await.with_context(cannot);
+/// A file that a job reads. It is serialized as a pair.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "(String, u64)", into = "(String, u64)")]
+#[non_exhaustive]
+pub struct Input {
+    /// The text form of its [`Location`], which takes less memory in a list of millions.
+    pub path: String,
+    /// Its size when the task was submitted.
+    pub bytes: u64,
+}
+
+impl Input {
+    /// A file with this absolute path, or at this location in its text form.
+    pub fn new(path: impl Into<String>, bytes: u64) -> Input {
+        Input { path: path.into(), bytes }
     }
-    let (server, key) = bucket(name)?;
-    let mut file = File::open(from).await.with_context(cannot)?;
-    let mut object = BufWriter::new(Arc::new(server), Key::from(key));
-    io::copy(&mut file, &mut object).await.with_context(cannot)?;
-    object.shutdown().await.with_context(cannot)
+
+    /// Whether the file is in a folder, and not at a server.
+    pub fn is_path(&self) -> bool {
+        self.path.starts_with('/')
+    }
+
+    /// The file's own name, without its folder or scope.
+    pub fn name(&self) -> &str {
+        let name = self.path.rsplit('/').next().unwrap_or_default();
+        if self.path.starts_with(RUCIO) { name.rsplit(':').next().unwrap_or_default() } else { name }
+    }
+
+    /// The file's name without its last extension.
+    pub fn stem(&self) -> &str {
+        let name = self.name();
+        name.rsplit_once('.').map_or(name, |(stem, _)| stem)
+    }
+}
+
+impl From<(String, u64)> for Input {
+    fn from((path, bytes): (String, u64)) -> Self {
+        Input { path, bytes }
+    }
+}
+
+impl From<Input> for (String, u64) {
+    fn from(input: Input) -> Self {
+        (input.path, input.bytes)
+    }
 }
 
 #[cfg(test)]
@@ -182,25 +164,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_written_in_several_ways() {
-        for (place, name) in [
+    fn locations_are_written_in_several_ways() {
+        let parsed = |text: &str| text.parse::<Location>().map(String::from);
+        for (text, stored) in [
             ("file:/data/run7", "/data/run7"),
             ("file:///data/run7", "/data/run7"),
             ("/data/x:y", "/data/x:y"),
             ("s3://bucket/run7/*.root", "s3://bucket/run7/*.root"),
+            ("s3://bucket", "s3://bucket"),
             ("rucio:user.me:run7", "rucio:user.me:run7"),
         ] {
-            assert_eq!(name_of(place).unwrap(), name);
+            assert_eq!(parsed(text).unwrap(), stored);
         }
-        assert!(name_of("run7").unwrap().ends_with("/run7"));
-        for (place, why) in [
+        assert!(parsed("run7").unwrap().ends_with("/run7"));
+        for (text, why) in [
             ("gsiftp://x", "not in gsiftp:"),
-            ("file:run7", "whole path"),
+            ("file:run7", "absolute path"),
             ("s3://", "BUCKET"),
             ("rucio:x", "SCOPE"),
+            ("rucio::x", "SCOPE"),
             ("", "path"),
         ] {
-            assert!(name_of(place).unwrap_err().to_string().contains(why), "{place}");
+            assert!(parsed(text).unwrap_err().to_string().contains(why), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_file_has_the_same_name_wherever_it_is() {
+        for path in ["/d/a.tar.gz", "s3://b/d/a.tar.gz", "rucio:me:a.tar.gz"] {
+            let input = Input::new(path, 0);
+            assert_eq!((input.name(), input.stem()), ("a.tar.gz", "a.tar"));
         }
     }
 }

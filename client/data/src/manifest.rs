@@ -1,33 +1,33 @@
-//! The list of a task's input files, as the cluster keeps it: a line that says where its parts are and where the jobs write, and
-//! the parts, each with the files of some consecutive jobs. A worker reads only the part that it needs.
+//! The list of a task's input files, as the cluster keeps it. Its first line is JSON that says where the parts are and
+//! where the jobs write. Each part is compressed JSON with the files of some consecutive jobs, so that a worker reads
+//! only the part that it needs.
 
-use super::Input;
-use super::cut::Portion;
-use super::target::Target;
-use anyhow::{Context, Result, bail};
+use crate::error::{Error, Result};
+use crate::location::Input;
+use crate::split::{Jobs, SplitRule};
+use crate::target::Target;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use moso_client::Client;
+use moso_client::{Client, Code};
 use serde::{Deserialize, Serialize};
 use std::io::{Read as _, Write as _};
-use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// Files in a part, unless a single job has more. A part takes some 50 KiB.
-const PART_FILES: usize = 10_000;
-/// Bytes in which the first line must end: enough for all parts of the longest list.
+/// Maximum number of files in a part, unless a single job has more. A part takes about 50 KiB.
+const PART_FILES_MAX: usize = 10_000;
+/// Maximum length of the first line, bytes: enough for all parts of the longest list.
 const HEAD_BYTES: u64 = 128 << 10;
-/// Bytes of the words in a [`Source`].
+/// Maximum size of the words in a [`Source`], bytes, because they are in the first line.
 const SOURCE_BYTES_MAX: usize = 32 << 10;
-/// Bytes of a part when it is read. Longer ones are damaged.
+/// Maximum size of an unpacked part, bytes. A larger one is damaged.
 const PART_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Head {
-    /// Tells lists from other files that are kept for a task.
+    /// The number of files. The key tells manifests from other files that are kept for a task.
     moso_files: u64,
     /// The first job of each part, and where the part begins and ends after the first line.
     parts: Vec<(u32, u64, u64)>,
@@ -37,86 +37,79 @@ struct Head {
 
 /// Where a task has found its files, to look there again for new ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Source {
-    /// For [`find`](super::find::find), whatever the folder is in which it runs.
+pub(crate) struct Source {
+    /// Words for [`find`](crate::find) that mean the same in every working directory.
     pub words: Vec<String>,
-    pub portion: Portion,
+    #[serde(rename = "portion")]
+    pub rule: SplitRule,
 }
 
-/// Files of consecutive jobs.
-pub type Part = Arc<Vec<Vec<Input>>>;
+/// The files of consecutive jobs.
+type Part = Arc<Vec<Vec<Input>>>;
 
-/// Writes the list for jobs that read these ranges of the files.
-pub fn write(inputs: &[Input], jobs: &[Range<usize>], output: Option<Target>, source: Option<Source>) -> Result<Bytes> {
+/// Encodes the manifest of these jobs.
+pub(crate) fn write(jobs: &Jobs, output: Option<Target>, source: Option<Source>) -> Bytes {
+    const IN_MEMORY: &str = "strings and numbers can always be written to memory";
     let (mut parts, mut body) = (Vec::new(), Vec::new());
     let mut first = 0;
-    while first < jobs.len() {
-        let start = jobs[first].start;
-        let fits = jobs[first..].iter().take_while(|job| job.end - start <= PART_FILES).count().max(1);
-        let files: Vec<&[Input]> = jobs[first..first + fits].iter().map(|job| &inputs[job.clone()]).collect();
+    while let rest @ [start, ..] = &jobs.ranges[first..] {
+        let fit = rest.iter().take_while(|job| job.end - start.start <= PART_FILES_MAX).count().max(1);
+        let files: Vec<&[Input]> = rest[..fit].iter().map(|job| &jobs.inputs[job.clone()]).collect();
         let at = body.len() as u64;
         let mut packed = GzEncoder::new(&mut body, Compression::fast());
-        // In one piece: each write costs the packer a microsecond.
-        packed.write_all(&serde_json::to_vec(&files)?)?;
-        packed.finish()?;
-        parts.push((u32::try_from(first)?, at, body.len() as u64));
-        first += fits;
+        // In one piece, because each write costs the encoder a microsecond.
+        packed.write_all(&serde_json::to_vec(&files).expect(IN_MEMORY)).expect(IN_MEMORY);
+        packed.finish().expect(IN_MEMORY);
+        parts.push((first as u32, at, body.len() as u64));
+        first += fit;
     }
-    // The first line must be short.
     let source = source.filter(|source| source.words.iter().map(String::len).sum::<usize>() < SOURCE_BYTES_MAX);
-    let mut file = serde_json::to_vec(&Head { moso_files: inputs.len() as u64, parts, output, source })?;
-    file.write_all(b"\n")?;
+    let head = Head { moso_files: jobs.inputs.len() as u64, parts, output, source };
+    let mut file = serde_json::to_vec(&head).expect(IN_MEMORY);
+    file.push(b'\n');
     file.append(&mut body);
-    Ok(file.into())
+    file.into()
 }
 
-/// A list in the cluster.
-pub struct List {
+/// The input files of a task's jobs and the location of their outputs, read from the cluster as they are needed.
+pub struct Manifest {
     client: Client,
     name: String,
     head: Head,
-    /// Where the parts begin.
+    /// Offset of the first part.
     start: u64,
-    /// The part that was read last, with its number: most jobs of a worker are in the same.
+    /// The part that was read last, with its number. Most jobs of a worker are in the same part.
     last: Mutex<Option<(usize, Part)>>,
 }
 
-impl List {
-    pub async fn open(client: &Client, name: &str) -> Result<List> {
+impl Manifest {
+    /// Opens the manifest that a job's body names.
+    ///
+    /// # Errors
+    /// If the cluster does not have the file, or if it is not a manifest.
+    pub async fn open(client: &Client, name: &str) -> Result<Manifest> {
         let begin = client.get_file(name, 0, HEAD_BYTES).await?;
-        let Some((head, start)) = read_head(&begin) else { bail!("{name} is not a list of files") };
-        Ok(List { client: client.clone(), name: name.to_owned(), head, start, last: Mutex::default() })
+        let (head, start) =
+            read_head(&begin).ok_or_else(|| Error::Damaged(format!("{name} is not a list of files")))?;
+        Ok(Manifest { client: client.clone(), name: name.to_owned(), head, start, last: Mutex::default() })
     }
 
-    /// The list of a task's input files, if it has any: the longest, if more were added later.
-    pub async fn of_task(client: &Client, task: u64) -> Result<Option<List>> {
-        let mut longest: Option<List> = None;
+    /// The manifest of a task: the longest, if the task was extended. `None`: the cluster keeps none for it.
+    ///
+    /// # Errors
+    /// If a call of the cluster fails.
+    pub async fn of_task(client: &Client, task: u64) -> Result<Option<Manifest>> {
+        let mut longest: Option<Manifest> = None;
         for file in client.files_of(task).await? {
-            let found = List::open(client, &file.name).await.ok();
-            let files = |list: &List| list.head.moso_files;
-            longest = longest.into_iter().chain(found).max_by_key(files);
+            let found = match Manifest::open(client, &file.name).await {
+                // The task's bundle, or a file that has expired meanwhile.
+                Err(Error::Damaged(_)) => continue,
+                Err(Error::Cluster(error)) if error.code() == Some(Code::NotFound) => continue,
+                found => found?,
+            };
+            longest = longest.into_iter().chain([found]).max_by_key(|manifest| manifest.head.moso_files);
         }
         Ok(longest)
-    }
-
-    /// All files, and those of each job.
-    pub async fn all(&self) -> Result<(Vec<Input>, Vec<Range<usize>>)> {
-        let (mut inputs, mut jobs) = (Vec::new(), Vec::new());
-        for number in 0..self.parts() {
-            for job in &*self.part(number).await?.1 {
-                jobs.push(inputs.len()..inputs.len() + job.len());
-                inputs.extend_from_slice(job);
-            }
-        }
-        Ok((inputs, jobs))
-    }
-
-    pub fn source(&self) -> Option<&Source> {
-        self.head.source.as_ref()
-    }
-
-    pub fn parts(&self) -> usize {
-        self.head.parts.len()
     }
 
     /// Where the jobs write.
@@ -124,36 +117,64 @@ impl List {
         self.head.output.as_ref()
     }
 
-    /// The first job of a part, and the files of its jobs.
-    pub async fn part(&self, number: usize) -> Result<(u32, Part)> {
-        let &(first, at, end) = self.head.parts.get(number).context("the list has no such part")?;
-        let mut last = self.last.lock().await;
-        if let Some((_, part)) = last.as_ref().filter(|(found, _)| *found == number) {
-            return Ok((first, part.clone()));
-        }
-        let packed = self.client.get_file(&self.name, self.start + at, end.saturating_sub(at)).await?;
-        let mut text = Vec::new();
-        GzDecoder::new(&*packed).take(PART_BYTES_MAX).read_to_end(&mut text)?;
-        let part: Part = serde_json::from_slice(&text).context("the list of files is damaged")?;
-        *last = Some((number, part.clone()));
-        Ok((first, part))
-    }
-
-    /// The files of a job.
+    /// The input files of the job at this position in the task.
+    ///
+    /// # Errors
+    /// If the manifest cannot be read, or has no such job.
     pub async fn job(&self, index: u32) -> Result<Vec<Input>> {
-        if self.head.parts.is_empty() {
+        if !self.has_inputs() {
             return Ok(Vec::new());
         }
         let number = self.head.parts.partition_point(|&(first, ..)| first <= index).saturating_sub(1);
-        let (first, part) = self.part(number).await?;
-        let files = part.get((index - first) as usize);
-        Ok(files.with_context(|| format!("the list of files ends before job {index}"))?.clone())
+        let part = self.part(number).await?;
+        let files = index.checked_sub(self.head.parts[number].0).and_then(|at| part.get(at as usize));
+        files.cloned().ok_or_else(|| Error::Damaged(format!("the list of files ends before job {index}")))
+    }
+
+    pub(crate) fn has_inputs(&self) -> bool {
+        !self.head.parts.is_empty()
+    }
+
+    pub(crate) fn source(&self) -> Option<&Source> {
+        self.head.source.as_ref()
+    }
+
+    /// All jobs that read files.
+    pub(crate) async fn jobs(&self) -> Result<Jobs> {
+        let mut jobs = Jobs::default();
+        for number in 0..self.head.parts.len() {
+            for files in &*self.part(number).await? {
+                jobs.ranges.push(jobs.inputs.len()..jobs.inputs.len() + files.len());
+                jobs.inputs.extend_from_slice(files);
+                jobs.count += 1;
+            }
+        }
+        Ok(jobs)
+    }
+
+    async fn part(&self, number: usize) -> Result<Part> {
+        let mut last = self.last.lock().await;
+        if let Some((_, part)) = last.as_ref().filter(|(found, _)| *found == number) {
+            return Ok(part.clone());
+        }
+        let (_, at, end) = self.head.parts[number];
+        let packed = self.client.get_file(&self.name, self.start.saturating_add(at), end.saturating_sub(at)).await?;
+        let part = read_part(&packed)?;
+        *last = Some((number, part.clone()));
+        Ok(part)
     }
 }
 
 fn read_head(begin: &[u8]) -> Option<(Head, u64)> {
     let end = begin.iter().position(|&byte| byte == b'\n')?;
     Some((serde_json::from_slice(&begin[..end]).ok()?, end as u64 + 1))
+}
+
+fn read_part(packed: &[u8]) -> Result<Part> {
+    let mut text = Vec::new();
+    let unpacked = GzDecoder::new(packed).take(PART_BYTES_MAX).read_to_end(&mut text);
+    let part = unpacked.and_then(|_| Ok(serde_json::from_slice(&text)?));
+    part.map_err(|error| Error::Damaged(format!("the list of files is damaged: {error}")))
 }
 
 #[cfg(test)]
@@ -165,7 +186,7 @@ mod tests {
         let path = |n| format!("/eos/data/2026/run7/events_{n:07}.root");
         let inputs: Vec<Input> = (0..100_000).map(|n| Input { path: path(n), bytes: 2_000_000_000 + n }).collect();
         let jobs: Vec<_> = (0..10_000).map(|job| job * 10..job * 10 + 10).collect();
-        let file = write(&inputs, &jobs, None, None).unwrap();
+        let file = write(&Jobs { inputs: inputs.clone(), ranges: jobs, count: 10_000 }, None, None);
         assert!(file.len() < 1_200_000, "{} bytes", file.len());
         let (head, start) = read_head(&file[..HEAD_BYTES as usize]).unwrap();
         assert_eq!((head.moso_files, head.parts.len()), (100_000, 10));

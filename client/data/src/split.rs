@@ -1,35 +1,94 @@
-//! Cuts a list of files into jobs.
+//! Splits a list of files into jobs.
 
-use super::Input;
+use crate::error::{Error, Result, refuse};
+use crate::location::Input;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// Files of a job: their names must fit on a command line.
+/// Maximum number of files of a job, whose names must fit on a command line.
 pub const JOB_FILES_MAX: u32 = 5_000;
 
-/// What a job may read. A larger file has a job of its own.
+/// How much each job reads. A file that is larger than the maximum gets a job of its own. Default: one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Portion {
+#[non_exhaustive]
+pub struct SplitRule {
+    /// Maximum number of files, from 1 to [`JOB_FILES_MAX`].
     pub files: u32,
+    /// Maximum size of the files together.
     pub bytes: u64,
 }
 
-/// The files of each job: as many as fit, in their order.
-pub fn cut(inputs: &[Input], portion: Portion) -> Vec<Range<usize>> {
-    let mut jobs: Vec<Range<usize>> = Vec::new();
-    // Room in the last job; `None`: its only file is too large.
-    let mut left: Option<u64> = None;
-    for (at, input) in inputs.iter().enumerate() {
-        let room = left.and_then(|left| left.checked_sub(input.bytes));
-        match (jobs.last_mut().filter(|job| job.len() < portion.files as usize), room) {
-            (Some(job), Some(_)) => (job.end, left) = (at + 1, room),
-            _ => {
-                jobs.push(at..at + 1);
-                left = portion.bytes.checked_sub(input.bytes);
+impl Default for SplitRule {
+    fn default() -> Self {
+        SplitRule::files(1)
+    }
+}
+
+impl SplitRule {
+    /// At most this many files, of any size.
+    pub fn files(files: u32) -> Self {
+        SplitRule { files, bytes: u64::MAX }
+    }
+
+    /// As many files as fit into this size.
+    pub fn bytes(bytes: u64) -> Self {
+        SplitRule { files: JOB_FILES_MAX, bytes }
+    }
+
+    /// The files of each job, as ranges of the list: as many as fit, in their order.
+    pub fn split(self, inputs: &[Input]) -> Vec<Range<usize>> {
+        let mut jobs: Vec<Range<usize>> = Vec::new();
+        // Bytes that still fit into the last job. `None`: its only file is too large.
+        let mut left: Option<u64> = None;
+        for (at, input) in inputs.iter().enumerate() {
+            let room = left.and_then(|left| left.checked_sub(input.bytes));
+            match (jobs.last_mut().filter(|job| job.len() < self.files as usize), room) {
+                (Some(job), Some(_)) => (job.end, left) = (at + 1, room),
+                _ => {
+                    jobs.push(at..at + 1);
+                    left = self.bytes.checked_sub(input.bytes);
+                }
             }
         }
+        jobs
     }
-    jobs
+
+    pub(crate) fn check(self) -> Result<()> {
+        match self.files {
+            1..=JOB_FILES_MAX => Ok(()),
+            files => Err(Error::Invalid(format!("{files} files per job: choose from 1 to {JOB_FILES_MAX}"))),
+        }
+    }
+}
+
+/// The jobs of a task with their input files.
+#[derive(Debug, Default)]
+pub(crate) struct Jobs {
+    pub inputs: Vec<Input>,
+    /// The files of each job. Empty if the jobs read none.
+    pub ranges: Vec<Range<usize>>,
+    pub count: u32,
+}
+
+impl Jobs {
+    pub fn without_inputs(count: u32) -> Jobs {
+        Jobs { count, ..Jobs::default() }
+    }
+
+    /// Adds jobs for further files.
+    pub fn add(&mut self, mut inputs: Vec<Input>, rule: SplitRule) -> Result<()> {
+        let start = self.inputs.len();
+        self.ranges.extend(rule.split(&inputs).into_iter().map(|job| start + job.start..start + job.end));
+        self.inputs.append(&mut inputs);
+        let Ok(count) = u32::try_from(self.ranges.len()) else { refuse!("the task has too many jobs") };
+        self.count = count;
+        Ok(())
+    }
+
+    /// The input files of a job.
+    pub fn files(&self, index: u32) -> &[Input] {
+        self.ranges.get(index as usize).map_or(&[], |job| &self.inputs[job.clone()])
+    }
 }
 
 #[cfg(test)]
@@ -49,7 +108,7 @@ mod tests {
             (1, 10, &[0, 0], &[0..1, 1..2]),
             (5, 0, &[], &[]),
         ] {
-            assert_eq!(cut(&inputs(sizes), Portion { files, bytes }), jobs, "{sizes:?}");
+            assert_eq!(SplitRule { files, bytes }.split(&inputs(sizes)), jobs, "{sizes:?}");
         }
     }
 
@@ -59,7 +118,7 @@ mod tests {
         #[test]
         fn each_file_is_in_one_job(sizes in proptest::collection::vec(0_u64..100, 0..60), files in 1_u32..9, bytes in 0_u64..300) {
             let inputs = inputs(&sizes);
-            let jobs = cut(&inputs, Portion { files, bytes });
+            let jobs = SplitRule { files, bytes }.split(&inputs);
             let all: Vec<usize> = jobs.iter().cloned().flatten().collect();
             assert_eq!(all, (0..sizes.len()).collect::<Vec<_>>());
             for job in &jobs {

@@ -1,109 +1,90 @@
 //! Where the jobs of a task write.
 
-use super::Input;
-use super::place::{base, name_of};
-use super::rucio::{self, RUCIO};
-use anyhow::{Result, bail};
+use crate::error::{Result, refuse};
+use crate::location::{Input, Location};
+use crate::placeholders::expand;
+use crate::split::Jobs;
 use serde::{Deserialize, Serialize};
-use std::collections::{HashMap, HashSet};
-use std::ops::Range;
+use std::collections::HashMap;
+use std::path::Path;
 
-/// A folder, and the name of each job's output in it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A folder or dataset, and the name of each job's output in it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Target {
-    /// As [`name_of`] returns it.
-    pub folder: String,
-    /// May contain `{name}`, `{stem}` and `{index}`.
+    /// The folder or dataset.
+    pub folder: Location,
+    /// The outputs' name, which may contain `{name}`, `{stem}` and `{index}`.
     pub name: String,
 }
 
-/// The name of a job's first file, with and without its last extension.
-pub fn names(inputs: &[Input]) -> (&str, &str) {
-    let name = inputs.first().map_or("", |input| base(&input.path));
-    (name, name.rsplit_once('.').map_or(name, |(stem, _)| stem))
-}
-
-/// Replaces the words in braces for which there is a value.
-pub fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
-    let (mut out, mut rest) = (String::new(), text);
-    while let Some(at) = rest.find('{') {
-        out += &rest[..at];
-        rest = &rest[at..];
-        let word = rest.find('}').map(|end| (&rest[1..end], end + 1));
-        match word.and_then(|(word, end)| Some((value(word)?, end))) {
-            Some((value, end)) => {
-                out += &value;
-                rest = &rest[end..];
-            }
-            None => {
-                out.push('{');
-                rest = &rest[1..];
-            }
-        }
-    }
-    out + rest
-}
-
 impl Target {
-    /// Reads `file:/data/out7`, or `file:/data/out7/{stem}.hist`. Without a name, outputs are named after the job's first input,
-    /// or by the job's number if it has none.
-    pub fn parse(place: &str, has_inputs: bool) -> Result<Target> {
-        let path = name_of(place)?;
-        match path.rsplit_once('/') {
-            Some((folder, name)) if name.contains('{') => {
-                if folder.contains('{') {
-                    bail!("{place}: only the name of the file can differ between jobs, not its folder");
-                }
-                Ok(Target { folder: folder.to_owned(), name: name.to_owned() })
+    /// Parses `file:/data/out7`, or `file:/data/out7/{stem}.hist`. Without a name, outputs are named after the job's
+    /// first input, or by the job's number if it has none.
+    ///
+    /// # Errors
+    /// If the text is not a location, or has a placeholder in the name of a folder.
+    pub fn parse(text: &str, has_inputs: bool) -> Result<Target> {
+        let location: Location = text.parse()?;
+        let whole = location.to_string();
+        let folder =
+            |path: &str| Some(path.trim_end_matches('/')).filter(|path| !path.is_empty()).unwrap_or("/").parse();
+        match (whole.rsplit_once('/'), location) {
+            (Some((path, name)), _) if name.contains('{') && path.contains('{') => {
+                refuse!("{text}: only the name of the file can differ between jobs, not its folder")
             }
-            // Rucio never gives a name twice, and the input has its own.
-            _ if path.starts_with(RUCIO) => {
-                let name = format!("{}.{{index}}", rucio::split(&path)?.1);
-                Ok(Target { folder: path, name })
+            (Some((path, name)), _) if name.contains('{') => Ok(Target { folder: folder(path)?, name: name.into() }),
+            // Names are unique in a scope, so an output cannot have that of its input.
+            (_, Location::Rucio { name, .. }) => {
+                Ok(Target { folder: whole.parse()?, name: format!("{name}.{{index}}") })
             }
-            _ => {
-                let name = if has_inputs { "{name}" } else { "{index}" }.to_owned();
-                Ok(Target { folder: path.trim_end_matches('/').to_owned(), name })
-            }
+            _ => Ok(Target { folder: folder(&whole)?, name: if has_inputs { "{name}" } else { "{index}" }.into() }),
         }
     }
 
-    /// The file that an output with this name becomes.
-    pub fn file(&self, name: &str) -> String {
-        match self.folder.strip_prefix(RUCIO).and_then(|set| set.split_once(':')) {
-            Some((scope, _)) => format!("{RUCIO}{scope}:{name}"),
-            None => self.place(name),
-        }
-    }
-
-    /// The place of an output with this name.
-    pub fn place(&self, name: &str) -> String {
-        format!("{}/{name}", self.folder)
-    }
-
-    /// The name of a job's output.
+    /// The name of the output of the job with this position and these inputs.
     pub fn name(&self, index: u32, inputs: &[Input]) -> String {
-        let (name, stem) = names(inputs);
-        expand(&self.name, |word| match word {
-            "name" if !name.is_empty() => Some(name.to_owned()),
-            "stem" if !name.is_empty() => Some(stem.to_owned()),
+        expand(&self.name, |word, _| match word {
+            "name" => inputs.first().map(|input| input.name().to_owned()),
+            "stem" => inputs.first().map(|input| input.stem().to_owned()),
             "index" => Some(index.to_string()),
             _ => None,
         })
     }
 
-    /// Refuses names that two jobs would use, or that belong to an input.
-    pub fn check(&self, inputs: &[Input], jobs: &[Range<usize>]) -> Result<()> {
-        let (mut taken, read) = (HashMap::new(), inputs.iter().map(|input| &*input.path).collect::<HashSet<_>>());
-        for (index, job) in (0..).zip(jobs) {
-            let name = self.name(index, &inputs[job.clone()]);
-            let path = self.place(&name);
-            if read.contains(&*path) {
-                bail!("job {index} would write over the input {path}: choose another folder for outputs");
+    /// The location of that output.
+    pub fn file(&self, index: u32, inputs: &[Input]) -> Location {
+        self.folder.join(&self.name(index, inputs))
+    }
+
+    /// The folder, unless the outputs go to a server.
+    pub fn local_folder(&self) -> Option<&Path> {
+        match &self.folder {
+            Location::Path(folder) => Some(folder),
+            _ => None,
+        }
+    }
+
+    /// The names of the outputs of all jobs from `first` on.
+    pub(crate) fn names<'a>(&'a self, jobs: &'a Jobs, first: u32) -> impl Iterator<Item = String> + Send + 'a {
+        (first..jobs.count).map(|index| self.name(index, jobs.files(index)))
+    }
+
+    /// Refuses a name that two jobs would use, or that names no file.
+    pub(crate) fn check_names(&self, jobs: &Jobs) -> Result<()> {
+        let mut taken = HashMap::new();
+        // Without inputs, names differ only by the job's number, so two jobs show it.
+        let compared = if jobs.inputs.is_empty() { 2 } else { usize::MAX };
+        for (index, name) in self.names(jobs, 0).take(compared).enumerate() {
+            if matches!(&*name, "" | "." | "..") {
+                refuse!("the output of job {index} would be named {name:?}: name the outputs, such as {{name}}.out");
             }
-            if let Some(other) = taken.insert(name, index) {
-                bail!("jobs {other} and {index} would both write {path}: name the outputs, such as {{stem}}.{{index}}");
+            if let Some(other) = taken.get(&name) {
+                let (file, example) =
+                    (self.folder.join(&name), if compared == 2 { "{index}" } else { "{stem}.{index}" });
+                refuse!("jobs {other} and {index} would both write {file}: name the outputs, such as {example}");
             }
+            taken.insert(name, index);
         }
         Ok(())
     }
@@ -112,41 +93,44 @@ impl Target {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::split::SplitRule;
 
     fn inputs(paths: &[&str]) -> Vec<Input> {
-        paths.iter().map(|path| Input { path: (*path).into(), bytes: 1 }).collect()
+        paths.iter().map(|path| Input::new(*path, 1)).collect()
     }
 
     #[test]
     fn outputs_are_named_after_inputs() {
         let inputs = inputs(&["/in/a.tar.gz", "/in/b"]);
-        for (place, path) in [
+        for (text, file) in [
             ("file:/out", "/out/a.tar.gz"),
+            ("/{name}", "/a.tar.gz"),
             ("/out/{stem}.{index}.hist", "/out/a.tar.7.hist"),
             ("/out/{other}", "/out/{other}"),
             ("s3://b/out/", "s3://b/out/a.tar.gz"),
-            ("rucio:me:out", "rucio:me:out/out.7"),
-            ("rucio:me:out/{stem}.x{index}", "rucio:me:out/a.tar.x7"),
+            ("s3://b//x//{name}", "s3://b/x/a.tar.gz"),
+            ("rucio:me:out", "rucio:me:out.7"),
+            ("rucio:me:out/{stem}.x{index}", "rucio:me:a.tar.x7"),
         ] {
-            let target = Target::parse(place, true).unwrap();
-            assert_eq!(target.place(&target.name(7, &inputs)), path, "{place}");
+            assert_eq!(Target::parse(text, true).unwrap().file(7, &inputs).to_string(), file, "{text}");
         }
+        assert_eq!(Target::parse("rucio:me:out/{stem}", true).unwrap().folder.to_string(), "rucio:me:out");
         assert_eq!(Target::parse("/out", false).unwrap().name(7, &[]), "7");
         assert!(Target::parse("/{stem}/{name}", true).is_err() && Target::parse("ftp://y", true).is_err());
     }
 
     #[test]
-    fn no_file_is_written_twice_or_over_an_input() {
-        let inputs = inputs(&["/a/x", "/b/x", "/b/y"]);
-        let check = |place| Target::parse(place, true).unwrap().check(&inputs, &[0..1, 1..2, 2..3]);
-        assert!(check("/out").unwrap_err().to_string().contains("jobs 0 and 1"));
-        assert!(check("/b/{name}").unwrap_err().to_string().contains("over the input /b/x"));
-        assert!(check("/out/{name}.{index}").is_ok());
-    }
-
-    #[test]
-    fn a_value_is_not_expanded_again() {
-        let value = |word: &str| (word == "a").then(|| "{a}".to_owned());
-        assert_eq!(expand("x{a}{b}{{a}{", value), "x{a}{b}{{a}{");
+    fn each_job_writes_a_file_of_its_own() {
+        let check = |text, paths: &[&str]| {
+            let mut jobs = Jobs::without_inputs(9);
+            if !paths.is_empty() {
+                jobs.add(inputs(paths), SplitRule::default()).unwrap();
+            }
+            Target::parse(text, true).unwrap().check_names(&jobs).map_err(|error| error.to_string())
+        };
+        assert!(check("/out", &["/a/x", "/b/y", "/b/x"]).unwrap_err().contains("jobs 0 and 2"));
+        assert!(check("/out/{name}.{index}", &["/a/x", "/b/x"]).is_ok());
+        assert!(check("/out/x{stem}", &[]).unwrap_err().contains("such as {index}"));
+        assert!(check("/out/{stem}", &["/a/.x"]).is_err() && check("/out/{stem}", &["/a/...x"]).is_err());
     }
 }

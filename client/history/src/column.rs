@@ -1,9 +1,9 @@
-//! Columns of the history's files. Texts are read as numbers, as the files have them, because a text for each job would take most of
-//! the time.
+//! Columns of the history's files. Texts are read as the numbers by which the files' dictionaries know them: the reader
+//! of `parquet` makes a value for each row, which would take most of a query's time.
 
-use super::exit::Usage;
-use super::history::{DAY, HOUR, moment};
-use anyhow::{Result, bail};
+use crate::error::{Error, Result};
+use crate::time::{DAY, HOUR, period_name, period_start};
+use moso_proto::history::column;
 use parquet::basic::{Encoding, Type};
 use parquet::column::page::Page;
 use parquet::column::reader::get_typed_column_reader;
@@ -23,22 +23,25 @@ pub struct Column {
 
 impl Column {
     pub fn read(group: &dyn RowGroupReader, schema: &SchemaDescriptor, name: &str) -> Result<Column> {
-        let name = if name == "group" { "working_group" } else { name };
+        let name = if name == "group" { column::WORKING_GROUP } else { name };
         let span = match name {
             "day" => Some(DAY),
             "hour" => Some(HOUR),
             _ => None,
         };
         let names = schema.columns().iter().map(|column| column.name());
-        let at = names.clone().position(|column| column == if span.is_some() { "ended" } else { name });
+        let at = names.clone().position(|found| found == if span.is_some() { column::ENDED } else { name });
         let at = at.ok_or_else(|| {
             let names: Vec<_> = names.collect();
-            Usage(format!("there is no column {name}: use day, hour, {}", names.join(", ")))
+            Error::Invalid(format!("there is no column {name}: use day, hour, {}", names.join(", ")))
         })?;
         if schema.column(at).physical_type() == Type::BYTE_ARRAY {
             let (rows, texts) = texts(group, at)?;
             let column = Column { rows, texts, span };
-            return Ok(if name == "error" { column.by_kind() } else { column });
+            return Ok(if name == column::ERROR { column.by_kind() } else { column });
+        }
+        if schema.column(at).physical_type() != Type::INT64 {
+            return Err(Error::damaged(format!("the column {name} has neither texts nor integers")));
         }
         let mut rows = numbers(group, at)?;
         if let Some(span) = span {
@@ -47,7 +50,7 @@ impl Column {
         Ok(Column { rows, texts: Vec::new(), span })
     }
 
-    /// Errors that name different files, hosts or jobs are one: otherwise there would be as many groups as jobs.
+    /// Merges errors that differ only in the files, hosts or jobs that they name. Otherwise there would be as many groups as jobs.
     fn by_kind(mut self) -> Column {
         let (mut known, mut kinds) = (HashMap::new(), Vec::new());
         let number = |text: &String| {
@@ -67,16 +70,21 @@ impl Column {
     }
 
     /// The number that stands for a value. `None`: no row has it.
-    pub fn number_of(&self, value: &str) -> Option<i64> {
-        match self.texts.is_empty() {
-            true => value.parse().ok(),
-            false => self.texts.iter().position(|text| text == value).map(|at| at as i64),
-        }
+    pub fn number_of(&self, value: &str) -> Result<Option<i64>> {
+        let (number, expected) = match self.span {
+            Some(DAY) => (period_start(value, DAY).map(|ms| ms as i64), "a day such as 2030-01-31"),
+            Some(span) => (period_start(value, span).map(|ms| ms as i64), "an hour such as \"2030-01-31 12\""),
+            None if self.texts.is_empty() && !self.rows.is_empty() => (value.parse().ok(), "an integer"),
+            None => return Ok(self.texts.iter().position(|text| text == value).map(|at| at as i64)),
+        };
+        number
+            .map(Some)
+            .ok_or_else(|| Error::Invalid(format!("{value:?} cannot be in this column: expected {expected}")))
     }
 
     pub fn text(&self, number: i64) -> String {
         match self.span {
-            Some(span) => moment(number as u64, span),
+            Some(span) => period_name(number as u64, span),
             None if self.texts.is_empty() => number.to_string(),
             None => self.texts[number as usize].clone(),
         }
@@ -102,13 +110,14 @@ fn kind(text: &str) -> String {
 /// All numbers of a column in which none is missing.
 fn numbers(group: &dyn RowGroupReader, at: usize) -> Result<Vec<i64>> {
     let rows = group.metadata().num_rows() as usize;
-    let mut reader = get_typed_column_reader::<Int64Type>(group.get_column_reader(at)?);
+    let mut reader = get_typed_column_reader::<Int64Type>(group.get_column_reader(at).map_err(Error::damaged)?);
     let (mut values, mut levels) = (Vec::with_capacity(rows), Vec::new());
     while values.len() < rows {
-        let (read, ..) = reader.read_records(rows - values.len(), Some(&mut levels), None, &mut values)?;
+        let (read, ..) =
+            reader.read_records(rows - values.len(), Some(&mut levels), None, &mut values).map_err(Error::damaged)?;
         if read == 0 || levels.contains(&0) {
             let help = "a column with missing values can't be used: times are grouped by day or hour";
-            return Err(Usage(help.into()).into());
+            return Err(Error::Invalid(help.into()));
         }
         levels.clear();
     }
@@ -117,12 +126,12 @@ fn numbers(group: &dyn RowGroupReader, at: usize) -> Result<Vec<i64>> {
 
 /// The texts of a column, and for each row the position of its text.
 fn texts(group: &dyn RowGroupReader, at: usize) -> Result<(Vec<i64>, Vec<String>)> {
-    let damaged = || anyhow::anyhow!("a column of texts is damaged, or written by another program");
+    let damaged = || Error::damaged("a column of texts is damaged, or written by another program");
     let (mut rows, mut texts) = (Vec::with_capacity(group.metadata().num_rows() as usize), Vec::new());
-    let mut pages = group.get_column_page_reader(at)?;
-    // Of texts that are not in the file's dictionary.
-    let mut places = HashMap::new();
-    while let Some(page) = pages.get_next_page()? {
+    let mut pages = group.get_column_page_reader(at).map_err(Error::damaged)?;
+    // The position of each text, once the file's dictionary is full.
+    let mut positions = HashMap::new();
+    while let Some(page) = pages.get_next_page().map_err(Error::damaged)? {
         let (buf, count) = (page.buffer(), page.num_values() as usize);
         match (&page, page.encoding()) {
             (Page::DictionaryPage { .. }, _) => texts = plain(buf, count).ok_or_else(damaged)?,
@@ -131,17 +140,20 @@ fn texts(group: &dyn RowGroupReader, at: usize) -> Result<(Vec<i64>, Vec<String>
             }
             // The dictionary was full.
             (Page::DataPage { .. }, Encoding::PLAIN) => {
-                if places.is_empty() {
-                    places = texts.iter().cloned().zip(0..).collect();
+                if positions.is_empty() {
+                    positions = texts.iter().cloned().zip(0..).collect();
                 }
                 for text in plain(buf, count).ok_or_else(damaged)? {
-                    rows.push(*places.entry(text).or_insert_with_key(|text| {
+                    rows.push(*positions.entry(text).or_insert_with_key(|text| {
                         texts.push(text.clone());
                         texts.len() as i64 - 1
                     }));
                 }
             }
-            (_, encoding) => bail!("a column of texts has the encoding {encoding}, which moso does not write"),
+            (_, encoding) => {
+                let why = format!("a column of texts has the encoding {encoding}, which moso does not write");
+                return Err(Error::Damaged(why));
+            }
         }
     }
     let is_whole = rows.len() as i64 == group.metadata().num_rows();
@@ -204,6 +216,13 @@ fn unpack(packed: &[u8], count: usize, numbers: &mut Vec<i64>) -> Option<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use parquet::data_type::ByteArrayType;
+    use parquet::file::properties::WriterProperties;
+    use parquet::file::reader::{FileReader as _, SerializedFileReader};
+    use parquet::file::writer::SerializedFileWriter;
+    use parquet::schema::parser::parse_message_type;
+    use proptest::test_runner::{Config, RngSeed};
+    use proptest::{collection::vec, prelude::any};
 
     #[test]
     fn errors_of_the_same_kind_have_the_same_text() {
@@ -233,5 +252,40 @@ mod tests {
         }
         unpack(&[0, 3], 2, &mut numbers).unwrap();
         assert_eq!(numbers[11..], [0, 0], "all are the same");
+    }
+
+    proptest::proptest! {
+        #![proptest_config(Config { cases: 2_000, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+
+        #[test]
+        fn any_bytes_give_as_many_values_as_asked_or_none(bytes in vec(any::<u8>(), 0..40), bits in 0_u8..40, count in 0_usize..99) {
+            let mut numbers = Vec::new();
+            if unpack(&[&[bits], &bytes[..]].concat(), count, &mut numbers).is_some() {
+                assert!(numbers.len() == count && numbers.iter().all(|number| *number >= 0));
+            }
+            assert!(plain(&bytes, count).is_none_or(|texts| texts.len() == count));
+        }
+    }
+
+    proptest::proptest! {
+        #![proptest_config(Config { cases: 64, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..Config::default() })]
+
+        /// With a small limit the dictionary is full early, and plain pages follow.
+        #[test]
+        fn texts_are_read_as_parquet_wrote_them(written in vec("[a-d]{0,3}", 1..600), limit in 8_usize..600) {
+            let schema = parse_message_type("message job { REQUIRED BYTE_ARRAY text (STRING); }").unwrap();
+            let properties = WriterProperties::builder().set_dictionary_page_size_limit(limit).set_write_batch_size(50);
+            let file = tempfile::tempfile().unwrap();
+            let mut writer = SerializedFileWriter::new(file, schema.into(), properties.build().into()).unwrap();
+            let mut group = writer.next_row_group().unwrap();
+            let mut column = group.next_column().unwrap().unwrap();
+            let values: Vec<_> = written.iter().map(|text| text.as_str().into()).collect();
+            column.typed::<ByteArrayType>().write_batch(&values, None, None).unwrap();
+            column.close().unwrap();
+            group.close().unwrap();
+            let reader = SerializedFileReader::new(writer.into_inner().unwrap()).unwrap();
+            let (rows, texts) = texts(&*reader.get_row_group(0).unwrap(), 0).unwrap();
+            assert_eq!(rows.iter().map(|row| texts[*row as usize].clone()).collect::<Vec<_>>(), written);
+        }
     }
 }

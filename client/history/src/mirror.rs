@@ -1,81 +1,86 @@
-//! The history's files in a bucket.
+//! Copies the history's files to a bucket and back.
 
-use super::history;
-use crate::data::place::{self, bucket};
-use anyhow::{Context, Result};
-use futures::TryStreamExt as _;
-use object_store::path::Path as Key;
-use object_store::{ObjectMeta, ObjectStore as _};
+use crate::error::{Error, Result};
+use crate::files;
+use crate::time::unix_ms;
+use moso_data::Location;
+use moso_data::storage::s3::{Bucket, Object};
+use moso_proto::history::{DAY_PREFIX, day_folder};
 use std::collections::HashMap;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 use tempfile::TempDir;
 
-/// Whether a place with a history is a bucket.
-pub fn is_bucket(place: &Path) -> bool {
-    place.starts_with("s3:")
+/// A history in a bucket.
+pub struct Remote {
+    bucket: Bucket,
+    /// Empty, or with a slash at its end.
+    prefix: String,
 }
 
-/// The files of days that ended after this time, by their names below a place.
-async fn objects(place: &str, from_ms: u64) -> Result<HashMap<String, ObjectMeta>> {
-    let (server, prefix) = bucket(place)?;
-    let name = |object: ObjectMeta| Some((object.location.as_ref().strip_prefix(&prefix)?.to_owned(), object));
-    let first = Key::from(format!("{prefix}{}", history::day(from_ms)));
-    let found = server.list_with_offset(Some(&Key::from(prefix.as_str())), &first).try_collect::<Vec<_>>().await;
-    let found = found.with_context(|| format!("cannot list {place}"))?;
-    Ok(found.into_iter().filter_map(name).filter(|(name, _)| name.starts_with("day=")).collect())
-}
-
-/// Copies the files that a bucket lacks, or has in an older version. Returns their number.
-pub async fn copy(folder: &Path, place: &str) -> Result<usize> {
-    let place = format!("{}/", place.trim_end_matches('/'));
-    let there = objects(&place, 1).await?;
-    let mut copied = 0;
-    for file in history::files(folder, 1)? {
-        let (name, found) =
-            (file.strip_prefix(folder)?.to_str().context("the name of a file is not UTF-8")?, file.metadata()?);
-        let written_ms = found.modified()?.duration_since(UNIX_EPOCH)?.as_millis() as i64;
-        let same =
-            |object: &ObjectMeta| object.size == found.len() && object.last_modified.timestamp_millis() >= written_ms;
-        if !there.get(name).is_some_and(same) {
-            place::put(&file, &format!("{place}{name}")).await?;
-            copied += 1;
-        }
+impl Remote {
+    pub fn open(location: &str) -> Result<Remote> {
+        let Location::S3 { bucket, key } = location.parse()? else {
+            return Err(Error::Invalid(format!("{location}: expected s3://BUCKET/KEY")));
+        };
+        let prefix = key.split('/').filter(|part| !part.is_empty()).map(|part| format!("{part}/")).collect();
+        Ok(Remote { bucket: Bucket::open(&bucket)?, prefix })
     }
-    Ok(copied)
+
+    /// The files of the day of this Unix time and of later days, by their names below the prefix.
+    async fn objects(&self, from_ms: u64) -> Result<HashMap<String, Object>> {
+        let found = self.bucket.list_after(&self.prefix, &format!("{}{}", self.prefix, day_folder(from_ms))).await?;
+        // The server's spelling of the prefix may differ, but not its number of parts.
+        let depth = self.prefix.matches('/').count();
+        let named = |object: Object| Some((object.key.splitn(depth + 1, '/').nth(depth)?.to_owned(), object));
+        Ok(found.into_iter().filter_map(named).filter(|(name, _)| name.starts_with(DAY_PREFIX)).collect())
+    }
+
+    /// Copies the files of a folder that the bucket lacks, or has in an older version. Returns their number.
+    pub async fn update_from(&self, folder: &Path) -> Result<usize> {
+        let (there, mut copied) = (self.objects(0).await?, 0);
+        for file in files::since(folder, 0)? {
+            let name = file.strip_prefix(folder).unwrap_or(&file).to_string_lossy();
+            let found = file.metadata().and_then(|found| Ok((found.len(), unix_ms(found.modified()?) as i64)));
+            let (bytes, written_ms) = found.map_err(Error::io(file.display()))?;
+            if !there.get(&*name).is_some_and(|object| object.bytes == bytes && object.written_ms >= written_ms) {
+                self.bucket.put(&file, &format!("{}{name}", self.prefix)).await?;
+                copied += 1;
+            }
+        }
+        Ok(copied)
+    }
 }
 
-/// The files of a bucket on this machine.
+/// The files of a bucket in a temporary folder.
 pub struct Mirror {
-    place: String,
+    remote: Remote,
     folder: TempDir,
-    /// Those that are here.
-    known: HashMap<String, ObjectMeta>,
+    /// The objects that are in the folder, by their names there.
+    known: HashMap<String, Object>,
 }
 
 impl Mirror {
-    pub fn new(place: &Path) -> Result<Mirror> {
-        let place = place.to_str().context("the name of a bucket is UTF-8")?;
-        let place = format!("{}/", place.trim_end_matches('/'));
-        Ok(Mirror { place, folder: tempfile::tempdir()?, known: HashMap::new() })
+    pub fn new(remote: Remote) -> Result<Mirror> {
+        let folder = tempfile::tempdir().map_err(Error::io("cannot create a temporary folder"))?;
+        Ok(Mirror { remote, folder, known: HashMap::new() })
     }
 
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Brings the files of days that ended after this time here, unless they are here already.
+    /// Fetches the new and changed files of the day of this Unix time and of later days.
     pub async fn refresh(&mut self, from_ms: u64) -> Result<()> {
-        for (name, object) in objects(&self.place, from_ms).await? {
+        for (name, object) in self.remote.objects(from_ms).await? {
             if self.known.get(&name) == Some(&object) {
                 continue;
             }
             let file = self.folder().join(&name);
-            std::fs::create_dir_all(file.parent().context("a day has a folder")?)?;
-            // It may be read meanwhile.
-            let part = file.with_extension("part");
-            place::fetch(&format!("{}{name}", self.place), &part).await?;
-            std::fs::rename(part, file)?;
+            std::fs::create_dir_all(file.parent().unwrap_or(&file)).map_err(Error::io(file.display()))?;
+            // A query may read the file meanwhile.
+            let partial = file.with_extension("part");
+            self.remote.bucket.fetch(&format!("{}{name}", self.remote.prefix), &partial).await?;
+            std::fs::rename(partial, &file).map_err(Error::io(file.display()))?;
             self.known.insert(name, object);
         }
         Ok(())

@@ -135,6 +135,9 @@ pub fn share_above(name: &str, exists: impl Fn(&str) -> bool) -> Option<&str> {
 /// the limit, and a tag of the jobs that use it.
 pub const LIMIT: &str = "limit:";
 
+/// The name of the [`User`] whose limits apply to all users without their own.
+pub const EVERYBODY: &str = "*";
+
 /// Limits of one user. The user `*` sets the default for all others, `group:NAME` the highest priority and the share in a group,
 /// and `label:NAME` the share of jobs with a label.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -6,6 +6,7 @@ mod settings;
 
 pub use settings::Settings;
 
+use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, Method, Response, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -138,6 +139,7 @@ struct Addresses {
 /// A server, and who asks it.
 pub struct Rucio {
     http: Client,
+    http_without_redirects: Client,
     settings: Settings,
     token: Mutex<Option<String>>,
 }
@@ -147,18 +149,28 @@ impl Rucio {
         settings.get("host")?;
         // Whoever uses `reqwest` must choose. If the program has done so, this changes nothing.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut http = Client::builder().connect_timeout(SILENCE).read_timeout(SILENCE);
+        let mut authorities = Vec::new();
         if let Some(file) = settings.find("ca_cert") {
             let unreadable =
                 |error: std::io::Error| Error::Settings(format!("cannot read Rucio's ca_cert {file}: {error}"));
-            http = http.tls_certs_merge(Certificate::from_pem_bundle(&std::fs::read(file).map_err(unreadable)?)?);
+            authorities = Certificate::from_pem_bundle(&std::fs::read(file).map_err(unreadable)?)?;
         }
+        let http = |redirects| {
+            let http = Client::builder().connect_timeout(SILENCE).read_timeout(SILENCE).redirect(redirects);
+            http.tls_certs_merge(authorities.clone()).build()
+        };
         let token = Mutex::new(settings.find("auth_token").map(str::to_owned));
-        Ok(Rucio { http: http.build()?, settings, token })
+        Ok(Rucio { http: http(Policy::default())?, http_without_redirects: http(Policy::none())?, settings, token })
     }
 
+    /// A client for the sites' storage servers, which trusts the same authorities.
     pub fn http(&self) -> &Client {
         &self.http
+    }
+
+    /// The same client for uploads, whose caller must send the file again after a redirect.
+    pub fn http_without_redirects(&self) -> &Client {
+        &self.http_without_redirects
     }
 
     pub fn settings(&self) -> &Settings {
@@ -230,6 +242,16 @@ impl Rucio {
     /// The files of a data set, or of all in a container.
     pub async fn files(&self, scope: &str, name: &str) -> Result<Vec<File>> {
         self.lines(Method::GET, self.address(&["dids", scope, name, "files"], &[])?, None).await
+    }
+
+    /// The records of those names that a scope has, whether as files, datasets or containers.
+    pub async fn known(&self, scope: &str, names: &[String]) -> Result<Vec<File>> {
+        let dids: Vec<Value> = names.iter().map(|name| json!({ "scope": scope, "name": name })).collect();
+        let body = json!({ "dids": dids, "plugin": "DID_COLUMN" });
+        match self.lines(Method::POST, self.address(&["dids", "bulkmeta"], &[])?, Some(&body)).await {
+            Err(error) if error.is_missing() => Ok(Vec::new()),
+            found => found,
+        }
     }
 
     /// The names of the data sets in a container.

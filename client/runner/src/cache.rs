@@ -1,9 +1,8 @@
-//! What a worker keeps for the jobs of a task, so that it asks the cluster once.
+//! What a worker keeps for the jobs of a task, so that it asks the cluster only once.
 
-use super::list::List;
-use crate::cli::process::guard::Guard;
-use anyhow::{Context, Result};
+use crate::process::guard::Guard;
 use moso_client::Client;
+use moso_data::{Error, Manifest, Result};
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,7 +10,7 @@ use tokio::fs;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::OnceCell;
 
-/// Tasks whose files are kept.
+/// Maximum number of tasks whose files are kept.
 const TASKS_MAX: usize = 16;
 /// Bytes of an archive that are fetched at a time.
 const STEP: u64 = 8 << 20;
@@ -38,57 +37,57 @@ impl<T: Clone> Recent<T> {
     }
 }
 
-pub struct Depot {
+pub struct TaskCache {
     client: Client,
     pub guard: Guard,
+    /// Where `folder` is created.
+    parent: PathBuf,
     folder: OnceCell<PathBuf>,
-    lists: Recent<Arc<List>>,
+    manifests: Recent<Arc<Manifest>>,
     /// Archives on this machine.
     bundles: Recent<PathBuf>,
 }
 
-impl Depot {
-    pub fn new(client: &Client, guard: Guard) -> Self {
-        Depot {
-            client: client.clone(),
-            guard,
-            folder: OnceCell::new(),
-            lists: Recent(Mutex::default()),
-            bundles: Recent(Mutex::default()),
-        }
+impl TaskCache {
+    pub fn new(client: &Client, parent: PathBuf, guard: Guard) -> Self {
+        let (manifests, bundles) = (Recent(Mutex::default()), Recent(Mutex::default()));
+        TaskCache { client: client.clone(), guard, parent, folder: OnceCell::new(), manifests, bundles }
     }
 
     /// A folder for the jobs of this worker, which is deleted when the worker has ended, however it ends.
     pub async fn folder(&self) -> Result<&PathBuf> {
         let make = || async {
-            let here = std::env::current_dir()?;
-            let folder = tempfile::Builder::new().prefix(".moso-worker-").tempdir_in(&here);
-            let folder = folder.with_context(|| format!("cannot create a folder in {}", here.display()))?.keep();
-            self.guard.clean(&folder);
+            let folder = tempfile::Builder::new().prefix(".moso-worker-").tempdir_in(&self.parent);
+            let cannot = |error| Error::io(format!("cannot create a folder in {}", self.parent.display()), error);
+            let folder = folder.map_err(cannot)?.keep();
+            self.guard.add_folder(&folder);
             Ok(folder)
         };
         self.folder.get_or_try_init(make).await
     }
 
-    pub async fn list(&self, name: &str) -> Result<Arc<List>> {
-        self.lists.get(name, async { Ok(Arc::new(List::open(&self.client, name).await?)) }).await
+    pub async fn manifest(&self, name: &str) -> Result<Arc<Manifest>> {
+        self.manifests.get(name, async { Manifest::open(&self.client, name).await.map(Arc::new) }).await
     }
 
+    /// The path of a task's archive on this machine.
     pub async fn bundle(&self, name: &str) -> Result<PathBuf> {
         self.bundles.get(name, self.fetch(name)).await
     }
 
     async fn fetch(&self, name: &str) -> Result<PathBuf> {
-        let path = self.folder().await?.join(name);
-        let mut file = fs::File::create(&path).await?;
-        let mut at = 0;
+        // The name comes from the job's body, so it must not choose the path.
+        let cannot = |error| Error::io("cannot write the task's archive", error);
+        let file = tempfile::Builder::new().prefix("bundle-").tempfile_in(self.folder().await?).map_err(cannot)?;
+        let (file, path) = file.into_parts();
+        let (mut file, mut at) = (fs::File::from_std(file), 0);
         loop {
             let part = self.client.get_file(name, at, STEP).await?;
-            file.write_all(&part).await?;
+            file.write_all(&part).await.map_err(cannot)?;
             at += part.len() as u64;
             if (part.len() as u64) < STEP {
-                file.flush().await?;
-                return Ok(path);
+                file.flush().await.map_err(cannot)?;
+                return path.keep().map_err(|error| cannot(error.error));
             }
         }
     }

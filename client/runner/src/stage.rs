@@ -1,181 +1,198 @@
-//! Gives a job its files, and puts its output in its place.
+//! Gives a job its files, and publishes its output.
 //!
-//! A job writes beside the place of its output, in a hidden folder of its own attempt. Only a job that has succeeded, and still
-//! holds its lease, moves its output there, in one step: no file is half written, and no late attempt replaces one.
+//! A job writes beside its output's destination, in a hidden folder of its own attempt. Only a job that has succeeded,
+//! and still holds its lease, moves its output there, in one step: no file is half written, and no late attempt replaces
+//! one.
 
-use super::depot::Depot;
-use super::fill::fill;
-use super::place::{self, is_remote};
-use super::{Input, Order, bundle};
-use anyhow::{Context, Result, bail};
-use moso_client::{Command, Job, JobOutcome, Stop};
+use crate::cache::TaskCache;
+use moso_client::{Command, Job, JobOutcome, StagedCommand, Stop};
+use moso_data::storage::{self, with_retry};
+use moso_data::{Error, Input, Location, Result, Target, bundle, overwrite, placeholders};
+use moso_proto::pilot::error::{NO_OUTPUT, NOT_RUN, STAGE_IN, STAGE_OUT};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-/// PanDA pilot's codes for files that could not be read or written. They do not use up an attempt.
-pub const ERROR_INPUT: i32 = 1099;
-pub const ERROR_OUTPUT: i32 = 1137;
-/// PanDA pilot's code for a job that did not write what it should.
-const ERROR_NO_OUTPUT: i32 = 1165;
-/// How long a job waits for a server of data, and the waits between its attempts.
-const PATIENCE: Duration = Duration::from_secs(6 * 3_600);
-const PAUSE: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Where jobs write, in the folder of their outputs.
 const HIDDEN: &str = ".moso";
+/// Maximum number of attempts to create a folder while other jobs delete the empty folder above it.
+const CREATIONS_MAX: usize = 100;
 
-/// A job's files on this machine. They are deleted when this is dropped, but for the output that was put in its place.
-pub struct Stage {
+/// A job's files on this machine. They are deleted when this is dropped, except for an output that was published.
+pub struct Stage<'a> {
     pub command: Command,
-    depot: Arc<Depot>,
+    cache: &'a TaskCache,
     folders: Vec<PathBuf>,
+    /// With the paths at which the job reads them.
+    inputs: Vec<Input>,
     output: Option<Output>,
 }
 
 struct Output {
     /// Where the job writes.
-    made: PathBuf,
-    place: String,
+    written: PathBuf,
+    /// The destination.
+    folder: Location,
+    name: String,
 }
 
-impl Stage {
-    /// Prepares a job. `Err`: its outcome, as it cannot run here.
-    pub async fn new(job: &Job, order: Order, depot: &Arc<Depot>) -> Result<Stage, JobOutcome> {
-        let mut stage =
-            Stage { command: order.command.clone(), depot: depot.clone(), folders: Vec::new(), output: None };
-        match stage.fill(job, order).await {
-            Ok(()) => Ok(stage),
-            Err(error) => Err(JobOutcome::failed("worker", ERROR_INPUT, format!("{error:#}"))),
+impl<'a> Stage<'a> {
+    /// Prepares a job. `Err`: its outcome, as it cannot run.
+    pub async fn new(job: &Job, staged: StagedCommand, cache: &'a TaskCache) -> std::result::Result<Self, JobOutcome> {
+        let StagedCommand { command, bundle, manifest, .. } = staged;
+        let mut stage = Stage { command, cache, folders: Vec::new(), inputs: Vec::new(), output: None };
+        if bundle.is_none() && manifest.is_none() {
+            return Ok(stage);
         }
+        let staged_in = stage.stage_in(job, bundle, manifest.as_deref()).await;
+        staged_in.map_err(|error| JobOutcome::failed("worker", STAGE_IN, error.to_string()))?;
+        if manifest.is_some() {
+            let refused = |error: Error| JobOutcome::failed("worker", NOT_RUN, error.to_string()).no_retry();
+            // Checked again later. A job whose result could not be kept need not run.
+            stage.check_destination().await.map_err(refused)?;
+            let output = stage.command.env.get("MOSO_OUTPUT").filter(|_| stage.output.is_some()).map(String::as_str);
+            stage.command.argv =
+                placeholders::fill(&stage.command.argv, &stage.inputs, output, job.index).map_err(refused)?;
+        }
+        Ok(stage)
     }
 
-    async fn fill(&mut self, job: &Job, order: Order) -> Result<()> {
-        if order.bundle.is_none() && order.list.is_none() {
-            return Ok(());
+    async fn stage_in(&mut self, job: &Job, bundle: Option<String>, manifest: Option<&str>) -> Result<()> {
+        let own = self.cache.folder().await?.join(format!("{}.{}", job.id, job.attempt));
+        self.create_temporary(&own)?;
+        if let Some(name) = bundle {
+            let (archive, files) = (self.cache.bundle(&name).await?, create(own.join("files"))?);
+            self.command.cwd = Some(text(&files)?);
+            blocking(move || bundle::unpack(&archive, &files)).await?;
         }
-        let own = self.depot.folder().await?.join(format!("{}.{}", job.id, job.attempt));
-        self.make(&own)?;
-        if let Some(name) = &order.bundle {
-            let (archive, files) = (self.depot.bundle(name).await?, own.join("files"));
-            fs::create_dir(&files)?;
-            self.command.cwd = Some(files.to_str().context("the worker's folder is not UTF-8")?.to_owned());
-            on_disk(move || bundle::unpack(&archive, &files)).await?;
+        let Some(name) = manifest else { return Ok(()) };
+        let manifest = self.cache.manifest(name).await?;
+        let inputs = manifest.job(job.index).await?;
+        if let Some(target) = manifest.output() {
+            self.prepare_output(job, target, target.name(job.index, &inputs), &own)?;
         }
-        let Some(name) = &order.list else { return Ok(()) };
-        let list = self.depot.list(name).await?;
-        let mut inputs = list.job(job.index).await?;
         if !inputs.is_empty() {
-            for (number, input) in inputs.iter_mut().enumerate().filter(|(_, input)| is_remote(&input.path)) {
-                let folder = own.join(format!("in/{number}"));
-                fs::create_dir_all(&folder)?;
-                let to = folder.join(place::base(&input.path));
-                let here = patiently(|| place::fetch(&input.path, &to)).await?;
-                input.path = here.to_str().context("the path of an input is not UTF-8")?.to_owned();
-            }
-            inputs = on_disk(move || inputs.iter().try_for_each(check).map(|()| inputs)).await?;
-            let file = own.join("inputs.txt");
-            fs::write(&file, inputs.iter().map(|input| format!("{}\n", input.path)).collect::<String>())?;
-            self.command.env.insert("MOSO_INPUTS".into(), file.display().to_string());
+            self.inputs = fetch(inputs, &own).await?;
+            let list = own.join("inputs.txt");
+            let lines: String = self.inputs.iter().map(|input| format!("{}\n", input.path)).collect();
+            fs::write(&list, lines).map_err(|error| cannot("write", &list, error))?;
+            self.command.env.insert("MOSO_INPUTS".into(), text(&list)?);
         }
-        if let Some(target) = list.output().filter(|target| is_remote(&target.folder)) {
-            let name = target.name(job.index, &inputs);
-            let folder = own.join("out");
-            fs::create_dir(&folder)?;
-            self.set_output(folder.join(&name), target.place(&name));
-        } else if let Some(target) = list.output() {
-            let name = target.name(job.index, &inputs);
-            let place = Path::new(&target.folder);
-            if !place.is_dir() {
-                bail!("the folder {} for outputs is not there: this machine may lack a file system", target.folder);
-            }
-            let hidden = place.join(HIDDEN);
-            if job.attempt > 1 {
-                remove_older(&hidden, job);
-            }
-            let folder = hidden.join(format!("{}.{}", job.id, job.attempt));
-            self.make(&folder)?;
-            self.set_output(folder.join(&name), target.place(&name));
-        }
-        let output = self.output.as_ref().map(|output| output.made.display().to_string());
-        fill(&mut self.command, &inputs, output.as_deref(), job.index);
         Ok(())
     }
 
-    fn set_output(&mut self, made: PathBuf, place: String) {
-        self.command.env.insert("MOSO_OUTPUT".into(), made.display().to_string());
-        self.output = Some(Output { made, place });
+    fn prepare_output(&mut self, job: &Job, target: &Target, name: String, own: &Path) -> Result<()> {
+        let folder = match target.local_folder() {
+            None => create(own.join("out"))?,
+            Some(folder) if !folder.is_dir() => {
+                let text = format!("the folder {} for outputs is not there", target.folder);
+                return Err(Error::Refused(text + ": this machine may lack a file system"));
+            }
+            Some(folder) => {
+                let hidden = folder.join(HIDDEN);
+                if job.attempt > 1 {
+                    remove_older(&hidden, job);
+                }
+                let folder = hidden.join(format!("{}.{}", job.id, job.attempt));
+                self.create_temporary(&folder)?;
+                folder
+            }
+        };
+        let written = folder.join(&name);
+        self.command.env.insert("MOSO_OUTPUT".into(), text(&written)?);
+        self.output = Some(Output { written, folder: target.folder.clone(), name });
+        Ok(())
     }
 
     /// Creates a folder that is deleted with the stage, or by the guard if the worker is killed.
-    fn make(&mut self, folder: &Path) -> Result<()> {
-        // Another job may delete the empty folder above it.
-        let made = (0..100).map(|_| fs::create_dir_all(folder)).find(|made| !is_missing(made));
-        made.unwrap_or_else(|| fs::create_dir_all(folder))
-            .with_context(|| format!("cannot create {}", folder.display()))?;
-        self.depot.guard.clean(folder);
+    fn create_temporary(&mut self, folder: &Path) -> Result<()> {
+        let is_missing =
+            |made: &io::Result<()>| made.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        let made = (1..CREATIONS_MAX).map(|_| fs::create_dir_all(folder)).find(|made| !is_missing(made));
+        made.unwrap_or_else(|| fs::create_dir_all(folder)).map_err(|error| cannot("create", folder, error))?;
+        self.cache.guard.add_folder(folder);
         self.folders.push(folder.to_owned());
         Ok(())
     }
 
-    /// Puts the output of a job that has succeeded in its place. Returns the outcome.
-    pub async fn finish(mut self, job: &Job, outcome: JobOutcome) -> JobOutcome {
-        let Some(Output { made, place }) = self.output.take() else { return outcome };
-        if !made.exists() {
-            let text = format!("the command succeeded, but did not write {{output}}, {}", made.display());
-            return with(outcome, JobOutcome::failed("worker", ERROR_NO_OUTPUT, text));
+    /// Refuses a destination that has one of the job's inputs, or a folder that moso has not written.
+    async fn check_destination(&self) -> Result<()> {
+        let Some(Output { folder: Location::Path(folder), name, .. }) = &self.output else { return Ok(()) };
+        let (destination, inputs) = (folder.join(name), self.inputs.clone());
+        blocking(move || overwrite::check_paths(&[destination], &inputs)).await
+    }
+
+    /// Moves the output of a job that has succeeded to its destination. `Err`: the job's outcome, as that is impossible.
+    pub async fn publish(&self, job: &Job) -> std::result::Result<(), JobOutcome> {
+        let Some(Output { written, folder, name }) = &self.output else { return Ok(()) };
+        if !written.exists() {
+            let text = format!("the command succeeded, but did not write {{output}}, {}", written.display());
+            return Err(JobOutcome::failed("worker", NO_OUTPUT, text));
         }
-        let settled = tokio::select! {
-            settled = settle(&made, &place, job) => settled,
-            _ = job.stopped_at_once() => return JobOutcome::cancelled(),
+        let published = match folder {
+            Location::Path(folder) => self.move_to(written, &folder.join(name), job).await,
+            _ if written.is_dir() => {
+                Err(Error::Refused(format!("the command wrote a folder, but {} can only be a file", folder.join(name))))
+            }
+            _ => with_retry(|| storage::put(written, folder, name, job.id)).await,
         };
-        match settled {
-            Ok(()) => outcome,
-            Err(error) => with(outcome, JobOutcome::failed("worker", ERROR_OUTPUT, format!("{error:#}"))),
-        }
+        published.map_err(|error| {
+            let failure = JobOutcome::failed("worker", STAGE_OUT, error.to_string());
+            // Another attempt would be refused for the same reason.
+            if matches!(error, Error::Refused(_)) { failure.no_retry() } else { failure }
+        })
+    }
+
+    async fn move_to(&self, written: &Path, destination: &Path, job: &Job) -> Result<()> {
+        let synced = written.to_owned();
+        blocking(move || seal(&synced).map_err(|error| cannot("write", &synced, error))).await?;
+        self.check_destination().await?;
+        // Without the lease, another attempt may have put its output there.
+        let moved = match job.stop() {
+            None | Some(Stop::SoftKilled) => replace(written, destination),
+            Some(_) => Err(io::Error::other("the job was stopped before its output was published")),
+        };
+        moved.map_err(|error| cannot("write", destination, error))
     }
 }
 
-impl Drop for Stage {
+impl Drop for Stage<'_> {
     fn drop(&mut self) {
         for folder in &self.folders {
             if let Err(error) = fs::remove_dir_all(folder)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                eprintln!("moso: cannot delete {}: {error}", folder.display());
+                tracing::warn!("cannot delete {}: {error}", folder.display());
             }
-            self.depot.guard.cleaned(folder);
+            self.cache.guard.remove_folder(folder);
             if let Some(hidden) = folder.parent().filter(|parent| parent.ends_with(HIDDEN)) {
-                // Fails as long as other jobs write there.
+                // This fails as long as other jobs write there.
                 let _ = fs::remove_dir(hidden);
             }
         }
     }
 }
 
-/// A failure with what is known of the job.
-fn with(known: JobOutcome, failure: JobOutcome) -> JobOutcome {
-    let result = known.result();
-    let cpu = Duration::from_millis(result.cpu_ms);
-    failure.output(result.output.clone()).usage(cpu, result.memory_peak_kib)
-}
-
-fn is_missing(made: &io::Result<()>) -> bool {
-    made.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-}
-
-fn check(input: &Input) -> Result<()> {
-    let metadata = fs::metadata(&input.path).with_context(|| format!("cannot read the input {}", input.path))?;
-    if metadata.len() != input.bytes {
-        let (then, now) = (input.bytes, metadata.len());
-        bail!("the input {} had {then} bytes when the task was submitted, and has {now}", input.path);
+/// Copies the inputs that this machine does not see to the job's own folder, and checks all sizes.
+async fn fetch(mut inputs: Vec<Input>, own: &Path) -> Result<Vec<Input>> {
+    for (number, input) in inputs.iter_mut().enumerate().filter(|(_, input)| !input.is_path()) {
+        let (file, to) = (input.path.parse()?, create(own.join(format!("in/{number}")))?.join(input.name()));
+        input.path = text(&with_retry(|| storage::fetch(&file, &to)).await?)?;
     }
-    Ok(())
+    blocking(move || inputs.iter().try_for_each(check_size).map(|()| inputs)).await
 }
 
-/// Deletes what attempts have left whose workers are lost.
+fn check_size(input: &Input) -> Result<()> {
+    let Input { path, bytes, .. } = input;
+    match fs::metadata(path).map_err(|error| Error::io(format!("cannot read the input {path}"), error))?.len() {
+        now if now == *bytes => Ok(()),
+        now => Err(Error::Refused(format!(
+            "the input {path} had {bytes} bytes when the task was submitted, and has {now}"
+        ))),
+    }
+}
+
+/// Deletes what earlier attempts have left, whose workers are lost.
 fn remove_older(hidden: &Path, job: &Job) {
     let prefix = format!("{}.", job.id);
     for entry in fs::read_dir(hidden).into_iter().flatten().flatten() {
@@ -184,6 +201,17 @@ fn remove_older(hidden: &Path, job: &Job) {
             let _ = fs::remove_dir_all(entry.path());
         }
     }
+}
+
+/// Syncs an output, and marks one that is a folder as moso's own.
+fn seal(output: &Path) -> io::Result<()> {
+    sync(output)?;
+    if output.is_dir()
+        && let Err(error) = overwrite::mark_published(output)
+    {
+        tracing::debug!("no later output can replace {}: {error}", output.display());
+    }
+    Ok(())
 }
 
 /// Syncs a file, or all files of a folder.
@@ -196,50 +224,28 @@ fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Puts an output in its place, where an earlier one may be.
-async fn settle(made: &Path, place: &str, job: &Job) -> Result<()> {
-    if is_remote(place) {
-        if made.is_dir() {
-            bail!("the command wrote a folder, but {place} can only be a file");
-        }
-        return patiently(|| place::put(made, place)).await;
-    }
-    let synced = made.to_owned();
-    on_disk(move || Ok(sync(&synced)?)).await.with_context(|| format!("cannot write {}", made.display()))?;
-    // Without the lease, another attempt may have put its output there.
-    if !matches!(job.stop(), None | Some(Stop::SoftKilled)) {
-        bail!("the job was stopped before its output was in its place");
-    }
-    replace(made, Path::new(place)).with_context(|| format!("cannot write {place}"))
-}
-
-fn replace(made: &Path, place: &Path) -> io::Result<()> {
-    if place.is_dir() {
+/// Moves an output to a destination that [`overwrite::check_paths`] has accepted.
+fn replace(written: &Path, destination: &Path) -> io::Result<()> {
+    if destination.is_dir() {
         // A folder cannot be replaced in one step.
-        fs::rename(place, made.with_file_name(".replaced"))?;
+        fs::rename(destination, written.with_file_name(".replaced"))?;
     }
-    fs::rename(made, place)?;
-    match place.parent() {
-        Some(folder) => File::open(folder)?.sync_all(),
-        None => Ok(()),
-    }
+    fs::rename(written, destination)?;
+    File::open(destination.parent().unwrap_or(destination))?.sync_all()
 }
 
-/// Repeats what fails because a server is down, so that its outage delays jobs and does not fail them.
-pub async fn patiently<T, F: Future<Output = Result<T>>>(work: impl Fn() -> F) -> Result<T> {
-    let (started, mut wait) = (Instant::now(), PAUSE);
-    loop {
-        match work().await {
-            Err(error) if !place::is_final(&error) && started.elapsed() < PATIENCE => {
-                eprintln!("moso: trying again in {} s: {error:#}", wait.as_secs());
-                tokio::time::sleep(wait).await;
-                wait = (wait * 2).min(PAUSE_MAX);
-            }
-            done => return done,
-        }
-    }
+fn create(folder: PathBuf) -> Result<PathBuf> {
+    fs::create_dir_all(&folder).map_err(|error| cannot("create", &folder, error)).map(|()| folder)
 }
 
-async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await?
+fn text(path: &Path) -> Result<String> {
+    path.to_str().map(str::to_owned).ok_or_else(|| Error::Refused(format!("the path {path:?} is not UTF-8")))
+}
+
+fn cannot(verb: &str, path: &Path, error: io::Error) -> Error {
+    Error::io(format!("cannot {verb} {}", path.display()), error)
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Error::io("work on files was cut off", error.into()))?
 }

@@ -1,12 +1,15 @@
 //! `moso kill`, `hold`, `release`, `retry`, `priority`, `move`: actions on jobs.
 
 use super::exit::Usage;
+use super::input;
 use super::jobs::Filter;
 use super::output::{Output, Table};
-use super::{input, tasks, text};
+use crate::format::text;
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
+use futures::TryStreamExt as _;
 use moso_client::Client;
+use moso_proto::TaskState;
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{self, ActRefusal, ActRequest, AgainRequest, Selector};
 use std::collections::BTreeMap;
@@ -158,7 +161,8 @@ impl Target {
             return Err(Usage("--followers needs --task, and no other filter".into()).into());
         }
         let mut followers: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
-        for task in tasks::pending(client).await? {
+        let pending = Selector { states: vec![TaskState::Pending.name().to_owned()], ..Selector::default() };
+        for task in client.stream_tasks(pending).try_collect::<Vec<_>>().await? {
             task.after.iter().for_each(|&after| followers.entry(after).or_default().push(task.task_id));
         }
         let mut at = 0;

@@ -1,7 +1,8 @@
 //! `moso audit`: who did, or tried to do, what.
 
+use super::input;
 use super::output::{Output, Table};
-use super::{input, text};
+use crate::format::text;
 use anyhow::Result;
 use clap::Args;
 use moso_client::Client;

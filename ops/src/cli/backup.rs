@@ -3,8 +3,9 @@
 mod create;
 mod folder;
 
-use super::output::{Output, Table, fields};
-use super::text;
+use super::output::{Output, Table};
+use crate::format::text;
+use crate::format::text::fields;
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::Client;

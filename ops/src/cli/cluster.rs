@@ -1,7 +1,7 @@
 //! `moso cluster`.
 
 use super::output::{Output, Table};
-use super::text;
+use crate::format::text;
 use anyhow::Result;
 use moso_client::Client;
 use moso_proto::view::Cluster;

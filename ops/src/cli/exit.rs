@@ -1,6 +1,8 @@
 //! Exit codes, and the text of errors.
 
-use moso_client::{Code, Error};
+pub use crate::error::Usage;
+use crate::error::{cluster_error, is_usage};
+use moso_client::{Code, ConnectError, Error};
 use std::io::ErrorKind;
 
 /// The command failed, or the cluster refused.
@@ -12,24 +14,14 @@ const UNREACHABLE: u8 = 3;
 /// The requested job, task or object does not exist.
 const NOT_FOUND: u8 = 4;
 
-/// A mistake in the command line that only shows after parsing. The user must correct it.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Usage(pub String);
-
-/// No cluster is known. The user must name one or start one.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct NoCluster(pub String);
-
 pub fn code(error: &anyhow::Error) -> u8 {
-    if error.is::<Usage>() {
+    if is_usage(error) {
         return USAGE;
     }
-    if error.is::<NoCluster>() {
+    if matches!(error.downcast_ref(), Some(ConnectError::NoCluster(_))) {
         return UNREACHABLE;
     }
-    match error.downcast_ref::<Error>() {
+    match cluster_error(error) {
         Some(Error::Unreachable { .. }) => UNREACHABLE,
         Some(Error::Refused { code: Code::NotFound, .. }) => NOT_FOUND,
         _ => FAILED,
@@ -38,7 +30,7 @@ pub fn code(error: &anyhow::Error) -> u8 {
 
 /// The error and its causes on one line, with advice.
 pub fn explain(error: &anyhow::Error) -> String {
-    let hint = match error.downcast_ref::<Error>() {
+    let hint = match cluster_error(error) {
         Some(Error::Unreachable { .. }) => {
             "; is the cluster running, and does it require TLS (--ca)? `moso up` starts a local one; --connect or MOSO_CONNECT selects another"
         }
@@ -71,7 +63,10 @@ mod tests {
         assert_eq!(code(&unreachable), UNREACHABLE);
         assert!(explain(&unreachable).contains("moso up"));
         assert_eq!(code(&Usage("bad".into()).into()), USAGE);
-        assert_eq!(code(&NoCluster("none".into()).into()), UNREACHABLE);
+        assert_eq!(code(&ConnectError::NoCluster("none".into()).into()), UNREACHABLE);
+        let missing = Error::Refused { code: Code::NotFound, message: "no".into() };
+        assert_eq!(code(&moso_history::Error::from(moso_data::Error::from(missing)).into()), NOT_FOUND);
+        assert_eq!(code(&moso_data::Error::Invalid("bad".into()).into()), USAGE);
         assert_eq!(code(&anyhow::anyhow!("x")), FAILED);
     }
 }

@@ -1,11 +1,10 @@
 //! `moso share import`: shares from PanDA's table GLOBAL_SHARES, saved as CSV.
 
-use super::object;
 use super::output::{Output, Table};
-use crate::data::find::decode;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use moso_client::Client;
+use moso_data::decode_text;
 use moso_proto::object::{Share, User, kind};
 use serde::Serialize;
 use std::collections::HashMap;
@@ -47,15 +46,16 @@ struct Row {
 impl Import {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let cannot = || format!("cannot read {}", self.file.display());
-        let rows = read(&decode(&std::fs::read(&self.file).with_context(cannot)?)?).with_context(cannot)?;
+        let rows = read(&decode_text(&std::fs::read(&self.file).with_context(cannot)?)?).with_context(cannot)?;
         for row in rows.iter().filter(|_| !self.dry_run) {
             client.put_object(kind::SHARE, &row.share, &Share { target: row.target }, None).await?;
             for name in &row.takes {
-                object::change(client, kind::USER, name, true, |user: &mut User| {
-                    user.share.clone_from(&row.share);
-                    Ok(())
-                })
-                .await?;
+                client
+                    .change_or_create_object::<_, anyhow::Error>(kind::USER, name, |user: &mut User| {
+                        user.share.clone_from(&row.share);
+                        Ok(())
+                    })
+                    .await?;
             }
         }
         out.show(&rows, |rows| {

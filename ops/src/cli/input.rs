@@ -1,23 +1,12 @@
 //! Parses what users type: durations, sizes, points in time, assignments.
 
 use super::last::LAST;
+pub use crate::format::parse::duration;
+use crate::format::text::now_ms;
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
-/// Longest duration accepted: a date this far ahead can still be printed.
-const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
-
-/// Most ids in one range; nodes accept no more in one call.
+/// Maximum number of ids in one range; nodes accept no more in one call.
 const IDS_MAX: u64 = 10_000;
-
-/// `10m`, `2h`, `1h30m`, `90s`.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
-        Ok(time) if time > DURATION_MAX => Err("must be at most 100 years".into()),
-        Ok(time) => Ok(time),
-        Err(error) => Err(format!("{error}; expected a duration such as 90s, 10m, 2h or 1d")),
-    }
-}
 
 /// A duration of at least a second, in s.
 pub fn seconds(text: &str) -> Result<u32, String> {
@@ -46,7 +35,7 @@ pub fn mebibytes(text: &str) -> Result<u32, String> {
 /// A point in time in Unix ms, from a wait such as `10m` or a date such as `2030-01-31T12:00:00Z`.
 pub fn moment(text: &str) -> Result<u64, String> {
     if let Ok(wait) = duration(text) {
-        return Ok(super::text::now_ms().saturating_add(wait.as_millis() as u64));
+        return Ok(now_ms().saturating_add(wait.as_millis() as u64));
     }
     let time = humantime::parse_rfc3339_weak(text)
         .map_err(|_| "expected a wait (10m, 2h) or a UTC time (2030-01-31T12:00:00Z)".to_owned())?;
@@ -83,6 +72,7 @@ pub fn assignment(text: &str) -> Result<(String, String), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     #[test]
     fn durations() {
@@ -110,7 +100,7 @@ mod tests {
     #[test]
     fn points_in_time() {
         assert_eq!(moment("2023-11-14T22:13:20Z"), Ok(1_700_000_000_000));
-        assert!(moment("1h").unwrap() >= crate::cli::text::now_ms() + 3_500_000);
+        assert!(moment("1h").unwrap() >= now_ms() + 3_500_000);
         assert!(moment("1960-01-01T00:00:00Z").is_err() && moment("soon").is_err());
     }
 

@@ -1,19 +1,20 @@
 //! `moso job`, `moso jobs`, `moso explain`.
 
-use super::output::{Output, Table, fields};
-use super::{input, last, text};
+use super::output::{Output, Table};
+use super::{input, last};
+use crate::format::job::{details, last_change, reason, to_json};
+use crate::format::text;
 use anyhow::Result;
 use bytes::Bytes;
 use clap::{ArgAction, Args};
+use futures::{StreamExt as _, TryStreamExt as _};
 use moso_client::{Client, Code};
 use moso_proto::JobState;
-use moso_proto::v1::{Explanation, JobView, ListRequest, Needs, Selector};
+use moso_proto::v1::{Explanation, JobView, ListRequest, Selector};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// Jobs in one page of a list; nodes return no more.
-const PAGE: u32 = 10_000;
 /// Lines of a failed job's output that are shown with its task.
 const FAILURE_LINES: usize = 5;
 
@@ -97,8 +98,10 @@ impl Jobs {
             return self.count(client, out).await;
         }
         let limit = self.limit.unwrap_or(100);
-        let mut jobs = Vec::new();
-        let more = self.read(client, limit, |page| jobs.extend(page)).await?;
+        let found = client.stream_jobs(self.filter.selector(client)?);
+        let mut jobs: Vec<JobView> = found.take(limit as usize + 1).try_collect().await?;
+        let more = jobs.len() > limit as usize;
+        jobs.truncate(limit as usize);
         let rows: Vec<_> = jobs.iter().map(to_json).collect();
         out.show(&rows, |_| {
             let mut table =
@@ -125,35 +128,14 @@ impl Jobs {
         }
     }
 
-    /// All jobs that match.
-    pub fn all(filter: Filter) -> Self {
-        Jobs { filter, limit: None, count: false }
-    }
-
-    /// Reads pages up to the limit. Returns whether there are more jobs.
-    pub async fn read(&self, client: &Client, limit: u32, mut take: impl FnMut(Vec<JobView>)) -> Result<bool> {
-        let (mut left, mut cursor) = (limit, String::new());
-        loop {
-            let request = ListRequest { selector: Some(self.filter.selector(client)?), limit: left.min(PAGE), cursor };
-            let mut page = client.list_jobs(request).await?;
-            let cut = page.jobs.len() > left as usize;
-            page.jobs.truncate(left as usize);
-            left -= page.jobs.len() as u32;
-            take(page.jobs);
-            cursor = page.cursor;
-            if cursor.is_empty() || left == 0 {
-                return Ok(cut || !cursor.is_empty());
-            }
-        }
-    }
-
     async fn count(&self, client: &Client, out: &Output) -> Result<()> {
         let mut counts: BTreeMap<JobState, u64> = BTreeMap::new();
-        let states = |page: Vec<JobView>| {
-            let states = page.iter().filter_map(|job| job.state.parse().ok());
-            states.for_each(|state| *counts.entry(state).or_default() += 1);
-        };
-        let more = self.read(client, self.limit.unwrap_or(u32::MAX), states).await?;
+        let mut jobs = client.stream_jobs(self.filter.selector(client)?);
+        let mut counted = jobs.by_ref().take(self.limit.map_or(usize::MAX, |limit| limit as usize));
+        while let Some(job) = counted.try_next().await? {
+            job.state.parse().into_iter().for_each(|state| *counts.entry(state).or_default() += 1);
+        }
+        let more = self.limit.is_some() && jobs.try_next().await?.is_some();
         let rows: Vec<_> = counts.iter().map(|(state, jobs)| json!({ "state": state, "jobs": jobs })).collect();
         out.show(&rows, |_| {
             let mut table = Table::new(["STATE", "JOBS"]);
@@ -221,64 +203,6 @@ fn explain(explanation: &Explanation) -> String {
     format!("job {} is {}: {}\n\n{}", explanation.job_id, explanation.state, explanation.verdict, table.render())
 }
 
-/// The job as JSON, with output and body as text instead of lists of numbers.
-pub fn to_json(job: &JobView) -> Value {
-    let lossy = |bytes: &Bytes| Value::from(String::from_utf8_lossy(bytes));
-    let bare = JobView { output: Bytes::new(), body: Bytes::new(), details: Bytes::new(), ..job.clone() };
-    let mut value = json!(bare);
-    value["output"] = lossy(&job.output);
-    value["body"] = lossy(&job.body);
-    value["details"] = serde_json::from_slice(&job.details).unwrap_or_default();
-    if !has_exit_code(job) {
-        value["exit_code"] = Value::Null;
-    }
-    value
-}
-
-pub fn last_change(job: &JobView) -> u64 {
-    let times = [job.ended_ms, job.started_ms, job.leased_ms, job.created_ms];
-    times.into_iter().find(|ms| *ms > 0).unwrap_or(0)
-}
-
-/// Why a job is in its state: for a failure what its worker said, if anything.
-pub fn reason(job: &JobView) -> String {
-    let failed = job.state == JobState::Failed.name();
-    match job.errors.first().filter(|error| (failed || job.reason.is_empty()) && !error.text.is_empty()) {
-        Some(error) => error.text.clone(),
-        None => job.reason.clone(),
-    }
-}
-
-/// The job's fields, a line each.
-pub fn details(job: &JobView) -> String {
-    fields([
-        ("job", &job.job_id),
-        ("task", &job.task_id),
-        ("state", &job.state),
-        ("reason", &job.reason),
-        ("attempt", &format!("{} of {}", job.attempt, job.max_attempts)),
-        ("queue", &job.queue),
-        ("failed at", &job.avoids),
-        ("owner", &job.owner),
-        ("group", &job.group),
-        ("share", &job.share),
-        ("label", &job.label),
-        ("priority", &job.priority),
-        ("needs", &needs(job.needs.as_ref())),
-        ("depends on", &list(&job.depends_on)),
-        ("created", &text::time(job.created_ms)),
-        ("ready", &text::time(job.ready_ms)),
-        ("leased", &text::time(job.leased_ms)),
-        ("started", &text::time(job.started_ms)),
-        ("ended", &text::time(job.ended_ms)),
-        ("ran for", &ran_for(job)),
-        ("CPU time", &text::span_ms(job.cpu_ms)),
-        ("memory peak", &memory(job.memory_peak_kib)),
-        ("worker", &job.worker),
-        ("exit code", &if has_exit_code(job) { job.exit_code.to_string() } else { String::new() }),
-    ])
-}
-
 fn show(job: &JobView) -> String {
     let mut shown = details(job);
     for error in &job.errors {
@@ -306,55 +230,10 @@ fn pretty(details: &Bytes) -> Bytes {
     value.and_then(|value| serde_json::to_vec_pretty(&value)).map_or_else(|_| details.clone(), Bytes::from)
 }
 
-fn ran_for(job: &JobView) -> String {
-    let has_run = job.ended_ms > 0 || job.state == JobState::Running.name();
-    match has_run {
-        true => text::between_ms(job.started_ms, job.ended_ms),
-        false => String::new(),
-    }
-}
-
-/// Whether the job's command was started. 0 of a failed job means that it was not.
-fn has_exit_code(job: &JobView) -> bool {
-    job.state == JobState::Finished.name() || job.exit_code != 0
-}
-
-fn memory(kib: u64) -> String {
-    match kib {
-        0 => String::new(),
-        kib => text::bytes(kib.saturating_mul(1024)),
-    }
-}
-
-fn list(ids: &[u64]) -> String {
-    let ids: Vec<_> = ids.iter().map(u64::to_string).collect();
-    ids.join(", ")
-}
-
-pub fn needs(needs: Option<&Needs>) -> String {
-    let Some(needs) = needs else {
-        return String::new();
-    };
-    let number = |value: u32, unit: &str| (value > 0).then(|| format!("{value} {unit}"));
-    let wall_time = text::span_ms(u64::from(needs.wall_time_s) * 1_000);
-    [
-        number(needs.cores, "cores"),
-        number(needs.memory_mib, "MiB memory"),
-        number(needs.disk_mib, "MiB disk"),
-        (!wall_time.is_empty()).then_some(wall_time),
-        (!needs.resource_type.is_empty()).then(|| needs.resource_type.clone()),
-        (!needs.tags.is_empty()).then(|| format!("tags {}", needs.tags.join(" "))),
-    ]
-    .into_iter()
-    .flatten()
-    .collect::<Vec<_>>()
-    .join(", ")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use moso_proto::v1::{ErrorPair, StatusChange};
+    use moso_proto::v1::{ErrorPair, Needs, StatusChange};
 
     fn job() -> JobView {
         JobView {

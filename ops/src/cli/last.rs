@@ -1,9 +1,9 @@
 //! `last` instead of an id: the task that this user submitted last from this machine.
 
-use super::connect::{own_file, read_own, write_own};
 use super::exit::Usage;
 use anyhow::Result;
 use moso_client::Client;
+use moso_client::local::{private_file, read_private, write_private};
 use moso_client::v1::SubmitReply;
 use serde::{Deserialize, Serialize};
 
@@ -20,12 +20,12 @@ struct Last {
 
 pub fn remember(client: &Client, reply: &SubmitReply) -> Result<()> {
     let job = reply.first_job_id + u64::from(reply.jobs.max(1)) - 1;
-    write_own(&own_file("last")?, &Last { addresses: client.addresses(), task: reply.task_id, job })
+    Ok(write_private(&private_file("last"), &Last { addresses: client.addresses(), task: reply.task_id, job })?)
 }
 
 fn find(client: &Client) -> Result<Last> {
     let known = client.addresses();
-    let found = read_own(&own_file("last")?)?.and_then(|text| serde_json::from_slice::<Last>(&text).ok());
+    let found = read_private(&private_file("last"))?.and_then(|text| serde_json::from_slice::<Last>(&text).ok());
     let found = found.filter(|last| last.addresses.iter().any(|address| known.contains(address)));
     found.ok_or_else(|| Usage("you have submitted nothing to this cluster from here: give an id".into()).into())
 }

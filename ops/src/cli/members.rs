@@ -1,7 +1,7 @@
 //! `moso cluster add-node`, `drain`, `remove-node`, `move`, `rebalance`: the nodes of a cluster and their replicas.
 
 use super::output::Output;
-use super::{cluster, input, object};
+use super::{cluster, input};
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::{Client, Code, Error};
@@ -126,15 +126,13 @@ impl Cluster {
 
 async fn drain(client: &Client, node: u32, drain: bool) -> Result<()> {
     let name = node.to_string();
-    let Some((object, version)) = object::find::<Node>(client, kind::NODE, &name).await? else {
-        return Err(object::missing(kind::NODE, &name));
-    };
+    let (object, version) = client.require_object::<Node>(kind::NODE, &name).await?;
     client.put_object(kind::NODE, &name, &Node { drain, ..object }, Some(version)).await?;
     Ok(())
 }
 
 async fn drain_if_there(client: &Client, node: u32) -> Result<bool> {
-    let found = object::find::<Node>(client, kind::NODE, &node.to_string()).await?;
+    let found = client.find_object::<Node>(kind::NODE, &node.to_string()).await?;
     if found.as_ref().is_some_and(|(object, _)| !object.drain) {
         drain(client, node, true).await?;
     }

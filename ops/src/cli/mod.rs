@@ -5,46 +5,39 @@ mod audit;
 mod backup;
 mod ca;
 mod cluster;
-#[path = "../../../client/history/src/column.rs"]
-mod column;
-pub mod connect;
+mod connect;
 mod data;
 pub mod exit;
 mod extend;
 mod fields;
 mod files;
-pub mod history;
+mod history;
 mod import;
-pub mod input;
-pub mod jobs;
+mod input;
+mod jobs;
 mod last;
-pub mod logs;
+mod logs;
 mod members;
-#[path = "../../../client/history/src/mirror.rs"]
-pub mod mirror;
 mod notify;
-pub mod object;
-pub mod output;
+mod output;
 mod plan;
 mod policy;
-#[path = "../../../client/runner/src/process/mod.rs"]
-pub mod process;
-pub mod queue;
+mod queue;
 mod rules;
 mod settings;
-pub mod shares;
+mod shares;
 mod submit;
-pub mod tasks;
-pub mod text;
+mod tasks;
 mod up;
-pub mod users;
+mod users;
 mod watch;
+mod web;
 mod worker;
 
-use crate::web;
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::builder::Resettable;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use moso_client::Discovery;
 use output::{Output, Wanted};
 use std::ffi::OsStr;
 
@@ -151,7 +144,7 @@ enum Command {
         shell: clap_complete::Shell,
     },
     /// Kill a worker's jobs when it has ended. Workers start this themselves.
-    #[command(name = process::guard::COMMAND, hide = true)]
+    #[command(name = worker::GUARD, hide = true)]
     GuardJobs,
 }
 
@@ -172,15 +165,24 @@ fn definition(is_empty: impl Fn(&OsStr) -> bool) -> clap::Command {
     })
 }
 
-pub async fn run(mut args: Args) -> Result<()> {
-    let (format, place) = Wanted::split(args.output);
+pub fn run(args: Args) -> Result<()> {
+    if let Command::GuardJobs = args.command {
+        return Ok(moso_runner::guard_jobs()?);
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    runtime.context("cannot start the async runtime")?.block_on(run_async(args))
+}
+
+async fn run_async(mut args: Args) -> Result<()> {
+    let (format, location) = Wanted::split(args.output);
     let out = Output::new(format);
-    if let Some(place) = place {
+    if let Some(location) = location {
         match &mut args.command {
-            Command::Submit(submit) => submit.files.output = Some(place),
-            _ => return Err(exit::Usage(format!("--output {place}: expected text or json")).into()),
+            Command::Submit(submit) => submit.files.output = Some(location),
+            _ => return Err(exit::Usage(format!("--output {location}: expected text or json")).into()),
         }
     }
+    let cluster = args.identity.discovery(&args.connect);
     match args.command {
         Command::Up(up) => up.run(&out).await,
         Command::Completion { shell } => {
@@ -189,19 +191,18 @@ pub async fn run(mut args: Args) -> Result<()> {
             out.raw(&script)
         }
         Command::Backup(backup) if !backup.needs_cluster() => backup.run(&out),
-        Command::History(history) => history.run(&out, &args.connect, &args.identity).await,
+        Command::History(history) => history.run(&cluster, &out).await,
         Command::Ca(ca) => ca.run(&out),
         Command::Token(token) => token.run(&out),
-        Command::GuardJobs => process::guard::run(),
-        command => command.run_on_cluster(&out, &args.connect, &args.identity).await,
+        command => command.run_on_cluster(&cluster, &out).await,
     }
 }
 
 impl Command {
-    async fn run_on_cluster(self, out: &Output, connect: &[String], identity: &connect::Identity) -> Result<()> {
+    async fn run_on_cluster(self, cluster: &Discovery, out: &Output) -> Result<()> {
         let client = match self {
-            Command::Worker(_) => connect::client_when_up(connect, identity).await?,
-            _ => connect::client(connect, identity).await?,
+            Command::Worker(_) => connect::client_when_up(cluster).await?,
+            _ => connect::client(cluster).await?,
         };
         match self {
             Command::Queue(queue) => queue.run(&client, out).await,
@@ -234,7 +235,7 @@ impl Command {
             | Command::Token(_)
             | Command::GuardJobs
             | Command::Completion { .. } => {
-                unreachable!("`run` handles the commands that need no cluster")
+                unreachable!("`run` and `run_async` handle the commands that need no cluster")
             }
         }
     }

@@ -19,7 +19,7 @@ pub enum Format {
 pub enum Wanted {
     Format(Format),
     /// Where jobs write.
-    Place(String),
+    Location(String),
 }
 
 impl FromStr for Wanted {
@@ -29,7 +29,7 @@ impl FromStr for Wanted {
         match text {
             "text" => Ok(Wanted::Format(Format::Text)),
             "json" => Ok(Wanted::Format(Format::Json)),
-            place if place.contains(['/', ':']) => Ok(Wanted::Place(place.to_owned())),
+            location if location.contains(['/', ':']) => Ok(Wanted::Location(location.to_owned())),
             _ => Err("expected text or json, or for `submit` a folder such as file:/data/out".into()),
         }
     }
@@ -38,9 +38,9 @@ impl FromStr for Wanted {
 impl Wanted {
     /// The last of each kind.
     pub fn split(all: Vec<Wanted>) -> (Format, Option<String>) {
-        all.into_iter().fold((Format::Text, None), |(format, place), wanted| match wanted {
-            Wanted::Format(format) => (format, place),
-            Wanted::Place(place) => (format, Some(place)),
+        all.into_iter().fold((Format::Text, None), |(format, location), wanted| match wanted {
+            Wanted::Format(format) => (format, location),
+            Wanted::Location(location) => (format, Some(location)),
         })
     }
 }
@@ -158,14 +158,6 @@ impl Table {
     }
 }
 
-/// One line for each name and value; rows with an empty value are left out.
-pub fn fields<const N: usize>(rows: [(&str, &dyn Display); N]) -> String {
-    let rows = rows.map(|(name, value)| (name, value.to_string()));
-    let shown = rows.iter().filter(|(_, value)| !value.is_empty());
-    let width = shown.clone().map(|(name, _)| name.len()).max().unwrap_or(0);
-    shown.map(|(name, value)| format!("{name:width$}  {value}\n")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -194,11 +186,5 @@ CERN            7
         table.row([&1, &"127.0.0.1:1"]);
         table.row([&10, &"127.0.0.1:10001"]);
         assert_eq!(table.render(), "NODE  API\n   1  127.0.0.1:1\n  10  127.0.0.1:10001\n");
-    }
-
-    #[test]
-    fn empty_fields_are_left_out() {
-        let text = fields([("state", &"done"), ("reason", &""), ("id", &7)]);
-        assert_eq!(text, "state  done\nid     7\n");
     }
 }

@@ -1,7 +1,8 @@
 //! `moso limit`, `moso timeouts`: how many jobs may use something at once, and for how long.
 
+use super::input;
 use super::output::{Output, Table};
-use super::{input, object, text};
+use crate::format::text;
 use anyhow::Result;
 use clap::{Subcommand, ValueEnum};
 use moso_client::Client;
@@ -31,12 +32,17 @@ impl Limit {
         match self {
             Limit::Set { name, max_running, per_minute } => {
                 // What is not named stays as it is.
-                object::change(client, kind::USER, &format!("{LIMIT}{name}"), true, |limit: &mut types::User| {
-                    limit.max_running = max_running.unwrap_or(limit.max_running);
-                    limit.starts_per_min = per_minute.unwrap_or(limit.starts_per_min);
-                    Ok(())
-                })
-                .await?;
+                client
+                    .change_or_create_object::<_, anyhow::Error>(
+                        kind::USER,
+                        &format!("{LIMIT}{name}"),
+                        |limit: &mut types::User| {
+                            limit.max_running = max_running.unwrap_or(limit.max_running);
+                            limit.starts_per_min = per_minute.unwrap_or(limit.starts_per_min);
+                            Ok(())
+                        },
+                    )
+                    .await?;
             }
             Limit::Remove { name } => {
                 client.delete_object(kind::USER, &format!("{LIMIT}{name}"), None).await?;
@@ -44,7 +50,7 @@ impl Limit {
             Limit::List => {}
         }
         let known = client.cluster().await?.limits;
-        let rows: Vec<_> = object::list::<types::User>(client, kind::USER).await?.into_iter().collect();
+        let rows: Vec<_> = client.find_objects::<types::User>(kind::USER).await?.into_iter().collect();
         let rows = rows.iter().filter_map(|(name, user)| Some((name.strip_prefix(LIMIT)?, user)));
         let running = |name: &str| known.iter().find(|limit| limit.name == name).map_or(0, |limit| limit.running);
         let row = |(name, limit): (&str, &types::User)| {
@@ -113,16 +119,22 @@ const CODE: u32 = 2;
 impl Timeouts {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let table = match self {
-            Timeouts::Show => object::find(client, kind::TIMEOUTS, TIMEOUTS)
+            Timeouts::Show => client
+                .find_object(kind::TIMEOUTS, TIMEOUTS)
                 .await?
                 .map_or_else(types::Timeouts::default, |(table, _): (types::Timeouts, _)| table.in_force()),
             set => {
-                object::change(client, kind::TIMEOUTS, TIMEOUTS, true, |table: &mut types::Timeouts| {
-                    *table = std::mem::take(table).in_force();
-                    set.apply(table);
-                    Ok(())
-                })
-                .await?
+                client
+                    .change_or_create_object::<_, anyhow::Error>(
+                        kind::TIMEOUTS,
+                        TIMEOUTS,
+                        |table: &mut types::Timeouts| {
+                            *table = std::mem::take(table).in_force();
+                            set.apply(table);
+                            Ok(())
+                        },
+                    )
+                    .await?
             }
         };
         out.show(&table, render)

@@ -1,8 +1,10 @@
 //! `moso queue`.
 
 use super::exit::Usage;
-use super::output::{Output, Table, fields};
-use super::{fields as object_fields, input, object, text};
+use super::output::{Output, Table};
+use super::{fields as object_fields, input};
+use crate::format::text;
+use crate::format::text::fields;
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::{Client, Code};
@@ -72,8 +74,7 @@ impl Queue {
             Queue::List => return list(client, out).await,
             Queue::Remove { name } => return remove(client, &name_of(&name), out).await,
             Queue::Show { name } => {
-                let found = object::find(client, QUEUE, &name).await?;
-                let (queue, _) = found.ok_or_else(|| object::missing(QUEUE, &name))?;
+                let (queue, _) = client.require_object(QUEUE, &name).await?;
                 (name, queue)
             }
             Queue::Create { name, fields } => {
@@ -83,7 +84,7 @@ impl Queue {
                 let queue = object_fields::assign(&Object::default(), &fields)?;
                 let created = client.put_object(QUEUE, &name, &queue, Some(0)).await;
                 if created.as_ref().is_err_and(|error| error.code() == Some(Code::VersionMismatch))
-                    && object::find::<Object>(client, QUEUE, &name).await?.is_some()
+                    && client.find_object::<Object>(QUEUE, &name).await?.is_some()
                 {
                     bail!("queue {name} exists already; `moso queue set {name} KEY=VALUE` changes it");
                 }
@@ -91,39 +92,30 @@ impl Queue {
                 (name, queue)
             }
             Queue::Set { name, fields } => {
-                let queue = object::change(client, QUEUE, &name, false, |queue: &mut Object| {
-                    *queue = object_fields::assign(queue, &fields)?;
-                    Ok(())
-                })
-                .await?;
+                let queue = client
+                    .change_object::<_, anyhow::Error>(QUEUE, &name, |queue: &mut Object| {
+                        *queue = object_fields::assign(queue, &fields)?;
+                        Ok(())
+                    })
+                    .await?;
                 (name, queue)
             }
             Queue::Pause { name, time, reason } => {
                 let until = time.map_or(0, |t| text::now_ms().saturating_add(t.as_millis() as u64));
-                let queue = set_state(client, &name, QueueState::Paused, until, &reason).await?;
+                let queue = client.set_queue_state(&name, QueueState::Paused, until, &reason).await?;
                 (name, queue)
             }
             Queue::Resume { name } => {
-                let queue = set_state(client, &name, QueueState::Online, 0, "").await?;
+                let queue = client.set_queue_state(&name, QueueState::Online, 0, "").await?;
                 (name, queue)
             }
             Queue::Drain { name, reason } => {
-                let queue = set_state(client, &name, QueueState::Brokeroff, 0, &reason).await?;
+                let queue = client.set_queue_state(&name, QueueState::Brokeroff, 0, &reason).await?;
                 (name, queue)
             }
         };
         out.show(&queue, |queue| show(&name, queue))
     }
-}
-
-pub async fn set_state(client: &Client, name: &str, state: QueueState, until_ms: u64, reason: &str) -> Result<Object> {
-    object::change(client, QUEUE, name, false, |queue: &mut Object| {
-        queue.state = state;
-        queue.until_ms = until_ms;
-        queue.reason = reason.to_owned();
-        Ok(())
-    })
-    .await
 }
 
 async fn remove(client: &Client, name: &str, out: &Output) -> Result<()> {
@@ -138,7 +130,7 @@ async fn remove(client: &Client, name: &str, out: &Output) -> Result<()> {
 }
 
 async fn list(client: &Client, out: &Output) -> Result<()> {
-    let queues = object::list::<Object>(client, QUEUE).await?;
+    let queues = client.find_objects::<Object>(QUEUE).await?;
     let counts = client.cluster().await?.queues;
     let row = |(name, queue)| {
         let count = counts.iter().find(|count| count.queue == name);

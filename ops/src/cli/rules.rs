@@ -1,16 +1,18 @@
 //! `moso rules`: what follows when an attempt fails in a certain way.
 
 use super::exit::Usage;
-use super::jobs::{Filter, Jobs};
+use super::input;
 use super::output::{Output, Table};
-use super::{input, object, text};
+use crate::format::text;
 use anyhow::{Context, Result};
 use clap::Subcommand;
+use futures::TryStreamExt as _;
 use moso_client::{Client, Code};
 use moso_proto::JobState;
 use moso_proto::object::{self as types, kind::RULES};
 use moso_proto::rules::{Failure, FaultRule, FaultThen};
 use moso_proto::v1::JobView;
+use moso_proto::v1::Selector;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -56,7 +58,7 @@ impl Rules {
 }
 
 async fn in_force(client: &Client) -> Result<types::Rules> {
-    Ok(object::find(client, RULES, NAME).await?.map(|(rules, _)| rules).unwrap_or_default())
+    Ok(client.find_object(RULES, NAME).await?.map(|(rules, _)| rules).unwrap_or_default())
 }
 
 fn read(file: &Path) -> Result<types::Rules> {
@@ -71,15 +73,15 @@ async fn test(client: &Client, out: &Output, rules: types::Rules, since: Duratio
     let from_ms = text::now_ms().saturating_sub(since.as_millis() as u64);
     let mut matches = vec![Matches::default(); rules.rows.len()];
     let (mut failed, mut decided) = (0, 0);
-    let failures = Jobs::all(Filter { states: vec![JobState::Failed], ..Filter::default() });
-    let count = |page: Vec<JobView>| {
-        for job in page.iter().filter(|job| job.ended_ms >= from_ms) {
-            let (then, matching) = rules.judge(&failure(job));
+    let mut failures =
+        client.stream_jobs(Selector { states: vec![JobState::Failed.to_string()], ..Selector::default() });
+    while let Some(job) = failures.try_next().await? {
+        if job.ended_ms >= from_ms {
+            let (then, matching) = rules.judge(&failure(&job));
             (failed, decided) = (failed + 1, decided + u64::from(then.is_some()));
             matching.into_iter().for_each(|row| matches[row] = (matches[row].0 + 1, job.job_id));
         }
-    };
-    failures.read(client, u32::MAX, count).await?;
+    }
     let rows = rules.rows.iter().zip(&matches);
     let rows: Vec<_> = rows.map(|(rule, (jobs, job))| json!({ "rule": rule, "jobs": jobs, "example": job })).collect();
     out.show(&json!({ "failed": failed, "decided": decided, "rules": rows }), |_| {

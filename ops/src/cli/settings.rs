@@ -1,8 +1,9 @@
 //! `moso settings`.
 
 use super::exit::Usage;
-use super::output::{Output, Table, fields};
-use super::{object, text};
+use super::output::{Output, Table};
+use crate::format::text;
+use crate::format::text::fields;
 use anyhow::Result;
 use clap::Subcommand;
 use moso_client::Client;
@@ -55,7 +56,7 @@ fn check(schema: &Schema, value: u64) -> Result<()> {
 }
 
 async fn list(client: &Client, out: &Output) -> Result<()> {
-    let set = object::list::<Setting>(client, SETTING).await?;
+    let set = client.find_objects::<Setting>(SETTING).await?;
     let value = |schema: &Schema| {
         let found = set.iter().find(|(name, _)| name == schema.name);
         found.map_or(schema.default, |(_, setting)| setting.value)
@@ -71,7 +72,7 @@ async fn list(client: &Client, out: &Output) -> Result<()> {
 }
 
 async fn get(client: &Client, out: &Output, schema: &Schema) -> Result<()> {
-    let found = object::find::<Setting>(client, SETTING, schema.name).await?;
+    let found = client.find_object::<Setting>(SETTING, schema.name).await?;
     let value = found.map_or(schema.default, |(setting, _)| setting.value);
     out.show(&to_json(schema, value), |_| {
         fields([

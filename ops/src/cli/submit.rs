@@ -1,16 +1,19 @@
 //! `moso submit`.
 
 use super::exit::Usage;
-use super::files::FileArgs;
+use super::files::{self, FileArgs};
 use super::output::Output;
 use super::plan::PlanArgs;
-use super::{connect, input, jobs, last, tasks, text};
+use super::{input, jobs, last};
+use crate::format::task::{count, counts};
+use crate::format::text;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use clap::Args;
 use futures::StreamExt;
 use indicatif::{ProgressBar, ProgressStyle};
-use moso_client::{Client, Command, Submission};
+use moso_client::{Client, Command};
+use moso_data::FileTask;
 use moso_proto::object::LIMIT;
 use moso_proto::v1::{FailurePolicy, Needs, NotifyRequest, RetryPolicy, TaskSpec, TaskView};
 use moso_proto::{JobState, TaskState};
@@ -117,21 +120,16 @@ pub struct Submit {
 
 impl Submit {
     pub async fn run(mut self, client: &Client, out: &Output) -> Result<()> {
-        let (mut array, wait, files) = (self.array, self.wait, std::mem::take(&mut self.files));
-        // With TLS the cluster knows the caller, who owns the task by default.
-        let authenticated = client.options().tls.is_some();
-        let named = self.owner.clone();
-        let owner = named.unwrap_or_else(|| if authenticated { String::new() } else { connect::author() });
-        let mut plan = self.plan.plan(client)?;
+        let (array, wait, files) = (self.array, self.wait, std::mem::take(&mut self.files));
+        let plan = self.plan.plan(client)?;
         let mut notify = NotifyRequest { targets: std::mem::take(&mut self.notify), ..NotifyRequest::default() };
         if !notify.targets.is_empty() {
             client.notify(notify.clone()).await?;
         }
-        let mut task = self.task(owner)?;
-        let sent = files.send(client, &mut task, &mut array).await?;
-        plan.after.extend(&sent.brings);
-        let reply = client.submit(Submission::new(task.clone()).array(array).plan(plan)).await?;
-        sent.follow(client, task, reply.task_id).await?;
+        let task = files.add_to(client, FileTask::new(self.task()?).plan(plan), array).await?;
+        let submitted = task.submit(client).await?;
+        files::report(&submitted);
+        let reply = submitted.reply;
         if let Err(error) = last::remember(client, &reply) {
             tracing::debug!(%error, "`last` will not find the task");
         }
@@ -146,7 +144,7 @@ impl Submit {
         }
         out.note(reply.task_id.to_string())?;
         let task = follow(client, reply.task_id).await?;
-        out.show(&task, |task| format!("{}: {}", task.state, tasks::counts(task)))?;
+        out.show(&task, |task| format!("{}: {}", task.state, counts(task)))?;
         // Nodes of older versions do not say so.
         match task.succeeded || task.state == TaskState::Done.name() {
             true => Ok(()),
@@ -160,7 +158,7 @@ impl Submit {
         }
     }
 
-    fn task(self, owner: String) -> Result<TaskSpec> {
+    fn task(self) -> Result<TaskSpec> {
         if let Some(expires) = self.expires.filter(|expires| *expires <= text::now_ms()) {
             return Err(Usage(format!("--expires {} is in the past", text::time(expires))).into());
         }
@@ -178,7 +176,7 @@ impl Submit {
         Ok(TaskSpec {
             name,
             queue: self.queue,
-            owner,
+            owner: self.owner.unwrap_or_default(),
             group: self.group,
             share: self.share,
             label: self.label,
@@ -250,12 +248,12 @@ async fn follow(client: &Client, id: u64) -> Result<TaskView> {
             bar.suspend(|| eprintln!("moso: {waits}"));
         }
         bar.set_length(view.jobs.into());
-        bar.set_position(tasks::count(&view, JobState::is_final).into());
-        bar.set_message(tasks::counts(&view));
+        bar.set_position(count(&view, JobState::is_final).into());
+        bar.set_message(counts(&view));
         last = Some(view);
     }
     bar.finish_and_clear();
-    last.context("the cluster sent no news of the task")
+    last.context("the cluster sent no update of the task")
 }
 
 #[cfg(test)]
@@ -270,7 +268,7 @@ mod tests {
     }
 
     fn task(line: &str) -> Result<TaskSpec> {
-        Line::parse_from(format!("submit --queue Q {line}").split_whitespace()).submit.task(String::new())
+        Line::parse_from(format!("submit --queue Q {line}").split_whitespace()).submit.task()
     }
 
     #[test]

@@ -2,17 +2,16 @@
 
 use super::act::Act;
 use super::extend::Extend;
-use super::output::{Output, Table, fields};
-use super::{input, jobs, last, text};
+use super::output::{Output, Table};
+use super::{input, jobs, last};
+use crate::format::task::{count, counts};
+use crate::format::text;
+use crate::format::text::fields;
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use moso_client::{Client, Code, Error};
-use moso_proto::v1::{ListRequest, Selector, TaskView};
-use moso_proto::{JobState, TaskState};
-use std::cmp::Reverse;
-
-/// Tasks in one page of a list; nodes return no more.
-const PAGE: u32 = 10_000;
+use moso_client::Client;
+use moso_proto::JobState;
+use moso_proto::v1::{Selector, TaskView};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -71,58 +70,13 @@ pub struct Tasks {
 impl Tasks {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let selector = Selector { states: self.states, queue: self.queue, owner: self.owner, ..Selector::default() };
-        let (tasks, more) = newest(client, selector, self.limit).await?;
+        let (tasks, more) = client.newest_tasks(selector, self.limit).await?;
         out.show(&tasks, |tasks| list(tasks))?;
         match more {
             true => out.cut(format!("… and older ones: raise --limit, now {}", self.limit)),
             false => Ok(()),
         }
     }
-}
-
-/// The newest tasks that match, and whether there are older ones.
-pub async fn newest(client: &Client, selector: Selector, limit: u32) -> moso_client::Result<(Vec<TaskView>, bool)> {
-    let mut request = ListRequest { selector: Some(selector), limit: limit + 1, cursor: "newest".to_owned() };
-    let (mut tasks, mut more) = (Vec::new(), false);
-    loop {
-        let page = match client.list_tasks(request.clone()).await {
-            // Older nodes cannot look for the newest: read all.
-            Err(Error::Refused { code: Code::Invalid, .. }) if request.cursor == "newest" => {
-                (request.limit, request.cursor) = (PAGE, String::new());
-                continue;
-            }
-            page => page?,
-        };
-        tasks.extend(page.tasks);
-        more |= keep_newest(&mut tasks, limit as usize) > 0;
-        if page.cursor.is_empty() {
-            return Ok((tasks, more));
-        }
-        request.cursor = page.cursor;
-    }
-}
-
-/// All tasks that wait for others.
-pub async fn pending(client: &Client) -> moso_client::Result<Vec<TaskView>> {
-    let selector = Selector { states: vec![TaskState::Pending.name().to_owned()], ..Selector::default() };
-    let mut request = ListRequest { selector: Some(selector), limit: PAGE, cursor: String::new() };
-    let mut tasks = Vec::new();
-    loop {
-        let page = client.list_tasks(request.clone()).await?;
-        tasks.extend(page.tasks);
-        if page.cursor.is_empty() {
-            return Ok(tasks);
-        }
-        request.cursor = page.cursor;
-    }
-}
-
-/// Sorts the newest tasks first. Returns how many were beyond the limit.
-fn keep_newest(tasks: &mut Vec<TaskView>, limit: usize) -> usize {
-    tasks.sort_by_key(|task| Reverse((task.created_ms, task.task_id)));
-    let older = tasks.len().saturating_sub(limit);
-    tasks.truncate(limit);
-    older
 }
 
 fn list(tasks: &[TaskView]) -> String {
@@ -145,23 +99,7 @@ fn list(tasks: &[TaskView]) -> String {
     table.render()
 }
 
-/// Number of the task's jobs in the wanted states.
-pub fn count(task: &TaskView, wanted: impl Fn(JobState) -> bool) -> u32 {
-    let counted = task.counts.iter().filter(|count| {
-        let state = count.state.parse::<JobState>();
-        state.is_ok_and(&wanted)
-    });
-    counted.map(|count| count.jobs).sum()
-}
-
-/// The number of jobs in each state, such as `3 running, 5 finished`.
-pub fn counts(task: &TaskView) -> String {
-    let counts = task.counts.iter().filter(|count| count.jobs > 0);
-    let counts = counts.map(|count| format!("{} {}", count.jobs, count.state));
-    counts.collect::<Vec<_>>().join(", ")
-}
-
-pub fn show(task: &TaskView) -> String {
+fn show(task: &TaskView) -> String {
     let last_job = task.first_job_id + u64::from(task.jobs.max(1)) - 1;
     fields([
         ("task", &task.task_id),
@@ -187,14 +125,6 @@ pub fn show(task: &TaskView) -> String {
 mod tests {
     use super::*;
     use moso_proto::v1::StateCount;
-
-    #[test]
-    fn the_newest_tasks_are_kept() {
-        let task = |(task_id, created_ms)| TaskView { task_id, created_ms, ..TaskView::default() };
-        let mut tasks = [(1, 10), (2, 30), (9, 20), (10, 20)].map(task).to_vec();
-        assert_eq!(keep_newest(&mut tasks, 3), 1);
-        assert_eq!(tasks.iter().map(|task| task.task_id).collect::<Vec<_>>(), [2, 10, 9]);
-    }
 
     #[test]
     fn jobs_are_counted_by_state() {

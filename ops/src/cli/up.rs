@@ -1,10 +1,11 @@
 //! `moso up`: a cluster on this machine, in the foreground.
 
-use super::connect::LocalAddress;
+use super::connect;
 use super::output::Output;
 use crate::web::{PAGES, Site};
 use anyhow::{Context, Result};
 use clap::Args;
+use moso_client::local::LocalAddress;
 use moso_local::{LocalCluster, LocalOptions};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -54,16 +55,13 @@ impl Up {
             cluster = start => cluster?,
             () = any(&mut ends) => return Ok(()),
         };
-        let path = LocalAddress::path()?;
+        let path = LocalAddress::path();
         let credentials = cluster.credentials();
-        let local = LocalAddress {
-            pid: std::process::id(),
-            addresses: cluster.addrs(),
-            ca: credentials.map(|credentials| credentials.ca.clone()),
-            token: credentials.map(|credentials| credentials.token.clone()),
-        };
+        let mut local = LocalAddress::new(cluster.addrs());
+        local.ca = credentials.map(|credentials| credentials.ca.clone());
+        local.token = credentials.map(|credentials| credentials.token.clone());
         let result = watch(&mut cluster, &local, &path, &mut ends, out).await;
-        // It may name another cluster.
+        // The file may name another cluster.
         if LocalAddress::read(&path).is_ok_and(|found| found == local) {
             std::fs::remove_file(&path).with_context(|| path.display().to_string())?;
         }
@@ -81,13 +79,13 @@ async fn watch(
     out: &Output,
 ) -> Result<()> {
     let is_default = local.claim(path)?;
-    let site = Site::bind_near(PAGES, local.client().await?).await?;
+    let site = Site::bind_near(PAGES, connect::client(&local.discovery()).await?).await?;
     announce(cluster, &site.address(), out)?;
     let mut pages = pin!(site.serve());
     if !is_default {
         out.note(format!(
             "\nAnother local cluster is running, and `moso` uses that one. To use this one: {}",
-            local.variables()
+            variables(local)
         ))?;
     }
     loop {
@@ -101,6 +99,16 @@ async fn watch(
             }
         }
     }
+}
+
+/// A shell command that selects a cluster.
+fn variables(local: &LocalAddress) -> String {
+    let mut text = format!("export MOSO_CONNECT={}", local.addresses.join(","));
+    for (name, file) in [("MOSO_CA", &local.ca), ("MOSO_TOKEN_FILE", &local.token)] {
+        let quoted = file.as_ref().map(|file| file.display().to_string().replace('\'', r"'\''"));
+        text += &quoted.map(|file| format!(" {name}='{file}'")).unwrap_or_default();
+    }
+    text
 }
 
 async fn any(signals: &mut [Signal]) {

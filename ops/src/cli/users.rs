@@ -1,19 +1,18 @@
 //! `moso user`: what users have, and what they may.
 
-use super::history::{DAY, Query};
 use super::output::{Output, Table};
-use super::{fields, input, object, text};
+use super::{fields, input};
+use crate::format::text;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use moso_client::Client;
-use moso_proto::object::{LIMIT, User as Limits, kind};
+use moso_history::{DAY, Query};
+use moso_proto::history::column;
+use moso_proto::object::{EVERYBODY, LIMIT, User as Limits, kind};
 use moso_proto::v1::{CountRequest, LiveCount, Selector};
 use serde::Serialize;
 use serde_json::json;
 use std::path::Path;
-
-/// The user whose limits all others have.
-pub const EVERYBODY: &str = "*";
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -47,7 +46,7 @@ impl User {
             (Some(Change::Set { name, fields }), _) => set(client, name, fields).await?,
             _ => {}
         }
-        let mut users = object::list::<Limits>(client, kind::USER).await?;
+        let mut users = client.find_objects::<Limits>(kind::USER).await?;
         users.retain(|(name, _)| !name.starts_with(LIMIT));
         let rows: Vec<_> = users
             .iter()
@@ -78,20 +77,21 @@ impl User {
 }
 
 async fn set(client: &Client, name: &str, fields: &[(String, String)]) -> Result<()> {
-    object::change(client, kind::USER, name, true, |user: &mut Limits| {
-        let unused = [
-            ("locked", json!(false)),
-            ("tokens_from_s", json!(0)),
-            ("calls_per_s", json!(0)),
-            ("jobs_per_s", json!(0)),
-            ("max_live", json!(0)),
-            ("max_priority", json!(0)),
-            ("share", json!("")),
-        ];
-        *user = fields::assign_also(user, &unused, fields)?;
-        Ok(())
-    })
-    .await?;
+    client
+        .change_or_create_object::<_, anyhow::Error>(kind::USER, name, |user: &mut Limits| {
+            let unused = [
+                ("locked", json!(false)),
+                ("tokens_from_s", json!(0)),
+                ("calls_per_s", json!(0)),
+                ("jobs_per_s", json!(0)),
+                ("max_live", json!(0)),
+                ("max_priority", json!(0)),
+                ("share", json!("")),
+            ];
+            *user = fields::assign_also(user, &unused, fields)?;
+            Ok(())
+        })
+        .await?;
     Ok(())
 }
 
@@ -108,8 +108,8 @@ struct Shown {
 
 /// A user's own limits, or those of everybody.
 async fn limits(client: &Client, name: &str) -> Result<Limits> {
-    let own = object::find(client, kind::USER, name).await?;
-    let found = if own.is_some() { own } else { object::find(client, kind::USER, EVERYBODY).await? };
+    let own = client.find_object(kind::USER, name).await?;
+    let found = if own.is_some() { own } else { client.find_object(kind::USER, EVERYBODY).await? };
     Ok(found.map(|(limits, _)| limits).unwrap_or_default())
 }
 
@@ -124,8 +124,7 @@ async fn show(client: &Client, name: &str, out: &Output) -> Result<()> {
         folder => {
             let mut hours = [0.0; 3];
             for (hours, days) in hours.iter_mut().zip([1, 7, 30]) {
-                let only = vec![("owner".to_owned(), name.to_owned())];
-                let query = Query { by: vec!["owner".into()], only, since: DAY * days };
+                let query = Query::default().only(column::OWNER, name).since(DAY * days);
                 *hours = query.run(folder)?.iter().map(|(_, sum)| sum.cpu_ms).sum::<u64>() as f64 / 3_600_000.0;
             }
             Some(hours)

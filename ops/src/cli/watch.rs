@@ -1,8 +1,10 @@
 //! `moso watch`: prints what ends, for programs that follow a cluster.
 
 use super::exit::Usage;
+use super::input;
 use super::output::Output;
-use super::{input, jobs, text};
+use crate::format::job::to_json;
+use crate::format::text;
 use anyhow::{Context, Result};
 use clap::Args;
 use moso_client::Client;
@@ -44,7 +46,7 @@ impl Watch {
                 }
                 list => list?,
             };
-            let jobs = jobs.iter().map(|job| jobs::to_json(job).to_string());
+            let jobs = jobs.iter().map(|job| to_json(job).to_string());
             let tasks = tasks.iter().map(|task| serde_json::json!(task).to_string());
             let lines: String = jobs.chain(tasks).map(|line| line + "\n").collect();
             out.raw(lines.as_bytes())?;

@@ -1,9 +1,8 @@
 //! What the nodes answer, kept for a moment, so that many readers cost them no more than one.
 
 use super::Visit;
-use super::jobs::Files;
-use crate::cli::{object, tasks};
 use moso_client::{Client, Error};
+use moso_data::JobFiles;
 use moso_proto::v1::{
     CountRequest, Explanation, JobList, JobView, ListRequest, LiveCount, Selector, TaskView, WorkerList, WorkersRequest,
 };
@@ -89,7 +88,7 @@ impl Visit<'_> {
 
     pub async fn newest_tasks(&self, selector: Selector, limit: u32) -> Result<(Vec<TaskView>, bool), Error> {
         let question = ("tasks", selector.clone(), limit);
-        self.answers.get(question, tasks::newest(&self.answers.client, selector, limit)).await
+        self.answers.get(question, self.answers.client.newest_tasks(selector, limit)).await
     }
 
     pub async fn task(&self, id: u64) -> Result<TaskView, Error> {
@@ -108,21 +107,19 @@ impl Visit<'_> {
         self.answers.get(request.clone(), self.answers.client.workers(request)).await
     }
 
-    pub async fn objects<T>(&self, kind: &str) -> anyhow::Result<Vec<(String, T)>>
+    pub async fn objects<T>(&self, kind: &str) -> Result<Vec<(String, T)>, Error>
     where
         T: DeserializeOwned + Clone + Send + Sync + 'static,
     {
-        self.answers.get_for(STEADY, ("objects", kind), object::list(&self.answers.client, kind)).await
+        self.answers.get_for(STEADY, ("objects", kind), self.answers.client.find_objects(kind)).await
     }
 
-    pub async fn object<T>(&self, kind: &str, name: &str) -> anyhow::Result<Option<T>>
+    pub async fn object<T>(&self, kind: &str, name: &str) -> Result<Option<T>, Error>
     where
         T: DeserializeOwned + Clone + Send + Sync + 'static,
     {
-        let found = self
-            .answers
-            .get_for(STEADY, ("object", kind, name), object::find(&self.answers.client, kind, name))
-            .await?;
+        let found =
+            self.answers.get_for(STEADY, ("object", kind, name), self.answers.client.find_object(kind, name)).await?;
         Ok(found.map(|(object, _)| object))
     }
 }
@@ -151,11 +148,11 @@ impl Visit<'_> {
     }
 
     /// The files that a job reads and writes, if its task has a list of them.
-    pub async fn files(&self, job: &JobView) -> Result<Option<Files>, Error> {
+    pub async fn files(&self, job: &JobView) -> Result<Option<JobFiles>, Error> {
         let files = async {
             let task = self.task(job.task_id).await?;
             // Others may not read the list.
-            Ok(Files::of(&self.client, &task, job.job_id).await.ok().flatten())
+            Ok(JobFiles::of(&self.client, &task, job.job_id).await.ok().flatten())
         };
         self.answers.get_for(FIXED, (&self.secret, "files", job.job_id), files).await
     }

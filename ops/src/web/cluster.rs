@@ -3,9 +3,9 @@
 use super::chart::Chart;
 use super::errors::{Failure, by_error};
 use super::{Ask, Trouble, Visit, show};
-use crate::cli::history::DAY;
-use crate::cli::tasks;
+use crate::format::task as tasks;
 use askama::Template;
+use moso_history::DAY;
 use moso_proto::pool::is_pool;
 use moso_proto::v1::{AuditEntry, AuditRequest, Selector, TaskView, WorkersRequest};
 use moso_proto::view::{Cluster, QueueView};

@@ -4,9 +4,9 @@ use super::chart::Chart;
 use super::filter::{Filter, address, pattern};
 use super::past::Groups;
 use super::{Ask, Trouble, Visit, history, past, show};
-use crate::cli::history::{Query, Sum};
-use crate::cli::input;
+use crate::format::parse;
 use askama::Template;
+use moso_history::{Query, Sum};
 use moso_proto::JobState;
 use moso_proto::pool::is_pool;
 use moso_proto::v1::{ListRequest, Selector};
@@ -78,7 +78,7 @@ impl Visit<'_> {
         if let Some(mut only) = columns(selector) {
             only.push(("state".into(), "failed".into()));
             let by = &COLUMNS[..if self.own { 5 } else { 4 }];
-            let query = Query { by: by.iter().map(|&column| column.to_owned()).collect(), only, since };
+            let query = Query::by(by.iter().copied()).only_all(only).since(since);
             // The last ones of a task may not be there yet.
             let groups = self.past(&query).await?.filter(|groups| selector.tasks.is_empty() || !groups.is_empty());
             if let Some(groups) = groups {
@@ -90,7 +90,8 @@ impl Visit<'_> {
         let failed = self.list_jobs(request).await?.jobs.into_iter().map(|job| {
             let error = job.errors.into_iter().next().unwrap_or_default();
             let (first_ms, last_ms, last_job) = (job.ended_ms, job.ended_ms, job.job_id);
-            let sum = Sum { jobs: 1, first_ms, last_ms, last_job, ..Sum::default() };
+            let mut sum = Sum::default();
+            (sum.jobs, sum.first_ms, sum.last_ms, sum.last_job) = (1, first_ms, last_ms, last_job);
             Failed::of(&[error.source, error.code.to_string(), job.queue, job.owner, error.text], sum)
         });
         Ok((Failures::Newest(failed.collect()), false))
@@ -191,7 +192,7 @@ pub struct Errors {
 pub async fn page(visit: &Visit<'_>, ask: &Ask) -> Result<Errors, Trouble> {
     let Filter { selector, error } = ask.filter()?;
     let since = if ask.field("since").is_empty() { "24h" } else { ask.field("since") };
-    let time = input::duration(since).map_err(Trouble::asked_wrongly)?;
+    let time = parse::duration(since).map_err(Trouble::asked_wrongly)?;
     let (failed, complete) = visit.failed(&selector, time).await?;
     let wanted = |failed: &&Failed| error.is_empty() || failed.pattern == error || failed.code == error;
     let failed: Vec<&Failed> = failed.iter().filter(wanted).collect();
@@ -218,7 +219,7 @@ async fn chart(visit: &Visit<'_>, selector: &Selector, since: Duration) -> Resul
     let by = [past::step(since).1, "error_source", "error_code"].map(str::to_owned).to_vec();
     let mut only = columns(selector).unwrap_or_default();
     only.push(("state".into(), "failed".into()));
-    let groups = visit.past(&Query { by, only, since }).await?.filter(|groups| !groups.is_empty());
+    let groups = visit.past(&Query::by(by).only_all(only).since(since)).await?.filter(|groups| !groups.is_empty());
     Ok(groups.map(|groups| history::draw("Failed jobs by error".into(), &groups, since, |sum| sum.jobs as f64)))
 }
 
@@ -229,7 +230,8 @@ mod tests {
     #[test]
     fn errors_are_grouped_by_what_they_have_in_common() {
         let failed = |code: i32, text: &str, queue: &str, last_ms| {
-            let sum = Sum { jobs: 2, first_ms: last_ms - 5, last_ms, last_job: last_ms, ..Sum::default() };
+            let mut sum = Sum::default();
+            (sum.jobs, sum.first_ms, sum.last_ms, sum.last_job) = (2, last_ms - 5, last_ms, last_ms);
             Failed::of(&["exe".into(), code.to_string(), queue.into(), "ann".into(), text.into()], sum)
         };
         let all = [failed(1, "no file 7", "A", 10), failed(1, "no file 8", "B", 20), failed(2, "", "A", 30)];

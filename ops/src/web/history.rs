@@ -3,11 +3,11 @@
 use super::chart::{Chart, Series};
 use super::past::{Groups, edges, over_time, step, times};
 use super::{Ask, Trouble, Visit, filter, show};
-use crate::cli::history::{Query, Sum};
-use crate::cli::input;
+use crate::format::parse;
 use askama::Template;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
+use moso_history::{Query, Sum};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use std::cmp::Reverse;
@@ -80,11 +80,11 @@ pub async fn page(visit: &Visit<'_>, ask: &Ask) -> Result<Response, Trouble> {
     };
     let (by, since, line) = (or("by", "state"), or("since", "7d"), or("q", ""));
     let and = Some(or("and", "")).filter(|and| *and != by).unwrap_or_default();
-    let time = input::duration(&since).map_err(Trouble::asked_wrongly)?;
+    let time = parse::duration(&since).map_err(Trouble::asked_wrongly)?;
     let &(figure, title, value) = FIGURES.iter().find(|(name, ..)| *name == ask.field("show")).unwrap_or(&FIGURES[0]);
     let columns = [step(time).1, &by, &and].into_iter().filter(|column| !column.is_empty());
     let only = filter::conditions(&line).map_err(Trouble::asked_wrongly)?;
-    let query = Query { by: columns.map(str::to_owned).collect(), only, since: time };
+    let query = Query::by(columns).only_all(only).since(time);
     let groups = visit.past(&query).await?;
     if let Some(groups) = &groups {
         let file = |kind: &str, ending: &str, bytes: Vec<u8>| {
@@ -95,7 +95,11 @@ pub async fn page(visit: &Visit<'_>, ask: &Ask) -> Result<Response, Trouble> {
             return file("text/csv; charset=utf-8", "csv", query.csv(groups).into());
         }
         if ask.fields.contains_key("parquet") {
-            return file("application/vnd.apache.parquet", "parquet", query.parquet(groups)?);
+            return file(
+                "application/vnd.apache.parquet",
+                "parquet",
+                query.parquet(groups).map_err(Trouble::asked_wrongly)?,
+            );
         }
     }
     let fields = [("q", &*line), ("by", &by), ("and", &and), ("show", figure), ("since", &since)];

@@ -2,18 +2,16 @@
 
 use super::filter::{Filter, has_error};
 use super::{Ask, Trouble, Visit, show};
-use crate::cli::{jobs, logs, text};
-use crate::data::list::List;
-use crate::data::{Input, Order};
+use crate::format::{job as jobs, text};
 use askama::Template;
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse as _, Response};
 use bytes::BytesMut;
-use moso_client::Client;
+use moso_data::{JobFiles, LogStore};
 use moso_proto::JobState;
-use moso_proto::v1::{Explanation, JobView, ListRequest, StatusChange, TaskView};
+use moso_proto::v1::{Explanation, JobView, ListRequest, StatusChange};
 use serde::{Serialize, Serializer};
 use std::io;
 use tokio::fs::File;
@@ -84,28 +82,7 @@ pub struct JobPage {
     attempts: Vec<Attempt>,
     /// Whether whole logs are kept.
     logs: bool,
-    files: Option<Files>,
-}
-
-/// The files of a job.
-#[derive(Clone, Serialize)]
-pub struct Files {
-    inputs: Vec<Input>,
-    output: Option<String>,
-}
-
-impl Files {
-    /// `None`: the task has none.
-    pub async fn of(client: &Client, task: &TaskView, job: u64) -> anyhow::Result<Option<Files>> {
-        if task.body_type != Order::BODY_TYPE {
-            return Ok(None);
-        }
-        let Some(list) = List::of_task(client, task.task_id).await? else { return Ok(None) };
-        let index = job.saturating_sub(task.first_job_id) as u32;
-        let inputs = list.job(index).await?;
-        let output = list.output().map(|target| target.file(&target.name(index, &inputs)));
-        Ok(Some(Files { inputs, output }))
-    }
+    files: Option<JobFiles>,
 }
 
 /// What a worker did with the job.
@@ -125,7 +102,8 @@ pub struct Attempt {
 pub async fn one(visit: &Visit<'_>, id: u64) -> Result<JobPage, Trouble> {
     let (job, explanation) = tokio::try_join!(visit.job(id), visit.explain(id))?;
     let files = visit.files(&job).await?;
-    let (attempts, logs) = (attempts(&job.log), logs::find(&visit.client, &job).await?.is_some());
+    let (attempts, logs) =
+        (attempts(&job.log), LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?.is_some());
     Ok(JobPage { job, explanation, attempts, logs, files })
 }
 
@@ -134,10 +112,10 @@ pub async fn log(visit: &Visit<'_>, ask: &Ask, id: u64) -> Result<Response, Trou
     // Those who may read a job's body may read its output.
     let job = visit.client.job_with_body(id).await?;
     let missing = |text: String| Trouble::new(StatusCode::NOT_FOUND, text);
-    let place = logs::find(&visit.client, &job).await?;
-    let place = place.ok_or_else(|| missing(format!("the queue of job {id} keeps no logs")))?;
+    let store = LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?;
+    let store = store.ok_or_else(|| missing(format!("the queue of job {id} keeps no logs")))?;
     let attempt = ask.field("attempt").parse().unwrap_or(job.attempt);
-    let log = logs::open(&place, &job, attempt).await.map_err(|error| missing(format!("{error:#}")))?;
+    let log = store.open(&job, attempt).await.map_err(|error| missing(error.to_string()))?;
     let parts = futures::stream::try_unfold(File::from_std(log), async |mut log| {
         let mut part = BytesMut::with_capacity(LOG_PART);
         Ok::<_, io::Error>((log.read_buf(&mut part).await? > 0).then(|| (part.freeze(), log)))

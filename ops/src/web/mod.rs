@@ -22,10 +22,9 @@ mod tls;
 mod visitor;
 mod workers;
 
-use super::cli::exit::Usage;
-use super::cli::output::Output;
+use crate::error::{cluster_error, is_usage};
 use answers::Answers;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use askama::Template;
 use axum::Router;
 use axum::body::Bytes;
@@ -36,12 +35,11 @@ use axum::http::header::{
 };
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use clap::Args;
 use filter::Filter;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use moso_client::{Client, Code, Error};
-use oidc::Oidc;
+pub use oidc::Oidc;
 use past::Past;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -49,7 +47,8 @@ use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use tls::{Pair, Secured};
+pub use tls::Pair;
+use tls::Secured;
 use tokio::net::TcpListener;
 use visitor::Authenticator;
 
@@ -59,39 +58,6 @@ pub const PAGES: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7
 const FORM_BYTES_MAX: usize = 64 << 10;
 /// Nothing from elsewhere, no scripts in pages, and no frames around them.
 const POLICY: &str = "default-src 'self'; img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
-
-#[derive(Debug, Args)]
-pub struct Web {
-    /// Address to listen on. Without --tls-cert, pages are served in plain text, and only on this machine.
-    #[arg(long, default_value_t = PAGES, value_name = "IP:PORT")]
-    listen: SocketAddr,
-    /// Certificate for browsers (PEM), with its chain, such as that of `moso ca web`. A renewed one is loaded at once.
-    #[arg(long, value_name = "FILE", requires = "tls_key")]
-    tls_cert: Option<PathBuf>,
-    /// Private key of the certificate (PEM).
-    #[arg(long, value_name = "FILE", requires = "tls_cert")]
-    tls_key: Option<PathBuf>,
-    /// Address at which browsers find these pages, such as `https://moso.example.org`. Default: as --listen says.
-    #[arg(long, value_name = "URL")]
-    url: Option<String>,
-    #[command(flatten)]
-    oidc: Oidc,
-    /// Folder of the history of ended jobs, or s3://BUCKET/KEY. Default: that of the cluster, if it is on this machine.
-    #[arg(long, env = "MOSO_HISTORY", value_name = "PLACE")]
-    history: Option<PathBuf>,
-}
-
-impl Web {
-    pub async fn run(self, client: Client, out: &Output) -> Result<()> {
-        let pair = self.tls_cert.zip(self.tls_key).map(|(cert, key)| Pair { cert, key });
-        if pair.is_none() && !self.listen.ip().is_loopback() {
-            bail!("{} is not on this machine: give --tls-cert and --tls-key, or listen on 127.0.0.1", self.listen);
-        }
-        let site = Site::bind_as(self.listen, client, self.history, (pair, self.url, self.oidc)).await?;
-        out.show(&serde_json::json!({ "address": site.address() }), |_| format!("{}\n", site.address()))?;
-        site.serve().await
-    }
-}
 
 /// The pages on their port.
 pub struct Site {
@@ -108,7 +74,7 @@ struct Rooms {
 }
 
 impl Site {
-    async fn bind_as(
+    pub async fn bind_as(
         listen: SocketAddr,
         client: Client,
         history: Option<PathBuf>,
@@ -304,15 +270,12 @@ impl Trouble {
     }
 }
 
-/// From what the commands do as well.
 impl From<anyhow::Error> for Trouble {
     fn from(error: anyhow::Error) -> Self {
-        if let Some(usage) = error.downcast_ref::<Usage>() {
-            return Trouble::asked_wrongly(usage);
-        }
-        match error.downcast::<Error>() {
-            Ok(error) => error.into(),
-            Err(error) => Trouble::new(StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}")),
+        match cluster_error(&error) {
+            Some(error) => error.clone().into(),
+            None if is_usage(&error) => Trouble::asked_wrongly(error),
+            None => Trouble::new(StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}")),
         }
     }
 }

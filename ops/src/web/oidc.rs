@@ -2,10 +2,10 @@
 //! nodes, which verify it.
 
 use super::filter::address;
-use crate::cli::connect::is_here;
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use futures::future::BoxFuture;
+use moso_client::is_loopback;
 use oauth2::basic::{
     BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType,
 };
@@ -149,7 +149,7 @@ impl Oidc {
     pub fn provider(self, url: &str) -> Result<Option<Provider>> {
         let (Some(issuer), Some(client)) = (self.issuer, self.client) else { return Ok(None) };
         let found = Url::parse(&issuer).with_context(|| issuer.clone())?;
-        if found.scheme() != "https" && !is_here(&format!("{}:0", found.host_str().unwrap_or_default())) {
+        if found.scheme() != "https" && !is_loopback(&format!("{}:0", found.host_str().unwrap_or_default())) {
             bail!("{issuer} must begin with https://");
         }
         let read = |file: PathBuf| std::fs::read_to_string(&file).with_context(|| file.display().to_string());

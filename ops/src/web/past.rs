@@ -3,11 +3,10 @@
 use super::chart::{Chart, Series};
 use super::errors::{COLUMNS, Failed};
 use super::{Trouble, Visit};
-use crate::cli::history::{DAY, HOUR, Query, Sum, moment};
-use crate::cli::mirror::{self, Mirror};
-use crate::cli::text;
+use crate::format::text;
 use anyhow::Result;
 use axum::http::StatusCode;
+use moso_history::{DAY, HOUR, History, Query, Sum, period_name};
 use std::collections::HashMap;
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -58,15 +57,9 @@ struct Known {
     groups: Arc<Groups>,
 }
 
-enum Source {
-    /// The cluster's folder, if it is on this machine.
-    Cluster,
-    Folder(PathBuf),
-    Bucket(tokio::sync::Mutex<Mirror>),
-}
-
 pub struct Past {
-    source: Source,
+    /// `None`: the cluster's folder, if it is on this machine.
+    source: Option<History>,
     known: Mutex<HashMap<Query, Known>>,
     /// Each question uses all cores, so there is one at a time, and another one that looks back further than a day.
     turns: [tokio::sync::Mutex<()>; 2],
@@ -79,12 +72,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Past {
-    pub fn new(place: Option<PathBuf>) -> Result<Self> {
-        let source = match place {
-            None => Source::Cluster,
-            Some(place) if mirror::is_bucket(&place) => Source::Bucket(Mirror::new(&place)?.into()),
-            Some(folder) => Source::Folder(folder),
-        };
+    pub fn new(location: Option<PathBuf>) -> Result<Self> {
+        let source = location.map(History::open).transpose()?;
         Ok(Past { source, known: Mutex::default(), turns: Default::default(), trouble: Mutex::default() })
     }
 
@@ -95,13 +84,11 @@ impl Past {
     /// The folder with the files that a question needs. `None`: there is none.
     async fn folder(&self, of_cluster: PathBuf, query: &Query) -> Option<PathBuf> {
         let folder = match &self.source {
-            Source::Cluster => of_cluster,
-            Source::Folder(folder) => folder.clone(),
-            Source::Bucket(mirror) => {
-                let mut mirror = mirror.lock().await;
-                let copied = mirror.refresh(query.begins_ms()).await;
-                *lock(&self.trouble) = copied.map_or_else(|error| format!("{error:#}"), |()| String::new());
-                mirror.folder().to_owned()
+            None => of_cluster,
+            Some(history) => {
+                let fetched = history.fetch(query).await;
+                *lock(&self.trouble) = fetched.map_or_else(|error| error.to_string(), |()| String::new());
+                history.folder().to_owned()
             }
         };
         Some(folder).filter(|folder| folder.is_dir())
@@ -185,7 +172,7 @@ impl Visit<'_> {
 
     /// How the jobs of the last day ended, hour by hour. `None`: there is no history, or nothing ended.
     pub async fn day(&self, only: &[(String, String)]) -> Result<Option<Chart>, Trouble> {
-        let query = Query { by: vec!["hour".into(), "state".into()], only: only.to_vec(), since: DAY };
+        let query = Query::by(["hour", "state"]).only_all(only.to_vec()).since(DAY);
         let Some(groups) = self.past(&query).await?.filter(|groups| !groups.is_empty()) else { return Ok(None) };
         let mut series = over_time(&groups, query.since, |sum| sum.jobs as f64);
         series.sort_by_key(|series| series.name != "finished");
@@ -205,7 +192,7 @@ pub fn times(since: Duration) -> Vec<String> {
     let (step, now) = (step(since).0, text::now_ms());
     let length = step.as_millis() as u64;
     let first = now.saturating_sub(since.as_millis() as u64) / length;
-    (first..=now / length).map(|at| moment(at * length, step)).collect()
+    (first..=now / length).map(|at| period_name(at * length, step)).collect()
 }
 
 /// What to write at the edges of a chart: its first day or hour, and when it was made.

@@ -3,11 +3,11 @@
 use super::chart::Chart;
 use super::errors::{Failure, by_error};
 use super::{Ask, Trouble, Visit, show};
-use crate::cli::history::DAY;
-use crate::cli::shares::{self, Part, parts};
-use crate::cli::tasks;
-use crate::cli::users::EVERYBODY;
+use crate::format::shares::{self, Part, parts};
+use crate::format::task as tasks;
 use askama::Template;
+use moso_history::{DAY, Group};
+use moso_proto::object::EVERYBODY;
 use moso_proto::object::{LIMIT, User, kind};
 use moso_proto::v1::{CountRequest, LiveCount, Selector, TaskView};
 use serde::Serialize;
@@ -117,7 +117,7 @@ pub async fn shares(visit: &Visit<'_>) -> Result<Shares, Trouble> {
     let targets = visit.objects(kind::SHARE).await?;
     let live = visit.count_live(shares::count()).await?;
     let week = visit.past(&shares::week()).await?.map(|groups| {
-        let cpu = |(group, sum): &(Vec<String>, crate::cli::history::Sum)| (group[0].clone(), sum.cpu_ms);
+        let cpu = |(group, sum): &Group| (group[0].clone(), sum.cpu_ms);
         groups.iter().map(cpu).collect()
     });
     let below = below(&live);

@@ -3,12 +3,12 @@
 use super::chart::Chart;
 use super::errors::{Failure, by_error};
 use super::{Ask, Trouble, Visit, show};
-use crate::cli::history::{DAY, Query, Sum};
-use crate::cli::{object, queue, text};
+use crate::format::text;
 use askama::Template;
 use axum::http::StatusCode;
 use axum::http::header::LOCATION;
 use axum::response::{IntoResponse as _, Response};
+use moso_history::{DAY, Query, Sum};
 use moso_proto::JobState;
 use moso_proto::object::{Queue, QueueState, kind};
 use moso_proto::pool::is_pool;
@@ -69,7 +69,7 @@ pub async fn list(visit: &Visit<'_>, ask: &Ask) -> Result<Queues, Trouble> {
     let (pools, queues): (Vec<_>, Vec<_>) =
         visit.cluster().await?.queues.into_iter().partition(|queue| is_pool(&queue.queue));
     let mut counts: HashMap<String, QueueView> = queues.into_iter().map(|view| (view.queue.clone(), view)).collect();
-    let query = Query { by: vec!["queue".into()], only: Vec::new(), since: DAY };
+    let query = Query::by(["queue"]).since(DAY);
     let ended = visit.past(&query).await?;
     let day = |name: &str| {
         let sum = ended.as_ref()?.iter().find(|(group, _)| group[0] == name)?.1;
@@ -116,7 +116,8 @@ pub struct QueuePage {
 
 pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, Trouble> {
     let found = visit.object::<Queue>(kind::QUEUE, name).await?;
-    let settings = found.ok_or_else(|| object::missing(kind::QUEUE, name))?;
+    let settings =
+        found.ok_or_else(|| Trouble::new(axum::http::StatusCode::NOT_FOUND, format!("no queue is named {name:?}")))?;
     let selector = Selector { queue: name.to_owned(), ..Selector::default() };
     let ready = Selector { states: vec![JobState::Activated.to_string()], ..selector.clone() };
     let count = CountRequest { selector: Some(selector.clone()), by_owner: true, ..CountRequest::default() };
@@ -133,7 +134,7 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, Trouble> {
         None => None,
     };
     let only = vec![("queue".to_owned(), name.to_owned())];
-    let sums = visit.past(&Query { by: vec!["queue".into()], only: only.clone(), since: DAY }).await?;
+    let sums = visit.past(&Query::by(["queue"]).only_all(only.clone()).since(DAY)).await?;
     let (failed, _) = visit.failed(&selector, DAY).await?;
     Ok(QueuePage {
         verdict: verdict(&settings, &counts),
@@ -158,7 +159,7 @@ pub async fn change(visit: &Visit<'_>, ask: &Ask) -> Result<Response, Trouble> {
         "resume" => (QueueState::Online, ""),
         _ => return Err(Trouble::asked_wrongly("the action must be pause or resume")),
     };
-    queue::set_state(&visit.client, name, state, 0, reason).await?;
+    visit.client.set_queue_state(name, state, 0, reason).await?;
     Ok((StatusCode::SEE_OTHER, [(LOCATION, show::queue(name))]).into_response())
 }
 

@@ -1,7 +1,7 @@
 //! What the templates call. They pass numbers of lists as references.
 
 use super::filter::{Filter, address};
-use crate::cli::{tasks, text};
+use crate::format::{task as tasks, text};
 use moso_proto::JobState;
 use moso_proto::v1::{Resources, Selector, TaskView};
 use std::borrow::Borrow;

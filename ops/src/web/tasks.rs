@@ -3,10 +3,10 @@
 use super::chart::Chart;
 use super::errors::{Failure, Failures, by_error};
 use super::{Ask, Trouble, Visit, show};
-use crate::cli::history::DAY;
-use crate::cli::{jobs, tasks, text};
-use crate::data::Order;
+use crate::format::{job as jobs, task as tasks, text};
 use askama::Template;
+use moso_client::StagedCommand;
+use moso_history::DAY;
 use moso_proto::JobState;
 use moso_proto::v1::{JobView, ListRequest, Selector, TaskView};
 use serde::Serialize;
@@ -112,8 +112,8 @@ fn places(sample: &[JobView]) -> Vec<Place> {
 
 /// What a job runs, as text.
 fn command(body_type: &str, body: &[u8]) -> String {
-    let text = match Order::decode(body_type, body) {
-        Ok(order) => order.command.argv.join(" "),
+    let text = match StagedCommand::decode(body_type, body) {
+        Ok(staged) => staged.command.argv.join(" "),
         Err(_) => String::from_utf8_lossy(body).into_owned(),
     };
     text.chars().take(COMMAND).collect()

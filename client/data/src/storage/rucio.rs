@@ -1,54 +1,98 @@
-//! Data sets in Rucio, which knows the sites that have a file.
+//! Datasets in Rucio, which knows the sites that have a file.
 
-use super::Input;
+use super::webdav;
+use crate::error::{Error, IoContext as _, Result, blocking, refuse};
+use crate::location::{Input, Location};
 use adler2::Adler32;
-use anyhow::{Context, Result, bail};
 use moso_rucio::{Attachment, Replica, Rucio, Settings};
-use serde_json::Value;
-use std::io::Read as _;
+use ring::digest::{SHA256, digest};
+use serde::Serialize;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{OnceCell, oneshot};
 
-/// Begins the names of data sets and their files: `rucio:SCOPE:NAME`, for outputs with `/FILE` after it.
-pub const RUCIO: &str = "rucio:";
 /// How long Rucio keeps what it has copied for a task.
 const KEPT: Duration = Duration::from_secs(30 * 86_400);
+/// Maximum number of names in one question to Rucio, as its own client asks.
+const NAMES_MAX: usize = 1_000;
 
-/// Scope and name of `rucio:SCOPE:NAME`.
-pub fn split(name: &str) -> Result<(&str, &str)> {
-    let parts = name.strip_prefix(RUCIO).and_then(|rest| rest.split_once(':'));
-    parts
-        .filter(|(scope, name)| !scope.is_empty() && !name.is_empty())
-        .with_context(|| format!("{name}: expected rucio:SCOPE:NAME"))
+/// How much of a dataset a site has.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct SiteFiles {
+    /// The name of the site's storage.
+    pub site: String,
+    /// Number of files that are there.
+    pub files: u64,
+    /// Number of files in the dataset.
+    pub of: u64,
+}
+
+/// The sites that have files of a dataset.
+///
+/// # Errors
+/// If the location is not a dataset, or Rucio fails.
+pub async fn sites(dataset: &Location) -> Result<Vec<SiteFiles>> {
+    let (scope, name) = parts(dataset)?;
+    let count = |site: moso_rucio::Site| {
+        let (files, of) = site.files();
+        SiteFiles { site: site.rse, files, of }
+    };
+    Ok(server().await?.sites(scope, name).await.map_err(failure)?.into_iter().map(count).collect())
+}
+
+/// Has Rucio copy a dataset to a site.
+///
+/// # Errors
+/// Until all files are there, an error that says how far the copy is.
+pub async fn bring(dataset: &Location, site: &str) -> Result<()> {
+    let ((scope, name), server) = (parts(dataset)?, server().await?);
+    server.bring(scope, name, site, KEPT).await.map_err(failure)?;
+    let rules = server.rules(scope, name).await.map_err(failure)?;
+    let Some(rule) = rules.into_iter().find(|rule| rule.rse_expression == site) else {
+        refuse!("Rucio has no rule for the copy of {name} to {site}");
+    };
+    if rule.state == "OK" {
+        return Ok(());
+    }
+    let all = rule.files_there + rule.files_on_their_way + rule.files_stuck;
+    let why = rule.error.map(|error| format!(": {error}")).unwrap_or_default();
+    refuse!("{} of {all} files of {name} are at {site}, {} are stuck{why}", rule.files_there, rule.files_stuck)
+}
+
+/// Closes a dataset, which says that it is complete.
+///
+/// # Errors
+/// If the location is not a dataset, or Rucio fails.
+pub async fn close(dataset: &Location) -> Result<()> {
+    let (scope, name) = parts(dataset)?;
+    server().await?.set_open(scope, name, false).await.map(drop).map_err(failure)
+}
+
+fn parts(dataset: &Location) -> Result<(&str, &str)> {
+    match dataset {
+        Location::Rucio { scope, name } => Ok((scope, name)),
+        other => refuse!("{other}: expected rucio:SCOPE:NAME"),
+    }
+}
+
+fn failure(error: moso_rucio::Error) -> Error {
+    Error::storage(&error, error.is_temporary())
 }
 
 async fn server() -> Result<&'static Rucio> {
     static SERVER: OnceCell<Rucio> = OnceCell::const_new();
-    Ok(SERVER.get_or_try_init(async || Rucio::new(Settings::of_environment()?)).await?)
+    SERVER.get_or_try_init(|| async { Rucio::new(Settings::of_environment()?) }).await.map_err(failure)
 }
 
-/// The files of a data set.
-pub async fn files(name: &str) -> Result<Vec<Input>> {
-    let (scope, set) = split(name)?;
-    let files = server().await?.files(scope, set).await?;
-    let input = |file: moso_rucio::File| Input {
-        path: format!("{RUCIO}{}:{}", file.scope, file.name),
-        bytes: file.bytes.unwrap_or(0),
+/// The files of a dataset.
+pub(crate) async fn files(scope: &str, dataset: &str) -> Result<Vec<Input>> {
+    let input = |file: moso_rucio::File| {
+        Input::new(Location::Rucio { scope: file.scope, name: file.name }, file.bytes.unwrap_or(0))
     };
-    Ok(files.into_iter().map(input).collect())
-}
-
-/// The sites that have a data set, with the number of its files that are there, and of all.
-pub async fn sites(name: &str) -> Result<Vec<(String, u64, u64)>> {
-    let (scope, set) = split(name)?;
-    let count = |site: moso_rucio::Site| {
-        let (here, all) = site.files();
-        (site.rse, here, all)
-    };
-    Ok(server().await?.sites(scope, set).await?.into_iter().map(count).collect())
+    Ok(server().await?.files(scope, dataset).await.map_err(failure)?.into_iter().map(input).collect())
 }
 
 /// The path of an address such as `file://localhost:0/data/x`.
@@ -57,83 +101,94 @@ fn path_of(address: &str) -> Option<&Path> {
     Some(Path::new(&rest[rest.find('/')?..]))
 }
 
-/// Brings a file here, unless this machine sees it. Returns where it is.
-pub async fn fetch(name: &str, to: &Path) -> Result<PathBuf> {
-    let (scope, file) = split(name)?;
-    let places = server().await?.addresses(scope, file).await?;
-    if let Some(path) = places.iter().filter_map(|place| path_of(place)).find(|path| path.exists()) {
+/// Copies a file to `to`, unless this machine sees it. Returns the path at which it can be read.
+pub(crate) async fn fetch(scope: &str, name: &str, to: &Path) -> Result<PathBuf> {
+    let server = server().await?;
+    let replicas = server.addresses(scope, name).await.map_err(failure)?;
+    if let Some(path) = replicas.iter().filter_map(|replica| path_of(replica)).find(|path| path.exists()) {
         return Ok(path.to_owned());
     }
-    let web = places.iter().find_map(|place| web_of(place));
-    let Some(address) = web else {
-        bail!("{name} is nowhere that this machine can read: Rucio names {}", places.join(", "));
+    let Some(address) = replicas.iter().find_map(|replica| webdav::address(replica)) else {
+        refuse!("the file is nowhere that this machine can read: Rucio names {}", replicas.join(", "));
     };
-    let mut content = server().await?.http().get(&address).send().await?.error_for_status()?;
-    let mut file = tokio::fs::File::create(to).await?;
-    while let Some(part) = content.chunk().await? {
-        file.write_all(&part).await?;
-    }
-    file.flush().await?;
-    Ok(to.to_owned())
+    webdav::fetch(server.http(), &address, to).await.map(|()| to.to_owned())
 }
 
-/// The address for HTTP, which WebDAV doors speak.
-fn web_of(place: &str) -> Option<String> {
-    match place.split_once("://")? {
-        ("https" | "davs", rest) => Some(format!("https://{rest}")),
-        ("http" | "dav", rest) => Some(format!("http://{rest}")),
-        _ => None,
+/// Creates a dataset for outputs, unless it exists.
+pub(crate) async fn create(scope: &str, dataset: &str) -> Result<()> {
+    server().await?.create(scope, dataset, false).await.map_err(failure)
+}
+
+/// Refuses names for outputs that the dataset's scope has already, because Rucio never gives a name twice. The dataset
+/// of a new task must also be empty.
+pub(crate) async fn check_unused(
+    dataset: &Location,
+    mut names: impl Iterator<Item = String>,
+    is_new: bool,
+) -> Result<()> {
+    let ((scope, set), server) = (parts(dataset)?, server().await?);
+    if is_new
+        && !server.known(scope, &[set.to_owned()]).await.map_err(failure)?.is_empty()
+        && let Some(file) = files(scope, set).await?.first()
+    {
+        refuse!("{dataset} has files already, such as {}: choose another name", file.path);
+    }
+    loop {
+        let batch: Vec<String> = names.by_ref().take(NAMES_MAX).collect();
+        if batch.is_empty() {
+            return Ok(());
+        }
+        if let Some(taken) = server.known(scope, &batch).await.map_err(failure)?.first() {
+            return Err(name_taken(scope, &taken.name));
+        }
     }
 }
 
-/// Creates a data set for outputs. Refuses one that has files, because Rucio never gives a name twice.
-pub async fn create(name: &str) -> Result<()> {
-    let (scope, set) = split(name)?;
-    server().await?.create(scope, set, false).await?;
-    match files(name).await?.first() {
-        Some(file) => bail!("{name} has files already, such as {}: choose another name", file.path),
-        None => Ok(()),
-    }
+fn name_taken(scope: &str, name: &str) -> Error {
+    Error::Refused(format!(
+        "Rucio has another file named {scope}:{name}, and names are unique in a scope: choose other names for the \
+         outputs, such as with the dataset's name in them"
+    ))
 }
 
-/// Lets Rucio copy a data set to a site. Fails with the state of the copy until all files are there.
-pub async fn bring(name: &str, site: &str) -> Result<()> {
-    let (scope, set) = split(name)?;
+/// Copies a file to the storage of this worker's site, registers it, and adds it to its dataset. If an earlier attempt
+/// of the job has done so, that file stays.
+pub(crate) async fn put(from: &Path, scope: &str, dataset: &str, name: &str, job: u64) -> Result<()> {
     let server = server().await?;
-    server.bring(scope, set, site, KEPT).await?;
-    let rule = server.rules(scope, set).await?.into_iter().find(|rule| rule.rse_expression == site);
-    let rule = rule.context("Rucio has no rule for the copy")?;
-    if rule.state == "OK" {
-        return Ok(());
+    let rse = server.settings().get("rse").map_err(failure)?;
+    let path = from.to_owned();
+    let (bytes, adler32) = blocking(move || sum(&path).context(|| format!("cannot read {}", path.display()))).await?;
+    let guid = guid(scope, dataset, name, job);
+    let meta = serde_json::json!({ "guid": guid });
+    let file = Replica { scope: scope.to_owned(), name: name.to_owned(), bytes, adler32, meta };
+    if is_registered(server, &file, &guid).await? {
+        return server.add(scope, dataset, name).await.map_err(failure);
     }
-    let all = rule.files_there + rule.files_on_their_way + rule.files_stuck;
-    let why = rule.error.map(|error| format!(": {error}")).unwrap_or_default();
-    bail!("{} of {all} files of {set} are at {site}, {} are stuck{why}", rule.files_there, rule.files_stuck)
+    let address = server.place(rse, scope, name).await.map_err(failure)?;
+    store(server, from, &file, &address).await.map_err(|error| error.during(format!("cannot write {address}")))?;
+    let files = vec![file.clone()];
+    register(server, Attachment { scope: scope.to_owned(), name: dataset.to_owned(), rse: rse.to_owned(), files })
+        .await?;
+    // Rucio ignores a duplicate, and another task may have taken the name meanwhile.
+    is_registered(server, &file, &guid).await.map(drop)
 }
 
-/// Closes a data set: it is complete.
-pub async fn close(name: &str) -> Result<()> {
-    let (scope, set) = split(name)?;
-    server().await?.set_open(scope, set, false).await?;
-    Ok(())
+/// The GUID of a job's output. It is the same in each attempt, and so tells the job's own file from that of another.
+fn guid(scope: &str, dataset: &str, name: &str, job: u64) -> String {
+    let sum = digest(&SHA256, format!("{scope}:{dataset}/{name} of job {job}").as_bytes());
+    sum.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Copies a file to the storage of this worker's site, registers it and adds it to its data set. If an earlier attempt has done
-/// so, its file stays.
-pub async fn put(from: &Path, name: &str) -> Result<()> {
-    let (set, file) = name.rsplit_once('/').context("an output needs a name")?;
-    let (scope, set) = split(set)?;
-    let server = server().await?;
-    let rse = server.settings().get("rse")?;
-    if !server.addresses(scope, file).await?.is_empty() {
-        return Ok(server.add(scope, set, file).await?);
+/// Whether Rucio has this job's file, or one with the same content. Fails if the name belongs to another file.
+async fn is_registered(server: &Rucio, file: &Replica, guid: &str) -> Result<bool> {
+    let known = server.known(&file.scope, std::slice::from_ref(&file.name)).await.map_err(failure)?;
+    let Some(known) = known.first() else { return Ok(false) };
+    let is_own = known.guid.as_ref().is_some_and(|known| known.replace('-', "").eq_ignore_ascii_case(guid));
+    let is_equal = known.bytes == Some(file.bytes) && known.adler32.as_ref() == Some(&file.adler32);
+    if !is_own && !is_equal {
+        return Err(name_taken(&file.scope, &file.name));
     }
-    let place = server.place(rse, scope, file).await?;
-    copy(from, &place).await.with_context(|| format!("cannot write {place}"))?;
-    let (bytes, adler32) = sum(from)?;
-    let [scope, name] = [scope, file].map(str::to_owned);
-    let files = vec![Replica { scope: scope.clone(), name, bytes, adler32, meta: Value::Null }];
-    register(server, Attachment { scope, name: set.to_owned(), rse: rse.to_owned(), files }).await
+    Ok(!server.addresses(&file.scope, &file.name).await.map_err(failure)?.is_empty())
 }
 
 /// Registers a file, in one call with all that other jobs of this worker have written meanwhile.
@@ -148,33 +203,36 @@ async fn register(server: &Rucio, file: Attachment) -> Result<()> {
     batch.retain(|(_, done)| !done.is_closed());
     let files: Vec<Attachment> = batch.iter().map(|(file, _)| file.clone()).collect();
     let is_done = !files.is_empty() && server.attach(&files).await.is_ok();
-    // Those that are not told try alone. The job may have been stopped meanwhile.
+    // A job may have been stopped meanwhile, so sending may fail.
     batch.into_iter().filter(|_| is_done).for_each(|(_, done)| done.send(()).unwrap_or_default());
     drop(turn);
     match registered.await {
         Ok(()) => Ok(()),
-        // One that is refused does not hold up the others.
-        Err(_) => Ok(server.attach(&[file]).await?),
+        // After a failed batch each job tries alone, so that one refused file does not hold up the others.
+        Err(_) => server.attach(&[file]).await.map_err(failure),
     }
 }
 
-async fn copy(from: &Path, place: &str) -> Result<()> {
-    if let Some(path) = path_of(place) {
-        let folder = path.parent().context("the path has no folder")?;
-        tokio::fs::create_dir_all(folder).await?;
-        let half = folder.join(format!(".{:016x}.part", rand::random::<u64>()));
-        tokio::fs::copy(from, &half).await?;
-        tokio::fs::File::open(&half).await?.sync_all().await?;
-        return Ok(tokio::fs::rename(&half, path).await?);
+/// Writes a file to a site's storage.
+async fn store(server: &Rucio, from: &Path, file: &Replica, address: &str) -> Result<()> {
+    if let Some(path) = path_of(address) {
+        return copy(from, path).await.context(|| "the storage's folder cannot be written");
     }
-    let address = web_of(place).with_context(|| "moso writes to folders and WebDAV doors only")?;
-    let file = tokio::fs::File::open(from).await?;
-    server().await?.http().put(address).body(file).send().await?.error_for_status()?;
-    Ok(())
+    let Some(address) = webdav::address(address) else { refuse!("moso writes to folders and WebDAV servers only") };
+    webdav::put(server.http_without_redirects(), from, file.bytes, &address).await?;
+    webdav::verify(server.http(), &address, file.bytes, &file.adler32).await
 }
 
-/// Size and checksum, as Rucio writes them.
-fn sum(path: &Path) -> Result<(u64, String)> {
+async fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    let partial = to.with_file_name(format!(".{:016x}.part", rand::random::<u64>()));
+    tokio::fs::create_dir_all(to.parent().unwrap_or(to)).await?;
+    tokio::fs::copy(from, &partial).await?;
+    tokio::fs::File::open(&partial).await?.sync_all().await?;
+    tokio::fs::rename(&partial, to).await
+}
+
+/// A file's size and checksum, as Rucio writes them.
+fn sum(path: &Path) -> io::Result<(u64, String)> {
     let (mut file, mut sum, mut bytes) = (std::fs::File::open(path)?, Adler32::new(), 0);
     let mut part = vec![0; 1 << 20];
     loop {
@@ -193,12 +251,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_addresses_are_read() {
-        assert_eq!(split("rucio:user.me:run7").unwrap(), ("user.me", "run7"));
-        assert!(split("rucio:run7").is_err() && split("rucio::x").is_err());
+    fn addresses_and_checksums_are_as_rucio_writes_them() {
         assert_eq!(path_of("file://localhost:0/data/x"), Some(Path::new("/data/x")));
         assert_eq!(path_of("root://x//y"), None);
-        assert_eq!(web_of("davs://x:443/y").unwrap(), "https://x:443/y");
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "Wikipedia").unwrap();
         assert_eq!(sum(file.path()).unwrap(), (9, "11e60398".to_owned()));

@@ -27,7 +27,7 @@ impl Exit {
         match self {
             Exit::Own(own) => {
                 own.readable().await?;
-                // Clears the readiness: a debugger may delay the news of the end.
+                // Clears the readiness: a debugger may delay the notice of the end.
                 let _ = own.try_io::<()>(|| Err(io::ErrorKind::WouldBlock.into()));
             }
             Exit::Any(any) => drop(any.recv().await),

@@ -2,6 +2,7 @@
 
 mod exit;
 pub mod guard;
+mod usage;
 
 use bytes::Bytes;
 use exit::Exit;
@@ -11,14 +12,13 @@ use moso_client::{Command, Stop};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
-use nix::unistd::{Pid, SysconfVar, sysconf};
+use nix::unistd::Pid;
 use std::ffi::OsString;
 use std::fs::File;
 use std::future::Future;
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::process::{Child, Stdio};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -36,7 +36,7 @@ const SAMPLE: Duration = Duration::from_millis(500);
 const SAMPLE_FIRST: Duration = Duration::from_millis(10);
 /// How long to read what is left in the pipe after the group has ended.
 const DRAIN: Duration = Duration::from_secs(1);
-/// Bytes of a whole log. A job that prints more is out of control, and would fill everybody's disk.
+/// Maximum size of a whole log, bytes. A job that prints more is out of control, and would fill everybody's disk.
 const LOG_BYTES_MAX: usize = 1 << 30;
 /// Stands for "never" in timers that are not armed.
 const IDLE: Duration = Duration::from_secs(86_400);
@@ -48,42 +48,58 @@ static OWN_SETTINGS: LazyLock<Vec<OsString>> = LazyLock::new(|| {
 
 /// Why a process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Cause {
+    /// It exited, or was killed by something else than the runner.
     Exited,
+    /// It exceeded its wall time.
     WallTime,
-    /// The worker ended it.
+    /// The runner ended it, for this reason.
     Stopped(Stop),
 }
 
 /// Result of a process whose group has ended.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Ended {
+    /// Why it ended.
     pub cause: Cause,
     /// As a shell reports it: 128 plus the signal for a killed process.
     pub exit_code: i32,
-    pub signal: Option<Signal>,
+    /// The number of the signal that killed it.
+    pub signal: Option<i32>,
     /// The end of its standard output and standard error, mixed.
     pub output: Bytes,
-    /// User and system time, including children it has waited for.
+    /// User and system time, including that of children for which it has waited.
     pub cpu: Duration,
-    /// Largest sample of the resident memory of all its processes together.
+    /// Largest sample of the resident memory of all its processes together. 0: it ended too soon to be measured.
     pub memory_peak_kib: u64,
+}
+
+impl Ended {
+    /// `exit code 3`, or `killed by SIGTERM`.
+    pub fn exit(&self) -> String {
+        match self.signal.map(Signal::try_from) {
+            Some(Ok(signal)) => format!("killed by {signal}"),
+            _ => format!("exit code {}", self.exit_code),
+        }
+    }
 }
 
 /// A process group, killed and reaped when dropped.
 struct Group<'a> {
     child: Child,
     pid: Pid,
-    guard: &'a Guard,
+    guard: Option<&'a Guard>,
 }
 
 impl Group<'_> {
     /// How the first process ended, if it has. It is not reaped, so its id cannot be reused.
-    fn ended(&self) -> io::Result<Option<(i32, Option<Signal>)>> {
+    fn ended(&self) -> io::Result<Option<(i32, Option<i32>)>> {
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         match waitid(Id::Pid(self.pid), flags)? {
             WaitStatus::Exited(_, code) => Ok(Some((code, None))),
-            WaitStatus::Signaled(_, signal, _) => Ok(Some((128 + signal as i32, Some(signal)))),
+            WaitStatus::Signaled(_, signal, _) => Ok(Some((128 + signal as i32, Some(signal as i32)))),
             _ => Ok(None),
         }
     }
@@ -95,49 +111,12 @@ impl Group<'_> {
             Err(error) => Err(error.into()),
         }
     }
-
-    /// CPU time of the first process and its descendants, and their resident memory in KiB, or the largest peak that the
-    /// kernel has recorded for one of them. Both are 0 once the first process has ended.
-    fn used(&self) -> (Duration, u64) {
-        let (mut sum, mut peak, mut cpu) = (0, 0, Duration::ZERO);
-        let mut pids = vec![self.pid.to_string()];
-        while let Some(pid) = pids.pop() {
-            cpu += cpu_of(&pid);
-            let folder = Path::new("/proc").join(pid);
-            let status = std::fs::read_to_string(folder.join("status")).unwrap_or_default();
-            let kib = |name| {
-                let line = status.lines().find_map(|line| line.strip_prefix(name));
-                line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0)
-            };
-            sum += kib("VmRSS:");
-            peak = peak.max(kib("VmHWM:"));
-            for thread in std::fs::read_dir(folder.join("task")).into_iter().flatten().flatten() {
-                let children = std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
-                pids.extend(children.split_whitespace().map(str::to_owned));
-            }
-        }
-        (cpu, sum.max(peak))
-    }
-}
-
-/// CPU time that a process and the children it has waited for have used, readable until it is reaped.
-fn cpu_of(pid: &str) -> Duration {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The name in brackets may contain anything, even brackets. After it come the state and, 11 fields on, the times.
-    let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-    let times = fields.split_whitespace().skip(11).take(4);
-    let ticks: u64 = times.filter_map(|time| time.parse::<u64>().ok()).sum();
-    let per_second = match sysconf(SysconfVar::CLK_TCK) {
-        Ok(Some(ticks)) if ticks > 0 => ticks as u64,
-        _ => 100,
-    };
-    Duration::from_millis(ticks * 1_000 / per_second)
 }
 
 impl Drop for Group<'_> {
     fn drop(&mut self) {
         let _ = self.signal(Signal::SIGKILL);
-        self.guard.remove(self.pid);
+        self.guard.inspect(|guard| guard.remove_group(self.pid));
         let _ = self.child.wait();
     }
 }
@@ -172,20 +151,71 @@ impl Tail {
     }
 }
 
-/// Runs the command until it exits, its wall time is over or `stop` is ready. In the last two cases the whole group
-/// gets SIGTERM and, after a grace period, SIGKILL. Any remaining process of the group is killed when this returns or is
-/// dropped. `using` is told from time to time how much CPU time and memory (KiB) it has used. `log` gets all of its output.
-pub async fn run(
-    command: &Command,
-    env: &[(&str, String)],
+/// Gets the CPU time and the peak memory in KiB.
+type UsageListener<'a> = Box<dyn Fn(Duration, u64) + Send + Sync + 'a>;
+
+/// A command that runs as a process group of its own, without standard input. See the [crate's example](crate).
+#[must_use = "nothing happens until the process is run"]
+pub struct Process<'a> {
+    command: &'a Command,
+    env: Vec<(&'a str, String)>,
     wall_time: Option<Duration>,
-    stop: impl Future<Output = Stop>,
-    guard: &Guard,
-    using: impl Fn(Duration, u64),
+    guard: Option<&'a Guard>,
+    on_usage: UsageListener<'a>,
     log: Option<File>,
-) -> io::Result<Ended> {
+}
+
+impl<'a> Process<'a> {
+    /// A process without a time limit or a log.
+    pub fn new(command: &'a Command) -> Self {
+        Process { command, env: Vec::new(), wall_time: None, guard: None, on_usage: Box::new(|_, _| {}), log: None }
+    }
+
+    /// Sets an environment variable, which takes precedence over those of the command.
+    pub fn env(mut self, name: &'a str, value: impl ToString) -> Self {
+        self.env.push((name, value.to_string()));
+        self
+    }
+
+    /// Ends the process after this time.
+    pub fn wall_time(mut self, time: Duration) -> Self {
+        self.wall_time = Some(time);
+        self
+    }
+
+    /// Has the process killed if this program is.
+    pub fn guard(mut self, guard: &'a Guard) -> Self {
+        self.guard = Some(guard);
+        self
+    }
+
+    /// Calls a function twice a second with the CPU time and the peak memory (KiB) so far.
+    pub fn on_usage(mut self, listener: impl Fn(Duration, u64) + Send + Sync + 'a) -> Self {
+        self.on_usage = Box::new(listener);
+        self
+    }
+
+    /// Writes the whole output to a file, up to 1 GiB.
+    pub fn log(mut self, file: File) -> Self {
+        self.log = Some(file);
+        self
+    }
+
+    /// Runs the command until it exits, its wall time is over or `stop` is ready. In the last two cases the whole group
+    /// gets SIGTERM and, after a grace period, SIGKILL. Any process that is left in the group is killed when this
+    /// returns or is dropped.
+    ///
+    /// # Errors
+    /// If the command cannot be started.
+    pub async fn run(self, stop: impl Future<Output = Stop>) -> io::Result<Ended> {
+        run(self, stop).await
+    }
+}
+
+async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Result<Ended> {
+    let Process { command, env, wall_time, guard, on_usage, log } = process;
     let started = Instant::now();
-    let (group, mut printed) = spawn(command, env, guard)?;
+    let (group, mut printed) = spawn(command, &env, guard)?;
     let mut exit = Exit::of(&group.child)?;
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
     let mut cause = Cause::Exited;
@@ -203,9 +233,9 @@ pub async fn run(
         tokio::select! {
             possible = exit.possible() => possible?,
             _ = sample.tick() => {
-                let (cpu, memory_kib) = group.used();
+                let (cpu, memory_kib) = usage::of_tree(group.pid.as_raw());
                 memory_peak_kib = memory_peak_kib.max(memory_kib);
-                using(cpu, memory_peak_kib);
+                on_usage(cpu, memory_peak_kib);
             }
             read = printed.read(&mut buffer), if is_open => match read {
                 Ok(0) | Err(_) => is_open = false,
@@ -227,7 +257,7 @@ pub async fn run(
             }
         }
     };
-    let cpu = if started.elapsed() < SAMPLE_FIRST { Duration::ZERO } else { cpu_of(&group.pid.to_string()) };
+    let cpu = if started.elapsed() < SAMPLE_FIRST { Duration::ZERO } else { usage::cpu_of(group.pid.as_raw()) };
     // Kills the processes that the first one left in its group.
     drop(group);
     let rest = async {
@@ -248,7 +278,11 @@ fn grace(stop: Stop) -> Duration {
 }
 
 /// Starts the command with standard output and standard error in one pipe.
-fn spawn<'a>(command: &Command, env: &[(&str, String)], guard: &'a Guard) -> io::Result<(Group<'a>, pipe::Receiver)> {
+fn spawn<'a>(
+    command: &Command,
+    env: &[(&str, String)],
+    guard: Option<&'a Guard>,
+) -> io::Result<(Group<'a>, pipe::Receiver)> {
     let (printed, output) = io::pipe()?;
     let printed = pipe::Receiver::from_owned_fd(OwnedFd::from(printed))?;
     let (program, args) = command
@@ -272,7 +306,7 @@ fn spawn<'a>(command: &Command, env: &[(&str, String)], guard: &'a Guard) -> io:
     }
     let child = process.spawn()?;
     let pid = Pid::from_raw(child.id() as i32);
-    guard.add(pid);
+    guard.inspect(|guard| guard.add_group(pid));
     Ok((Group { child, pid, guard }, printed))
 }
 

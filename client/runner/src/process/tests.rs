@@ -1,8 +1,9 @@
 //! These tests run real processes.
 
 use super::*;
-use std::cell::Cell;
 use std::future::pending;
+use std::path::Path;
+use std::sync::Mutex;
 
 fn shell(script: &str) -> Command {
     Command::new(["sh", "-c", script])
@@ -14,7 +15,7 @@ async fn run(
     wall_time: Option<Duration>,
     stop: impl Future<Output = Stop>,
 ) -> io::Result<Ended> {
-    super::run(command, env, wall_time, stop, &Guard::default(), |_, _| {}, None).await
+    Process { env: env.to_vec(), wall_time, ..Process::new(command) }.run(stop).await
 }
 
 async fn run_shell(script: &str) -> Ended {
@@ -81,12 +82,18 @@ async fn variables_and_folder_are_set() {
 async fn the_wall_time_ends_the_whole_group() {
     // The first process waits for a child that would outlive it.
     let command = shell("sleep 600 & echo $!; wait");
-    let limit = Some(Duration::from_millis(300));
-    let ended = within(run(&command, &[], limit, pending())).await.unwrap();
-    assert_eq!(ended.cause, Cause::WallTime);
-    assert_eq!(ended.signal, Some(Signal::SIGTERM));
-    assert_eq!(ended.exit_code, 128 + 15);
-    gone(&ended).await;
+    // On a loaded machine, the time may be over before the shell has started its child.
+    for limit in (0..8).map(|doubled| Duration::from_millis(300 << doubled)) {
+        let ended = within(run(&command, &[], Some(limit), pending())).await.unwrap();
+        assert_eq!(
+            (ended.cause, ended.signal, ended.exit_code),
+            (Cause::WallTime, Some(Signal::SIGTERM as i32), 128 + 15)
+        );
+        if !ended.output.is_empty() {
+            return gone(&ended).await;
+        }
+    }
+    panic!("the shell never started its child");
 }
 
 #[tokio::test]
@@ -100,7 +107,7 @@ async fn a_job_that_ignores_sigterm_is_killed() {
     };
     let ended = within(run(&command, &[], None, stop)).await.unwrap();
     assert_eq!(ended.cause, Cause::Stopped(Stop::Fenced));
-    assert_eq!(ended.signal, Some(Signal::SIGKILL));
+    assert_eq!(ended.signal, Some(Signal::SIGKILL as i32));
     gone(&ended).await;
 }
 
@@ -128,23 +135,38 @@ async fn processes_left_in_the_group_are_killed() {
     gone(&ended).await;
 }
 
+/// Runs a script until its usage is as wanted, and returns the last usage and the result.
+async fn run_until(script: &str, is_enough: fn(Duration, u64) -> bool) -> ((Duration, u64), Ended) {
+    let (command, used, enough) = (shell(script), Mutex::new((Duration::ZERO, 0)), tokio::sync::Notify::new());
+    let process = Process::new(&command).on_usage(|cpu, kib| {
+        *used.lock().unwrap() = (cpu, kib);
+        if is_enough(cpu, kib) {
+            enough.notify_one();
+        }
+    });
+    let stop = async {
+        enough.notified().await;
+        Stop::Killed
+    };
+    let ended = within(process.run(stop)).await.unwrap();
+    (used.into_inner().unwrap(), ended)
+}
+
 #[tokio::test]
 async fn cpu_and_memory_are_measured() {
-    let script = "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done; sleep 0.2";
     // In a process of its own, for which the shell waits.
-    let (script, used) = (shell(&format!("({script}); exit 0")), Cell::default());
-    let guard = Guard::default();
-    let ended = super::run(&script, &[], None, pending(), &guard, |cpu, kib| used.set((cpu, kib)), None);
-    let ended = within(ended).await.unwrap();
-    assert!(ended.cpu > Duration::ZERO);
-    assert!(ended.memory_peak_kib > 100, "{}", ended.memory_peak_kib);
-    assert!(used.get().0 <= ended.cpu && used.get().1 > 100, "{used:?} while it ran, then {ended:?}");
+    let script = "(i=0; while [ $i -lt 100000 ]; do i=$((i+1)); done); exec sleep 600";
+    let (used, _) = run_until(script, |cpu, kib| cpu > Duration::ZERO && kib > 100).await;
+    assert!(used.0 > Duration::ZERO && used.1 > 100, "{used:?}");
+    let ended = within(run_shell(&script.replace("exec sleep 600", "exit 0"))).await;
+    assert!(ended.cpu > Duration::ZERO, "{ended:?}");
 }
 
 #[tokio::test]
 async fn the_memory_of_all_processes_counts() {
     // Each `tail` keeps its whole input, as that has no line break.
-    let ended = within(run_shell("for i in 1 2; do head -c 40000000 /dev/zero | tail | sleep 2 & done; wait")).await;
+    let script = "for i in 1 2; do head -c 40000000 /dev/zero | tail | sleep 600 & done; wait";
+    let (_, ended) = run_until(script, |_, kib| kib > 70_000).await;
     assert!(ended.memory_peak_kib > 70_000, "{}", ended.memory_peak_kib);
 }
 

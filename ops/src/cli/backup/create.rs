@@ -3,7 +3,7 @@
 use super::folder;
 use crate::cli::exit::Usage;
 use crate::cli::output::Output;
-use crate::cli::text;
+use crate::format::text;
 use anyhow::{Context, Result, bail};
 use moso_client::v1::BackupHead;
 use moso_client::{Client, Error, ShardCopy};

@@ -1,8 +1,9 @@
-//! Formats times, durations and sizes for people.
+//! Formats times, durations, sizes and fields for people.
 
+use std::fmt::Display;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Ranges of ids that are printed: a few lines.
+/// Maximum number of ranges of ids that are printed: a few lines.
 const RANGES_MAX: usize = 20;
 
 /// `1 core`, `8 cores`.
@@ -81,6 +82,14 @@ pub fn ids(ids: &[u64]) -> String {
     runs[..runs.len().min(RANGES_MAX)].join(", ") + more
 }
 
+/// One line for each name and value; rows with an empty value are left out.
+pub fn fields<const N: usize>(rows: [(&str, &dyn Display); N]) -> String {
+    let rows = rows.map(|(name, value)| (name, value.to_string()));
+    let shown = rows.iter().filter(|(_, value)| !value.is_empty());
+    let width = shown.clone().map(|(name, _)| name.len()).max().unwrap_or(0);
+    shown.map(|(name, value)| format!("{name:width$}  {value}\n")).collect()
+}
+
 pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
 }
@@ -115,5 +124,11 @@ mod tests {
         assert_eq!(bytes(1_536), "1.5 KiB");
         assert_eq!(bytes(3 << 30), "3.0 GiB");
         assert_eq!(bytes(u64::MAX), "16384.0 PiB");
+    }
+
+    #[test]
+    fn empty_fields_are_left_out() {
+        let text = fields([("state", &"done"), ("reason", &""), ("id", &7)]);
+        assert_eq!(text, "state  done\nid     7\n");
     }
 }

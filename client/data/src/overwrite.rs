@@ -1,0 +1,215 @@
+//! What an output may replace: never an input of its task, and never a folder with anything that moso did not write.
+//!
+//! Files are compared by device and inode, so that no other spelling of a path, link or second mount hides an input. A
+//! folder that a job has published carries a digest of its entries in an extended attribute. Only while the digest
+//! matches may a later output replace the folder; on a file system without such attributes, none may.
+
+use crate::error::{IoContext as _, Result, blocking, refuse};
+use crate::find::in_parallel;
+use crate::location::{Input, Location};
+use crate::split::Jobs;
+use crate::storage::rucio;
+use crate::target::Target;
+use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
+use std::collections::{HashMap, HashSet};
+use std::ffi::OsStr;
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The extended attribute with the digest of a published folder.
+const ATTRIBUTE: &str = "user.moso.output";
+
+/// Refuses to write outputs to these paths if that would replace one of the inputs, or a folder with other content
+/// than a job has published.
+///
+/// # Errors
+/// [`Error::Refused`](crate::Error::Refused), naming the output and what it would destroy.
+pub fn check_paths(outputs: &[PathBuf], inputs: &[Input]) -> Result<()> {
+    let existing = in_parallel(outputs, |path| Ok(fs::metadata(path).ok().map(|found| (path.clone(), found))))?;
+    if existing.is_empty() {
+        return Ok(());
+    }
+    let has_folders = existing.iter().any(|(_, found)| found.is_dir());
+    let taken: HashMap<_, _> = existing.iter().map(|(path, found)| (identity(found), path)).collect();
+    let output_at = |path: &Path| fs::metadata(path).ok().and_then(|found| taken.get(&identity(&found)));
+    in_parallel(inputs, |input| {
+        let path = Path::new(&input.path);
+        if !input.is_path() {
+            return Ok(None::<()>);
+        }
+        let mut output = output_at(path);
+        if has_folders && output.is_none() {
+            let real = fs::canonicalize(path).unwrap_or_default();
+            output = real.ancestors().chain(path.ancestors()).find_map(output_at);
+        }
+        let Some(output) = output else { return Ok(None) };
+        refuse!("{} would write over the input {}: choose another folder for outputs", output.display(), input.path)
+    })?;
+    match existing.iter().find(|(path, found)| found.is_dir() && !is_replaceable(path)) {
+        Some((path, _)) => refuse!(
+            "the output {} would replace a folder with files that moso cannot tell to be its own: move the folder \
+             away, or choose another name for outputs",
+            path.display()
+        ),
+        None => Ok(()),
+    }
+}
+
+/// Marks a folder that a job has written, so that a later attempt may replace it.
+///
+/// # Errors
+/// If the folder cannot be read, or its file system has no extended attributes.
+pub fn mark_published(folder: &Path) -> io::Result<()> {
+    Ok(lsetxattr(folder, ATTRIBUTE, &digest(folder)?, XattrFlags::empty())?)
+}
+
+/// Refuses the outputs of the jobs from `first` on if they would destroy anything, as far as that can be known now.
+pub(crate) async fn check_outputs(target: &Target, jobs: &Arc<Jobs>, first: u32) -> Result<()> {
+    match &target.folder {
+        Location::Path(folder) => {
+            let (folder, target, jobs) = (folder.clone(), target.clone(), jobs.clone());
+            blocking(move || check_paths(&existing(&folder, target.names(&jobs, first))?, &jobs.inputs)).await
+        }
+        Location::S3 { .. } => {
+            let inputs: HashSet<&str> = jobs.inputs.iter().map(|input| &*input.path).collect();
+            // The outputs of earlier jobs count too: they may have been taken for new inputs.
+            let mut outputs = target.names(jobs, 0).map(|name| target.folder.join(&name).to_string());
+            match outputs.find(|output| inputs.contains(&**output)) {
+                Some(output) => refuse!("a job would write over the input {output}: choose another folder for outputs"),
+                None => Ok(()),
+            }
+        }
+        Location::Rucio { .. } => rucio::check_unused(&target.folder, target.names(jobs, first), first == 0).await,
+    }
+}
+
+/// The paths of those names that a folder has.
+fn existing(folder: &Path, names: impl Iterator<Item = String>) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(folder).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
+    let entries: HashSet<_> = match entries {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        // A drop box can be written, but not listed.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            return Ok(names.map(|name| folder.join(name)).collect());
+        }
+        entries => entries.context(|| format!("cannot list {}", folder.display()))?,
+    };
+    if entries.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(names.filter(|name| entries.contains(OsStr::new(name))).map(|name| folder.join(name)).collect())
+}
+
+fn identity(metadata: &Metadata) -> (u64, u64) {
+    (metadata.dev(), metadata.ino())
+}
+
+/// Whether a folder is empty, or exactly as a job has published it. A link to a folder is neither.
+fn is_replaceable(folder: &Path) -> bool {
+    let mut marked = [0; SHA256_OUTPUT_LEN];
+    let is_empty = fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none());
+    let is_marked = lgetxattr(folder, ATTRIBUTE, &mut marked[..]).is_ok();
+    !folder.is_symlink() && (is_empty || is_marked && digest(folder).is_ok_and(|found| found == marked))
+}
+
+/// A digest of the names, sizes and times of all that a folder has. The inode tells the folder from a copy.
+fn digest(folder: &Path) -> io::Result<Vec<u8>> {
+    let mut sum = Context::new(&SHA256);
+    sum.update(&folder.symlink_metadata()?.ino().to_le_bytes());
+    let mut folders = vec![PathBuf::new()];
+    while let Some(inner) = folders.pop() {
+        let mut entries = fs::read_dir(folder.join(&inner))?.collect::<io::Result<Vec<_>>>()?;
+        entries.sort_by_key(fs::DirEntry::file_name);
+        for entry in entries {
+            let (path, found) = (inner.join(entry.file_name()), entry.metadata()?);
+            sum.update(format!("{path:?}\n").as_bytes());
+            match found.is_dir() {
+                true => folders.push(path),
+                false => sum.update(format!("{} {} {}\n", found.len(), found.mtime(), found.mtime_nsec()).as_bytes()),
+            }
+        }
+    }
+    Ok(sum.finish().as_ref().to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::split::SplitRule;
+    use std::os::unix::fs::symlink;
+
+    struct Tree(tempfile::TempDir);
+
+    impl Tree {
+        fn new(files: &[&str]) -> Tree {
+            let tree = Tree(tempfile::tempdir().unwrap());
+            for file in files {
+                fs::create_dir_all(tree.at(file).parent().unwrap()).unwrap();
+                fs::write(tree.at(file), "data").unwrap();
+            }
+            tree
+        }
+
+        fn at(&self, name: &str) -> PathBuf {
+            self.0.path().join(name)
+        }
+
+        /// Why a task with this input and output is refused. Empty: it is not.
+        async fn refusal(&self, input: &str, output: &str) -> String {
+            let mut jobs = Jobs::default();
+            jobs.add(vec![Input::new(self.at(input).to_str().unwrap(), 4)], SplitRule::default()).unwrap();
+            let target = Target::parse(self.at(output).to_str().unwrap(), true).unwrap();
+            check_outputs(&target, &Arc::new(jobs), 0).await.err().map(|error| error.to_string()).unwrap_or_default()
+        }
+    }
+
+    #[tokio::test]
+    async fn no_spelling_of_a_path_hides_an_input() {
+        let tree = Tree::new(&["data/a.txt", "work/x", "links/x", "old/a.txt"]);
+        symlink("data", tree.at("alias")).unwrap();
+        symlink(tree.at("data/a.txt"), tree.at("links/a.txt")).unwrap();
+        for (input, output) in [
+            ("data/a.txt", "data"),
+            ("work/../data/a.txt", "data"),
+            ("data/a.txt", "alias"),
+            ("data/a.txt", "work/../data/{stem}.txt"),
+            ("links/a.txt", "data"),
+            ("links/a.txt", "links"),
+        ] {
+            assert!(tree.refusal(input, output).await.contains("write over the input"), "{input} to {output}");
+        }
+        for output in ["data/{stem}.out", "new", "old"] {
+            assert_eq!(tree.refusal("data/a.txt", output).await, "", "{output}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_folder_is_replaced_only_while_it_is_as_a_job_left_it() {
+        let tree = Tree::new(&["in/s1.fastq", "out/s1/part/0", "data/s1/s1.fastq"]);
+        let is_foreign = async || tree.refusal("in/s1.fastq", "out/{stem}").await.contains("would replace a folder");
+        assert!(is_foreign().await);
+        // Without extended attributes, the folder stays foreign.
+        let is_marked = mark_published(&tree.at("out/s1")).is_ok();
+        assert_eq!(is_foreign().await, !is_marked);
+        fs::write(tree.at("out/s1/part/notes"), "precious").unwrap();
+        assert!(is_foreign().await);
+
+        let _ = mark_published(&tree.at("data/s1"));
+        assert!(tree.refusal("data/s1/s1.fastq", "data/{stem}").await.contains("write over the input"));
+        fs::create_dir_all(tree.at("empty/s1")).unwrap();
+        assert_eq!(tree.refusal("in/s1.fastq", "empty/{stem}").await, "");
+    }
+
+    #[tokio::test]
+    async fn an_object_is_not_replaced_under_another_spelling_of_its_key() {
+        let mut jobs = Jobs::default();
+        jobs.add(vec![Input::new("s3://b/in/a", 1)], SplitRule::default()).unwrap();
+        let jobs = Arc::new(jobs);
+        let check = async |output| check_outputs(&Target::parse(output, true).unwrap(), &jobs, 0).await;
+        assert!(check("s3://b//in/").await.is_err() && check("s3://b/out").await.is_ok());
+    }
+}

@@ -1,0 +1,190 @@
+//! Puts the names of a job's files into its command, so that no part of a name is ever run.
+//!
+//! A name of letters, digits and `/._-+=@%:,` is put in as it is. For other names, the placeholder's position decides:
+//!
+//! - In an argument of its own, or in one like `--in={input}`, the name is put in as it is.
+//! - In the script of a shell, also behind `timeout`, `env` or a container, the name becomes a variable that the script
+//!   defines first. The reference to it fits the quotes around the placeholder.
+//! - In text that another program may run, such as that of `python -c`, `su -c` or `ssh`, moso cannot quote. A name
+//!   with a character that could start a command there is refused.
+
+mod shell;
+
+use crate::error::{Error, Result};
+use crate::location::Input;
+use crate::split::Jobs;
+use crate::target::Target;
+use shell::{Position, Quote};
+use std::collections::BTreeMap;
+
+/// The command of a job, with `{inputs}`, `{input}`, `{output}`, `{index}`, `{name}` and `{stem}` filled in. An argument
+/// `{inputs}` becomes one argument for each file. In the script of a shell, names are separated by spaces, and elsewhere
+/// by commas.
+///
+/// ```
+/// use moso_data::{Input, placeholders::fill};
+///
+/// let argv = ["nice", "sh", "-c", "wc {inputs}"].map(String::from);
+/// let inputs = [Input::new("/data/a", 1), Input::new("/data/$(b)", 1)];
+/// assert_eq!(fill(&argv, &inputs, None, 0)?[3], r#"MOSO_INPUT_1='/data/$(b)'; wc /data/a "${MOSO_INPUT_1}""#);
+/// # Ok::<(), moso_data::Error>(())
+/// ```
+///
+/// # Errors
+/// [`Error::Refused`] if a name could run as a part of the command.
+pub fn fill(argv: &[String], inputs: &[Input], output: Option<&str>, index: u32) -> Result<Vec<String>> {
+    let (values, scripts) = (Values { inputs, output, index }, shell::scripts(argv));
+    let mut filled = Vec::with_capacity(argv.len());
+    for (at, argument) in argv.iter().enumerate() {
+        let place =
+            Argument { text: argument, is_script: scripts.contains(&at), is_remote: shell::is_remote(&argv[..at]) };
+        if argument == "{inputs}" && !inputs.is_empty() && !place.is_script {
+            for input in inputs {
+                filled.push(
+                    Argument { text: "{input}", ..place }
+                        .fill(Values { inputs: std::slice::from_ref(input), ..values })?,
+                );
+            }
+        } else {
+            filled.push(place.fill(values)?);
+        }
+    }
+    Ok(filled)
+}
+
+/// Refuses the jobs from `first` on if a name of one of them could run.
+pub(crate) fn check(argv: &[String], jobs: &Jobs, first: u32, target: Option<&Target>) -> Result<()> {
+    // Without inputs, the names of the jobs differ only by their numbers.
+    let end = if jobs.inputs.is_empty() { jobs.count.min(1) } else { jobs.count };
+    let is_output_plain = target.is_none_or(|target| is_plain(&target.file(0, &[Input::new("x", 0)]).to_string()));
+    for index in first..end {
+        let inputs = jobs.files(index);
+        if !is_output_plain || !inputs.iter().all(|input| is_plain(&input.path)) {
+            fill(argv, inputs, target.map(|target| target.file(index, inputs).to_string()).as_deref(), index)?;
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the words in braces for which there is a value. `value` gets the word and the offset of its brace.
+pub(crate) fn expand(text: &str, mut value: impl FnMut(&str, usize) -> Option<String>) -> String {
+    let (mut out, mut rest) = (String::new(), text);
+    while let Some(at) = rest.find('{') {
+        out += &rest[..at];
+        rest = &rest[at..];
+        let found = rest.find('}').and_then(|end| Some((value(&rest[1..end], text.len() - rest.len())?, end + 1)));
+        let (value, length) = found.unwrap_or_else(|| ("{".to_owned(), 1));
+        out += &value;
+        rest = &rest[length..];
+    }
+    out + rest
+}
+
+/// What the placeholders of a job stand for.
+#[derive(Clone, Copy)]
+struct Values<'a> {
+    inputs: &'a [Input],
+    output: Option<&'a str>,
+    index: u32,
+}
+
+impl Values<'_> {
+    /// The names that a placeholder stands for, each with the variable that can hold it. Empty: it has no value.
+    fn of(&self, word: &str) -> Vec<(String, String)> {
+        let one =
+            |variable: &str, name: Option<&str>| name.map(|name| (variable.into(), name.into())).into_iter().collect();
+        let first = self.inputs.first();
+        match word {
+            "inputs" => {
+                (0..).zip(self.inputs).map(|(at, input)| (format!("MOSO_INPUT_{at}"), input.path.clone())).collect()
+            }
+            "input" => one("MOSO_INPUT_0", first.map(|input| &*input.path)),
+            "output" => one("MOSO_OUTPUT", self.output),
+            "index" => one("MOSO_ARRAY_INDEX", Some(&self.index.to_string())),
+            "name" => one("MOSO_NAME", first.map(Input::name)),
+            "stem" => one("MOSO_STEM", first.map(Input::stem).filter(|stem| !stem.is_empty())),
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// An argument of the command.
+#[derive(Clone, Copy)]
+struct Argument<'a> {
+    text: &'a str,
+    /// A shell runs it.
+    is_script: bool,
+    /// It is joined with its neighbours and parsed again, as by `ssh`.
+    is_remote: bool,
+}
+
+impl Argument<'_> {
+    fn fill(self, values: Values<'_>) -> Result<String> {
+        let (mut variables, mut refusal) = (BTreeMap::new(), None);
+        let filled = expand(self.text, |word, at| {
+            let names = values.of(word);
+            // `${name}` is the shell's own variable.
+            if names.is_empty() || self.is_script && self.text[..at].ends_with('$') {
+                return None;
+            }
+            let position =
+                if names.iter().all(|(_, name)| is_plain(name)) { Position::Data } else { self.position(at) };
+            let written = names.into_iter().map(|(variable, name)| match position {
+                Position::Script(quote) if !is_plain(&name) => {
+                    let reference = reference(&variable, quote);
+                    variables.insert(variable, name);
+                    reference
+                }
+                Position::Code(quote) => {
+                    if let Some(character) = name.chars().find(|&character| can_run(character, quote)) {
+                        refusal.get_or_insert_with(|| refuse(word, &name, character));
+                    }
+                    name
+                }
+                _ => name,
+            });
+            Some(written.collect::<Vec<_>>().join(if self.is_script { " " } else { "," }))
+        });
+        // The script defines the variables itself, because `env -i`, `sudo` and containers do not pass them on.
+        let define = |(variable, name): (String, String)| format!("{variable}='{}'; ", name.replace('\'', r"'\''"));
+        refusal.map_or_else(|| Ok(variables.into_iter().map(define).collect::<String>() + &filled), Err)
+    }
+
+    fn position(self, at: usize) -> Position {
+        match self {
+            Argument { is_remote: true, .. } => Position::Code(Quote::None),
+            Argument { is_script: true, .. } => shell::position(self.text, at),
+            _ if shell::may_be_code(self.text) => Position::Code(shell::quote_at_end(&self.text[..at])),
+            _ => Position::Data,
+        }
+    }
+}
+
+/// Whether a shell takes this for a single word, in whatever quotes it stands.
+fn is_plain(text: &str) -> bool {
+    text.chars().all(|c| c.is_alphanumeric() || "/._-+=@%:,".contains(c))
+}
+
+/// Whether a character can end a string or start a command in a shell or a scripting language.
+fn can_run(character: char, quote: Quote) -> bool {
+    character.is_control() || "$`\\\"'{".contains(character) || quote == Quote::None && ";&|<>()".contains(character)
+}
+
+/// A reference to a variable that is one word within these quotes.
+fn reference(variable: &str, quote: Quote) -> String {
+    match quote {
+        Quote::None => format!("\"${{{variable}}}\""),
+        Quote::Double => format!("${{{variable}}}"),
+        Quote::Single => format!("'\"${{{variable}}}\"'"),
+    }
+}
+
+fn refuse(word: &str, name: &str, character: char) -> Error {
+    Error::Refused(format!(
+        "the name {name:?} has the character {character:?}, and {{{word}}} is inside text that a program may run: make \
+         {{{word}}} an argument of its own, as in `python3 -c 'import sys; open(sys.argv[1])' {{{word}}}`, or rename the file"
+    ))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,250 @@
+//! Groups the rows of the history's files and sums them up.
+
+use crate::column::Column;
+use crate::error::{Error, Result};
+use crate::files;
+use crate::time::{DAY, unix_ms};
+use moso_proto::JobState;
+use moso_proto::history::column;
+use parquet::file::reader::{FileReader, SerializedFileReader};
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, SystemTime};
+
+/// Maximum number of cells in a table from values to groups: 16 MB.
+const TABLE_MAX: usize = 2 << 20;
+/// Maximum number of groups in an answer: a few hundred MB of memory.
+const GROUPS_MAX: usize = 500_000;
+
+/// Which jobs to sum up, and by what. The default sums up all jobs of the last seven days as one group.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Query {
+    /// Columns by which to group. Besides the files' columns there are `day`, `hour` (both in UTC) and `group`. The
+    /// texts in `error` are grouped without their words with digits, which name single files and hosts.
+    pub by: Vec<String>,
+    /// Columns, each with the value that a job must have there.
+    pub only: Vec<(String, String)>,
+    /// How far to look back.
+    pub since: Duration,
+}
+
+/// The values of a query's columns, and the sum of the jobs that have them.
+pub type Group = (Vec<String>, Sum);
+
+/// The jobs of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sum {
+    /// Number of jobs. A job that has ended again after a retry counts twice.
+    pub jobs: u64,
+    /// Number of jobs that succeeded.
+    pub finished: u64,
+    /// Time that they waited for a worker, ms.
+    pub wait_ms: u64,
+    /// Time that their last attempts took, ms.
+    pub run_ms: u64,
+    /// CPU time of their last attempts, ms.
+    pub cpu_ms: u64,
+    /// Memory that they asked for, times the time that they ran, MiB s.
+    pub memory_mib_s: u64,
+    /// When the first of them ended, Unix ms.
+    pub first_ms: u64,
+    /// When the last of them ended, Unix ms.
+    pub last_ms: u64,
+    /// The id of the last one.
+    pub last_job: u64,
+}
+
+type Sums = HashMap<Vec<String>, Sum>;
+
+impl Default for Query {
+    fn default() -> Self {
+        Query { by: Vec::new(), only: Vec::new(), since: 7 * DAY }
+    }
+}
+
+impl Query {
+    /// Groups the jobs of the last seven days by these columns.
+    pub fn by(columns: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Query { by: columns.into_iter().map(Into::into).collect(), ..Query::default() }
+    }
+
+    /// Takes only jobs with this value in a column.
+    #[must_use]
+    pub fn only(self, column: impl Into<String>, value: impl ToString) -> Self {
+        self.only_all([(column.into(), value.to_string())])
+    }
+
+    /// Like [`only`](Self::only), for several columns.
+    #[must_use]
+    pub fn only_all(mut self, conditions: impl IntoIterator<Item = (String, String)>) -> Self {
+        self.only.extend(conditions);
+        self
+    }
+
+    /// Takes only jobs that ended at most this long ago.
+    #[must_use]
+    pub fn since(mut self, since: Duration) -> Self {
+        self.since = since;
+        self
+    }
+
+    /// Sums up the files of a folder, on all cores, and blocks meanwhile. Returns the groups, those with the most jobs
+    /// first.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for an unknown column, a value that a column cannot have, or more than 500,000 groups.
+    pub fn run(&self, folder: &Path) -> Result<Vec<Group>> {
+        let from_ms = self.begins_ms();
+        let (files, next) = (files::since(folder, from_ms)?, AtomicUsize::new(0));
+        let work = || {
+            let mut sums = Sums::new();
+            while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
+                self.add_file(file, from_ms, &mut sums).map_err(|error| match error {
+                    Error::Damaged(why) => Error::Damaged(format!("{}: {why}", file.display())),
+                    error => error,
+                })?;
+            }
+            Result::Ok(sums)
+        };
+        let mut total = Sums::new();
+        std::thread::scope(|scope| {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            let threads: Vec<_> = (0..cores.min(files.len())).map(|_| scope.spawn(work)).collect();
+            // The decoders of `parquet` panic on some damaged pages.
+            let ended: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
+            for sums in ended {
+                let sums = sums.map_err(|_| Error::Damaged(format!("a file in {} is damaged", folder.display())))??;
+                sums.into_iter().for_each(|(group, sum)| total.entry(group).or_default().add(&sum));
+            }
+            Result::Ok(())
+        })?;
+        let mut groups: Vec<Group> = total.into_iter().collect();
+        groups.sort_by(|(a, x), (b, y)| y.jobs.cmp(&x.jobs).then_with(|| a.cmp(b)));
+        Ok(groups)
+    }
+
+    /// The Unix time in ms from which on jobs count.
+    pub(crate) fn begins_ms(&self) -> u64 {
+        unix_ms(SystemTime::now()).saturating_sub(u64::try_from(self.since.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    fn add_file(&self, path: &Path, from_ms: u64, sums: &mut Sums) -> Result<()> {
+        let file = match File::open(path) {
+            // Old days may be deleted at any time.
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            file => file.map_err(Error::io(path.display()))?,
+        };
+        let reader = SerializedFileReader::new(file).map_err(Error::damaged)?;
+        let schema = reader.metadata().file_metadata().schema_descr_ptr();
+        for number in 0..reader.num_row_groups() {
+            let group = reader.get_row_group(number).map_err(Error::damaged)?;
+            self.add_group(|name| Column::read(&*group, &schema, name), from_ms, sums)?;
+            if sums.len() > GROUPS_MAX {
+                let help = format!("there are more than {GROUPS_MAX} groups: choose columns with fewer values");
+                return Err(Error::Invalid(help));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_group(&self, read: impl Fn(&str) -> Result<Column>, from_ms: u64, sums: &mut Sums) -> Result<()> {
+        let ended = read(column::ENDED)?;
+        let mut rows: Vec<usize> = (0..ended.rows.len()).filter(|&at| ended.rows[at] >= from_ms as i64).collect();
+        for (name, value) in &self.only {
+            let column = read(name)?;
+            let wanted = column.number_of(value)?;
+            rows.retain(|&at| Some(column.rows[at]) == wanted);
+        }
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let by = self.by.iter().map(|name| read(name)).collect::<Result<Vec<_>>>()?;
+        let (state, job, wait, run, cpu, memory) = (
+            read(column::STATE)?,
+            read(column::JOB)?,
+            read(column::WAIT_MS)?,
+            read(column::RUN_MS)?,
+            read(column::CPU_MS)?,
+            read(column::MEMORY_MIB)?,
+        );
+        let finished = state.number_of(JobState::Finished.name())?;
+        let (groups, examples) = alike(&by, &rows);
+        let mut found = vec![Sum::default(); examples.len()];
+        for (&at, group) in rows.iter().zip(groups) {
+            let ended_ms = ended.rows[at] as u64;
+            found[group].add(&Sum {
+                jobs: 1,
+                finished: u64::from(Some(state.rows[at]) == finished),
+                wait_ms: wait.rows[at] as u64,
+                run_ms: run.rows[at] as u64,
+                cpu_ms: cpu.rows[at] as u64,
+                memory_mib_s: (memory.rows[at] as u64).saturating_mul(run.rows[at] as u64) / 1_000,
+                first_ms: ended_ms,
+                last_ms: ended_ms,
+                last_job: job.rows[at] as u64,
+            });
+        }
+        for (sum, example) in found.iter().zip(examples) {
+            let group = by.iter().map(|column| column.text(column.rows[example])).collect();
+            sums.entry(group).or_default().add(sum);
+        }
+        Ok(())
+    }
+}
+
+/// Numbers the groups of rows that are alike in all columns. Returns the group of each row, and a row of each group.
+fn alike(by: &[Column], rows: &[usize]) -> (Vec<usize>, Vec<usize>) {
+    let (mut groups, mut examples) = (vec![0; rows.len()], vec![rows[0]]);
+    for column in by {
+        // Most columns have few values: a table is several times as fast as a map.
+        let cells = column.values().and_then(|values| values.checked_mul(examples.len())).filter(|n| *n <= TABLE_MAX);
+        examples.clear();
+        let mut number = |at: usize| {
+            examples.push(at);
+            examples.len() - 1
+        };
+        if let Some((cells, values)) = cells.zip(column.values()) {
+            let mut table = vec![usize::MAX; cells];
+            for (group, &at) in groups.iter_mut().zip(rows) {
+                let cell = &mut table[*group * values + column.rows[at] as usize];
+                if *cell == usize::MAX {
+                    *cell = number(at);
+                }
+                *group = *cell;
+            }
+            continue;
+        }
+        let (mut known, mut last) = (HashMap::new(), None);
+        for (group, &at) in groups.iter_mut().zip(rows) {
+            let key = (*group, column.rows[at]);
+            // Neighbours are often of the same task.
+            *group = match last {
+                Some((same, number)) if same == key => number,
+                _ => *known.entry(key).or_insert_with(|| number(at)),
+            };
+            last = Some((key, *group));
+        }
+    }
+    (groups, examples)
+}
+
+impl Sum {
+    /// Adds the jobs of another group.
+    pub fn add(&mut self, more: &Sum) {
+        self.first_ms = if self.jobs == 0 { more.first_ms } else { self.first_ms.min(more.first_ms) };
+        if more.last_ms >= self.last_ms {
+            (self.last_ms, self.last_job) = (more.last_ms, more.last_job);
+        }
+        self.jobs += more.jobs;
+        self.finished += more.finished;
+        self.wait_ms += more.wait_ms;
+        self.run_ms += more.run_ms;
+        self.cpu_ms += more.cpu_ms;
+        self.memory_mib_s += more.memory_mib_s;
+    }
+}

@@ -1,0 +1,80 @@
+//! Where a history is: in a folder of this machine, or in a bucket.
+
+use crate::error::{Error, Result};
+use crate::mirror::{Mirror, Remote};
+use crate::query::{Group, Query};
+use moso_client::Client;
+use std::io;
+use std::path::{Path, PathBuf};
+use tokio::sync::Mutex;
+
+/// The files of a history. Those of a bucket are copied to a temporary folder once, when a query needs them.
+pub struct History {
+    folder: PathBuf,
+    mirror: Option<Mutex<Mirror>>,
+}
+
+impl History {
+    /// The history in a folder, or at `s3://BUCKET/KEY`.
+    ///
+    /// # Errors
+    /// If the bucket's settings are malformed. The folder is not read yet.
+    pub fn open(location: impl AsRef<Path>) -> Result<History> {
+        let location = location.as_ref();
+        if !location.starts_with("s3:") {
+            return Ok(History { folder: location.to_owned(), mirror: None });
+        }
+        let mirror = Mirror::new(Remote::open(&location.to_string_lossy())?)?;
+        Ok(History { folder: mirror.folder().to_owned(), mirror: Some(Mutex::new(mirror)) })
+    }
+
+    /// The history that a cluster writes. This machine must see its folder under the same path as the nodes.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the cluster keeps no history.
+    pub async fn of_cluster(client: &Client) -> Result<History> {
+        match client.cluster().await?.history {
+            folder if folder.is_empty() => Err(Error::Invalid(
+                "the node keeps no history: set `history` in its configuration file, or name a history folder".into(),
+            )),
+            folder => History::open(folder),
+        }
+    }
+
+    /// The folder with the files: for a bucket, with those that were fetched so far.
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// Sums up the jobs of a query. Returns the groups, those with the most jobs first.
+    ///
+    /// # Errors
+    /// Those of [`fetch`](Self::fetch) and [`Query::run`].
+    pub async fn sum(&self, query: &Query) -> Result<Vec<Group>> {
+        self.fetch(query).await?;
+        let (query, folder) = (query.clone(), self.folder.clone());
+        let summed = tokio::task::spawn_blocking(move || query.run(&folder)).await;
+        summed.map_err(io::Error::other).map_err(Error::io("the query was cut off"))?
+    }
+
+    /// Brings the new and changed files that a query needs from the bucket to the [`folder`](Self::folder).
+    ///
+    /// # Errors
+    /// If the bucket cannot be read.
+    pub async fn fetch(&self, query: &Query) -> Result<()> {
+        match &self.mirror {
+            Some(mirror) => mirror.lock().await.refresh(query.begins_ms()).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Copies the files that `s3://BUCKET/KEY` lacks, or has in an older version. Returns their number.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or the bucket cannot be written.
+    pub async fn copy_to(&self, bucket: &str) -> Result<usize> {
+        let remote = Remote::open(bucket)?;
+        self.fetch(&Query::default().since(std::time::Duration::MAX)).await?;
+        remote.update_from(&self.folder).await
+    }
+}

@@ -1,0 +1,230 @@
+//! Runs one job, from its body to its outcome.
+
+use crate::cache::TaskCache;
+use crate::log::Log;
+use crate::process::{Cause, Ended, Process};
+use crate::stage::Stage;
+use moso_client::v1::Outcome;
+use moso_client::{Command, Job, JobOutcome, Phase, StagedCommand, Stop};
+use moso_data::storage::{rucio, with_retry};
+use moso_data::{Location, LogStore};
+use moso_proto::object::Queue;
+use moso_proto::pilot::error::{NOT_RUN, STAGE_IN, STAGE_OUT, WALL_TIME};
+use nix::sys::signal::Signal;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// When a signal ends a job, how long to wait for the same signal to reach the worker.
+const SAME_SIGNAL: Duration = Duration::from_millis(500);
+
+/// What a [`Runner`](crate::Runner) tells its program.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Event<'a> {
+    /// A job's process has ended.
+    #[non_exhaustive]
+    Ended {
+        /// The job.
+        job: &'a Job,
+        /// How it ended, and what it used.
+        ended: &'a Ended,
+    },
+    /// A job has failed before its process started, or its output could not be published.
+    #[non_exhaustive]
+    Failed {
+        /// The job.
+        job: &'a Job,
+        /// Why it failed.
+        reason: &'a str,
+    },
+}
+
+pub(crate) type Listener = Box<dyn Fn(Event<'_>) + Send + Sync>;
+
+/// What the jobs of a runner share.
+pub(crate) struct Host {
+    pub cache: TaskCache,
+    pub queues: BTreeMap<String, Queue>,
+    /// Whether the runner was told to stop.
+    pub stopping: watch::Receiver<bool>,
+    pub listener: Listener,
+}
+
+pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
+    let ended = match StagedCommand::decode(&job.body_type, &job.body) {
+        Ok(StagedCommand { closes: Some(dataset), .. }) => close(&dataset).await,
+        Ok(StagedCommand { brings: Some((dataset, site)), .. }) => bring(&dataset, &site).await,
+        Ok(staged) => host.run_command(&job, staged).await,
+        Err(error) => Err(JobOutcome::failed("worker", NOT_RUN, error.to_string()).no_retry()),
+    };
+    ended.unwrap_or_else(|failure| {
+        let reason = failure.result().errors.first().map_or("", |error| &error.text);
+        (host.listener)(Event::Failed { job: &job, reason });
+        failure
+    })
+}
+
+/// An outcome, or as `Err` a failure that is not the command's own.
+type Attempt = Result<JobOutcome, JobOutcome>;
+
+async fn close(dataset: &str) -> Attempt {
+    let closed = with_retry(|| async { rucio::close(&dataset.parse::<Location>()?).await }).await;
+    closed.map_err(|error| JobOutcome::failed("worker", STAGE_OUT, format!("cannot close {dataset}: {error}")))?;
+    Ok(JobOutcome::finished())
+}
+
+async fn bring(dataset: &str, site: &str) -> Attempt {
+    let brought = async { rucio::bring(&dataset.parse::<Location>()?, site).await }.await;
+    brought.map_err(|error| JobOutcome::failed("worker", STAGE_IN, error.to_string()))?;
+    Ok(JobOutcome::finished())
+}
+
+impl Host {
+    async fn run_command(&self, job: &Job, staged: StagedCommand) -> Attempt {
+        job.set_phase(Phase::Starting);
+        let stage = tokio::select! {
+            stage = Box::pin(Stage::new(job, staged, &self.cache)) => stage?,
+            _ = job.stopped() => return Ok(JobOutcome::cancelled()),
+        };
+        job.set_phase(Phase::Running);
+        let ended = self.run_process(job, &stage.command).await.map_err(|error| {
+            let Command { argv, cwd, .. } = &stage.command;
+            let folder = cwd.as_ref().map(|folder| format!(" in {folder}")).unwrap_or_default();
+            JobOutcome::failed("worker", NOT_RUN, format!("cannot start {}{folder}: {error}", argv[0]))
+        })?;
+        (self.listener)(Event::Ended { job, ended: &ended });
+        if ended_with_worker(&ended, self.stopping.clone()).await {
+            return Ok(JobOutcome::released());
+        }
+        let outcome = outcome(&ended);
+        if outcome.outcome() != Outcome::Finished {
+            return Ok(outcome);
+        }
+        tokio::select! {
+            published = stage.publish(job) => published.map_err(|failure| with_usage(failure, &ended)).map(|()| outcome),
+            _ = job.stopped_at_once() => Ok(JobOutcome::cancelled()),
+        }
+    }
+
+    async fn run_process(&self, job: &Job, command: &Command) -> io::Result<Ended> {
+        let mut process = Process::new(command)
+            .env("MOSO_JOB_ID", job.id)
+            .env("MOSO_TASK_ID", job.task)
+            .env("MOSO_ARRAY_INDEX", job.index)
+            .env("MOSO_ATTEMPT", job.attempt)
+            .env("MOSO_QUEUE", &job.queue)
+            .env("MOSO_CORES", job.needs.cores.max(1))
+            .guard(&self.cache.guard)
+            .on_usage(|cpu, kib| job.set_usage(cpu, kib));
+        if job.needs.memory_mib > 0 {
+            process = process.env("MOSO_MEMORY_MIB", job.needs.memory_mib);
+        }
+        if let Some(time) = job.wall_time {
+            process = process.wall_time(time);
+        }
+        let Some(store) = self.queues.get(&job.queue).and_then(LogStore::of_queue) else {
+            return process.run(job.stopped()).await;
+        };
+        match Log::create(&store, job, &self.cache).await {
+            Ok((log, file)) => {
+                let ended = process.log(file).run(job.stopped()).await;
+                log.finish(job).await;
+                ended
+            }
+            Err(error) => {
+                tracing::warn!("job {} runs without a log: {error}", job.id);
+                process.run(job.stopped()).await
+            }
+        }
+    }
+}
+
+/// Whether the signal that stops the worker also ended the job, as when systemd stops a service. The job then runs again
+/// elsewhere.
+async fn ended_with_worker(ended: &Ended, mut stopping: watch::Receiver<bool>) -> bool {
+    // A shell exits with this code when the signal has ended its command.
+    let by_signal = [Signal::SIGTERM, Signal::SIGINT].iter().any(|signal| ended.exit_code == 128 + *signal as i32);
+    ended.cause == Cause::Exited
+        && by_signal
+        && tokio::time::timeout(SAME_SIGNAL, stopping.wait_for(|stops| *stops)).await.is_ok_and(|told| told.is_ok())
+}
+
+fn outcome(ended: &Ended) -> JobOutcome {
+    let outcome = match ended.cause {
+        // A job that was asked to end, and did so successfully, has done its work.
+        Cause::Exited | Cause::Stopped(Stop::SoftKilled) if ended.exit_code == 0 => JobOutcome::finished(),
+        Cause::Exited => JobOutcome::failed("exe", ended.exit_code, why(ended)),
+        Cause::WallTime => JobOutcome::failed("worker", WALL_TIME, "exceeded its wall time").error(
+            "exe",
+            ended.exit_code,
+            ended.exit(),
+        ),
+        Cause::Stopped(_) => JobOutcome::cancelled(),
+    };
+    with_usage(outcome, ended)
+}
+
+fn with_usage(outcome: JobOutcome, ended: &Ended) -> JobOutcome {
+    outcome.exit_code(ended.exit_code).output(ended.output.clone()).usage(ended.cpu, ended.memory_peak_kib)
+}
+
+/// How the command ended and its last line, by which people and retry rules tell failures apart.
+fn why(ended: &Ended) -> String {
+    let output = String::from_utf8_lossy(&ended.output);
+    let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
+    last.map_or_else(|| ended.exit(), |last| format!("{}: {last}", ended.exit()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ended(cause: Cause, exit_code: i32) -> Ended {
+        Ended {
+            cause,
+            exit_code,
+            signal: (exit_code > 128).then_some(exit_code - 128),
+            output: "printed\nno table\n\n".into(),
+            cpu: Duration::from_millis(1_500),
+            memory_peak_kib: 2_048,
+        }
+    }
+
+    #[test]
+    fn a_nonzero_exit_code_is_a_failure() {
+        let outcome = outcome(&ended(Cause::Exited, 3));
+        let result = outcome.result();
+        assert_eq!(result.outcome(), Outcome::Failed);
+        assert_eq!((result.exit_code, result.cpu_ms, result.memory_peak_kib), (3, 1_500, 2_048));
+        let error = &result.errors[0];
+        assert_eq!((error.source.as_str(), error.code, error.text.as_str()), ("exe", 3, "exit code 3: no table"));
+        assert_eq!(result.output, "printed\nno table\n\n");
+    }
+
+    #[tokio::test]
+    async fn a_job_that_the_workers_own_signal_ended_is_given_back() {
+        let (stopping, stopped) = watch::channel(false);
+        let job = ended(Cause::Exited, 143);
+        assert!(!ended_with_worker(&job, stopped.clone()).await);
+        stopping.send_replace(true);
+        assert!(ended_with_worker(&job, stopped.clone()).await);
+        assert!(!ended_with_worker(&ended(Cause::Exited, 1), stopped.clone()).await);
+        assert!(!ended_with_worker(&ended(Cause::WallTime, 143), stopped).await);
+    }
+
+    #[test]
+    fn the_cause_of_the_end_decides_the_outcome() {
+        let of = |cause, code| outcome(&ended(cause, code)).outcome();
+        assert_eq!(of(Cause::Exited, 0), Outcome::Finished);
+        assert_eq!(of(Cause::Stopped(Stop::SoftKilled), 0), Outcome::Finished);
+        assert_eq!(of(Cause::Stopped(Stop::SoftKilled), 143), Outcome::Cancelled);
+        assert_eq!(of(Cause::Stopped(Stop::Killed), 0), Outcome::Cancelled);
+        assert_eq!(of(Cause::WallTime, 0), Outcome::Failed);
+        let late = outcome(&ended(Cause::WallTime, 143));
+        assert_eq!(late.result().errors[0].code, WALL_TIME);
+        assert_eq!(late.result().errors[1].text, "killed by SIGTERM");
+    }
+}

@@ -1,0 +1,34 @@
+//! The CPU time and memory of a job's processes, from `/proc`.
+
+use procfs::process::Process;
+use std::time::Duration;
+
+/// The CPU time of a process and its descendants, and their resident memory in KiB, or the largest peak that the kernel
+/// has recorded for one of them. The memory is 0 once the first process has ended.
+pub fn of_tree(first: i32) -> (Duration, u64) {
+    let (mut sum, mut peak, mut time) = (0, 0, Duration::ZERO);
+    let mut pids = vec![first];
+    while let Some(pid) = pids.pop() {
+        // Any process may end while it is read.
+        let Ok(process) = Process::new(pid) else { continue };
+        time += cpu(&process);
+        if let Ok(status) = process.status() {
+            sum += status.vmrss.unwrap_or(0);
+            peak = peak.max(status.vmhwm.unwrap_or(0));
+        }
+        let threads = process.tasks().into_iter().flatten().flatten();
+        pids.extend(threads.flat_map(|thread| thread.children().unwrap_or_default()).map(|child| child as i32));
+    }
+    (time, sum.max(peak))
+}
+
+/// The CPU time of a process and of the children for which it has waited. It can be read until the process is reaped.
+pub fn cpu_of(pid: i32) -> Duration {
+    Process::new(pid).map(|process| cpu(&process)).unwrap_or_default()
+}
+
+fn cpu(process: &Process) -> Duration {
+    let ticks =
+        process.stat().map_or(0, |stat| (stat.utime + stat.stime).saturating_add_signed(stat.cutime + stat.cstime));
+    Duration::from_millis(ticks * 1_000 / procfs::ticks_per_second().max(1))
+}

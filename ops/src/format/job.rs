@@ -1,0 +1,110 @@
+//! A job as text and as JSON.
+
+use super::text::{self, fields};
+use bytes::Bytes;
+use moso_proto::JobState;
+use moso_proto::v1::{JobView, Needs};
+use serde_json::{Value, json};
+
+/// The job as JSON, with output and body as text instead of lists of numbers.
+pub fn to_json(job: &JobView) -> Value {
+    let lossy = |bytes: &Bytes| Value::from(String::from_utf8_lossy(bytes));
+    let bare = JobView { output: Bytes::new(), body: Bytes::new(), details: Bytes::new(), ..job.clone() };
+    let mut value = json!(bare);
+    value["output"] = lossy(&job.output);
+    value["body"] = lossy(&job.body);
+    value["details"] = serde_json::from_slice(&job.details).unwrap_or_default();
+    if !has_exit_code(job) {
+        value["exit_code"] = Value::Null;
+    }
+    value
+}
+
+pub fn last_change(job: &JobView) -> u64 {
+    let times = [job.ended_ms, job.started_ms, job.leased_ms, job.created_ms];
+    times.into_iter().find(|ms| *ms > 0).unwrap_or(0)
+}
+
+/// Why a job is in its state: for a failure what its worker said, if anything.
+pub fn reason(job: &JobView) -> String {
+    let failed = job.state == JobState::Failed.name();
+    match job.errors.first().filter(|error| (failed || job.reason.is_empty()) && !error.text.is_empty()) {
+        Some(error) => error.text.clone(),
+        None => job.reason.clone(),
+    }
+}
+
+/// The job's fields, a line each.
+pub fn details(job: &JobView) -> String {
+    fields([
+        ("job", &job.job_id),
+        ("task", &job.task_id),
+        ("state", &job.state),
+        ("reason", &job.reason),
+        ("attempt", &format!("{} of {}", job.attempt, job.max_attempts)),
+        ("queue", &job.queue),
+        ("failed at", &job.avoids),
+        ("owner", &job.owner),
+        ("group", &job.group),
+        ("share", &job.share),
+        ("label", &job.label),
+        ("priority", &job.priority),
+        ("needs", &needs(job.needs.as_ref())),
+        ("depends on", &list(&job.depends_on)),
+        ("created", &text::time(job.created_ms)),
+        ("ready", &text::time(job.ready_ms)),
+        ("leased", &text::time(job.leased_ms)),
+        ("started", &text::time(job.started_ms)),
+        ("ended", &text::time(job.ended_ms)),
+        ("ran for", &ran_for(job)),
+        ("CPU time", &text::span_ms(job.cpu_ms)),
+        ("memory peak", &memory(job.memory_peak_kib)),
+        ("worker", &job.worker),
+        ("exit code", &if has_exit_code(job) { job.exit_code.to_string() } else { String::new() }),
+    ])
+}
+
+fn ran_for(job: &JobView) -> String {
+    let has_run = job.ended_ms > 0 || job.state == JobState::Running.name();
+    match has_run {
+        true => text::between_ms(job.started_ms, job.ended_ms),
+        false => String::new(),
+    }
+}
+
+/// Whether the job's command was started. 0 of a failed job means that it was not.
+fn has_exit_code(job: &JobView) -> bool {
+    job.state == JobState::Finished.name() || job.exit_code != 0
+}
+
+fn memory(kib: u64) -> String {
+    match kib {
+        0 => String::new(),
+        kib => text::bytes(kib.saturating_mul(1024)),
+    }
+}
+
+fn list(ids: &[u64]) -> String {
+    let ids: Vec<_> = ids.iter().map(u64::to_string).collect();
+    ids.join(", ")
+}
+
+pub fn needs(needs: Option<&Needs>) -> String {
+    let Some(needs) = needs else {
+        return String::new();
+    };
+    let number = |value: u32, unit: &str| (value > 0).then(|| format!("{value} {unit}"));
+    let wall_time = text::span_ms(u64::from(needs.wall_time_s) * 1_000);
+    [
+        number(needs.cores, "cores"),
+        number(needs.memory_mib, "MiB memory"),
+        number(needs.disk_mib, "MiB disk"),
+        (!wall_time.is_empty()).then_some(wall_time),
+        (!needs.resource_type.is_empty()).then(|| needs.resource_type.clone()),
+        (!needs.tags.is_empty()).then(|| format!("tags {}", needs.tags.join(" "))),
+    ]
+    .into_iter()
+    .flatten()
+    .collect::<Vec<_>>()
+    .join(", ")
+}

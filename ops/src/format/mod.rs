@@ -1,0 +1,7 @@
+//! What both the command and the pages print and parse.
+
+pub mod job;
+pub mod parse;
+pub mod shares;
+pub mod task;
+pub mod text;
