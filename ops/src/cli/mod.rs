@@ -1,45 +1,21 @@
-//! The command line: a module for each noun; `input` parses what users type, `output` prints results.
+//! The command line: a module for each noun, in `user` or `admin`; `input` parses what users type, `output` prints results.
 
-mod act;
-mod audit;
-mod backup;
-mod ca;
-mod cluster;
+mod admin;
 mod connect;
-mod data;
 pub mod exit;
-mod extend;
-mod fields;
-mod files;
-mod history;
-mod import;
 mod input;
-mod jobs;
 mod last;
-mod logs;
-mod members;
-mod notify;
 mod output;
-mod plan;
-mod policy;
-mod queue;
-mod rules;
-mod settings;
-mod shares;
-mod submit;
-mod tasks;
-mod up;
-mod users;
-mod watch;
-mod web;
-mod worker;
+mod user;
 
+use admin::{audit, backup, ca, members, policy, queue, rules, settings, shares, up, users};
 use anyhow::{Context, Result};
 use clap::builder::Resettable;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use moso_client::Discovery;
 use output::{Output, Wanted};
 use std::ffi::OsStr;
+use user::{act, data, history, jobs, logs, notify, submit, tasks, watch, web, worker};
 
 /// moso: a job queue for computing sites, without a central database.
 ///

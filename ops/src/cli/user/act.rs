@@ -1,9 +1,9 @@
 //! `moso kill`, `hold`, `release`, `retry`, `priority`, `move`: actions on jobs.
 
-use super::exit::Usage;
-use super::input;
 use super::jobs::Filter;
-use super::output::{Output, Table};
+use crate::cli::exit::Usage;
+use crate::cli::input;
+use crate::cli::output::{Output, Table};
 use crate::format::text;
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};

@@ -1,10 +1,11 @@
 //! `moso submit`.
 
-use super::exit::Usage;
 use super::files::{self, FileArgs};
-use super::output::Output;
+use super::jobs;
 use super::plan::PlanArgs;
-use super::{input, jobs, last};
+use crate::cli::exit::Usage;
+use crate::cli::output::Output;
+use crate::cli::{input, last};
 use crate::format::task::{count, counts};
 use crate::format::text;
 use anyhow::{Context, Result, bail};

@@ -1,7 +1,7 @@
 //! `moso task extend`.
 
-use super::output::Output;
-use super::{input, last};
+use crate::cli::output::Output;
+use crate::cli::{input, last};
 use crate::format::text;
 use anyhow::Result;
 use clap::Args;

@@ -1,7 +1,7 @@
 //! `moso settings`.
 
-use super::exit::Usage;
-use super::output::{Output, Table};
+use crate::cli::exit::Usage;
+use crate::cli::output::{Output, Table};
 use crate::format::text;
 use crate::format::text::fields;
 use anyhow::Result;

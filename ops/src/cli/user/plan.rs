@@ -1,6 +1,6 @@
 //! When the jobs of a task may run, and what follows when one fails.
 
-use super::{input, last};
+use crate::cli::{input, last};
 use anyhow::Result;
 use clap::Args;
 use moso_client::Client;

@@ -1,7 +1,7 @@
 //! `moso worker`: runs a queue's commands as processes.
 
-use super::input;
-use super::output::Output;
+use crate::cli::input;
+use crate::cli::output::Output;
 use crate::format::text;
 use anyhow::Result;
 use clap::Args;

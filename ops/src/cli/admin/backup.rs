@@ -3,7 +3,7 @@
 mod create;
 mod folder;
 
-use super::output::{Output, Table};
+use crate::cli::output::{Output, Table};
 use crate::format::text;
 use crate::format::text::fields;
 use anyhow::{Result, bail};

@@ -1,7 +1,7 @@
 //! `moso share`, `moso shares`: how the cores are divided.
 
 use super::import::Import;
-use super::output::{Output, Table};
+use crate::cli::output::{Output, Table};
 use crate::format::shares::{Targets, count, divide, of, parts, week};
 use anyhow::Result;
 use clap::Subcommand;

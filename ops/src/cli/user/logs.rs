@@ -1,8 +1,8 @@
 //! `moso logs`.
 
-use super::exit::Usage;
-use super::output::Output;
-use super::{input, last};
+use crate::cli::exit::Usage;
+use crate::cli::output::Output;
+use crate::cli::{input, last};
 use anyhow::Result;
 use clap::Args;
 use moso_client::Client;

@@ -1,7 +1,8 @@
 //! `moso cluster add-node`, `drain`, `remove-node`, `move`, `rebalance`: the nodes of a cluster and their replicas.
 
-use super::output::Output;
-use super::{cluster, input};
+use super::cluster;
+use crate::cli::input;
+use crate::cli::output::Output;
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::{Client, Code, Error};

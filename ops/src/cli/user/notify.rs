@@ -1,7 +1,7 @@
 //! `moso notify`: who is told when a task ends.
 
-use super::output::{Output, Table};
-use super::{input, last};
+use crate::cli::output::{Output, Table};
+use crate::cli::{input, last};
 use anyhow::Result;
 use clap::Args;
 use moso_client::Client;

@@ -1,7 +1,7 @@
 //! `moso ca` and `moso token`: a cluster's certificates and tokens.
 
-use super::input;
-use super::output::Output;
+use crate::cli::input;
+use crate::cli::output::Output;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use moso_client::proto::grant::{Grants, Role};

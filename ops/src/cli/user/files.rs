@@ -1,6 +1,6 @@
 //! The options of `moso submit` for the files that a task sends along, reads and writes.
 
-use super::{input, last};
+use crate::cli::{input, last};
 use crate::format::text;
 use anyhow::Result;
 use clap::Args;

@@ -1,7 +1,7 @@
 //! Sets an object's fields from `KEY=VALUE` arguments. The field's current value decides the type.
 
-use super::exit::Usage;
-use super::input::duration;
+use crate::cli::exit::Usage;
+use crate::cli::input::duration;
 use anyhow::Result;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

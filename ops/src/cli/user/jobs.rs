@@ -1,7 +1,7 @@
 //! `moso job`, `moso jobs`, `moso explain`.
 
-use super::output::{Output, Table};
-use super::{input, last};
+use crate::cli::output::{Output, Table};
+use crate::cli::{input, last};
 use crate::format::job::{details, last_change, reason, to_json};
 use crate::format::text;
 use anyhow::Result;

@@ -1,7 +1,7 @@
 //! `moso up`: a cluster on this machine, in the foreground.
 
-use super::connect;
-use super::output::Output;
+use crate::cli::connect;
+use crate::cli::output::Output;
 use crate::web::{PAGES, Site};
 use anyhow::{Context, Result};
 use clap::Args;

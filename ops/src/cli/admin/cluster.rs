@@ -1,6 +1,6 @@
 //! `moso cluster`.
 
-use super::output::{Output, Table};
+use crate::cli::output::{Output, Table};
 use crate::format::text;
 use anyhow::Result;
 use moso_client::Client;

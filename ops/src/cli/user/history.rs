@@ -1,8 +1,8 @@
 //! `moso history`.
 
-use super::exit::Usage;
-use super::output::{Output, Table};
-use super::{connect, input};
+use crate::cli::exit::Usage;
+use crate::cli::output::{Output, Table};
+use crate::cli::{connect, input};
 use anyhow::{Result, bail};
 use clap::Args;
 use moso_client::Discovery;

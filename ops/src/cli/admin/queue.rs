@@ -1,8 +1,9 @@
 //! `moso queue`.
 
-use super::exit::Usage;
-use super::output::{Output, Table};
-use super::{fields as object_fields, input};
+use super::fields as object_fields;
+use crate::cli::exit::Usage;
+use crate::cli::input;
+use crate::cli::output::{Output, Table};
 use crate::format::text;
 use crate::format::text::fields;
 use anyhow::{Result, bail};

@@ -1,7 +1,7 @@
 //! `moso limit`, `moso timeouts`: how many jobs may use something at once, and for how long.
 
-use super::input;
-use super::output::{Output, Table};
+use crate::cli::input;
+use crate::cli::output::{Output, Table};
 use crate::format::text;
 use anyhow::Result;
 use clap::{Subcommand, ValueEnum};

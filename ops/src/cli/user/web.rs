@@ -1,6 +1,6 @@
 //! `moso web`.
 
-use super::output::Output;
+use crate::cli::output::Output;
 use crate::web::{Oidc, PAGES, Pair, Site};
 use anyhow::{Result, bail};
 use clap::Args;

@@ -1,7 +1,7 @@
 //! `moso data`: the files of tasks.
 
-use super::output::{Output, Table};
-use super::{input, last};
+use crate::cli::output::{Output, Table};
+use crate::cli::{input, last};
 use crate::format::text;
 use anyhow::Result;
 use clap::Subcommand;

@@ -1,7 +1,7 @@
 //! `moso audit`: who did, or tried to do, what.
 
-use super::input;
-use super::output::{Output, Table};
+use crate::cli::input;
+use crate::cli::output::{Output, Table};
 use crate::format::text;
 use anyhow::Result;
 use clap::Args;

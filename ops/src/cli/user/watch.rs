@@ -1,8 +1,8 @@
 //! `moso watch`: prints what ends, for programs that follow a cluster.
 
-use super::exit::Usage;
-use super::input;
-use super::output::Output;
+use crate::cli::exit::Usage;
+use crate::cli::input;
+use crate::cli::output::Output;
 use crate::format::job::to_json;
 use crate::format::text;
 use anyhow::{Context, Result};

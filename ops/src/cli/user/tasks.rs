@@ -2,8 +2,9 @@
 
 use super::act::Act;
 use super::extend::Extend;
-use super::output::{Output, Table};
-use super::{input, jobs, last};
+use super::jobs;
+use crate::cli::output::{Output, Table};
+use crate::cli::{input, last};
 use crate::format::task::{count, counts};
 use crate::format::text;
 use crate::format::text::fields;

@@ -1,7 +1,8 @@
 //! `moso user`: what users have, and what they may.
 
-use super::output::{Output, Table};
-use super::{fields, input};
+use super::fields;
+use crate::cli::input;
+use crate::cli::output::{Output, Table};
 use crate::format::text;
 use anyhow::Result;
 use clap::{Args, Subcommand};

@@ -1,6 +1,6 @@
 //! `moso share import`: shares from PanDA's table GLOBAL_SHARES, saved as CSV.
 
-use super::output::{Output, Table};
+use crate::cli::output::{Output, Table};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use moso_client::Client;

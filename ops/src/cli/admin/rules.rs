@@ -1,8 +1,8 @@
 //! `moso rules`: what follows when an attempt fails in a certain way.
 
-use super::exit::Usage;
-use super::input;
-use super::output::{Output, Table};
+use crate::cli::exit::Usage;
+use crate::cli::input;
+use crate::cli::output::{Output, Table};
 use crate::format::text;
 use anyhow::{Context, Result};
 use clap::Subcommand;

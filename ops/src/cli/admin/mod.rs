@@ -1,0 +1,16 @@
+//! Commands for those who run a cluster.
+
+pub mod audit;
+pub mod backup;
+pub mod ca;
+mod cluster;
+mod fields;
+mod import;
+pub mod members;
+pub mod policy;
+pub mod queue;
+pub mod rules;
+pub mod settings;
+pub mod shares;
+pub mod up;
+pub mod users;

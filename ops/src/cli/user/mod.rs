@@ -1,0 +1,16 @@
+//! Commands for those who submit, run and follow jobs.
+
+pub mod act;
+pub mod data;
+mod extend;
+mod files;
+pub mod history;
+pub mod jobs;
+pub mod logs;
+pub mod notify;
+mod plan;
+pub mod submit;
+pub mod tasks;
+pub mod watch;
+pub mod web;
+pub mod worker;
