@@ -1,5 +1,7 @@
 //! Files of tasks: what `moso submit` sends along and lists, and what workers read and write.
 
+mod safety;
+
 use crate::common::{Cluster, Program, ReservedPort, Run, eventually, http, program, run, until};
 use crate::web;
 use moso_client::proto::object::Queue;

@@ -196,4 +196,23 @@ mod tests {
         assert_eq!((first, &part[3][..]), (7_000, &inputs[70_030..70_040]));
         assert!(read_head(b"\x1f\x8b archive\n").is_none());
     }
+
+    #[test]
+    fn the_manifest_of_version_0_2_is_read_and_written_alike() {
+        let sample = include_bytes!("../../../tests/formats/v0.2/files/list.bin");
+        let read = |file: &[u8]| {
+            let (head, start) = read_head(file).unwrap();
+            (head, read_part(&file[start as usize..]).unwrap())
+        };
+        let (head, part) = read(sample);
+        let inputs: Vec<Input> = (1..=5).map(|n| Input::new(format!("/data/run7/part{n}.txt"), 8 * n)).collect();
+        assert_eq!(*part, [&inputs[..2], &inputs[2..4], &inputs[4..]]);
+
+        let mut jobs = Jobs::default();
+        jobs.add(inputs, SplitRule::files(2)).unwrap();
+        let source = Source { words: vec!["/data/run7".into()], rule: SplitRule::files(2) };
+        let written = write(&jobs, Target::parse("file:/data/out7", true).ok(), Some(source));
+        assert_eq!(read(&written), (head, part));
+        assert_eq!(written.split(|byte| *byte == b'\n').next(), sample.split(|byte| *byte == b'\n').next());
+    }
 }

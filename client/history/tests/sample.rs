@@ -1,0 +1,51 @@
+//! Questions about the history that version 0.2 wrote: four finished and two failed jobs of one day.
+
+use moso_history::{Error, Query, Result};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+fn sample() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/formats/v0.2/history")
+}
+
+/// Each group with its number of jobs.
+fn jobs(query: Query) -> Result<Vec<(String, u64)>> {
+    let groups = query.since(Duration::MAX).run(&sample())?;
+    Ok(groups.into_iter().map(|(group, sum)| (group.join("|"), sum.jobs)).collect())
+}
+
+#[test]
+fn jobs_are_grouped() {
+    let found = jobs(Query::by(["state", "queue", "owner", "error", "day"])).unwrap();
+    let [finished, failed] = ["finished|EXAMPLE|ada||2026-12-26", "failed|EXAMPLE|ada|exit code 7: no disk|2026-12-26"];
+    assert_eq!(found, [(finished.into(), 4), (failed.into(), 2)]);
+    assert_eq!(jobs(Query::default()).unwrap(), [(String::new(), 6)]);
+}
+
+#[test]
+fn each_value_that_a_group_shows_selects_its_jobs() {
+    for column in ["day", "hour", "state", "task", "exit_code", "error", "group"] {
+        for (value, count) in jobs(Query::by([column])).unwrap() {
+            assert_eq!(jobs(Query::default().only(column, &value)).unwrap(), [(String::new(), count)], "{column}={value}");
+        }
+    }
+    assert_eq!(jobs(Query::default().only("day", "2026-12-25")).unwrap(), []);
+}
+
+#[test]
+fn a_question_that_nothing_can_match_is_refused() {
+    for query in [Query::by(["colour"]), Query::default().only("day", "26.12.2026"), Query::default().only("task", "x")] {
+        assert!(matches!(jobs(query.clone()), Err(Error::Invalid(_))), "{query:?}");
+    }
+}
+
+#[test]
+fn a_file_that_is_cut_short_is_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let name = "day=2026-12-26/shard-1.parquet";
+    let (bytes, copy) = (std::fs::read(sample().join(name)).unwrap(), folder.path().join(name));
+    std::fs::create_dir(copy.parent().unwrap()).unwrap();
+    std::fs::write(copy, &bytes[..bytes.len() / 2]).unwrap();
+    let error = Query::default().since(Duration::MAX).run(folder.path()).unwrap_err();
+    assert!(matches!(&error, Error::Damaged(text) if text.contains(name)), "{error}");
+}
