@@ -15,7 +15,7 @@
 //! model/       data that calls and hints carry; errors, limits, clock
 //! ```
 //!
-//! On top, `node.rs` puts a node together and `cli.rs` reads the command line.
+//! On top, `node.rs` puts a node together, `cli.rs` reads the command line, and `program.rs` runs it.
 
 pub mod cli;
 pub mod cluster;
@@ -25,6 +25,7 @@ pub mod net;
 pub mod node;
 pub mod node_state;
 pub mod offline;
+pub mod program;
 pub mod serve;
 pub mod shards;
 pub mod store;

@@ -1,18 +1,15 @@
-//! `moso-node`: one node of a moso cluster.
+//! The program of a node, which `moso-node` and `moso node` both run.
 
+use crate::cli::{Command, MosoNode};
+use crate::config::Config;
+use crate::model::error::Error;
 use clap::Parser;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use moso_node::cli::{Command, MosoNode};
-use moso_node::config::Config;
-use moso_node::model::error::Error;
+use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
-
-/// RocksDB uses it too.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Upper bounds of the histograms' buckets, s.
 const BUCKETS: [f64; 16] = [1e-5, 3e-5, 1e-4, 3e-4, 1e-3, 2e-3, 5e-3, 1e-2, 2e-2, 5e-2, 0.1, 0.2, 0.5, 1.0, 3.0, 10.0];
@@ -21,10 +18,11 @@ const METRICS_UPKEEP: Duration = Duration::from_secs(2);
 /// Exit code for an invalid configuration.
 const EXIT_CONFIG: u8 = 2;
 
-fn main() -> ExitCode {
+/// Runs a command line, whose first word is the name of the program.
+pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let filter = tracing_subscriber::EnvFilter::try_from_env("MOSO_LOG").unwrap_or_else(|_| "info".into());
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_writer(std::io::stderr).init();
-    let MosoNode { node, command } = MosoNode::parse();
+    let MosoNode { node, command } = MosoNode::parse_from(args);
     match command {
         Some(Command::Restore(restore)) => return ended(restore.run()),
         Some(Command::Offline(offline)) => return offline.run(),
@@ -82,7 +80,7 @@ fn start(config: Config) -> Result<(), Error> {
                 _ = tokio::signal::ctrl_c() => {}
             }
         };
-        moso_node::node::run(config, metrics, stop).await
+        crate::node::run(config, metrics, stop).await
     })
 }
 

@@ -1,13 +1,24 @@
-//! `moso`: the command of users and operators.
+//! `moso`: the command of users and operators. As `moso node`, or under the name `moso-node`, it is a node.
 
 mod cli;
 mod error;
 mod format;
 mod web;
 
+use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
+/// RocksDB uses it too.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 fn main() -> ExitCode {
+    if let Some(args) = node_arguments(std::env::args_os().collect()) {
+        // Tools such as `pgrep moso-node` go by this name. Without it, a node still works.
+        let _ = nix::sys::prctl::set_name(c"moso-node");
+        return moso_node::program::main(args);
+    }
     let args = cli::Args::read();
     let log = tracing_subscriber::EnvFilter::try_from_env("MOSO_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn"));
@@ -23,5 +34,17 @@ fn main() -> ExitCode {
             }
             ExitCode::from(cli::exit::code(&error))
         }
+    }
+}
+
+/// The command line for a node, if this program is to be one.
+fn node_arguments(mut args: Vec<OsString>) -> Option<Vec<OsString>> {
+    match &args[..] {
+        [program, ..] if Path::new(program).ends_with("moso-node") => Some(args),
+        [_, command, ..] if command == "node" => {
+            args.splice(..2, ["moso node".into()]);
+            Some(args)
+        }
+        _ => None,
     }
 }

@@ -17,6 +17,7 @@ mod dispatch;
 mod failover;
 mod history;
 mod jobs;
+mod libraries;
 mod login;
 mod membership;
 mod messages;

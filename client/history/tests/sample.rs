@@ -26,7 +26,11 @@ fn jobs_are_grouped() {
 fn each_value_that_a_group_shows_selects_its_jobs() {
     for column in ["day", "hour", "state", "task", "exit_code", "error", "group"] {
         for (value, count) in jobs(Query::by([column])).unwrap() {
-            assert_eq!(jobs(Query::default().only(column, &value)).unwrap(), [(String::new(), count)], "{column}={value}");
+            assert_eq!(
+                jobs(Query::default().only(column, &value)).unwrap(),
+                [(String::new(), count)],
+                "{column}={value}"
+            );
         }
     }
     assert_eq!(jobs(Query::default().only("day", "2026-12-25")).unwrap(), []);
@@ -34,7 +38,8 @@ fn each_value_that_a_group_shows_selects_its_jobs() {
 
 #[test]
 fn a_question_that_nothing_can_match_is_refused() {
-    for query in [Query::by(["colour"]), Query::default().only("day", "26.12.2026"), Query::default().only("task", "x")] {
+    for query in [Query::by(["colour"]), Query::default().only("day", "26.12.2026"), Query::default().only("task", "x")]
+    {
         assert!(matches!(jobs(query.clone()), Err(Error::Invalid(_))), "{query:?}");
     }
 }

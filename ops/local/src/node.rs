@@ -36,6 +36,8 @@ impl Process {
         let out = open().map_err(LocalError::io(log.display().to_string()))?;
         let err = open().map_err(LocalError::io(log.display().to_string()))?;
         let child = Command::new(binary)
+            // Under this name, the program `moso` is a node too.
+            .arg0("moso-node")
             .arg("--config")
             .arg(config)
             .envs(env.iter().map(|(name, value)| (name, value)))

@@ -40,6 +40,8 @@ pub struct Args {
 enum Command {
     /// Start a cluster on this machine; Ctrl-C stops it.
     Up(up::Up),
+    /// Run one node of a cluster, or work on its folder; the same as `moso-node`. `moso node --help` says more.
+    Node,
     /// Create, show and change queues.
     #[command(subcommand)]
     Queue(queue::Queue),
@@ -168,6 +170,8 @@ async fn run_async(mut args: Args) -> Result<()> {
         }
         Command::Backup(backup) if !backup.needs_cluster() => backup.run(&out),
         Command::History(history) => history.run(&cluster, &out).await,
+        // `main` runs the node if nothing precedes this command.
+        Command::Node => Err(exit::Usage("`node` must be the first argument: see `moso node --help`".into()).into()),
         Command::Ca(ca) => ca.run(&out),
         Command::Token(token) => token.run(&out),
         command => command.run_on_cluster(&cluster, &out).await,
@@ -206,6 +210,7 @@ impl Command {
             Command::Backup(backup) => backup.run_on_cluster(&client, out).await,
             Command::Audit(audit) => audit.run(&client, out).await,
             Command::Up(_)
+            | Command::Node
             | Command::Ca(_)
             | Command::History(_)
             | Command::Token(_)

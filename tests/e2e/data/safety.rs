@@ -72,7 +72,8 @@ async fn a_name_in_rucio_belongs_to_the_job_that_wrote_it_first() {
     let line = |set: &str| format!("--queue Q --input @/in --output rucio:user.me:{set}/{{stem}}.hist");
     // Both are accepted, because the name is still free.
     let first = site.submit(&line("first"), &["sh", "-c", "echo attempt $MOSO_ATTEMPT > {output}"]).await;
-    let second = site.submit(&format!("{} --after {first}", line("second")), &["sh", "-c", "echo other > {output}"]).await;
+    let second =
+        site.submit(&format!("{} --after {first}", line("second")), &["sh", "-c", "echo other > {output}"]).await;
     let _worker = site.worker();
     assert_eq!(site.error_of(first).await, "");
     assert!(site.error_of(second).await.contains("Rucio has another file named user.me:00.hist"));

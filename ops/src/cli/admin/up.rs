@@ -48,6 +48,7 @@ impl Up {
             data: self.data,
             secure: !self.insecure,
             port: self.port,
+            binary: Some(node_program()?),
             ..LocalOptions::default()
         };
         let start = LocalCluster::start(options);
@@ -67,6 +68,14 @@ impl Up {
         }
         cluster.stop().await?;
         result
+    }
+}
+
+/// The program that `MOSO_NODE` names, or else this one, which is a node under that name.
+fn node_program() -> Result<PathBuf> {
+    match std::env::var_os("MOSO_NODE").filter(|path| !path.is_empty()) {
+        Some(path) => Ok(path.into()),
+        None => std::env::current_exe().context("cannot find the running program"),
     }
 }
 
