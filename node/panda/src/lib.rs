@@ -76,7 +76,6 @@ mod worker;
 
 pub use node::{ClassCounts, Heartbeat, LeaseRequest, Node};
 pub use service::PandaService;
-pub use spec::BODY_TYPE;
 
 use axum::body::Body;
 use axum::extract::{Path, Request, State};

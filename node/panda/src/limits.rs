@@ -34,9 +34,6 @@ pub const HEADERS_MAX: usize = 100;
 pub const CALL_TIME: Duration = Duration::from_secs(90);
 /// Maximum number of connections. Each is a socket, and a few KiB while idle.
 pub const CONNECTIONS_MAX: usize = 50_000;
-/// Lease of a pilot's job at a queue with the default lease, ms: pilots report every half hour, and PanDA considers a
-/// pilot lost after this time.
-pub const PILOT_LEASE_MS: u32 = 3 * 3_600_000;
 /// Maximum number of jobs for one request of a pilot.
 pub const ACQUIRE_JOBS_MAX: i64 = 200;
 /// Maximum number of updates or ids in one call.

@@ -8,7 +8,7 @@ use super::{attempt, fields, generate, merge};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub const BODY_TYPE: &str = "panda";
+pub use moso_proto::pilot::BODY_TYPE;
 const FORMAT: u8 = 1;
 
 /// The fields of a job by PanDA's names, without those that are not set. `Files` is the list of its files.

@@ -4,6 +4,7 @@
 //! renamed, so a repeated or interrupted write neither loses nor doubles a job.
 
 use crate::model::error::{Error, Result};
+use moso_proto::history::{column, day_folder, shard_file};
 use moso_proto::v1::JobView;
 use moso_queue::meta::limits::DAY_MS;
 use parquet::basic::{Compression, Encoding};
@@ -16,7 +17,7 @@ use parquet::schema::types::ColumnPath;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 /// Maximum jobs in a row group. Until it is written, each job takes about 150 bytes of memory, plus the strings in
 /// which it differs from the previous job.
@@ -36,33 +37,33 @@ enum Column {
 use Column::{Measure, Number, Text, Time};
 
 const COLUMNS: [(&str, Column); 27] = [
-    ("job", Measure(|job| job.job_id as i64)),
-    ("task", Number(|job| job.task_id as i64)),
-    ("state", Text(|job| &job.state)),
-    ("reason", Text(|job| &job.reason)),
-    ("queue", Text(|job| &job.queue)),
-    ("owner", Text(|job| &job.owner)),
-    ("working_group", Text(|job| &job.group)),
-    ("share", Text(|job| &job.share)),
-    ("label", Text(|job| &job.label)),
-    ("worker", Text(|job| &job.worker)),
-    ("priority", Number(|job| job.priority.into())),
-    ("attempt", Number(|job| job.attempt.into())),
-    ("cores", Number(|job| job.needs.as_ref().map_or(1, |needs| needs.cores.into()))),
-    ("memory_mib", Number(|job| job.needs.as_ref().map_or(0, |needs| needs.memory_mib.into()))),
-    ("created", Time(|job| job.created_ms)),
-    ("ready", Time(|job| job.ready_ms)),
-    ("leased", Time(|job| job.leased_ms)),
-    ("started", Time(|job| job.started_ms)),
-    ("ended", Time(|job| job.ended_ms)),
-    ("wait_ms", Measure(|job| between(job.ready_ms, job.leased_ms))),
-    ("run_ms", Measure(|job| between(job.leased_ms, if job.leased_ms > 0 { job.ended_ms } else { 0 }))),
-    ("cpu_ms", Measure(|job| job.cpu_ms as i64)),
-    ("memory_peak_kib", Measure(|job| job.memory_peak_kib as i64)),
-    ("exit_code", Number(|job| job.exit_code.into())),
-    ("error_source", Text(|job| job.errors.first().map_or("", |error| &error.source))),
-    ("error_code", Number(|job| job.errors.first().map_or(0, |error| error.code.into()))),
-    ("error", Text(|job| job.errors.first().map_or("", |error| &error.text))),
+    (column::JOB, Measure(|job| job.job_id as i64)),
+    (column::TASK, Number(|job| job.task_id as i64)),
+    (column::STATE, Text(|job| &job.state)),
+    (column::REASON, Text(|job| &job.reason)),
+    (column::QUEUE, Text(|job| &job.queue)),
+    (column::OWNER, Text(|job| &job.owner)),
+    (column::WORKING_GROUP, Text(|job| &job.group)),
+    (column::SHARE, Text(|job| &job.share)),
+    (column::LABEL, Text(|job| &job.label)),
+    (column::WORKER, Text(|job| &job.worker)),
+    (column::PRIORITY, Number(|job| job.priority.into())),
+    (column::ATTEMPT, Number(|job| job.attempt.into())),
+    (column::CORES, Number(|job| job.needs.as_ref().map_or(1, |needs| needs.cores.into()))),
+    (column::MEMORY_MIB, Number(|job| job.needs.as_ref().map_or(0, |needs| needs.memory_mib.into()))),
+    (column::CREATED, Time(|job| job.created_ms)),
+    (column::READY, Time(|job| job.ready_ms)),
+    (column::LEASED, Time(|job| job.leased_ms)),
+    (column::STARTED, Time(|job| job.started_ms)),
+    (column::ENDED, Time(|job| job.ended_ms)),
+    (column::WAIT_MS, Measure(|job| between(job.ready_ms, job.leased_ms))),
+    (column::RUN_MS, Measure(|job| between(job.leased_ms, if job.leased_ms > 0 { job.ended_ms } else { 0 }))),
+    (column::CPU_MS, Measure(|job| job.cpu_ms as i64)),
+    (column::MEMORY_PEAK_KIB, Measure(|job| job.memory_peak_kib as i64)),
+    (column::EXIT_CODE, Number(|job| job.exit_code.into())),
+    (column::ERROR_SOURCE, Text(|job| job.errors.first().map_or("", |error| &error.source))),
+    (column::ERROR_CODE, Number(|job| job.errors.first().map_or(0, |error| error.code.into()))),
+    (column::ERROR, Text(|job| job.errors.first().map_or("", |error| &error.text))),
 ];
 
 fn between(from_ms: u64, to_ms: u64) -> i64 {
@@ -71,8 +72,7 @@ fn between(from_ms: u64, to_ms: u64) -> i64 {
 
 /// The file for the jobs of a shard that ended on a day.
 pub fn path(folder: &Path, day: u16, shard: u16) -> PathBuf {
-    let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(u64::from(day) * DAY_MS));
-    folder.join(format!("day={}", &time.to_string()[..10])).join(format!("shard-{shard}.parquet"))
+    folder.join(day_folder(u64::from(day) * DAY_MS)).join(shard_file(shard))
 }
 
 /// Writes the jobs of all pages as one file, replacing an earlier one. Returns the time of writing. Nodes may share the

@@ -6,10 +6,9 @@ use crate::node_state::NodeState;
 use crate::node_state::live::is_any_capped;
 use crate::node_state::request::{Body, LeaseFilter, LeasedJob};
 use crate::shards::group::quotas::ShardQuotas;
-use moso_panda::BODY_TYPE;
-use moso_panda::limits::PILOT_LEASE_MS;
 use moso_proto::JobState;
 use moso_proto::object::{LIMIT, Queue};
+use moso_proto::pilot;
 use moso_proto::v1::Resources;
 use moso_queue::meta::MetaView;
 use moso_queue::ready::Popped;
@@ -48,8 +47,8 @@ pub(super) fn ttl_ms(machine: &Machine, popped: &[Popped], queues_ms: u32) -> u3
 
 /// Like [`ttl_ms`], for jobs with bodies of this type.
 pub(super) fn lease_ms(body_type: &str, queues_ms: u32) -> u32 {
-    let for_pilot = *body_type == *BODY_TYPE;
-    if for_pilot && queues_ms == Queue::default().lease_ttl_ms { PILOT_LEASE_MS } else { queues_ms }
+    let for_pilot = *body_type == *pilot::BODY_TYPE;
+    if for_pilot && queues_ms == Queue::default().lease_ttl_ms { pilot::LEASE_MS } else { queues_ms }
 }
 
 pub(super) fn needs(class: &ClassKey) -> Resources {
@@ -244,7 +243,7 @@ mod tests {
     #[test]
     fn pilots_have_long_leases_unless_the_queue_says_otherwise() {
         for (body_type, queues, expected) in
-            [("panda", 60_000, PILOT_LEASE_MS), ("panda", 300_000, 300_000), ("shell", 60_000, 60_000)]
+            [("panda", 60_000, pilot::LEASE_MS), ("panda", 300_000, 300_000), ("shell", 60_000, 60_000)]
         {
             let (machine, popped) = submitted(&["ann"], body_type);
             assert_eq!(ttl_ms(&machine, &popped, queues), expected, "{body_type} {queues}");
