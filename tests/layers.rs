@@ -11,6 +11,10 @@ use std::path::Path;
 const CRATES: &[(&str, &[&str])] = &[
     ("node/src", &["model", "config", "store", "net", "node_state", "shards", "offline", "cluster", "serve"]),
     ("bench/src", &["args", "harness", "chaos", "scenarios", "compare"]),
+    ("ops/src", &["error", "format", "web", "cli"]),
+    ("client/data/src", &[]),
+    ("client/runner/src", &["process", "cache", "log", "stage", "job", "runner"]),
+    ("client/history/src", &["error", "time", "files", "column", "query", "export", "mirror", "source"]),
 ];
 
 /// Folders whose files may import each other, because some of them still do. Do not add to this list.

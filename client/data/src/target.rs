@@ -2,8 +2,8 @@
 
 use crate::error::{Result, refuse};
 use crate::location::{Input, Location};
-use crate::placeholders::expand;
 use crate::split::Jobs;
+use crate::text::expand;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::path::Path;

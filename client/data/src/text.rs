@@ -1,4 +1,4 @@
-//! Text files as people save them.
+//! Text files as people save them, and text with placeholders.
 
 use crate::error::{Error, Result};
 
@@ -19,4 +19,18 @@ pub fn decode_text(bytes: &[u8]) -> Result<String> {
         }
     };
     text.map_err(|why| Error::Refused(why.into()))
+}
+
+/// Replaces the words in braces for which there is a value. `value` gets the word and the offset of its brace.
+pub(crate) fn expand(text: &str, mut value: impl FnMut(&str, usize) -> Option<String>) -> String {
+    let (mut out, mut rest) = (String::new(), text);
+    while let Some(at) = rest.find('{') {
+        out += &rest[..at];
+        rest = &rest[at..];
+        let found = rest.find('}').and_then(|end| Some((value(&rest[1..end], text.len() - rest.len())?, end + 1)));
+        let (value, length) = found.unwrap_or_else(|| ("{".to_owned(), 1));
+        out += &value;
+        rest = &rest[length..];
+    }
+    out + rest
 }

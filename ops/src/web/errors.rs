@@ -1,7 +1,8 @@
 //! What fails: which errors, where, whose jobs, and since when.
 
 use super::chart::Chart;
-use super::filter::{Filter, address, pattern};
+use super::failed::{COLUMNS, Failed};
+use super::filter::{Filter, address};
 use super::past::Groups;
 use super::{Ask, Trouble, Visit, history, past, show};
 use crate::format::parse;
@@ -23,18 +24,6 @@ const NEWEST: u32 = 300;
 const ERRORS: usize = 50;
 const PLACES: usize = 10;
 
-/// Jobs of one user that failed in one queue with the same error.
-pub struct Failed {
-    source: String,
-    code: String,
-    text: String,
-    queue: String,
-    owner: String,
-    /// See [`pattern`]. Empty if nobody said why they failed.
-    pattern: String,
-    sum: Sum,
-}
-
 /// Jobs that failed: groups of the history, or the newest ones.
 pub enum Failures {
     Past(Arc<Groups>),
@@ -51,9 +40,6 @@ impl Deref for Failures {
         }
     }
 }
-
-/// Columns of the history from which [`Failed::of`] is made. Others than their owners may not read the texts, which come last.
-pub const COLUMNS: [&str; 5] = ["error_source", "error_code", "queue", "owner", "error"];
 
 /// Failed jobs that have something in common.
 #[derive(Serialize)]
@@ -113,23 +99,6 @@ fn columns(selector: &Selector) -> Option<Vec<(String, String)>> {
     let given = fields.into_iter().filter(|(_, value)| !value.is_empty());
     let known = jobs.is_empty() && tasks.len() <= 1 && !is_pool(queue);
     known.then(|| given.map(|(column, value)| (column.to_owned(), value.clone())).collect())
-}
-
-impl Failed {
-    pub fn of(columns: &[String], sum: Sum) -> Failed {
-        let column = |at: usize| columns.get(at).cloned().unwrap_or_default();
-        let [source, code, queue, owner, text] = [0, 1, 2, 3, 4].map(column);
-        let silent = source.is_empty() && text.is_empty();
-        let pattern = if silent { String::new() } else { pattern(&source, &code, &text) };
-        Failed { source, code, text, queue, owner, pattern, sum }
-    }
-
-    fn error(&self) -> String {
-        if self.pattern.is_empty() {
-            return "no error was reported".to_owned();
-        }
-        format!("{} {}: {}", self.source, self.code, self.text).trim_end_matches(": ").trim().to_owned()
-    }
 }
 
 /// Groups failed jobs by what `key` says, the largest group first. `of` is the filter for a group's jobs.

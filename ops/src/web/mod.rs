@@ -7,6 +7,7 @@ mod chart;
 mod cluster;
 mod cookies;
 mod errors;
+mod failed;
 mod filter;
 mod find;
 mod history;

@@ -1,7 +1,7 @@
 //! Sums of the history of ended jobs, as pages need them: kept for a while, so that many readers cost no more than one.
 
 use super::chart::{Chart, Series};
-use super::errors::{COLUMNS, Failed};
+use super::failed::{COLUMNS, Failed};
 use super::{Trouble, Visit};
 use crate::format::text;
 use anyhow::Result;

@@ -14,6 +14,7 @@ use crate::error::{Error, Result};
 use crate::location::Input;
 use crate::split::Jobs;
 use crate::target::Target;
+use crate::text::expand;
 use shell::{Position, Quote};
 use std::collections::BTreeMap;
 
@@ -64,20 +65,6 @@ pub(crate) fn check(argv: &[String], jobs: &Jobs, first: u32, target: Option<&Ta
         }
     }
     Ok(())
-}
-
-/// Replaces the words in braces for which there is a value. `value` gets the word and the offset of its brace.
-pub(crate) fn expand(text: &str, mut value: impl FnMut(&str, usize) -> Option<String>) -> String {
-    let (mut out, mut rest) = (String::new(), text);
-    while let Some(at) = rest.find('{') {
-        out += &rest[..at];
-        rest = &rest[at..];
-        let found = rest.find('}').and_then(|end| Some((value(&rest[1..end], text.len() - rest.len())?, end + 1)));
-        let (value, length) = found.unwrap_or_else(|| ("{".to_owned(), 1));
-        out += &value;
-        rest = &rest[length..];
-    }
-    out + rest
 }
 
 /// What the placeholders of a job stand for.

@@ -1,17 +1,15 @@
 //! Lists and copies files wherever they are.
 
+mod download;
 pub mod rucio;
 pub mod s3;
 mod webdav;
 
 use crate::error::{IoContext as _, Result, refuse};
 use crate::location::{Input, Location};
-use bytes::Bytes;
-use futures::{Stream, TryStreamExt as _};
 use s3::Bucket;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use tokio::io::AsyncWriteExt as _;
 
 /// Maximum time for which a server's outage is waited out.
 const OUTAGE_MAX: Duration = Duration::from_secs(6 * 3_600);
@@ -89,16 +87,4 @@ pub(crate) async fn prepare(folder: &Location) -> Result<()> {
 /// Whether a location for outputs must be closed once all of them are there.
 pub(crate) fn must_be_closed(folder: &Location) -> bool {
     matches!(folder, Location::Rucio { .. })
-}
-
-/// Writes a download to a file. Returns its size.
-async fn save(content: impl Stream<Item = Result<Bytes>>, to: &Path) -> Result<u64> {
-    let (mut content, mut bytes) = (std::pin::pin!(content), 0);
-    let failed = || "cannot write the copy";
-    let mut file = tokio::fs::File::create(to).await.context(failed)?;
-    while let Some(part) = content.try_next().await? {
-        file.write_all(&part).await.context(failed)?;
-        bytes += part.len() as u64;
-    }
-    file.flush().await.context(failed).map(|()| bytes)
 }

@@ -1,6 +1,6 @@
 //! Buckets of S3 servers.
 
-use super::save;
+use super::download::save;
 use crate::error::{Error, IoContext as _, Result, refuse};
 use crate::location::{Input, Location};
 use futures::TryStreamExt as _;

@@ -1,6 +1,6 @@
 //! Downloads from and uploads to the WebDAV servers in front of a site's storage.
 
-use super::save;
+use super::download::save;
 use crate::error::{Error, IoContext as _, Result};
 use futures::TryStreamExt as _;
 use reqwest::header::{CONTENT_LENGTH, HeaderName, LOCATION};
