@@ -68,7 +68,7 @@ async fn a_name_is_read_or_refused_but_never_run() {
 #[tokio::test]
 async fn a_name_in_rucio_belongs_to_the_job_that_wrote_it_first() {
     let (mut site, python) = (Site::with(1).await, stores().await);
-    let (_rucio, _) = site.rucio(&python).await;
+    let _rucio = site.rucio(&python).await;
     let line = |set: &str| format!("--queue Q --input @/in --output rucio:user.me:{set}/{{stem}}.hist");
     // Both are accepted, because the name is still free.
     let first = site.submit(&line("first"), &["sh", "-c", "echo attempt $MOSO_ATTEMPT > {output}"]).await;
