@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::options::ClientOptions;
-use crate::pool::{Line, Node, Pool};
+use crate::pool::{Connection, Node, Pool};
 use crate::submissions::Submissions;
 use moso_proto::MESSAGE_BYTES_MAX;
 use moso_proto::v1::admin_client::AdminClient;
@@ -118,27 +118,27 @@ fn parse(reply: &ClusterReply) -> Result<Cluster> {
     })
 }
 
-pub(crate) fn admin(node: &Node) -> AdminClient<Line> {
+pub(crate) fn admin(node: &Node) -> AdminClient<Connection> {
     AdminClient::new(node.channel.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-pub(crate) fn backups(node: &Node) -> BackupsClient<Line> {
+pub(crate) fn backups(node: &Node) -> BackupsClient<Connection> {
     BackupsClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-pub(crate) fn files(node: &Node) -> FilesClient<Line> {
+pub(crate) fn files(node: &Node) -> FilesClient<Connection> {
     FilesClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-pub(crate) fn jobs(node: &Node) -> JobsClient<Line> {
+pub(crate) fn jobs(node: &Node) -> JobsClient<Connection> {
     JobsClient::new(node.channel.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-pub(crate) fn workers(node: &Node) -> WorkersClient<Line> {
+pub(crate) fn workers(node: &Node) -> WorkersClient<Connection> {
     WorkersClient::new(node.channel.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)

@@ -2,45 +2,46 @@
 
 use std::time::Duration;
 
-/// Longest wait of a lease request, as on the nodes. A dead worker's request would otherwise stay open for longer.
+/// Maximum wait of a lease request, as on the nodes. A dead worker's request would otherwise stay open for longer.
 pub const LEASE_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Bytes kept from the end of a job's output, because every replica stores them.
+/// Maximum number of bytes kept from the end of a job's output, because every replica stores them.
 pub const OUTPUT_BYTES_MAX: usize = 4 * 1024;
 
-/// Errors in one result. The first ones explain a failure best.
+/// Maximum number of errors in one result. The first ones explain a failure best.
 pub const ERRORS_MAX: usize = 16;
 
-/// Bytes of an error's text, which should be one line.
+/// Maximum size of an error's text in bytes, which should be one line.
 pub const ERROR_TEXT_BYTES_MAX: usize = 1024;
 
-/// Results in one frame. With full outputs they take 4 MiB, well below the message limit.
+/// Maximum number of results in one frame. With full outputs they take 4 MiB, well below the message limit.
 pub const FRAME_RESULTS_MAX: usize = 1_000;
 
-/// Results of a session that were sent, but not acknowledged. With full outputs they take 400 MiB of memory. Further
+/// Maximum number of unacknowledged results of a session. With full outputs they take 400 MiB of memory. Further
 /// results are refused as busy.
 pub const UNACKED_MAX: usize = 100_000;
 
-/// Frames queued for the network, enough for 60,000 results. Beyond this, senders wait.
+/// Maximum number of frames queued for the network, enough for 60,000 results. Beyond this, senders wait.
 pub const FRAMES_QUEUED_MAX: usize = 64;
 
-/// Frames set aside while [`Session::lease`](crate::Session::lease) or [`Session::report`](crate::Session::report)
-/// waits for its answer. Nodes never send this many unasked.
+/// Maximum number of frames set aside while [`Session::lease`](crate::Session::lease) or
+/// [`Session::report`](crate::Session::report) waits for its reply. Nodes never send this many unasked.
 pub const FRAMES_ASIDE_MAX: usize = 1_024;
 
-/// Nodes to which a client stays connected. Clusters are smaller.
+/// Maximum number of nodes to which a client stays connected. Clusters are smaller.
 pub const NODES_MAX: usize = 1_024;
 
-/// Heartbeats of a worker without an answer. Older ones cannot confirm a lease in time.
+/// Maximum number of heartbeats of a worker without a reply. Older ones cannot confirm a lease in time.
 pub const HEARTBEATS_OPEN_MAX: usize = 64;
 
-/// Bytes of a submission on a shared stream. Larger ones use a call of their own, because they would delay the others.
+/// Maximum size of a submission on a shared stream, bytes. Larger ones use a call of their own, because they would
+/// delay the others.
 pub const SUBMISSION_SHARED_BYTES_MAX: usize = 16 * 1024;
 
-/// Submissions in one frame, and their bytes, after which no more are added: about what a node handles at once.
+/// Maximum number of submissions in one frame, and of their bytes: about what a node handles at once.
 pub const SUBMISSIONS_FRAME_MAX: usize = 512;
 /// See [`SUBMISSIONS_FRAME_MAX`].
 pub const SUBMISSIONS_FRAME_BYTES: usize = 256 * 1024;
 
-/// Submissions queued for a frame. Beyond this, callers wait.
+/// Maximum number of submissions queued for a frame. Beyond this, callers wait.
 pub const SUBMISSIONS_QUEUED_MAX: usize = 1_024;

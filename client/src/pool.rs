@@ -33,13 +33,13 @@ const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 const WRITE_BYTES: usize = 128 * 1024;
 
 /// A connection to a node that adds the caller's credentials to each call.
-pub(crate) type Line = InterceptedService<Channel, Bearer>;
+pub(crate) type Connection = InterceptedService<Channel, Bearer>;
 
 /// A node chosen for a call.
 #[derive(Clone)]
 pub(crate) struct Node {
     pub address: Arc<str>,
-    pub channel: Line,
+    pub channel: Connection,
 }
 
 struct Entry {
@@ -63,12 +63,12 @@ struct State {
 pub(crate) struct Pool {
     state: Mutex<State>,
     discover: bool,
-    lines: Lines,
+    lines: Connector,
 }
 
 /// Creates connections to nodes.
 #[derive(Clone, Default)]
-struct Lines {
+struct Connector {
     tls: Option<Tls>,
     bearer: Bearer,
 }
@@ -82,7 +82,7 @@ impl Pool {
             return Err(Error::invalid("a token requires an encrypted connection: set the cluster's CA certificate"));
         }
         let tls = options.tls.clone().map(Tls::new).transpose()?;
-        let lines = Lines { tls, bearer: Bearer::new(options.token.as_ref())? };
+        let lines = Connector { tls, bearer: Bearer::new(options.token.as_ref())? };
         let mut state = State::default();
         for address in addresses {
             state.add(&lines, &address, u32::MAX)?;
@@ -230,7 +230,7 @@ impl State {
         self.entries.iter_mut().find(|e| &*e.node.address == address)
     }
 
-    fn add(&mut self, lines: &Lines, address: &str, number: u32) -> Result<()> {
+    fn add(&mut self, lines: &Connector, address: &str, number: u32) -> Result<()> {
         if let Some(entry) = self.find_mut(address) {
             entry.number = entry.number.min(number);
             return Ok(());
@@ -244,9 +244,9 @@ impl State {
     }
 }
 
-impl Lines {
+impl Connector {
     /// Creates a connection to the node at this address.
-    fn to(&self, address: &str) -> Result<Line> {
+    fn to(&self, address: &str) -> Result<Connection> {
         let endpoint = endpoint(address)?;
         let address: Arc<str> = address.into();
         let channel = match self.tls.clone() {

@@ -11,9 +11,9 @@ use tonic::{Request, Response, Status};
 
 /// Wait before the first retry. A few such waits cover a change of leader among healthy nodes.
 const BACKOFF_INITIAL: Duration = Duration::from_millis(20);
-/// Longest wait, unless a node asks for more.
+/// Maximum wait, unless a node asks for more.
 const BACKOFF_CEILING: Duration = Duration::from_secs(2);
-/// Redirections followed in a row without waiting. More mean that the nodes disagree about the leader.
+/// Maximum number of redirects that are followed without waiting. More mean that the nodes disagree about the leader.
 const REDIRECTS_MAX: u32 = 3;
 
 /// Exponential back-off with jitter: each wait is random, between half and all of the current step.

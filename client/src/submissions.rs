@@ -16,7 +16,7 @@ use tonic::{Code, Status, Streaming};
 type Told = oneshot::Sender<Result<SubmitReply, Status>>;
 
 /// A submission whose caller waits for the answer.
-struct Asked {
+struct Pending {
     request: SubmitRequest,
     bytes: usize,
     told: Told,
@@ -25,7 +25,7 @@ struct Asked {
 /// Streams, by the node's address.
 #[derive(Default)]
 pub(crate) struct Submissions {
-    streams: Mutex<HashMap<Arc<str>, mpsc::Sender<Asked>>>,
+    streams: Mutex<HashMap<Arc<str>, mpsc::Sender<Pending>>>,
 }
 
 impl Submissions {
@@ -38,11 +38,11 @@ impl Submissions {
     ) -> Result<SubmitReply, Status> {
         let (told, answer) = oneshot::channel();
         let ended = || Status::unavailable("the submission stream has ended");
-        self.stream(node, deadline).send(Asked { request, bytes, told }).await.map_err(|_| ended())?;
+        self.stream(node, deadline).send(Pending { request, bytes, told }).await.map_err(|_| ended())?;
         answer.await.unwrap_or_else(|_| Err(ended()))
     }
 
-    fn stream(&self, node: &Node, deadline: Duration) -> mpsc::Sender<Asked> {
+    fn stream(&self, node: &Node, deadline: Duration) -> mpsc::Sender<Pending> {
         let mut streams = self.streams.lock().expect("no code panics while it holds this lock");
         if let Some(stream) = streams.get(&node.address).filter(|stream| !stream.is_closed()) {
             return stream.clone();
@@ -55,13 +55,13 @@ impl Submissions {
 }
 
 /// Opens a stream and serves it until it ends or the client is dropped.
-async fn run(node: Node, mut asked: mpsc::Receiver<Asked>, deadline: Duration) {
+async fn run(node: Node, mut asked: mpsc::Receiver<Pending>, deadline: Duration) {
     let (out, frames) = mpsc::channel(1);
     let mut stub = jobs(&node);
     let opened = tokio::time::timeout(deadline, stub.submit_stream(ReceiverStream::new(frames))).await;
     let status = match opened {
         Ok(Ok(response)) => {
-            let mut talk = Talk::default();
+            let mut talk = OpenStream::default();
             let status = of_stream(talk.run(&mut asked, out, response.into_inner()).await);
             talk.waiting.into_values().for_each(|told| drop(told.send(Err(status.clone()))));
             status
@@ -70,14 +70,14 @@ async fn run(node: Node, mut asked: mpsc::Receiver<Asked>, deadline: Duration) {
         Err(_) => Status::unavailable(format!("no answer within {deadline:?}")),
     };
     asked.close();
-    while let Some(Asked { told, .. }) = asked.recv().await {
+    while let Some(Pending { told, .. }) = asked.recv().await {
         let _ = told.send(Err(status.clone()));
     }
 }
 
 /// An open stream.
 #[derive(Default)]
-struct Talk {
+struct OpenStream {
     waiting: HashMap<u64, Told>,
     number: u64,
     /// The next frame, and its size.
@@ -85,11 +85,11 @@ struct Talk {
     bytes: usize,
 }
 
-impl Talk {
+impl OpenStream {
     /// Serves the stream and returns why it ended.
     async fn run(
         &mut self,
-        asked: &mut mpsc::Receiver<Asked>,
+        asked: &mut mpsc::Receiver<Pending>,
         out: mpsc::Sender<SubmitFrame>,
         mut answers: Streaming<SubmitAnswers>,
     ) -> Status {
@@ -120,7 +120,7 @@ impl Talk {
         Status::cancelled("the client was dropped")
     }
 
-    fn gather(&mut self, Asked { request, bytes, told }: Asked) {
+    fn gather(&mut self, Pending { request, bytes, told }: Pending) {
         self.number += 1;
         self.waiting.insert(self.number, told);
         self.bytes += bytes;

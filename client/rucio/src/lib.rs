@@ -1,4 +1,4 @@
-//! Calls of a Rucio server, which knows the files of data sets and the sites that have them. They are those that PanDA makes.
+//! A client for Rucio, which knows the files of datasets and the sites that have them. It makes the same calls as PanDA.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 const TOKEN: &str = "X-Rucio-Auth-Token";
-/// Time to connect, and between two parts of an answer.
+/// Maximum time to connect, and between two parts of an answer.
 const SILENCE: Duration = Duration::from_secs(60);
 
 /// Why a call brought no result.
@@ -56,7 +56,7 @@ impl Error {
     }
 }
 
-/// A file of a data set.
+/// A file of a dataset.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct File {
     pub scope: String,
@@ -67,7 +67,7 @@ pub struct File {
     pub events: Option<u64>,
 }
 
-/// How much of a data set a site has.
+/// How much of a dataset a site has.
 #[derive(Debug, Deserialize)]
 pub struct Site {
     pub rse: String,
@@ -78,13 +78,13 @@ pub struct Site {
 }
 
 impl Site {
-    /// Files that are there, and files of the data set.
+    /// Files that are there, and files of the dataset.
     pub fn files(&self) -> (u64, u64) {
         (self.files.unwrap_or(0), self.of.unwrap_or(0))
     }
 }
 
-/// Rucio's task to keep a data set at a site.
+/// Rucio's task to keep a dataset at a site.
 #[derive(Debug, Deserialize)]
 pub struct Rule {
     pub rse_expression: String,
@@ -110,7 +110,7 @@ pub struct Replica {
     pub meta: Value,
 }
 
-/// Files at a site that become part of a data set.
+/// Files at a site that become part of a dataset.
 #[derive(Clone, Debug, Serialize)]
 pub struct Attachment {
     pub scope: String,
@@ -120,7 +120,7 @@ pub struct Attachment {
     pub files: Vec<Replica>,
 }
 
-/// What is in a data set or container.
+/// What is in a dataset or container.
 #[derive(Deserialize)]
 struct Member {
     scope: String,
@@ -136,7 +136,7 @@ struct Addresses {
     rses: BTreeMap<String, Vec<String>>,
 }
 
-/// A server, and who asks it.
+/// A Rucio server, and the caller's credentials.
 pub struct Rucio {
     http: Client,
     http_without_redirects: Client,
@@ -147,7 +147,7 @@ pub struct Rucio {
 impl Rucio {
     pub fn new(settings: Settings) -> Result<Rucio> {
         settings.get("host")?;
-        // Whoever uses `reqwest` must choose. If the program has done so, this changes nothing.
+        // `reqwest` needs a default provider. If the program has chosen one, this changes nothing.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut authorities = Vec::new();
         if let Some(file) = settings.find("ca_cert") {
@@ -231,7 +231,7 @@ impl Rucio {
         read_lines(url.path(), &self.call(method, url.clone(), body).await?.text().await?)
     }
 
-    /// Calls the server, which may have what is to be made.
+    /// Creates something at the server. It is no error if that exists already.
     async fn make(&self, path: &[&str], body: &Value) -> Result<()> {
         match self.call(Method::POST, self.address(path, &[])?, Some(body)).await {
             Err(error) if error.is_duplicate() => Ok(()),
@@ -239,7 +239,7 @@ impl Rucio {
         }
     }
 
-    /// The files of a data set, or of all in a container.
+    /// The files of a dataset, or of all in a container.
     pub async fn files(&self, scope: &str, name: &str) -> Result<Vec<File>> {
         self.lines(Method::GET, self.address(&["dids", scope, name, "files"], &[])?, None).await
     }
@@ -254,20 +254,20 @@ impl Rucio {
         }
     }
 
-    /// The names of the data sets in a container.
+    /// The names of the datasets in a container.
     pub async fn sets_in(&self, scope: &str, container: &str) -> Result<Vec<(String, String)>> {
         let url = self.address(&["dids", scope, container, "dids"], &[])?;
         let inside: Vec<Member> = self.lines(Method::GET, url, None).await?;
         Ok(inside.into_iter().filter(|one| one.kind == "DATASET").map(|set| (set.scope, set.name)).collect())
     }
 
-    /// The names of data sets and containers that match a pattern with `*`.
+    /// The names of datasets and containers that match a pattern with `*`.
     pub async fn find(&self, scope: &str, pattern: &str) -> Result<Vec<String>> {
         let query = [("type", "collection"), ("name", pattern)];
         self.lines(Method::GET, self.address(&["dids", scope, "dids", "search"], &query)?, None).await
     }
 
-    /// The sites that have files of a data set.
+    /// The sites that have files of a dataset.
     pub async fn sites(&self, scope: &str, name: &str) -> Result<Vec<Site>> {
         let path = ["replicas", scope, name, "datasets"];
         self.lines(Method::GET, self.address(&path, &[("deep", "True")])?, None).await
@@ -293,28 +293,28 @@ impl Rucio {
         places.into_values().next().ok_or_else(none)
     }
 
-    /// Makes an open data set, or a container of data sets. It may be there already.
+    /// Makes an open dataset, or a container of datasets. It may be there already.
     pub async fn create(&self, scope: &str, name: &str, is_container: bool) -> Result<()> {
         let kind = if is_container { "CONTAINER" } else { "DATASET" };
         self.make(&["dids", scope, name], &json!({ "type": kind })).await
     }
 
-    /// Adds a registered file to a data set, or a data set to a container.
+    /// Adds a registered file to a dataset, or a dataset to a container.
     pub async fn add(&self, scope: &str, to: &str, name: &str) -> Result<()> {
         self.make(&["dids", scope, to, "dids"], &json!({ "dids": [{ "scope": scope, "name": name }] })).await
     }
 
-    /// Opens a data set, or closes it: then it is complete. Returns whether that changed it.
+    /// Opens a dataset, or closes it: then it is complete. Returns whether that changed it.
     pub async fn set_open(&self, scope: &str, name: &str, open: bool) -> Result<bool> {
         let url = self.address(&["dids", scope, name, "status"], &[])?;
         match self.call(Method::PUT, url, Some(&json!({ "open": open }))).await {
-            // It is so already.
+            // The dataset has this state already.
             Err(Error::Refused { status: StatusCode::CONFLICT, .. }) => Ok(false),
             set => set.map(|_| true),
         }
     }
 
-    /// Lets Rucio copy a data set to a site and keep it there for some time. It may have been told before.
+    /// Lets Rucio copy a dataset to a site and keep it there for some time. The rule may exist already.
     pub async fn bring(&self, scope: &str, name: &str, rse: &str, keep: Duration) -> Result<()> {
         let account = self.settings.get("account")?;
         let dids = json!([{ "scope": scope, "name": name }]);
@@ -327,7 +327,7 @@ impl Rucio {
         self.lines(Method::GET, self.address(&["dids", scope, name, "rules"], &[])?, None).await
     }
 
-    /// Registers files and adds them to their data sets, in one step for each data set. Those that are there already stay.
+    /// Registers files and adds them to their datasets, in one step for each dataset. Those that are there already stay.
     pub async fn attach(&self, attachments: &[Attachment]) -> Result<()> {
         match self.attach_all(attachments).await {
             // Somebody has registered one of the files at the same moment, and Rucio has undone the call for all of them.
@@ -403,7 +403,7 @@ mod tests {
     }
 
     /// Attaches files at a server that refuses every call with the file `raced`, which somebody else has registered, or with
-    /// `nowhere`, which has no replica. Also returns the files that reach the data set.
+    /// `nowhere`, which has no replica. Also returns the files that reach the dataset.
     async fn attach(names: &[&str]) -> (Result<()>, Vec<String>) {
         let (added, in_set) = std::sync::mpsc::channel();
         let answer = async move |path: axum::http::Uri, axum::Json(body): axum::Json<Value>| {

@@ -22,7 +22,7 @@ struct Entry {
     /// When the lease was last known to be valid: when it was granted, or when the last acknowledged heartbeat was
     /// sent.
     confirmed: Instant,
-    /// The first heartbeat that includes it.
+    /// The first heartbeat that includes the lease.
     since: u64,
     /// 0: the job is prefetched.
     started_ms: u64,
@@ -257,15 +257,15 @@ impl Entry {
     /// reason by the loss of the lease, because then no result may be sent. Returns whether the job was told.
     fn tell(&self, stop: Stop) -> bool {
         self.stop.send_if_modified(|told| {
-            let news = match told {
+            let is_new = match told {
                 None | Some(Stop::SoftKilled) => *told != Some(stop),
                 Some(Stop::Lost) => false,
                 Some(_) => stop == Stop::Lost,
             };
-            if news {
+            if is_new {
                 *told = Some(stop);
             }
-            news
+            is_new
         })
     }
 }

@@ -46,9 +46,9 @@ impl WorkerHandle {
 
     fn raise(&self, to: Control) {
         self.control.send_if_modified(|now| {
-            let news = *now < to;
+            let is_new = *now < to;
             *now = to.max(*now);
-            news
+            is_new
         });
     }
 }

@@ -11,9 +11,9 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy)]
 pub(super) struct Rule {
     most: usize,
-    /// It prefetches as many jobs as have begun and ended within this time.
+    /// The worker prefetches as many jobs as have begun and ended within this time.
     window: Duration,
-    /// But only once so many in a row have succeeded that quickly.
+    /// Minimum number of jobs in a row that must have succeeded that quickly.
     streak: u32,
 }
 

@@ -67,7 +67,7 @@ pub(crate) struct Run<F> {
     /// The next stream while it is being opened; `None` while the current one works.
     connecting: Option<Connecting>,
     held: Held,
-    /// Those of the held jobs that have not started.
+    /// The held jobs that have not started.
     prefetch: Prefetch,
     tasks: JoinSet<Done>,
     /// Results for the next turn, and since when the first one has been waiting.
@@ -291,7 +291,7 @@ where
             self.results_since = None;
         }
         if let Some(beat) = &mut turn.heartbeat {
-            // These have ended, but are not reported yet. If such a job was leased again, the newer attempt counts.
+            // These jobs have ended, but are not reported yet. If such a job was leased again, the newer attempt counts.
             for result in self.results.iter().filter(|result| !self.held.holds(result.job_id)) {
                 beat.jobs.push(result.job_id);
                 beat.attempts.push(result.attempt);

@@ -155,7 +155,7 @@ fn a_missing_file_is_named() {
 #[test]
 fn the_manual_lists_every_key_with_its_default() {
     let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../ops/README.md")).unwrap();
-    let (_, section) = manual.split_once("\n### The node's file\n").unwrap();
+    let (_, section) = manual.split_once("\n### Configuration file\n").unwrap();
     let (section, _) = section.split_once("\n### ").unwrap();
     let defaults: toml::Table = Config::default().to_toml().parse().unwrap();
     for key in keys::known() {

@@ -1,6 +1,6 @@
-//! Acts on jobs. People see how many there are before anything happens.
+//! Actions on jobs. The visitor sees how many jobs match before anything happens.
 
-use super::{Ask, Trouble, Visit, show};
+use super::{PageError, PageRequest, Visit, show};
 use askama::Template;
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{ActReply, ActRequest, AgainReply, AgainRequest, Hold, Kill, Release, Selector, SetPriority};
@@ -13,17 +13,17 @@ pub struct Acted {
     line: String,
     action: String,
     value: String,
-    /// Otherwise it is what would happen.
+    /// `false`: the page shows what would happen.
     done: bool,
     reply: ActReply,
 }
 
-/// Shows what the act in the form would do, or does it if it is confirmed.
-pub async fn act(visit: &Visit<'_>, ask: &Ask) -> Result<Acted, Trouble> {
-    let (client, refuse) = (&visit.client, |text: &str| Trouble::asked_wrongly(text));
+/// Shows what the form's action would do, or carries it out once it is confirmed.
+pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageError> {
+    let (client, refuse) = (&visit.client, |text: &str| PageError::bad_request(text));
     let mut filter = ask.filter()?;
     if !filter.error.is_empty() {
-        // The cluster does not select jobs by their errors, so they are named from here on.
+        // The cluster does not select jobs by their errors, so the request names their ids.
         let jobs: Vec<u64> = visit.with_error(filter).await?.iter().map(|job| job.job_id).collect();
         if jobs.is_empty() {
             return Err(refuse("no job has failed with this error"));

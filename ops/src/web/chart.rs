@@ -24,7 +24,7 @@ pub struct Part {
 
 #[derive(Serialize)]
 pub struct Chart {
-    /// What it shows, for those who cannot see it.
+    /// What the chart shows, for screen readers.
     pub title: String,
     pub parts: Vec<Part>,
     #[serde(skip)]
@@ -70,7 +70,7 @@ impl Chart {
     }
 }
 
-/// A number without digits that nobody reads.
+/// A number, rounded for a label.
 pub fn short(value: f64) -> String {
     match value {
         0.0 => "0".to_owned(),

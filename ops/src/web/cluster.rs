@@ -2,7 +2,7 @@
 
 use super::chart::Chart;
 use super::errors::{Failure, by_error};
-use super::{Ask, Trouble, Visit, show};
+use super::{PageError, PageRequest, Visit, show};
 use crate::format::task as tasks;
 use askama::Template;
 use moso_history::DAY;
@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 const TASKS: u32 = 10;
 const ERRORS: usize = 10;
 const QUEUES: usize = 20;
-/// Queues without workers that are named one by one.
+/// Maximum number of queues without workers that are named one by one.
 const IDLE: usize = 5;
 /// Entries on a page of the audit log.
 const ENTRIES: u32 = 100;
@@ -42,7 +42,7 @@ pub struct Problem {
     page: String,
 }
 
-pub async fn now(visit: &Visit<'_>) -> Result<Now, Trouble> {
+pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
     let all = Selector::default();
     let (cluster, (tasks, _)) = tokio::try_join!(visit.cluster(), visit.newest_tasks(all.clone(), TASKS))?;
     let (failed, _) = visit.failed(&all, DAY).await?;
@@ -99,7 +99,7 @@ pub struct ClusterPage {
     cluster: Cluster,
 }
 
-pub async fn page(visit: &Visit<'_>) -> Result<ClusterPage, Trouble> {
+pub async fn page(visit: &Visit<'_>) -> Result<ClusterPage, PageError> {
     Ok(ClusterPage { cluster: visit.cluster().await? })
 }
 
@@ -111,7 +111,7 @@ pub struct Audit {
     before: u64,
 }
 
-pub async fn audit(visit: &Visit<'_>, ask: &Ask) -> Result<Audit, Trouble> {
+pub async fn audit(visit: &Visit<'_>, ask: &PageRequest) -> Result<Audit, PageError> {
     let before = ask.field("before").parse().unwrap_or(0);
     let request = AuditRequest { before, limit: ENTRIES, ..AuditRequest::default() };
     let entries = visit.client.audit(request).await?.entries;

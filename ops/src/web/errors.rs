@@ -3,8 +3,8 @@
 use super::chart::Chart;
 use super::failed::{COLUMNS, Failed};
 use super::filter::{Filter, address};
-use super::past::Groups;
-use super::{Ask, Trouble, Visit, history, past, show};
+use super::history_cache::Groups;
+use super::{PageError, PageRequest, Visit, history, history_cache, show};
 use crate::format::parse;
 use askama::Template;
 use moso_history::{Query, Sum};
@@ -18,15 +18,15 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Failed jobs that are read if there is no history.
+/// Maximum number of failed jobs that are read if there is no history.
 const NEWEST: u32 = 300;
-/// Errors in a list, and queues or users.
+/// Maximum number of errors in a list, and of queues or users.
 const ERRORS: usize = 50;
 const PLACES: usize = 10;
 
 /// Jobs that failed: groups of the history, or the newest ones.
 pub enum Failures {
-    Past(Arc<Groups>),
+    History(Arc<Groups>),
     Newest(Vec<Failed>),
 }
 
@@ -35,7 +35,7 @@ impl Deref for Failures {
 
     fn deref(&self) -> &[Failed] {
         match self {
-            Failures::Past(groups) => groups.failed(),
+            Failures::History(groups) => groups.failed(),
             Failures::Newest(failed) => failed,
         }
     }
@@ -47,28 +47,29 @@ pub struct Failure {
     pub jobs: u64,
     /// The latest.
     pub error: String,
-    /// Those with the most of these jobs first.
+    /// The queues of these jobs, those with the most jobs first.
     pub queues: Vec<String>,
     pub owners: Vec<String>,
     pub first_ms: u64,
     pub last_ms: u64,
     /// The job that failed last.
     pub example: u64,
-    /// Where all of them are listed.
+    /// The address of the page that lists these jobs.
     pub address: String,
 }
 
 impl Visit<'_> {
-    /// The jobs that failed in this time, if there is a history, or else the newest. Says which.
-    pub async fn failed(&self, selector: &Selector, since: Duration) -> Result<(Failures, bool), Trouble> {
+    /// The jobs that failed in this time, if there is a history, or else the newest failed jobs.
+    pub async fn failed(&self, selector: &Selector, since: Duration) -> Result<(Failures, bool), PageError> {
         if let Some(mut only) = columns(selector) {
             only.push(("state".into(), "failed".into()));
             let by = &COLUMNS[..if self.own { 5 } else { 4 }];
             let query = Query::by(by.iter().copied()).only_all(only).since(since);
-            // The last ones of a task may not be there yet.
-            let groups = self.past(&query).await?.filter(|groups| selector.tasks.is_empty() || !groups.is_empty());
+            // The history may not have a task's last jobs yet.
+            let groups =
+                self.history_sums(&query).await?.filter(|groups| selector.tasks.is_empty() || !groups.is_empty());
             if let Some(groups) = groups {
-                return Ok((Failures::Past(groups), true));
+                return Ok((Failures::History(groups), true));
             }
         }
         let selector = Selector { states: vec![JobState::Failed.to_string()], ..selector.clone() };
@@ -84,7 +85,7 @@ impl Visit<'_> {
     }
 }
 
-/// The conditions as columns of the history. `None`: it cannot answer.
+/// The conditions as columns of the history. `None`: the history has no such columns.
 fn columns(selector: &Selector) -> Option<Vec<(String, String)>> {
     let Selector { jobs, tasks, queue, states: _, owner, group, share, label } = selector;
     let task = tasks.first().map(u64::to_string).unwrap_or_default();
@@ -150,7 +151,7 @@ pub fn by_error<'a>(failed: impl IntoIterator<Item = &'a Failed>, selector: &Sel
 pub struct Errors {
     line: String,
     since: String,
-    /// Whether these are all of that time.
+    /// Whether the page counts all jobs that failed in that time.
     complete: bool,
     chart: Option<Chart>,
     errors: Vec<Failure>,
@@ -158,10 +159,10 @@ pub struct Errors {
     owners: Vec<Failure>,
 }
 
-pub async fn page(visit: &Visit<'_>, ask: &Ask) -> Result<Errors, Trouble> {
+pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Errors, PageError> {
     let Filter { selector, error } = ask.filter()?;
     let since = if ask.field("since").is_empty() { "24h" } else { ask.field("since") };
-    let time = parse::duration(since).map_err(Trouble::asked_wrongly)?;
+    let time = parse::duration(since).map_err(PageError::bad_request)?;
     let (failed, complete) = visit.failed(&selector, time).await?;
     let wanted = |failed: &&Failed| error.is_empty() || failed.pattern == error || failed.code == error;
     let failed: Vec<&Failed> = failed.iter().filter(wanted).collect();
@@ -183,12 +184,13 @@ pub async fn page(visit: &Visit<'_>, ask: &Ask) -> Result<Errors, Trouble> {
     })
 }
 
-/// When which errors occurred.
-async fn chart(visit: &Visit<'_>, selector: &Selector, since: Duration) -> Result<Option<Chart>, Trouble> {
-    let by = [past::step(since).1, "error_source", "error_code"].map(str::to_owned).to_vec();
+/// A chart of the errors over time.
+async fn chart(visit: &Visit<'_>, selector: &Selector, since: Duration) -> Result<Option<Chart>, PageError> {
+    let by = [history_cache::step(since).1, "error_source", "error_code"].map(str::to_owned).to_vec();
     let mut only = columns(selector).unwrap_or_default();
     only.push(("state".into(), "failed".into()));
-    let groups = visit.past(&Query::by(by).only_all(only).since(since)).await?.filter(|groups| !groups.is_empty());
+    let groups =
+        visit.history_sums(&Query::by(by).only_all(only).since(since)).await?.filter(|groups| !groups.is_empty());
     Ok(groups.map(|groups| history::draw("Failed jobs by error".into(), &groups, since, |sum| sum.jobs as f64)))
 }
 

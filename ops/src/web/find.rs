@@ -1,14 +1,14 @@
-//! Goes to what people name: a job or task by its number, a queue or user by its name, or jobs by a filter line.
+//! Finds what a visitor names: a job or task by its number, a queue or user by its name, or jobs by a filter line.
 
 use super::filter::address;
-use super::{Ask, Trouble, Visit, show};
+use super::{PageError, PageRequest, Visit, show};
 use axum::http::StatusCode;
 use axum::http::header::LOCATION;
 use axum::response::{IntoResponse as _, Response};
 use moso_client::Code;
 use moso_proto::object::{Queue, kind};
 
-pub async fn find(visit: &Visit<'_>, ask: &Ask) -> Result<Response, Trouble> {
+pub async fn find(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, PageError> {
     let words = ask.field("what").trim();
     let to = match words.parse::<u64>() {
         // No job has the number of a task.

@@ -1,8 +1,8 @@
 //! The history of ended jobs: any two columns against time, as a chart, a table and a file for spreadsheets.
 
 use super::chart::{Chart, Series};
-use super::past::{Groups, edges, over_time, step, times};
-use super::{Ask, Trouble, Visit, filter, show};
+use super::history_cache::{Groups, edges, over_time, step, times};
+use super::{PageError, PageRequest, Visit, filter, show};
 use crate::format::parse;
 use askama::Template;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Series that a chart tells apart. There are as many colours.
+/// Maximum number of series in a chart, one for each colour.
 const SERIES: usize = 7;
 /// Rows of the table.
 const ROWS: usize = 200;
@@ -56,10 +56,11 @@ struct History {
     figure: &'static str,
     since: String,
     /// Why the history is missing or old.
-    trouble: String,
+    #[serde(rename = "trouble")]
+    error: String,
     /// `None`: there is no history here.
     chart: Option<Chart>,
-    /// Of the whole time.
+    /// The sums over the whole time.
     #[serde(skip)]
     totals: Vec<(Vec<String>, Sum)>,
     more: usize,
@@ -68,24 +69,24 @@ struct History {
     values: Vec<(String, Vec<String>)>,
     /// A group for each day or hour, as `moso history --output json` prints them.
     groups: Vec<Map<String, Value>>,
-    /// Of this page.
+    /// The address of this page.
     #[serde(skip)]
     address: String,
 }
 
-pub async fn page(visit: &Visit<'_>, ask: &Ask) -> Result<Response, Trouble> {
+pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, PageError> {
     let or = |name: &str, other: &'static str| match ask.field(name) {
         "" => other.to_owned(),
         value => value.to_owned(),
     };
     let (by, since, line) = (or("by", "state"), or("since", "7d"), or("q", ""));
     let and = Some(or("and", "")).filter(|and| *and != by).unwrap_or_default();
-    let time = parse::duration(&since).map_err(Trouble::asked_wrongly)?;
+    let time = parse::duration(&since).map_err(PageError::bad_request)?;
     let &(figure, title, value) = FIGURES.iter().find(|(name, ..)| *name == ask.field("show")).unwrap_or(&FIGURES[0]);
     let columns = [step(time).1, &by, &and].into_iter().filter(|column| !column.is_empty());
-    let only = filter::conditions(&line).map_err(Trouble::asked_wrongly)?;
+    let only = filter::conditions(&line).map_err(PageError::bad_request)?;
     let query = Query::by(columns).only_all(only).since(time);
-    let groups = visit.past(&query).await?;
+    let groups = visit.history_sums(&query).await?;
     if let Some(groups) = &groups {
         let file = |kind: &str, ending: &str, bytes: Vec<u8>| {
             let name = format!("attachment; filename=\"moso-history.{ending}\"");
@@ -98,7 +99,7 @@ pub async fn page(visit: &Visit<'_>, ask: &Ask) -> Result<Response, Trouble> {
             return file(
                 "application/vnd.apache.parquet",
                 "parquet",
-                query.parquet(groups).map_err(Trouble::asked_wrongly)?,
+                query.parquet(groups).map_err(PageError::bad_request)?,
             );
         }
     }
@@ -115,7 +116,7 @@ pub async fn page(visit: &Visit<'_>, ask: &Ask) -> Result<Response, Trouble> {
         and,
         figure,
         since,
-        trouble: visit.past.trouble(),
+        error: visit.history_cache.error(),
     };
     if let Some(groups) = groups {
         let (chart, values) = drawn(format!("{title} by {}", query.by[1..].join(" and ")), &groups, time, value);
@@ -145,7 +146,7 @@ fn totals(groups: &[(Vec<String>, Sum)]) -> Vec<(Vec<String>, Sum)> {
     totals
 }
 
-/// A chart of groups whose first column is the time. Small ones are put together.
+/// A chart of groups whose first column is the time. The smallest series are merged.
 pub fn draw(title: String, groups: &Groups, since: Duration, value: impl Fn(&Sum) -> f64) -> Chart {
     drawn(title, groups, since, value).0
 }

@@ -1,7 +1,7 @@
 //! Lists of jobs, and a job: why it waits, what each attempt did, and what it said last.
 
 use super::filter::{Filter, has_error};
-use super::{Ask, Trouble, Visit, show};
+use super::{PageError, PageRequest, Visit, show};
 use crate::format::{job as jobs, text};
 use askama::Template;
 use axum::body::Body;
@@ -21,7 +21,7 @@ use tokio::io::AsyncReadExt as _;
 const NEWEST: &str = "newest";
 /// Rows on a page.
 const ROWS: usize = 100;
-/// Jobs that are read to find those with a certain error.
+/// Maximum number of jobs that are read to find those with a certain error.
 const READ: usize = 1_000;
 /// Bytes of a log that are sent at a time.
 const LOG_PART: usize = 64 << 10;
@@ -38,7 +38,7 @@ pub struct Jobs {
     searched: bool,
 }
 
-pub async fn list(visit: &Visit<'_>, ask: &Ask) -> Result<Jobs, Trouble> {
+pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Jobs, PageError> {
     let filter = ask.filter()?;
     let line = filter.to_string();
     if !filter.error.is_empty() {
@@ -61,7 +61,7 @@ pub async fn list(visit: &Visit<'_>, ask: &Ask) -> Result<Jobs, Trouble> {
 
 impl Visit<'_> {
     /// The newest jobs that failed with an error.
-    pub async fn with_error(&self, filter: Filter) -> Result<Vec<JobView>, Trouble> {
+    pub async fn with_error(&self, filter: Filter) -> Result<Vec<JobView>, PageError> {
         let Filter { mut selector, error } = filter;
         if selector.states.is_empty() {
             selector.states.push(JobState::Failed.to_string());
@@ -91,15 +91,15 @@ pub struct Attempt {
     number: u32,
     worker: String,
     sent_ms: u64,
-    /// 0: it never ran.
+    /// 0: the attempt never ran.
     started_ms: u64,
-    /// 0: it goes on.
+    /// 0: the attempt has not ended.
     ended_ms: u64,
     state: String,
     reason: String,
 }
 
-pub async fn one(visit: &Visit<'_>, id: u64) -> Result<JobPage, Trouble> {
+pub async fn one(visit: &Visit<'_>, id: u64) -> Result<JobPage, PageError> {
     let (job, explanation) = tokio::try_join!(visit.job(id), visit.explain(id))?;
     let files = visit.files(&job).await?;
     let (attempts, logs) =
@@ -108,10 +108,10 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<JobPage, Trouble> {
 }
 
 /// The whole output of an attempt, as text.
-pub async fn log(visit: &Visit<'_>, ask: &Ask, id: u64) -> Result<Response, Trouble> {
+pub async fn log(visit: &Visit<'_>, ask: &PageRequest, id: u64) -> Result<Response, PageError> {
     // Those who may read a job's body may read its output.
     let job = visit.client.job_with_body(id).await?;
-    let missing = |text: String| Trouble::new(StatusCode::NOT_FOUND, text);
+    let missing = |text: String| PageError::new(StatusCode::NOT_FOUND, text);
     let store = LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?;
     let store = store.ok_or_else(|| missing(format!("the queue of job {id} keeps no logs")))?;
     let attempt = ask.field("attempt").parse().unwrap_or(job.attempt);
@@ -177,7 +177,7 @@ impl JobPage {
         let spans = self.attempts.iter().map(|attempt| {
             let Attempt { number, worker, sent_ms, ended_ms, state, .. } = attempt;
             let end = if *ended_ms > 0 { *ended_ms } else { text::now_ms() };
-            // A short one must be visible.
+            // A short attempt must be visible.
             let length = end.saturating_sub(*sent_ms).max(life_ms / 200).clamp(1, life_ms);
             let from = sent_ms.saturating_sub(self.job.created_ms).min(life_ms - length);
             Span { from, length, class: state, text: format!("Attempt {number} at {worker}: {state}") }

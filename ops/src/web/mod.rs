@@ -2,7 +2,6 @@
 //! can slow a node down. All work without scripts, and answer scripts in JSON.
 
 mod act;
-mod answers;
 mod chart;
 mod cluster;
 mod cookies;
@@ -11,11 +10,12 @@ mod failed;
 mod filter;
 mod find;
 mod history;
+mod history_cache;
 mod jobs;
 mod oidc;
-mod past;
 mod people;
 mod queues;
+mod reply_cache;
 mod sessions;
 mod show;
 mod tasks;
@@ -24,7 +24,6 @@ mod visitor;
 mod workers;
 
 use crate::error::{cluster_error, is_usage};
-use answers::Answers;
 use anyhow::{Context, Result};
 use askama::Template;
 use axum::Router;
@@ -39,9 +38,10 @@ use axum::response::{IntoResponse, Response};
 use filter::Filter;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use history_cache::HistoryCache;
 use moso_client::{Client, Code, Error};
 pub use oidc::Oidc;
-use past::Past;
+use reply_cache::ReplyCache;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -55,7 +55,7 @@ use visitor::Authenticator;
 
 /// Where the pages are, unless another address is given.
 pub const PAGES: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7480);
-/// Size limit of a form, bytes.
+/// Maximum size of a form, bytes.
 const FORM_BYTES_MAX: usize = 64 << 10;
 /// Nothing from elsewhere, no scripts in pages, and no frames around them.
 const POLICY: &str = "default-src 'self'; img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
@@ -64,14 +64,14 @@ const POLICY: &str = "default-src 'self'; img-src data:; base-uri 'none'; form-a
 pub struct Site {
     listener: TcpListener,
     pair: Option<Pair>,
-    rooms: Rooms,
+    shared: Shared,
 }
 
 /// What all pages share.
-struct Rooms {
+struct Shared {
     authenticator: Authenticator,
-    answers: Answers,
-    past: Arc<Past>,
+    replies: ReplyCache,
+    history_cache: Arc<HistoryCache>,
 }
 
 impl Site {
@@ -85,9 +85,13 @@ impl Site {
         let (address, scheme) = (listener.local_addr()?, if pair.is_some() { "https" } else { "http" });
         let url = url.map_or_else(|| format!("{scheme}://{address}"), |url| url.trim_end_matches('/').to_owned());
         let provider = oidc.provider(&url)?;
-        let answers = Answers::new(client.clone());
+        let replies = ReplyCache::new(client.clone());
         let authenticator = Authenticator::new(url, address.port(), client, provider);
-        Ok(Site { listener, pair, rooms: Rooms { authenticator, answers, past: Past::new(history)?.into() } })
+        Ok(Site {
+            listener,
+            pair,
+            shared: Shared { authenticator, replies, history_cache: HistoryCache::new(history)?.into() },
+        })
     }
 
     /// Listens at this address, or if it is taken, on another port.
@@ -101,7 +105,7 @@ impl Site {
 
     /// The address with the key. Whoever has it may do what this process may do.
     pub fn address(&self) -> String {
-        self.rooms.authenticator.address()
+        self.shared.authenticator.address()
     }
 
     pub async fn serve(self) -> Result<()> {
@@ -113,7 +117,7 @@ impl Site {
             .route("/live.js", asset("text/javascript", include_str!("../../templates/live.js")))
             .fallback(answer)
             .layer(DefaultBodyLimit::max(FORM_BYTES_MAX))
-            .with_state(Arc::new(self.rooms));
+            .with_state(Arc::new(self.shared));
         match self.pair {
             Some(pair) => axum::serve(Secured::start(self.listener, pair)?, pages).await?,
             None => axum::serve(self.listener, pages).await?,
@@ -122,8 +126,8 @@ impl Site {
     }
 }
 
-/// What a page is asked for.
-pub struct Ask {
+/// A request for a page.
+pub struct PageRequest {
     method: Method,
     path: String,
     /// Fields of the address, or of the form that was sent.
@@ -132,18 +136,24 @@ pub struct Ask {
     gzip: bool,
 }
 
-impl Ask {
-    fn new(method: Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Ask {
+impl PageRequest {
+    fn new(method: Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> PageRequest {
         let text = if method == Method::GET { uri.query().unwrap_or_default().as_bytes() } else { body };
         let fields: BTreeMap<_, _> = form_urlencoded::parse(text).into_owned().collect();
         let header = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let json = header(ACCEPT).starts_with("application/json") || fields.contains_key("json");
-        Ask { method, path: uri.path().to_owned(), fields, json, gzip: header(ACCEPT_ENCODING).contains("gzip") }
+        PageRequest {
+            method,
+            path: uri.path().to_owned(),
+            fields,
+            json,
+            gzip: header(ACCEPT_ENCODING).contains("gzip"),
+        }
     }
 
-    /// For a page.
-    fn of(path: &str) -> Ask {
-        Ask { method: Method::GET, path: path.to_owned(), fields: BTreeMap::new(), json: false, gzip: false }
+    /// A plain request for the page with this path.
+    fn of(path: &str) -> PageRequest {
+        PageRequest { method: Method::GET, path: path.to_owned(), fields: BTreeMap::new(), json: false, gzip: false }
     }
 
     fn field(&self, name: &str) -> &str {
@@ -151,16 +161,16 @@ impl Ask {
     }
 
     /// The filter line `q`.
-    fn filter(&self) -> Result<Filter, Trouble> {
-        filter::parse(self.field("q")).map_err(Trouble::asked_wrongly)
+    fn filter(&self) -> Result<Filter, PageError> {
+        filter::parse(self.field("q")).map_err(PageError::bad_request)
     }
 
-    fn show(&self, page: &(impl Template + Serialize)) -> Result<Response, Trouble> {
+    fn show(&self, page: &(impl Template + Serialize)) -> Result<Response, PageError> {
         let shown = match self.json {
             true => serde_json::to_string(page).map(|json| ("application/json", json)).map_err(|e| e.to_string()),
             false => page.render().map(|html| ("text/html; charset=utf-8", html)).map_err(|e| e.to_string()),
         };
-        let (kind, text) = shown.map_err(|error| Trouble::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+        let (kind, text) = shown.map_err(|error| PageError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
         let headers: [(HeaderName, &str); 4] = [
             (CONTENT_TYPE, kind),
             (CACHE_CONTROL, "no-store"),
@@ -172,28 +182,28 @@ impl Ask {
         }
         let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
         let packed = packed.write_all(text.as_bytes()).and_then(|()| packed.finish());
-        let packed = packed.map_err(|error| Trouble::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+        let packed = packed.map_err(|error| PageError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
         Ok((headers, [(CONTENT_ENCODING, "gzip")], packed).into_response())
     }
 }
 
-/// Who asks, and what pages need to answer.
+/// The visitor, and what pages need to reply.
 pub struct Visit<'a> {
-    /// Does what they may do.
+    /// A client with the visitor's rights.
     client: Client,
-    /// Their token, or the key that this process printed.
+    /// The visitor's token, or the key that this process printed.
     secret: String,
-    /// They have that key, so they may see what this process may.
+    /// Whether the visitor has that key, and so may see what this process may.
     own: bool,
-    answers: &'a Answers,
-    past: &'a Arc<Past>,
+    replies: &'a ReplyCache,
+    history_cache: &'a Arc<HistoryCache>,
 }
 
 impl Visit<'_> {
-    async fn answer(&self, ask: &Ask) -> Result<Response, Trouble> {
+    async fn answer(&self, ask: &PageRequest) -> Result<Response, PageError> {
         let steps: Vec<&str> = ask.path.split('/').filter(|step| !step.is_empty()).collect();
         let number = |id: &str| {
-            id.parse::<u64>().map_err(|_| Trouble::new(StatusCode::NOT_FOUND, format!("{id} is not a number")))
+            id.parse::<u64>().map_err(|_| PageError::new(StatusCode::NOT_FOUND, format!("{id} is not a number")))
         };
         match (&ask.method, &steps[..]) {
             (&Method::GET, []) => ask.show(&cluster::now(self).await?),
@@ -215,73 +225,74 @@ impl Visit<'_> {
             (&Method::GET, ["audit"]) => ask.show(&cluster::audit(self, ask).await?),
             (&Method::POST, ["queue"]) => queues::change(self, ask).await,
             (&Method::POST, ["act"]) => ask.show(&act::act(self, ask).await?),
-            _ => Err(Trouble::new(StatusCode::NOT_FOUND, format!("there is no page {}", ask.path))),
+            _ => Err(PageError::new(StatusCode::NOT_FOUND, format!("there is no page {}", ask.path))),
         }
     }
 }
 
 async fn answer(
-    State(rooms): State<Arc<Rooms>>,
+    State(shared): State<Arc<Shared>>,
     method: Method,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    let ask = Ask::new(method, &uri, &headers, &body);
-    let page = match rooms.authenticator.authenticate(&ask, &headers).await {
+    let ask = PageRequest::new(method, &uri, &headers, &body);
+    let page = match shared.authenticator.authenticate(&ask, &headers).await {
         Ok((client, secret)) => {
-            let Rooms { authenticator, answers, past } = &*rooms;
-            let page = Visit { client, own: authenticator.is_own(&secret), secret, answers, past }.answer(&ask).await;
+            let Shared { authenticator, replies, history_cache } = &*shared;
+            let page =
+                Visit { client, own: authenticator.is_own(&secret), secret, replies, history_cache }.answer(&ask).await;
             if ask.method != Method::GET {
-                answers.forget();
+                replies.forget();
             }
             page
         }
         Err(response) => response,
     };
-    // A token that has expired, for example.
+    // The visitor must log in again, for example because their token has expired.
     let page = match page {
-        Err(trouble) if trouble.status == StatusCode::UNAUTHORIZED => rooms.authenticator.login(&ask, trouble.text),
+        Err(error) if error.status == StatusCode::UNAUTHORIZED => shared.authenticator.login(&ask, error.text),
         page => page,
     };
-    page.unwrap_or_else(|trouble| {
-        let status = trouble.status;
-        let shown = ask.show(&trouble).unwrap_or_else(|trouble| trouble.text.into_response());
+    page.unwrap_or_else(|error| {
+        let status = error.status;
+        let shown = ask.show(&error).unwrap_or_else(|error| error.text.into_response());
         (status, shown).into_response()
     })
 }
 
 /// Why a page can't be shown.
 #[derive(Debug, Template, Serialize)]
-#[template(path = "trouble.html")]
-pub struct Trouble {
+#[template(path = "error.html")]
+pub struct PageError {
     #[serde(skip)]
     status: StatusCode,
     #[serde(rename = "error")]
     text: String,
 }
 
-impl Trouble {
+impl PageError {
     fn new(status: StatusCode, text: impl ToString) -> Self {
-        Trouble { status, text: text.to_string() }
+        PageError { status, text: text.to_string() }
     }
 
-    fn asked_wrongly(text: impl ToString) -> Self {
-        Trouble::new(StatusCode::BAD_REQUEST, text)
+    fn bad_request(text: impl ToString) -> Self {
+        PageError::new(StatusCode::BAD_REQUEST, text)
     }
 }
 
-impl From<anyhow::Error> for Trouble {
+impl From<anyhow::Error> for PageError {
     fn from(error: anyhow::Error) -> Self {
         match cluster_error(&error) {
             Some(error) => error.clone().into(),
-            None if is_usage(&error) => Trouble::asked_wrongly(error),
-            None => Trouble::new(StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}")),
+            None if is_usage(&error) => PageError::bad_request(error),
+            None => PageError::new(StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}")),
         }
     }
 }
 
-impl From<Error> for Trouble {
+impl From<Error> for PageError {
     fn from(error: Error) -> Self {
         let status = match error.code() {
             Some(Code::NotFound) => StatusCode::NOT_FOUND,
@@ -291,8 +302,8 @@ impl From<Error> for Trouble {
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         match error {
-            Error::Refused { message, .. } => Trouble::new(status, message),
-            error => Trouble::new(status, error),
+            Error::Refused { message, .. } => PageError::new(status, message),
+            error => PageError::new(status, error),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::chart::Chart;
 use super::errors::{Failure, by_error};
-use super::{Ask, Trouble, Visit, show};
+use super::{PageError, PageRequest, Visit, show};
 use crate::format::shares::{self, Part, parts};
 use crate::format::task as tasks;
 use askama::Template;
@@ -34,7 +34,7 @@ struct Row {
     limits: User,
 }
 
-pub async fn users(visit: &Visit<'_>, ask: &Ask) -> Result<Users, Trouble> {
+pub async fn users(visit: &Visit<'_>, ask: &PageRequest) -> Result<Users, PageError> {
     let line = ask.field("q").trim().to_owned();
     let live = visit.count_live(CountRequest { by_owner: true, ..CountRequest::default() }).await?;
     let mut limits: BTreeMap<String, User> = visit.objects(kind::USER).await?.into_iter().collect();
@@ -58,16 +58,16 @@ pub struct UserPage {
     live: Vec<LiveCount>,
     total: LiveCount,
     limits: User,
-    /// They are those of all users without their own.
+    /// Whether these are the default limits, because the user has none of their own.
     common: bool,
     day: Option<Chart>,
     failures: Vec<Failure>,
     tasks: Vec<TaskView>,
 }
 
-pub async fn user(visit: &Visit<'_>, name: &str) -> Result<UserPage, Trouble> {
+pub async fn user(visit: &Visit<'_>, name: &str) -> Result<UserPage, PageError> {
     if name.is_empty() {
-        return Err(Trouble::asked_wrongly("name a user, as in /user?name=ann"));
+        return Err(PageError::bad_request("name a user, as in /user?name=ann"));
     }
     let selector = Selector { owner: name.to_owned(), ..Selector::default() };
     let count =
@@ -109,14 +109,14 @@ pub struct Shares {
 #[derive(Debug, Serialize)]
 struct Below {
     live: LiveCount,
-    /// Cores that they would have if all users of the share who want some had as many.
+    /// The user's fair share of the cores, among the share's users who want some.
     part: u64,
 }
 
-pub async fn shares(visit: &Visit<'_>) -> Result<Shares, Trouble> {
+pub async fn shares(visit: &Visit<'_>) -> Result<Shares, PageError> {
     let targets = visit.objects(kind::SHARE).await?;
     let live = visit.count_live(shares::count()).await?;
-    let week = visit.past(&shares::week()).await?.map(|groups| {
+    let week = visit.history_sums(&shares::week()).await?.map(|groups| {
         let cpu = |(group, sum): &Group| (group[0].clone(), sum.cpu_ms);
         groups.iter().map(cpu).collect()
     });

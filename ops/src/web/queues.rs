@@ -1,8 +1,8 @@
-//! Queues: are they fed, are they healthy, and what do their jobs wait for?
+//! Queues: do they have workers, do their jobs succeed, and what do their jobs wait for?
 
 use super::chart::Chart;
 use super::errors::{Failure, by_error};
-use super::{Ask, Trouble, Visit, show};
+use super::{PageError, PageRequest, Visit, show};
 use crate::format::text;
 use askama::Template;
 use axum::http::StatusCode;
@@ -57,20 +57,20 @@ impl Ended {
         Ended { jobs: sum.jobs, finished: sum.finished, mean_wait_ms: sum.wait_ms / sum.jobs.max(1) }
     }
 
-    /// Those that did not finish, in percent.
+    /// The jobs that did not finish, in percent.
     fn lost(&self) -> u64 {
         (self.jobs - self.finished) * 100 / self.jobs.max(1)
     }
 }
 
-pub async fn list(visit: &Visit<'_>, ask: &Ask) -> Result<Queues, Trouble> {
+pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Queues, PageError> {
     let line = ask.field("q").trim().to_owned();
     let objects = visit.objects::<Queue>(kind::QUEUE).await?;
     let (pools, queues): (Vec<_>, Vec<_>) =
         visit.cluster().await?.queues.into_iter().partition(|queue| is_pool(&queue.queue));
     let mut counts: HashMap<String, QueueView> = queues.into_iter().map(|view| (view.queue.clone(), view)).collect();
     let query = Query::by(["queue"]).since(DAY);
-    let ended = visit.past(&query).await?;
+    let ended = visit.history_sums(&query).await?;
     let day = |name: &str| {
         let sum = ended.as_ref()?.iter().find(|(group, _)| group[0] == name)?.1;
         Some(Ended::of(&sum))
@@ -88,7 +88,7 @@ pub async fn list(visit: &Visit<'_>, ask: &Ask) -> Result<Queues, Trouble> {
     Ok(Queues { line, queues, more, pools: pools.into_iter().filter(|pool| pool.ready > 0).collect() })
 }
 
-/// The state now: some end by themselves.
+/// The current state. A pause with a time limit ends by itself.
 fn state(queue: &Queue) -> String {
     let over = queue.until_ms > 0 && queue.until_ms <= text::now_ms();
     let state = if over { QueueState::Online } else { queue.state };
@@ -99,7 +99,7 @@ fn state(queue: &Queue) -> String {
 #[template(path = "queue.html")]
 pub struct QueuePage {
     name: String,
-    /// Whether the queue is fed.
+    /// Whether the queue has both jobs and workers.
     verdict: &'static str,
     state: String,
     settings: Queue,
@@ -114,10 +114,10 @@ pub struct QueuePage {
     failures: Vec<Failure>,
 }
 
-pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, Trouble> {
+pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> {
     let found = visit.object::<Queue>(kind::QUEUE, name).await?;
-    let settings =
-        found.ok_or_else(|| Trouble::new(axum::http::StatusCode::NOT_FOUND, format!("no queue is named {name:?}")))?;
+    let settings = found
+        .ok_or_else(|| PageError::new(axum::http::StatusCode::NOT_FOUND, format!("no queue is named {name:?}")))?;
     let selector = Selector { queue: name.to_owned(), ..Selector::default() };
     let ready = Selector { states: vec![JobState::Activated.to_string()], ..selector.clone() };
     let count = CountRequest { selector: Some(selector.clone()), by_owner: true, ..CountRequest::default() };
@@ -134,7 +134,7 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, Trouble> {
         None => None,
     };
     let only = vec![("queue".to_owned(), name.to_owned())];
-    let sums = visit.past(&Query::by(["queue"]).only_all(only.clone()).since(DAY)).await?;
+    let sums = visit.history_sums(&Query::by(["queue"]).only_all(only.clone()).since(DAY)).await?;
     let (failed, _) = visit.failed(&selector, DAY).await?;
     Ok(QueuePage {
         verdict: verdict(&settings, &counts),
@@ -152,12 +152,12 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, Trouble> {
 }
 
 /// Closes a queue or opens it again, and shows it.
-pub async fn change(visit: &Visit<'_>, ask: &Ask) -> Result<Response, Trouble> {
+pub async fn change(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, PageError> {
     let (name, reason) = (ask.field("name"), ask.field("reason"));
     let (state, reason) = match ask.field("action") {
         "pause" => (QueueState::Paused, reason),
         "resume" => (QueueState::Online, ""),
-        _ => return Err(Trouble::asked_wrongly("the action must be pause or resume")),
+        _ => return Err(PageError::bad_request("the action must be pause or resume")),
     };
     visit.client.set_queue_state(name, state, 0, reason).await?;
     Ok((StatusCode::SEE_OTHER, [(LOCATION, show::queue(name))]).into_response())

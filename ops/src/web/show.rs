@@ -1,4 +1,4 @@
-//! What the templates call. They pass numbers of lists as references.
+//! What the templates call. Templates pass numbers from lists as references.
 
 use super::filter::{Filter, address};
 use crate::format::{task as tasks, text};

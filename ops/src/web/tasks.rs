@@ -2,7 +2,7 @@
 
 use super::chart::Chart;
 use super::errors::{Failure, Failures, by_error};
-use super::{Ask, Trouble, Visit, show};
+use super::{PageError, PageRequest, Visit, show};
 use crate::format::{job as jobs, task as tasks, text};
 use askama::Template;
 use moso_client::StagedCommand;
@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 
 /// Rows in a list.
 const ROWS: u32 = 100;
-/// Jobs that are read to see where a task runs and what its jobs need.
+/// Maximum number of jobs that are read to see where a task runs and what its jobs need.
 const SAMPLE: u32 = 200;
-/// Errors of a task.
+/// Maximum number of errors that are shown for a task.
 const ERRORS: usize = 20;
-/// Characters of a command that are shown.
+/// Maximum number of characters of a command that are shown.
 const COMMAND: usize = 4_000;
 
 #[derive(Template, Serialize)]
@@ -30,10 +30,10 @@ pub struct Tasks {
     more: bool,
 }
 
-pub async fn list(visit: &Visit<'_>, ask: &Ask) -> Result<Tasks, Trouble> {
+pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Tasks, PageError> {
     let filter = ask.filter()?;
     if !filter.error.is_empty() {
-        return Err(Trouble::asked_wrongly("only jobs have errors: look for this in the list of jobs"));
+        return Err(PageError::bad_request("only jobs have errors: look for this in the list of jobs"));
     }
     let line = filter.to_string();
     let (tasks, more) = visit.newest_tasks(filter.selector, ROWS).await?;
@@ -45,8 +45,8 @@ pub async fn list(visit: &Visit<'_>, ask: &Ask) -> Result<Tasks, Trouble> {
 pub struct TaskPage {
     task: TaskView,
     failures: Vec<Failure>,
-    /// Of the newest jobs that run or have finished.
-    places: Vec<Place>,
+    /// The queues of the newest jobs that run or have finished.
+    places: Vec<QueueUse>,
     run_time: Option<Chart>,
     memory: Option<Chart>,
     /// How its first job was submitted.
@@ -57,16 +57,16 @@ pub struct TaskPage {
 
 /// A queue in which jobs of the task run.
 #[derive(Default, Serialize)]
-struct Place {
+struct QueueUse {
     queue: String,
     running: usize,
     finished: usize,
 }
 
-pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, Trouble> {
+pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
     let task = visit.task(id).await?;
     let selector = Selector { tasks: vec![id], ..Selector::default() };
-    // Whole days, so that many readers ask the same.
+    // Whole days, so that many readers share a cached query.
     let days = text::now_ms().saturating_sub(task.created_ms) / DAY.as_millis() as u64 + 1;
     let failed = if show::failed(&task) > 0 {
         visit.failed(&selector, DAY * days as u32).await?.0
@@ -77,7 +77,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, Trouble> {
     let well = Selector { states: states.map(|state| state.to_string()).to_vec(), ..selector.clone() };
     let request = ListRequest { selector: Some(well), limit: SAMPLE, cursor: "newest".to_owned() };
     let sample = visit.sample(&task, request).await?;
-    let first = visit.order(task.first_job_id).await?;
+    let first = visit.submitted_job(task.first_job_id).await?;
     let finished = || sample.jobs.iter().filter(|job| job.ended_ms > 0);
     let ran_ms = |job: &JobView| job.ended_ms.saturating_sub(job.started_ms.max(job.leased_ms));
     let run_ms: Vec<u64> = finished().map(ran_ms).collect();
@@ -98,14 +98,14 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, Trouble> {
     })
 }
 
-fn places(sample: &[JobView]) -> Vec<Place> {
-    let mut places: BTreeMap<&str, Place> = BTreeMap::new();
+fn places(sample: &[JobView]) -> Vec<QueueUse> {
+    let mut places: BTreeMap<&str, QueueUse> = BTreeMap::new();
     for job in sample {
         let place = places.entry(&job.queue).or_default();
         place.queue.clone_from(&job.queue);
         *(if job.ended_ms > 0 { &mut place.finished } else { &mut place.running }) += 1;
     }
-    let mut places: Vec<Place> = places.into_values().collect();
+    let mut places: Vec<QueueUse> = places.into_values().collect();
     places.sort_by_key(|place| Reverse(place.running + place.finished));
     places
 }

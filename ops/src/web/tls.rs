@@ -16,9 +16,9 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-/// Time for a browser to greet, and how many may do so at once.
-const GREETING: Duration = Duration::from_secs(10);
-const GREETINGS_MAX: usize = 256;
+/// Maximum time for a browser's TLS handshake, and maximum number of concurrent handshakes.
+const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKES_MAX: usize = 256;
 /// Pause after `accept` failed, most likely because the process is out of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -45,7 +45,7 @@ impl Pair {
 
 type Greeted = (TlsStream<TcpStream>, SocketAddr);
 
-/// Connections that have greeted.
+/// Connections whose handshake is complete.
 pub struct Secured {
     greeted: mpsc::Receiver<Greeted>,
     address: SocketAddr,
@@ -54,14 +54,14 @@ pub struct Secured {
 impl Secured {
     pub fn start(listener: TcpListener, pair: Pair) -> Result<Secured> {
         let (acceptor, address) = (pair.acceptor()?, listener.local_addr()?);
-        let (send, greeted) = mpsc::channel(GREETINGS_MAX);
+        let (send, greeted) = mpsc::channel(HANDSHAKES_MAX);
         tokio::spawn(greet(listener, pair, acceptor, send));
         Ok(Secured { greeted, address })
     }
 }
 
 async fn greet(listener: TcpListener, pair: Pair, mut acceptor: TlsAcceptor, send: mpsc::Sender<Greeted>) {
-    let (slots, mut written) = (Arc::new(Semaphore::new(GREETINGS_MAX)), pair.written());
+    let (slots, mut written) = (Arc::new(Semaphore::new(HANDSHAKES_MAX)), pair.written());
     while let Ok(slot) = slots.clone().acquire_owned().await {
         let Ok((stream, from)) = listener.accept().await else {
             tokio::time::sleep(PAUSE).await;
@@ -77,7 +77,7 @@ async fn greet(listener: TcpListener, pair: Pair, mut acceptor: TlsAcceptor, sen
         let (acceptor, send) = (acceptor.clone(), send.clone());
         tokio::spawn(async move {
             let _slot = slot;
-            if let Ok(Ok(stream)) = timeout(GREETING, acceptor.accept(stream)).await {
+            if let Ok(Ok(stream)) = timeout(HANDSHAKE, acceptor.accept(stream)).await {
                 let _ = send.send((stream, from)).await;
             }
         });

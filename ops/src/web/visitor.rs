@@ -4,7 +4,7 @@
 use super::filter::address;
 use super::oidc::{self, Provider, Started, TokenKind};
 use super::sessions::Sessions;
-use super::{Ask, Trouble, cookies};
+use super::{PageError, PageRequest, cookies};
 use askama::Template;
 use axum::http::header::{AUTHORIZATION, HOST, LOCATION, ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
@@ -72,11 +72,11 @@ impl Authenticator {
     /// The client that acts for the caller, and their secret, or else the page on which they can log in.
     pub async fn authenticate(
         &self,
-        ask: &Ask,
+        ask: &PageRequest,
         headers: &HeaderMap,
-    ) -> Result<(Client, String), Result<Response, Trouble>> {
+    ) -> Result<(Client, String), Result<Response, PageError>> {
         if ask.method != Method::GET && !is_from_here(headers) {
-            return Err(Err(Trouble::new(StatusCode::FORBIDDEN, "another site sent this form")));
+            return Err(Err(PageError::new(StatusCode::FORBIDDEN, "another site sent this form")));
         }
         if let Some(provider) = self.provider.as_ref().filter(|_| ask.path == oidc::PATH) {
             return Err(self.by_provider(provider, ask, headers).await);
@@ -96,7 +96,7 @@ impl Authenticator {
     }
 
     /// The page on which people log in.
-    pub fn login(&self, ask: &Ask, reason: String) -> Result<Response, Trouble> {
+    pub fn login(&self, ask: &PageRequest, reason: String) -> Result<Response, PageError> {
         let to = if ask.method == Method::GET { without_key(ask) } else { "/".to_owned() };
         let provider = self.provider.as_ref().map(|provider| (provider.name(), oidc::link(&to)));
         Ok((StatusCode::UNAUTHORIZED, ask.show(&Login { path: &on_this_site(&ask.path), provider, reason })?)
@@ -104,7 +104,12 @@ impl Authenticator {
     }
 
     /// Sends people to their provider, or takes them back from there.
-    async fn by_provider(&self, provider: &Provider, ask: &Ask, headers: &HeaderMap) -> Result<Response, Trouble> {
+    async fn by_provider(
+        &self,
+        provider: &Provider,
+        ask: &PageRequest,
+        headers: &HeaderMap,
+    ) -> Result<Response, PageError> {
         let (code, error) = (ask.field("code"), ask.field("error"));
         if code.is_empty() && error.is_empty() {
             return Ok(self.to_provider(provider.start(true).await?, ask.field("to")));
@@ -113,7 +118,8 @@ impl Authenticator {
         let pending: HashMap<_, _> = form_urlencoded::parse(pending.as_bytes()).collect();
         let field = |name| pending.get(name).map_or("", |value| value);
         if field("state").is_empty() || field("state") != ask.field("state") {
-            return self.login(&Ask::of("/"), "this login took too long, or began in another browser".to_owned());
+            return self
+                .login(&PageRequest::of("/"), "this login took too long, or began in another browser".to_owned());
         }
         let to = on_this_site(field("to"));
         if error == "invalid_scope" && field("added_groups") == "true" {
@@ -132,7 +138,7 @@ impl Authenticator {
                 }
             }
         }
-        self.login(&Ask::of(&to), reason)
+        self.login(&PageRequest::of(&to), reason)
     }
 
     /// Sends the browser to the provider. `to`: the page to show after the login.
@@ -153,7 +159,7 @@ impl Authenticator {
     }
 
     /// Stores a key or token in a cookie, so that it disappears from the address.
-    async fn log_in(&self, ask: &Ask, secret: &str) -> Result<Response, Trouble> {
+    async fn log_in(&self, ask: &PageRequest, secret: &str) -> Result<Response, PageError> {
         if let Err(reason) = self.client(secret).await {
             return self.login(ask, reason);
         }
@@ -219,7 +225,7 @@ struct Login<'a> {
 }
 
 /// The address of the requested page, without the field `key`.
-fn without_key(ask: &Ask) -> String {
+fn without_key(ask: &PageRequest) -> String {
     let others = ask.fields.iter().filter(|(name, _)| *name != "key");
     let to = address(&ask.path, others.map(|(name, value)| (name.as_str(), value.as_str())));
     to.trim_end_matches('?').to_owned()

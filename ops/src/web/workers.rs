@@ -1,6 +1,6 @@
-//! Who works, with what room, and who fell silent.
+//! The connected workers with their resources, and those that fell silent.
 
-use super::{Ask, Trouble, Visit, show};
+use super::{PageError, PageRequest, Visit, show};
 use askama::Template;
 use moso_proto::v1::{WorkerList, WorkersRequest};
 use serde::Serialize;
@@ -20,7 +20,7 @@ impl Workers {
     }
 }
 
-pub async fn page(visit: &Visit<'_>, ask: &Ask) -> Result<Workers, Trouble> {
+pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Workers, PageError> {
     let queue = ask.field("queue").trim().to_owned();
     let workers = visit.workers(WorkersRequest { queue: queue.clone(), limit: ROWS }).await?;
     Ok(Workers { queue, workers })

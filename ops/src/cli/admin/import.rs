@@ -21,7 +21,7 @@ const RULES: [(&str, Option<&str>); 8] = [
     ("vo", None),
     ("queue_id", None),
 ];
-/// Shares above one another.
+/// Maximum depth of the tree of shares.
 const DEPTH_MAX: usize = 10;
 
 #[derive(Debug, Args)]
@@ -37,7 +37,7 @@ pub struct Import {
 struct Row {
     share: String,
     target: f64,
-    /// Users, groups and labels whose jobs belong to it.
+    /// Users, groups and labels whose jobs belong to the share.
     takes: Vec<String>,
     /// Conditions that moso cannot check.
     by_hand: Vec<String>,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// How often to check whether a change is complete.
 const POLL: Duration = Duration::from_millis(500);
-/// Attempts at changing the shard table while others change it.
+/// Maximum number of attempts at changing the shard table while others change it.
 const TRIES: u32 = 20;
 
 #[derive(Debug, Subcommand)]
@@ -106,7 +106,7 @@ impl Cluster {
                 }
                 emptied(client, node, &wait).await?;
                 match client.delete_object(kind::NODE, &node.to_string(), None).await {
-                    // An earlier request has deleted it, and its answer was lost.
+                    // An earlier request has deleted the node, and its reply was lost.
                     Err(error) if error.code() == Some(Code::NotFound) => {}
                     other => drop(other?),
                 }

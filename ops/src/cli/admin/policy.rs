@@ -31,7 +31,7 @@ impl Limit {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         match self {
             Limit::Set { name, max_running, per_minute } => {
-                // What is not named stays as it is.
+                // Fields that the user does not name keep their values.
                 client
                     .change_or_create_object::<_, anyhow::Error>(
                         kind::USER,
@@ -90,7 +90,7 @@ pub enum Timeouts {
     Set {
         /// Job state, such as `activated`.
         state: JobState,
-        /// Longest time, such as 12h; 0s: no limit.
+        /// Maximum time, such as 12h; 0s: no limit.
         #[arg(value_parser = input::duration)]
         limit: std::time::Duration,
         /// Only for jobs with this label.

@@ -1,4 +1,4 @@
-//! `moso user`: what users have, and what they may.
+//! `moso user`: the jobs and limits of users.
 
 use super::fields;
 use crate::cli::input;

@@ -90,7 +90,7 @@ pub struct Retry {
     /// Only jobs that ended longer ago than this.
     #[arg(long, value_parser = input::duration, value_name = "TIME")]
     before: Option<Duration>,
-    /// How many more attempts, also for jobs that have not ended. Default: as many as at first, for those that have.
+    /// Number of further attempts, also for jobs that have not ended. Default: ended jobs get as many as at first.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     attempts: Option<u32>,
 }

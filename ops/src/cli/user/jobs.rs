@@ -180,7 +180,7 @@ async fn waiting_job(client: &Client, task: u64) -> Option<u64> {
     Some(page.jobs.first().map_or(task.first_job_id, |job| job.job_id))
 }
 
-/// Why a job of a task has failed, and the end of its output. Empty: none has, or not lately.
+/// Why a job of a task has failed, and the end of its output. Empty: the cluster knows no failed job.
 pub async fn failure(client: &Client, task: u64) -> String {
     let selector =
         Some(Selector { tasks: vec![task], states: vec![JobState::Failed.to_string()], ..Selector::default() });

@@ -15,7 +15,7 @@ pub struct Notify {
     /// Web hooks (https://…) and mail addresses to add.
     #[arg(value_name = "WHERE")]
     targets: Vec<String>,
-    /// Tell nobody any more.
+    /// Remove all of the task's recipients.
     #[arg(long, conflicts_with = "targets")]
     stop: bool,
 }

@@ -29,7 +29,7 @@ pub struct PlanArgs {
     /// anew. Jobs that run may end.
     #[arg(long, value_parser = permille, value_name = "PERCENT")]
     pause_on: Option<u32>,
-    /// With --pause-on: so many jobs must have ended. Default: 20.
+    /// Minimum number of ended jobs before --pause-on applies. Default: 20.
     #[arg(long, value_name = "N", requires = "pause_on", value_parser = clap::value_parser!(u32).range(1..))]
     pause_after: Option<u32>,
     /// Once this part of the jobs has finished, close the others, even those that run. The task then counts as successful.

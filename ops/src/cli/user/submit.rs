@@ -23,7 +23,7 @@ use std::time::Duration;
 
 /// The cluster's default for the longest wait between attempts.
 const RETRY_WAIT_MS_MAX: u32 = 3_600_000;
-/// Longest name that is made from a command, in characters.
+/// Maximum length of a name that is made from a command, in characters.
 const NAME_CHARS_MAX: usize = 64;
 /// Programs that run a script, which they read from standard input if they are given none.
 const INTERPRETERS: [&str; 9] = ["sh", "bash", "dash", "zsh", "ksh", "python", "python3", "perl", "ruby"];
@@ -64,7 +64,7 @@ pub struct Submit {
     /// Scratch space of each job, such as 20G.
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
     disk: u32,
-    /// Longest run time of each job, such as 2h.
+    /// Maximum run time of each job, such as 2h.
     #[arg(long, value_parser = input::seconds, value_name = "TIME")]
     wall_time: Option<u32>,
     /// PanDA's resource type, such as SCORE or MCORE.
@@ -79,10 +79,10 @@ pub struct Submit {
     /// Earliest start: a wait (10m) or a UTC time (2030-01-31T12:00:00Z).
     #[arg(long, value_parser = input::moment, value_name = "TIME")]
     not_before: Option<u64>,
-    /// Close jobs that are not running by then: a wait or a UTC time.
+    /// Close jobs that are not running by this deadline: a duration (2h) or a UTC time.
     #[arg(long, value_parser = input::moment, value_name = "TIME")]
     expires: Option<u64>,
-    /// Most attempts of each job, including the first. Default: 3, so a command that fails runs three times.
+    /// Maximum number of attempts of each job, including the first. Default: 3, so a command that fails runs three times.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     max_attempts: Option<u32>,
     /// Wait before the second attempt. It doubles with each further attempt, but not beyond an hour or, if that is longer,
@@ -146,7 +146,7 @@ impl Submit {
         out.note(reply.task_id.to_string())?;
         let task = follow(client, reply.task_id).await?;
         out.show(&task, |task| format!("{}: {}", task.state, counts(task)))?;
-        // Nodes of older versions do not say so.
+        // Nodes of older versions do not set `succeeded`.
         match task.succeeded || task.state == TaskState::Done.name() {
             true => Ok(()),
             false => {

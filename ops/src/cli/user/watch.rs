@@ -12,7 +12,7 @@ use moso_proto::v1::{EndedList, EndedRequest};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Wait for more once all is printed.
+/// Time between two requests once everything is printed.
 const PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
@@ -23,7 +23,7 @@ pub struct Watch {
     /// Begin with what ended this long ago, such as 2h. Default: now.
     #[arg(long, value_parser = input::duration, value_name = "TIME")]
     since: Option<Duration>,
-    /// File that keeps the place: another call with it goes on there.
+    /// File that stores the position, so that a later call continues from there.
     #[arg(long, value_name = "FILE")]
     cursor: Option<PathBuf>,
     /// Stop once all that has ended is printed.
@@ -69,12 +69,12 @@ fn read(file: &Path, of: &str) -> Result<String> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
         text => match text.with_context(|| file.display().to_string())?.trim().strip_prefix(of) {
             Some(cursor) => Ok(cursor.to_owned()),
-            None => Err(Usage(format!("{} does not keep a place among {of}", file.display())).into()),
+            None => Err(Usage(format!("{} does not store a position among {of}", file.display())).into()),
         },
     }
 }
 
-/// In one step, so that a crash leaves the old place or the new one.
+/// Writes the file in one step, so that a crash leaves the old position or the new one.
 fn write(file: &Path, text: &str) -> std::io::Result<()> {
     let new = file.with_added_extension("new");
     std::fs::write(&new, text)?;

@@ -13,7 +13,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-/// Attempts at copying a shard: leaders change and nodes stop.
+/// Maximum number of attempts at copying a shard, because leaders change and nodes stop.
 const TRIES: u32 = 6;
 /// Wait between attempts; long enough to elect a new leader.
 const PAUSE: Duration = Duration::from_secs(3);

@@ -1,4 +1,4 @@
-//! What the nodes answer, kept for a moment, so that many readers cost them no more than one.
+//! The nodes' replies, cached for a moment, so that many readers cost them no more than one.
 
 use super::Visit;
 use moso_client::{Client, Error};
@@ -14,28 +14,28 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Answers are at most this old, or ten times as old as they took to come.
+/// Maximum age of a reply, unless ten times the time that it took is longer.
 const FRESH: Duration = Duration::from_millis(1_500);
-/// The same for what seldom changes, and for what never does.
+/// Maximum ages of replies that seldom change, and of those that never do.
 const STEADY: Duration = Duration::from_secs(5);
 const FIXED: Duration = Duration::from_secs(60);
 const PAUSE: u32 = 10;
 
-/// Until when an answer is fresh. Those who ask at the same time wait for the same one.
+/// A reply, and until when it is fresh. Concurrent readers wait for the same reply.
 type Slot = Arc<tokio::sync::Mutex<Option<(Instant, Box<dyn Any + Send + Sync>)>>>;
 
-pub struct Answers {
-    /// The client of this process, which asks what everybody may know.
+pub struct ReplyCache {
+    /// The server's own client, used only for data that every user may read.
     client: Client,
     known: Mutex<HashMap<String, Slot>>,
 }
 
-impl Answers {
+impl ReplyCache {
     pub fn new(client: Client) -> Self {
-        Answers { client, known: Mutex::default() }
+        ReplyCache { client, known: Mutex::default() }
     }
 
-    /// After a change, people want to see it.
+    /// Empties the cache, so that the next page shows a change.
     pub fn forget(&self) {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
@@ -80,38 +80,38 @@ impl Answers {
     }
 }
 
-/// What everybody may know.
+/// Data that every user may read.
 impl Visit<'_> {
     pub async fn cluster(&self) -> Result<Cluster, Error> {
-        self.answers.get("cluster", self.answers.client.cluster()).await
+        self.replies.get("cluster", self.replies.client.cluster()).await
     }
 
     pub async fn newest_tasks(&self, selector: Selector, limit: u32) -> Result<(Vec<TaskView>, bool), Error> {
         let question = ("tasks", selector.clone(), limit);
-        self.answers.get(question, self.answers.client.newest_tasks(selector, limit)).await
+        self.replies.get(question, self.replies.client.newest_tasks(selector, limit)).await
     }
 
     pub async fn task(&self, id: u64) -> Result<TaskView, Error> {
-        self.answers.get(("task", id), self.answers.client.task(id)).await
+        self.replies.get(("task", id), self.replies.client.task(id)).await
     }
 
     pub async fn explain(&self, job: u64) -> Result<Explanation, Error> {
-        self.answers.get(("explain", job), self.answers.client.explain(job)).await
+        self.replies.get(("explain", job), self.replies.client.explain(job)).await
     }
 
     pub async fn count_live(&self, request: CountRequest) -> Result<Vec<LiveCount>, Error> {
-        self.answers.get(request.clone(), self.answers.client.count_live(request)).await
+        self.replies.get(request.clone(), self.replies.client.count_live(request)).await
     }
 
     pub async fn workers(&self, request: WorkersRequest) -> Result<WorkerList, Error> {
-        self.answers.get(request.clone(), self.answers.client.workers(request)).await
+        self.replies.get(request.clone(), self.replies.client.workers(request)).await
     }
 
     pub async fn objects<T>(&self, kind: &str) -> Result<Vec<(String, T)>, Error>
     where
         T: DeserializeOwned + Clone + Send + Sync + 'static,
     {
-        self.answers.get_for(STEADY, ("objects", kind), self.answers.client.find_objects(kind)).await
+        self.replies.get_for(STEADY, ("objects", kind), self.replies.client.find_objects(kind)).await
     }
 
     pub async fn object<T>(&self, kind: &str, name: &str) -> Result<Option<T>, Error>
@@ -119,41 +119,41 @@ impl Visit<'_> {
         T: DeserializeOwned + Clone + Send + Sync + 'static,
     {
         let found =
-            self.answers.get_for(STEADY, ("object", kind, name), self.answers.client.find_object(kind, name)).await?;
+            self.replies.get_for(STEADY, ("object", kind, name), self.replies.client.find_object(kind, name)).await?;
         Ok(found.map(|(object, _)| object))
     }
 }
 
-/// What depends on who asks.
+/// Data that depend on the visitor's rights.
 impl Visit<'_> {
     pub async fn list_jobs(&self, request: ListRequest) -> Result<JobList, Error> {
-        self.answers.get((&self.secret, request.clone()), self.client.list_jobs(request)).await
+        self.replies.get((&self.secret, request.clone()), self.client.list_jobs(request)).await
     }
 
-    /// Jobs of a task. Those of one that has ended are long to look for, and stay the same.
+    /// Jobs of a task. Those of an ended task are slow to find and do not change, so they are cached longer.
     pub async fn sample(&self, task: &TaskView, request: ListRequest) -> Result<JobList, Error> {
         let fresh = if task.ended_ms > 0 { FIXED } else { STEADY };
-        self.answers.get_for(fresh, (&self.secret, request.clone()), self.client.list_jobs(request)).await
+        self.replies.get_for(fresh, (&self.secret, request.clone()), self.client.list_jobs(request)).await
     }
 
     pub async fn job(&self, id: u64) -> Result<JobView, Error> {
-        self.answers.get((&self.secret, "job", id), self.client.job(id)).await
+        self.replies.get((&self.secret, "job", id), self.client.job(id)).await
     }
 
     /// How a job was submitted.
-    pub async fn order(&self, id: u64) -> Result<JobView, Error> {
-        // Bodies are for the jobs' owners, and asking for those of others is recorded.
+    pub async fn submitted_job(&self, id: u64) -> Result<JobView, Error> {
+        // Only a job's owner may read its body, and the audit log records other attempts.
         let job = async { if self.own { self.client.job_with_body(id).await } else { self.client.job(id).await } };
-        self.answers.get_for(FIXED, (&self.secret, "order", id), job).await
+        self.replies.get_for(FIXED, (&self.secret, "submitted", id), job).await
     }
 
     /// The files that a job reads and writes, if its task has a list of them.
     pub async fn files(&self, job: &JobView) -> Result<Option<JobFiles>, Error> {
         let files = async {
             let task = self.task(job.task_id).await?;
-            // Others may not read the list.
+            // Other users may not read the manifest.
             Ok(JobFiles::of(&self.client, &task, job.job_id).await.ok().flatten())
         };
-        self.answers.get_for(FIXED, (&self.secret, "files", job.job_id), files).await
+        self.replies.get_for(FIXED, (&self.secret, "files", job.job_id), files).await
     }
 }

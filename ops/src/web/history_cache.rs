@@ -2,7 +2,7 @@
 
 use super::chart::{Chart, Series};
 use super::failed::{COLUMNS, Failed};
-use super::{Trouble, Visit};
+use super::{PageError, Visit};
 use crate::format::text;
 use anyhow::Result;
 use axum::http::StatusCode;
@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 /// Sums are made again when they are this old, or ten times as old as they took to make.
 const FRESH: Duration = Duration::from_secs(10);
 const PAUSE: u32 = 10;
-/// Those that are older are still shown while new ones are made, up to this many times that age.
+/// Older sums are still shown while new ones are made, up to this many times that age.
 const STALE: u32 = 10;
-/// Longest time of which a chart has a bar for each hour.
+/// Maximum time for which a chart has a bar for each hour.
 const HOURS: Duration = Duration::from_secs(3 * 86_400);
 
 /// Groups of ended jobs, and when they were summed up.
@@ -34,7 +34,7 @@ impl Groups {
         Groups { at_ms, groups, failed: OnceLock::new() }
     }
 
-    /// The same as failed jobs, if the question was for [`COLUMNS`].
+    /// The groups as failed jobs, if the query was by [`COLUMNS`].
     pub fn failed(&self) -> &[Failed] {
         self.failed.get_or_init(|| self.groups.iter().map(|(group, sum)| Failed::of(group, *sum)).collect())
     }
@@ -52,33 +52,33 @@ impl Deref for Groups {
 struct Known {
     made: Instant,
     fresh: Duration,
-    /// Whether newer ones are being made.
+    /// Whether newer sums are being made.
     renewed: Arc<AtomicBool>,
     groups: Arc<Groups>,
 }
 
-pub struct Past {
+pub struct HistoryCache {
     /// `None`: the cluster's folder, if it is on this machine.
     source: Option<History>,
     known: Mutex<HashMap<Query, Known>>,
-    /// Each question uses all cores, so there is one at a time, and another one that looks back further than a day.
+    /// A query uses all cores, so only two run at a time: one over a day or less, and a longer one.
     turns: [tokio::sync::Mutex<()>; 2],
     /// Why the bucket could not be read.
-    trouble: Mutex<String>,
+    error: Mutex<String>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Past {
+impl HistoryCache {
     pub fn new(location: Option<PathBuf>) -> Result<Self> {
         let source = location.map(History::open).transpose()?;
-        Ok(Past { source, known: Mutex::default(), turns: Default::default(), trouble: Mutex::default() })
+        Ok(HistoryCache { source, known: Mutex::default(), turns: Default::default(), error: Mutex::default() })
     }
 
-    pub fn trouble(&self) -> String {
-        lock(&self.trouble).clone()
+    pub fn error(&self) -> String {
+        lock(&self.error).clone()
     }
 
     /// The folder with the files that a question needs. `None`: there is none.
@@ -87,7 +87,7 @@ impl Past {
             None => of_cluster,
             Some(history) => {
                 let fetched = history.fetch(query).await;
-                *lock(&self.trouble) = fetched.map_or_else(|error| error.to_string(), |()| String::new());
+                *lock(&self.error) = fetched.map_or_else(|error| error.to_string(), |()| String::new());
                 history.folder().to_owned()
             }
         };
@@ -101,15 +101,15 @@ impl Past {
             return self.make(of_cluster, query).await;
         };
         if known.made.elapsed() > known.fresh && !known.renewed.swap(true, Ordering::Relaxed) {
-            let (past, query) = (self.clone(), query.clone());
-            tokio::spawn(async move { past.make(of_cluster, &query).await.map(drop) });
+            let (history_cache, query) = (self.clone(), query.clone());
+            tokio::spawn(async move { history_cache.make(of_cluster, &query).await.map(drop) });
         }
         Ok(Some(known.groups))
     }
 
     async fn make(&self, of_cluster: PathBuf, query: &Query) -> Result<Option<Arc<Groups>>> {
         let _turn = self.turns[usize::from(query.since > DAY)].lock().await;
-        // Somebody else may have asked the same.
+        // Another visitor may have run the same query meanwhile.
         let known = lock(&self.known).get(query).cloned();
         if let Some(known) = known.filter(|known| known.made.elapsed() < known.fresh) {
             return Ok(Some(known.groups));
@@ -120,7 +120,7 @@ impl Past {
         let work = move || {
             let groups = Groups::new(at_ms, asked.run(&folder)?);
             if asked.by.first().is_some_and(|column| column == COLUMNS[0]) {
-                // So that no reader waits for it.
+                // Computed here, so that no reader waits for it.
                 groups.failed();
             }
             anyhow::Ok(groups)
@@ -152,14 +152,14 @@ fn widened(query: &Query) -> (Query, Vec<(usize, String)>) {
 
 impl Visit<'_> {
     /// `None`: there is no history on this machine.
-    pub async fn past(&self, query: &Query) -> Result<Option<Arc<Groups>>, Trouble> {
+    pub async fn history_sums(&self, query: &Query) -> Result<Option<Arc<Groups>>, PageError> {
         let mut columns = query.by.iter().chain(query.only.iter().map(|(column, _)| column));
         if !self.own && columns.any(|column| column == "error") {
             let text = "the texts of errors are for their jobs' owners: use error_source and error_code";
-            return Err(Trouble::new(StatusCode::FORBIDDEN, text));
+            return Err(PageError::new(StatusCode::FORBIDDEN, text));
         }
         let (wide, wanted) = widened(query);
-        let groups = self.past.sums(self.cluster().await?.history.into(), &wide).await?;
+        let groups = self.history_cache.sums(self.cluster().await?.history.into(), &wide).await?;
         if wanted.is_empty() {
             return Ok(groups);
         }
@@ -171,9 +171,11 @@ impl Visit<'_> {
     }
 
     /// How the jobs of the last day ended, hour by hour. `None`: there is no history, or nothing ended.
-    pub async fn day(&self, only: &[(String, String)]) -> Result<Option<Chart>, Trouble> {
+    pub async fn day(&self, only: &[(String, String)]) -> Result<Option<Chart>, PageError> {
         let query = Query::by(["hour", "state"]).only_all(only.to_vec()).since(DAY);
-        let Some(groups) = self.past(&query).await?.filter(|groups| !groups.is_empty()) else { return Ok(None) };
+        let Some(groups) = self.history_sums(&query).await?.filter(|groups| !groups.is_empty()) else {
+            return Ok(None);
+        };
         let mut series = over_time(&groups, query.since, |sum| sum.jobs as f64);
         series.sort_by_key(|series| series.name != "finished");
         series.iter_mut().for_each(|series| series.class.clone_from(&series.name));
@@ -182,7 +184,7 @@ impl Visit<'_> {
     }
 }
 
-/// The length of the times into which a chart of this length is divided, and the column of the history.
+/// The time of one bar in a chart of this length, and the history's column for it.
 pub fn step(since: Duration) -> (Duration, &'static str) {
     if since <= HOURS { (HOUR, "hour") } else { (DAY, "day") }
 }
