@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 pub const FORMAT: u32 = 1;
 /// File name of the list.
 pub const LIST: &str = "BACKUP.json";
-/// Size limit of the list, bytes. Enough for 4,096 shards with a few thousand files each.
+/// Maximum size of the list, bytes. Enough for 4,096 shards with a few thousand files each.
 pub const LIST_BYTES_MAX: usize = 256 << 20;
-/// Files in a shard. RocksDB's are about 64 MiB each.
+/// Maximum number of files in a shard. RocksDB's are about 64 MiB each.
 pub const FILES_MAX: usize = 100_000;
-/// Bytes of a file's name.
+/// Maximum length of a file's name, bytes.
 const NAME_BYTES_MAX: usize = 64;
-/// Bytes of a cluster's name.
+/// Maximum length of a cluster's name, bytes.
 const CLUSTER_BYTES_MAX: usize = 64;
 
 /// A file of a shard's state.

@@ -13,7 +13,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
 
-/// Longest wait of a flush for a task that blocks its thread. Long, because the timer costs a wake-up.
+/// Maximum wait of a flush for a task that blocks its thread. Long, because the timer costs a wake-up.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Puts off a flush until the other tasks that are ready have run, because they may have frames too. Then the task is woken, so

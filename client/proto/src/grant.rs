@@ -15,9 +15,9 @@ use std::str::FromStr;
 
 /// Scheme of the URIs.
 const SCHEME: &str = "moso://";
-/// URIs in one certificate: the groups and roles of one person.
+/// Maximum number of URIs in one certificate: the groups and roles of one person.
 pub const URIS_MAX: usize = 64;
-/// Bytes of a user's or group's name, as for the owner of a job.
+/// Maximum length of a user's or group's name in bytes, as for the owner of a job.
 pub const NAME_BYTES_MAX: usize = 256;
 
 /// What a caller may do besides reading.

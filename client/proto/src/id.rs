@@ -7,9 +7,9 @@ use std::str::FromStr;
 
 /// Bits of the sequence number in an id.
 pub const SEQ_BITS: u32 = 40;
-/// Largest sequence number of a shard.
+/// Maximum sequence number of a shard.
 pub const SEQ_MAX: u64 = (1 << SEQ_BITS) - 1;
-/// Largest shard number.
+/// Maximum shard number.
 pub const SHARD_MAX: u16 = (1 << 12) - 1;
 
 /// Number of a shard: 1..=4095. Zero is the meta group.

@@ -43,7 +43,7 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/moso.v1.rs"));
 }
 
-/// Size limit of a gRPC message in either direction, bytes: twice a full submission (4 MiB of bodies) or lease reply.
+/// Maximum size of a gRPC message in either direction, bytes: twice a full submission (4 MiB of bodies) or lease reply.
 pub const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Metadata key of an error's [`Code`].
 pub const META_CODE: &str = "moso-code";

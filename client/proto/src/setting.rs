@@ -31,7 +31,7 @@ pub const SLOPPY_DISPATCH_PERCENT: Schema = Schema {
     doc: "leases that go to the oldest job whatever its share and priority, so that no job starves",
     since: level::FIRST,
 };
-/// Largest body of a job.
+/// Maximum size of the body of a job.
 pub const BODY_BYTES_MAX: Schema = Schema {
     name: "body_bytes_max",
     unit: "bytes",
@@ -71,7 +71,7 @@ pub const LEASE_GRACE_MS: Schema = Schema {
     doc: "delay between the end of a lease and the job's next attempt",
     since: level::FIRST,
 };
-/// Live jobs of one shard.
+/// Maximum number of live jobs of one shard.
 pub const SHARD_JOBS_MAX: Schema = Schema {
     name: "shard_jobs_max",
     unit: "jobs",
@@ -102,7 +102,7 @@ pub const REBALANCE: Schema = Schema {
     doc: "1: replicas and leaderships are spread over the nodes automatically; 0: only on request",
     since: level::FIRST,
 };
-/// Shards that may change their replicas at the same time.
+/// Maximum number of shards that change their replicas at the same time.
 pub const MOVES_MAX: Schema = Schema {
     name: "moves_max",
     unit: "shards",
@@ -125,7 +125,7 @@ pub const FEATURE_LEVEL: Schema = Schema {
     since: level::LEVELS,
 };
 
-/// Length of the audit log.
+/// Maximum length of the audit log.
 pub const AUDIT_ENTRIES_MAX: Schema = Schema {
     name: "audit_entries_max",
     unit: "entries",

@@ -24,7 +24,7 @@ const fn list(path: &'static [u32], max: usize, name: &'static str) -> List {
     List { path, max, name }
 }
 
-/// Tags of all jobs in a call.
+/// Maximum number of tags of all jobs in a call.
 const TAGS_MAX: usize = 320_000;
 
 impl Shape for v1::SubmitRequest {

@@ -8,11 +8,11 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Keys in a set. Issuers have a handful.
+/// Maximum number of keys in a set. Issuers have a handful.
 const KEYS_MAX: usize = 100;
-/// Size limit of a set, bytes.
+/// Maximum size of a set, bytes.
 pub const KEY_SET_BYTES_MAX: usize = 256 * 1024;
-/// Length of a key's id, bytes.
+/// Maximum length of a key's id, bytes.
 const KEY_ID_BYTES_MAX: usize = 256;
 
 /// A set of public keys, by id.

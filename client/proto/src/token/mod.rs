@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use signature::Parts;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Size limit of a token, bytes. Enough for a person in hundreds of groups.
+/// Maximum size of a token, bytes. Enough for a person in hundreds of groups.
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
-/// Later times are a mistake, s.
+/// Maximum Unix time in a token, s. A later one is a mistake.
 const TIME_MAX_S: f64 = 1e15;
 /// Allowed difference between the clocks of issuer and node, s.
 pub const LEEWAY_S: u64 = 30;
