@@ -38,8 +38,11 @@ impl Error {
     /// Whether the same call may succeed later.
     pub fn is_temporary(&self) -> bool {
         match self {
-            Error::Refused { status, .. } => {
+            Error::Refused { status, text, .. } => {
+                // Rucio answers 406 when its database fails while it creates a dataset.
+                let database_failed = text.contains("DatabaseException") && !text.contains("deleted DID");
                 status.is_server_error()
+                    || database_failed
                     || matches!(*status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)
             }
             Error::Silent(error) => !error.is_builder(),
@@ -400,6 +403,15 @@ mod tests {
         assert_eq!(read_lines::<Addresses>("x", whole).unwrap().len(), 1);
         let half = format!("{whole}\n{}\n", r#"{"ExceptionClass": "DatabaseException", "ExceptionMessage": "busy"}"#);
         assert!(read_lines::<Addresses>("x", &half).unwrap_err().is_temporary());
+    }
+
+    #[test]
+    fn a_failure_of_the_database_passes() {
+        let refused = |message: &str| {
+            let text = format!(r#"{{"ExceptionClass": "DatabaseException", "ExceptionMessage": "{message}"}}"#);
+            Error::Refused { call: String::new(), status: StatusCode::NOT_ACCEPTABLE, text }.is_temporary()
+        };
+        assert!(refused("database is locked") && !refused("A deleted DID with scope s is reused"));
     }
 
     /// Attaches files at a server that refuses every call with the file `raced`, which somebody else has registered, or with
