@@ -1,8 +1,8 @@
 //! Makes RocksDB allocate with jemalloc, which the package's programs must have as their global allocator.
 //!
 //! The linker replaces C++'s `new` and `delete`, which the other forms of these operators call. C's `malloc` is left
-//! alone: jemalloc reads the clock while it starts, so a preloaded library that wraps the clock and calls `malloc`, such
-//! as libfaketime, would deadlock the program before `main`.
+//! alone: jemalloc reads the clock while it starts, so a preloaded library that wraps the clock and calls `malloc`,
+//! such as libfaketime, would deadlock the program before `main`.
 
 fn main() {
     // Without such a line, cargo runs the script again whenever a file of the package changes.

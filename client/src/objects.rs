@@ -49,7 +49,8 @@ impl Client {
     /// again to their version.
     ///
     /// # Errors
-    /// The error of `change`, or those of [`require_object`](Self::require_object) and [`put_object`](Self::put_object).
+    /// The error of `change`, or those of [`require_object`](Self::require_object) and
+    /// [`put_object`](Self::put_object).
     pub async fn change_object<T, E>(
         &self,
         kind: &str,

@@ -105,8 +105,8 @@ impl Client {
         Ok(reply.counts)
     }
 
-    /// Jobs or tasks in the order in which they ended, from any point on. Pass the reply's `cursor` to go on from there, now or
-    /// after days.
+    /// Jobs or tasks in the order in which they ended, from any point on. Pass the reply's `cursor` to go on from
+    /// there, now or after days.
     ///
     /// # Errors
     /// See [`Error`](crate::Error).
@@ -117,8 +117,8 @@ impl Client {
     /// Has web hooks and mail addresses told when a task ends or is paused. Returns all that are told.
     ///
     /// # Errors
-    /// [`Error::Refused`](crate::Error::Refused) with [`Code::Forbidden`](crate::Code::Forbidden) if the cluster sends nothing to
-    /// one of them, or if the task is not yours.
+    /// [`Error::Refused`](crate::Error::Refused) with [`Code::Forbidden`](crate::Code::Forbidden) if the cluster sends
+    /// nothing to one of them, or if the task is not yours.
     pub async fn notify(&self, request: NotifyRequest) -> Result<NotifyReply> {
         let shard = shard_of_task(request.task_id);
         self.call(shard, request, |node, call| async move { jobs(&node).notify(call).await }).await

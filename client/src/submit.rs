@@ -139,8 +139,8 @@ impl Client {
         self.call(shard, request, submit).await
     }
 
-    /// Adds jobs to an array, also after its end: they share its body, and their numbers go on. Without a submission id,
-    /// the request gets one, so a call that is repeated because its answer was lost adds nothing twice.
+    /// Adds jobs to an array, also after its end: they share its body, and their numbers go on. Without a submission
+    /// id, the request gets one, so a call that is repeated because its answer was lost adds nothing twice.
     ///
     /// # Errors
     /// The same as [`submit`](Self::submit).

@@ -235,7 +235,8 @@ pub struct Overload {
     /// Time after the load within which the cluster must be back to normal
     #[arg(long, default_value = "10s", value_parser = duration)]
     pub recover: Duration,
-    /// Count the cluster as back to normal once all nodes accept submissions, at any speed: for a machine with other load
+    /// Count the cluster as back to normal once all nodes accept submissions, at any speed: for a machine with other
+    /// load
     #[arg(long)]
     pub any_speed: bool,
 }

@@ -40,7 +40,8 @@ pub(crate) fn tags(queues: &[(String, Queue)], inputs: &[Input], target: Option<
     tags_for(queues, paths.into_iter())
 }
 
-/// The tags that jobs with files in these folders need. If no queue names a folder, all see the same, and none is needed.
+/// The tags that jobs with files in these folders need. If no queue names a folder, all see the same, and none is
+/// needed.
 fn tags_for<'a>(queues: &[(String, Queue)], paths: impl Iterator<Item = &'a Path>) -> Result<BTreeSet<String>> {
     let known: BTreeSet<(&String, &Path)> = queues.iter().flat_map(|(_, queue)| folders(queue)).collect();
     let mut tags = BTreeSet::new();

@@ -50,7 +50,8 @@ impl Column {
         Ok(Column { rows, texts: Vec::new(), span })
     }
 
-    /// Merges errors that differ only in the files, hosts or jobs that they name. Otherwise there would be as many groups as jobs.
+    /// Merges errors that differ only in the files, hosts or jobs that they name. Otherwise there would be as many
+    /// groups as jobs.
     fn by_kind(mut self) -> Column {
         let (mut known, mut kinds) = (HashMap::new(), Vec::new());
         let number = |text: &String| {
@@ -91,7 +92,8 @@ impl Column {
     }
 }
 
-/// A text without what names a single file, host or job: words with digits. Short numbers stay, because they are mostly codes.
+/// A text without what names a single file, host or job: words with digits. Short numbers stay, because they are mostly
+/// codes.
 fn kind(text: &str) -> String {
     let mut kind = String::with_capacity(text.len());
     let mut rest = text;

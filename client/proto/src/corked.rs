@@ -1,5 +1,5 @@
-//! Joins the frames of an HTTP/2 connection into few writes. `h2` writes and flushes each frame of more than a few hundred bytes
-//! alone, which costs a system call and a wake-up of the other side for every job.
+//! Joins the frames of an HTTP/2 connection into few writes. `h2` writes and flushes each frame of more than a few
+//! hundred bytes alone, which costs a system call and a wake-up of the other side for every job.
 
 use bytes::{Buf, BytesMut};
 use std::io::{self, IoSlice};
@@ -16,8 +16,8 @@ use tonic::transport::server::Connected;
 /// Maximum wait of a flush for a task that blocks its thread. Long, because the timer costs a wake-up.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// Puts off a flush until the other tasks that are ready have run, because they may have frames too. Then the task is woken, so
-/// the owner must flush or read whenever it is polled, as `h2` does.
+/// Puts off a flush until the other tasks that are ready have run, because they may have frames too. Then the task is
+/// woken, so the owner must flush or read whenever it is polled, as `h2` does.
 pub struct Corked<IO> {
     io: IO,
     waiting: BytesMut,

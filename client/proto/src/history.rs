@@ -1,4 +1,5 @@
-//! The layout of the history: Parquet files with a row for each end of a job, which nodes write and `moso-history` reads.
+//! The layout of the history: Parquet files with a row for each end of a job, which nodes write and `moso-history`
+//! reads.
 //!
 //! There is one file for each day (UTC) and shard, such as `day=2030-01-31/shard-7.parquet`.
 

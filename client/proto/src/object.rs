@@ -1,5 +1,5 @@
-//! The operator's objects, which the meta group stores as JSON: queues, shares, users, time-outs, retry rules, settings,
-//! nodes and the shard table. Unknown fields are refused, so that typing errors do not go unnoticed.
+//! The operator's objects, which the meta group stores as JSON: queues, shares, users, time-outs, retry rules,
+//! settings, nodes and the shard table. Unknown fields are refused, so that typing errors do not go unnoticed.
 
 use crate::level;
 pub use crate::rules::Rules;
@@ -85,8 +85,8 @@ pub struct Queue {
     pub heartbeat_ms: u32,
     /// Jobs leased at once in the whole cluster; 0: no limit.
     pub max_running: u64,
-    /// Memory that its workers offer; 0: unknown. Keeps jobs of [pools](crate::pool) away that need more, and explains why jobs
-    /// wait. The same is true of the next two.
+    /// Memory that its workers offer; 0: unknown. Keeps jobs of [pools](crate::pool) away that need more, and explains
+    /// why jobs wait. The same is true of the next two.
     pub max_memory_mib: u32,
     /// Longest run time that its workers allow, s; 0: unknown.
     pub max_wall_time_s: u32,
@@ -131,15 +131,15 @@ pub fn share_above(name: &str, exists: impl Fn(&str) -> bool) -> Option<&str> {
     above.map(|(above, _)| above).find(|above| exists(above))
 }
 
-/// Begins the names of limits that jobs share, such as the seats of a licence: `limit:NAME` is a [`User`] whose `max_running` is
-/// the limit, and a tag of the jobs that use it.
+/// Begins the names of limits that jobs share, such as the seats of a licence: `limit:NAME` is a [`User`] whose
+/// `max_running` is the limit, and a tag of the jobs that use it.
 pub const LIMIT: &str = "limit:";
 
 /// The name of the [`User`] whose limits apply to all users without their own.
 pub const EVERYBODY: &str = "*";
 
-/// Limits of one user. The user `*` sets the default for all others, `group:NAME` the highest priority and the share in a group,
-/// and `label:NAME` the share of jobs with a label.
+/// Limits of one user. The user `*` sets the default for all others, `group:NAME` the highest priority and the share in
+/// a group, and `label:NAME` the share of jobs with a label.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct User {
@@ -290,8 +290,8 @@ impl Timeouts {
     }
 
     /// The rows that apply. A time-out ends an attempt, not the work, so rows of the [`founding`](Self::founding) table
-    /// that close jobs do not count. Once an operator has changed the table, its first row is gone, and those that close
-    /// jobs were set by somebody.
+    /// that close jobs do not count. Once an operator has changed the table, its first row is gone, and those that
+    /// close jobs were set by somebody.
     pub fn in_force(mut self) -> Self {
         let founding = Self::founding().rows;
         if self.rows.contains(&founding[0]) {

@@ -3,8 +3,8 @@
 /// The body type of jobs that only PanDA's pilot can run.
 pub const BODY_TYPE: &str = "panda";
 
-/// Lease time of a pilot's job at a queue with the default lease, ms. Pilots report every half hour, and PanDA considers
-/// a pilot lost after this time.
+/// Lease time of a pilot's job at a queue with the default lease, ms. Pilots report every half hour, and PanDA
+/// considers a pilot lost after this time.
 pub const LEASE_MS: u32 = 3 * 3_600_000;
 
 /// The pilot's error codes that moso's own workers report too, so that one table of retry rules serves both.

@@ -1,5 +1,5 @@
-//! Pools: names that stand for all queues that match one of their patterns, such as `CERN*,BNL`. A job of a pool runs where a
-//! worker has room for it first.
+//! Pools: names that stand for all queues that match one of their patterns, such as `CERN*,BNL`. A job of a pool runs
+//! where a worker has room for it first.
 
 use std::borrow::Cow;
 use wildmatch::WildMatch;
@@ -21,7 +21,8 @@ pub fn name_of(text: &str) -> Cow<'_, str> {
     parts.join(",").to_ascii_uppercase().into()
 }
 
-/// The patterns of a pool. `*` stands for any characters, `?` for one, and `!` before a pattern excludes what it matches.
+/// The patterns of a pool. `*` stands for any characters, `?` for one, and `!` before a pattern excludes what it
+/// matches.
 pub struct Patterns {
     wanted: Vec<WildMatch>,
     unwanted: Vec<WildMatch>,
@@ -46,8 +47,8 @@ impl Patterns {
     }
 }
 
-/// The queues of a list such as `CERN*,BNL` that have one of these storages. `queues`: each with a storage that it has. `None`: no
-/// queue names its storage.
+/// The queues of a list such as `CERN*,BNL` that have one of these storages. `queues`: each with a storage that it has.
+/// `None`: no queue names its storage.
 pub fn near<'a>(
     queues: impl IntoIterator<Item = (&'a str, &'a str)>,
     list: &str,

@@ -72,9 +72,9 @@ pub struct Failure<'a> {
 }
 
 impl Default for Rules {
-    /// Faults of a site or a machine, as PanDA's pilots report them, use up no attempts. But pilots also report 1368 and
-    /// 1378 when a user's program exits with 3 or 2, so these count. A file that the program misses will not be there the next
-    /// time.
+    /// Faults of a site or a machine, as PanDA's pilots report them, use up no attempts. But pilots also report 1368
+    /// and 1378 when a user's program exits with 3 or 2, so these count. A file that the program misses will not be
+    /// there the next time.
     fn default() -> Self {
         let row = |name: &str, codes: &[i32], then| FaultRule {
             name: name.to_owned(),

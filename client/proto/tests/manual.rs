@@ -135,8 +135,8 @@ fn links_and_paths_lead_somewhere() {
                 dead.push(format!("{}: {link}", document.display()));
             }
         }
-        // Code in backticks that looks like a source file or a folder. Its first folders may be left out, but `src` is that
-        // of the document's crate.
+        // Code in backticks that looks like a source file or a folder. Its first folders may be left out, but `src` is
+        // that of the document's crate.
         let source = |code: &&str| {
             let file = [".rs", ".md", ".proto"].iter().any(|ending| code.ends_with(ending));
             let folder = code.ends_with('/') && code.matches('/').count() > 1 && !code.contains("//");

@@ -1,4 +1,5 @@
-//! A client for Rucio, which knows the files of datasets and the sites that have them. It makes the same calls as PanDA.
+//! A client for Rucio, which knows the files of datasets and the sites that have them. It makes the same calls as
+//! PanDA.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -330,10 +331,12 @@ impl Rucio {
         self.lines(Method::GET, self.address(&["dids", scope, name, "rules"], &[])?, None).await
     }
 
-    /// Registers files and adds them to their datasets, in one step for each dataset. Those that are there already stay.
+    /// Registers files and adds them to their datasets, in one step for each dataset. Those that are there already
+    /// stay.
     pub async fn attach(&self, attachments: &[Attachment]) -> Result<()> {
         match self.attach_all(attachments).await {
-            // Somebody has registered one of the files at the same moment, and Rucio has undone the call for all of them.
+            // Somebody has registered one of the files at the same moment, and Rucio has undone the call for all of
+            // them.
             Err(error) if error.is_duplicate() => {}
             done => return done,
         }
@@ -414,8 +417,8 @@ mod tests {
         assert!(refused("database is locked") && !refused("A deleted DID with scope s is reused"));
     }
 
-    /// Attaches files at a server that refuses every call with the file `raced`, which somebody else has registered, or with
-    /// `nowhere`, which has no replica. Also returns the files that reach the dataset.
+    /// Attaches files at a server that refuses every call with the file `raced`, which somebody else has registered, or
+    /// with `nowhere`, which has no replica. Also returns the files that reach the dataset.
     async fn attach(names: &[&str]) -> (Result<()>, Vec<String>) {
         let (added, in_set) = std::sync::mpsc::channel();
         let answer = async move |path: axum::http::Uri, axum::Json(body): axum::Json<Value>| {

@@ -24,8 +24,8 @@ impl Settings {
         Ok(Settings::read(&text.map_err(|error| Error::Settings(format!("cannot read {}: {error}", file.display())))?))
     }
 
-    /// `RUCIO_HOST`, `RUCIO_ACCOUNT` and so on, or the file that `RUCIO_CONFIG` or `RUCIO_HOME` names. With `MOSO_` before them,
-    /// jobs do not see the variables.
+    /// `RUCIO_HOST`, `RUCIO_ACCOUNT` and so on, or the file that `RUCIO_CONFIG` or `RUCIO_HOME` names. With `MOSO_`
+    /// before them, jobs do not see the variables.
     pub fn of_environment() -> Result<Settings> {
         let variable = |name: &str| std::env::var(format!("MOSO_{name}")).or_else(|_| std::env::var(name)).ok();
         let file = variable("RUCIO_CONFIG").map(PathBuf::from);

@@ -142,8 +142,8 @@ impl Host {
     }
 }
 
-/// Whether the signal that stops the worker also ended the job, as when systemd stops a service. The job then runs again
-/// elsewhere.
+/// Whether the signal that stops the worker also ended the job, as when systemd stops a service. The job then runs
+/// again elsewhere.
 async fn ended_with_worker(ended: &Ended, mut stopping: watch::Receiver<bool>) -> bool {
     // A shell exits with this code when the signal has ended its command.
     let by_signal = [Signal::SIGTERM, Signal::SIGINT].iter().any(|signal| ended.exit_code == 128 + *signal as i32);

@@ -135,8 +135,8 @@ impl Runner {
         self
     }
 
-    /// Scratch space, as for [`cores`](Self::cores). Default: what is free in the [`folder`](Self::folder), for all jobs
-    /// together.
+    /// Scratch space, as for [`cores`](Self::cores). Default: what is free in the [`folder`](Self::folder), for all
+    /// jobs together.
     pub fn disk_mib(mut self, mib: u32) -> Self {
         self.limits.disk_mib = Some(mib);
         self
@@ -172,7 +172,8 @@ impl Runner {
         self
     }
 
-    /// The program that ends the jobs if this process is killed: see [`Guard::start_program`]. Default: [`Guard::start`].
+    /// The program that ends the jobs if this process is killed: see [`Guard::start_program`]. Default:
+    /// [`Guard::start`].
     pub fn guard_program(mut self, program: Command) -> Self {
         self.guard = Some(program);
         self

@@ -1,8 +1,8 @@
 //! Gives a job its files, and publishes its output.
 //!
 //! A job writes beside its output's destination, in a hidden folder of its own attempt. Only a job that has succeeded,
-//! and still holds its lease, moves its output there, in one step: no file is half written, and no late attempt replaces
-//! one.
+//! and still holds its lease, moves its output there, in one step: no file is half written, and no late attempt
+//! replaces one.
 
 use crate::cache::TaskCache;
 use moso_client::{Command, Job, JobOutcome, StagedCommand, Stop};
@@ -122,7 +122,8 @@ impl<'a> Stage<'a> {
         blocking(move || overwrite::check_paths(&[destination], &inputs)).await
     }
 
-    /// Moves the output of a job that has succeeded to its destination. `Err`: the job's outcome, as that is impossible.
+    /// Moves the output of a job that has succeeded to its destination. `Err`: the job's outcome, as that is
+    /// impossible.
     pub async fn publish(&self, job: &Job) -> std::result::Result<(), JobOutcome> {
         let Some(Output { written, folder, name }) = &self.output else { return Ok(()) };
         if !written.exists() {

@@ -130,7 +130,8 @@ impl Worker {
         self
     }
 
-    /// Number of jobs to run at once. Default: as many as the [`machine`](Self::machine) has cores, or else 1. At least 1.
+    /// Number of jobs to run at once. Default: as many as the [`machine`](Self::machine) has cores, or else 1. At least
+    /// 1.
     pub fn slots(mut self, slots: usize) -> Self {
         self.slots = Some(slots.max(1));
         self
@@ -152,15 +153,15 @@ impl Worker {
     /// Leases up to this many jobs ahead while jobs take less than a quarter of a second, so that no slot waits for the
     /// cluster. Default 0.
     ///
-    /// These jobs count as running for caps, and start before better ones that are submitted meanwhile. A job that cannot
-    /// start within a second is [released](JobOutcome::released).
+    /// These jobs count as running for caps, and start before better ones that are submitted meanwhile. A job that
+    /// cannot start within a second is [released](JobOutcome::released).
     pub fn prefetch(mut self, jobs: usize) -> Self {
         self.prefetch = prefetch::Rule::up_to(jobs);
         self
     }
 
-    /// Like [`prefetch`](Self::prefetch), for a worker that may get any kind of job: only after 32 jobs in a row have succeeded
-    /// within 50 ms each with an attempt to spare, and at most 64, or as many as it runs in that time.
+    /// Like [`prefetch`](Self::prefetch), for a worker that may get any kind of job: only after 32 jobs in a row have
+    /// succeeded within 50 ms each with an attempt to spare, and at most 64, or as many as it runs in that time.
     pub fn prefetch_cautiously(mut self) -> Self {
         self.prefetch = prefetch::Rule::CAUTIOUS;
         self

@@ -1,4 +1,5 @@
-//! Jobs that are leased before a slot is free, and how many of them a worker should have. The time is always an argument.
+//! Jobs that are leased before a slot is free, and how many of them a worker should have. The time is always an
+//! argument.
 
 use crate::worker::job::Job;
 use std::collections::VecDeque;

@@ -291,7 +291,8 @@ where
             self.results_since = None;
         }
         if let Some(beat) = &mut turn.heartbeat {
-            // These jobs have ended, but are not reported yet. If such a job was leased again, the newer attempt counts.
+            // These jobs have ended, but are not reported yet. If such a job was leased again, the newer attempt
+            // counts.
             for result in self.results.iter().filter(|result| !self.held.holds(result.job_id)) {
                 beat.jobs.push(result.job_id);
                 beat.attempts.push(result.attempt);
@@ -316,7 +317,8 @@ where
     fn request(&self) -> LeaseRequest {
         let (slots, left) = self.free().unwrap_or_default();
         let ahead = self.ahead();
-        // Prefetched jobs must only fit the machine one by one. A request for them does not wait, as later jobs may be long.
+        // Prefetched jobs must only fit the machine one by one. A request for them does not wait, as later jobs may be
+        // long.
         let (jobs, left, wait) = match ahead {
             0 => (slots, left, LEASE_WAIT_MAX),
             _ => (ahead, self.worker.machine, Duration::ZERO),

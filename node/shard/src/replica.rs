@@ -54,8 +54,8 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Opens a replica from its data on disk. At the first start, that is [`Durable::bootstrap`] for bootstrap replicas.
-    /// A replica that joins later has nothing, not even members.
+    /// Opens a replica from its data on disk. At the first start, that is [`Durable::bootstrap`] for bootstrap
+    /// replicas. A replica that joins later has nothing, not even members.
     ///
     /// # Errors
     /// `Config` if the settings or the configuration are wrong; `Damaged` if the data on disk is inconsistent, in which

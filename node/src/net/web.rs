@@ -1,4 +1,5 @@
-//! Calls servers outside the cluster over HTTP. Limits sizes, and follows no redirects, because they could lead anywhere.
+//! Calls servers outside the cluster over HTTP. Limits sizes, and follows no redirects, because they could lead
+//! anywhere.
 
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, RequestBuilder, Response, Url};

@@ -12,7 +12,8 @@ const RETRY_BUDGET: Duration = Duration::from_secs(10);
 /// How the nodes and the user prove who they are.
 #[derive(Debug, Default, Args)]
 pub struct Identity {
-    /// CA certificate of the cluster (PEM). Connections are then encrypted, and nodes must prove that they belong to it.
+    /// CA certificate of the cluster (PEM). Connections are then encrypted, and nodes must prove that they belong to
+    /// it.
     #[arg(long, global = true, env = "MOSO_CA", value_name = "FILE")]
     ca: Option<PathBuf>,
     /// File with the token that identifies you. MOSO_TOKEN may hold the token itself.

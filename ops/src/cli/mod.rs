@@ -1,4 +1,5 @@
-//! The command line: a module for each noun, in `user` or `admin`; `input` parses what users type, `output` prints results.
+//! The command line: a module for each noun, in `user` or `admin`; `input` parses what users type, `output` prints
+//! results.
 
 mod admin;
 mod connect;
@@ -29,7 +30,8 @@ pub struct Args {
     connect: Vec<String>,
     #[command(flatten)]
     identity: connect::Identity,
-    /// How results are printed: text or json. With `submit`, also the folder for what the jobs write, such as file:/data/out.
+    /// How results are printed: text or json. With `submit`, also the folder for what the jobs write, such as
+    /// file:/data/out.
     #[arg(long, short, global = true, value_name = "FORMAT", default_value = "text")]
     output: Vec<Wanted>,
     #[command(subcommand)]

@@ -117,7 +117,8 @@ pub fn address<'a>(path: &str, fields: impl IntoIterator<Item = (&'a str, &'a st
     form_urlencoded::Serializer::for_suffix(format!("{path}?"), path.len() + 1).extend_pairs(fields).finish()
 }
 
-/// What errors of the same kind have in common: words with digits are replaced, because they name one file, host or job.
+/// What errors of the same kind have in common: words with digits are replaced, because they name one file, host or
+/// job.
 pub fn pattern(source: &str, code: impl fmt::Display, text: &str) -> String {
     let is_word = |c: char| c.is_alphanumeric();
     let mut pattern = format!("{source} {code}: ");

@@ -134,8 +134,8 @@ impl HistoryCache {
     }
 }
 
-/// Asks about all queues and users instead of one, so that the readers of different pages share the answer. Also returns which values
-/// of which columns are wanted.
+/// Asks about all queues and users instead of one, so that the readers of different pages share the answer. Also
+/// returns which values of which columns are wanted.
 fn widened(query: &Query) -> (Query, Vec<(usize, String)>) {
     let (mut wide, mut wanted) = (query.clone(), Vec::new());
     if query.since <= DAY {

@@ -1,5 +1,5 @@
-//! `moso web`: pages about a cluster. They come from a process of their own, which asks through the client crate, so no page
-//! can slow a node down. All work without scripts, and answer scripts in JSON.
+//! `moso web`: pages about a cluster. They come from a process of their own, which asks through the client crate, so no
+//! page can slow a node down. All work without scripts, and answer scripts in JSON.
 
 mod act;
 mod chart;

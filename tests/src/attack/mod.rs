@@ -1,4 +1,5 @@
-//! Attacks on a node's ports, while a worker with running jobs looks on. An attack fails unless the node reacts as it must.
+//! Attacks on a node's ports, while a worker with running jobs looks on. An attack fails unless the node reacts as it
+//! must.
 //!
 //! ```text
 //! http2.rs calls.rs                 the API: frames; calls

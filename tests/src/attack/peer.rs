@@ -46,8 +46,8 @@ pub(super) fn greeting(target: &Target) -> Handshake {
     }
 }
 
-/// The greeting of another node, as recorded from the network. Without TLS, the node accepts it. Then comes the beginning
-/// of the largest possible frame.
+/// The greeting of another node, as recorded from the network. Without TLS, the node accepts it. Then comes the
+/// beginning of the largest possible frame.
 fn replayed_greeting(target: &Target) -> Script {
     let mut first = hello(Handshake { store: target.other_store, ..greeting(target) });
     first.extend_from_slice(&(PEER_FRAME_BYTES_MAX as u32).to_le_bytes());

@@ -259,7 +259,8 @@ impl Stage {
         Ok(Some(slowest))
     }
 
-    /// The result of the first probe without a refusal. Right after the calibration, its submissions may still be queued.
+    /// The result of the first probe without a refusal. Right after the calibration, its submissions may still be
+    /// queued.
     async fn calm_latency(&self) -> Result<Duration> {
         let started = Instant::now();
         while started.elapsed() < TIMEOUT {

@@ -18,9 +18,9 @@ use crate::text::expand;
 use shell::{Position, Quote};
 use std::collections::BTreeMap;
 
-/// The command of a job, with `{inputs}`, `{input}`, `{output}`, `{index}`, `{name}` and `{stem}` filled in. An argument
-/// `{inputs}` becomes one argument for each file. In the script of a shell, names are separated by spaces, and elsewhere
-/// by commas.
+/// The command of a job, with `{inputs}`, `{input}`, `{output}`, `{index}`, `{name}` and `{stem}` filled in. An
+/// argument `{inputs}` becomes one argument for each file. In the script of a shell, names are separated by spaces, and
+/// elsewhere by commas.
 ///
 /// ```
 /// use moso_data::{Input, placeholders::fill};

@@ -30,8 +30,8 @@ pub async fn fetch(file: &Location, to: &Path) -> Result<PathBuf> {
     fetched.map_err(|error| error.during(format!("cannot copy {file} to {}", to.display())))
 }
 
-/// Copies a file of this machine to a folder in a bucket or to a dataset, where it appears once it is complete. `job` is
-/// the id of the job that has written it, by which Rucio's record of an earlier attempt is recognised.
+/// Copies a file of this machine to a folder in a bucket or to a dataset, where it appears once it is complete. `job`
+/// is the id of the job that has written it, by which Rucio's record of an earlier attempt is recognised.
 ///
 /// # Errors
 /// If the server fails, or if Rucio knows another file by this name. [`with_retry`] waits out an outage.

@@ -24,8 +24,8 @@ pub async fn fetch(http: &Client, address: &str, to: &Path) -> Result<()> {
     save(content.bytes_stream().map_err(failure), to).await.map(drop)
 }
 
-/// Uploads a file. `direct` must not follow redirects: it cannot send a streamed body again, and would turn some of them
-/// into a GET that succeeds without storing anything.
+/// Uploads a file. `direct` must not follow redirects: it cannot send a streamed body again, and would turn some of
+/// them into a GET that succeeds without storing anything.
 pub async fn put(direct: &Client, from: &Path, bytes: u64, address: &str) -> Result<()> {
     let mut address = address.to_owned();
     for _ in 0..=REDIRECTS_MAX {

@@ -50,7 +50,8 @@ impl Guard {
         Self::start_program(shell)
     }
 
-    /// Starts a program that calls [`guard_jobs`] as the guard. That costs less for each job than [`start`](Self::start).
+    /// Starts a program that calls [`guard_jobs`] as the guard. That costs less for each job than
+    /// [`start`](Self::start).
     ///
     /// # Errors
     /// If the program cannot be started.

@@ -14,8 +14,8 @@ use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub enum Backup {
-    /// Back up the running cluster. Each shard is copied at its own moment, the cluster's objects last: a task and its jobs
-    /// are consistent, and every queue, share and user that they refer to is included.
+    /// Back up the running cluster. Each shard is copied at its own moment, the cluster's objects last: a task and its
+    /// jobs are consistent, and every queue, share and user that they refer to is included.
     Create {
         /// New or empty folder.
         dir: PathBuf,

@@ -12,7 +12,8 @@ use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub enum Ca {
-    /// Create a cluster's certificate authority in a new folder. It signs certificates and tokens: keep the folder safe.
+    /// Create a cluster's certificate authority in a new folder. It signs certificates and tokens: keep the folder
+    /// safe.
     Init {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
@@ -124,7 +125,8 @@ fn show(out: &Output, cert: &Path, key: &Path) -> Result<()> {
 
 #[derive(Debug, Subcommand)]
 pub enum Token {
-    /// Create a token, and print it or write it to a file. Anyone who has the token can use its rights until it expires.
+    /// Create a token, and print it or write it to a file. Anyone who has the token can use its rights until it
+    /// expires.
     Create {
         /// Folder created by `moso ca init`.
         #[arg(long = "ca-dir", value_name = "DIR")]

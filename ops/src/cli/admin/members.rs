@@ -20,8 +20,8 @@ const TRIES: u32 = 20;
 pub enum Cluster {
     /// Show nodes, shards and queues.
     Show,
-    /// Admit a new node. Its configuration must have `join = true` and list some nodes of the cluster. Replicas move to it
-    /// automatically.
+    /// Admit a new node. Its configuration must have `join = true` and list some nodes of the cluster. Replicas move to
+    /// it automatically.
     AddNode {
         /// Number of the node; must never have been used before.
         node: u32,

@@ -12,7 +12,8 @@ use serde_json::json;
 
 #[derive(Debug, Subcommand)]
 pub enum Limit {
-    /// Let at most N jobs use something at once, such as the seats of a licence. Jobs use it with `moso submit --uses NAME`.
+    /// Let at most N jobs use something at once, such as the seats of a licence. Jobs use it with
+    /// `moso submit --uses NAME`.
     Set {
         name: String,
         #[arg(value_parser = clap::value_parser!(u64).range(1..), value_name = "N", required_unless_present = "per_minute")]

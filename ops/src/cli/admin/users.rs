@@ -27,10 +27,11 @@ pub struct User {
 
 #[derive(Debug, Subcommand)]
 enum Change {
-    /// Change a user's fields. Limits, where 0 means none: max_running (jobs with workers), max_live (jobs that have not
-    /// ended), calls_per_s and jobs_per_s (at each node), max_priority (0: 1000). Access: banned=true (may not submit), locked=true (may do nothing),
-    /// tokens_from_s (Unix time in s; tokens created earlier are revoked). share: for jobs that name none. The user `*` sets the
-    /// default for all, `group:NAME` that of a group, and `label:NAME` the share of jobs with a label.
+    /// Change a user's fields. Limits, where 0 means none: max_running (jobs with workers), max_live (jobs that have
+    /// not ended), calls_per_s and jobs_per_s (at each node), max_priority (0: 1000). Access: banned=true (may not
+    /// submit), locked=true (may do nothing), tokens_from_s (Unix time in s; tokens created earlier are revoked).
+    /// share: for jobs that name none. The user `*` sets the default for all, `group:NAME` that of a group, and
+    /// `label:NAME` the share of jobs with a label.
     Set {
         name: String,
         #[arg(required = true, value_parser = input::assignment, value_name = "KEY=VALUE")]

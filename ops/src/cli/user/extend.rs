@@ -22,12 +22,12 @@ pub struct Extend {
     /// Run the command N more times.
     #[arg(long, visible_alias = "array", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     count: Option<u32>,
-    /// Files that further jobs read, as with `moso submit`, without those that the task has already. Default: what is new where
-    /// the task has found its files. May be repeated.
+    /// Files that further jobs read, as with `moso submit`, without those that the task has already. Default: what is
+    /// new where the task has found its files. May be repeated.
     #[arg(long, value_name = "FILES", conflicts_with = "count")]
     input: Vec<String>,
-    /// Go on, and look for new files this often, such as 5m, until this command is stopped. A file is taken once it has stopped
-    /// growing.
+    /// Go on, and look for new files this often, such as 5m, until this command is stopped. A file is taken once it has
+    /// stopped growing.
     #[arg(long, value_name = "TIME", conflicts_with = "count", value_parser = input::duration)]
     every: Option<Duration>,
     /// Go on until this task has ended, whose jobs write the files.

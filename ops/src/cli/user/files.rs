@@ -11,9 +11,9 @@ use std::time::Duration;
 
 #[derive(Debug, Default, Args)]
 pub struct FileArgs {
-    /// Files that the jobs read, of which each gets its part: a folder such as file:/data/run7 or s3://BUCKET/run7, a pattern, a
-    /// file, or @FILE for a list. Workers must see folders under the same path. `{inputs}` in the command stands for the files of
-    /// a job. May be repeated.
+    /// Files that the jobs read, of which each gets its part: a folder such as file:/data/run7 or s3://BUCKET/run7, a
+    /// pattern, a file, or @FILE for a list. Workers must see folders under the same path. `{inputs}` in the command
+    /// stands for the files of a job. May be repeated.
     #[arg(long, value_name = "FILES", conflicts_with_all = ["array", "body_file"])]
     input: Vec<String>,
     /// Input files of each job. Default: 1, or as many as --size-per-job allows.
@@ -28,11 +28,12 @@ pub struct FileArgs {
     /// Task whose jobs have run the same command, or `last`.
     #[arg(long, value_name = "TASK", requires = "time_per_job", value_parser = input::id)]
     like: Option<u64>,
-    /// File or folder that each job gets in a folder of its own, where it then runs; `.` for all files of this folder. May be
-    /// repeated.
+    /// File or folder that each job gets in a folder of its own, where it then runs; `.` for all files of this folder.
+    /// May be repeated.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["cwd", "body_file"])]
     send: Vec<PathBuf>,
-    /// Where the jobs write: `{output}` in the command stands for a file in this folder, or for its name if that has braces.
+    /// Where the jobs write: `{output}` in the command stands for a file in this folder, or for its name if that has
+    /// braces.
     #[arg(skip)]
     pub output: Option<String>,
 }

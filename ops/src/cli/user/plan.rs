@@ -15,24 +15,25 @@ pub struct PlanArgs {
     /// Start after these tasks have ended, however they end.
     #[arg(long, value_delimiter = ',', value_parser = input::id, value_name = "TASK", conflicts_with = "after")]
     after_any: Vec<u64>,
-    /// Run the first N jobs before the others. If most of them fail, the others are closed; if not, the others ask for as
-    /// much memory as these needed, unless --memory says how much.
+    /// Run the first N jobs before the others. If most of them fail, the others are closed; if not, the others ask for
+    /// as much memory as these needed, unless --memory says how much.
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N", value_parser = clap::value_parser!(u32).range(..=100))]
     scouts: u32,
-    /// What follows when an attempt fails: CODE:THEN for an exit code or error code, text:PART:THEN for a part of the error.
-    /// THEN is `stop`: the job is not tried again; `free`: the attempt does not count; `elsewhere`: the next attempt runs at
-    /// another of the job's queues; or `memory*2`: the next attempt gets twice the memory, with `memory*2..16G` at most
-    /// 16 GiB. May be repeated; the first that matches decides.
+    /// What follows when an attempt fails: CODE:THEN for an exit code or error code, text:PART:THEN for a part of the
+    /// error. THEN is `stop`: the job is not tried again; `free`: the attempt does not count; `elsewhere`: the next
+    /// attempt runs at another of the job's queues; or `memory*2`: the next attempt gets twice the memory, with
+    /// `memory*2..16G` at most 16 GiB. May be repeated; the first that matches decides.
     #[arg(long, value_parser = rule, value_name = "RULE")]
     retry_on: Vec<RetryRule>,
-    /// Once this part of the ended jobs has failed, hold those that have not started: `moso release --task` goes on and counts
-    /// anew. Jobs that run may end.
+    /// Once this part of the ended jobs has failed, hold those that have not started: `moso release --task` goes on and
+    /// counts anew. Jobs that run may end.
     #[arg(long, value_parser = permille, value_name = "PERCENT")]
     pause_on: Option<u32>,
     /// Minimum number of ended jobs before --pause-on applies. Default: 20.
     #[arg(long, value_name = "N", requires = "pause_on", value_parser = clap::value_parser!(u32).range(1..))]
     pause_after: Option<u32>,
-    /// Once this part of the jobs has finished, close the others, even those that run. The task then counts as successful.
+    /// Once this part of the jobs has finished, close the others, even those that run. The task then counts as
+    /// successful.
     #[arg(long, value_parser = permille, value_name = "PERCENT")]
     goal: Option<u32>,
 }

@@ -30,8 +30,8 @@ const INTERPRETERS: [&str; 9] = ["sh", "bash", "dash", "zsh", "ksh", "python", "
 
 #[derive(Debug, Args)]
 pub struct Submit {
-    /// Queue whose workers run the jobs, or several: each job runs where there is room for it first. `CERN*,BNL` names all queues
-    /// that match, `!RAL*` all but those, and `*` all.
+    /// Queue whose workers run the jobs, or several: each job runs where there is room for it first. `CERN*,BNL` names
+    /// all queues that match, `!RAL*` all but those, and `*` all.
     #[arg(long, short)]
     queue: String,
     /// Run the command N times, as N jobs of one task.
@@ -82,11 +82,12 @@ pub struct Submit {
     /// Close jobs that are not running by this deadline: a duration (2h) or a UTC time.
     #[arg(long, value_parser = input::moment, value_name = "TIME")]
     expires: Option<u64>,
-    /// Maximum number of attempts of each job, including the first. Default: 3, so a command that fails runs three times.
+    /// Maximum number of attempts of each job, including the first. Default: 3, so a command that fails runs three
+    /// times.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     max_attempts: Option<u32>,
-    /// Wait before the second attempt. It doubles with each further attempt, but not beyond an hour or, if that is longer,
-    /// the given time.
+    /// Wait before the second attempt. It doubles with each further attempt, but not beyond an hour or, if that is
+    /// longer, the given time.
     #[arg(long, value_parser = input::duration, value_name = "TIME")]
     retry_wait: Option<Duration>,
     /// Close the remaining jobs once more than N have failed.
@@ -108,7 +109,8 @@ pub struct Submit {
     /// Type of the body, which tells workers how to read it.
     #[arg(long, value_name = "TYPE", requires = "body_file")]
     body_type: Option<String>,
-    /// Web hook (https://…) or mail address to tell when the task ends or is paused; may be repeated. See `moso notify`.
+    /// Web hook (https://…) or mail address to tell when the task ends or is paused; may be repeated. See
+    /// `moso notify`.
     #[arg(long, value_name = "WHERE")]
     notify: Vec<String>,
     /// Wait until the task has ended; exit with 1 unless all jobs have finished, or as many as --goal says.

@@ -22,9 +22,9 @@ pub struct WorkerArgs {
     /// Number of jobs to run at once, whatever cores they ask for. Default: as many as the cores allow.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     slots: Option<u32>,
-    /// While jobs take less than a quarter of a second, lease up to this many ahead, so that no slot waits for the cluster.
-    /// They count as running for caps, and go back to their queue if they cannot start within a second. Default: up to 64,
-    /// and only while jobs succeed within 50 ms and have an attempt to spare.
+    /// While jobs take less than a quarter of a second, lease up to this many ahead, so that no slot waits for the
+    /// cluster. They count as running for caps, and go back to their queue if they cannot start within a second.
+    /// Default: up to 64, and only while jobs succeed within 50 ms and have an attempt to spare.
     #[arg(long, value_name = "JOBS", value_parser = clap::value_parser!(u32).range(0..=1_000))]
     prefetch: Option<u32>,
     /// Name of this machine, for people. Default: the host name.
