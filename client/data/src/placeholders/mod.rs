@@ -1,4 +1,4 @@
-//! Puts the names of a job's files into its command, so that no part of a name is ever run.
+//! Puts the names of a job's files into its command, so that they stay text.
 //!
 //! A name of letters, digits and `/._-+=@%:,` is put in as it is. For other names, the placeholder's position decides:
 //!
@@ -6,7 +6,7 @@
 //! - In the script of a shell, also behind `timeout`, `env` or a container, the name becomes a variable that the script
 //!   defines first. The reference to it fits the quotes around the placeholder.
 //! - In text that another program may run, such as that of `python -c`, `su -c` or `ssh`, moso cannot quote. A name
-//!   with a character that could start a command there is refused.
+//!   that could start a command there, or become other names, is refused.
 
 mod shell;
 
@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 ///
 /// let argv = ["nice", "sh", "-c", "wc {inputs}"].map(String::from);
 /// let inputs = [Input::new("/data/a", 1), Input::new("/data/$(b)", 1)];
-/// assert_eq!(fill(&argv, &inputs, None, 0)?[3], r#"MOSO_INPUT_1='/data/$(b)'; wc /data/a "${MOSO_INPUT_1}""#);
+/// assert_eq!(fill(&argv, &inputs, None, 0)?[3], r#"export MOSO_INPUT_1='/data/$(b)'; wc /data/a "${MOSO_INPUT_1}""#);
 /// # Ok::<(), moso_data::Error>(())
 /// ```
 ///
@@ -37,8 +37,13 @@ pub fn fill(argv: &[String], inputs: &[Input], output: Option<&str>, index: u32)
     let (values, scripts) = (Values { inputs, output, index }, shell::scripts(argv));
     let mut filled = Vec::with_capacity(argv.len());
     for (at, argument) in argv.iter().enumerate() {
-        let place =
-            Argument { text: argument, is_script: scripts.contains(&at), is_remote: shell::is_remote(&argv[..at]) };
+        let follows_c = at > 0 && ["-c", "-lc", "--command"].contains(&&*argv[at - 1]);
+        let place = Argument {
+            text: argument,
+            is_script: scripts.contains(&at),
+            is_remote: shell::is_remote(&argv[..at]),
+            follows_c,
+        };
         if argument == "{inputs}" && !inputs.is_empty() && !place.is_script {
             for input in inputs {
                 filled.push(
@@ -103,6 +108,8 @@ struct Argument<'a> {
     is_script: bool,
     /// It is joined with its neighbours and parsed again, as by `ssh`.
     is_remote: bool,
+    /// It follows `-c`, so it may be a command line, as for `su` or `flock`.
+    follows_c: bool,
 }
 
 impl Argument<'_> {
@@ -117,13 +124,16 @@ impl Argument<'_> {
             let position =
                 if names.iter().all(|(_, name)| is_plain(name)) { Position::Data } else { self.position(at) };
             let written = names.into_iter().map(|(variable, name)| match position {
-                Position::Script(quote) if !is_plain(&name) => {
-                    let reference = reference(&variable, quote);
+                Position::Script(quote) | Position::NestedScript(quote) if !is_plain(&name) => {
+                    // A wrapper of the inner shell may drop the variable. `?` then fails the job.
+                    let check = if position == Position::Script(quote) { "" } else { "?" };
+                    let reference = reference(&format!("{variable}{check}"), quote);
                     variables.insert(variable, name);
                     reference
                 }
                 Position::Code(quote) => {
-                    if let Some(character) = name.chars().find(|&character| can_run(character, quote)) {
+                    let is_shell = self.is_script || self.is_remote || self.follows_c;
+                    if let Some(character) = name.chars().find(|&c| !is_harmless(c, quote, is_shell)) {
                         refusal.get_or_insert_with(|| refuse(word, &name, character));
                     }
                     name
@@ -133,7 +143,8 @@ impl Argument<'_> {
             Some(written.collect::<Vec<_>>().join(if self.is_script { " " } else { "," }))
         });
         // The script defines the variables itself, because `env -i`, `sudo` and containers do not pass them on.
-        let define = |(variable, name): (String, String)| format!("{variable}='{}'; ", name.replace('\'', r"'\''"));
+        let define =
+            |(variable, name): (String, String)| format!("export {variable}='{}'; ", name.replace('\'', r"'\''"));
         refusal.map_or_else(|| Ok(variables.into_iter().map(define).collect::<String>() + &filled), Err)
     }
 
@@ -149,12 +160,20 @@ impl Argument<'_> {
 
 /// Whether a shell takes this for a single word, in whatever quotes it stands.
 fn is_plain(text: &str) -> bool {
-    text.chars().all(|c| c.is_alphanumeric() || "/._-+=@%:,".contains(c))
+    text.chars().all(|c| {
+        c.is_alphanumeric() || !c.is_ascii() && !c.is_control() && !c.is_whitespace() || "/._-+=@%:,".contains(c)
+    })
 }
 
-/// Whether a character can end a string or start a command in a shell or a scripting language.
-fn can_run(character: char, quote: Quote) -> bool {
-    character.is_control() || "$`\\\"'{".contains(character) || quote == Quote::None && ";&|<>()".contains(character)
+/// Whether a character can be put into code as it is. None of these can end a string or start a command. Outside
+/// quotes, a shell would still split a name at spaces and take some for a pattern.
+fn is_harmless(character: char, quote: Quote, is_shell: bool) -> bool {
+    let allowed = match quote {
+        Quote::None if is_shell => "",
+        Quote::None => " []*?#~!^",
+        Quote::Single | Quote::Double => " []*?#~!^()",
+    };
+    is_plain(character.encode_utf8(&mut [0; 4])) || allowed.contains(character)
 }
 
 /// A reference to a variable that is one word within these quotes.

@@ -1,11 +1,9 @@
 //! As much of the shell's grammar as tells which argument is a script, and which quotes surround a position in it.
 //!
-//! A mistake here cannot make a shell run a name: wherever the result is [`Position::Script`], only a reference to a
-//! variable is written.
+//! Wherever the result is a script, only a reference to a variable is written, so a mistake here cannot make that shell
+//! run a name. A script can still hand the value to something that does, for example by writing it to another script.
 
 const SHELLS: [&str; 8] = ["sh", "bash", "dash", "zsh", "ksh", "ash", "mksh", "rbash"];
-/// Commands that join their arguments and have a shell parse them again.
-const EVALUATORS: [&str; 2] = ["ssh", "eval"];
 /// Commands that never run their arguments.
 const PRINTERS: [&str; 2] = ["echo", "printf"];
 
@@ -23,6 +21,8 @@ pub enum Position {
     Data,
     /// A shell parses it once, within these quotes.
     Script(Quote),
+    /// The shell passes it on unchanged as a part of another shell's script, within these quotes there.
+    NestedScript(Quote),
     /// A program that moso does not know may parse it, within these quotes.
     Code(Quote),
 }
@@ -32,11 +32,11 @@ fn is_one_of(programs: &[&str], word: &str) -> bool {
 }
 
 /// The positions of the arguments that are scripts: the first operand of any shell with the option `c`.
-pub fn scripts(argv: &[String]) -> Vec<usize> {
+pub fn scripts(argv: &[impl AsRef<str>]) -> Vec<usize> {
     let script_of = |shell: usize| {
         let (mut at, mut has_c) = (shell + 1, false);
         loop {
-            match argv.get(at)?.as_str() {
+            match argv.get(at)?.as_ref() {
                 "--" | "-" => return has_c.then_some(at + 1),
                 "--rcfile" | "--init-file" => at += 1,
                 option if option.starts_with("--") => {}
@@ -50,13 +50,14 @@ pub fn scripts(argv: &[String]) -> Vec<usize> {
             at += 1;
         }
     };
-    (0..argv.len()).filter(|&at| is_one_of(&SHELLS, &argv[at])).filter_map(script_of).collect()
+    (0..argv.len()).filter(|&at| is_one_of(&SHELLS, argv[at].as_ref())).filter_map(script_of).collect()
 }
 
-/// Whether the arguments after these are parsed again.
+/// Whether the arguments after these are joined and parsed again, as `ssh` does.
 pub fn is_remote(before: &[impl AsRef<str>]) -> bool {
-    // `eval` is no program, but a subcommand of many.
-    before.iter().any(|word| is_one_of(&["ssh"], word.as_ref()))
+    // `rsync -e ssh` passes its own arguments on as they are.
+    let is_transport = |at: usize| at > 0 && ["-e", "--rsh"].contains(&before[at - 1].as_ref());
+    (0..before.len()).any(|at| is_one_of(&["ssh"], before[at].as_ref()) && !is_transport(at))
 }
 
 /// Whether text has more than a path or an option, so that it may be a program.
@@ -73,31 +74,54 @@ pub fn quote_at_end(text: &str) -> Quote {
 pub fn position(script: &str, at: usize) -> Position {
     let (before, after) = script.split_at(at);
     let scanner = Scanner::read(before);
-    if scanner.is_in_document {
-        return Position::Code(quote_at_end(before.rsplit('\n').next().unwrap_or_default()));
+    let nested = |start: usize, end: usize| match position(&script[start..end], at - start) {
+        Position::Script(quote) => Position::NestedScript(quote),
+        other => other,
+    };
+    match scanner.document {
+        Some((start, true)) => return nested(start, script.len()),
+        Some((start, false)) => return Position::Code(quote_at_end(&before[start..])),
+        None => {}
     }
     let Level { quote, quote_start, command_start, .. } = *scanner.level();
-    let mut words =
-        before[command_start..].split_whitespace().skip_while(|word| ["do", "then", "else", "{"].contains(word));
-    let program = words.clone().next().unwrap_or_default();
-    let is_piped_to_shell = after.split('|').skip(1).any(|command| {
-        let mut words = command.split([';', '&', '\n', ')']).next().unwrap_or_default().split_whitespace();
-        words.next().is_some_and(|program| is_one_of(&SHELLS, program)) && words.all(|word| word.starts_with('-'))
-    });
-    let is_evaluated = is_one_of(&EVALUATORS, program) || words.any(|word| is_remote(&[word]));
-    if is_evaluated || is_piped_to_shell || scanner.levels.iter().any(|level| level.is_arithmetic) {
+    let command = &before[command_start..if quote == Quote::None { at } else { quote_start - 1 }];
+    let words: Vec<&str> = command.split_whitespace().skip_while(|word| is_prefix(word)).collect();
+    let is_evaluated = words.first() == Some(&"eval") || is_remote(&words);
+    if is_evaluated || is_piped_to_shell(after) || scanner.levels.iter().any(|level| level.is_arithmetic) {
         return Position::Code(Quote::None);
     }
     let end = match quote {
         Quote::None => return Position::Script(quote),
-        Quote::Single => '\'',
-        Quote::Double => '"',
+        Quote::Single => after.find('\''),
+        Quote::Double => after.find('"'),
     };
-    let (start, rest) = (&before[quote_start..], after.split(end).next().unwrap_or_default());
-    match (may_be_code(start) || may_be_code(rest)) && !is_one_of(&PRINTERS, program) {
-        true => Position::Code(quote_at_end(start)),
-        false => Position::Script(quote),
+    let end = at + end.unwrap_or(after.len());
+    let is_script = scripts(&[&words[..], &["script"]].concat()).contains(&words.len());
+    let is_printed = words.first().is_some_and(|program| is_one_of(&PRINTERS, program));
+    match quote {
+        Quote::Single if is_script => nested(quote_start, end),
+        _ if is_script || may_be_code(&script[quote_start..end]) && !is_printed => {
+            Position::Code(quote_at_end(&before[quote_start..]))
+        }
+        _ => Position::Script(quote),
     }
+}
+
+/// Whether a word can stand before the name of a command.
+fn is_prefix(word: &str) -> bool {
+    const WORDS: [&str; 11] = ["if", "elif", "then", "else", "while", "until", "do", "{", "!", "time", "command"];
+    WORDS.contains(&word) || word.contains('=')
+}
+
+/// Whether the rest of a pipeline has a shell that reads its script from there.
+fn is_piped_to_shell(rest: &str) -> bool {
+    let pipeline = [";", "&&", "||", "\n"].iter().fold(rest, |rest, end| rest.split(end).next().unwrap_or_default());
+    pipeline.split('|').skip(1).any(|command| is_shell_without_script(command.trim_end_matches([')', ' '])))
+}
+
+/// Whether a command ends with a shell that reads its script from standard input.
+fn is_shell_without_script(command: &str) -> bool {
+    command.split_whitespace().rfind(|word| !word.starts_with('-')).is_some_and(|word| is_one_of(&SHELLS, word))
 }
 
 /// The script itself, or a command in brackets or backquotes, where quoting starts anew.
@@ -122,15 +146,16 @@ impl Level {
 struct Scanner<'a> {
     text: &'a str,
     levels: Vec<Level>,
-    /// The words that end the here-documents which begin with the next line.
-    delimiters: Vec<String>,
-    is_in_document: bool,
+    /// The here-documents that begin with the next line: the word that ends each, and whether it is a shell's script
+    /// in which nothing is expanded first.
+    pending: Vec<(String, bool)>,
+    /// The here-document in which the text ends: its offset, and whether it is such a script.
+    document: Option<(usize, bool)>,
 }
 
 impl<'a> Scanner<'a> {
     fn read(text: &'a str) -> Self {
-        let mut scanner =
-            Scanner { text, levels: vec![Level::new(0, 0)], delimiters: Vec::new(), is_in_document: false };
+        let mut scanner = Scanner { text, levels: vec![Level::new(0, 0)], pending: Vec::new(), document: None };
         let mut at = 0;
         while at < text.len() {
             at = scanner.step(at);
@@ -166,7 +191,9 @@ impl<'a> Scanner<'a> {
             (_, [b'<', b'<', ..]) if !level.is_arithmetic => {
                 let word = self.text[at + 2..].trim_start_matches(['-', ' ', '\t']);
                 let word = word.split(|c: char| c.is_whitespace() || ";&|<>()".contains(c)).next().unwrap_or_default();
-                self.delimiters.extend(Some(word.replace(['\'', '"', '\\'], "")).filter(|word| !word.is_empty()));
+                let delimiter = word.replace(['\'', '"', '\\'], "");
+                let is_script = delimiter != word && is_shell_without_script(&self.text[level.command_start..at]);
+                self.pending.extend((!delimiter.is_empty()).then_some((delimiter, is_script)));
                 return at + 2;
             }
             (_, [b'\n', ..]) => return self.skip_documents(next),
@@ -179,10 +206,12 @@ impl<'a> Scanner<'a> {
 
     /// Skips the here-documents that begin at an offset. Returns the offset of the next command.
     fn skip_documents(&mut self, mut at: usize) -> usize {
-        for delimiter in std::mem::take(&mut self.delimiters) {
-            let mut lines = self.text[at..].split_inclusive('\n').inspect(|line| at += line.len());
-            self.is_in_document |=
-                !lines.any(|line| line.trim_start_matches('\t').strip_suffix('\n') == Some(&delimiter));
+        for (delimiter, is_script) in std::mem::take(&mut self.pending) {
+            let start = at;
+            let mut lines = self.text[start..].split_inclusive('\n').inspect(|line| at += line.len());
+            if !lines.any(|line| line.trim_start_matches('\t').strip_suffix('\n') == Some(&delimiter)) {
+                self.document.get_or_insert((start, is_script));
+            }
         }
         self.levels.last_mut().expect("the script's own level never ends").command_start = at;
         at

@@ -29,7 +29,7 @@ const SHELLS: [&[&str]; 7] = [
 ];
 
 /// Scripts that print the first file's path.
-const SCRIPTS: [&str; 10] = [
+const SCRIPTS: [&str; 14] = [
     "printf %s {input}",
     "printf %s \"{input}\"",
     "printf %s '{input}'",
@@ -39,6 +39,10 @@ const SCRIPTS: [&str; 10] = [
     "# don't worry\nprintf %s {input}",
     ": <<'END'\nit's here\nEND\nprintf %s {input}",
     ": \\' \"'\" '\"' $((1 << 2)); (printf %s {input})",
+    "true; sh -ec 'printf %s {input}'",
+    "nice sh -c 'printf %s \"{input}\"'",
+    "sh <<'END'\n: '\nx\n'; printf %s {input}\nEND",
+    "printf %s {input}; echo true | sh",
     "for x in {inputs}; do printf %s \"$x\"; done",
 ];
 
@@ -78,6 +82,8 @@ fn a_name_that_another_program_could_run_is_refused() {
         &["ssh", "host", "sh", "-c", "cat {input}"],
         &["sh", "-c", "bash -c \"cat {input}\""],
         &["sh", "-c", "eval cat {input}"],
+        &["sh", "-c", "if ! X=1 eval cat {input}; then :; fi"],
+        &["sh", "-c", "bash -c \"{input}\""],
         &["sh", "-c", "timeout 9 ssh host cat {input}"],
         &["sh", "-c", "echo cat {input} | sh"],
         &["sh", "-c", "python3 - <<END\nopen('{input}')\nEND"],
@@ -87,7 +93,13 @@ fn a_name_that_another_program_could_run_is_refused() {
         assert!(error.contains("an argument of its own"), "{error}");
         assert!(filled(argv, &["/d/a.txt"]).is_ok(), "{argv:?}");
     }
-    assert!(filled(&["su", "me", "-c", "cat {input}"], &["/d/a;id"]).is_err());
+    for name in ["/d/a;id", "/d/a b", "/d/run[1]"] {
+        assert!(filled(&["su", "me", "-c", "cat {input}"], &[name]).is_err(), "{name}");
+        assert!(filled(&["sh", "-c", "eval cat {input}"], &[name]).is_err(), "{name}");
+    }
+    assert!(filled(&["awk", "BEGIN { system(\"cat {input}\") }"], &["/d/a;id"]).is_err());
+    assert_eq!(filled(&["convert", "-label", "File {name}"], &["/d/a b"]).unwrap()[2], "File a b");
+    assert_eq!(filled(&["rsync", "-e", "ssh", "{input}", "host:"], &["/d/it's"]).unwrap()[3], "/d/it's");
     assert_eq!(filled(&["python3", "-c", "open('{input}')"], &["/d/a (1).txt"]).unwrap()[2], "open('/d/a (1).txt')");
 }
 
@@ -107,6 +119,6 @@ proptest::proptest! {
     #[test]
     fn any_script_can_be_read(before in "[a ü\n'\"`$()<#\\\\;|]{0,24}", after in "[a ü'\"|]{0,6}") {
         let result = filled(&["sh", "-c", &format!("{before} {{input}}{after}")], &["/$(id)"]);
-        assert!(result.is_err() || result.unwrap()[2].starts_with("MOSO_INPUT_0='/$(id)'; "));
+        assert!(result.is_err() || result.unwrap()[2].starts_with("export MOSO_INPUT_0='/$(id)'; "));
     }
 }
