@@ -22,6 +22,8 @@ use std::sync::Arc;
 
 /// The extended attribute with the digest of a published folder.
 const ATTRIBUTE: &str = "user.moso.output";
+/// Maximum number of links on the way to a file, as in Linux.
+const LINKS_MAX: usize = 41;
 
 /// Refuses to write outputs to these paths if that would replace one of the inputs, or a folder with other content
 /// than a job has published.
@@ -29,28 +31,57 @@ const ATTRIBUTE: &str = "user.moso.output";
 /// # Errors
 /// [`Error::Refused`](crate::Error::Refused), naming the output and what it would destroy.
 pub fn check_paths(outputs: &[PathBuf], inputs: &[Input]) -> Result<()> {
-    let existing = in_parallel(outputs, |path| Ok(fs::metadata(path).ok().map(|found| (path.clone(), found))))?;
-    if existing.is_empty() {
+    check_inputs(outputs, inputs)?;
+    check_folders(outputs)
+}
+
+fn check_inputs(outputs: &[PathBuf], inputs: &[Input]) -> Result<()> {
+    let look =
+        |path: &PathBuf| Ok(path.symlink_metadata().ok().map(|found| (identity(&found), path.clone(), path.is_dir())));
+    let (mut taken, mut has_folders) = (HashMap::<_, Vec<PathBuf>>::new(), false);
+    for (identity, path, is_folder) in in_parallel(outputs, look)? {
+        taken.entry(identity).or_default().push(path);
+        has_folders |= is_folder;
+    }
+    if taken.is_empty() {
         return Ok(());
     }
-    let has_folders = existing.iter().any(|(_, found)| found.is_dir());
-    let taken: HashMap<_, _> = existing.iter().map(|(path, found)| (identity(found), path)).collect();
-    let output_at = |path: &Path| fs::metadata(path).ok().and_then(|found| taken.get(&identity(&found)));
-    in_parallel(inputs, |input| {
-        let path = Path::new(&input.path);
-        if !input.is_path() {
-            return Ok(None::<()>);
+    let output_at = |path: &Path| {
+        let found = path.symlink_metadata().ok()?;
+        // Replacing one name of a file leaves its other names alone.
+        let is_same = |output: &&PathBuf| found.is_dir() || found.nlink() == 1 || is_same_name(output, path);
+        taken.get(&identity(&found))?.iter().find(is_same)
+    };
+    let check = |input: &Input| {
+        let depth = if has_folders { usize::MAX } else { 1 };
+        let steps = steps(Path::new(&input.path), has_folders);
+        match steps.iter().flat_map(|step| step.ancestors().take(depth)).find_map(output_at) {
+            Some(output) => refuse!(
+                "{} would write over the input {}: choose another folder for outputs",
+                output.display(),
+                input.path
+            ),
+            None => Ok(None::<()>),
         }
-        let mut output = output_at(path);
-        if has_folders && output.is_none() {
-            let real = fs::canonicalize(path).unwrap_or_default();
-            output = real.ancestors().chain(path.ancestors()).find_map(output_at);
-        }
-        let Some(output) = output else { return Ok(None) };
-        refuse!("{} would write over the input {}: choose another folder for outputs", output.display(), input.path)
-    })?;
-    match existing.iter().find(|(path, found)| found.is_dir() && !is_replaceable(path)) {
-        Some((path, _)) => refuse!(
+    };
+    in_parallel(inputs, |input| if input.is_path() { check(input) } else { Ok(None) }).map(drop)
+}
+
+/// A path, each link on the way from there to the file, and if wanted the file's path without any links.
+fn steps(path: &Path, with_real: bool) -> Vec<PathBuf> {
+    let next = |link: &PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
+    let links = std::iter::successors(Some(path.to_owned()), next).take(LINKS_MAX);
+    links.chain(with_real.then(|| path.canonicalize().ok()).flatten()).collect()
+}
+
+fn is_same_name(one: &Path, other: &Path) -> bool {
+    let folder = |path: &Path| Some(identity(&path.parent()?.metadata().ok()?));
+    one.file_name() == other.file_name() && folder(one) == folder(other)
+}
+
+fn check_folders(outputs: &[PathBuf]) -> Result<()> {
+    match in_parallel(outputs, |path| Ok((path.is_dir() && !is_replaceable(path)).then(|| path.clone())))?.first() {
+        Some(path) => refuse!(
             "the output {} would replace a folder with files that moso cannot tell to be its own: move the folder \
              away, or choose another name for outputs",
             path.display()
@@ -67,16 +98,20 @@ pub fn mark_published(folder: &Path) -> io::Result<()> {
     Ok(lsetxattr(folder, ATTRIBUTE, &digest(folder)?, XattrFlags::empty())?)
 }
 
-/// Refuses the outputs of the jobs from `first` on if they would destroy anything, as far as that can be known now.
+/// Refuses the outputs of the jobs from `first` on if they would destroy anything, as far as that can be known now. No
+/// input may be the output of an earlier job either, or a task that follows a folder would read its own results.
 pub(crate) async fn check_outputs(target: &Target, jobs: &Arc<Jobs>, first: u32) -> Result<()> {
     match &target.folder {
         Location::Path(folder) => {
             let (folder, target, jobs) = (folder.clone(), target.clone(), jobs.clone());
-            blocking(move || check_paths(&existing(&folder, target.names(&jobs, first))?, &jobs.inputs)).await
+            blocking(move || {
+                check_inputs(&existing(&folder, target.names(&jobs, 0))?, &jobs.inputs)?;
+                check_folders(&existing(&folder, target.names(&jobs, first))?)
+            })
+            .await
         }
         Location::S3 { .. } => {
             let inputs: HashSet<&str> = jobs.inputs.iter().map(|input| &*input.path).collect();
-            // The outputs of earlier jobs count too: they may have been taken for new inputs.
             let mut outputs = target.names(jobs, 0).map(|name| target.folder.join(&name).to_string());
             match outputs.find(|output| inputs.contains(&**output)) {
                 Some(output) => refuse!("a job would write over the input {output}: choose another folder for outputs"),
@@ -185,6 +220,24 @@ mod tests {
         for output in ["data/{stem}.out", "new", "old"] {
             assert_eq!(tree.refusal("data/a.txt", output).await, "", "{output}");
         }
+    }
+
+    #[tokio::test]
+    async fn an_output_that_links_to_its_input_can_be_written_again() {
+        let tree = Tree::new(&["data/a.txt", "soft/x", "hard/x"]);
+        symlink(tree.at("data/a.txt"), tree.at("soft/a.txt")).unwrap();
+        fs::hard_link(tree.at("data/a.txt"), tree.at("hard/a.txt")).unwrap();
+        assert_eq!(tree.refusal("data/a.txt", "soft").await + &tree.refusal("data/a.txt", "hard").await, "");
+        assert!(tree.refusal("soft/a.txt", "data").await.contains("write over the input"));
+    }
+
+    #[tokio::test]
+    async fn an_extension_does_not_take_the_tasks_own_outputs() {
+        let (tree, mut jobs) = (Tree::new(&["a.txt", "a.sorted.txt"]), Jobs::default());
+        let inputs = ["a.txt", "a.sorted.txt"].map(|name| Input::new(tree.at(name).to_str().unwrap(), 4));
+        jobs.add(inputs.into(), SplitRule::default()).unwrap();
+        let target = Target::parse(tree.at("{stem}.sorted.txt").to_str().unwrap(), true).unwrap();
+        assert!(check_outputs(&target, &Arc::new(jobs), 1).await.is_err());
     }
 
     #[tokio::test]

@@ -126,7 +126,9 @@ impl Bucket {
         let mut found = Vec::new();
         // A prefix ends at a slash, so that of a single object finds nothing.
         if !is_pattern && !folder.is_empty() {
-            found.extend(self.server.head(&Key::from(folder)).await.map(input));
+            found.extend(
+                self.server.head(&Key::from(folder)).await.map(|object| Input::new(self.location(folder), object.size)),
+            );
         }
         let mut all = self.server.list(Some(&Key::from(prefix)));
         while let Some(object) = all.try_next().await.map_err(|error| failure(&error))? {
