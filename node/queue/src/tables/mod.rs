@@ -3,7 +3,7 @@
 //! A change that is not written makes a restarted replica differ from the others. So the fields of each table are
 //! private, and every method that can change a stored field records the mark itself. Only three kinds of method leave
 //! none: those for the leader's volatile fields, those for counts that loading recomputes, and those that load a
-//! record, which need a [`Loading`](crate::machine::Loading). The shard record needs no mark, because every write
+//! record, which need a `Loading`. The shard record needs no mark, because every write
 //! includes it.
 
 mod classes;
