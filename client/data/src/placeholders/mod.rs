@@ -37,7 +37,7 @@ pub fn fill(argv: &[String], inputs: &[Input], output: Option<&str>, index: u32)
     let (values, scripts) = (Values { inputs, output, index }, shell::scripts(argv));
     let mut filled = Vec::with_capacity(argv.len());
     for (at, argument) in argv.iter().enumerate() {
-        let follows_c = at > 0 && ["-c", "-lc", "--command"].contains(&&*argv[at - 1]);
+        let follows_c = at > 0 && matches!(argv[at - 1].rsplit(' ').next(), Some("-c" | "-lc" | "--command"));
         let place = Argument {
             text: argument,
             is_script: scripts.contains(&at),

@@ -113,10 +113,20 @@ fn is_prefix(word: &str) -> bool {
     WORDS.contains(&word) || word.contains('=')
 }
 
+/// Whether a text ends within a `case` command.
+fn is_in_case(text: &str) -> bool {
+    let words: Vec<&str> =
+        text.split(|c: char| c.is_whitespace() || ";(".contains(c)).filter(|word| !word.is_empty()).collect();
+    let opened = words.windows(3).filter(|words| words[0] == "case" && words[2] == "in").count();
+    opened > words.iter().filter(|word| word.trim_end_matches([')', '"']) == "esac").count()
+}
+
 /// Whether the rest of a pipeline has a shell that reads its script from there.
 fn is_piped_to_shell(rest: &str) -> bool {
     let pipeline = [";", "&&", "||", "\n"].iter().fold(rest, |rest, end| rest.split(end).next().unwrap_or_default());
-    pipeline.split('|').skip(1).any(|command| is_shell_without_script(command.trim_end_matches([')', ' '])))
+    pipeline.split('|').skip(1).any(|command| {
+        is_shell_without_script(command.split([')', '>', '`']).next().unwrap_or_default().trim_end_matches('2'))
+    })
 }
 
 /// Whether a command ends with a shell that reads its script from standard input.
@@ -131,14 +141,15 @@ struct Level {
     end: u8,
     is_arithmetic: bool,
     quote: Quote,
-    /// Offsets of the text in the open quotes, and of the current command.
+    /// Offsets of the level itself, of the text in the open quotes, and of the current command.
+    start: usize,
     quote_start: usize,
     command_start: usize,
 }
 
 impl Level {
     fn new(end: u8, start: usize) -> Level {
-        Level { end, is_arithmetic: false, quote: Quote::None, quote_start: start, command_start: start }
+        Level { end, is_arithmetic: false, quote: Quote::None, start, quote_start: start, command_start: start }
     }
 }
 
@@ -176,6 +187,8 @@ impl<'a> Scanner<'a> {
             (Quote::Single, [b'\'', ..]) | (Quote::Double, [b'"', ..]) => level.quote = Quote::None,
             (Quote::Single, _) => {}
             (_, [b'\\', ..]) => return at + 2,
+            // This bracket ends a pattern.
+            (Quote::None, [b')', ..]) if is_in_case(&self.text[level.start..at]) => level.command_start = next,
             (Quote::None, [end, ..]) if is_nested && *end == level.end => drop(self.levels.pop()),
             (_, [b'`', ..]) => self.levels.push(Level::new(b'`', next)),
             (_, [b'$', b'(', rest @ ..]) | (Quote::None, [b'(', rest @ ..]) => {

@@ -29,7 +29,7 @@ const SHELLS: [&[&str]; 7] = [
 ];
 
 /// Scripts that print the first file's path.
-const SCRIPTS: [&str; 14] = [
+const SCRIPTS: [&str; 15] = [
     "printf %s {input}",
     "printf %s \"{input}\"",
     "printf %s '{input}'",
@@ -43,6 +43,7 @@ const SCRIPTS: [&str; 14] = [
     "nice sh -c 'printf %s \"{input}\"'",
     "sh <<'END'\n: '\nx\n'; printf %s {input}\nEND",
     "printf %s {input}; echo true | sh",
+    "printf %s \"$(case x in y) ;; x) printf %s {input};; esac)\"",
     "for x in {inputs}; do printf %s \"$x\"; done",
 ];
 
@@ -86,6 +87,7 @@ fn a_name_that_another_program_could_run_is_refused() {
         &["sh", "-c", "bash -c \"{input}\""],
         &["sh", "-c", "timeout 9 ssh host cat {input}"],
         &["sh", "-c", "echo cat {input} | sh"],
+        &["sh", "-c", "echo \"cat {input}\" | bash -e 2>&1 > out"],
         &["sh", "-c", "python3 - <<END\nopen('{input}')\nEND"],
         &["bash", "-c", "echo $(( {stem} + 1 ))"],
     ] {
@@ -95,6 +97,7 @@ fn a_name_that_another_program_could_run_is_refused() {
     }
     for name in ["/d/a;id", "/d/a b", "/d/run[1]"] {
         assert!(filled(&["su", "me", "-c", "cat {input}"], &[name]).is_err(), "{name}");
+        assert!(filled(&["env", "-S", "sh -c", "cat {input}"], &[name]).is_err(), "{name}");
         assert!(filled(&["sh", "-c", "eval cat {input}"], &[name]).is_err(), "{name}");
     }
     assert!(filled(&["awk", "BEGIN { system(\"cat {input}\") }"], &["/d/a;id"]).is_err());
