@@ -17,7 +17,7 @@ use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 /// The extended attribute with the digest of a published folder.
@@ -103,7 +103,7 @@ pub fn mark_published(folder: &Path) -> io::Result<()> {
 pub(crate) async fn check_outputs(target: &Target, jobs: &Arc<Jobs>, first: u32) -> Result<()> {
     match &target.folder {
         Location::Path(folder) => {
-            let (folder, target, jobs) = (folder.clone(), target.clone(), jobs.clone());
+            let (folder, target, jobs) = (without_missing(folder), target.clone(), jobs.clone());
             blocking(move || {
                 check_inputs(&existing(&folder, target.names(&jobs, 0))?, &jobs.inputs)?;
                 check_folders(&existing(&folder, target.names(&jobs, first))?)
@@ -120,6 +120,18 @@ pub(crate) async fn check_outputs(target: &Target, jobs: &Arc<Jobs>, first: u32)
         }
         Location::Rucio { .. } => rucio::check_unused(&target.folder, target.names(jobs, first), first == 0).await,
     }
+}
+
+/// The folder that a path will name once its missing folders are created: `new/../in` is `in`.
+fn without_missing(folder: &Path) -> PathBuf {
+    let mut path = PathBuf::from(".");
+    for part in folder.components() {
+        match part {
+            Component::ParentDir if !path.exists() => drop(path.pop()),
+            part => path.push(part),
+        }
+    }
+    path
 }
 
 /// The paths of those names that a folder has.
@@ -211,6 +223,7 @@ mod tests {
             ("data/a.txt", "data"),
             ("work/../data/a.txt", "data"),
             ("data/a.txt", "alias"),
+            ("data/a.txt", "new/deep/../../data"),
             ("data/a.txt", "work/../data/{stem}.txt"),
             ("links/a.txt", "data"),
             ("links/a.txt", "links"),

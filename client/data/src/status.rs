@@ -1,6 +1,6 @@
 //! How far a task is with its files, and its outputs.
 
-use crate::error::{Error, IoContext as _, Result, refuse};
+use crate::error::{Error, IoContext as _, Result, blocking, refuse};
 use crate::location::{Input, Location};
 use crate::manifest::Manifest;
 use crate::split::Jobs;
@@ -12,11 +12,12 @@ use moso_client::{Client, StagedCommand};
 use moso_proto::{JobState, pilot};
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap};
-use std::fmt;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, fs, io};
 
 /// Maximum number of outputs that are copied at the same time.
 const COPIES_MAX: usize = 8;
@@ -214,7 +215,7 @@ impl TaskFiles {
         let jobs = Arc::new(Jobs { count: self.task.jobs, ..self.manifest.jobs().await? });
         let copies = Target { folder: Location::Path(folder.to_owned()), name: target.name.clone() };
         overwrite::check_outputs(&copies, &jobs, 0).await?;
-        std::fs::create_dir_all(folder).context(|| format!("cannot create {}", folder.display()))?;
+        fs::create_dir_all(folder).context(|| format!("cannot create {}", folder.display()))?;
         let done = (self.task.first_job_id..).zip(target.names(&jobs, 0));
         let done: Vec<String> =
             done.filter(|(id, _)| self.state(*id) == FileState::Done).map(|(_, name)| name).collect();
@@ -255,12 +256,33 @@ impl TaskFiles {
 async fn copy(from: &Location, name: String, folder: &Path) -> Result<u64> {
     let (file, partial) = (from.join(&name), folder.join(format!(".{name}.part")));
     let here = storage::with_retry(|| storage::fetch(&file, &partial)).await?;
-    let finish = async {
-        if here != partial {
-            tokio::fs::copy(&here, &partial).await?;
-        }
-        let bytes = partial.metadata()?.len();
-        tokio::fs::rename(&partial, folder.join(&name)).await.map(|()| bytes)
-    };
-    finish.await.context(|| format!("cannot copy {file} to {}", folder.display()))
+    let destination = folder.join(&name);
+    let what = format!("cannot copy {file} to {}", folder.display());
+    blocking(move || finish_copy(&here, &partial, &destination).context(|| what)).await
+}
+
+fn finish_copy(from: &Path, partial: &Path, destination: &Path) -> io::Result<u64> {
+    let bytes = if from == partial { partial.metadata()?.len() } else { copy_tree(&from.canonicalize()?, partial)? };
+    if partial.is_dir() {
+        // Without the mark, the next copy is refused; this one is still right.
+        let _ = overwrite::mark_published(partial);
+    }
+    // The caller has checked that such a folder is moso's own.
+    if destination.is_dir() {
+        fs::remove_dir_all(destination)?;
+    }
+    fs::rename(partial, destination).map(|()| bytes)
+}
+
+/// Copies a file, a link or a folder, over what an interrupted copy has left. Returns the size of the files.
+fn copy_tree(from: &Path, to: &Path) -> io::Result<u64> {
+    let _ = fs::remove_file(to).or_else(|_| fs::remove_dir_all(to));
+    if from.is_symlink() {
+        return symlink(from.read_link()?, to).map(|()| 0);
+    }
+    if !from.is_dir() {
+        return fs::copy(from, to);
+    }
+    fs::create_dir(to)?;
+    fs::read_dir(from)?.map(|entry| entry.and_then(|entry| copy_tree(&entry.path(), &to.join(entry.file_name())))).sum()
 }

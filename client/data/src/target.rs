@@ -30,7 +30,7 @@ impl Target {
         let folder =
             |path: &str| Some(path.trim_end_matches('/')).filter(|path| !path.is_empty()).unwrap_or("/").parse();
         match (whole.rsplit_once('/'), location) {
-            (Some((path, name)), _) if name.contains('{') && path.contains('{') => {
+            (Some((path, _)), _) if ["{name}", "{stem}", "{index}"].iter().any(|word| path.contains(word)) => {
                 refuse!("{text}: only the name of the file can differ between jobs, not its folder")
             }
             (Some((path, name)), _) if name.contains('{') => Ok(Target { folder: folder(path)?, name: name.into() }),
@@ -116,7 +116,7 @@ mod tests {
         }
         assert_eq!(Target::parse("rucio:me:out/{stem}", true).unwrap().folder.to_string(), "rucio:me:out");
         assert_eq!(Target::parse("/out", false).unwrap().name(7, &[]), "7");
-        assert!(Target::parse("/{stem}/{name}", true).is_err() && Target::parse("ftp://y", true).is_err());
+        assert!(Target::parse("/{stem}/result.txt", true).is_err() && Target::parse("ftp://y", true).is_err());
     }
 
     #[test]

@@ -206,11 +206,29 @@ fn remove_older(hidden: &Path, job: &Job) {
 
 /// Syncs an output, and marks one that is a folder as moso's own.
 fn seal(output: &Path) -> io::Result<()> {
+    if output.is_symlink() {
+        return make_absolute(output);
+    }
     sync(output)?;
     if output.is_dir()
         && let Err(error) = overwrite::mark_published(output)
     {
         tracing::debug!("no later output can replace {}: {error}", output.display());
+    }
+    Ok(())
+}
+
+/// Makes a link that is an output point to the same file after the move.
+fn make_absolute(link: &Path) -> io::Result<()> {
+    let target = link.canonicalize()?;
+    if target.starts_with(link.parent().unwrap_or(link).canonicalize()?) {
+        return Err(io::Error::other(
+            "the output is a link to a file beside it, which is not kept: rename that file instead",
+        ));
+    }
+    if link.read_link()?.is_relative() {
+        fs::remove_file(link)?;
+        std::os::unix::fs::symlink(target, link)?;
     }
     Ok(())
 }

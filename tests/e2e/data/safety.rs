@@ -52,6 +52,18 @@ async fn fetched_outputs_do_not_replace_the_inputs() {
 }
 
 #[tokio::test]
+async fn links_and_folders_arrive_whole() {
+    let site = Site::with(1).await;
+    let _worker = site.worker();
+    let link = site.submit("--queue Q --input @/in --output @/links", &["ln", "-sr", "{input}", "{output}"]).await;
+    let script = ["sh", "-c", "mkdir -p {output}/part; cp {input} {output}/part/0"];
+    let folder = site.submit("--queue Q --input @/in --output @/folders/{stem}", &script).await;
+    assert_eq!(site.error_of(link).await + &site.error_of(folder).await, "");
+    assert_eq!(site.moso(&["data", "get", &folder.to_string(), "@/copy"]).await.code, Some(0));
+    assert_eq!([site.read("links/00.txt"), site.read("copy/00/part/0")], ["0\n", "0\n"]);
+}
+
+#[tokio::test]
 async fn a_name_is_read_or_refused_but_never_run() {
     let site = Site::with(0).await;
     let name = "a $(touch RAN) 'b'.txt";
