@@ -7,14 +7,18 @@ use adler2::Adler32;
 use moso_rucio::{Attachment, Replica, Rucio, Settings};
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 use tokio::sync::{OnceCell, oneshot};
 
 /// How long Rucio keeps what it has copied for a task.
 const KEPT: Duration = Duration::from_secs(30 * 86_400);
+/// How long a stored file may stay unregistered before another job replaces it, and how often that job looks.
+const REGISTRATION_WAIT: Duration = Duration::from_secs(30);
+const REGISTRATION_POLL: Duration = Duration::from_secs(2);
 /// Maximum number of names in one question to Rucio, as its own client asks.
 const NAMES_MAX: usize = 1_000;
 
@@ -161,16 +165,34 @@ pub(crate) async fn put(from: &Path, scope: &str, dataset: &str, name: &str, job
     let guid = guid(scope, dataset, name, job);
     let meta = serde_json::json!({ "guid": guid });
     let file = Replica { scope: scope.to_owned(), name: name.to_owned(), bytes, adler32, meta };
-    if is_registered(server, &file, &guid).await? {
-        return server.add(scope, dataset, name).await.map_err(failure);
+    let lock = lock_of(format!("{scope}:{name}"));
+    let (_turn, started) = (lock.lock().await, Instant::now());
+    loop {
+        if is_registered(server, &file, &guid).await? {
+            return server.add(scope, dataset, name).await.map_err(failure);
+        }
+        // A file that is stored but not registered is either that of a job which is about to register it, or was left
+        // by an attempt that was lost.
+        let address = server.place(rse, scope, name).await.map_err(failure)?;
+        let stored = store(server, from, &file, &address, started.elapsed() > REGISTRATION_WAIT).await;
+        match stored.map_err(|error| error.during(format!("cannot write {address}")))? {
+            true => break,
+            false => tokio::time::sleep(REGISTRATION_POLL).await,
+        }
     }
-    let address = server.place(rse, scope, name).await.map_err(failure)?;
-    store(server, from, &file, &address).await.map_err(|error| error.during(format!("cannot write {address}")))?;
     let files = vec![file.clone()];
     register(server, Attachment { scope: scope.to_owned(), name: dataset.to_owned(), rse: rse.to_owned(), files })
         .await?;
     // Rucio ignores a duplicate, and another task may have taken the name meanwhile.
     is_registered(server, &file, &guid).await.map(drop)
+}
+
+/// The lock by which the jobs of this process that write the same name take turns.
+fn lock_of(name: String) -> Arc<tokio::sync::Mutex<()>> {
+    static LOCKS: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>> = Mutex::new(BTreeMap::new());
+    let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+    locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+    locks.entry(name).or_default().clone()
 }
 
 /// The GUID of a job's output. It is the same in each attempt, and so tells the job's own file from that of another.
@@ -213,22 +235,38 @@ async fn register(server: &Rucio, file: Attachment) -> Result<()> {
     }
 }
 
-/// Writes a file to a site's storage.
-async fn store(server: &Rucio, from: &Path, file: &Replica, address: &str) -> Result<()> {
-    if let Some(path) = path_of(address) {
-        return copy(from, path).await.context(|| "the storage's folder cannot be written");
+/// Writes a file to a site's storage. Returns `false` if another file is there, unless that may be replaced.
+async fn store(server: &Rucio, from: &Path, file: &Replica, address: &str, replace: bool) -> Result<bool> {
+    if let Some(to) = path_of(address) {
+        let (from, to) = (from.to_owned(), to.to_owned());
+        return blocking(move || copy(&from, &to, replace).context(|| "the storage's folder cannot be written")).await;
     }
     let Some(address) = webdav::address(address) else { refuse!("moso writes to folders and WebDAV servers only") };
-    webdav::put(server.http_without_redirects(), from, file.bytes, &address).await?;
-    webdav::verify(server.http(), &address, file.bytes, &file.adler32).await
+    match replace {
+        true => webdav::delete(server.http(), &address).await,
+        false if webdav::exists(server.http(), &address).await? => return Ok(false),
+        false => {}
+    }
+    match webdav::put(server.http_without_redirects(), from, file.bytes, &address).await? {
+        false if replace => refuse!("the server has another file there, and does not delete it"),
+        false => Ok(false),
+        true => webdav::verify(server.http(), &address, file.bytes, &file.adler32).await.map(|()| true),
+    }
 }
 
-async fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    let partial = to.with_file_name(format!(".{:016x}.part", rand::random::<u64>()));
-    tokio::fs::create_dir_all(to.parent().unwrap_or(to)).await?;
-    tokio::fs::copy(from, &partial).await?;
-    tokio::fs::File::open(&partial).await?.sync_all().await?;
-    tokio::fs::rename(&partial, to).await
+fn copy(from: &Path, to: &Path, replace: bool) -> io::Result<bool> {
+    if !replace && to.exists() {
+        return Ok(sum(to)? == sum(from)?);
+    }
+    let folder = to.parent().unwrap_or(to);
+    std::fs::create_dir_all(folder)?;
+    let partial = tempfile::Builder::new().prefix(".").suffix(".part").tempfile_in(folder)?;
+    std::fs::copy(from, &partial)?;
+    partial.as_file().sync_all()?;
+    match if replace { partial.persist(to) } else { partial.persist_noclobber(to) } {
+        Err(failed) if failed.error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        kept => Ok(kept.map(|_| true)?),
+    }
 }
 
 /// A file's size and checksum, as Rucio writes them.
@@ -257,5 +295,16 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "Wikipedia").unwrap();
         assert_eq!(sum(file.path()).unwrap(), (9, "11e60398".to_owned()));
+    }
+
+    #[test]
+    fn another_file_in_the_storage_stays_until_it_may_be_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let [first, second, stored] = ["first", "second", "site/ab/file"].map(|name| folder.path().join(name));
+        std::fs::write(&first, "one").unwrap();
+        std::fs::write(&second, "two").unwrap();
+        let store = |from, replace| (copy(from, &stored, replace).unwrap(), std::fs::read_to_string(&stored).unwrap());
+        assert_eq!([store(&first, false), store(&first, false)], [(true, "one".into()), (true, "one".into())]);
+        assert_eq!([store(&second, false), store(&second, true)], [(false, "one".into()), (true, "two".into())]);
     }
 }

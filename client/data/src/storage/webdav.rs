@@ -3,7 +3,7 @@
 use super::download::save;
 use crate::error::{Error, IoContext as _, Result};
 use futures::TryStreamExt as _;
-use reqwest::header::{CONTENT_LENGTH, HeaderName, LOCATION};
+use reqwest::header::{CONTENT_LENGTH, HeaderName, IF_NONE_MATCH, LOCATION};
 use reqwest::{Client, Response, StatusCode};
 use std::path::Path;
 
@@ -26,20 +26,38 @@ pub async fn fetch(http: &Client, address: &str, to: &Path) -> Result<()> {
 
 /// Uploads a file. `direct` must not follow redirects: it cannot send a streamed body again, and would turn some of
 /// them into a GET that succeeds without storing anything.
-pub async fn put(direct: &Client, from: &Path, bytes: u64, address: &str) -> Result<()> {
+///
+/// Returns `false` if the server has a file at this address already, and keeps it.
+pub async fn put(direct: &Client, from: &Path, bytes: u64, address: &str) -> Result<bool> {
     let mut address = address.to_owned();
     for _ in 0..=REDIRECTS_MAX {
         let file = tokio::fs::File::open(from).await.context(|| format!("cannot read {}", from.display()))?;
-        let reply = direct.put(&address).header(CONTENT_LENGTH, bytes).body(file).send().await.map_err(failure)?;
+        let request = direct.put(&address).header(CONTENT_LENGTH, bytes).header(IF_NONE_MATCH, "*");
+        let reply = request.body(file).send().await.map_err(failure)?;
+        if reply.status() == StatusCode::PRECONDITION_FAILED {
+            return Ok(false);
+        }
         // 303 names a page about the result, not another place for the file.
         let is_redirect = matches!(reply.status().as_u16(), 301 | 302 | 307 | 308);
         match header(&reply, LOCATION).filter(|_| is_redirect).and_then(|next| reply.url().join(next).ok()) {
             Some(next) => address = next.into(),
-            None => return successful(reply).map(drop),
+            None => return successful(reply).map(|_| true),
         }
     }
     let text = format!("the server redirects more than {REDIRECTS_MAX} times");
     Err(Error::Storage { text, is_temporary: false })
+}
+
+/// Whether the server shows a file at this address. Not every server heeds the condition of an upload.
+pub async fn exists(http: &Client, address: &str) -> Result<bool> {
+    Ok(http.head(address).send().await.map_err(failure)?.status().is_success())
+}
+
+/// Deletes a file, if the server allows that.
+pub async fn delete(http: &Client, address: &str) {
+    if let Err(error) = http.delete(address).send().await.map_err(failure).and_then(successful) {
+        tracing::warn!("cannot delete a file that is not registered: {error}");
+    }
 }
 
 /// Checks that the server has a file with this size and, if it tells that, this Adler-32.
@@ -133,7 +151,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "Wikipedia").unwrap();
         let result = async {
-            put(&http, file.path(), 9, &address).await?;
+            assert!(put(&http, file.path(), 9, &address).await?);
             verify(&http, &address, 9, "11e60398").await
         };
         let result = result.await;
