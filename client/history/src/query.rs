@@ -39,7 +39,7 @@ pub type Group = (Vec<String>, Sum);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Sum {
-    /// Number of jobs. A job that has ended again after a retry counts twice.
+    /// Number of jobs.
     pub jobs: u64,
     /// Number of jobs that succeeded.
     pub finished: u64,
@@ -99,6 +99,13 @@ impl Query {
     /// # Errors
     /// [`Error::Invalid`] for an unknown column, a value that a column cannot have, or more than 500,000 groups.
     pub fn run(&self, folder: &Path) -> Result<Vec<Group>> {
+        for (_, state) in self.only.iter().filter(|(name, _)| name == column::STATE) {
+            if !JobState::ALL.iter().any(|known| known.is_final() && known.name() == state) {
+                let states: Vec<_> =
+                    JobState::ALL.iter().filter(|state| state.is_final()).map(|state| state.name()).collect();
+                return Err(Error::Invalid(format!("no job ends as {state:?}: use one of {}", states.join(", "))));
+            }
+        }
         let from_ms = self.begins_ms();
         let (files, next) = (files::since(folder, from_ms)?, AtomicUsize::new(0));
         let work = || {

@@ -38,8 +38,12 @@ fn each_value_that_a_group_shows_selects_its_jobs() {
 
 #[test]
 fn a_question_that_nothing_can_match_is_refused() {
-    for query in [Query::by(["colour"]), Query::default().only("day", "26.12.2026"), Query::default().only("task", "x")]
-    {
+    for query in [
+        Query::by(["colour"]),
+        Query::default().only("day", "26.12.2026"),
+        Query::default().only("task", "x"),
+        Query::default().only("state", "faild"),
+    ] {
         assert!(matches!(jobs(query.clone()), Err(Error::Invalid(_))), "{query:?}");
     }
 }
