@@ -127,7 +127,7 @@ fn a_file_of_issuers_with_a_mistake_is_refused() {
         (json!({ "colour": "red" }), "colour"),
         (json!({ "keys": "http://atlas.example/jwks" }), "https://"),
         (json!({ "keys": "https://user:secret@atlas.example/jwks" }), "password"),
-        (json!({ "keys": null, "issuer": "atlas" }), "not a valid URL"),
+        (json!({ "keys": null, "issuer": "atlas" }), "must be a URL"),
         (json!({ "keys_ca": "ca.pem" }), "fetched"),
     ] {
         issuer(folder.path(), settings.clone());
