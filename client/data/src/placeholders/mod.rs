@@ -7,14 +7,21 @@
 //!   defines first. The reference to it fits the quotes around the placeholder.
 //! - In text that another program may run, such as that of `python -c`, `su -c` or `ssh`, moso cannot quote. A name
 //!   that could start a command there, or become other names, is refused.
+//!
+//! Some names are refused although they are quoted: see `evaluation` and `hazard`.
 
+mod evaluation;
+mod hazard;
+mod language;
 mod shell;
 
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::location::Input;
 use crate::split::Jobs;
 use crate::target::Target;
 use crate::text::expand;
+use hazard::Hazard;
+use language::is_plain;
 use shell::{Position, Quote};
 use std::collections::BTreeMap;
 
@@ -32,14 +39,17 @@ use std::collections::BTreeMap;
 /// ```
 ///
 /// # Errors
-/// [`Error::Refused`] if a name could run as a part of the command.
+/// [`Error::Refused`](crate::Error::Refused) if a name could run as a part of the command.
 pub fn fill(argv: &[String], inputs: &[Input], output: Option<&str>, index: u32) -> Result<Vec<String>> {
     let (values, scripts) = (Values { inputs, output, index }, shell::scripts(argv));
+    let words: Vec<&str> = argv.iter().map(String::as_str).collect();
     let mut filled = Vec::with_capacity(argv.len());
     for (at, argument) in argv.iter().enumerate() {
         let follows_c = at > 0 && matches!(argv[at - 1].rsplit(' ').next(), Some("-c" | "-lc" | "--command"));
         let place = Argument {
             text: argument,
+            command: &words,
+            number: at,
             is_script: scripts.contains(&at),
             is_remote: shell::is_remote(&argv[..at]),
             follows_c,
@@ -62,10 +72,10 @@ pub fn fill(argv: &[String], inputs: &[Input], output: Option<&str>, index: u32)
 pub(crate) fn check(argv: &[String], jobs: &Jobs, first: u32, target: Option<&Target>) -> Result<()> {
     // Without inputs, the names of the jobs differ only by their numbers.
     let end = if jobs.inputs.is_empty() { jobs.count.min(1) } else { jobs.count };
-    let is_output_plain = target.is_none_or(|target| is_plain(&target.file(0, &[Input::new("x", 0)]).to_string()));
+    let is_output_inert = target.is_none_or(|target| is_inert(&target.file(0, &[Input::new("x", 0)]).to_string()));
     for index in first..end {
         let inputs = jobs.files(index);
-        if !is_output_plain || !inputs.iter().all(|input| is_plain(&input.path)) {
+        if !is_output_inert || !inputs.iter().all(|input| is_inert(&input.path) && is_inert(input.name())) {
             fill(argv, inputs, target.map(|target| target.file(index, inputs).to_string()).as_deref(), index)?;
         }
     }
@@ -104,6 +114,9 @@ impl Values<'_> {
 #[derive(Clone, Copy)]
 struct Argument<'a> {
     text: &'a str,
+    /// The whole command, and this argument's place in it.
+    command: &'a [&'a str],
+    number: usize,
     /// A shell runs it.
     is_script: bool,
     /// It is joined with its neighbours and parsed again, as by `ssh`.
@@ -121,6 +134,8 @@ impl Argument<'_> {
             if names.is_empty() || self.is_script && self.text[..at].ends_with('$') {
                 return None;
             }
+            let mut doubtful = names.iter().filter(|(_, name)| !is_inert(name));
+            let found = doubtful.find_map(|(_, name)| Some(self.hazard(at, name)?.refusal(word, name)));
             let position =
                 if names.iter().all(|(_, name)| is_plain(name)) { Position::Data } else { self.position(at) };
             let written = names.into_iter().map(|(variable, name)| match position {
@@ -134,18 +149,27 @@ impl Argument<'_> {
                 Position::Code(quote) => {
                     let is_shell = self.is_script || self.is_remote || self.follows_c;
                     if let Some(character) = name.chars().find(|&c| !is_harmless(c, quote, is_shell)) {
-                        refusal.get_or_insert_with(|| refuse(word, &name, character));
+                        refusal.get_or_insert_with(|| Hazard::Character(character).refusal(word, &name));
                     }
                     name
                 }
                 _ => name,
             });
-            Some(written.collect::<Vec<_>>().join(if self.is_script { " " } else { "," }))
+            let written = written.collect::<Vec<_>>().join(if self.is_script { " " } else { "," });
+            refusal = refusal.take().or(found);
+            Some(written)
         });
         // The script defines the variables itself, because `env -i`, `sudo` and containers do not pass them on.
         let define =
             |(variable, name): (String, String)| format!("export {variable}='{}'; ", name.replace('\'', r"'\''"));
         refusal.map_or_else(|| Ok(variables.into_iter().map(define).collect::<String>() + &filled), Err)
+    }
+
+    fn hazard(self, at: usize, name: &str) -> Option<Hazard> {
+        if evaluation::holds_command(name) && evaluation::may_evaluate(self.command) {
+            return Some(Hazard::Command);
+        }
+        hazard::find(&self.command[..self.number], self.text, at, name)
     }
 
     fn position(self, at: usize) -> Position {
@@ -158,11 +182,9 @@ impl Argument<'_> {
     }
 }
 
-/// Whether a shell takes this for a single word, in whatever quotes it stands.
-fn is_plain(text: &str) -> bool {
-    text.chars().all(|c| {
-        c.is_alphanumeric() || !c.is_ascii() && !c.is_control() && !c.is_whitespace() || "/._-+=@%:,".contains(c)
-    })
+/// Whether a name means nothing but itself, wherever it stands.
+fn is_inert(name: &str) -> bool {
+    !name.starts_with('-') && !name.contains("/-") && language::other_than("", name).is_none()
 }
 
 /// Whether a character can be put into code as it is. None of these can end a string or start a command. Outside
@@ -183,13 +205,6 @@ fn reference(variable: &str, quote: Quote) -> String {
         Quote::Double => format!("${{{variable}}}"),
         Quote::Single => format!("'\"${{{variable}}}\"'"),
     }
-}
-
-fn refuse(word: &str, name: &str, character: char) -> Error {
-    Error::Refused(format!(
-        "the name {name:?} has the character {character:?}, and {{{word}}} is inside text that a program may run: make \
-         {{{word}}} an argument of its own, as in `python3 -c 'import sys; open(sys.argv[1])' {{{word}}}`, or rename the file"
-    ))
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 //! Wherever the result is a script, only a reference to a variable is written, so a mistake here cannot make that shell
 //! run a name. A script can still hand the value to something that does, for example by writing it to another script.
 
-const SHELLS: [&str; 8] = ["sh", "bash", "dash", "zsh", "ksh", "ash", "mksh", "rbash"];
+pub const SHELLS: [&str; 8] = ["sh", "bash", "dash", "zsh", "ksh", "ash", "mksh", "rbash"];
 /// Commands that never run their arguments.
-const PRINTERS: [&str; 2] = ["echo", "printf"];
+pub const PRINTERS: [&str; 2] = ["echo", "printf"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quote {
@@ -27,7 +27,7 @@ pub enum Position {
     Code(Quote),
 }
 
-fn is_one_of(programs: &[&str], word: &str) -> bool {
+pub fn is_one_of(programs: &[&str], word: &str) -> bool {
     programs.contains(&word.rsplit('/').next().unwrap_or_default())
 }
 
@@ -87,7 +87,10 @@ pub fn position(script: &str, at: usize) -> Position {
     let command = &before[command_start..if quote == Quote::None { at } else { quote_start - 1 }];
     let words: Vec<&str> = command.split_whitespace().skip_while(|word| is_prefix(word)).collect();
     let is_evaluated = words.first() == Some(&"eval") || is_remote(&words);
-    if is_evaluated || is_piped_to_shell(after) || scanner.levels.iter().any(|level| level.is_arithmetic) {
+    if is_evaluated
+        || piped_to(after).any(is_shell_without_script)
+        || scanner.levels.iter().any(|level| level.is_arithmetic)
+    {
         return Position::Code(Quote::None);
     }
     let end = match quote {
@@ -107,8 +110,48 @@ pub fn position(script: &str, at: usize) -> Position {
     }
 }
 
+/// The surroundings of an offset in a script.
+pub struct Word<'a> {
+    /// The words of its command before its own.
+    pub before: Vec<&'a str>,
+    /// What its word has before the open quotes, or else before the offset.
+    pub lead: &'a str,
+    pub quote: Quote,
+    /// The text in the quotes, the here-document, or else the word; and the offset in that.
+    pub text: &'a str,
+    pub at: usize,
+    pub is_document: bool,
+    /// The offset of the `$(` or backquote that it is in.
+    pub substitution: Option<usize>,
+    /// The commands that read the output of its own.
+    pub readers: Vec<Vec<&'a str>>,
+}
+
+pub fn word_at(script: &str, at: usize) -> Word<'_> {
+    let (scanner, after) = (Scanner::read(&script[..at]), &script[at..]);
+    let Level { quote, quote_start, command_start, start, end, .. } = *scanner.level();
+    let opening = if end == b'`' { "`" } else { "$(" };
+    let substitution = script[..start].strip_suffix(opening).map(str::len);
+    if let Some((start, _)) = scanner.document {
+        let before = script[..start].lines().last().unwrap_or_default().split_whitespace().collect();
+        let (text, at, readers) = (&script[start..], at - start, Vec::new());
+        return Word { before, lead: "", quote: Quote::None, text, at, is_document: true, substitution, readers };
+    }
+    let head = &script[command_start..if quote == Quote::None { at } else { quote_start - 1 }];
+    let lead = head.rsplit([' ', '\t', '\n', '<', '>']).next().unwrap_or_default();
+    let (start, length) = match quote {
+        Quote::None => (at - lead.len(), after.find(|c: char| c.is_whitespace() || ";&|<>)".contains(c))),
+        Quote::Single => (quote_start, after.find('\'')),
+        Quote::Double => (quote_start, after.find('"')),
+    };
+    let end = at + length.unwrap_or(after.len());
+    let before = head[..head.len() - lead.len()].split_whitespace().collect();
+    let readers = piped_to(&script[end..]).map(|command| command.split_whitespace().collect()).collect();
+    Word { before, lead, quote, text: &script[start..end], at: at - start, is_document: false, substitution, readers }
+}
+
 /// Whether a word can stand before the name of a command.
-fn is_prefix(word: &str) -> bool {
+pub fn is_prefix(word: &str) -> bool {
     const WORDS: [&str; 11] = ["if", "elif", "then", "else", "while", "until", "do", "{", "!", "time", "command"];
     WORDS.contains(&word) || word.contains('=')
 }
@@ -121,12 +164,13 @@ fn is_in_case(text: &str) -> bool {
     opened > words.iter().filter(|word| word.trim_end_matches([')', '"']) == "esac").count()
 }
 
-/// Whether the rest of a pipeline has a shell that reads its script from there.
-fn is_piped_to_shell(rest: &str) -> bool {
+/// The commands in the rest of a pipeline, without their redirections.
+fn piped_to(rest: &str) -> impl Iterator<Item = &str> {
     let pipeline = [";", "&&", "||", "\n"].iter().fold(rest, |rest, end| rest.split(end).next().unwrap_or_default());
-    pipeline.split('|').skip(1).any(|command| {
-        is_shell_without_script(command.split([')', '>', '`']).next().unwrap_or_default().trim_end_matches('2'))
-    })
+    pipeline
+        .split('|')
+        .skip(1)
+        .map(|command| command.split([')', '>', '`']).next().unwrap_or_default().trim_end_matches('2'))
 }
 
 /// Whether a command ends with a shell that reads its script from standard input.

@@ -47,6 +47,11 @@ const SCRIPTS: [&str; 15] = [
     "for x in {inputs}; do printf %s \"$x\"; done",
 ];
 
+/// Whether one of these scripts takes even a name that holds a command.
+fn is_simple(script: &str) -> bool {
+    !["$((", "sh <<", "| sh"].iter().any(|part| script.contains(part))
+}
+
 #[test]
 fn files_become_arguments() {
     let argv = filled(&["reco", "{inputs}", "-o", "{output}", "--in={inputs}", "{x}"], &["/d/a $b.root", "/d/c"]);
@@ -64,8 +69,10 @@ fn ordinary_names_are_written_into_a_script() {
 
 #[test]
 fn a_name_stays_text_under_every_shell_and_quoting() {
-    let name = "/d/a$(touch RAN) `touch RAN`; 'x' \"y\" \\ * [1] {input} ü.txt";
+    let odd = "/d/a$b; touch RAN; 'x' \"y\" \\ * [1] {input} ü.txt";
+    let command = format!("{odd} $(touch RAN) `touch RAN`");
     for (shell, script) in SHELLS.iter().flat_map(|shell| SCRIPTS.map(|script| (shell, script))) {
+        let name = if is_simple(script) { &command } else { odd };
         assert_eq!(printed(&[*shell, &[script]].concat(), &[name]), name, "{shell:?} {script}");
     }
     assert_eq!(printed(&["nice", "sh", "-c", "printf '<%s>' {inputs}"], &["/a b", "/c"]), "</a b></c>");
@@ -106,6 +113,157 @@ fn a_name_that_another_program_could_run_is_refused() {
     assert_eq!(filled(&["python3", "-c", "open('{input}')"], &["/d/a (1).txt"]).unwrap()[2], "open('/d/a (1).txt')");
 }
 
+/// Checks that each command is refused for the file, with this advice, and accepted for an ordinary one.
+fn assert_refused(commands: &[&[&str]], path: &str, advice: &str) {
+    for argv in commands {
+        let error = filled(argv, &[path]).expect_err(&argv.join(" ")).to_string();
+        assert!(error.contains(advice), "{argv:?}: {error}");
+        assert!(filled(argv, &["/d/a-1_b.txt"]).is_ok(), "{argv:?}");
+    }
+}
+
+fn assert_accepted(commands: &[&[&str]], path: &str) {
+    for argv in commands {
+        assert_eq!(filled(argv, &[path]).err().map(|error| error.to_string()), None, "{argv:?}");
+    }
+}
+
+#[test]
+fn a_name_that_holds_a_command_is_refused_unless_the_script_is_simple() {
+    for script in [
+        "[[ {name} -gt 1 ]]",
+        "let n={name}",
+        "a[{name}]=1",
+        "echo $[ {name} ]",
+        "x=abc; echo ${x:{name}}",
+        "declare -i n={name}",
+        "printf -v {name} x",
+        "echo 1 | read {name}",
+        "test -v {name}",
+        "x={name}; echo $((x))",
+        "x={name}; echo ${!x}",
+        "x={name}; trap 'eval $x' EXIT",
+        "OPTIND={name}",
+        "\\unset {name}",
+        "c=unset; $c {name}",
+        "echo >&{name}",
+        ". ./functions; count {name}",
+        "bash count.sh {name}",
+        "sh -c 'let n={name}'",
+    ] {
+        for path in ["/d/a[$(touch RAN)]", "/d/a[`touch RAN`]"] {
+            assert_refused(&[&["nice", "bash", "-c", script]], path, "an argument of its own");
+        }
+        assert!(filled(&["bash", "-c", script], &["/d/a+b"]).is_ok(), "{script}");
+    }
+    let path = "/d/a[$(touch RAN)]";
+    let handed_on: [&[&str]; 4] = [
+        &["bash", "-c", "let n=$1", "-", "{name}"],
+        &["env", "N={name}", "bash", "-c", "echo $((N))"],
+        &["bash", "count.sh", "{name}"],
+        &["python3", "-c", "import os, sys; os.system('cat ' + sys.argv[1])", "{input}"],
+    ];
+    assert_refused(&handed_on, path, "an argument of its own");
+    let simple: [&[&str]; 4] = [
+        &["bash", "-euo", "pipefail", "-c", "cd /tmp && grep -v x < {input} 2>&1 | sort > \"${HOME}/{name}\""],
+        &["sh", "-c", "cat \"$1\"", "-", "{input}"],
+        &["python3", "-c", "import sys; open(sys.argv[1])", "{input}"],
+        &["./count", "{name}"],
+    ];
+    assert_accepted(&simple, path);
+}
+
+#[test]
+fn a_name_that_would_be_split_is_refused() {
+    let split: [&[&str]; 18] = [
+        &["env", "-S", "sh -c \"cat {input} > {output}\""],
+        &["env", "-iScat {input}"],
+        &["env", "--split-string=cat {input}"],
+        &["su", "root", "-c", "sh -c \"cat {input}\""],
+        &["sh", "-c", "env -S 'sh -c \"cat {input}\"'"],
+        &["sbatch", "--wrap", "cat {input}"],
+        &["wrapper", "cat {input} > {output}"],
+        &["watch", "cat", "{input}"],
+        &["sh", "-c", "echo {input} | xargs cat"],
+        &["sh", "-c", "x={input}; eval \"cat $x\""],
+        &["sh", "-c", "x={input}; y=\"$x\"; trap \"rm ${y}\" EXIT"],
+        &["sh", "-c", "x=$(basename {input}); ssh host cat \"$x\""],
+        &["sh", "-c", "for x in {inputs}; do cat $x; done"],
+        &["sh", "-c", "cat $(echo {input})"],
+        &["sh", "-c", "cat $1", "-", "{input}"],
+        &["make", "IN={input}"],
+        &["sqlite3", "db", ".import {input} t"],
+        &["awk", "BEGIN { system(\"cat {input}\") }"],
+    ];
+    assert_refused(&split, "/d/a b", "rename the file");
+    let whole: [&[&str]; 10] = [
+        &["./tool", "make", "{input}"],
+        &["env", "-S", "cat \"{input}\""],
+        &["env", "-S", "sh -c \"cat '{input}'\""],
+        &["sh", "-c", ". ./setup; eval \"$(hook)\"; trap 'rm -f tmp' EXIT; [ -s {input} ] && cat {input}"],
+        &["sh", "-c", "x={input}; echo $x; cat \"$x\" $xy; trap 'rm \"$x\"' EXIT"],
+        &["sh", "-c", "printf '%s\\0' {input} | xargs -0 cat; cat {input} | xargs echo"],
+        &["sh", "-c", "cat \"$1\" $2", "-", "{input}", "-n"],
+        &["parallel", "gzip", ":::", "{inputs}"],
+        &["python3", "plot.py", "--title", "File {name}"],
+        &["sed", "s/NAME/{name}/", "{input}"],
+    ];
+    assert_accepted(&whole, "/d/a b");
+}
+
+#[test]
+fn a_program_text_takes_only_the_characters_that_its_language_leaves_alone() {
+    let cases: [(&[&str], &str); 14] = [
+        (&["perl", "-e", "open I, \"<{input}\""], "/d/a@b"),
+        (&["/usr/bin/perl5.36", "-ne", "print qq[{name}]"], "/d/a@b"),
+        (&["sh", "-c", "perl -e 'open I, \"<{input}\"'"], "/d/a@b"),
+        (&["sh", "-c", "perl <<'END'\nopen I, \"<{input}\"\nEND"], "/d/a@b"),
+        (&["sh", "-c", "echo 'open I, \"<{input}\"' | perl"], "/d/a@b"),
+        (&["perl", "-ne", "print", "{input}"], "/d/a;touch RAN|"),
+        (&["ruby", "-e", "File.read(\"{input}\")"], "/d/a#@b"),
+        (&["sed", "s,NAME,{name},"], "/d/a,e"),
+        (&["sed", "s/NAME/{name}/"], "/d/a&b"),
+        (&["awk", "-v", "file={input}", "1"], "/d/a\\tb"),
+        (&["awk", "1", "{name}"], "/d/n=1"),
+        (&["make", "{name}"], "/d/SHELL=x"),
+        (&["duckdb", "-c", "FROM '{input}'"], "/d/run[1].csv"),
+        (&["sh", "-c", "x={input}; node -e \"read('$x')\""], "/d/it's"),
+    ];
+    for (argv, path) in cases {
+        assert_refused(&[argv], path, "rename the file");
+    }
+    let kept: [&[&str]; 9] = [
+        &["sed", "s/file: .*, x=1/file: {name}/"],
+        &["perl", "run.pl", "-r", "out/{name}"],
+        &["perl", "-e", "open I, '<{input}'"],
+        &["perl", "-ne", "print", "{input}"],
+        &["python3", "-c", "open(\"{input}\")"],
+        &["Rscript", "-e", "read.csv(\"{input}\")"],
+        &["jq", ".file = \"{name}\"", "{input}"],
+        &["awk", "-v", "file={name}", "1", "{input}"],
+        &["make", "IN={input}"],
+    ];
+    assert_accepted(&kept, "/d/day=1/a@b,c+d:e%20.txt");
+}
+
+#[test]
+fn a_name_does_not_become_an_option() {
+    let options: [&[&str]; 5] = [
+        &["sh", "-c", "rm \"$(basename {input})\""],
+        &["rm", "{name}"],
+        &["sh", "-c", "tar cf x \"{stem}.d\""],
+        &["sh", "-c", "x={name}; rm \"$x\""],
+        &["su", "me", "-c", "rm {name}"],
+    ];
+    assert_refused(&options, "/d/-rf", "./{");
+    let operands: [&[&str]; 3] = [
+        &["rm", "./{name}", "--label={name}", "{input}", "--", "{name}"],
+        &["sh", "-c", "echo {name} > {name}; x={name}; rm -- \"$x\" ./{name}"],
+        &["python3", "-c", "open('{name}')"],
+    ];
+    assert_accepted(&operands, "/d/-rf");
+}
+
 #[test]
 fn a_value_is_not_expanded_again() {
     assert_eq!(expand("x{a}{b}{{a}{", |word, _| (word == "a").then(|| "{a}".to_owned())), "x{a}{b}{{a}{");
@@ -116,6 +274,7 @@ proptest::proptest! {
 
     #[test]
     fn any_name_is_printed_as_it_is(name in "/[ -~ü\t]{1,12}", shell in 0..SHELLS.len(), script in 0..SCRIPTS.len()) {
+        proptest::prop_assume!(is_simple(SCRIPTS[script]) || !evaluation::holds_command(&name));
         assert_eq!(printed(&[SHELLS[shell], &[SCRIPTS[script]]].concat(), &[&name]), name);
     }
 
