@@ -112,10 +112,11 @@ pub(crate) async fn fetch(scope: &str, name: &str, to: &Path) -> Result<PathBuf>
     if let Some(path) = replicas.iter().filter_map(|replica| path_of(replica)).find(|path| path.exists()) {
         return Ok(path.to_owned());
     }
-    let Some(address) = replicas.iter().find_map(|replica| webdav::address(replica)) else {
+    let Some(address) = replicas.iter().find_map(|replica| webdav::address(replica, name)) else {
         refuse!("the file is nowhere that this machine can read: Rucio names {}", replicas.join(", "));
     };
-    webdav::fetch(server.http(), &address, to).await.map(|()| to.to_owned())
+    let file = server.known(scope, &[name.to_owned()]).await.map_err(failure)?.pop().unwrap_or_default();
+    webdav::fetch(server.http(), &address, to, file.bytes, file.adler32.as_deref()).await.map(|()| to.to_owned())
 }
 
 /// Creates a dataset for outputs, unless it exists.
@@ -241,7 +242,9 @@ async fn store(server: &Rucio, from: &Path, file: &Replica, address: &str, repla
         let (from, to) = (from.to_owned(), to.to_owned());
         return blocking(move || copy(&from, &to, replace).context(|| "the storage's folder cannot be written")).await;
     }
-    let Some(address) = webdav::address(address) else { refuse!("moso writes to folders and WebDAV servers only") };
+    let Some(address) = webdav::address(address, &file.name) else {
+        refuse!("moso writes to folders and WebDAV servers only")
+    };
     match replace {
         true => webdav::delete(server.http(), &address).await,
         false if webdav::exists(server.http(), &address).await? => return Ok(false),

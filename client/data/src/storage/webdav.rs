@@ -2,6 +2,7 @@
 
 use super::download::save;
 use crate::error::{Error, IoContext as _, Result};
+use adler2::Adler32;
 use futures::TryStreamExt as _;
 use reqwest::header::{CONTENT_LENGTH, HeaderName, IF_NONE_MATCH, LOCATION};
 use reqwest::{Client, Response, StatusCode};
@@ -9,19 +10,34 @@ use std::path::Path;
 
 /// Maximum number of redirects of an upload. A redirector names a disk server, or another redirector.
 const REDIRECTS_MAX: usize = 10;
+/// Maximum size of a page that a server may show in place of a file, such as one for logging in.
+const PAGE_BYTES_MAX: u64 = 1 << 20;
+const ADVICE: &str = "check the storage, and whether it asks this machine to log in";
 
-/// The address for HTTP, if a replica's address has one.
-pub fn address(replica: &str) -> Option<String> {
-    match replica.split_once("://")? {
-        ("https" | "davs", rest) => Some(format!("https://{rest}")),
-        ("http" | "dav", rest) => Some(format!("http://{rest}")),
-        _ => None,
-    }
+/// The address for HTTP, if the address of a replica of the file `name` has one.
+pub fn address(replica: &str, name: &str) -> Option<String> {
+    let (scheme, rest) = match replica.split_once("://")? {
+        ("https" | "davs", rest) => ("https", rest),
+        ("http" | "dav", rest) => ("http", rest),
+        _ => return None,
+    };
+    // Rucio writes the name as it is. Only a signed address has more after it.
+    let start = rest.strip_suffix(name).map(str::len).or_else(|| rest.rfind(&format!("{name}?")));
+    let (path, query) = start.map_or((rest, ""), |start| (&rest[..start], &rest[start + name.len()..]));
+    let encode = |c: char| match c.is_ascii_control() || "%#?;\\ ".contains(c) {
+        true => format!("%{:02X}", c as u32),
+        false => c.to_string(),
+    };
+    let name: String = name.chars().filter(|_| start.is_some()).map(encode).collect();
+    Some(format!("{scheme}://{}{name}{query}", path.replace('#', "%23")))
 }
 
-pub async fn fetch(http: &Client, address: &str, to: &Path) -> Result<()> {
-    let content = successful(http.get(address).send().await.map_err(failure)?)?;
-    save(content.bytes_stream().map_err(failure), to).await.map(drop)
+/// Downloads a file. Fails if it has not this size or Adler-32, as far as they are known.
+pub async fn fetch(http: &Client, address: &str, to: &Path, bytes: Option<u64>, adler32: Option<&str>) -> Result<()> {
+    let (reply, mut sum) = (successful(http.get(address).send().await.map_err(failure)?)?, Adler32::new());
+    let source = shown(&reply);
+    let size = save(reply.bytes_stream().map_err(failure).inspect_ok(|part| sum.write_slice(part)), to).await?;
+    compare(&source, (size, sum.checksum()), bytes, adler32)
 }
 
 /// Uploads a file. `direct` must not follow redirects: it cannot send a streamed body again, and would turn some of
@@ -60,29 +76,65 @@ pub async fn delete(http: &Client, address: &str) {
     }
 }
 
-/// Checks that the server has a file with this size and, if it tells that, this Adler-32.
+/// Checks that the server has a file with this size and Adler-32. Success alone proves nothing, since a page for
+/// logging in answers so too. Unless the server tells the checksum, or the size of a large file, the file is read back.
 pub async fn verify(http: &Client, address: &str, bytes: u64, adler32: &str) -> Result<()> {
     let reply = http.head(address).header("Want-Digest", "adler32").send().await.map_err(failure)?;
-    let wrong = |text| Err(Error::Storage { text, is_temporary: false });
-    match reply.status() {
-        // The server takes uploads, but does not tell this caller about files.
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Ok(()),
-        StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED => return Ok(()),
-        StatusCode::NOT_FOUND => return wrong("the server accepted the file, but does not have it".into()),
+    match reply.status().as_u16() {
+        401 | 403 | 405 | 501 => return read_back(http, address, bytes, adler32).await,
+        404 => return wrong("the server accepted the file, but does not have it".into()),
         _ => {}
     }
     let reply = successful(reply)?;
     let size = header(&reply, CONTENT_LENGTH).and_then(|size| size.parse::<u64>().ok());
     if let Some(size) = size.filter(|size| *size != bytes) {
-        return wrong(format!("the server has {size} of the file's {bytes} bytes"));
+        return wrong(format!("{} has {size} of the file's {bytes} bytes: {ADVICE}", shown(&reply)));
     }
     let digests = header(&reply, HeaderName::from_static("digest")).unwrap_or_default().to_ascii_lowercase();
     let sum =
         digests.split(',').find_map(|digest| u32::from_str_radix(digest.trim().strip_prefix("adler32=")?, 16).ok());
-    match sum.map(|sum| format!("{sum:08x}")).filter(|sum| sum != adler32) {
-        Some(sum) => wrong(format!("the server's copy has the checksum {sum}, and the file {adler32}")),
-        None => Ok(()),
+    match (size, sum) {
+        (Some(size), Some(sum)) => compare(&shown(&reply), (size, sum), Some(bytes), Some(adler32)),
+        (Some(size), None) if size > PAGE_BYTES_MAX => Ok(()),
+        _ => read_back(http, address, bytes, adler32).await,
     }
+}
+
+async fn read_back(http: &Client, address: &str, bytes: u64, adler32: &str) -> Result<()> {
+    let reply = successful(http.get(address).send().await.map_err(failure)?);
+    let mut reply = reply.map_err(|error| error.during("an upload counts only if it can be read back".to_owned()))?;
+    let (mut size, mut sum) = (0, Adler32::new());
+    while size <= bytes
+        && let Some(part) = reply.chunk().await.map_err(failure)?
+    {
+        size += part.len() as u64;
+        sum.write_slice(&part);
+    }
+    compare(&shown(&reply), (size, sum.checksum()), Some(bytes), Some(adler32))
+}
+
+/// Compares the size and checksum of what an address has with those of the file.
+fn compare(source: &str, (size, sum): (u64, u32), bytes: Option<u64>, adler32: Option<&str>) -> Result<()> {
+    match (bytes, adler32.and_then(|wanted| u32::from_str_radix(wanted, 16).ok())) {
+        (Some(bytes), _) if bytes != size => {
+            wrong(format!("{source} has {size} of the file's {bytes} bytes: {ADVICE}"))
+        }
+        (_, Some(wanted)) if wanted != sum => {
+            wrong(format!("{source} has the checksum {sum:08x}, and the file {wanted:08x}: {ADVICE}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn wrong(text: String) -> Result<()> {
+    Err(Error::Storage { text, is_temporary: false })
+}
+
+/// The address that has answered, without its query, which may hold a credential.
+fn shown(reply: &Response) -> String {
+    let mut url = reply.url().clone();
+    url.set_query(None);
+    url.into()
 }
 
 fn header(reply: &Response, name: HeaderName) -> Option<&str> {
@@ -95,12 +147,9 @@ fn successful(reply: Response) -> Result<Response> {
     if status.is_success() {
         return Ok(reply);
     }
-    // The query of a redirect may hold a credential.
-    let mut url = reply.url().clone();
-    url.set_query(None);
     let is_busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT);
     Err(Error::Storage {
-        text: format!("{url} answers with status {status}"),
+        text: format!("{} answers with status {status}", shown(&reply)),
         is_temporary: is_busy || status.is_server_error(),
     })
 }
@@ -113,13 +162,14 @@ fn failure(error: reqwest::Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use axum::body::Body;
     use axum::http::{HeaderMap, Method, Uri};
     use axum::response::IntoResponse as _;
     use bytes::Bytes;
     use std::sync::{Arc, Mutex};
 
-    /// Uploads and verifies "Wikipedia" at a server whose behaviour the path chooses. Also returns what it has stored.
-    async fn upload(path: &str) -> (Result<()>, Option<Bytes>) {
+    /// A server whose behaviour the path chooses. Returns a client, the server's address, and what it has stored.
+    async fn server() -> (Client, String, Arc<Mutex<Option<Bytes>>>) {
         let stored = Arc::new(Mutex::new(None::<Bytes>));
         let disk = stored.clone();
         let serve = async move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
@@ -127,6 +177,12 @@ mod tests {
             let redirect = |code, to| (StatusCode::from_u16(code).unwrap(), [(LOCATION, to)]).into_response();
             match (method.as_str(), uri.path(), uri.path()[1..].parse::<u16>()) {
                 ("PUT", ..) if !headers.contains_key(CONTENT_LENGTH) => StatusCode::LENGTH_REQUIRED.into_response(),
+                (_, "/portal", _) => redirect(302, "/login"),
+                (_, "/login", _) => {
+                    Body::from_stream(futures::stream::empty::<std::io::Result<Bytes>>()).into_response()
+                }
+                (_, "/page", _) => "<a>in</a>".into_response(),
+                ("HEAD", "/headless", _) | ("HEAD" | "GET", "/secret", _) => StatusCode::FORBIDDEN.into_response(),
                 ("PUT", _, Ok(code)) => redirect(code, "/disk"),
                 ("PUT", "/loop", _) => redirect(307, "/loop"),
                 ("PUT", "/nowhere", _) => StatusCode::TEMPORARY_REDIRECT.into_response(),
@@ -144,14 +200,21 @@ mod tests {
             }
         };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = format!("http://{}{path}", listener.local_addr().unwrap());
+        let address = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(axum::serve(listener, axum::Router::new().fallback(serve)).into_future());
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let http = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).build().unwrap();
+        (Client::builder().no_proxy().build().unwrap(), address, stored)
+    }
+
+    /// Uploads and verifies "Wikipedia". Also returns what the server has stored.
+    async fn upload(path: &str) -> (Result<()>, Option<Bytes>) {
+        let (http, address, stored) = server().await;
+        let address = address + path;
+        let direct = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).build().unwrap();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "Wikipedia").unwrap();
         let result = async {
-            assert!(put(&http, file.path(), 9, &address).await?);
+            assert!(put(&direct, file.path(), 9, &address).await?);
             verify(&http, &address, 9, "11e60398").await
         };
         let result = result.await;
@@ -160,7 +223,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_upload_follows_redirects_with_the_whole_file() {
-        for path in ["/disk", "/301", "/302", "/307", "/308"] {
+        for path in ["/disk", "/301", "/302", "/307", "/308", "/headless"] {
             let (result, stored) = upload(path).await;
             assert_eq!(
                 (result.map_err(|error| error.to_string()), stored),
@@ -179,15 +242,37 @@ mod tests {
             ("/lost", "does not have it"),
             ("/cut", "4 of the file's 9 bytes"),
             ("/damaged", "checksum 00000001"),
+            ("/portal", "/login has 0 of the file's 9 bytes"),
+            ("/page", "/page has the checksum"),
+            ("/secret", "only if it can be read back"),
         ] {
             let error = upload(path).await.0.unwrap_err();
             assert!(error.to_string().contains(why) && !error.is_temporary(), "{path}: {error}");
         }
     }
 
+    #[tokio::test]
+    async fn a_page_does_not_pass_for_a_download() {
+        let ((http, address, stored), to) = (server().await, tempfile::NamedTempFile::new().unwrap());
+        *stored.lock().unwrap() = Some("Wikipedia".into());
+        for (path, is_file) in [("/disk", true), ("/portal", false), ("/page", false)] {
+            let fetched = fetch(&http, &format!("{address}{path}"), to.path(), Some(9), Some("11e60398")).await;
+            assert_eq!(fetched.is_ok(), is_file, "{path}");
+        }
+    }
+
     #[test]
-    fn webdav_is_http() {
-        assert_eq!(address("davs://x:443/y").unwrap(), "https://x:443/y");
-        assert_eq!(address("root://x//y"), None);
+    fn webdav_is_http_and_each_name_has_its_own_address() {
+        for (replica, name, expected) in [
+            ("davs://x:2880/y", "y", "https://x:2880/y"),
+            ("dav://x/a%20b/a#1", "a#1", "http://x/a%20b/a%231"),
+            ("http://x/b%25c", "b%25c", "http://x/b%2525c"),
+            ("http://x/d/q?x\\\t ", "d/q?x\\\t ", "http://x/d/q%3Fx%5C%09%20"),
+            ("https://x/a#1?sign=%2F", "a#1", "https://x/a%231?sign=%2F"),
+            ("https://x/a%231", "a#1", "https://x/a%231"),
+        ] {
+            assert_eq!(reqwest::Url::parse(&address(replica, name).unwrap()).unwrap().as_str(), expected);
+        }
+        assert_eq!(address("root://x//y", "y"), None);
     }
 }
