@@ -68,7 +68,7 @@ impl Bucket {
     /// # Errors
     /// If the server fails.
     pub async fn list_after(&self, folder: &str, after: &str) -> Result<Vec<Object>> {
-        let found = self.server.list_with_offset(Some(&Key::from(folder)), &Key::from(after));
+        let found = self.server.list_with_offset(Some(&exact(folder)), &exact(after));
         let found = found.map_ok(|object| Object {
             key: object.location.into(),
             bytes: object.size,
@@ -84,7 +84,7 @@ impl Bucket {
     /// # Errors
     /// If there is no such object, or the server fails.
     pub async fn fetch(&self, key: &str, to: &Path) -> Result<()> {
-        let object = self.server.get(&Key::from(key)).await.map_err(|error| failure(&error))?;
+        let object = self.server.get(&exact(key)).await.map_err(|error| failure(&error))?;
         let size = object.meta.size;
         match save(object.into_stream().map_err(|error| failure(&error)), to).await? {
             bytes if bytes == size => Ok(()),
@@ -98,7 +98,7 @@ impl Bucket {
     /// If the file cannot be read, or the server fails.
     pub async fn put(&self, from: &Path, key: &str) -> Result<()> {
         let mut file = tokio::fs::File::open(from).await.context(|| format!("cannot read {}", from.display()))?;
-        let mut object = BufWriter::new(self.server.clone(), Key::from(key));
+        let mut object = BufWriter::new(self.server.clone(), exact(key));
         let upload = async {
             tokio::io::copy(&mut file, &mut object).await?;
             object.shutdown().await
@@ -127,10 +127,10 @@ impl Bucket {
         // A prefix ends at a slash, so that of a single object finds nothing.
         if !is_pattern && !folder.is_empty() {
             found.extend(
-                self.server.head(&Key::from(folder)).await.map(|object| Input::new(self.location(folder), object.size)),
+                self.server.head(&exact(folder)).await.map(|object| Input::new(self.location(folder), object.size)),
             );
         }
-        let mut all = self.server.list(Some(&Key::from(prefix)));
+        let mut all = self.server.list(Some(&exact(prefix)));
         while let Some(object) = all.try_next().await.map_err(|error| failure(&error))? {
             if is_wanted(object.location.as_ref()) {
                 found.push(input(object));
@@ -144,6 +144,21 @@ impl Bucket {
     }
 }
 
+/// The key as it is written. `Key::from` would turn `a#1` into `a%231`, which is another object.
+fn exact(key: &str) -> Key {
+    Key::parse(key).unwrap_or_else(|_| Key::from(key))
+}
+
 fn failure(error: &object_store::Error) -> Error {
     Error::storage(error, matches!(error, object_store::Error::Generic { .. }))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_key_names_its_own_object() {
+        for key in ["run/a#1", "run/b%25c", "run/q?x [1] ü"] {
+            assert_eq!(super::exact(key).as_ref(), key);
+        }
+    }
 }
