@@ -51,5 +51,6 @@ mod stage;
 
 pub use job::Event;
 pub use process::guard::{Guard, guard_jobs};
+pub use process::orphans::adopt_orphans;
 pub use process::{Cause, Ended, Process};
 pub use runner::{Error, Runner, RunnerHandle, hide_environment};

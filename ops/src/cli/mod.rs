@@ -149,6 +149,11 @@ pub fn run(args: Args) -> Result<()> {
     if let Command::GuardJobs = args.command {
         return Ok(moso_runner::guard_jobs()?);
     }
+    if matches!(args.command, Command::Worker(_))
+        && let Err(error) = moso_runner::adopt_orphans()
+    {
+        tracing::warn!("processes that leave their job's process group may outlive the job: {error}");
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.context("cannot start the async runtime")?.block_on(run_async(args))
 }

@@ -1,18 +1,21 @@
 //! Ends the jobs of a worker that was killed, and deletes their folders. A killed worker cannot do so itself, so a
 //! second process waits for its end.
 //!
-//! The worker writes a line to that process for each process group that it starts (its id) and each folder that it
-//! creates (its absolute path), and the same line after a minus once the group or folder is gone.
+//! The worker writes a line to that process for each process group that it starts and each orphan that it adopts (the
+//! id) and each folder that it creates (its absolute path), and the same line after a minus once that is gone. A line
+//! that begins with `=` has the mark of the jobs' processes.
 
+use super::family::{self, Family};
+use super::orphans;
 use nix::sys::signal::{SigSet, Signal, killpg};
 use nix::unistd::Pid;
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::io::{self, BufRead, Write};
+use std::io::{self, BufRead, PipeWriter, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// Maximum number of attempts to delete a folder, and the wait between them.
@@ -23,12 +26,20 @@ const READ_PAUSE: Duration = Duration::from_millis(10);
 const PIPE_BYTES: usize = 64 << 10;
 /// Does the same as [`guard_jobs`], for programs that cannot start themselves, such as those of an interpreter.
 const SCRIPT: &str = r#"trap '' HUP INT TERM
-awk '/^-/ { delete left[substr($0, 2)]; next } { left[$0] }
-    END { for (line in left) if (line ~ /^[0-9]/) print line; for (line in left) if (line ~ /^\//) print line }' |
+tree() {
+    kill -s STOP "$1" && for child in $(cat /proc/"$1"/task/*/children); do tree "$child"; done
+    kill -s KILL "$1"
+}
+awk '/^-/ { delete left[substr($0, 2)]; next } /^=/ { mark = $0; next } { left[$0] }
+    END { for (line in left) if (line ~ /^[0-9]/) print line; print mark
+          for (line in left) if (line ~ /^\//) print line }' |
 while IFS= read -r line; do
     case $line in
         /*) rm -rf -- "$line" || { sleep 1; rm -rf -- "$line"; } ;;
-        *) kill -s KILL -- "-$line" ;;
+        =?*) for search in 1 2 3; do
+            for pid in $(grep -lsF "MOSO_MARK$line" /proc/[0-9]*/environ | cut -d / -f 3); do tree "$pid"; done
+        done ;;
+        [0-9]*) tree "$line"; kill -s KILL -- "-$line" ;;
     esac
 done"#;
 
@@ -36,11 +47,16 @@ done"#;
 /// guard has the same effect.
 #[derive(Debug)]
 pub struct Guard {
-    process: Mutex<Child>,
+    process: Child,
+    pipe: Arc<Pipe>,
+    mark: String,
 }
 
+/// The guard's standard input. `None`: it is closed.
+type Pipe = Mutex<Option<PipeWriter>>;
+
 impl Guard {
-    /// Starts a guard that needs only `sh` and `awk`.
+    /// Starts a guard that needs only `sh`, `awk` and other standard tools.
     ///
     /// # Errors
     /// If the shell cannot be started.
@@ -58,8 +74,18 @@ impl Guard {
     pub fn start_program(mut program: Command) -> io::Result<Self> {
         // Jobs can read the guard's environment.
         program.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).current_dir("/").process_group(0);
-        let process = program.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        Ok(Guard { process: Mutex::new(process) })
+        let (input, pipe) = io::pipe()?;
+        program.stdin(input).stdout(Stdio::null()).stderr(Stdio::null());
+        let (pipe, mark) = (Arc::new(Mutex::new(Some(pipe))), family::new_mark(""));
+        let for_orphans = pipe.clone();
+        let process = orphans::start_guard(&mut program, Box::new(move |id| tell(&for_orphans, id)))?;
+        tell(&pipe, format_args!("={mark}"));
+        Ok(Guard { process, pipe, mark })
+    }
+
+    /// What the marks of the guarded processes begin with.
+    pub(crate) fn mark(&self) -> &str {
+        &self.mark
     }
 
     /// Call this once the process group has started.
@@ -83,13 +109,17 @@ impl Guard {
     }
 
     fn tell(&self, what: impl Display) {
-        let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(pipe) = &mut process.stdin
-            && let Err(error) = pipe.write_all(format!("{what}\n").as_bytes())
-        {
-            tracing::warn!(%error, "jobs will not end if this worker is killed");
-            process.stdin = None;
-        }
+        tell(&self.pipe, what);
+    }
+}
+
+fn tell(pipe: &Pipe, what: impl Display) {
+    let mut pipe = pipe.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(open) = &mut *pipe
+        && let Err(error) = open.write_all(format!("{what}\n").as_bytes())
+    {
+        tracing::warn!(%error, "jobs will not end if this worker is killed");
+        *pipe = None;
     }
 }
 
@@ -100,8 +130,10 @@ fn line_of(folder: &Path) -> Option<&str> {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        // Waiting closes the pipe, which ends the process.
-        let _ = self.process.get_mut().unwrap_or_else(PoisonError::into_inner).wait();
+        // Closing the pipe ends the process.
+        *self.pipe.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        let _ = self.process.wait();
+        orphans::forget(self.process.id() as i32);
     }
 }
 
@@ -136,8 +168,12 @@ fn watch(input: impl BufRead) {
             None => left.insert(line),
         };
     }
-    let (folders, groups): (Vec<_>, Vec<_>) = left.iter().partition(|line| line.starts_with('/'));
-    for group in groups.into_iter().filter_map(|line| line.parse().ok()) {
+    let (folders, others): (Vec<_>, Vec<_>) = left.iter().partition(|line| line.starts_with('/'));
+    let mark = others.iter().find_map(|line| line.strip_prefix('=')).map(str::to_owned);
+    let jobs = Family { mark, ids: others.iter().filter_map(|line| line.parse().ok()).collect(), ..Family::default() };
+    family::kill_all(|| jobs.search());
+    // Without `/proc`, nothing was found.
+    for group in jobs.ids {
         let _ = killpg(Pid::from_raw(group), Signal::SIGKILL);
     }
     for folder in folders {
@@ -182,6 +218,24 @@ mod tests {
             let (half, whole) = (half.display(), whole.display());
             watch(format!("{half}\n{whole}\n-{whole}\n{left}\n{ended}\n-{ended}\n").as_bytes());
         });
+    }
+
+    #[test]
+    fn marked_processes_are_killed_in_any_group() {
+        let start = |guard: &str| {
+            let mut shell = Command::new("sh");
+            shell.args(["-c", "echo; read line"]).env(family::MARK, family::new_mark(guard)).process_group(0);
+            let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            // The environment can be read only once the program runs.
+            io::Read::read_exact(shell.stdout.as_mut().unwrap(), &mut [0]).unwrap();
+            shell
+        };
+        let (guard, mark) = (Guard::start().unwrap(), family::new_mark(""));
+        let shells = [start(guard.mark()), start(&mark), start("")];
+        drop(guard);
+        watch(format!("={mark}\n").as_bytes());
+        // Waiting closes the input, which ends a shell that still runs.
+        assert_eq!(shells.map(|mut shell| shell.wait().unwrap().signal()), [Some(9), Some(9), None]);
     }
 
     #[test]

@@ -1,25 +1,25 @@
 //! Runs a job's command as a process group. Keeps the end of its output and measures its CPU time and memory.
 
 mod exit;
+mod family;
+mod group;
 pub mod guard;
+pub mod orphans;
 mod usage;
 
 use bytes::Bytes;
 use exit::Exit;
+use group::Group;
 use guard::Guard;
 use moso_client::limits::OUTPUT_BYTES_MAX;
 use moso_client::{Command, Stop};
-use nix::errno::Errno;
-use nix::sys::signal::{Signal, killpg};
-use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use std::ffi::OsString;
 use std::fs::File;
 use std::future::Future;
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -83,41 +83,6 @@ impl Ended {
             Some(Ok(signal)) => format!("killed by {signal}"),
             _ => format!("exit code {}", self.exit_code),
         }
-    }
-}
-
-/// A process group, killed and reaped when dropped.
-struct Group<'a> {
-    child: Child,
-    pid: Pid,
-    guard: Option<&'a Guard>,
-}
-
-impl Group<'_> {
-    /// How the first process ended, if it has. It is not reaped, so its id cannot be reused.
-    fn ended(&self) -> io::Result<Option<(i32, Option<i32>)>> {
-        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
-        match waitid(Id::Pid(self.pid), flags)? {
-            WaitStatus::Exited(_, code) => Ok(Some((code, None))),
-            WaitStatus::Signaled(_, signal, _) => Ok(Some((128 + signal as i32, Some(signal as i32)))),
-            _ => Ok(None),
-        }
-    }
-
-    fn signal(&self, signal: Signal) -> io::Result<()> {
-        match killpg(self.pid, signal) {
-            // The whole group has ended.
-            Ok(()) | Err(Errno::ESRCH) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
-}
-
-impl Drop for Group<'_> {
-    fn drop(&mut self) {
-        let _ = self.signal(Signal::SIGKILL);
-        self.guard.inspect(|guard| guard.remove_group(self.pid));
-        let _ = self.child.wait();
     }
 }
 
@@ -201,9 +166,9 @@ impl<'a> Process<'a> {
         self
     }
 
-    /// Runs the command until it exits, its wall time is over or `stop` is ready. In the last two cases the whole group
-    /// gets SIGTERM and, after a grace period, SIGKILL. Any process that is left in the group is killed when this
-    /// returns or is dropped.
+    /// Runs the command until it exits, its wall time is over or `stop` is ready. In the last two cases all of its
+    /// processes get SIGTERM and, after a grace period, SIGKILL. Those that are left are killed when this returns or is
+    /// dropped, also in other groups and sessions: see [`adopt_orphans`](crate::adopt_orphans).
     ///
     /// # Errors
     /// If the command cannot be started.
@@ -215,7 +180,7 @@ impl<'a> Process<'a> {
 async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Result<Ended> {
     let Process { command, env, wall_time, guard, on_usage, log } = process;
     let started = Instant::now();
-    let (group, mut printed) = spawn(command, &env, guard)?;
+    let (mut group, mut printed) = spawn(command, &env, guard)?;
     let mut exit = Exit::of(&group.child)?;
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
     let mut cause = Cause::Exited;
@@ -244,29 +209,30 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
             why = &mut stop, if kill_at.is_none() => {
                 cause = Cause::Stopped(why);
                 kill_at = Some(Instant::now() + grace(why));
-                group.signal(Signal::SIGTERM)?;
+                group.terminate()?;
             }
             () = sleep_until(wall_time_at), if wall_time.is_some() && kill_at.is_none() => {
                 cause = Cause::WallTime;
                 kill_at = Some(Instant::now() + GRACE);
-                group.signal(Signal::SIGTERM)?;
+                group.terminate()?;
             }
             () = sleep_until(kill_at.unwrap_or(started + IDLE)), if kill_at.is_some() => {
                 kill_at = Some(Instant::now() + IDLE);
-                group.signal(Signal::SIGKILL)?;
+                group.kill()?;
             }
         }
     };
     let cpu = if started.elapsed() < SAMPLE_FIRST { Duration::ZERO } else { usage::cpu_of(group.pid.as_raw()) };
-    // Kills the processes that the first one left in its group.
-    drop(group);
-    let rest = async {
-        while let Ok(count @ 1..) = printed.read(&mut buffer).await {
-            tail.push(&buffer[..count]);
-        }
-    };
-    // A process that has left the group may keep the pipe open.
-    let _ = tokio::time::timeout(DRAIN, rest).await;
+    if is_open {
+        group.kill_rest();
+        let rest = async {
+            while let Ok(count @ 1..) = printed.read(&mut buffer).await {
+                tail.push(&buffer[..count]);
+            }
+        };
+        // A process that was not found may keep the pipe open. Dropping the group then searches for it.
+        let _ = tokio::time::timeout(DRAIN, rest).await;
+    }
     Ok(Ended { cause, exit_code, signal, output: tail.take(), cpu, memory_peak_kib })
 }
 
@@ -284,7 +250,8 @@ fn spawn<'a>(
     guard: Option<&'a Guard>,
 ) -> io::Result<(Group<'a>, pipe::Receiver)> {
     let (printed, output) = io::pipe()?;
-    let printed = pipe::Receiver::from_owned_fd(OwnedFd::from(printed))?;
+    let printed = File::from(OwnedFd::from(printed));
+    let (pipe, printed) = (printed.metadata()?, pipe::Receiver::from_file(printed)?);
     let (program, args) = command
         .argv
         .split_first()
@@ -299,15 +266,11 @@ fn spawn<'a>(
         .envs(env.iter().map(|(name, value)| (name, value)))
         .stdin(Stdio::null())
         .stdout(output.try_clone()?)
-        .stderr(output)
-        .process_group(0);
+        .stderr(output);
     if let Some(folder) = &command.cwd {
         process.current_dir(folder);
     }
-    let child = process.spawn()?;
-    let pid = Pid::from_raw(child.id() as i32);
-    guard.inspect(|guard| guard.add_group(pid));
-    Ok((Group { child, pid, guard }, printed))
+    Ok((Group::start(&mut process, &pipe, guard)?, printed))
 }
 
 #[cfg(test)]

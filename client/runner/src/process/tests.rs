@@ -41,6 +41,10 @@ fn text(ended: &Ended) -> &str {
 /// remain a zombie until init reaps it.
 async fn gone(ended: &Ended) {
     let pid: u32 = text(ended).lines().next().unwrap().trim().parse().unwrap();
+    ends(pid).await;
+}
+
+async fn ends(pid: u32) {
     let runs = || {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         !stat.is_empty() && !stat.contains(") Z ")
@@ -189,4 +193,89 @@ async fn dropping_the_future_kills_the_group() {
     }
     let pid = std::fs::read_to_string(&file).unwrap();
     assert!(!Path::new("/proc").join(pid.trim()).exists());
+}
+
+/// Ways to leave the process group. `@` stands for a command that writes its id to a file and goes on running.
+const ESCAPES: [&str; 4] = ["timeout 600 @ &", "setsid @ &", "(setsid @ > /dev/null 2>&1 &);", "(env -i setsid @ &);"];
+/// This one leaves no sign of its job.
+const HIDDEN: &str = "(env -i setsid @ > /dev/null 2>&1 &);";
+
+/// A job that escapes so, creates `ready` in the folder, and goes on with `rest`.
+fn escaping(escape: &str, folder: &Path, rest: &str) -> Command {
+    let escape = escape.replace('@', "sh -c 'trap \"\" TERM; echo $$ > pid; exec sleep 600'");
+    let mut command = shell(&format!("{escape} until [ -s pid ]; do sleep 0.01; done; touch ready; {rest}"));
+    command.cwd = Some(folder.display().to_string());
+    command
+}
+
+fn escaped(folder: &Path) -> u32 {
+    std::fs::read_to_string(folder.join("pid")).unwrap().trim().parse().unwrap()
+}
+
+/// Checks that the escaped process ends when the job is stopped, dropped, or ends by itself after `last`.
+async fn check_escape(escape: &str, last: &str) {
+    let [stopped, dropped, ended] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let stop = async {
+        appears(&stopped.path().join("ready")).await;
+        Stop::Lost
+    };
+    within(run(&escaping(escape, stopped.path(), "sleep 600"), &[], None, stop)).await.unwrap();
+    let (command, ready) = (escaping(escape, dropped.path(), "sleep 600"), dropped.path().join("ready"));
+    tokio::select! {
+        _ = run(&command, &[], None, pending()) => panic!("it ended"),
+        () = within(appears(&ready)) => {}
+    }
+    within(run(&escaping(escape, ended.path(), last), &[], None, pending())).await.unwrap();
+    for folder in [stopped, dropped, ended] {
+        ends(escaped(folder.path())).await;
+    }
+}
+
+#[tokio::test]
+async fn processes_that_leave_the_group_end_with_the_job() {
+    for escape in ESCAPES {
+        // Only after a job of this length are silent processes searched for.
+        check_escape(escape, if escape.contains("null") { "sleep 1" } else { "true" }).await;
+    }
+}
+
+/// Adoption affects the whole program, so the test runs again in one of its own. Returns whether this is that one.
+fn is_adopting(test: &str) -> bool {
+    if std::env::var_os("ADOPTING").is_some() {
+        orphans::adopt_orphans().unwrap();
+        return true;
+    }
+    let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+    let output = again.arg(test).env("ADOPTING", "1").output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+    false
+}
+
+#[tokio::test]
+async fn adopted_processes_end_with_even_a_short_job() {
+    if is_adopting("adopted_processes_end_with_even_a_short_job") {
+        for escape in ESCAPES.into_iter().chain([HIDDEN]) {
+            check_escape(escape, "true").await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_end_of_a_job_spares_the_orphans_of_another() {
+    if !is_adopting("the_end_of_a_job_spares_the_orphans_of_another") {
+        return;
+    }
+    for escape in [ESCAPES[2], HIDDEN] {
+        let [long, short] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let stop = async {
+            appears(&long.path().join("ready")).await;
+            run(&escaping(ESCAPES[3], short.path(), "true"), &[], None, pending()).await.unwrap();
+            ends(escaped(short.path())).await;
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", escaped(long.path()))).unwrap();
+            assert!(!stat.contains(") Z ") && !stat.contains(") T "), "{stat}");
+            Stop::Killed
+        };
+        within(run(&escaping(escape, long.path(), "sleep 600"), &[], None, stop)).await.unwrap();
+        ends(escaped(long.path())).await;
+    }
 }

@@ -1,5 +1,6 @@
 //! The CPU time and memory of a job's processes, from `/proc`.
 
+use super::family::children;
 use procfs::process::Process;
 use std::time::Duration;
 
@@ -16,8 +17,7 @@ pub fn of_tree(first: i32) -> (Duration, u64) {
             sum += status.vmrss.unwrap_or(0);
             peak = peak.max(status.vmhwm.unwrap_or(0));
         }
-        let threads = process.tasks().into_iter().flatten().flatten();
-        pids.extend(threads.flat_map(|thread| thread.children().unwrap_or_default()).map(|child| child as i32));
+        pids.extend(children(pid));
     }
     (time, sum.max(peak))
 }

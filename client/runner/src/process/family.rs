@@ -1,0 +1,124 @@
+//! Finds and kills the processes of a job, also those that have left its process group or session.
+//!
+//! Processes inherit a mark in their environment. One that has dropped the mark is still known by its process group,
+//! by the pipe to which it prints, or as a descendant of one that is known.
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use procfs::process::Process;
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// The variable that holds the mark.
+pub const MARK: &str = "MOSO_MARK";
+/// Maximum number of searches for one killing. Only processes of another user, which cannot be stopped, use it up.
+const SEARCHES_MAX: usize = 100;
+
+/// A mark that no other on this machine begins with. Whoever looks for the mark `parent` also finds this one.
+pub fn new_mark(parent: &str) -> String {
+    static PROGRAM: LazyLock<String> = LazyLock::new(|| {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        format!("{}-{:x}", std::process::id(), now.as_nanos())
+    });
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    format!("{parent}{}-{}/", *PROGRAM, NEXT.fetch_add(1, Ordering::Relaxed))
+}
+
+/// The signs by which processes are known.
+#[derive(Debug, Default)]
+pub struct Family {
+    /// The beginning of their mark.
+    pub mark: Option<String>,
+    /// Ids of processes, and of the groups that these lead.
+    pub ids: BTreeSet<i32>,
+    /// The device and inode of the pipe for their output.
+    pub pipe: Option<(u64, u64)>,
+    /// Processes that were members earlier, with their start times, because an id may have been reused since.
+    pub seen: BTreeSet<(i32, u64)>,
+}
+
+impl Family {
+    /// Whether a process shows one of the signs.
+    pub fn has(&self, pid: i32) -> bool {
+        let Some(stat) = stat(pid) else { return false };
+        let prints = |pipe| {
+            let file = |descriptor| std::fs::metadata(format!("/proc/{pid}/fd/{descriptor}"));
+            // The link is read first, since a file on a network may not answer.
+            let is_pipe = |descriptor| {
+                let link = std::fs::read_link(format!("/proc/{pid}/fd/{descriptor}"));
+                link.is_ok_and(|link| link.is_relative())
+            };
+            [1, 2].into_iter().any(|at| is_pipe(at) && file(at).is_ok_and(|file| (file.dev(), file.ino()) == pipe))
+        };
+        self.ids.contains(&pid)
+            || self.ids.contains(&stat.pgrp)
+            || self.seen.contains(&(pid, stat.starttime))
+            || self.pipe.is_some_and(prints)
+            || self.mark.as_ref().is_some_and(|mark| is_marked(pid, mark))
+    }
+
+    /// The processes of this machine that show a sign. This reads all of `/proc`.
+    pub fn search(&self) -> Vec<i32> {
+        let names = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        names.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(|&pid| self.has(pid)).collect()
+    }
+
+    /// Sends SIGTERM to those of these processes and their descendants that a signal to the groups does not reach.
+    /// Remembers them, since they may lose their parents now.
+    pub fn terminate_others(&mut self, roots: Vec<i32>) {
+        for stat in with_descendants(roots).into_iter().filter_map(stat) {
+            if !self.ids.contains(&stat.pgrp) {
+                self.seen.insert((stat.pid, stat.starttime));
+                send(stat.pid, Signal::SIGTERM);
+            }
+        }
+    }
+}
+
+fn stat(pid: i32) -> Option<procfs::process::Stat> {
+    Process::new(pid).and_then(|process| process.stat()).ok()
+}
+
+fn is_marked(pid: i32, mark: &str) -> bool {
+    let (environment, wanted) = (std::fs::read(format!("/proc/{pid}/environ")), format!("{MARK}={mark}"));
+    environment.is_ok_and(|all| all.split(|&byte| byte == 0).any(|variable| variable.starts_with(wanted.as_bytes())))
+}
+
+/// The children of all threads of a process.
+pub fn children(pid: i32) -> Vec<i32> {
+    let threads = Process::new(pid).and_then(|process| process.tasks()).into_iter().flatten().flatten();
+    threads.flat_map(|thread| thread.children().unwrap_or_default()).map(|child| child as i32).collect()
+}
+
+fn with_descendants(mut pids: Vec<i32>) -> BTreeSet<i32> {
+    let mut found = BTreeSet::new();
+    while let Some(pid) = pids.pop() {
+        if found.insert(pid) {
+            pids.extend(children(pid));
+        }
+    }
+    found
+}
+
+/// Kills the processes that `search` finds, and their descendants. All are stopped first, so that none starts another
+/// or loses its parent before it is found.
+pub fn kill_all(mut search: impl FnMut() -> Vec<i32>) {
+    let mut stopped = BTreeSet::new();
+    for _ in 0..SEARCHES_MAX {
+        let found = with_descendants(search().into_iter().chain(stopped.iter().copied()).collect());
+        if found.len() == stopped.len() {
+            break;
+        }
+        found.difference(&stopped).for_each(|&pid| send(pid, Signal::SIGSTOP));
+        stopped = found;
+    }
+    stopped.into_iter().for_each(|pid| send(pid, Signal::SIGKILL));
+}
+
+fn send(pid: i32, signal: Signal) {
+    // The process may have ended, or belong to another user.
+    let _ = kill(Pid::from_raw(pid), signal);
+}

@@ -1,0 +1,102 @@
+//! The processes of one job: its process group, and those that have left that.
+
+use super::family::{self, Family, MARK};
+use super::guard::Guard;
+use super::orphans;
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, killpg};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
+use nix::unistd::Pid;
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+/// Where orphans are not adopted, the machine is searched for the processes that a job has left. After shorter jobs
+/// that would cost too much.
+const SEARCH_AFTER: Duration = Duration::from_secs(1);
+
+/// A job's processes, killed when dropped.
+pub struct Group<'a> {
+    pub child: Child,
+    pub pid: Pid,
+    family: Family,
+    guard: Option<&'a Guard>,
+    started: Instant,
+}
+
+impl<'a> Group<'a> {
+    /// Starts a command whose output goes to this pipe.
+    pub fn start(command: &mut Command, pipe: &Metadata, guard: Option<&'a Guard>) -> io::Result<Self> {
+        let mark = family::new_mark(guard.map_or("", Guard::mark));
+        let child = orphans::start_job(command.env(MARK, &mark).process_group(0))?;
+        let pid = Pid::from_raw(child.id() as i32);
+        guard.inspect(|guard| guard.add_group(pid));
+        let pipe = Some((pipe.dev(), pipe.ino()));
+        let family = Family { mark: Some(mark), ids: [pid.as_raw()].into(), pipe, ..Family::default() };
+        Ok(Group { child, pid, family, guard, started: Instant::now() })
+    }
+
+    /// How the first process ended, if it has. It is not reaped, so its id cannot be reused.
+    pub fn ended(&self) -> io::Result<Option<(i32, Option<i32>)>> {
+        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        match waitid(Id::Pid(self.pid), flags)? {
+            WaitStatus::Exited(_, code) => Ok(Some((code, None))),
+            WaitStatus::Signaled(_, signal, _) => Ok(Some((128 + signal as i32, Some(signal as i32)))),
+            _ => Ok(None),
+        }
+    }
+
+    /// Sends SIGTERM to all processes.
+    pub fn terminate(&mut self) -> io::Result<()> {
+        self.family.terminate_others(self.roots(false));
+        self.signal(Signal::SIGTERM)
+    }
+
+    /// Kills all processes.
+    pub fn kill(&self) -> io::Result<()> {
+        family::kill_all(|| self.roots(true));
+        self.signal(Signal::SIGKILL)
+    }
+
+    /// Kills what is left once the first process has ended. A short job that has left nothing costs no search.
+    pub fn kill_rest(&self) {
+        if orphans::are_adopted() {
+            family::kill_all(|| orphans::of_job(self.pid.as_raw(), &self.family, true));
+        } else if self.started.elapsed() >= SEARCH_AFTER || !self.family.seen.is_empty() {
+            family::kill_all(|| self.family.search());
+        }
+        let _ = self.signal(Signal::SIGKILL);
+    }
+
+    /// The processes from which all others descend.
+    fn roots(&self, is_ending: bool) -> Vec<i32> {
+        let first = self.pid.as_raw();
+        match orphans::are_adopted() {
+            true => [vec![first], orphans::of_job(first, &self.family, is_ending)].concat(),
+            false => self.family.search(),
+        }
+    }
+
+    fn signal(&self, signal: Signal) -> io::Result<()> {
+        match killpg(self.pid, signal) {
+            // The whole group has ended.
+            Ok(()) | Err(Errno::ESRCH) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl Drop for Group<'_> {
+    fn drop(&mut self) {
+        match self.ended() {
+            Ok(Some(_)) => self.kill_rest(),
+            _ => _ = self.kill(),
+        }
+        self.guard.inspect(|guard| guard.remove_group(self.pid));
+        let _ = self.child.wait();
+        orphans::forget(self.pid.as_raw());
+    }
+}
