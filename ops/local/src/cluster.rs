@@ -158,6 +158,7 @@ impl LocalCluster {
         };
         if !is_new || options.port.is_some() {
             ports = Ports::default();
+            record.addresses().try_for_each(|address| check_free(address))?;
             record.addresses().for_each(|address| ports.reserve(address));
         }
         let credentials = match record.secure {
@@ -465,6 +466,16 @@ fn find_binary(named: Option<&Path>) -> Result<PathBuf, LocalError> {
     match path.is_file() {
         true => Ok(path),
         false => Err(LocalError::NoBinary(path)),
+    }
+}
+
+/// Refuses an address at which another program listens: its answers would pass for those of our node.
+fn check_free(address: &str) -> Result<(), LocalError> {
+    match std::net::TcpListener::bind(address) {
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => Err(LocalError::Options(format!(
+            "another program listens at {address} (`ss -ltnp` names it): stop it, or use other ports and a new folder"
+        ))),
+        _ => Ok(()),
     }
 }
 

@@ -5,13 +5,16 @@ pub mod ca;
 mod cluster;
 mod config;
 mod hooks;
+mod lock;
 mod node;
 mod ports;
 mod probe;
 mod secure;
+mod watchdog;
 
 pub use cluster::{LocalCluster, LocalOptions};
 pub use hooks::Hooks;
+pub use lock::FolderLock;
 pub use secure::Credentials;
 
 use std::path::PathBuf;
@@ -29,6 +32,12 @@ pub enum LocalError {
     /// The caller must change the options: they contradict each other or the cluster that the folder holds.
     #[error("{0}")]
     Options(String),
+    /// The caller must end the processes with these ids, or choose another folder.
+    #[error(
+        "the cluster in {} is running already, as process {pids}: stop it with `kill {pids}`, or choose another folder",
+        .folder.display()
+    )]
+    InUse { folder: PathBuf, pids: String },
     /// The machine's operator must act: a file, folder or process of the cluster cannot be used.
     #[error("{what}: {error}")]
     Io { what: String, error: std::io::Error },

@@ -1,6 +1,7 @@
 //! One node process.
 
 use super::LocalError;
+use super::watchdog::Watchdog;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::File;
@@ -15,11 +16,12 @@ const TAIL_BYTES: u64 = 4 * 1024;
 /// How often to check whether a stopping process has ended.
 const POLL: Duration = Duration::from_millis(10);
 
-/// A node process, killed and reaped when dropped.
+/// A node process, killed and reaped when dropped. It also ends if this program is killed.
 pub(super) struct Process {
     pub node: u32,
     pub log: PathBuf,
     child: Child,
+    watchdog: Option<Watchdog>,
 }
 
 impl Process {
@@ -47,7 +49,10 @@ impl Process {
             .process_group(0)
             .spawn()
             .map_err(LocalError::io(format!("cannot start {}", binary.display())))?;
-        Ok(Process { node, log, child })
+        let mut process = Process { node, log, child, watchdog: None };
+        let watchdog = Watchdog::start(process.pid());
+        process.watchdog = Some(watchdog.map_err(LocalError::io("cannot start /bin/sh, which watches a node"))?);
+        Ok(process)
     }
 
     pub fn pid(&self) -> u32 {

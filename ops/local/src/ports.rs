@@ -24,7 +24,7 @@ impl Ports {
         choose().map_err(LocalError::io("no free ports on 127.0.0.1"))
     }
 
-    /// Reserves a given port. If it is taken already, its node will say so.
+    /// Reserves a given port. If another program takes it first, its node will say so.
     pub fn reserve(&mut self, address: &str) {
         let reserve = || {
             let socket = TcpSocket::new_v4().ok()?;

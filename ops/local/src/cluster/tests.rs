@@ -117,3 +117,12 @@ fn a_missing_program_is_named() {
     let error = find_binary(Some(Path::new("/nowhere/moso-node"))).unwrap_err();
     assert!(error.to_string().contains("/nowhere/moso-node"));
 }
+
+#[test]
+fn ports_at_which_another_program_listens_are_refused() {
+    let (folder, other) = (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let address = other.local_addr().unwrap();
+    let options = LocalOptions { nodes: 1, port: Some(address.port()), ..options(folder.path(), "exit 1") };
+    let error = LocalCluster::prepare(options).err().unwrap().to_string();
+    assert!(error.contains(&format!("listens at {address}")), "{error}");
+}

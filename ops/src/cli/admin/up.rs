@@ -6,7 +6,7 @@ use crate::web::{PAGES, Site};
 use anyhow::{Context, Result};
 use clap::Args;
 use moso_client::local::LocalAddress;
-use moso_local::{LocalCluster, LocalOptions};
+use moso_local::{FolderLock, LocalCluster, LocalOptions};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -42,6 +42,10 @@ impl Up {
             .into_iter()
             .map(signal)
             .collect::<std::io::Result<Vec<_>>>()?;
+        let _lock = match &self.data {
+            Some(folder) => Some(FolderLock::take(folder).await?),
+            None => None,
+        };
         let options = LocalOptions {
             nodes: self.nodes,
             shards: self.shards,
