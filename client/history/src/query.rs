@@ -93,19 +93,30 @@ impl Query {
         self
     }
 
+    /// Refuses conditions that no job can meet.
+    fn check_conditions(&self) -> Result<()> {
+        let states: Vec<_> = JobState::ALL.iter().filter(|state| state.is_final()).map(|state| state.name()).collect();
+        for (at, (name, value)) in self.only.iter().enumerate() {
+            if name == column::STATE && !states.contains(&value.as_str()) {
+                return Err(Error::Invalid(format!("no job ends as {value:?}: use one of {}", states.join(", "))));
+            }
+            if let Some((_, other)) = self.only[..at].iter().find(|other| other.0 == *name && other.1 != *value) {
+                return Err(Error::Invalid(format!(
+                    "a job must meet all conditions, and none has both {name}={other} and {name}={value}: leave them \
+                     out and use `--by {name}`, which gives a row for each value"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Sums up the files of a folder, on all cores, and blocks meanwhile. Returns the groups, those with the most jobs
     /// first.
     ///
     /// # Errors
     /// [`Error::Invalid`] for an unknown column, a value that a column cannot have, or more than 500,000 groups.
     pub fn run(&self, folder: &Path) -> Result<Vec<Group>> {
-        for (_, state) in self.only.iter().filter(|(name, _)| name == column::STATE) {
-            if !JobState::ALL.iter().any(|known| known.is_final() && known.name() == state) {
-                let states: Vec<_> =
-                    JobState::ALL.iter().filter(|state| state.is_final()).map(|state| state.name()).collect();
-                return Err(Error::Invalid(format!("no job ends as {state:?}: use one of {}", states.join(", "))));
-            }
-        }
+        self.check_conditions()?;
         let from_ms = self.begins_ms();
         let (files, next) = (files::since(folder, from_ms)?, AtomicUsize::new(0));
         let work = || {

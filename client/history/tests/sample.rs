@@ -43,6 +43,8 @@ fn a_question_that_nothing_can_match_is_refused() {
         Query::default().only("day", "26.12.2026"),
         Query::default().only("task", "x"),
         Query::default().only("state", "faild"),
+        Query::default().only("state", "failed").only("state", "finished"),
+        Query::default().only("queue", "A").only("queue", "B"),
     ] {
         assert!(matches!(jobs(query.clone()), Err(Error::Invalid(_))), "{query:?}");
     }

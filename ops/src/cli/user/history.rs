@@ -23,7 +23,7 @@ pub struct History {
     /// and `group`.
     #[arg(long, value_delimiter = ',', default_value = "queue", value_name = "COLUMN,…")]
     by: Vec<String>,
-    /// Only jobs with this value in a column; may be repeated.
+    /// Only jobs with this value in a column; may be repeated for other columns.
     #[arg(long = "where", value_parser = input::assignment, value_name = "COLUMN=VALUE")]
     only: Vec<(String, String)>,
     /// How far to look back, such as 24h or 30d.
