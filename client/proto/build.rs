@@ -9,8 +9,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 #[cfg(feature = "messages")]
 fn compile() -> Result<(), Box<dyn std::error::Error>> {
-    let files =
-        protox::compile(["jobs.proto", "workers.proto", "admin.proto", "backup.proto", "files.proto"], ["proto"])?;
+    let names = ["jobs", "tasks", "workers", "admin", "backup", "files"].map(|name| format!("{name}.proto"));
+    let files = protox::compile(names, ["proto"])?;
     let mut config = prost_build_driver::configure()
         .build_client(cfg!(feature = "client"))
         .build_server(cfg!(feature = "server"))
@@ -24,6 +24,7 @@ fn compile() -> Result<(), Box<dyn std::error::Error>> {
         "TaskView",
         "TaskList",
         "StateCount",
+        "StepView",
         "StatusChange",
         "ErrorPair",
         "Explanation",

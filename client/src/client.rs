@@ -9,6 +9,7 @@ use moso_proto::v1::admin_client::AdminClient;
 use moso_proto::v1::backups_client::BackupsClient;
 use moso_proto::v1::files_client::FilesClient;
 use moso_proto::v1::jobs_client::JobsClient;
+use moso_proto::v1::tasks_client::TasksClient;
 use moso_proto::v1::workers_client::WorkersClient;
 use moso_proto::v1::{ClusterReply, ClusterRequest};
 use moso_proto::view::Cluster;
@@ -134,6 +135,12 @@ pub(crate) fn files(node: &Node) -> FilesClient<Connection> {
 
 pub(crate) fn jobs(node: &Node) -> JobsClient<Connection> {
     JobsClient::new(node.channel.clone())
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+pub(crate) fn tasks(node: &Node) -> TasksClient<Connection> {
+    TasksClient::new(node.channel.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }

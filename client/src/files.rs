@@ -19,15 +19,29 @@ impl Client {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn put_file(&self, content: Bytes) -> Result<FileView> {
-        let put = |node, call: Request<Bytes>| async move {
-            let mut rest = call.into_inner();
+        self.put(FileBytes { data: content, ..FileBytes::default() }).await
+    }
+
+    /// Stores what the build of a task has made, under [`build_file`](moso_proto::step::build_file). Only the worker that holds this attempt of the
+    /// build may do so.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn put_build(&self, job_id: u64, attempt: u32, content: Bytes) -> Result<FileView> {
+        self.put(FileBytes { data: content, build_job_id: job_id, build_attempt: attempt }).await
+    }
+
+    async fn put(&self, whole: FileBytes) -> Result<FileView> {
+        let put = |node, call: Request<FileBytes>| async move {
+            let mut first = call.into_inner();
+            let mut rest = first.data.split_off(first.data.len().min(MESSAGE_BYTES));
             let parts = std::iter::from_fn(move || {
                 let data = rest.split_to(rest.len().min(MESSAGE_BYTES));
-                (!data.is_empty()).then_some(FileBytes { data })
+                (!data.is_empty()).then(|| FileBytes { data, ..FileBytes::default() })
             });
-            files(&node).put_file(tokio_stream::iter(parts)).await
+            files(&node).put_file(tokio_stream::iter(std::iter::once(first).chain(parts))).await
         };
-        self.call_within(TRANSFER_TIME, None, content, put).await
+        self.call_within(TRANSFER_TIME, None, whole, put).await
     }
 
     /// Keeps a file until the task has ended.

@@ -82,6 +82,7 @@ mod session;
 mod staged;
 mod submissions;
 mod submit;
+mod tasks;
 mod tls;
 mod watch;
 mod wire;

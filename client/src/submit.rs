@@ -154,7 +154,7 @@ impl Client {
 }
 
 /// A new id: 6 bytes of Unix time in ms, big endian, then 10 random bytes.
-fn new_id() -> [u8; 16] {
+pub(crate) fn new_id() -> [u8; 16] {
     // If the clock is before 1970, the cluster refuses the id as too old.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut id = [0; 16];

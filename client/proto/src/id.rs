@@ -83,9 +83,18 @@ id_type!(
 
 /// The shard (1..=`shards`) of a submission: the FNV-1a hash of its id, so that all clients and nodes agree.
 pub fn shard_of_submission(submission: &[u8; 16], shards: u16) -> ShardId {
+    shard_of_bytes(submission, shards)
+}
+
+/// The shard (1..=`shards`) that a name chooses: that of a stored file, or an owner's key of a task.
+pub fn shard_of_name(owner: &str, name: &str, shards: u16) -> ShardId {
+    shard_of_bytes(owner.as_bytes().iter().chain(&[0]).chain(name.as_bytes()), shards)
+}
+
+fn shard_of_bytes<'a>(bytes: impl IntoIterator<Item = &'a u8>, shards: u16) -> ShardId {
     debug_assert!(shards > 0);
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    for byte in submission {
+    for byte in bytes {
         hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
     }
     // FNV hashes of similar inputs have similar low bits, so fold in the high half.

@@ -6,7 +6,7 @@
 //! then on, nodes that do not support this level cannot run in it.
 
 /// Highest level that this version supports.
-pub const LEVEL: u32 = 7;
+pub const LEVEL: u32 = 8;
 
 /// Level of a cluster that has not recorded one.
 pub const FIRST: u32 = 1;
@@ -36,3 +36,6 @@ pub const GROWTH: u32 = 6;
 
 /// Since this level, neighbouring jobs that end together share a row of the archive.
 pub const PACKS: u32 = 7;
+
+/// Since this level, a task can have steps, and its files and notifications are kept in the data shards.
+pub const STEPS: u32 = 8;

@@ -27,6 +27,7 @@ pub mod setting;
 pub mod shape;
 pub mod shards;
 pub mod state;
+pub mod step;
 #[cfg(feature = "tokens")]
 pub mod token;
 pub mod view;

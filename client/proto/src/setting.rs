@@ -157,7 +157,43 @@ pub const PAST_USE_HOURS: Schema = Schema {
     since: level::GROWTH,
 };
 
-/// All settings.
+/// How long a task with steps or files is remembered after its end.
+pub const TASK_DAYS: Schema = Schema {
+    name: "task_days",
+    unit: "days",
+    min: 1,
+    max: 3650,
+    default: 30,
+    doc: "how long an ended task with steps or files can be retried, and its files and results are kept",
+    since: level::STEPS,
+};
+/// Maximum number of one user's tasks with steps or files in a shard.
+pub const USER_TASKS_MAX: Schema = Schema {
+    name: "user_tasks_max",
+    unit: "tasks",
+    min: 1,
+    max: 100_000_000,
+    default: 1_000_000,
+    doc: "largest number of one user's tasks with steps or files that a shard keeps, live or ended",
+    since: level::STEPS,
+};
+/// Maximum size of one user's stored files in a shard.
+pub const USER_FILES_MIB: Schema = Schema {
+    name: "user_files_mib",
+    unit: "MiB",
+    min: 1,
+    max: 100_000_000,
+    default: 20_480,
+    doc: "largest size of one user's uploads and lists of files in a shard",
+    since: level::STEPS,
+};
+
+/// All settings. [`ALL`] cannot grow, because its length is part of its type.
+pub fn all() -> impl Iterator<Item = &'static Schema> {
+    ALL.iter().chain([&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB])
+}
+
+/// The settings of version 0.2. See [`all`].
 pub const ALL: [Schema; 13] = [
     SLOPPY_DISPATCH_PERCENT,
     BODY_BYTES_MAX,
@@ -176,5 +212,5 @@ pub const ALL: [Schema; 13] = [
 
 /// The setting with this name.
 pub fn find(name: &str) -> Option<&'static Schema> {
-    ALL.iter().find(|s| s.name == name)
+    all().find(|s| s.name == name)
 }

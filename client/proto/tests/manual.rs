@@ -41,7 +41,7 @@ fn row(title: &str, key: &str) -> Vec<String> {
 
 #[test]
 fn every_setting_is_listed() {
-    for Schema { name, unit, min, max, default, .. } in setting::ALL {
+    for &Schema { name, unit, min, max, default, .. } in setting::all() {
         let row = row("setting", name);
         assert_eq!(row[1], default.to_string(), "{name}");
         // Only the cluster itself changes its feature level.

@@ -55,6 +55,13 @@ impl JobOutcome {
         self
     }
 
+    /// Sets further details: a JSON object of at most 256 KiB. The cluster keeps those of the last attempt, and gives
+    /// them to the jobs that read this job's outputs.
+    pub fn details(mut self, json: impl Into<Bytes>) -> Self {
+        self.result.details = json.into();
+        self
+    }
+
     /// Sets the exit code of the job's process.
     pub fn exit_code(mut self, code: i32) -> Self {
         self.result.exit_code = code;

@@ -168,6 +168,7 @@ fn task_view(shard: ShardId, task: &Task, class: &ClassKey, meta: &MetaView) -> 
         after_any: task.plan.as_ref().is_some_and(|plan| plan.after_any),
         verdict: task.plan.as_ref().map(|plan| verdict(plan, shard.id(task.seq))).unwrap_or_default(),
         succeeded: task.has_succeeded(),
+        ..v1::TaskView::default()
     }
 }
 

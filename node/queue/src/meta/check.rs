@@ -83,7 +83,7 @@ fn check_name(object_kind: &str, name: &str, level: u32) -> Result<()> {
         kind::RULES => require(name == RULES_NAME, || format!("the retry rules are named {RULES_NAME:?}")),
         kind::SHARDS => require(name == SHARDS_NAME, || format!("the shard table is named {SHARDS_NAME:?}")),
         kind::SETTING => require(setting::find(name).is_some(), || {
-            let names: Vec<_> = setting::ALL.iter().map(|s| s.name).collect();
+            let names: Vec<_> = setting::all().map(|s| s.name).collect();
             format!("no setting is named {name:?}; there are {}", names.join(", "))
         }),
         kind::NODE => require(node_number(name).is_some(), || {

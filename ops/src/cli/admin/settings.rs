@@ -42,7 +42,7 @@ impl Settings {
 
 fn schema(name: &str) -> Result<&'static Schema> {
     setting::find(name).ok_or_else(|| {
-        let names: Vec<_> = setting::ALL.iter().map(|schema| schema.name).collect();
+        let names: Vec<_> = setting::all().map(|schema| schema.name).collect();
         Usage(format!("there is no setting {name:?}; the settings are {}", names.join(", "))).into()
     })
 }
@@ -61,10 +61,10 @@ async fn list(client: &Client, out: &Output) -> Result<()> {
         let found = set.iter().find(|(name, _)| name == schema.name);
         found.map_or(schema.default, |(_, setting)| setting.value)
     };
-    let rows: Vec<_> = setting::ALL.iter().map(|s| to_json(s, value(s))).collect();
+    let rows: Vec<_> = setting::all().map(|s| to_json(s, value(s))).collect();
     out.show(&rows, |_| {
         let mut table = Table::new(["SETTING", "VALUE", "UNIT", "DEFAULT", "MEANING"]);
-        for schema in &setting::ALL {
+        for schema in setting::all() {
             table.row([&schema.name, &value(schema), &schema.unit, &schema.default, &schema.doc]);
         }
         table.render()

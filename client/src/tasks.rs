@@ -1,0 +1,77 @@
+//! Tasks with steps, files and notifications.
+
+use crate::client::{Client, tasks};
+use crate::error::Result;
+use crate::query::shard_of_task;
+use crate::submit::new_id;
+use bytes::Bytes;
+use moso_proto::{Code, META_CODE};
+use moso_proto::v1::{
+    AgainReply, AmendRequest, FindRequest, Inputs, InputsRequest, SubmitReply, TaskList, TaskSubmission,
+};
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+
+/// Makes an older node, which lacks the service, answer like a newer one whose cluster still has older nodes.
+fn upgraded(status: Status) -> Status {
+    if status.code() != tonic::Code::Unimplemented {
+        return status;
+    }
+    let mut status = Status::failed_precondition("tasks can have steps once all nodes are upgraded");
+    status.metadata_mut().insert(META_CODE, MetadataValue::from_static(Code::WrongState.name()));
+    status
+}
+
+impl Client {
+    /// Submits a task with its steps, files and notifications, whole or not at all. Without a submission id, the request
+    /// gets one.
+    ///
+    /// # Errors
+    /// As for [`submit`](Self::submit). The code is [`Code::WrongState`] while the cluster has older nodes.
+    pub async fn submit_task(&self, mut task: TaskSubmission) -> Result<SubmitReply> {
+        let work = task.work.get_or_insert_default();
+        if work.submission_id.is_empty() {
+            work.submission_id = Bytes::copy_from_slice(&new_id());
+        }
+        self.call(None, task, |node, call| async move { tasks(&node).submit_task(call).await.map_err(upgraded) }).await
+    }
+
+    /// Changes the command or the needs of a task's jobs, and with `retry` runs those again that did not finish.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn amend(&self, mut request: AmendRequest) -> Result<AgainReply> {
+        if request.actor.is_empty() {
+            request.actor.clone_from(&self.options().author);
+        }
+        let shard = shard_of_task(request.task_id);
+        self.call(shard, request, |node, call| async move { tasks(&node).amend(call).await.map_err(upgraded) }).await
+    }
+
+    /// The jobs whose outputs a job reads, in the order of their positions: for a job of a merge step, or of a task that
+    /// follows another.
+    ///
+    /// # Errors
+    /// [`Code::NotFound`] if the job reads no outputs, or the cluster has forgotten the task that wrote them.
+    pub async fn inputs(&self, job_id: u64) -> Result<Inputs> {
+        let page = |skip| {
+            let get = |node, call| async move { tasks(&node).get_inputs(call).await.map_err(upgraded) };
+            self.call(shard_of_task(job_id), InputsRequest { job_id, skip }, get)
+        };
+        let mut all = page(0).await?;
+        while all.jobs.len() < all.total as usize {
+            all.jobs.append(&mut page(all.jobs.len() as u32).await?.jobs);
+        }
+        all.jobs.sort_by_key(|job| job.index);
+        Ok(all)
+    }
+
+    /// A page of the tasks that were submitted with [`submit_task`](Self::submit_task) or through PanDA's API. Its cost
+    /// does not depend on how many tasks the cluster has.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn find_tasks(&self, request: FindRequest) -> Result<TaskList> {
+        self.call(None, request, |node, call| async move { tasks(&node).find_tasks(call).await.map_err(upgraded) }).await
+    }
+}
