@@ -79,6 +79,29 @@ impl Shape for v1::NotifyRequest {
     const LISTS: &'static [List] = &[list(&[2], 1_000, "targets")];
 }
 
+impl Shape for v1::ExtendRequest {
+    const LISTS: &'static [List] = &[list(&[6], 1_000, "files")];
+}
+
+impl Shape for v1::TaskSubmission {
+    const LISTS: &'static [List] = &[
+        list(&[1, 3], 1_000, "jobs"),
+        list(&[1, 2, 8, 6], 1_000, "tags"),
+        list(&[1, 3, 3, 6], 1_000, "tags of jobs"),
+        list(&[2, 4], 1_000, "rules"),
+        list(&[3, 3, 6], 1_000, "tags of the build"),
+        list(&[3, 6], 1_000, "rules of the build"),
+        list(&[4, 1, 3, 6], 1_000, "tags of the merge"),
+        list(&[4, 1, 6], 1_000, "rules of the merge"),
+        list(&[7], 1_000, "files"),
+        list(&[8], 1_000, "targets"),
+    ];
+}
+
+impl Shape for v1::AmendRequest {
+    const LISTS: &'static [List] = &[list(&[2], 100, "steps"), list(&[2, 6, 6], 1_000, "tags"), list(&[3], 1_000, "files")];
+}
+
 macro_rules! without_lists {
     ($($message:ident)*) => { $(impl Shape for v1::$message {})* };
 }
@@ -87,8 +110,8 @@ macro_rules! without_lists {
 without_lists! {
     JobRequest TaskRequest PutObjectRequest ObjectKey ClusterRequest BackupRequest AuditRequest AuditList WorkersRequest
     SubmitReply SubmitAnswers JobView JobList TaskView TaskList Explanation ActReply AgainReply NodeFrame Object
-    ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList ExtendRequest
-    NotifyReply EndedRequest EndedList
+    ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList
+    NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest
 }
 
 /// The first list of `M` that has too many items. Malformed messages are scanned up to the first error; decoding
