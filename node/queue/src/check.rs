@@ -5,6 +5,7 @@ use crate::job::{Job, Reason};
 use crate::limits::{ATTEMPTS_MAX, DEDUP_MAX};
 use crate::machine::{Machine, submission_time_ms};
 use crate::plan::Stage;
+use crate::task::Task;
 use moso_proto::JobState;
 use moso_proto::state::STATES;
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use std::iter::once;
 pub fn check(machine: &Machine) -> Result<(), String> {
     check_jobs(machine)?;
     check_tasks(machine)?;
+    check_workflows(machine)?;
     check_dependencies(machine)?;
     check_classes(machine)?;
     check_holders(machine)?;
@@ -41,8 +43,17 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
             classes: _,
             known: _,
             holders: _,
+            workflows: _,
+            notices: _,
+            usage: _,
+            counters: _,
+            by_owner,
+            due_workflows,
+            due_notices,
+            touched,
         } = machine;
-        (shard, now_ms, next_seq, ended_jobs, dedup_floor_ms, level, rounds, unmade, task_bytes)
+        let indexes = (by_owner, due_workflows, due_notices, touched);
+        (shard, now_ms, next_seq, ended_jobs, dedup_floor_ms, level, rounds, unmade, task_bytes, indexes)
     }
     let stored = |job: &Job| Job { beat_ms: 0, phase: 0, reserved: false, ..*job };
     same("shard record", once(numbers(memory)), once(numbers(loaded)))?;
@@ -50,6 +61,10 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     same("job", memory.jobs.from(0).map(stored), loaded.jobs.from(0).cloned())?;
     same("class", memory.classes.iter(), loaded.classes.iter())?;
     same("submission", memory.known.iter(), loaded.known.iter())?;
+    same("workflow", memory.workflows.values(), loaded.workflows.values())?;
+    same("notification", memory.notices.values(), loaded.notices.values())?;
+    same("usage", memory.usage.values(), loaded.usage.values())?;
+    same("counter", memory.counters.values(), loaded.counters.values())?;
     same("session", memory.holders.iter(), loaded.holders.iter())
 }
 
@@ -141,14 +156,45 @@ fn check_tasks(machine: &Machine) -> Result<(), String> {
         if task.too_many_failed() && machine.jobs.from(task.first()).take_while(|j| j.seq < end).any(waits) {
             return fail("too many of its jobs have failed, but some wait to run");
         }
-        if task.ended() == task.jobs {
+        if !task.is_live() && task.role.is_none() {
             return fail("all its jobs have ended, but it has not");
         }
-        if task.next_stage().is_some() || task.plan.as_ref().is_some_and(|plan| plan.stage == Stage::Reached) {
+        if task.is_live() && (task.next_stage().is_some() || task.stage() == Some(Stage::Reached)) {
             return fail("so many of its jobs have ended that the others should be held or closed");
         }
         if task.rest.iter().any(|&(a, b)| a >= b || b > task.jobs) || task.rest.windows(2).any(|w| w[0].1 >= w[1].0) {
             return fail("ranges of jobs without a record overlap or are empty");
+        }
+    }
+    Ok(())
+}
+
+/// Steps belong to workflows, and no workflow waits for nothing.
+fn check_workflows(machine: &Machine) -> Result<(), String> {
+    let is_listed = |task: &Task| machine.workflow_of(task.seq).map(|found| found.steps().any(|seq| seq == task.seq));
+    if let Some(task) = machine.tasks.values().find(|task| is_listed(task) != task.role.map(|_| true)) {
+        return Err(format!("task {}: it is a step without a workflow, or has a workflow's numbers", task.seq));
+    }
+    for workflow in machine.workflows.values() {
+        let fail = |what: &str| Err(format!("workflow {}: {what}: {workflow:?}", workflow.seq));
+        let Some(steps) = machine.steps(workflow.seq).filter(|steps| steps.are_in_order()) else {
+            return fail("its steps are missing or out of order");
+        };
+        let is_blocked = |step: &Task| step.is_live() && step.stage() == Some(Stage::Blocked);
+        if steps.is_over() && !steps.needs_registration() {
+            return fail("nothing is left to do, but it has not ended");
+        }
+        if is_blocked(steps.work) && !steps.build.is_some_and(Task::is_live) {
+            return fail("its work waits for a build that has ended");
+        }
+        if steps.merge.is_some_and(is_blocked) && steps.is_work_over() && steps.is_registered() {
+            return fail("its merge waits for work that is over");
+        }
+        if workflow.merge.as_ref().is_some_and(|merge| merge.batches.taken > steps.readable(steps.work)) {
+            return fail("it merges outputs that are not there");
+        }
+        if machine.due_workflows.contains(&workflow.seq) != (workflow.follows() || steps.needs_registration()) {
+            return fail("its leader is wrongly told whether there is something to do");
         }
     }
     Ok(())

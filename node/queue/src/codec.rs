@@ -3,6 +3,9 @@
 
 use crate::error::Error;
 use bytes::Bytes;
+use moso_proto::step::Role;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
 /// Appends values to a buffer.
@@ -43,6 +46,25 @@ impl Put for Vec<u8> {
         let value = cut(value, usize::from(u16::MAX));
         self.put_u16(value.len() as u16);
         self.extend_from_slice(value.as_bytes());
+    }
+}
+
+/// Version of the records that serde encodes.
+const VALUE_FORMAT: u8 = 1;
+
+/// Encodes a record that is not on the path of every job. Its fields and variants must keep their order.
+pub fn encode_value(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, vec![VALUE_FORMAT]).expect("records can be written to memory")
+}
+
+/// Decodes what [`encode_value`] wrote. `what` names the record in errors.
+pub fn decode_value<T: Serialize + DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, Error> {
+    match bytes.split_first() {
+        Some((&found, _)) if found > VALUE_FORMAT => Err(Error::NewerFormat { what, found, known: VALUE_FORMAT }),
+        // postcard also reads other spellings of numbers, but each value must have one encoding.
+        first => (first.and_then(|(_, rest)| postcard::from_bytes(rest).ok()))
+            .filter(|value| encode_value(value) == bytes)
+            .ok_or(Error::Damaged { what, at: 0 }),
     }
 }
 
@@ -117,6 +139,10 @@ impl Get {
             1 => Ok(true),
             _ => Err(self.damaged()),
         }
+    }
+
+    pub fn role(&mut self) -> Result<Role, Error> {
+        Role::ALL.get(usize::from(self.u8()?)).copied().ok_or_else(|| self.damaged())
     }
 
     /// A length, then the content, which shares the input's memory.

@@ -1,7 +1,9 @@
 //! The replicated commands and their replies. A batch of commands is one Raft entry ([`crate::entry`]).
 
 mod encoding;
+mod workflow;
 
+use crate::blob::BlobChange;
 use crate::class::ClassKey;
 use crate::error::Refusal;
 use crate::job::{EndedJob, Report};
@@ -13,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::entry::{EntryBuilder, read_entry};
 pub use encoding::{encode_submit, has_results, is_submission, set_content};
+pub use workflow::{Amend, EndedAs, StepChange, SubmitWorkflow, Update, WorkflowOptions};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SubmitJob {
@@ -113,6 +116,8 @@ pub enum Target {
     Job(u64),
     /// All jobs of this array task that have no record yet.
     Rest(u64),
+    /// This workflow as a whole, for the jobs that it gets later. It must come before the workflow's jobs.
+    Whole(u64),
 }
 
 /// Reruns a task's jobs that ended without success.
@@ -121,6 +126,7 @@ pub struct Rerun {
     /// [`Machine::rounds`](crate::Machine::rounds) when the archive was read. If it has risen since, the jobs may have
     /// run again already, and the command changes nothing.
     pub round: u64,
+    /// A plain task, or a step.
     pub task: u64,
     /// The task's archive record and the body of an array, if the task had ended.
     pub ended: Option<Box<(EndedTask, Bytes)>>,
@@ -129,6 +135,8 @@ pub struct Rerun {
     /// Further attempts for each job; 0: as many as the task's retry policy allows.
     pub attempts: u32,
     pub actor: Box<str>,
+    /// Holds for these jobs and the rest of the task. Without jobs, the command only changes the task.
+    pub amend: Option<Box<Amend>>,
 }
 
 /// Adds jobs to an array, live or ended.
@@ -146,6 +154,7 @@ pub struct Extend {
     /// This and `ended` are as in [`Rerun`].
     pub round: u64,
     pub ended: Option<Box<(EndedTask, Bytes)>>,
+    pub amend: Option<Box<Amend>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -218,6 +227,9 @@ pub enum Command {
     },
     /// From here on, all replicas know this feature level ([`moso_proto::level`]), and commands have its meaning.
     Level(u32),
+    SubmitWorkflow(Box<SubmitWorkflow>),
+    Update(Box<Update>),
+    Blobs(Box<BlobChange>),
 }
 
 /// The verdict on a result.

@@ -4,6 +4,7 @@
 
 use crate::class::ClassId;
 use crate::job::Reason;
+use crate::rows::Row;
 use bytes::{Bytes, BytesMut};
 use moso_proto::JobState;
 
@@ -58,6 +59,8 @@ pub struct Effects {
     pub submissions: Vec<([u8; 16], [u8; 16])>,
     /// Submissions with smaller ids are forgotten.
     pub submissions_below: Option<[u8; 16]>,
+    /// Changes of [rows](crate::rows), in order.
+    pub rows: Vec<Row>,
     /// Jobs that became ready, with class and priority.
     pub ready: Vec<(u64, ClassId, i32)>,
     /// Tasks whose array jobs became ready.
@@ -107,6 +110,7 @@ impl Effects {
         self.ended_tasks.clear();
         self.submissions.clear();
         self.submissions_below = None;
+        self.rows.clear();
         self.ready.clear();
         self.ready_arrays.clear();
         self.timers.clear();

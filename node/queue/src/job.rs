@@ -3,6 +3,7 @@
 use crate::class::ClassId;
 use crate::codec::{Get, Put};
 use crate::error::Error;
+use crate::workflow::Role;
 use bytes::Bytes;
 use moso_proto::JobState;
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,10 @@ pub enum Reason {
     ScoutsFailed = 18,
     /// As many jobs of its task as wanted have finished.
     GoalReached = 19,
+    /// Waits for an earlier step of its task.
+    EarlierStep = 20,
+    /// An earlier step of its task has not succeeded.
+    StepFailed = 21,
 }
 
 /// Final state and sub-status of a job that is killed before it runs, as in PanDA's killJob.
@@ -84,13 +89,15 @@ impl Reason {
             Reason::Scouts => "waits for the first jobs of its task",
             Reason::ScoutsFailed => "the first jobs of its task failed",
             Reason::GoalReached => "the goal of its task was reached without it",
+            Reason::EarlierStep => "waits for an earlier step of its task",
+            Reason::StepFailed => "an earlier step of its task did not succeed",
         }
     }
 
     /// The reason with this stored number.
     pub fn from_number(number: u8) -> Option<Self> {
         use Reason::*;
-        const ALL: [Reason; 20] = [
+        const ALL: [Reason; 22] = [
             None,
             Parents,
             NotBefore,
@@ -111,6 +118,8 @@ impl Reason {
             Scouts,
             ScoutsFailed,
             GoalReached,
+            EarlierStep,
+            StepFailed,
         ];
         ALL.get(usize::from(number)).copied()
     }
@@ -274,6 +283,15 @@ pub struct EndedJob {
     /// Worker of the last attempt.
     pub worker: Box<str>,
     pub report: Report,
+    /// `None`: its task is not a workflow.
+    pub step: Option<StepOf>,
+}
+
+/// The workflow to which a job's step belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StepOf {
+    pub workflow: u64,
+    pub role: Role,
 }
 
 /// A class, shared with the table of live jobs.
@@ -375,6 +393,10 @@ impl EndedJob {
         out.put_u64(self.created_ms);
         out.put_u64(self.ended_ms);
         self.report.encode(out);
+        if let Some(StepOf { workflow, role }) = self.step {
+            out.put_u64(workflow);
+            out.put_u8(role as u8);
+        }
         out.put_u32(head);
     }
 
@@ -390,7 +412,8 @@ impl EndedJob {
         let key = crate::class::ClassKey::decode(&mut get)?.into();
         let (created_ms, ended_ms) = (get.u64()?, get.u64()?);
         let report = Report::decode(&mut get)?;
+        let step = if get.left() > 0 { Some(StepOf { workflow: get.u64()?, role: get.role()? }) } else { None };
         get.end()?;
-        Ok(EndedJob { job, key, created_ms, ended_ms, worker, report })
+        Ok(EndedJob { job, key, created_ms, ended_ms, worker, report, step })
     }
 }

@@ -12,6 +12,8 @@
 //! job.rs task.rs class.rs   the records; rest.rs array jobs without one; dependencies.rs between jobs
 //! tables/      the records in memory; changing one marks it for writing
 //! plan.rs      when the jobs of a task may run, and what follows when one fails
+//! workflow/    a task with steps; notice.rs whom to tell about a task; blob.rs files that the shard keeps
+//! rows.rs      what is on disk only: ended workflows, results of their jobs, indexes, blobs
 //! ready.rs     the leader's lock-free index: queue -> share -> priority -> class -> FIFO
 //! filter.rs    matches workers with classes (PanDA's getJob filters); share.rs the order of shares
 //! meta/        the meta group's state machine: queues, shares, users, settings, nodes
@@ -21,6 +23,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod blob;
 mod bodies;
 pub mod check;
 pub mod class;
@@ -36,16 +39,19 @@ pub mod job;
 pub mod limits;
 pub mod machine;
 pub mod meta;
+pub mod notice;
 pub mod plan;
 pub mod ready;
 mod rerun;
 mod rest;
 pub mod rights;
+pub mod rows;
 pub mod share;
 mod sync;
 pub mod tables;
 pub mod task;
 pub mod unwritten;
+pub mod workflow;
 
 pub use class::{ClassId, ClassKey};
 pub use command::{Command, Reply};

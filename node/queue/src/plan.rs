@@ -49,6 +49,8 @@ pub enum Stage {
     Paused = 5,
     /// As many jobs as wanted have finished, and the others were closed.
     Reached = 6,
+    /// A step of a workflow waits for an earlier one, or was closed because that has not succeeded.
+    Blocked = 7,
 }
 
 /// What a finished scout needed.
@@ -136,6 +138,7 @@ impl Plan {
     pub fn closed(&self, position: u32) -> Option<Reason> {
         match self.stage {
             Stage::After => Some(Reason::AfterTasks),
+            Stage::Blocked => Some(Reason::EarlierStep),
             Stage::Scouts if position >= self.scouts => Some(Reason::Scouts),
             _ => None,
         }
@@ -144,7 +147,7 @@ impl Plan {
     /// The state of a task whose jobs have not all ended.
     pub fn state(&self) -> Option<TaskState> {
         match self.stage {
-            Stage::After => Some(TaskState::Pending),
+            Stage::After | Stage::Blocked => Some(TaskState::Pending),
             Stage::Scouts => Some(TaskState::Scouting),
             Stage::Paused => Some(TaskState::Paused),
             Stage::Open | Stage::Stopped | Stage::Reached => None,
@@ -159,7 +162,8 @@ impl Plan {
     /// The stage that follows from the numbers of jobs by state, and why.
     pub fn next(&self, jobs: u32, counts: &[u32; STATES]) -> Option<(Stage, String)> {
         let (finished, failed) = (counts[JobState::Finished as usize], counts[JobState::Failed as usize]);
-        if self.stage != Stage::Reached && finished < jobs && self.is_reached(jobs, finished) {
+        if !matches!(self.stage, Stage::Reached | Stage::Blocked) && finished < jobs && self.is_reached(jobs, finished)
+        {
             return Some((Stage::Reached, format!("{finished} of its {jobs} jobs have finished, which was its goal")));
         }
         let Pause { permille, after, before } = self.pause;
@@ -227,6 +231,7 @@ impl Plan {
             4 => Stage::Stopped,
             5 => Stage::Paused,
             6 => Stage::Reached,
+            7 => Stage::Blocked,
             _ => return Err(get.damaged()),
         };
         let (after_any, scouts) = (get.bool()?, get.u32()?);

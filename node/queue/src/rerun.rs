@@ -1,9 +1,9 @@
 //! Chooses the ended jobs of a task that run again, and makes the command for them.
 
 use crate::command::Rerun;
-use crate::job::{EndedJob, Reason, Report};
+use crate::job::{EndedJob, Reason, Report, StepOf};
 use crate::limits::{ATTEMPTS_MAX, COMMAND_JOBS_MAX};
-use crate::task::EndedTask;
+use crate::task::{EndedTask, Task};
 use bytes::Bytes;
 use moso_proto::JobState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +17,8 @@ pub struct ArchivedTask {
     /// The value of [`Machine::rounds`](crate::Machine::rounds) before the archive was read.
     pub round: u64,
     pub task: EndedTask,
+    /// Number of the step whose jobs these are, or of the plain task.
+    pub step: u64,
     /// Whether some of its jobs have not ended.
     pub lives: bool,
     /// Jobs that ended without success, by position.
@@ -37,19 +39,26 @@ impl ArchivedTask {
     /// record there.
     pub fn new(
         round: u64,
-        task: EndedTask,
+        (task, step): (EndedTask, u64),
         lives: bool,
         mut jobs: BTreeMap<u32, EndedJob>,
         unmade: impl Iterator<Item = u32>,
     ) -> ArchivedTask {
+        let (record, key) = task.parts().find(|(part, _)| part.seq == step).unwrap_or((&task.task, &task.key));
+        let (step, of) = (record.seq, record.role.map(|role| StepOf { workflow: task.task.seq, role }));
         jobs.extend(unmade.filter_map(|at| {
-            let ended_ms = task.task.rest_end_of(at)?.time_ms;
-            let job = task.task.unmade(task.task.first() + u64::from(at));
-            let ((worker, report), created_ms) = (Default::default(), task.task.created_ms);
-            Some((at, EndedJob { job, key: task.key.clone(), created_ms, ended_ms, worker, report }))
+            let ended_ms = record.rest_end_of(at)?.time_ms;
+            let job = record.unmade(record.first() + u64::from(at));
+            let ((worker, report), created_ms) = (Default::default(), record.created_ms);
+            Some((at, EndedJob { job, key: key.clone(), created_ms, ended_ms, worker, report, step: of }))
         }));
         jobs.retain(|_, job| job.job.state != JobState::Finished);
-        ArchivedTask { round, task, lives, jobs }
+        ArchivedTask { round, task, step, lives, jobs }
+    }
+
+    /// The record of the step or plain task.
+    pub fn step(&self) -> &Task {
+        self.task.parts().map(|(part, _)| part).find(|part| part.seq == self.step).unwrap_or(&self.task.task)
     }
 
     /// Chooses the wanted jobs, and those that were closed because of them. Those in `gone` cannot run.
@@ -91,7 +100,7 @@ impl ArchivedTask {
         actor: &str,
         body: impl Fn(u64) -> Result<Option<Bytes>, E>,
     ) -> Result<(Rerun, usize, Vec<u64>), E> {
-        let task = &self.task.task;
+        let task = self.step();
         let shared = if task.array && !self.lives { body(task.seq)? } else { Some(Bytes::new()) };
         let (mut rerun, mut bytes, mut gone) = (Vec::new(), 0, Vec::new());
         for job in jobs.iter().filter_map(|at| self.jobs.get(at)) {
@@ -107,9 +116,12 @@ impl ArchivedTask {
             bytes += body.len() + errors.first().map_or(0, |(_, _, text)| text.len()) + 256;
             rerun.push((EndedJob { report: Report { errors, ..Report::default() }, ..job.clone() }, body));
         }
-        let ended = (!self.lives).then(|| Box::new((self.task.clone(), shared.unwrap_or_default())));
+        // The bodies of a workflow stay in the store.
+        let shared = shared.filter(|_| task.role.is_none()).unwrap_or_default();
+        let ended = (!self.lives).then(|| Box::new((self.task.clone(), shared)));
         let count = rerun.len();
-        let rerun = Rerun { round: self.round, task: task.seq, ended, jobs: rerun, attempts, actor: actor.into() };
+        let rerun =
+            Rerun { round: self.round, task: task.seq, ended, jobs: rerun, attempts, actor: actor.into(), amend: None };
         Ok((rerun, count, gone))
     }
 }

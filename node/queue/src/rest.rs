@@ -98,6 +98,7 @@ impl Task {
                 JobState::Defined => Reason::NotBefore,
                 _ if !state.is_final() => Reason::None,
                 _ if kill > 0 => killed_state(kill).1,
+                _ if self.stage() == Some(Stage::Blocked) => Reason::StepFailed,
                 _ if self.stage() == Some(Stage::Stopped) => Reason::ScoutsFailed,
                 _ if self.too_many_failed() => Reason::TooManyFailures,
                 _ if self.stage() == Some(Stage::Reached) => Reason::GoalReached,

@@ -1,4 +1,4 @@
-//! A task: what its jobs have in common, its array jobs without a record, and the number of jobs in each state.
+//! A task, or a step of a [workflow](crate::workflow): what its jobs have in common, its array jobs without a record, and the number of jobs in each state.
 
 use crate::class::ClassId;
 use crate::codec::{Get, Put};
@@ -9,6 +9,7 @@ use crate::job::Reason;
 use crate::limits::ATTEMPTS_MAX;
 use crate::plan::{Plan, Stage};
 use crate::rest::ROOM_MAX;
+use crate::workflow::{EndedWorkflow, Role};
 use bytes::Bytes;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
@@ -109,6 +110,8 @@ pub struct Task {
     deps: Option<Box<Dependencies>>,
     /// `None`: all its jobs may run at once.
     pub plan: Option<Box<Plan>>,
+    /// Set if this is a step of a workflow: an array with a plan, which may be empty, and stays until all steps end.
+    pub role: Option<Role>,
 }
 
 const FORMAT: u8 = 1;
@@ -116,14 +119,16 @@ const FORMAT: u8 = 1;
 const FORMAT_PLAN: u8 = 2;
 /// Also has a [`Task::room`], and perhaps a plan.
 const FORMAT_ROOM: u8 = 3;
+/// Also has a [`Task::role`].
+const FORMAT_STEP: u8 = 4;
 
 // Most tasks have one job, so a task costs about as much as two jobs. It must not grow by accident.
-const _: () = assert!(size_of::<Task>() <= 248);
+const _: () = assert!(size_of::<Task>() <= 256);
 
 impl Task {
     /// The task of a submission that was accepted. Its jobs are not counted yet. `room`: see [`Task::room`].
     pub(crate) fn new(seq: u64, submit: &Submit, class: ClassId, deps: Dependencies, room: u8, now_ms: u64) -> Task {
-        let (jobs, array) = (submit.count(), submit.array > 0);
+        let (jobs, array) = (submit.count(), submit.jobs.is_empty());
         Task {
             seq,
             jobs,
@@ -141,7 +146,8 @@ impl Task {
             submission: submit.submission,
             array,
             room,
-            rest: if array { vec![(0, jobs)] } else { Vec::new() },
+            role: None,
+            rest: if array && jobs > 0 { vec![(0, jobs)] } else { Vec::new() },
             rest_state: match submit.plan {
                 Some(_) => JobState::Waiting,
                 None if submit.not_before_ms <= now_ms => JobState::Activated,
@@ -204,7 +210,7 @@ impl Task {
         if plan.is_reached(jobs, finished) {
             plan.goal = 0;
         }
-        if !matches!(plan.stage, Stage::After | Stage::Open) {
+        if !matches!(plan.stage, Stage::After | Stage::Open | Stage::Blocked) {
             (plan.stage, plan.verdict) = (Stage::Open, verdict.into());
         }
     }
@@ -231,6 +237,20 @@ impl Task {
     /// Whether the task waits for other tasks.
     pub fn is_pending(&self) -> bool {
         self.plan.as_ref().is_some_and(|plan| plan.stage == Stage::After && !plan.after.is_empty())
+    }
+
+    /// Whether users know this record's number as that of a task: it is a plain task, or a workflow's work step.
+    pub fn is_task(&self) -> bool {
+        self.role.is_none_or(|role| role == Role::Work)
+    }
+
+    pub fn finished(&self) -> u32 {
+        self.counts[JobState::Finished as usize]
+    }
+
+    /// Whether some of its jobs have not ended.
+    pub fn is_live(&self) -> bool {
+        self.ended() < self.jobs
     }
 
     /// Number of jobs that have ended.
@@ -281,6 +301,7 @@ impl Task {
     /// Encodes the record, without dependencies. Only final states are counted; the others follow from the jobs.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(match &self.plan {
+            _ if self.role.is_some() => FORMAT_STEP,
             _ if self.room > 0 => FORMAT_ROOM,
             Some(_) => FORMAT_PLAN,
             None => FORMAT,
@@ -326,6 +347,7 @@ impl Task {
                 plan.encode_ended(out);
             }
         }
+        self.role.iter().for_each(|&role| out.put_u8(role as u8));
     }
 
     /// Decodes a live task's record. `body` reads its dependencies, and is only called if it has any.
@@ -346,8 +368,8 @@ impl Task {
     pub fn decode(seq: u64, bytes: Bytes) -> Result<Self, Error> {
         let mut get = Get::new(bytes, "task record");
         let format = get.u8()?;
-        if !matches!(format, FORMAT | FORMAT_PLAN | FORMAT_ROOM) {
-            return Err(Error::NewerFormat { what: "task record", found: format, known: FORMAT_ROOM });
+        if !(FORMAT..=FORMAT_STEP).contains(&format) {
+            return Err(Error::NewerFormat { what: "task record", found: format, known: FORMAT_STEP });
         }
         let (jobs, class, priority) = (get.u32()?, ClassId(get.u32()?), get.i32()?);
         let (created_ms, ended_ms, not_before_ms, expires_at_ms) = (get.u64()?, get.u64()?, get.u64()?, get.u64()?);
@@ -372,27 +394,9 @@ impl Task {
         };
         let rest = get_pairs(&mut get)?;
         let deps = get.bool()?.then(Box::<Dependencies>::default);
-        let room = if format == FORMAT_ROOM { get.u8()? } else { 0 };
-        let planned = format == FORMAT_PLAN || format == FORMAT_ROOM && get.bool()?;
-        let mut plan = if planned { Some(Box::new(Plan::decode(&mut get)?)) } else { None };
-        if let Some(plan) = plan.as_mut().filter(|_| room > 0) {
-            plan.decode_ended(&mut get)?;
-        }
+        let (room, plan, role) = decode_plan(format, &mut get)?;
         get.end()?;
-        let waits = match rest_state {
-            JobState::Activated | JobState::Defined | JobState::Throttled => true,
-            JobState::Waiting => plan.is_some(),
-            _ => false,
-        };
-        let wrong_room = format == FORMAT_ROOM && (room == 0 || room > ROOM_MAX || 1 << room < jobs);
-        if !waits
-            || wrong_room
-            || !ranges_fit(&rest, jobs)
-            || counts.iter().map(|&n| u64::from(n)).sum::<u64>() > u64::from(jobs)
-        {
-            return Err(get.damaged());
-        }
-        Ok(Task {
+        let task = Task {
             seq,
             jobs,
             name,
@@ -415,7 +419,24 @@ impl Task {
             counts,
             deps,
             plan,
-        })
+            role,
+        };
+        if task.is_sound() { Ok(task) } else { Err(get.damaged()) }
+    }
+
+    /// Whether the fields of a decoded record fit together.
+    fn is_sound(&self) -> bool {
+        let waits = match self.rest_state {
+            JobState::Activated | JobState::Defined | JobState::Throttled => true,
+            JobState::Waiting => self.plan.is_some(),
+            _ => false,
+        };
+        waits
+            && (self.room == 0 || 1 << self.room >= self.jobs)
+            && (self.role.is_none() || self.array && self.plan.is_some() && self.deps.is_none())
+            && (self.role.is_some() || self.stage() != Some(Stage::Blocked))
+            && ranges_fit(&self.rest, self.jobs)
+            && self.counts.iter().map(|&n| u64::from(n)).sum::<u64>() <= u64::from(self.jobs)
     }
 
     /// Estimated memory, bytes. Does not change while the task is live.
@@ -426,6 +447,22 @@ impl Task {
     }
 }
 
+/// The end of a record: [`Task::room`], plan and role.
+type Tail = (u8, Option<Box<Plan>>, Option<Role>);
+
+fn decode_plan(format: u8, get: &mut Get) -> Result<Tail, Error> {
+    let room = if format >= FORMAT_ROOM { get.u8()? } else { 0 };
+    if format >= FORMAT_ROOM && !(1..=ROOM_MAX).contains(&room) {
+        return Err(get.damaged());
+    }
+    let planned = format == FORMAT_PLAN || format >= FORMAT_ROOM && get.bool()?;
+    let mut plan = if planned { Some(Box::new(Plan::decode(get)?)) } else { None };
+    if let Some(plan) = plan.as_mut().filter(|_| room > 0) {
+        plan.decode_ended(get)?;
+    }
+    Ok((room, plan, if format == FORMAT_STEP { Some(get.role()?) } else { None }))
+}
+
 /// Whether the ranges are ascending, non-empty, separate, and below `jobs`.
 fn ranges_fit(ranges: &[(u32, u32)], jobs: u32) -> bool {
     ranges.iter().all(|&(a, b)| a < b && b <= jobs) && ranges.windows(2).all(|w| w[0].1 < w[1].0)
@@ -434,8 +471,10 @@ fn ranges_fit(ranges: &[(u32, u32)], jobs: u32) -> bool {
 /// The archive's record of an ended task, with its class and dependencies.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EndedTask {
+    /// Of a workflow: the work step.
     pub task: Task,
     pub key: crate::job::ClassKeyRef,
+    pub workflow: Option<Box<EndedWorkflow>>,
 }
 
 impl EndedTask {
@@ -449,8 +488,10 @@ impl EndedTask {
         if let Some(deps) = &self.task.deps {
             deps.encode(out);
         }
+        self.workflow.iter().for_each(|workflow| workflow.encode(out));
     }
 
+    /// For a workflow, `seq` may be the number of any of its steps.
     pub fn decode(seq: u64, bytes: Bytes) -> Result<Self, Error> {
         let mut get = Get::new(bytes, "ended task");
         let mut task = Task::decode(seq, get.bytes()?)?;
@@ -458,8 +499,14 @@ impl EndedTask {
         if let Some(deps) = &mut task.deps {
             **deps = Dependencies::decode(&mut get, task.jobs)?;
         }
+        let workflow = task.role.map(|_| EndedWorkflow::decode(&mut get).map(Box::new)).transpose()?;
         get.end()?;
-        Ok(EndedTask { task, key })
+        task.seq = workflow.as_ref().map_or(seq, |ended| ended.workflow.seq);
+        let ended = EndedTask { task, key, workflow };
+        match ended.workflow.is_none() || ended.steps().is_some_and(|steps| steps.are_in_order()) {
+            true => Ok(ended),
+            false => Err(get.damaged()),
+        }
     }
 }
 
@@ -471,7 +518,7 @@ mod tests {
     fn live_records_are_small() {
         let (job, task) = (size_of::<crate::Job>(), size_of::<Task>());
         println!("a job takes {job} bytes, a task {task}");
-        assert!(job <= 104 && task <= 248);
+        assert!(job <= 104 && task <= 256);
     }
 
     #[test]

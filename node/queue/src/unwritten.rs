@@ -7,6 +7,7 @@ use crate::bodies::Bodies;
 use crate::class::ClassId;
 use crate::effect::{Change, Effects};
 use crate::machine::{Machine, MetaRecord};
+use crate::rows::Row;
 use bytes::Bytes;
 use std::sync::{Arc, Weak};
 
@@ -30,6 +31,8 @@ pub enum Record<'a> {
     Submission(&'a [u8; 16], &'a [u8; 16]),
     /// Submissions with smaller ids are forgotten.
     SubmissionsBelow(&'a [u8; 16]),
+    /// A change of rows. Later ones may undo it.
+    Row(&'a Row),
 }
 
 /// Changes since the last write. The records of live jobs and tasks are encoded when they are written.
@@ -58,6 +61,7 @@ struct Rows {
     ended_tasks: Vec<(u64, u64, Bytes)>,
     submissions: Vec<([u8; 16], [u8; 16])>,
     submissions_below: Option<[u8; 16]>,
+    keyed: Vec<Row>,
 }
 
 impl Unwritten {
@@ -93,6 +97,7 @@ impl Unwritten {
         rows.changes.append(&mut effects.changes);
         rows.ended_jobs.append(&mut effects.ended_jobs);
         rows.ended_tasks.append(&mut effects.ended_tasks);
+        rows.keyed.append(&mut effects.rows);
         rows.submissions.append(&mut effects.submissions);
         rows.submissions_below = rows.submissions_below.max(effects.submissions_below.take());
     }
@@ -158,16 +163,18 @@ impl Changes {
         &self.rows.ended_tasks
     }
 
-    /// Number of live and ended jobs and tasks.
+    /// Number of live and ended jobs and tasks, and of rows.
     pub fn count(&self) -> usize {
-        self.jobs.records.len() + self.tasks.records.len() + self.rows.ended_jobs.len() + self.rows.ended_tasks.len()
+        let Rows { ended_jobs, ended_tasks, keyed, .. } = &self.rows;
+        self.jobs.records.len() + self.tasks.records.len() + ended_jobs.len() + ended_tasks.len() + keyed.len()
     }
 
     /// About how large the records are with their keys.
     pub fn bytes(&self) -> usize {
         let ended = self.rows.ended_jobs.iter().chain(&self.rows.ended_tasks).map(|(.., record)| record);
         let large: usize = ended.chain(self.bodies.iter().map(|(_, body)| body)).map(Bytes::len).sum();
-        large + self.jobs.bytes.len() + self.tasks.bytes.len() + 64 * self.count()
+        let keyed: usize = self.rows.keyed.iter().map(Row::bytes).sum();
+        large + keyed + self.jobs.bytes.len() + self.tasks.bytes.len() + 64 * self.count()
     }
 
     /// Calls `put` for each record that differs between store and machine, once.
@@ -184,6 +191,7 @@ impl Changes {
         rows.ended_tasks.iter().for_each(|(seq, time, record)| put(Record::EndedTask(*seq, *time, record)));
         rows.bodies_kept.iter().for_each(|&(seq, time)| put(Record::Kept(seq, time)));
         rows.submissions.iter().for_each(|(id, record)| put(Record::Submission(id, record)));
+        rows.keyed.iter().for_each(|row| put(Record::Row(row)));
         if let Some(below) = &rows.submissions_below {
             put(Record::SubmissionsBelow(below));
         }

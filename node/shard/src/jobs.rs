@@ -13,6 +13,7 @@ use bytes::Bytes;
 use leading::Leading;
 pub use leading::Wait;
 use leases::ExpiryPolicy;
+use moso_proto::level::AGAIN;
 use moso_proto::{Code, JobState};
 use moso_queue::command::{Command, EntryBuilder, Reply, ResultStatus, is_submission};
 use moso_queue::effect::Signal;
@@ -226,6 +227,13 @@ impl<T> Core<Jobs, T> {
     /// A job's body, if it may not be in the store yet.
     pub fn body(&self, seq: u64) -> Option<Bytes> {
         self.machine.unwritten.body(seq)
+    }
+
+    /// Proposes to record the cluster's feature level if the shard is behind. Otherwise that happens within a second.
+    pub fn record_level(&mut self, level: u32) {
+        if level >= AGAIN && level > self.machine.jobs.level() && self.room(Priority::Low).is_ok() {
+            self.propose(&Command::Level(level), None);
+        }
     }
 
     /// Whether any task of this shard waits for other tasks.

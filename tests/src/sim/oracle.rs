@@ -142,7 +142,7 @@ impl Oracle {
     pub fn rerun(&self, task: u64) -> Option<Command> {
         let live = self.machine.task(task);
         let ended = match live {
-            Some(task) => EndedTask { task: task.clone(), key: self.machine.classes().get(task.class).key.clone() },
+            Some(task) => self.machine.record_of(task),
             None => EndedTask::decode(task, self.ended_tasks.get(&task)?.clone().into()).ok()?,
         };
         let first = ended.task.first();
@@ -152,7 +152,7 @@ impl Oracle {
         });
         let known = |seq| self.ended.contains_key(&seq) || self.machine.job(seq).is_some();
         let unmade = (0..ended.task.jobs).filter(|at| !known(first + u64::from(*at)));
-        let archived = ArchivedTask::new(self.machine.rounds(), ended, live.is_some(), jobs.collect(), unmade);
+        let archived = ArchivedTask::new(self.machine.rounds(), (ended, task), live.is_some(), jobs.collect(), unmade);
         let chosen = archived.choose(&BTreeSet::new(), |_| true);
         let body = |seq| Ok::<_, ()>(self.bodies.get(&seq).cloned());
         let (rerun, count, _) = archived.command(&chosen.jobs, 2, "operator", body).ok()?;

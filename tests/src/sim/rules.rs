@@ -41,6 +41,7 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
             consequence || (from.is_none() && matches!(to, Waiting | Defined | Throttled | Activated))
         }
         Command::Prune { .. } | Command::Level(_) | Command::Extend(_) => false,
+        Command::SubmitWorkflow(_) | Command::Update(_) | Command::Blobs(_) => false,
     }
 }
 

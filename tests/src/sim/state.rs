@@ -227,7 +227,7 @@ pub fn rows(changes: &Changes) -> Vec<(Key, Option<Bytes>)> {
             Record::Kept(seq, _) => (Key::Kept(seq), Some(Bytes::new())),
             Record::Submission(id, record) => (Key::Known(*id), Some(copy(record))),
             Record::SubmissionsBelow(id) => (Key::Known(*id), None),
-            Record::Change(..) | Record::EndedTask(..) => return,
+            Record::Change(..) | Record::EndedTask(..) | Record::Row(_) => return,
         });
     });
     rows

@@ -3,9 +3,9 @@
 //! Decoding only checks the format. Limits must be checked before a command is proposed: if replicas refused to decode
 //! a committed command, the shard would stop.
 
-use super::{Action, Command, Extend, JobResult, Outcome, Rerun, Submit, SubmitJob, Target};
+use super::{Action, Amend, Command, Extend, JobResult, Outcome, Rerun, Submit, SubmitJob, SubmitWorkflow, Target};
 use crate::class::ClassKey;
-use crate::codec::{Get, Put};
+use crate::codec::{Get, Put, decode_value, encode_value};
 use crate::error::Error;
 use crate::job::{EndedJob, Report};
 use crate::plan::{Plan, Step, Then};
@@ -31,6 +31,9 @@ const SUBMIT_PLAN: u8 = 13;
 const LEASE_AT: u8 = 14;
 const PLAN: u8 = 15;
 const EXTEND: u8 = 16;
+const SUBMIT_WORKFLOW: u8 = 17;
+const UPDATE: u8 = 18;
+const BLOBS: u8 = 19;
 
 impl Command {
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -110,6 +113,9 @@ impl Command {
                 out.put_u8(LEVEL);
                 out.put_u32(*level);
             }
+            Command::SubmitWorkflow(submit) => submit.encode(out),
+            Command::Update(update) => put_value(out, UPDATE, update),
+            Command::Blobs(change) => put_value(out, BLOBS, change),
         }
     }
 
@@ -117,11 +123,7 @@ impl Command {
     pub fn decode(bytes: Bytes) -> Result<Self, Error> {
         let mut get = Get::new(bytes, "command");
         let command = match get.u8()? {
-            SUBMIT => Command::Submit(Box::new(Submit::decode(&mut get)?)),
-            SUBMIT_PLAN => {
-                let submit = Submit::decode(&mut get)?;
-                Command::Submit(Box::new(Submit { plan: Some(Box::new(Plan::decode(&mut get)?)), ..submit }))
-            }
+            kind @ (SUBMIT | SUBMIT_PLAN) => Command::Submit(Box::new(get_submit(kind, &mut get)?)),
             kind @ (LEASE | LEASE_AT) => {
                 let queue = if kind == LEASE_AT { get.u32()? } else { 0 };
                 let (session, ttl_ms, request, worker) = (get.u64()?, get.u32()?, get.u32()?, get.str()?);
@@ -153,6 +155,9 @@ impl Command {
             EXTEND => Command::Extend(Box::new(Extend::decode(&mut get)?)),
             PLAN => Command::Plan { task: get.u64()?, step: Step::decode(&mut get)? },
             LEVEL => Command::Level(get.u32()?),
+            SUBMIT_WORKFLOW => Command::SubmitWorkflow(Box::new(SubmitWorkflow::decode(&mut get)?)),
+            UPDATE => Command::Update(decode_value(&get.bytes()?, "command")?),
+            BLOBS => Command::Blobs(decode_value(&get.bytes()?, "command")?),
             _ => return Err(get.damaged()),
         };
         get.end()?;
@@ -166,8 +171,9 @@ impl Command {
     }
 }
 
+/// Whether the command adds work or data, so that it is the first to be turned away.
 pub fn is_submission(encoded: &[u8]) -> bool {
-    matches!(encoded.first(), Some(&(SUBMIT | SUBMIT_PLAN | EXTEND)))
+    matches!(encoded.first(), Some(&(SUBMIT | SUBMIT_PLAN | EXTEND | SUBMIT_WORKFLOW | BLOBS)))
 }
 
 pub fn has_results(encoded: &[u8]) -> bool {
@@ -180,6 +186,52 @@ pub fn encode_submit(submit: &Submit, out: &mut Vec<u8>) {
     if let Some(plan) = &submit.plan {
         plan.encode(out);
     }
+}
+
+fn get_submit(kind: u8, get: &mut Get) -> Result<Submit, Error> {
+    let submit = Submit::decode(get)?;
+    match kind {
+        SUBMIT => Ok(submit),
+        SUBMIT_PLAN => Ok(Submit { plan: Some(Box::new(Plan::decode(get)?)), ..submit }),
+        _ => Err(get.damaged()),
+    }
+}
+
+fn put_value(out: &mut Vec<u8>, kind: u8, value: &impl serde::Serialize) {
+    out.put_u8(kind);
+    out.put_bytes(&encode_value(value));
+}
+
+impl SubmitWorkflow {
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_value(out, SUBMIT_WORKFLOW, &self.options);
+        encode_submit(&self.work, out);
+        for step in [&self.build, &self.merge] {
+            match step {
+                Some(step) => encode_submit(step, out),
+                None => out.put_u8(0),
+            }
+        }
+    }
+
+    fn decode(get: &mut Get) -> Result<Self, Error> {
+        let options = decode_value(&get.bytes()?, "command")?;
+        let work = get_submit(get.u8()?, get)?;
+        let mut step = || match get.u8()? {
+            0 => Ok(None),
+            kind => get_submit(kind, get).map(Some),
+        };
+        Ok(SubmitWorkflow { work, build: step()?, merge: step()?, options })
+    }
+}
+
+/// An amendment ends its command, so commands without one are encoded as before.
+fn put_amend(out: &mut Vec<u8>, amend: Option<&Amend>) {
+    amend.into_iter().for_each(|amend| out.put_bytes(&encode_value(amend)));
+}
+
+fn get_amend(get: &mut Get) -> Result<Option<Box<Amend>>, Error> {
+    if get.left() == 0 { Ok(None) } else { decode_value(&get.bytes()?, "command").map(Some) }
 }
 
 /// Writes the fingerprint into an encoded submission, after kind and id.
@@ -287,13 +339,14 @@ impl Rerun {
             put_record(out, |record| job.encode(record));
             out.put_bytes(body);
         });
+        put_amend(out, self.amend.as_deref());
     }
 
     fn decode(get: &mut Get) -> Result<Self, Error> {
         let (round, task, attempts, actor) = (get.u64()?, get.u64()?, get.u32()?, get.str()?);
         let ended = get_ended(get, task)?;
         let jobs = get_list(get, 16, |get| Ok((EndedJob::decode(get.u64()?, get.bytes()?)?, get.bytes()?)))?;
-        Ok(Rerun { round, task, ended, jobs, attempts, actor })
+        Ok(Rerun { round, task, ended, jobs, attempts, actor, amend: get_amend(get)? })
     }
 }
 
@@ -307,12 +360,23 @@ impl Extend {
         out.put_bytes(&self.body);
         out.put_u64(self.round);
         put_ended(out, self.ended.as_deref());
+        put_amend(out, self.amend.as_deref());
     }
 
     fn decode(get: &mut Get) -> Result<Self, Error> {
         let (submission, content, task) = (get.id128()?, get.u64()?, get.u64()?);
         let (from, jobs, body, round) = (get.u32()?, get.u32()?, get.bytes()?, get.u64()?);
-        Ok(Extend { submission, content, task, from, jobs, body, round, ended: get_ended(get, task)? })
+        Ok(Extend {
+            submission,
+            content,
+            task,
+            from,
+            jobs,
+            body,
+            round,
+            ended: get_ended(get, task)?,
+            amend: get_amend(get)?,
+        })
     }
 }
 
@@ -398,6 +462,7 @@ fn put_target(out: &mut Vec<u8>, target: &Target) {
     let (kind, seq) = match *target {
         Target::Job(seq) => (0, seq),
         Target::Rest(seq) => (1, seq),
+        Target::Whole(seq) => (2, seq),
     };
     out.put_u8(kind);
     out.put_u64(seq);
@@ -407,6 +472,7 @@ fn get_target(get: &mut Get) -> Result<Target, Error> {
     match (get.u8()?, get.u64()?) {
         (0, seq) => Ok(Target::Job(seq)),
         (1, seq) => Ok(Target::Rest(seq)),
+        (2, seq) => Ok(Target::Whole(seq)),
         _ => Err(get.damaged()),
     }
 }

@@ -85,6 +85,10 @@ impl Machine {
                     }
                     Err((why, count)) => tally.refuse(why, u64::from(count), task),
                 },
+                Target::Whole(task) => {
+                    tally.changed += u64::from(self.would_act_on_whole(task, action));
+                    self.act_on_whole(task, action, effects);
+                }
             }
         }
         released.into_iter().for_each(|task| self.open_if_released(task));
@@ -329,6 +333,7 @@ impl Machine {
     fn wake_task(&mut self, seq: u64, effects: &mut Effects) {
         let task = &self.tasks[&seq];
         if task.expired(self.now_ms) {
+            self.touch(seq);
             let late = self.unleased(seq);
             // The task must outlive its jobs here: the last one to end settles it.
             let rest = self.end_rest(seq, JobState::Closed, 0, effects);

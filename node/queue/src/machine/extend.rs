@@ -7,6 +7,7 @@ use crate::error::Refusal;
 use crate::limits::LIVE_JOBS_MAX;
 use crate::plan::{ENDED_MAX, Plan, Stage};
 use crate::tables::Known;
+use crate::workflow::Workflow;
 use moso_proto::{Code, JobState};
 
 impl Machine {
@@ -17,7 +18,7 @@ impl Machine {
         if let Err(refusal) = self.check_extension(&extend) {
             return Reply::Refused(refusal);
         }
-        let Extend { submission, content, task, jobs, body, ended, .. } = extend;
+        let Extend { submission, content, task, jobs, body, ended, amend, .. } = extend;
         let ended = ended.filter(|_| !self.tasks.contains_key(&task));
         let reopens = ended.is_some();
         if let Some(ended) = ended {
@@ -29,7 +30,12 @@ impl Machine {
         if !body.is_empty() {
             effects.bodies.push((task, body));
         }
+        // A step whose jobs have all ended is still in memory.
+        let reopens = reopens || !self.tasks[&task].is_live();
+        self.revive_step(task);
+        self.resume_workflow(task);
         let first = self.grow(task, jobs, reopens, effects);
+        amend.into_iter().for_each(|amend| self.amend(task, *amend, "moso", effects));
         self.remember(submission, Known { task: first - 1, jobs, content });
         Reply::Submitted { task: first - 1, jobs, repeated: false }
     }
@@ -48,6 +54,15 @@ impl Machine {
                 format!("the jobs of task {id} differ, so it cannot have more: submit a new task"),
             );
         }
+        let workflow = self.workflow_of(task.seq).or(ended.and_then(|ended| Some(&ended.workflow.as_ref()?.workflow)));
+        if task.seq != extend.task
+            || workflow.is_some_and(|workflow| workflow.seq != task.seq || workflow.parent.is_some())
+        {
+            return refuse(
+                Code::Invalid,
+                format!("task {id} gets its jobs from other jobs' outputs: extend the first task"),
+            );
+        }
         if extend.from > 0 && extend.from != task.jobs {
             let text = format!("task {id} has {} jobs, not {}: somebody else has extended it", task.jobs, extend.from);
             return refuse(Code::Conflict, text);
@@ -56,11 +71,13 @@ impl Machine {
             let text = format!("task {id} can have {} more jobs, not {}: submit a new task", task.spare(), extend.jobs);
             return refuse(Code::TooLarge, text);
         }
-        if task.plan.as_ref().is_some_and(|plan| plan.ended.len() >= ENDED_MAX) {
+        if task.plan.as_ref().is_some_and(|plan| plan.ended.len() >= ENDED_MAX)
+            || workflow.is_some_and(Workflow::is_full)
+        {
             return refuse(Code::TooLarge, format!("task {id} was extended too often: submit a new task"));
         }
         if self.live() + u64::from(extend.jobs) > LIVE_JOBS_MAX
-            || !self.classes.has_room_for(ended.iter().map(|ended| &*ended.key))
+            || !self.classes.has_room_for(ended.iter().flat_map(|ended| ended.parts()).map(|(_, key)| &**key))
         {
             return refuse(Code::Busy, "this shard has no room for more jobs".into());
         }
@@ -68,8 +85,9 @@ impl Machine {
     }
 
     /// Adds array jobs without a record. Returns the number of the first one.
-    fn grow(&mut self, seq: u64, jobs: u32, reopens: bool, effects: &mut Effects) -> u64 {
-        let now_ms = self.now_ms;
+    pub(super) fn grow(&mut self, seq: u64, jobs: u32, reopens: bool, effects: &mut Effects) -> u64 {
+        self.touch(seq);
+        let (now_ms, held) = (self.now_ms, self.workflow_of(seq).is_some_and(|workflow| workflow.held));
         let task = self.tasks.edit(seq).expect("it is live, or was just reopened");
         let (start, bytes) = (task.jobs, task.memory_bytes());
         task.jobs += jobs;
@@ -89,7 +107,7 @@ impl Machine {
         }
         let begins = task.rest.is_empty();
         if begins {
-            task.rest_state = if task.is_paused() { JobState::Throttled } else { JobState::Waiting };
+            task.rest_state = if task.is_paused() || held { JobState::Throttled } else { JobState::Waiting };
         }
         match task.rest.last_mut().filter(|last| last.1 == start) {
             Some(last) => last.1 += jobs,

@@ -5,6 +5,7 @@ use crate::class::ClassId;
 use crate::codec::{Get, Put};
 use crate::error::Error;
 use crate::job::Job;
+use crate::rows;
 use crate::task::Task;
 use bytes::Bytes;
 use moso_proto::ShardId;
@@ -108,7 +109,7 @@ impl Machine {
         true
     }
 
-    /// Creates a machine from stored records. Load the classes first, then tasks, jobs and submissions.
+    /// Creates a machine from stored records. Load the classes first, then tasks, jobs, submissions and rows.
     pub fn load(shard: ShardId, record: MetaRecord) -> Self {
         let mut machine = Machine::new(shard);
         machine.now_ms = record.now_ms;
@@ -165,6 +166,27 @@ impl Machine {
             self.holders.retain(job.session, &worker);
         }
         self.jobs.load(job, LOADING);
+        Ok(())
+    }
+
+    /// Loads one of the rows in [`rows::loaded`]. The tasks must be loaded.
+    pub fn load_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+        match key.first() {
+            Some(&rows::WORKFLOW) => {
+                let seq = self.workflows.load(key, value, LOADING)?;
+                if !self.steps(seq).is_some_and(|steps| steps.workflow.seq == seq && steps.are_in_order()) {
+                    return Err(Error::Damaged { what: "workflow record", at: 0 });
+                }
+                self.by_owner.insert((self.workflows[&seq].owner.clone(), seq));
+                self.index_due(seq);
+            }
+            Some(&rows::NOTICES) => {
+                let task = self.notices.load(key, value, LOADING)?;
+                self.index_notices(task);
+            }
+            Some(&rows::USAGE) => drop(self.usage.load(key, value, LOADING)?),
+            _ => self.counters.load(key, value, LOADING)?,
+        }
         Ok(())
     }
 

@@ -8,25 +8,35 @@
 //! - sequence numbers rise and are never reused; time never goes back.
 
 mod act;
+mod amend;
+mod blobs;
+mod counters;
 mod extend;
 mod lease;
 mod load;
+mod notices;
 mod plan;
 mod reclass;
 mod refusal;
 mod rerun;
 mod results;
 mod submit;
+mod workflow;
 
 use crate::command::{Command, Reply, read_entry};
 use crate::effect::{Change, Effects, Signal};
 use crate::error::Error;
-use crate::job::{EndedJob, Job, Reason, Report, Used};
+use crate::job::{EndedJob, Job, Reason, Report, StepOf, Used};
+use crate::notice::Notices;
 use crate::plan::{Sample, Stage};
-use crate::tables::{ClassTable, Holders, Slots, Submissions, Tasks, Volatile};
+use crate::rows::{self, Row};
+use crate::tables::{ClassTable, Counters, Holders, Records, Slots, Submissions, Tasks, Usage, Volatile};
 use crate::task::{EndedTask, Task};
+use crate::workflow::Workflow;
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 pub(crate) use load::Loading;
 pub use load::MetaRecord;
@@ -54,6 +64,16 @@ pub struct Machine {
     pub(crate) unmade: u64,
     /// Estimated memory of all tasks, bytes.
     pub(crate) task_bytes: usize,
+    pub(crate) workflows: Records<Workflow>,
+    pub(crate) notices: Records<Notices>,
+    pub(crate) usage: Records<Usage>,
+    pub(crate) counters: Records<Counters>,
+    /// Indexes of live workflows and notifications. Loading rebuilds them.
+    pub(crate) by_owner: BTreeSet<(Arc<str>, u64)>,
+    pub(crate) due_workflows: BTreeSet<u64>,
+    pub(crate) due_notices: BTreeSet<u64>,
+    /// Tasks that the current command has changed. Empty between commands.
+    pub(crate) touched: BTreeSet<u64>,
 }
 
 impl Machine {
@@ -73,6 +93,14 @@ impl Machine {
             holders: Holders::default(),
             unmade: 0,
             task_bytes: 0,
+            workflows: Records::default(),
+            notices: Records::default(),
+            usage: Records::default(),
+            counters: Records::default(),
+            by_owner: BTreeSet::new(),
+            due_workflows: BTreeSet::new(),
+            due_notices: BTreeSet::new(),
+            touched: BTreeSet::new(),
         }
     }
 
@@ -80,15 +108,21 @@ impl Machine {
     /// the node must stop.
     pub fn apply(&mut self, entry: Bytes, effects: &mut Effects, replies: &mut Vec<Reply>) -> Result<(), Error> {
         let (time_ms, commands) = read_entry(entry)?;
+        self.skip_if_restored(time_ms);
         self.now_ms = self.now_ms.max(time_ms);
         for command in commands {
             let command = Command::decode(command)?;
             replies.push(self.apply_command(command, effects));
+            self.follow_up(effects);
         }
         self.jobs.take_marks(effects);
         self.tasks.take_marks(effects);
         self.classes.take_marks(effects);
         self.known.take_marks(effects);
+        self.workflows.take_marks(effects);
+        self.notices.take_marks(effects);
+        self.usage.take_marks(effects);
+        self.counters.take_marks(effects);
         Ok(())
     }
 
@@ -114,6 +148,9 @@ impl Machine {
                 self.level = self.level.max(level);
                 Reply::Done
             }
+            Command::SubmitWorkflow(submit) => self.submit_workflow(*submit, effects),
+            Command::Update(update) => self.update(*update, effects),
+            Command::Blobs(change) => self.change_blobs(*change, effects),
         }
     }
 
@@ -206,6 +243,7 @@ impl Machine {
             + self.classes.memory_bytes()
             + self.known.len() * 64
             + self.holders.len() * 96
+            + (self.workflows.len() + self.notices.len()) * 512
     }
 
     /// A fingerprint of the replicated state that does not depend on its order in memory. Replicas with the same
@@ -238,7 +276,8 @@ impl Machine {
         for (submission, known) in self.known.iter() {
             sum = sum.wrapping_add(fingerprint(known.task ^ known.content ^ u64::from(known.jobs) << 40, submission));
         }
-        sum.wrapping_add(self.ended_jobs)
+        let tables = [self.workflows.digest(), self.notices.digest(), self.usage.digest(), self.counters.digest()];
+        tables.into_iter().fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)
     }
 
     // Transitions that several commands share.
@@ -325,12 +364,19 @@ impl Machine {
             JobState::Finished => effects.bodies_dropped.push(seq),
             _ => effects.bodies_kept.push((seq, self.now_ms)),
         }
-        let task = task.seq;
+        let (task, role, finished) = (task.seq, task.role, task.finished());
+        let step = role.map(|role| StepOf { workflow: self.number_of(&self.tasks[&task]), role });
         job.state = state;
         job.reason = reason;
         job.changed_ms = self.now_ms;
-        let ended = EndedJob { job, key, created_ms, ended_ms: self.now_ms, worker, report };
+        let ended = EndedJob { job, key, created_ms, ended_ms: self.now_ms, worker, report, step };
         let record = effects.record(|out| ended.encode(out));
+        if step.is_some() {
+            effects.rows.push(Row::Put(rows::ended_job(seq), record.clone()));
+            let number =
+                (state == JobState::Finished).then(|| [self.now_ms, seq].map(u64::to_be_bytes).concat().into());
+            effects.rows.extend(number.map(|number| Row::Put(rows::finished(task, finished - 1), number)));
+        }
         effects.ended_jobs.push((seq, self.now_ms, record));
         self.ended_jobs += 1;
         Some(task)
@@ -414,9 +460,10 @@ impl Machine {
         count
     }
 
-    /// Moves a task to the archive if all its jobs have ended.
+    /// Moves a task to the archive if all its jobs have ended. A step waits for its workflow.
     fn settle_task(&mut self, seq: u64, effects: &mut Effects) {
-        if self.tasks.get(&seq).is_none_or(|t| t.ended() < t.jobs) {
+        self.touch(seq);
+        if self.tasks.get(&seq).is_none_or(|t| t.is_live() || t.role.is_some()) {
             return;
         }
         let mut task = self.tasks.remove(seq).expect("just looked at");
@@ -430,7 +477,8 @@ impl Machine {
         } else if task.array || task.deps().is_some() {
             effects.bodies_dropped.push(seq);
         }
-        let ended = EndedTask { task, key };
+        self.note_end(seq, task.state(), effects);
+        let ended = EndedTask { task, key, workflow: None };
         let record = effects.record(|out| ended.encode(out));
         effects.ended_tasks.push((seq, self.now_ms, record));
     }

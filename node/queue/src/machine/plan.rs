@@ -73,8 +73,8 @@ impl Machine {
         } else if array && task.rest_state == JobState::Waiting {
             self.start_rest(task_seq, effects);
         }
-        let waiting: Vec<u64> =
-            self.gated(task_seq, Reason::AfterTasks).chain(self.gated(task_seq, Reason::Scouts)).collect();
+        let reasons = [Reason::AfterTasks, Reason::EarlierStep, Reason::Scouts];
+        let waiting: Vec<u64> = reasons.into_iter().flat_map(|reason| self.gated(task_seq, reason)).collect();
         waiting.into_iter().for_each(|job| self.advance(job, Reason::NotBefore, effects));
     }
 
@@ -108,13 +108,14 @@ impl Machine {
     /// Tasks whose plan a release of these targets may open: paused tasks, and tasks of jobs that wait because of a
     /// plan.
     pub(super) fn plans_of(&self, targets: &[Target]) -> BTreeSet<u64> {
-        let waits = |job: &Job| job.state == JobState::Waiting && job.unmet == 0;
+        let waits = |job: &Job| job.state == JobState::Waiting && job.unmet == 0 && job.reason != Reason::EarlierStep;
         let task = |target: &Target| match *target {
             Target::Job(seq) => {
                 let task = self.task_of(seq)?;
                 (task.is_paused() || self.jobs.get(seq).is_some_and(waits)).then_some(task.seq)
             }
             Target::Rest(seq) => self.tasks.get(&seq).filter(|task| task.is_paused()).map(|task| task.seq),
+            Target::Whole(_) => None,
         };
         targets.iter().filter_map(task).collect()
     }
@@ -127,6 +128,7 @@ impl Machine {
             true => task.counts[JobState::Throttled as usize] == 0,
             false => task.rest_len() == 0 && ![Reason::AfterTasks, Reason::Scouts].into_iter().any(waits),
         };
+        self.touch(task_seq);
         if released {
             let task = self.tasks.edit(task_seq).expect("just looked at");
             task.count_anew();
@@ -141,7 +143,7 @@ impl Machine {
         jobs.filter(move |job| job.state == JobState::Waiting && job.reason == reason).map(|job| job.seq)
     }
 
-    fn jobs_of(&self, task_seq: u64) -> impl Iterator<Item = &Job> {
+    pub(super) fn jobs_of(&self, task_seq: u64) -> impl Iterator<Item = &Job> {
         let task = &self.tasks[&task_seq];
         let end = task.first() + u64::from(task.jobs);
         self.jobs.from(task.first()).take_while(move |job| job.seq < end)

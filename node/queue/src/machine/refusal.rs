@@ -4,7 +4,9 @@ use super::Machine;
 use super::act::{Tally, is_forced, with_code};
 use crate::command::{ActRefusal, Action, Reply, Target};
 use crate::job::{Job, Reason};
+use crate::plan::Stage;
 use crate::task::Task;
+use crate::workflow::{FINISH_CODE, Role};
 use moso_proto::{JobState, level};
 
 impl Machine {
@@ -23,6 +25,7 @@ impl Machine {
                     let task = self.tasks.get(&seq);
                     (task.and_then(|task| rest_refusal(task, action)), task.map_or(0, |task| task.rest_len()), seq)
                 }
+                Target::Whole(seq) => (None, self.would_act_on_whole(seq, action), seq),
             };
             match refusal {
                 Some(why) if count > 0 => tally.refuse(why, count.into(), example),
@@ -36,6 +39,7 @@ impl Machine {
     pub(super) fn refusal(&self, job: &Job, action: &Action) -> Option<ActRefusal> {
         let same = |same: bool| same.then_some(ActRefusal::Same);
         match action {
+            _ if is_spared(&self.tasks[&job.task], action) => Some(ActRefusal::Same),
             Action::Finish(_) | Action::Hold(_) if job.state.is_leased() => {
                 let held = matches!(action, Action::Hold(_)) && job.reason == Reason::Held;
                 if self.level < level::AGAIN {
@@ -62,15 +66,23 @@ impl Machine {
 
 /// Whether a release changes a job without a lease. A job that waits for other jobs of its task keeps waiting.
 fn waits(job: &Job) -> bool {
-    matches!(job.state, JobState::Defined | JobState::Throttled) || job.state == JobState::Waiting && job.unmet == 0
+    let by_plan = job.state == JobState::Waiting && job.unmet == 0 && job.reason != Reason::EarlierStep;
+    matches!(job.state, JobState::Defined | JobState::Throttled) || by_plan
+}
+
+/// A task that is finished early still merges what it has.
+fn is_spared(task: &Task, action: &Action) -> bool {
+    task.role == Some(Role::Merge) && matches!(action, Action::Kill(FINISH_CODE) | Action::Finish(FINISH_CODE))
 }
 
 /// Why an action leaves the array jobs without a record as they are, if it does.
 pub(super) fn rest_refusal(task: &Task, action: &Action) -> Option<ActRefusal> {
+    let is_blocked = task.rest_state == JobState::Waiting && task.stage() == Some(Stage::Blocked);
     match action {
+        _ if is_spared(task, action) => Some(ActRefusal::Same),
         Action::Priority(priority) if task.priority == *priority => Some(ActRefusal::Same),
         Action::Hold(_) if task.rest_state == JobState::Throttled => Some(ActRefusal::Same),
-        Action::Release if task.rest_state == JobState::Activated => Some(ActRefusal::NotHeld),
+        Action::Release if task.rest_state == JobState::Activated || is_blocked => Some(ActRefusal::NotHeld),
         _ => None,
     }
 }

@@ -7,30 +7,36 @@ use crate::effect::Effects;
 use crate::error::Refusal;
 use crate::job::{EndedJob, Job, Reason};
 use crate::limits::{ATTEMPTS_MAX, LIVE_JOBS_MAX};
+use crate::rows::{self, Row};
 use crate::task::EndedTask;
 use bytes::Bytes;
 use moso_proto::{Code, JobState, level};
 
 impl Machine {
     pub(super) fn rerun(&mut self, rerun: Rerun, effects: &mut Effects) -> Reply {
-        let Rerun { round, task, ended, mut jobs, attempts, actor } = rerun;
-        jobs.iter_mut().for_each(|(job, _)| job.go_home());
-        if self.level < level::AGAIN || round != self.rounds {
-            let message = "other jobs have run again in the meantime: read the archive again";
-            return Reply::Refused(Refusal::new(Code::VersionMismatch, message));
+        let Rerun { round, task, ended, mut jobs, attempts, actor, amend } = rerun;
+        for (job, _) in &mut jobs {
+            job.go_home();
+            amend.iter().for_each(|amend| amend.apply_to(job));
         }
-        let keys = jobs.iter().map(|(job, _)| &*job.key).chain(ended.iter().map(|ended| &*ended.0.key));
-        if !self.classes.has_room_for(keys) || self.live() + jobs.len() as u64 > LIVE_JOBS_MAX {
-            return Reply::Refused(Refusal::new(Code::Busy, "this shard has no room for more jobs"));
+        let ended = ended.filter(|_| !self.tasks.contains_key(&task));
+        if let Err(refusal) = self.check_rerun(round, task, ended.as_ref().map(|ended| &ended.0), &jobs) {
+            return Reply::Refused(refusal);
         }
         self.rounds += 1;
-        if !self.tasks.contains_key(&task)
-            && !ended.is_some_and(|mut ended| {
+        let reopens = ended.is_some();
+        let reopened = ended.is_some_and(|mut ended| {
+            if ended.0.workflow.is_none() {
                 ended.0.task.resume("run again by hand");
-                self.reopen(*ended, effects)
-            })
-        {
+            }
+            self.reopen(*ended, effects)
+        });
+        if reopens != reopened || !self.tasks.contains_key(&task) {
             return Reply::Refused(Refusal::new(Code::VersionMismatch, "the task has ended: read the archive again"));
+        }
+        let retries = reopens || amend.is_none() || !jobs.is_empty();
+        if !jobs.is_empty() {
+            self.revive_step(task);
         }
         let mut tally = Tally::default();
         let mut back = Vec::with_capacity(jobs.len());
@@ -41,24 +47,60 @@ impl Machine {
                 false => tally.refuse(ActRefusal::Ended, 1, seq),
             }
         }
-        self.tasks.edit(task).expect("it is live, or was just reopened").forgive();
+        if retries {
+            self.tasks.edit(task).expect("it is live, or was just reopened").forgive();
+            self.resume_workflow(task);
+        }
         for &seq in &back {
             self.await_parents(task, seq, effects);
             let state = self.jobs.get(seq).expect("just brought back").state;
             self.log_change(seq, state, Reason::None, &actor, "run again", effects);
         }
+        amend.into_iter().for_each(|amend| self.amend(task, *amend, &actor, effects));
         self.settle_task(task, effects);
         tally.changed = back.len() as u64;
         tally.reply()
     }
 
+    fn check_rerun(
+        &self,
+        round: u64,
+        task: u64,
+        ended: Option<&EndedTask>,
+        jobs: &[(EndedJob, Bytes)],
+    ) -> Result<(), Refusal> {
+        if self.level < level::AGAIN || round != self.rounds {
+            let message = "other jobs have run again in the meantime: read the archive again";
+            return Err(Refusal::new(Code::VersionMismatch, message));
+        }
+        let steps = ended.iter().flat_map(|ended| ended.parts()).map(|(_, key)| &**key);
+        let keys = jobs.iter().map(|(job, _)| &*job.key).chain(steps);
+        if !self.classes.has_room_for(keys) || self.live() + jobs.len() as u64 > LIVE_JOBS_MAX {
+            return Err(Refusal::new(Code::Busy, "this shard has no room for more jobs"));
+        }
+        let workflow = self.workflow_of(task).or(ended.and_then(|ended| Some(&ended.workflow.as_ref()?.workflow)));
+        match workflow.is_some_and(|workflow| workflow.is_full()) {
+            true => Err(Refusal::new(Code::TooLarge, "the task was retried too often: submit a new task")),
+            false => Ok(()),
+        }
+    }
+
     /// Makes an ended task live again. `false`: no such task can have ended here.
     pub(super) fn reopen(&mut self, (ended, body): (EndedTask, Bytes), effects: &mut Effects) -> bool {
-        let EndedTask { mut task, key } = ended;
+        if ended.workflow.is_some() {
+            return self.reopen_workflow(ended, effects);
+        }
+        let EndedTask { mut task, key, .. } = ended;
         let end = task.first().saturating_add(u64::from(task.jobs));
         let before = self.tasks.range(..end).next_back().map_or(0, |(_, t)| t.first() + u64::from(t.jobs));
         let whole = task.jobs > 0 && task.ended() == task.jobs && task.rest.is_empty();
-        if !whole || task.seq < before.max(1) || end > self.next_seq || (task.array && task.deps().is_some()) {
+        let in_workflow = self.workflow_of(task.seq).is_some();
+        if !whole
+            || in_workflow
+            || task.seq < before.max(1)
+            || end > self.next_seq
+            || (task.array && task.deps().is_some())
+        {
             return false;
         }
         task.class = self.intern(&key);
@@ -69,6 +111,7 @@ impl Machine {
         if task.array {
             effects.bodies.push((task.seq, body));
         }
+        self.note_state(task.seq, None, effects);
         self.add_task(task, effects);
         true
     }
@@ -117,6 +160,9 @@ impl Machine {
             if let Some(child) = self.jobs.edit_if(child, |child| child.unmet > 0) {
                 child.unmet += 1;
             }
+        }
+        if self.tasks[&task_seq].role.is_some() {
+            effects.rows.push(Row::Delete(rows::ended_job(old.seq)));
         }
         effects.ended_jobs.push((old.seq, ended_ms, Bytes::new()));
         true

@@ -52,7 +52,7 @@ impl Machine {
 
     /// Checks what depends on the machine's state, and what its invariants require. The API has checked names and
     /// bodies before.
-    fn check_submission(&self, submit: &Submit) -> Result<Dependencies, Refusal> {
+    pub(super) fn check_submission(&self, submit: &Submit) -> Result<Dependencies, Refusal> {
         self.check_id(&submit.submission)?;
         if submit.expires_at_ms > 0 && submit.expires_at_ms <= self.now_ms {
             return Err(Refusal::new(
@@ -114,14 +114,28 @@ impl Machine {
     }
 
     fn accept(&mut self, submit: Submit, deps: Dependencies, effects: &mut Effects) -> Reply {
-        let class = self.intern(&submit.class);
         let jobs = submit.count();
-        let seq = self.next_seq;
-        let array = submit.array > 0;
-        let room = if array && self.level >= level::GROWTH { room(seq, jobs) } else { 0 };
+        let room = if submit.array > 0 && self.level >= level::GROWTH { room(self.next_seq, jobs) } else { 0 };
+        let seq = self.add_submitted(&submit, deps, room, effects);
+        if submit.plan.as_ref().is_some_and(|plan| plan.after.is_empty()) {
+            self.open(seq, effects);
+        }
+        self.remember(submit.submission, Known { task: seq, jobs, content: submit.content });
+        Reply::Submitted { task: seq, jobs, repeated: false }
+    }
+
+    /// Creates a task or step with its jobs, and returns its number. `room`: see [`Task::room`].
+    pub(super) fn add_submitted(
+        &mut self,
+        submit: &Submit,
+        deps: Dependencies,
+        room: u8,
+        effects: &mut Effects,
+    ) -> u64 {
+        let (class, jobs, seq) = (self.intern(&submit.class), submit.count(), self.next_seq);
         self.next_seq += u64::from(jobs.max(1 << room)) + 1;
-        let mut task = Task::new(seq, &submit, class, deps, room, self.now_ms);
-        if array {
+        let mut task = Task::new(seq, submit, class, deps, room, self.now_ms);
+        if task.array {
             task.counts[task.rest_state as usize] = jobs;
             self.classes.counts_mut(class)[task.rest_state as usize] += jobs;
             self.unmade += u64::from(jobs);
@@ -131,12 +145,8 @@ impl Machine {
             }
         }
         self.add_task(task, effects);
-        self.make_jobs(seq, class, &submit, effects);
-        if submit.plan.as_ref().is_some_and(|plan| plan.after.is_empty()) {
-            self.open(seq, effects);
-        }
-        self.remember(submit.submission, Known { task: seq, jobs, content: submit.content });
-        Reply::Submitted { task: seq, jobs, repeated: false }
+        self.make_jobs(seq, class, submit, effects);
+        seq
     }
 
     /// Adds a live task, and stores its dependencies.
@@ -207,6 +217,7 @@ impl Machine {
 
     pub(super) fn prune(&mut self, below_ms: u64) -> Reply {
         self.forget_below(below_ms);
+        self.prune_notices();
         self.jobs.shrink();
         Reply::Done
     }

@@ -88,7 +88,12 @@ pub struct MetaView {
     shards_version: Option<u64>,
     debug: Arc<BTreeMap<u64, String>>,
     queue_data: Arc<BTreeMap<String, Map<String, Value>>>,
+    /// Which of [`LEGACY`] have objects.
+    legacy: [bool; 3],
 }
+
+/// The kinds of object that the data shards have taken over since [`level::STEPS`](moso_proto::level::STEPS).
+const LEGACY: [&str; 3] = [kind::PANDA_TASK, kind::PANDA_FILE, kind::NOTIFY];
 
 #[derive(Clone, Debug, PartialEq)]
 struct Named<T> {
@@ -171,7 +176,14 @@ impl MetaView {
 
     fn of(self, machine: &MetaMachine) -> MetaView {
         let pools = self.pools.clone().unwrap_or_else(|| Pools::new(&self.queues).into());
-        MetaView { version: machine.version(), cluster: machine.cluster().to_owned(), pools: Some(pools), ..self }
+        let (cluster, legacy) = (machine.cluster().to_owned(), LEGACY.map(|kind| machine.list(kind).next().is_some()));
+        MetaView { version: machine.version(), cluster, pools: Some(pools), legacy, ..self }
+    }
+
+    /// Whether the meta group may have tasks, uploads or notifications, whichever `kind` names. Otherwise nobody needs to
+    /// ask it for them.
+    pub fn may_have(&self, kind: &str) -> bool {
+        self.level() < moso_proto::level::STEPS || LEGACY.iter().zip(self.legacy).any(|(of, any)| *of == kind && any)
     }
 
     /// Updates an object; `None`: it was deleted.

@@ -7,13 +7,17 @@
 //! includes it.
 
 mod classes;
+mod counters;
 mod holders;
+mod records;
 mod slots;
 mod submissions;
 mod tasks;
 
 pub use classes::{Class, ClassTable};
+pub(crate) use counters::{Counters, Usage};
 pub(crate) use holders::Holders;
+pub(crate) use records::{Records, Stored};
 pub use slots::{Slots, Volatile};
 pub(crate) use submissions::{Known, Submissions};
 pub(crate) use tasks::Tasks;

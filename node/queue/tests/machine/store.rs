@@ -103,7 +103,7 @@ impl Store {
     pub fn archived(&self, machine: &Machine, task: u64) -> Option<ArchivedTask> {
         let live = machine.task(task);
         let ended = match live {
-            Some(task) => EndedTask { task: task.clone(), key: machine.classes().get(task.class).key.clone() },
+            Some(task) => machine.record_of(task),
             None => EndedTask::decode(task, self.ended_tasks.get(&task)?.clone()).unwrap(),
         };
         let first = ended.task.first();
@@ -112,7 +112,7 @@ impl Store {
         let known = |at: &u32| self.ended_jobs.contains_key(&(first + u64::from(*at)));
         let lives = |at: &u32| machine.job(first + u64::from(*at)).is_some();
         let unmade = (0..ended.task.jobs).filter(|at| !known(at) && !lives(at));
-        Some(ArchivedTask::new(machine.rounds(), ended, live.is_some(), jobs.collect(), unmade))
+        Some(ArchivedTask::new(machine.rounds(), (ended, task), live.is_some(), jobs.collect(), unmade))
     }
 
     /// More jobs for a task, with what a leader reads if it has ended.

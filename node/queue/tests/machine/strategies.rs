@@ -271,7 +271,8 @@ fn rerun() -> impl Strategy<Value = Rerun> {
     let job = (SEQS, state(), 0..4u32, class(), report()).prop_map(|(seq, state, attempt, class, report)| {
         let job = Job { attempt, ..Job::new(seq, 1, ClassId(0), state, 7) };
         let report = report.map_or_else(Report::default, |report| *report);
-        let ended = EndedJob { job, key: class.into(), created_ms: 1, ended_ms: 7, worker: "w".into(), report };
+        let ended =
+            EndedJob { job, key: class.into(), created_ms: 1, ended_ms: 7, worker: "w".into(), report, step: None };
         (ended, Bytes::from_static(b"body"))
     });
     (0..2u64, SEQS, option::of(submit()), vec(job, 0..4), 0..3u32, text()).prop_map(
@@ -280,7 +281,7 @@ fn rerun() -> impl Strategy<Value = Rerun> {
                 ended.task.seq = task;
                 Box::new((ended, Bytes::from_static(b"body")))
             });
-            Rerun { round, task, ended, jobs, attempts, actor }
+            Rerun { round, task, ended, jobs, attempts, actor, amend: None }
         },
     )
 }

@@ -1,0 +1,108 @@
+//! The commands for workflows and notifications.
+
+use super::Submit;
+use crate::class::ClassKey;
+use crate::notice::Notices;
+use crate::workflow::{Outputs, Role, Workflow};
+use bytes::Bytes;
+use moso_proto::TaskState;
+use serde::{Deserialize, Serialize};
+
+/// Creates a workflow with all its steps.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SubmitWorkflow {
+    /// An array. Its id and content recognise a repeat. With a parent, `array` is only the expected number of jobs.
+    pub work: Submit,
+    pub build: Option<Submit>,
+    pub merge: Option<Submit>,
+    pub options: WorkflowOptions,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct WorkflowOptions {
+    pub key: Box<str>,
+    /// If the key must be unique: [`Machine::next_seq`](crate::Machine::next_seq) before the leader found no task with it.
+    pub unique_below: Option<u64>,
+    pub note: Box<str>,
+    pub files: Vec<Box<str>>,
+    pub notify: Vec<Box<str>>,
+    /// The size of its batches, and whether it is [partial](crate::workflow::Merge::partial).
+    pub merge: (u32, bool),
+    /// Its id, the size of its batches, and whether it may [end without success](crate::workflow::Parent::any_end).
+    pub parent: Option<(u64, u32, bool)>,
+    /// Whether outputs are [registered](crate::workflow::Registration).
+    pub registers: bool,
+    /// Maximum number of the owner's workflows in this shard.
+    pub quota: u64,
+}
+
+/// Changes a task's jobs, including those that it gets later.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Amend {
+    pub steps: Vec<StepChange>,
+    /// Replace those of a workflow, as does `note`.
+    pub files: Option<Vec<Box<str>>>,
+    pub note: Option<Box<str>>,
+}
+
+/// Empty texts and zeros change nothing.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StepChange {
+    /// `None`: the work.
+    pub role: Option<Role>,
+    pub body: Bytes,
+    pub queue: u32,
+    pub share: Option<u32>,
+    pub priority: Option<i32>,
+    pub cores: u32,
+    pub memory_mib: u32,
+    pub disk_mib: u32,
+    pub wall_time_s: u32,
+    pub resource_type: Box<str>,
+    /// A build step whose jobs have all finished gets another one.
+    pub again: bool,
+}
+
+impl StepChange {
+    pub fn role(&self) -> Role {
+        self.role.unwrap_or(Role::Work)
+    }
+
+    /// Sets share and needs.
+    pub(crate) fn apply(&self, key: &mut ClassKey) {
+        key.share = self.share.unwrap_or(key.share);
+        for (old, new) in [
+            (&mut key.cores, self.cores),
+            (&mut key.memory_mib, self.memory_mib),
+            (&mut key.disk_mib, self.disk_mib),
+            (&mut key.wall_time_s, self.wall_time_s),
+        ] {
+            *old = if new > 0 { new } else { *old };
+        }
+        if !self.resource_type.is_empty() {
+            key.resource_type = (*self.resource_type).into();
+        }
+    }
+}
+
+/// What a leader has read or done outside the log. `round` is as in [`Rerun`](super::Rerun).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Update {
+    /// A workflow's parent has come this far. `None`: it [was set back](crate::workflow::Parent::is_set_back).
+    Parent { task: u64, seen: Option<Outputs> },
+    /// Outputs are registered, as in [`Registration`](crate::workflow::Registration).
+    Registered { task: u64, jobs: [u32; 3], closed: bool, error: Box<str> },
+    /// Deletes the rows of workflows that ended long ago, each at this time.
+    Forget { round: u64, ended: Vec<(Workflow, u64)> },
+    /// Adds targets of notifications, after removing all if `stop`.
+    Notify { round: u64, task: u64, stored: Option<Notices>, ended: Option<EndedAs>, stop: bool, add: Vec<Box<str>> },
+    /// A notification was sent. `is_final`: it has arrived, or was refused for good.
+    Notified { task: u64, address: Box<str>, event: u32, state: TaskState, is_final: bool, error: Box<str> },
+}
+
+/// How a task has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EndedAs {
+    pub state: TaskState,
+    pub is_workflow: bool,
+}

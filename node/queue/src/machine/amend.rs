@@ -1,0 +1,80 @@
+//! Changes the command, the needs or the blobs of a live task.
+
+use super::Machine;
+use crate::command::{Action, Amend, StepChange};
+use crate::effect::Effects;
+use crate::job::EndedJob;
+use crate::rows::{self, Row};
+use crate::workflow::Role;
+use std::sync::Arc;
+
+impl Amend {
+    /// Changes an ended job that runs again.
+    pub(super) fn apply_to(&self, ended: &mut EndedJob) {
+        let role = ended.step.map_or(Role::Work, |step| step.role);
+        for change in self.steps.iter().filter(|change| change.role() == role) {
+            let key = Arc::make_mut(&mut ended.key);
+            change.apply(key);
+            key.queue = if change.queue > 0 { change.queue } else { key.queue };
+            ended.job.priority = change.priority.unwrap_or(ended.job.priority);
+        }
+    }
+}
+
+impl Machine {
+    /// `seq`: the number of a plain task, or of any step of a workflow.
+    pub(super) fn amend(&mut self, seq: u64, amend: Amend, actor: &str, effects: &mut Effects) {
+        for change in &amend.steps {
+            let step = match self.workflow_of(seq) {
+                Some(workflow) => workflow.step(change.role()),
+                None => (change.role() == Role::Work).then_some(seq),
+            };
+            if let Some(step) = step.filter(|step| self.tasks.contains_key(step)) {
+                self.amend_step(step, change, actor, effects);
+            }
+        }
+        let Some(seq) = self.workflow_of(seq).map(|workflow| workflow.seq) else { return };
+        let workflow = self.workflows.edit(&seq).expect("just looked at");
+        if let Some(files) = amend.files {
+            let old = std::mem::replace(&mut workflow.files, files);
+            for (files, add) in [(&old, false), (&workflow.files, true)] {
+                effects.rows.extend(files.iter().map(|name| Row::index(rows::by_blob(name, seq), add)));
+            }
+        }
+        if let Some(note) = amend.note {
+            workflow.note = note;
+        }
+    }
+
+    fn amend_step(&mut self, seq: u64, change: &StepChange, actor: &str, effects: &mut Effects) {
+        let step = &self.tasks[&seq];
+        let (class, priority, queue) = (step.class, step.priority, self.classes.get(step.class).key.queue);
+        let builds = change.again && step.role == Some(Role::Build) && step.has_succeeded() && step.spare() > 0;
+        if step.array && !change.body.is_empty() {
+            effects.bodies.push((seq, change.body.clone()));
+        }
+        // A retry of many jobs takes many commands, each with this change. Only the first must look at every job.
+        let jobs = |machine: &Machine| machine.jobs_of(seq).map(|job| job.seq).collect::<Vec<u64>>();
+        self.reclass_task(seq, |key| change.apply(key), effects);
+        if self.tasks[&seq].class != class {
+            for job in jobs(self) {
+                self.reclass(job, |key| change.apply(key), effects);
+            }
+        }
+        let moves = (change.queue > 0 && change.queue != queue).then_some(Action::Move(change.queue));
+        for action in moves.into_iter().chain(change.priority.filter(|&new| new != priority).map(Action::Priority)) {
+            // Some may have this queue or priority already.
+            for job in jobs(self) {
+                let _ = self.act_on_job(job, &action, actor, effects);
+            }
+            let _ = self.act_on_rest(seq, &action, effects);
+            match action {
+                Action::Move(queue) => drop(self.reclass_task(seq, |key| key.queue = queue, effects)),
+                _ => self.tasks.edit(seq).expect("it is live").priority = change.priority.unwrap_or(priority),
+            }
+        }
+        if builds {
+            self.grow(seq, 1, true, effects);
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The shard's further counters, and what a restore means for its numbers.
+
+use super::Machine;
+use crate::effect::Effects;
+use crate::limits::SEQ_MAX;
+use crate::rows::Row;
+use crate::tables::{Counters, Usage};
+use std::sync::Arc;
+
+/// A restored shard skips this part of its remaining numbers for each doubling of the backup's age.
+const SKIPPED_PART: u64 = 128;
+
+impl Machine {
+    pub(super) fn counters(&self) -> Counters {
+        self.counters.get(&()).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn change_counters(&mut self, change: impl FnOnce(&mut Counters)) {
+        let mut counters = self.counters();
+        change(&mut counters);
+        self.counters.insert(counters);
+    }
+
+    pub(super) fn change_usage(&mut self, owner: &Arc<str>, change: impl FnOnce(&mut Usage)) {
+        let unused = Usage { owner: owner.clone(), ..Usage::default() };
+        let mut usage = self.usage.remove(owner).unwrap_or_else(|| unused.clone());
+        change(&mut usage);
+        if usage != unused {
+            self.usage.insert(usage);
+        }
+    }
+
+    /// Marks a state that was loaded from a backup, and returns the rows to write. Each node restores by itself and at
+    /// another time, so only the first entry afterwards can decide which numbers to skip.
+    pub fn mark_restored(&mut self) -> Vec<Row> {
+        let mut effects = Effects::default();
+        self.change_counters(|counters| counters.restored = true);
+        self.counters.take_marks(&mut effects);
+        effects.rows
+    }
+
+    /// Skips the numbers that were given out after the backup, by its cluster or by an earlier restore.
+    #[inline]
+    pub(super) fn skip_if_restored(&mut self, time_ms: u64) {
+        if self.counters.get(&()).is_some_and(|counters| counters.restored) {
+            self.next_seq += skipped(SEQ_MAX.saturating_sub(self.next_seq), time_ms.saturating_sub(self.now_ms));
+            self.change_counters(|counters| counters.restored = false);
+        }
+    }
+}
+
+/// How many of the `left` numbers to skip. Nobody knows how many were used, so this grows with every millisecond of the
+/// backup's age, but slowly enough that many restores fit: like the logarithm, linear between powers of two.
+fn skipped(left: u64, age_ms: u64) -> u64 {
+    let age = age_ms.saturating_add(1 << 10);
+    let (step, power) = (u128::from(left / SKIPPED_PART), age.ilog2());
+    (step * u128::from(power - 9) + ((step * u128::from(age - (1 << power))) >> power)) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_restore_skips_more() {
+        const DAY_MS: u64 = 86_400_000;
+        // 65,536 numbers for each array.
+        let arrays = |age_ms| skipped(SEQ_MAX, age_ms) >> 16;
+        assert!(arrays(0) > 130_000);
+        assert!(arrays(2 * DAY_MS) - arrays(DAY_MS) > 130_000 && arrays(DAY_MS + 60_000) - arrays(DAY_MS) > 100);
+        assert!(skipped(SEQ_MAX, 30 * DAY_MS) < SEQ_MAX / 5 && skipped(SEQ_MAX, u64::MAX) < SEQ_MAX / 2);
+    }
+}

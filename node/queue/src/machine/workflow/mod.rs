@@ -1,0 +1,252 @@
+//! Leads a workflow through its steps. Whatever changes a step [touches](Machine::touch) its task, and after the
+//! command the workflow draws all consequences at once.
+
+mod act;
+mod end;
+mod submit;
+
+use super::Machine;
+use crate::command::{Reply, Update};
+use crate::effect::Effects;
+use crate::job::{Reason, Report};
+use crate::limits::LIVE_JOBS_MAX;
+use crate::plan::Stage;
+use crate::task::Task;
+use crate::workflow::{Registration, Role, Steps, Stop, Workflow};
+use moso_proto::JobState;
+use std::sync::Arc;
+
+impl Machine {
+    /// The live workflow that has this number of a task, step or job.
+    pub fn workflow_of(&self, seq: u64) -> Option<&Workflow> {
+        self.workflows.range(..=seq).next_back().map(|(_, workflow)| workflow).filter(|workflow| seq < workflow.end)
+    }
+
+    /// Like [`workflow_of`](Self::workflow_of), with its steps.
+    pub fn steps(&self, seq: u64) -> Option<Steps<'_>> {
+        Steps::find(self.workflow_of(seq)?, |seq| self.task(seq))
+    }
+
+    /// The number by which users know the task of this record.
+    pub fn number_of(&self, task: &Task) -> u64 {
+        task.role.and_then(|_| self.workflow_of(task.seq)).map_or(task.seq, |workflow| workflow.seq)
+    }
+
+    /// The record of a live plain task, or those of a workflow's steps, by number.
+    pub fn records_of(&self, task: u64) -> impl Iterator<Item = &Task> {
+        let end = self.workflows.get(&task).map_or(task.saturating_add(1), |workflow| workflow.end);
+        self.tasks.range(task..end).map(|(_, record)| &**record).filter(move |record| self.number_of(record) == task)
+    }
+
+    /// Numbers of an owner's live workflows below this one, the newest first. The empty owner stands for all.
+    pub fn workflows_below(&self, owner: &str, below: u64) -> Box<dyn Iterator<Item = u64> + '_> {
+        if owner.is_empty() {
+            return Box::new(self.workflows.range(..below).rev().map(|(&seq, _)| seq));
+        }
+        let owner: Arc<str> = owner.into();
+        Box::new(self.by_owner.range((owner.clone(), 0)..(owner, below)).rev().map(|&(_, seq)| seq))
+    }
+
+    /// The workflows for which the leader has something to do: follow a parent, or register outputs.
+    pub fn due_workflows(&self) -> impl Iterator<Item = Steps<'_>> {
+        self.due_workflows.iter().filter_map(|&seq| self.steps(seq))
+    }
+
+    /// Whether the leader has anything to do for workflows or notifications.
+    pub fn has_effects_due(&self) -> bool {
+        !self.due_workflows.is_empty() || !self.due_notices.is_empty()
+    }
+
+    /// Notes that a task or step has changed, for [`follow_up`](Self::follow_up).
+    #[inline]
+    pub(super) fn touch(&mut self, seq: u64) {
+        if !self.workflows.is_empty() || !self.notices.is_empty() {
+            self.touched.insert(self.workflow_of(seq).map_or(seq, |workflow| workflow.seq));
+        }
+    }
+
+    /// Advances the workflows that the last command has touched, and notes what there is to tell about tasks.
+    #[inline]
+    pub(super) fn follow_up(&mut self, effects: &mut Effects) {
+        while let Some(seq) = self.touched.pop_first() {
+            if self.workflows.contains_key(&seq) {
+                self.advance_workflow(seq, effects);
+            }
+            self.note_pause(seq, effects);
+        }
+    }
+
+    pub(super) fn live_steps(&self, seq: u64) -> Steps<'_> {
+        self.steps(seq).expect("a live workflow has its steps")
+    }
+
+    fn advance_workflow(&mut self, seq: u64, effects: &mut Effects) {
+        self.start_work(seq, effects);
+        self.follow_parent(seq, effects);
+        self.start_merge(seq, effects);
+        let steps = self.live_steps(seq);
+        let is_closed = steps.workflow.registration.as_ref().is_some_and(|registration| registration.closed);
+        if is_closed && !(steps.is_over() && steps.is_registered()) {
+            self.edit_registration(seq, |registration| registration.closed = false);
+        }
+        let steps = self.live_steps(seq);
+        // A kill must end a task whose catalogue refuses its outputs.
+        let is_stuck = steps.workflow.registration.as_ref().is_some_and(|registration| !registration.error.is_empty());
+        if steps.is_over() && (!steps.needs_registration() || is_stuck && steps.workflow.stop == Some(Stop::Kill)) {
+            return self.end_workflow(seq, effects);
+        }
+        self.index_due(seq);
+    }
+
+    pub(super) fn index_due(&mut self, seq: u64) {
+        match self.steps(seq).is_some_and(|steps| steps.workflow.follows() || steps.needs_registration()) {
+            true => self.due_workflows.insert(seq),
+            false => self.due_workflows.remove(&seq),
+        };
+    }
+
+    /// Lets the work run once the build has finished, or closes it.
+    fn start_work(&mut self, seq: u64, effects: &mut Effects) {
+        let steps = self.live_steps(seq);
+        if steps.work.stage() == Some(Stage::Blocked) && !steps.build.is_some_and(Task::is_live) {
+            self.unblock(seq, steps.is_built(), effects);
+        }
+    }
+
+    /// Adds work for the parent's new outputs.
+    fn follow_parent(&mut self, seq: u64, effects: &mut Effects) {
+        let steps = self.live_steps(seq);
+        let Some(mut parent) = steps.workflow.parent.clone().filter(|parent| parent.open) else { return };
+        let work = steps.work;
+        let unbuilt = !steps.build.is_some_and(Task::is_live) && !steps.is_built();
+        let stopped = steps.workflow.stop.is_some() || parent.is_set_back;
+        let gives_up = unbuilt || stopped || work.too_many_failed() || work.expired(self.now_ms);
+        let is_last = parent.is_complete();
+        let spare = if gives_up { 0 } else { self.spare(work) };
+        let jobs = parent.batches.take(work.jobs, parent.seen.jobs, is_last, spare);
+        parent.open = !is_last && !gives_up;
+        if jobs > 0 || !parent.open {
+            self.workflows.edit(&seq).expect("just looked at").parent = Some(parent);
+        }
+        if jobs > 0 {
+            self.grow(seq, jobs, false, effects);
+        }
+    }
+
+    /// Adds merge jobs for what the work has written, once it is over.
+    fn start_merge(&mut self, seq: u64, effects: &mut Effects) {
+        let steps = self.live_steps(seq);
+        let (Some(step), Some(merge)) = (steps.merge, &steps.workflow.merge) else { return };
+        let may_merge = steps.may_merge();
+        if !steps.is_work_over() || may_merge && !steps.is_registered() {
+            return;
+        }
+        let (mut merge, finished, blocked) =
+            (merge.clone(), steps.work.finished(), step.stage() == Some(Stage::Blocked));
+        let jobs = match merge.batches.size {
+            _ if !may_merge => 0,
+            // A job that reads everything and has not begun can read the new outputs too.
+            0 if step.is_live() && blocked => {
+                merge.batches.taken = finished;
+                0
+            }
+            0 if step.is_live() => 0,
+            _ => merge.batches.take(step.jobs, finished, true, self.spare(step)),
+        };
+        let step = step.seq;
+        if steps.workflow.merge.as_ref() != Some(&merge) {
+            self.workflows.edit(&seq).expect("just looked at").merge = Some(merge);
+        }
+        if blocked {
+            self.unblock(step, may_merge, effects);
+        }
+        if jobs > 0 {
+            self.grow(step, jobs, false, effects);
+        }
+    }
+
+    fn spare(&self, step: &Task) -> u32 {
+        u64::from(step.spare()).min(LIVE_JOBS_MAX.saturating_sub(self.live())) as u32
+    }
+
+    /// Lets the jobs of a blocked step run, or closes them. It then stays blocked, for a retry.
+    fn unblock(&mut self, seq: u64, may_run: bool, effects: &mut Effects) {
+        if may_run {
+            self.tasks.edit(seq).and_then(|step| step.plan.as_mut()).expect("a step has a plan").stage = Stage::After;
+            return self.open(seq, effects);
+        }
+        if self.tasks[&seq].is_live() {
+            self.end_rest(seq, JobState::Closed, 0, effects);
+            for job in self.unleased(seq) {
+                self.end_job(job, JobState::Closed, Reason::StepFailed, Report::default(), effects);
+            }
+        }
+    }
+
+    /// Prepares a workflow for jobs that a user brings back or adds to this step: they wait for the earlier steps.
+    pub(super) fn revive_step(&mut self, seq: u64) {
+        let Some(steps) = self.steps(seq) else { return };
+        let step = &self.tasks[&seq];
+        let waits = match step.role {
+            Some(Role::Work) => !steps.is_built(),
+            Some(Role::Merge) => true,
+            _ => false,
+        };
+        if step.is_live() {
+            return;
+        }
+        let step = self.tasks.edit(seq).expect("just looked at");
+        self.task_bytes -= step.memory_bytes();
+        step.resume("run again by hand");
+        if let Some(plan) = step.plan.as_mut().filter(|plan| waits && plan.stage != Stage::Blocked) {
+            (plan.stage, plan.scouts, plan.samples) = (Stage::Blocked, 0, Vec::new());
+        }
+        self.task_bytes += step.memory_bytes();
+    }
+
+    /// Lets a workflow go on after a retry or an extension, although it was stopped or had read all of its parent.
+    pub(super) fn resume_workflow(&mut self, seq: u64) {
+        let Some(seq) = self.workflow_of(seq).map(|workflow| workflow.seq) else { return };
+        let workflow = self.workflows.edit(&seq).expect("just looked at");
+        workflow.stop = None;
+        if let Some(parent) = &mut workflow.parent {
+            (parent.open, parent.seen.succeeded) = (true, None);
+        }
+        self.touch(seq);
+    }
+
+    fn edit_registration(&mut self, seq: u64, edit: impl FnOnce(&mut Registration)) {
+        self.workflows.edit(&seq).and_then(|workflow| workflow.registration.as_mut()).map(edit);
+    }
+
+    pub(super) fn update(&mut self, update: Update, effects: &mut Effects) -> Reply {
+        match update {
+            Update::Parent { task, seen } => {
+                let parent = self.workflows.edit(&task).and_then(|workflow| workflow.parent.as_mut());
+                match (parent.filter(|parent| parent.open), seen) {
+                    (Some(parent), None) => parent.is_set_back = true,
+                    // A former leader's news may come late.
+                    (Some(parent), Some(seen)) if seen.jobs >= parent.seen.jobs => parent.seen = seen,
+                    _ => {}
+                }
+                self.touch(task);
+            }
+            Update::Registered { task, jobs, closed, error } if self.workflows.contains_key(&task) => {
+                let (workflow, mut finished) = (&self.workflows[&task], [0; 3]);
+                for role in Role::ALL {
+                    finished[role as usize] = workflow.step(role).map_or(0, |step| self.tasks[&step].finished());
+                }
+                self.edit_registration(task, |registration| {
+                    let new = jobs.into_iter().zip(finished).map(|(jobs, finished)| jobs.min(finished));
+                    registration.jobs.iter_mut().zip(new).for_each(|(known, new)| *known = new.max(*known));
+                    (registration.closed, registration.error) = (closed && jobs == finished, error);
+                });
+                self.touch(task);
+            }
+            Update::Registered { .. } => {}
+            Update::Forget { round, ended } => return self.forget(round, ended, effects),
+            update @ (Update::Notify { .. } | Update::Notified { .. }) => return self.update_notices(update, effects),
+        }
+        Reply::Done
+    }
+}

@@ -1,0 +1,149 @@
+//! Creates a workflow with all its steps, or nothing.
+
+use crate::command::{Reply, Submit, SubmitWorkflow, WorkflowOptions};
+use crate::effect::Effects;
+use crate::error::Refusal;
+use crate::limits::SEQ_MAX;
+use crate::machine::Machine;
+use crate::notice::Notices;
+use crate::plan::Stage;
+use crate::rest::{ROOM_MAX, room};
+use crate::rows::{self, Row};
+use crate::tables::Known;
+use crate::workflow::{Batches, Merge, Parent, Registration, Role, Workflow};
+use moso_proto::{Code, level};
+
+/// [`Task::room`](crate::Task::room) of a build step, and the least of a merge step. A retry may add a job to either.
+const SMALL_ROOM: u8 = 10;
+
+impl Machine {
+    pub(crate) fn submit_workflow(&mut self, submit: SubmitWorkflow, effects: &mut Effects) -> Reply {
+        // Only a cluster with this level proposes the command, and the shard may not have recorded it yet.
+        self.level = self.level.max(level::STEPS);
+        if let Some(reply) = self.repeated(&submit.work.submission, submit.work.content) {
+            return reply;
+        }
+        let reply = self.same_key(&submit).and_then(|same| match same {
+            Some(task) => Ok(Reply::Submitted { task, jobs: self.tasks[&task].jobs, repeated: true }),
+            None => self.check_workflow(&submit).map(|()| self.accept_workflow(submit, effects)),
+        });
+        reply.unwrap_or_else(Reply::Refused)
+    }
+
+    /// A workflow with the same unique key that was created after the leader had looked for one.
+    fn same_key(&self, submit: &SubmitWorkflow) -> Result<Option<u64>, Refusal> {
+        let Some(below) = submit.options.unique_below else { return Ok(None) };
+        let is_same = |other: &&Workflow| other.owner == submit.work.class.owner && other.key == submit.options.key;
+        match self.workflows.range(below..).map(|(_, other)| other).find(is_same) {
+            None if self.counters().ended_keyed >= below => Err(Refusal::new(
+                Code::VersionMismatch,
+                "a task with a key has ended meanwhile: look for the key again",
+            )),
+            same => Ok(same.map(|same| same.seq)),
+        }
+    }
+
+    fn check_workflow(&self, SubmitWorkflow { work, build, merge, options }: &SubmitWorkflow) -> Result<(), Refusal> {
+        let steps = || std::iter::once(work).chain(build).chain(merge);
+        if steps().any(|step| !step.jobs.is_empty()) {
+            return Err(Refusal::new(Code::Invalid, "the steps of a task must be arrays"));
+        }
+        self.check_submission(work)?;
+        if self.next_seq + (4 << ROOM_MAX) > SEQ_MAX {
+            return Err(Refusal::new(Code::Busy, "this shard has used up its job numbers"));
+        }
+        if !self.classes.has_room_for(steps().map(|step| &step.class)) {
+            return Err(Refusal::new(Code::Busy, "this shard has no room for another class of jobs"));
+        }
+        let (owner, quota) = (&work.class.owner, options.quota);
+        match self.usage.get(owner).map_or(0, |usage| usage.workflows) {
+            kept if kept < quota => Ok(()),
+            kept => Err(Refusal::new(
+                Code::TooLarge,
+                format!(
+                    "user {owner} has {kept} live and recent tasks in this shard, the maximum is {quota}: wait until old \
+                     ones are forgotten, or ask an operator to raise user_tasks_max"
+                ),
+            )),
+        }
+    }
+
+    fn accept_workflow(&mut self, submit: SubmitWorkflow, effects: &mut Effects) -> Reply {
+        let SubmitWorkflow { mut work, build, merge, options } = submit;
+        let WorkflowOptions { key, note, files, notify, merge: (size, partial), parent, registers, .. } = options;
+        let (seq, submission, content) = (self.next_seq, work.submission, work.content);
+        let (owner, work_room) = (work.class.owner.clone(), room(seq, work.array));
+        work.array = if parent.is_some() { 0 } else { work.array };
+        let jobs = work.array;
+        self.add_step(work, Role::Work, work_room, build.is_some(), effects);
+        let build =
+            build.map(|build| self.add_step(Submit { array: 1, ..build }, Role::Build, SMALL_ROOM, false, effects));
+        let merge = merge.map(|merge| {
+            let batches = (1_u32 << work_room).checked_div(size).unwrap_or(0) + (1 << SMALL_ROOM);
+            let room = (batches.next_power_of_two().ilog2() as u8).min(ROOM_MAX);
+            let seq = self.add_step(Submit { array: 0, ..merge }, Role::Merge, room, false, effects);
+            Merge { seq, batches: Batches::new(size), partial }
+        });
+        let parent = parent.map(|(task, size, any_end)| Parent {
+            task,
+            batches: Batches::new(size),
+            any_end,
+            open: true,
+            ..Parent::default()
+        });
+        if !key.is_empty() {
+            effects.rows.push(Row::index(rows::by_key(&owner, &key, seq), true));
+        }
+        effects.rows.extend(files.iter().map(|name| Row::index(rows::by_blob(name, seq), true)));
+        self.change_usage(&owner, |usage| usage.workflows += 1);
+        let (end, registration) = (self.next_seq, registers.then(Registration::default));
+        let (stop, held) = (None, false);
+        self.add_workflow(Workflow {
+            seq,
+            end,
+            owner,
+            key,
+            note,
+            files,
+            build,
+            merge,
+            parent,
+            registration,
+            stop,
+            held,
+        });
+        if !notify.is_empty() {
+            let mut notices = Notices { task: seq, lasting: true, ..Notices::default() };
+            notices.add(&notify);
+            self.notices.insert(notices);
+        }
+        self.remember(submission, Known { task: seq, jobs, content });
+        Reply::Submitted { task: seq, jobs, repeated: false }
+    }
+
+    /// Returns the step's number.
+    fn add_step(&mut self, mut step: Submit, role: Role, room: u8, blocked: bool, effects: &mut Effects) -> u64 {
+        let plan = step.plan.get_or_insert_default();
+        if blocked {
+            plan.after.clear();
+        }
+        let opens = plan.after.is_empty() && !blocked;
+        let seq = self.add_submitted(&step, Default::default(), room, effects);
+        let task = self.tasks.edit(seq).expect("just added");
+        task.role = Some(role);
+        if let Some(plan) = task.plan.as_mut().filter(|_| blocked) {
+            plan.stage = Stage::Blocked;
+        }
+        if opens {
+            self.open(seq, effects);
+        }
+        seq
+    }
+
+    pub(super) fn add_workflow(&mut self, workflow: Workflow) {
+        let seq = workflow.seq;
+        self.by_owner.insert((workflow.owner.clone(), seq));
+        self.workflows.insert(workflow);
+        self.touch(seq);
+    }
+}

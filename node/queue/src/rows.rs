@@ -1,0 +1,133 @@
+//! Rows: records with keys of the machine's own, sorted by key. `apply` only writes them; leaders read them, outside the
+//! log. So what has ended takes no memory, and unlike the archive it stays until a command deletes it.
+//!
+//! ```text
+//! in memory too   01 | seq                      live workflow
+//!                 02 | seq                      notifications of a task, until all have arrived after its end
+//!                 03 | owner                    what an owner keeps here
+//!                 04                            the shard's further counters
+//! workflows       10 | seq                      ended job
+//!                 11 | step | n u32             end time and number of the n-th job of a step that finished
+//!                 12 | seq                      ended workflow
+//!                 13 | seq                      its notifications
+//! their indexes   20 | owner 0 | time | seq     by the time of their end; the empty owner stands for all
+//!                 21 | owner 0 | key 0 | seq    by key
+//!                 22 | name 0 | seq             by the blobs that they keep
+//! blobs           30 | name                     description
+//!                 31 | time | name              by expiry
+//!                 32 | task id | name           by the task that they were kept for
+//!                 33 | content 16 B | n u32     n-th chunk
+//! ```
+//!
+//! Numbers are big endian, and have 64 bits unless noted. Names have no control characters.
+
+use bytes::Bytes;
+use std::ops::Range;
+
+/// A change of rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Row {
+    Put(Vec<u8>, Bytes),
+    Delete(Vec<u8>),
+    DeleteRange(Range<Vec<u8>>),
+}
+
+impl Row {
+    /// Adds or removes a row of an index, whose key says everything.
+    pub(crate) fn index(key: Vec<u8>, add: bool) -> Row {
+        if add { Row::Put(key, Bytes::new()) } else { Row::Delete(key) }
+    }
+
+    /// Approximate size.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Row::Put(key, value) => key.len() + value.len(),
+            Row::Delete(key) | Row::DeleteRange(Range { start: key, .. }) => 2 * key.len(),
+        }
+    }
+}
+
+pub(crate) const WORKFLOW: u8 = 1;
+pub(crate) const NOTICES: u8 = 2;
+pub(crate) const USAGE: u8 = 3;
+pub(crate) const COUNTERS: u8 = 4;
+
+/// The rows that [`Machine::load_row`](crate::Machine::load_row) needs.
+pub fn loaded() -> Range<Vec<u8>> {
+    vec![WORKFLOW]..vec![COUNTERS + 1]
+}
+
+pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {
+    [&[kind][..], &number.to_be_bytes()].concat()
+}
+
+fn named(kind: u8, names: &[&str]) -> Vec<u8> {
+    let mut key = vec![kind];
+    names.iter().for_each(|name| key.extend(name.bytes().chain([0])));
+    key
+}
+
+fn with(mut key: Vec<u8>, more: &[u8]) -> Vec<u8> {
+    key.extend_from_slice(more);
+    key
+}
+
+pub fn ended_job(seq: u64) -> Vec<u8> {
+    numbered(0x10, seq)
+}
+
+/// Finished jobs never run again, so their order gives each a number that a reader can continue at.
+pub fn finished(step: u64, n: u32) -> Vec<u8> {
+    with(numbered(0x11, step), &n.to_be_bytes())
+}
+
+pub fn ended_workflow(seq: u64) -> Vec<u8> {
+    numbered(0x12, seq)
+}
+
+pub fn ended_notices(seq: u64) -> Vec<u8> {
+    numbered(0x13, seq)
+}
+
+pub fn by_end(owner: &str, ended_ms: u64, seq: u64) -> Vec<u8> {
+    with(with(named(0x20, &[owner]), &ended_ms.to_be_bytes()), &seq.to_be_bytes())
+}
+
+pub fn by_key(owner: &str, key: &str, seq: u64) -> Vec<u8> {
+    with(named(0x21, &[owner, key]), &seq.to_be_bytes())
+}
+
+pub fn by_blob(name: &str, seq: u64) -> Vec<u8> {
+    with(named(0x22, &[name]), &seq.to_be_bytes())
+}
+
+/// The number at the end of a key or value.
+pub fn last_number(bytes: &[u8]) -> u64 {
+    bytes.last_chunk().copied().map_or(0, u64::from_be_bytes)
+}
+
+/// Time and number in a key of [`by_end`], or in a value of [`finished`].
+pub fn end_of(key: &[u8]) -> (u64, u64) {
+    (last_number(&key[..key.len().saturating_sub(8)]), last_number(key))
+}
+
+pub fn blob(name: &str) -> Vec<u8> {
+    with(vec![0x30], name.as_bytes())
+}
+
+pub fn blob_by_expiry(expires_ms: u64, name: &str) -> Vec<u8> {
+    with(numbered(0x31, expires_ms), name.as_bytes())
+}
+
+pub fn blob_by_task(task: u64, name: &str) -> Vec<u8> {
+    with(numbered(0x32, task), name.as_bytes())
+}
+
+/// The name in a key of [`blob_by_expiry`] or [`blob_by_task`].
+pub fn blob_name(key: &[u8]) -> &str {
+    key.get(9..).and_then(|name| str::from_utf8(name).ok()).unwrap_or_default()
+}
+
+pub fn chunk(content: &[u8; 16], n: u32) -> Vec<u8> {
+    with(with(vec![0x33], content), &n.to_be_bytes())
+}

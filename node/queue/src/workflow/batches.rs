@@ -1,0 +1,88 @@
+//! Which finished jobs each job of a later step reads.
+//!
+//! The finished jobs of a step are numbered in the order in which they finished, so each batch is a range, whatever
+//! has failed in between. Every output is in exactly one batch.
+
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// Maximum number of short batches before the last. Each retry or extension may cause one.
+const SHORT_MAX: usize = 1_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Batches {
+    /// Finished jobs in a full batch; 0: every job reads all that are taken.
+    pub size: u32,
+    /// Finished jobs that are in a batch.
+    pub taken: u32,
+    /// The position of each job that follows a short batch, and where its own batch begins.
+    starts: Vec<(u32, u32)>,
+}
+
+impl Batches {
+    pub fn new(size: u32) -> Self {
+        Batches { size, ..Batches::default() }
+    }
+
+    /// The batch of the job at this position.
+    pub fn of(&self, position: u32) -> Range<u32> {
+        if self.size == 0 {
+            return 0..self.taken;
+        }
+        let later = self.starts.partition_point(|&(first, _)| first <= position);
+        let end = self.starts.get(later).map_or(self.taken, |&(_, start)| start);
+        let start = self.start(position).min(end);
+        start..start.saturating_add(self.size).min(end)
+    }
+
+    /// Where the batch of this position begins if those since the last short one are full.
+    fn start(&self, position: u32) -> u32 {
+        let (first, start) = self.starts.iter().rfind(|&&(first, _)| first <= position).copied().unwrap_or_default();
+        start.saturating_add((position - first).saturating_mul(self.size))
+    }
+
+    /// Makes up to `spare` new batches of the `finished` jobs, for the jobs from `position` on, and returns their number.
+    /// A short one is made only if these are the `last` finished jobs.
+    pub(crate) fn take(&mut self, position: u32, finished: u32, last: bool, spare: u32) -> u32 {
+        let new = finished.saturating_sub(self.taken);
+        let size = if self.size == 0 { u32::MAX } else { self.size };
+        let count = if last { new.div_ceil(size) } else { new / size }.min(spare);
+        if count == 0 {
+            return 0;
+        }
+        if self.size > 0 && self.start(position) != self.taken {
+            self.starts.push((position, self.taken));
+        }
+        self.taken += new.min(count.saturating_mul(size));
+        count
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.starts.len() >= SHORT_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_finished_job_is_in_one_batch() {
+        let (mut batches, mut jobs) = (Batches::new(3), 0);
+        for (finished, last, spare) in [(2, false, 9), (7, false, 9), (7, true, 9), (9, true, 9), (20, true, 2)] {
+            jobs += batches.take(jobs, finished, last, spare);
+        }
+        let all: Vec<_> = (0..=jobs).map(|position| batches.of(position)).collect();
+        assert_eq!(all, [0..3, 3..6, 6..7, 7..9, 9..12, 12..15, 15..15]);
+    }
+
+    #[test]
+    fn without_a_size_each_job_reads_all() {
+        let mut batches = Batches::new(0);
+        assert_eq!(
+            [(5, false), (5, true), (5, true), (8, true)].map(|(n, last)| batches.take(0, n, last, 9)),
+            [0, 1, 0, 1]
+        );
+        assert_eq!((batches.of(0), batches.of(1)), (0..8, 0..8));
+    }
+}

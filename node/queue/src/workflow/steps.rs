@@ -1,0 +1,134 @@
+//! The state of a workflow, which follows from its record and those of its steps.
+
+use super::{Outputs, Role, Stop, Workflow};
+use crate::task::Task;
+use moso_proto::{JobState, TaskState};
+
+/// A workflow with its steps, live or ended.
+#[derive(Clone, Copy, Debug)]
+pub struct Steps<'a> {
+    pub workflow: &'a Workflow,
+    pub build: Option<&'a Task>,
+    pub work: &'a Task,
+    pub merge: Option<&'a Task>,
+}
+
+impl<'a> Steps<'a> {
+    /// `None`: a step is missing, or has another role.
+    pub(crate) fn find(workflow: &'a Workflow, task: impl Fn(u64) -> Option<&'a Task>) -> Option<Self> {
+        let step = |role| match workflow.step(role) {
+            Some(seq) => task(seq).filter(|step| step.role == Some(role)).map(Some),
+            None => Some(None),
+        };
+        Some(Steps { workflow, build: step(Role::Build)?, work: step(Role::Work)??, merge: step(Role::Merge)? })
+    }
+
+    /// In the order in which they run.
+    pub fn iter(&self) -> impl Iterator<Item = &'a Task> + use<'a> {
+        [self.build, Some(self.work), self.merge].into_iter().flatten()
+    }
+
+    /// Whether the steps and their spare numbers follow each other, within the workflow's numbers.
+    pub(crate) fn are_in_order(&self) -> bool {
+        let mut steps = [Some(self.work), self.build, self.merge].into_iter().flatten();
+        let next = |next, step: &Task| (step.seq == next).then(|| step.first().saturating_add(1 << step.room));
+        steps.try_fold(self.workflow.seq, next) == Some(self.workflow.end)
+    }
+
+    pub fn is_built(&self) -> bool {
+        self.build.is_none_or(Task::has_succeeded)
+    }
+
+    /// Whether the work step has all the jobs that it gets, and they have ended.
+    pub(crate) fn is_work_over(&self) -> bool {
+        !self.build.is_some_and(Task::is_live) && !self.work.is_live() && !self.workflow.follows()
+    }
+
+    /// Whether the work has read all its input, and as many of its jobs have finished as needed.
+    pub(crate) fn has_work_succeeded(&self) -> bool {
+        let read = |parent: &super::Parent| parent.is_complete() && parent.batches.taken >= parent.seen.jobs;
+        self.work.jobs > 0 && self.work.has_succeeded() && self.workflow.parent.as_ref().is_none_or(read)
+    }
+
+    /// Finished jobs of a step whose outputs others may read.
+    pub fn readable(&self, step: &Task) -> u32 {
+        match (&self.workflow.registration, step.role) {
+            (Some(registration), Some(role)) => registration.jobs[role as usize],
+            _ => step.finished(),
+        }
+    }
+
+    pub(crate) fn is_registered(&self) -> bool {
+        self.iter().all(|step| self.readable(step) == step.finished())
+    }
+
+    /// Finished jobs of the work step that no merge job reads yet.
+    pub fn unmerged(&self) -> u32 {
+        self.workflow.merge.as_ref().map_or(0, |merge| self.work.finished().saturating_sub(merge.batches.taken))
+    }
+
+    /// Whether no job is live, and none will be added. Only the registration may be left.
+    pub fn is_over(&self) -> bool {
+        let waits_to_merge = self.unmerged() > 0 && !self.is_registered() && self.may_merge();
+        self.is_work_over() && !self.merge.is_some_and(Task::is_live) && !waits_to_merge
+    }
+
+    pub(crate) fn may_merge(&self) -> bool {
+        let wanted = self.workflow.merge.as_ref().is_some_and(|merge| merge.partial || self.has_work_succeeded());
+        wanted && self.is_built() && self.workflow.stop != Some(Stop::Kill)
+    }
+
+    /// Whether the shard's leader must register outputs or close datasets.
+    pub fn needs_registration(&self) -> bool {
+        let registration = self.workflow.registration.as_ref();
+        registration.is_some_and(|registration| !self.is_registered() || self.is_over() && !registration.closed)
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.work.ended_ms > 0
+    }
+
+    pub fn has_succeeded(&self) -> bool {
+        let merged = self.unmerged() == 0 && self.merge.is_none_or(Task::has_succeeded);
+        let registered = !self.needs_registration();
+        self.is_over() && self.is_built() && self.has_work_succeeded() && merged && registered
+    }
+
+    /// The step whose outputs are the task's.
+    pub fn last(&self) -> &'a Task {
+        self.merge.unwrap_or(self.work)
+    }
+
+    /// What a task that follows this one needs to know, without the time, which is in a row.
+    pub fn outputs(&self) -> Outputs {
+        let succeeded = self.has_ended().then(|| self.has_succeeded());
+        Outputs { jobs: self.readable(self.last()), last_ms: 0, succeeded }
+    }
+
+    pub fn state(&self) -> TaskState {
+        if !self.has_ended() {
+            return self.live_state();
+        }
+        let failed = self.iter().any(|step| step.counts[JobState::Failed as usize] > 0);
+        match self.work.finished() {
+            finished if finished == self.work.jobs && self.has_succeeded() => TaskState::Done,
+            _ if self.workflow.stop == Some(Stop::Kill) => TaskState::Aborted,
+            1.. => TaskState::Finished,
+            0 if failed || self.work.jobs == 0 && self.workflow.stop.is_none() => TaskState::Failed,
+            0 => TaskState::Aborted,
+        }
+    }
+
+    fn live_state(&self) -> TaskState {
+        if self.workflow.held && self.iter().all(|step| step.counts[JobState::Activated as usize] == 0) {
+            return TaskState::Paused;
+        }
+        let stalled = self.workflow.parent.as_ref().is_some_and(|parent| parent.seen.succeeded == Some(false));
+        match self.iter().find(|step| step.is_live()) {
+            Some(step) if step.role == Some(Role::Merge) && step.state() == TaskState::Ready => TaskState::Running,
+            Some(step) => step.state(),
+            None if self.workflow.follows() && (self.work.jobs == 0 || stalled) => TaskState::Pending,
+            None => TaskState::Running,
+        }
+    }
+}
