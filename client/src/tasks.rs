@@ -5,10 +5,10 @@ use crate::error::Result;
 use crate::query::shard_of_task;
 use crate::submit::new_id;
 use bytes::Bytes;
-use moso_proto::{Code, META_CODE};
 use moso_proto::v1::{
     AgainReply, AmendRequest, FindRequest, Inputs, InputsRequest, SubmitReply, TaskList, TaskSubmission,
 };
+use moso_proto::{Code, META_CODE};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
@@ -72,6 +72,7 @@ impl Client {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn find_tasks(&self, request: FindRequest) -> Result<TaskList> {
-        self.call(None, request, |node, call| async move { tasks(&node).find_tasks(call).await.map_err(upgraded) }).await
+        self.call(None, request, |node, call| async move { tasks(&node).find_tasks(call).await.map_err(upgraded) })
+            .await
     }
 }

@@ -150,6 +150,8 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     background.spawn(crate::cluster::placement::run(Arc::new(local_replicas), router.clone(), failed.clone()));
     background.spawn(crate::cluster::successors::run(router.clone()));
     background.spawn(crate::cluster::messages::run(router.clone()));
+    background.spawn(crate::cluster::workflows::follow_parents(router.clone()));
+    background.spawn(crate::cluster::workflows::clean_up(router.clone(), Duration::from_secs(config.panda_upload_s)));
     background.spawn(crate::cluster::usage::run(router.clone()));
     background.spawn(refresh(security));
     if !config.history.as_os_str().is_empty() {

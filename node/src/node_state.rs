@@ -71,6 +71,8 @@ pub struct ShardSlot {
     pub applied: AtomicU64,
     /// Whether any task of this shard waits for other tasks; only while the shard is led here.
     pub pending: AtomicBool,
+    /// The leader has something to do for workflows or notifications.
+    pub has_effects: AtomicBool,
     /// Index up to which the log may be truncated, according to the leader: every replica has these entries on disk, or
     /// is sent a snapshot.
     pub matched: AtomicU64,
@@ -93,6 +95,7 @@ impl ShardSlot {
             ready: Default::default(),
             applied: Default::default(),
             pending: Default::default(),
+            has_effects: Default::default(),
             matched: Default::default(),
         }
     }
@@ -243,6 +246,11 @@ impl NodeState {
 
     pub fn led_here(&self) -> impl Iterator<Item = &ShardSlot> {
         self.shards.iter().filter(|s| s.leader() == self.node)
+    }
+
+    /// The shards led here whose leader has something to do for workflows or notifications.
+    pub fn with_effects(&self) -> impl Iterator<Item = u16> {
+        self.led_here().filter(|slot| slot.has_effects.load(Ordering::Relaxed)).map(|slot| slot.shard)
     }
 
     /// Wakes one lease request that waits for a queue or pool that has work. Returns whether there was such a request.

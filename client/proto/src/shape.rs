@@ -99,7 +99,8 @@ impl Shape for v1::TaskSubmission {
 }
 
 impl Shape for v1::AmendRequest {
-    const LISTS: &'static [List] = &[list(&[2], 100, "steps"), list(&[2, 6, 6], 1_000, "tags"), list(&[3], 1_000, "files")];
+    const LISTS: &'static [List] =
+        &[list(&[2], 100, "steps"), list(&[2, 6, 6], 1_000, "tags"), list(&[3], 1_000, "files")];
 }
 
 macro_rules! without_lists {

@@ -1,15 +1,16 @@
 //! A task's build: one job makes a library of the user's code, which the other jobs unpack.
 //!
-//! The build is a moso task of its own, whose parameters follow from those of the client's task, and the other jobs
-//! wait for it. Its wrapper uploads the library to moso, because sites have storages of many kinds. Pilots keep their
-//! credentials from users' code, so the wrapper gets a key that is good for one attempt.
+//! The build's parameters follow from those of the task. Its wrapper uploads the library to moso, because sites have
+//! storages of many kinds. Pilots keep their credentials from users' code, so the wrapper gets a key that is good for one
+//! attempt.
 
 use super::PandaService;
-use super::files::{self, is_expired};
+use super::files::{self, SUM};
 use super::generate::{Params, guid};
 use super::reply::{Refusal, text};
 use super::sandbox::{Hash, hex};
 use super::spec::{self, Spec, TaskBody};
+use super::stored::{Content, Naming, is_expired};
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
@@ -24,6 +25,8 @@ use tokio::time::Instant;
 /// Parameters of a client's task that also apply to its build and its merge jobs.
 const COMMON: &str = "taskName userName workingGroup vo processingType taskPriority sourceURL destination site includedSite \
     excludedSite architecture transUses transHome container_name log buildSpec";
+/// The note of a library. That of a user's upload is its hash.
+const BUILT: &str = "built";
 /// Maximum number of attempts of a build. Only faults of its site use up more than one.
 const ATTEMPTS: u32 = 3;
 
@@ -70,10 +73,21 @@ fn sum(key: &str) -> String {
     hex(&Hash::from(Sha256::digest(key)))
 }
 
+/// The name under which the attempt that may upload a library is noted.
+fn permit_name(library: &str) -> String {
+    format!("{SUM}key-{}", &sum(library)[..32])
+}
+
 impl PandaService {
     /// Whether a task's library has been uploaded.
     pub async fn has_library(&self, task: u64, params: &Params) -> Result<bool, Fault> {
         let Some(name) = library(task, params) else { return Ok(false) };
+        if self.stored(&name).await?.is_some_and(|file| file.note == BUILT) {
+            return Ok(true);
+        }
+        if !self.view().may_have(kind::PANDA_FILE) {
+            return Ok(false);
+        }
         let kept = self.object(kind::PANDA_FILE, &name).await?.unwrap_or_default();
         // Users' uploads have no key.
         let is_built = ["key", "sha256"].iter().all(|field| kept.map.contains_key(*field));
@@ -84,32 +98,41 @@ impl PandaService {
     pub async fn let_upload(&self, lease: &Lease, body: &TaskBody, job: &mut Spec) -> Result<(), Fault> {
         let name = library(body.task.unwrap_or(lease.task_id), &body.params).unwrap_or_default();
         let key = hex(&rand::random::<Hash>());
-        let expires_ms = self.now_ms() + self.times.upload_life_ms();
-        let map = Map::from_iter([
-            ("key".to_owned(), sum(&key).into()),
-            ("job".to_owned(), lease.job_id.into()),
-            ("attempt".to_owned(), lease.attempt.into()),
-            ("expires_ms".to_owned(), expires_ms.into()),
-        ]);
         let arguments = format!("{} --key={key}", spec::text(job, "jobParameters"));
         job.insert("jobParameters".into(), arguments.into());
-        self.put(kind::PANDA_FILE, &name, &map, None, &body.user).await
+        let expires_ms = self.now_ms() + self.times.upload_life_ms();
+        let permit = json!({"key": sum(&key), "job": lease.job_id, "attempt": lease.attempt, "expires_ms": expires_ms});
+        if !self.has_blobs() {
+            return self.put(kind::PANDA_FILE, &name, permit.as_object().expect("it is one"), None, &body.user).await;
+        }
+        let (name, note) = (permit_name(&name), permit.to_string());
+        self.store(Naming { task: lease.task_id, ..Naming::new(&name, &body.user, &note) }, Content::None)
+            .await
+            .map(drop)
     }
 
     async fn take_library(&self, name: &str, headers: &HeaderMap, body: Body) -> Result<(), Refusal> {
         let given = headers.get(header::AUTHORIZATION).and_then(|key| key.to_str().ok()?.strip_prefix("Bearer "));
-        let kept = self.object(kind::PANDA_FILE, name).await?.unwrap_or_default().map;
+        let noted = if self.has_blobs() { self.stored(&permit_name(name)).await? } else { None };
+        let kept: Map<String, Value> = match &noted {
+            Some(noted) => serde_json::from_str(&noted.note).unwrap_or_default(),
+            None => self.object(kind::PANDA_FILE, name).await?.unwrap_or_default().map,
+        };
         let [job, attempt] = ["job", "attempt"].map(|field| kept.get(field).and_then(Value::as_u64).unwrap_or(0));
         let is_key = kept.get("key").is_some_and(|key| given.is_some_and(|given| *key == sum(given)));
         if !is_key || !self.holds(JobId(job), u32::try_from(attempt).unwrap_or(0)).await? {
             return Err(Refusal::new("only the running build of a task may upload its library"));
         }
         let _permit = files::admit(self, headers)?;
-        let file = files::receive_file(self, name, body.into_data_stream(), Instant::now(), false).await?;
-        files::copy(self, &file.hash).await?;
+        let file = files::receive_file(self, name, body.into_data_stream(), Instant::now(), false).await?.file;
+        if let Some(noted) = noted {
+            let naming = Naming { task: noted.task, replaces_foreign: true, ..Naming::new(name, &noted.user, BUILT) };
+            return Ok(self.store(naming, Content::File(file)).await.map(drop)?);
+        }
+        let (size, hash) = (file.bytes, self.replicate(file).await?);
         let set = |map: &mut Map<String, Value>| {
-            map.insert("sha256".into(), hex(&file.hash).into());
-            map.insert("size".into(), file.size.into());
+            map.insert("sha256".into(), hex(&hash).into());
+            map.insert("size".into(), size.into());
         };
         Ok(self.change(kind::PANDA_FILE, name, "moso", set).await?)
     }

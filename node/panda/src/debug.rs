@@ -3,14 +3,30 @@
 
 use super::args::Args;
 use super::keys::job_id;
-use super::limits::{COMMAND_BYTES_MAX, DEBUG_BYTES_MAX};
+use super::limits::{COMMAND_BYTES_MAX, DEBUG_BYTES_MAX, DEBUG_LIFE_MS};
 use super::reply::{Done, Refusal, Reply};
 use super::{Call, PandaService, job_calls, report};
 use moso_proto::JobId;
 use moso_proto::object::kind;
+use moso_queue::Fault;
 use serde_json::Value;
 
 impl PandaService {
+    /// Deletes old debug commands of jobs that have ended.
+    pub async fn sweep_debug(&self) -> Result<(), Fault> {
+        for (name, kept) in self.objects(kind::PANDA_DEBUG).await? {
+            let job = match name.parse() {
+                Ok(id) => self.look(JobId(id)).await?,
+                Err(_) => None,
+            };
+            let old = kept.time_ms + DEBUG_LIFE_MS < self.now_ms();
+            if job.is_none_or(|job| job.ended_ms > 0) && old {
+                self.forget(kind::PANDA_DEBUG, &name).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Stores a debug command's output, if the update has any.
     pub async fn keep_debug_output(&self, job: u64, args: &Args) {
         let stdout = args.loose_text("stdout");

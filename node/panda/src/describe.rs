@@ -1,9 +1,9 @@
 //! A job as PanDA's clients see it: its specification, updated with what the shard and the pilot say.
 
 use super::fields;
+use super::legacy::LegacyTask;
 use super::report;
 use super::spec::{Body, Spec};
-use super::tasks::ClientTask;
 use super::{PandaService, time};
 use moso_proto::v1::JobView;
 use moso_proto::{Code, JobId, TaskId};
@@ -160,6 +160,16 @@ fn files(spec: &Spec, report: &Map<String, Value>) -> Vec<Value> {
     rows.into_iter().map(Value::Object).collect()
 }
 
+/// A job's position in its step or plain task. Older nodes do not report it.
+pub fn index(view: &JobView) -> u32 {
+    let in_task = || u32::try_from(view.job_id.saturating_sub(view.task_id + 1)).unwrap_or(u32::MAX);
+    if view.step.is_empty() { in_task() } else { view.index }
+}
+
+pub fn read_details(json: &[u8]) -> Map<String, Value> {
+    serde_json::from_slice(json).unwrap_or_default()
+}
+
 impl PandaService {
     /// Describes a job, or returns `null` if there is none.
     pub async fn describe(&self, id: u64, base: &str) -> Result<Value, Fault> {
@@ -176,12 +186,16 @@ impl PandaService {
     /// The specification of a job, from its body while that exists, then from its task's parameters. The specification
     /// of a job without a task is gone once the job has ended.
     async fn spec_of(&self, view: &JobView, base: &str) -> Result<Option<Spec>, Fault> {
-        let index = |first: u64| u32::try_from(view.job_id.saturating_sub(first)).unwrap_or(u32::MAX);
-        if let Some(body) = self.body(&view.body).await? {
-            return Ok(Some(body.spec(view.task_id, index(view.task_id + 1), view.attempt, base)));
+        if let Some(mut body) = self.body(&view.body).await? {
+            if let Body::Task(task) = &mut body
+                && task.follows
+            {
+                task.inputs = self.parents_files(view.job_id, task).await.ok();
+            }
+            return Ok(Some(body.spec(view.task_id, index(view), view.attempt, base)));
         }
-        let Some(task) = ClientTask::of_part(self, TaskId(view.task_id)).await? else { return Ok(None) };
+        let Some(task) = LegacyTask::of_part(self, TaskId(view.task_id)).await? else { return Ok(None) };
         let Some(body) = task.body(task.params(self).await?, view.task_id) else { return Ok(None) };
-        Ok(Some(Body::Task(body).spec(view.task_id, index(view.task_id + 1), view.attempt, base)))
+        Ok(Some(Body::Task(body).spec(view.task_id, index(view), view.attempt, base)))
     }
 }

@@ -1,24 +1,29 @@
-//! PanDA's API at a node that keeps tasks and objects in memory, for tests.
+//! PanDA's API at a node that keeps legacy tasks and objects in memory, for tests.
 
 use crate::PandaService;
 use crate::limits::Times;
-use crate::node::{ClassCounts, Heartbeat, LeaseRequest, Node};
+use crate::node::{Chunks, ClassCounts, Heartbeat, LeaseRequest, Node, TaskExtras, Unregistered};
 use crate::sandbox::{Chunk, ChunkReply, ChunkRequest, Sandboxes};
 use async_trait::async_trait;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
+use bytes::Bytes;
 use moso_proto::object::{self, ShardTable, kind};
 use moso_proto::setting::FEATURE_LEVEL;
+use moso_proto::step::Role;
 use moso_proto::v1::act_request::Action;
 use moso_proto::{Code, JobId, TaskId, level, v1};
 use moso_queue::Fault;
+use moso_queue::blob::Blob;
 use moso_queue::command::JobResult;
 use moso_queue::job::Used;
 use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply, MetaView, Object};
 use moso_queue::rights::Principal;
+use moso_queue::workflow::Registration;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -84,6 +89,48 @@ impl Node for FakeNode {
         let mut tasks = self.submitted.lock().unwrap();
         tasks.push(request);
         Ok(v1::SubmitReply { task_id: tasks.len() as u64 * TASKS, ..v1::SubmitReply::default() })
+    }
+    async fn has_steps(&self) -> bool {
+        false
+    }
+    async fn submit_task(&self, _: &Principal, _: v1::TaskSubmission, _: TaskExtras) -> Result<v1::SubmitReply, Fault> {
+        beyond()
+    }
+    async fn amend(&self, _: &Principal, _: v1::AmendRequest) -> Result<v1::AgainReply, Fault> {
+        beyond()
+    }
+    async fn find_tasks(&self, _: v1::FindRequest) -> Result<v1::TaskList, Fault> {
+        beyond()
+    }
+    async fn inputs(&self, _: v1::InputsRequest) -> Result<v1::Inputs, Fault> {
+        beyond()
+    }
+    async fn finished(&self, _: TaskId, _: Role, _: Range<u32>) -> Result<v1::Inputs, Fault> {
+        beyond()
+    }
+    async fn unregistered(&self) -> Vec<Unregistered> {
+        Vec::new()
+    }
+    async fn registered(&self, _: TaskId, _: Registration) -> Result<(), Fault> {
+        beyond()
+    }
+    async fn blob(&self, _: &str) -> Result<Option<Blob>, Fault> {
+        beyond()
+    }
+    async fn put_blob(&self, _: Blob, _: Chunks, _: bool) -> Result<(), Fault> {
+        beyond()
+    }
+    async fn read_blob(&self, _: &Blob, _: u32) -> Result<Bytes, Fault> {
+        beyond()
+    }
+    async fn keep_blob(&self, _: &str, _: u64, _: Option<u64>) -> Result<Option<Blob>, Fault> {
+        beyond()
+    }
+    async fn delete_blob(&self, _: Blob) -> Result<(), Fault> {
+        beyond()
+    }
+    async fn blobs_of(&self, _: u64) -> Result<Vec<Blob>, Fault> {
+        beyond()
     }
     async fn act(&self, _: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {
         self.acts.lock().unwrap().push((request.selector.unwrap().tasks, request.action.unwrap()));

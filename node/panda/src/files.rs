@@ -2,34 +2,31 @@
 
 use super::limits::{LOG_BYTES_MAX, SANDBOX_BYTES_MAX, SOURCES_BYTES_MAX, UPLOAD_BYTES_PER_S, UPLOAD_GRACE};
 use super::reply::{Done, Refusal, Reply, text};
-use super::sandbox::{Hash, hex, on_disk, unhex};
-use super::tasks::ClientTask;
-use super::{Call, NOBODY, PandaService, claim};
+use super::sandbox::{Hash, Incoming, hex, on_disk};
+use super::stored::{Content, Naming};
+use super::{Call, NOBODY, PandaService};
 use axum::body::{Body, BodyDataStream};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use moso_proto::Code;
-use moso_proto::object::kind;
 use moso_queue::Fault;
-use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
-use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io;
 use std::time::Duration;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum length of a file's name, bytes.
 const NAME_BYTES_MAX: usize = 100;
-/// Bytes read from disk at a time for a download.
-const READ_BYTES: usize = 256 << 10;
 /// Prefix of objects that find a user's file by size and checksum, or keep the name of a task. No file may have such a
 /// name.
 pub const SUM: &str = "sum-";
+
+/// The end of the names of files that were stored through moso's own API.
+pub const OWN: &str = ".moso";
 
 /// Whether a file may have this name: no folders, no hidden files.
 fn good_name(name: &str) -> bool {
@@ -56,8 +53,7 @@ fn sum_name(user: &str, size: u64, checksum: u64) -> String {
 
 pub struct Uploaded {
     name: String,
-    pub hash: Hash,
-    pub size: u64,
+    pub file: Incoming,
     checksum: u64,
 }
 
@@ -91,6 +87,9 @@ async fn receive(
         let field = next.map_err(broken)?.ok_or_else(missing)?;
         if field.name() == Some("file") {
             let name = field.file_name().unwrap_or_default().rsplit('/').next().unwrap_or_default().to_owned();
+            if name.ends_with(OWN) {
+                return Err(Refusal::new(format!("ERROR : names that end with {OWN} are reserved")));
+            }
             return receive_file(service, &name, field, began, is_log).await;
         }
     }
@@ -129,10 +128,7 @@ pub async fn receive_file<E: Display>(
         Some(sum) if incoming.tail.len() == 8 => u64::from(u32::from_le_bytes(*sum)),
         _ => 0,
     };
-    let size = incoming.bytes;
-    let store = service.sandboxes.clone();
-    let hash = on_disk(move || store.finish(incoming)).await?;
-    Ok(Uploaded { name: name.to_owned(), hash, size, checksum })
+    Ok(Uploaded { name: name.to_owned(), file: incoming, checksum })
 }
 
 fn not_written(error: io::Error) -> Fault {
@@ -144,16 +140,14 @@ pub async fn upload(service: &PandaService, call: &Call, body: Body) -> Reply {
     let user = call.user().unwrap_or_else(|_| NOBODY.to_owned());
     let _permit = admit(service, &call.headers)?;
     let received = receive(service, &call.headers, body.into_data_stream(), false).await?;
-    let Uploaded { name, hash, size, checksum } = received;
-    if let Some(kept) = service.object(kind::PANDA_FILE, &name).await?
-        && kept.map["sha256"] != hex(&hash).as_str()
-        && kept.map["user"] != user.as_str()
-    {
+    let Uploaded { name, file, checksum } = received;
+    let (hash, sum) = (hex(&file.hash()), sum_name(&user, file.bytes, checksum));
+    // Its shard refuses a name that is taken too, but does not know legacy uploads.
+    if service.stored(&name).await?.is_some_and(|old| old.note != hash && old.user != user) {
         return Err(Refusal::new(format!("ERROR : another user has a different file {name}")));
     }
-    let expires_ms = keep(service, &name, &user, &hash, (size, checksum)).await?;
-    let sum = Map::from_iter([("name".into(), name.into()), ("expires_ms".into(), expires_ms.into())]);
-    service.put(kind::PANDA_FILE, &sum_name(&user, size, checksum), &sum, None, &user).await?;
+    service.store(Naming::new(&name, &user, &hash), Content::File(file)).await?;
+    service.store(Naming::new(&sum, &user, &name), Content::None).await?;
     Ok(Done::default())
 }
 
@@ -162,9 +156,10 @@ pub async fn upload_log(service: &PandaService, call: &Call, body: Body) -> Repl
     let user = call.user().unwrap_or_else(|_| NOBODY.to_owned());
     let _permit = admit(service, &call.headers)?;
     let received = receive(service, &call.headers, body.into_data_stream(), true).await?;
-    let Uploaded { name, hash, size, checksum } = received;
-    let name = format!("jedilog/{name}");
-    keep(service, &name, &user, &hash, (size, checksum)).await?;
+    let name = format!("jedilog/{}", received.name);
+    service
+        .store(Naming { replaces_foreign: true, ..Naming::new(&name, &user, "") }, Content::File(received.file))
+        .await?;
     let url = format!("{}/cache/{name}", call.base);
     // Harvester reads the address from the message, but PanDA's present server returns it in the data.
     Ok(Done { message: url.clone(), data: url.into() })
@@ -180,40 +175,16 @@ pub fn admit<'a>(service: &'a PandaService, headers: &HeaderMap) -> Result<Semap
     service.uploads.try_acquire().map_err(busy)
 }
 
-/// Copies a file to the other nodes.
-pub async fn copy(service: &PandaService, hash: &Hash) -> Result<(), Fault> {
-    service.sandboxes.touch(hash);
-    service.sandboxes.replicate(&*service.node, hash).await
-}
-
-/// Copies a file to the other nodes and gives it its name. Returns when it expires, Unix ms.
-pub async fn keep(
-    service: &PandaService,
-    name: &str,
-    user: &str,
-    hash: &Hash,
-    (size, checksum): (u64, u64),
-) -> Result<u64, Refusal> {
-    copy(service, hash).await?;
-    let expires_ms = service.now_ms() + service.times.upload_life_ms();
-    let object = json!({
-        "sha256": hex(hash), "size": size, "checksum": checksum, "user": user, "expires_ms": expires_ms,
-    });
-    service.put(kind::PANDA_FILE, name, object.as_object().expect("it is one"), None, user).await?;
-    Ok(expires_ms)
-}
-
 /// `file_server/validate_cache_file`: whether the user has already uploaded a file of this size and checksum.
 pub async fn validate(service: &PandaService, call: &Call) -> Reply {
     let size = call.args.id("file_size")?;
     let checksum = call.args.int("checksum")? as u32;
     let user = call.user()?;
-    let found = service.object(kind::PANDA_FILE, &sum_name(&user, size, checksum.into())).await?;
-    let name = found.and_then(|kept| kept.map.get("name")?.as_str().map(str::to_owned));
+    let name = service.stored(&sum_name(&user, size, checksum.into())).await?.map(|sum| sum.note);
     let (Some(name), Some(host)) = (name, host_without_port(&call.base)) else { return Ok(Done::says("NOTFOUND")) };
-    match service.object(kind::PANDA_FILE, &name).await? {
-        Some(kept) if !is_expired(&kept.map, service.now_ms()) => Ok(Done::says(format!("FOUND:{host}:{name}"))),
-        _ => Ok(Done::says("NOTFOUND")),
+    match service.renew(&name, &user, None).await?.filter(|file| file.bytes == size) {
+        Some(_) => Ok(Done::says(format!("FOUND:{host}:{name}"))),
+        None => Ok(Done::says("NOTFOUND")),
     }
 }
 
@@ -227,117 +198,43 @@ fn host_without_port(base: &str) -> Option<&str> {
 /// `file_server/touch_cache_file`: keeps a file longer.
 pub async fn touch(service: &PandaService, call: &Call) -> Reply {
     let name = call.args.text("file_name")?;
-    if service.object(kind::PANDA_FILE, name).await?.is_none() {
+    if service.renew(name, &call.caller.user, None).await?.is_none() {
         return Err(Refusal::new(format!("there is no file {name}")));
     }
-    service.keep_longer(name, &call.caller.user).await?;
     Ok(Done::default())
 }
 
 /// `file_server/delete_cache_file`: only for the user who uploaded the file.
 pub async fn delete(service: &PandaService, call: &Call) -> Reply {
     let name = call.args.text("file_name")?;
-    let Some(kept) = service.object(kind::PANDA_FILE, name).await? else {
+    let Some(file) = service.stored(name).await? else {
         return Err(Refusal::new(format!("there is no file {name}")));
     };
-    if kept.map.get("user").and_then(Value::as_str) != Some(&*call.user()?) {
+    if file.user != call.user()? {
         return Err(Refusal::new(format!("the file {name} belongs to another user")));
     }
-    service.forget(kind::PANDA_FILE, name).await?;
+    service.remove(file).await?;
     Ok(Done::default())
-}
-
-pub fn is_expired(map: &Map<String, Value>, now_ms: u64) -> bool {
-    map.get("expires_ms").and_then(Value::as_u64).is_none_or(|expires| expires <= now_ms)
-}
-
-pub fn hash_of(map: &Map<String, Value>) -> Option<Hash> {
-    map.get("sha256").and_then(Value::as_str).and_then(unhex)
 }
 
 /// `GET /cache/…`: sends an uploaded file.
 pub async fn download(service: &PandaService, name: &str) -> Response {
-    let found = match service.object(kind::PANDA_FILE, name).await {
-        Ok(found) => found,
-        Err(fault) => return text(StatusCode::SERVICE_UNAVAILABLE, format!("ERROR : {}", fault.message)),
+    let opened = async {
+        // Whoever knows a name may fetch the file, so those that moso names itself must not be given out.
+        let is_public = good_name(name.strip_prefix("jedilog/").unwrap_or(name)) && !name.ends_with(OWN);
+        let Some(file) = service.stored(name).await?.filter(|_| is_public) else { return Ok(None) };
+        Ok::<_, Fault>(Some((file.bytes, service.open(file, 0, u64::MAX).await?)))
     };
-    let hash = found.filter(|kept| !is_expired(&kept.map, service.now_ms())).and_then(|kept| hash_of(&kept.map));
-    let Some(hash) = hash else { return text(StatusCode::NOT_FOUND, "ERROR : there is no such file") };
-    let path = match service.sandboxes.fetch(&*service.node, &hash).await {
-        Ok(path) => path,
-        Err(fault) => return text(StatusCode::SERVICE_UNAVAILABLE, format!("ERROR : {}", fault.message)),
-    };
-    let opened = tokio::task::spawn_blocking(move || {
-        let file = File::open(path)?;
-        let size = file.metadata()?.len();
-        Ok::<_, io::Error>((file.take(size), size))
-    });
-    let Ok(Ok((file, size))) = opened.await else {
-        return text(StatusCode::SERVICE_UNAVAILABLE, "ERROR : the file cannot be read");
-    };
-    let head =
-        [(header::CONTENT_TYPE, "application/octet-stream".to_owned()), (header::CONTENT_LENGTH, size.to_string())];
-    (head, Body::from_stream(content(file))).into_response()
-}
-
-/// Reads a file piece by piece.
-pub fn content(file: io::Take<File>) -> impl Stream<Item = io::Result<Bytes>> + Send {
-    futures::stream::try_unfold(file, |mut file| async move {
-        let read = tokio::task::spawn_blocking(move || {
-            let mut bytes = vec![0; READ_BYTES];
-            let read = file.read(&mut bytes)?;
-            bytes.truncate(read);
-            Ok::<_, io::Error>((Bytes::from(bytes), file))
-        });
-        let (bytes, file) = read.await.map_err(io::Error::other)??;
-        Ok((!bytes.is_empty()).then_some((bytes, file)))
-    })
-}
-
-impl PandaService {
-    async fn keep_longer(&self, name: &str, who: &str) -> Result<(), Fault> {
-        let expires = self.now_ms() + self.times.upload_life_ms();
-        let set = |map: &mut Map<String, Value>| drop(map.insert("expires_ms".into(), expires.into()));
-        self.change(kind::PANDA_FILE, name, who, set).await
-    }
-
-    /// Deletes expired files, keeps those that tasks need, and fetches those that this node should have as a voter.
-    pub async fn sweep_files(&self) -> Result<(), Fault> {
-        let now_ms = self.now_ms();
-        let leads = self.node.leads_objects();
-        let is_voter = self.node.voters().contains(&self.node.number());
-        let tasks = ClientTask::all(self).await?;
-        let mut named: BTreeSet<Hash> = tasks.iter().filter_map(|task| unhex(task.file.as_ref()?)).collect();
-        let sandboxes: BTreeSet<&String> =
-            tasks.iter().flat_map(|task| task.sandbox.iter().chain(&task.library)).collect();
-        let soon_ms = now_ms + self.times.upload_life_ms() / 2;
-        for (name, kept) in self.objects(kind::PANDA_FILE).await? {
-            let is_needed =
-                sandboxes.contains(&name) || is_expired(&kept.map, soon_ms) && self.is_awaited(&kept.map).await?;
-            if is_needed && leads && is_expired(&kept.map, soon_ms) {
-                self.keep_longer(&name, "moso").await?;
-            }
-            match hash_of(&kept.map) {
-                Some(hash) if is_needed => drop(named.insert(hash)),
-                _ if is_expired(&kept.map, now_ms) && leads => match claim::owner(&kept.map) {
-                    Some((user, task)) => self.sweep_claim(user, task).await?,
-                    None => self.forget(kind::PANDA_FILE, &name).await?,
-                },
-                _ if is_expired(&kept.map, now_ms) => {}
-                Some(hash) => drop(named.insert(hash)),
-                None => {}
-            }
+    match opened.await {
+        Ok(Some((size, content))) => {
+            let head = [
+                (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
+                (header::CONTENT_LENGTH, size.to_string()),
+            ];
+            (head, Body::from_stream(content.map_err(|fault| io::Error::other(fault.message)))).into_response()
         }
-        if is_voter {
-            for hash in &named {
-                if let Err(fault) = self.sandboxes.fetch(&*self.node, hash).await {
-                    tracing::warn!(file = %hex(hash), fault = %fault.message, "cannot fetch an uploaded file");
-                }
-            }
-        }
-        let (store, life) = (self.sandboxes.clone(), self.times.upload_life);
-        let failed = |error| Fault::new(Code::Internal, format!("cannot delete old uploads: {error}"));
-        on_disk(move || store.sweep(&named, life).map_err(failed)).await
+        Ok(None) => text(StatusCode::NOT_FOUND, "ERROR : there is no such file"),
+        Err(fault) => text(StatusCode::SERVICE_UNAVAILABLE, format!("ERROR : {}", fault.message)),
     }
 }
 

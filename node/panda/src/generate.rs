@@ -202,7 +202,11 @@ fn input(file: &Value, dataset: &str) -> Value {
 /// Makes the job at `position` of a client's task. `base`: scheme and host by which the pilot reaches this node.
 pub fn job(body: &TaskBody, task: u64, position: u32, base: &str) -> Spec {
     let params = &body.params;
-    let files = if body.split_rule.is_some() { split::chosen(params).unwrap_or_default() } else { inputs(params) };
+    let files = match &body.inputs {
+        Some(files) => files.iter().collect(),
+        None if body.split_rule.is_some() => split::chosen(params).unwrap_or_default(),
+        None => inputs(params),
+    };
     let given = spec::text(params, "sourceURL");
     let names = Names {
         task: task.to_string(),
@@ -210,6 +214,7 @@ pub fn job(body: &TaskBody, task: u64, position: u32, base: &str) -> Spec {
         source: if body.here || given.is_empty() { base.to_owned() } else { given },
         library: build::library(task, params).map(|name| format!("{base}/cache/{name}")),
         job_input: match &body.split_rule {
+            Some(split_rule) if body.follows => split_rule.all_of(&files, position),
             Some(split_rule) => split_rule.job_input(&files, position),
             None => split::portion_of_old(params, &files, position),
         },

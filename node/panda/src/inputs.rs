@@ -95,9 +95,10 @@ async fn count_files(rucio: &Rucio, scope: &str, name: &str, counts: &mut Files)
 
 impl Catalogue {
     /// Lists the files of the datasets that the task names. Returns how many of them each site has.
-    pub async fn list_inputs(&self, params: &mut Params) -> Result<Files, Refusal> {
+    /// `follows`: the first input comes from the task's parent.
+    pub async fn list_inputs(&self, params: &mut Params, follows: bool) -> Result<Files, Refusal> {
         let mut counts = Files::new();
-        for item in unlisted(params) {
+        for item in unlisted(params).skip(follows.into()) {
             let names = spec::text(item, "dataset");
             let mut files = Vec::new();
             for (scope, name) in sets(&self.rucio, &names).await? {

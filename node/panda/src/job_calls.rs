@@ -3,7 +3,7 @@
 use super::limits::BULK_MAX;
 use super::reply::{Done, Refusal, Reply};
 use super::spec::{self, BODY_TYPE, Body, Spec};
-use super::{Call, PandaService, describe, submit};
+use super::{Call, PandaService, describe, steps};
 use moso_proto::JobId;
 use moso_proto::v1;
 use moso_queue::Fault;
@@ -44,7 +44,7 @@ impl Common {
             queue: self.queue.clone(),
             owner: self.owner.clone(),
             group: self.group.clone(),
-            share: submit::share(view, &self.group, &self.label),
+            share: steps::share(view, &self.group, &self.label),
             label: self.label.clone(),
             priority: 1_000,
             retry: Some(v1::RetryPolicy { max_attempts: self.attempts, ..v1::RetryPolicy::default() }),

@@ -1,7 +1,7 @@
 //! PanDA's REST API, as PanDA's own programs speak it. Pilots, `prun`, `pbook` and Harvester work with moso unchanged.
 //!
 //! A pilot's request for jobs becomes a lease, its updates become heartbeats and results, and a client's task becomes
-//! an array. Any node answers any call.
+//! a task with steps. Any node answers any call.
 //!
 //! | module | job |
 //! |---|---|
@@ -14,16 +14,17 @@
 //! | `spec` `fields` `generate` `split` `attempt` | specifications of jobs, made from a task's parameters if need be |
 //! | `parameters` `params` | what moso does with each parameter of a task, and where long ones are kept |
 //! | `plan` `build` | when a task's jobs run, and how often; the job that makes a library of a user's code |
-//! | `merge` | the jobs that merge outputs |
-//! | `inputs` `outputs` | datasets in Rucio |
-//! | `tasks` `submit` `claim` `task_calls` `job_calls` `describe` | tasks and jobs of clients |
-//! | `files` `sandbox` `sent` | uploads, stored on the nodes under the hash of their content; those of moso's own API |
+//! | `merge` `follow` | the jobs that merge outputs; tasks that read those of their parent |
+//! | `inputs` `outputs` `registration` | datasets in Rucio |
+//! | `tasks` `steps` `submit` `retry` `task_calls` `job_calls` `describe` | tasks and jobs of clients |
+//! | `stored` `files` `sent` `sandbox` | files that the cluster keeps: PanDA's uploads, those of moso's own API |
+//! | `legacy` | tasks and uploads from before the upgrade that brought steps |
 //! | `harvester` `stats` `creds` `statics` | Harvester, statistics, secrets, queue data and the wrapper of user jobs |
 //! | `store` | objects of the meta group |
 //!
 //! Nothing is kept on one node alone. A job's specification is its body, and the pilot's final report is part of its
-//! archive record. Tasks, secrets, debug commands, names of uploads and Harvesters' reports are objects of the meta
-//! group. The content of uploads is on the disks of a majority of the meta group's voters.
+//! archive record. Tasks and uploads are in the data shards. Secrets, debug commands and Harvesters' reports are objects of
+//! the meta group.
 //!
 //! `README.md` lists the calls and how moso differs from PanDA.
 
@@ -34,7 +35,6 @@ mod attempt;
 mod body;
 mod build;
 mod caller;
-mod claim;
 mod creds;
 mod debug;
 mod describe;
@@ -42,11 +42,13 @@ mod describe;
 mod fake;
 mod fields;
 mod files;
+mod follow;
 mod generate;
 mod harvester;
 mod inputs;
 mod job_calls;
 mod keys;
+mod legacy;
 pub mod limits;
 mod merge;
 mod node;
@@ -56,8 +58,10 @@ mod parameters;
 mod params;
 mod pilot;
 mod plan;
+mod registration;
 mod reply;
 mod report;
+mod retry;
 pub mod sandbox;
 mod secondary;
 mod sent;
@@ -66,7 +70,9 @@ mod spec;
 mod split;
 mod statics;
 mod stats;
+mod steps;
 mod store;
+mod stored;
 mod submit;
 mod task_calls;
 mod tasks;
@@ -74,7 +80,7 @@ mod time;
 mod v1;
 mod worker;
 
-pub use node::{ClassCounts, Heartbeat, LeaseRequest, Node};
+pub use node::{Chunks, ClassCounts, Heartbeat, LeaseRequest, Node, TaskExtras, Unregistered};
 pub use service::PandaService;
 
 use axum::body::Body;

@@ -3,14 +3,20 @@
 use super::sandbox::{Chunk, ChunkReply, ChunkRequest};
 use async_trait::async_trait;
 use axum::http::request::Parts;
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use moso_proto::step::Role;
 use moso_proto::v1;
 use moso_proto::{JobId, JobState, TaskId};
 use moso_queue::Fault;
+use moso_queue::blob::Blob;
 use moso_queue::command::JobResult;
 use moso_queue::filter::WorkerOffer;
 use moso_queue::job::Used;
 use moso_queue::meta::{MetaCommand, MetaView, Object};
 use moso_queue::rights::Principal;
+use moso_queue::workflow::Registration;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Live jobs by state, of each queue (by number), resource type and label.
@@ -39,6 +45,31 @@ pub enum Heartbeat {
     Lost,
 }
 
+/// The content of a file, in order.
+pub type Chunks = BoxStream<'static, Result<Bytes, Fault>>;
+
+/// What only PanDA's API sets of a task.
+#[derive(Clone, Debug, Default)]
+pub struct TaskExtras {
+    pub note: String,
+    /// Its outputs are registered in Rucio.
+    pub registers: bool,
+    /// Its key need not be unique.
+    pub shares_key: bool,
+    /// It may keep files of other users, since anybody who knows the name of an upload can fetch it.
+    pub any_files: bool,
+}
+
+/// A task whose outputs must be registered, or whose datasets must be closed.
+#[derive(Clone, Debug)]
+pub struct Unregistered {
+    pub task: TaskId,
+    /// For each step, the finished jobs that are not registered yet.
+    pub steps: Vec<(Role, Range<u32>)>,
+    /// No more jobs will finish.
+    pub is_over: bool,
+}
+
 /// A node of the cluster, as PanDA's API sees it.
 #[async_trait]
 pub trait Node: Send + Sync {
@@ -65,6 +96,46 @@ pub trait Node: Send + Sync {
         request: v1::SubmitRequest,
         plan: v1::Plan,
     ) -> Result<v1::SubmitReply, Fault>;
+
+    /// Whether tasks can have steps, and files are blobs. Waits a moment if the cluster is about to allow that.
+    async fn has_steps(&self) -> bool;
+
+    async fn submit_task(
+        &self,
+        caller: &Principal,
+        task: v1::TaskSubmission,
+        extras: TaskExtras,
+    ) -> Result<v1::SubmitReply, Fault>;
+
+    async fn amend(&self, caller: &Principal, request: v1::AmendRequest) -> Result<v1::AgainReply, Fault>;
+
+    async fn find_tasks(&self, request: v1::FindRequest) -> Result<v1::TaskList, Fault>;
+
+    /// The jobs whose outputs a job reads.
+    async fn inputs(&self, request: v1::InputsRequest) -> Result<v1::Inputs, Fault>;
+
+    /// The body of a step, and the first of these jobs, which are counted in the order in which they finished.
+    async fn finished(&self, task: TaskId, role: Role, jobs: Range<u32>) -> Result<v1::Inputs, Fault>;
+
+    /// What there is to register in the shards that this node leads.
+    async fn unregistered(&self) -> Vec<Unregistered>;
+
+    async fn registered(&self, task: TaskId, done: Registration) -> Result<(), Fault>;
+
+    async fn blob(&self, name: &str) -> Result<Option<Blob>, Fault>;
+
+    /// Adds or replaces a blob. Another owner's blob with another note is refused, unless `replaces_foreign`.
+    async fn put_blob(&self, blob: Blob, chunks: Chunks, replaces_foreign: bool) -> Result<(), Fault>;
+
+    async fn read_blob(&self, blob: &Blob, chunk: u32) -> Result<Bytes, Fault>;
+
+    /// Keeps a blob for at least this long, and for a task. `None`: there is no such blob.
+    async fn keep_blob(&self, name: &str, for_ms: u64, task: Option<u64>) -> Result<Option<Blob>, Fault>;
+
+    async fn delete_blob(&self, blob: Blob) -> Result<(), Fault>;
+
+    /// The blobs that were kept for a task after its submission.
+    async fn blobs_of(&self, task: u64) -> Result<Vec<Blob>, Fault>;
 
     async fn act(&self, caller: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault>;
 

@@ -1,34 +1,28 @@
-//! Outputs of jobs in Rucio: registered in batches while a task runs, and complete once it has ended.
+//! Outputs of jobs in Rucio.
 //!
-//! A node keeps in memory what its pilots have written until Rucio knows it. This list is lost with the node. So before
-//! the meta group's leader closes a dataset, it compares the dataset with the reports of the task's jobs.
+//! The leader of a task's shard registers the outputs of its finished jobs ([`super::registration`]). Logs of failed
+//! attempts and outputs of other jobs only wait in the memory of the node that heard of them, and are lost with it.
 
 use super::generate::Params;
 use super::inputs::split;
 use super::reply::Refusal;
 use super::spec::{self, Body, Spec};
-use super::tasks::ClientTask;
 use super::{PandaService, describe, generate, report};
 use moso_proto::{Code, JobId};
 use moso_queue::Fault;
 use moso_rucio::{Attachment, Error, Replica, Rucio};
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 /// How often outputs are registered.
 const EVERY: Duration = Duration::from_secs(1);
-/// Minimum time between two scans for tasks whose datasets can be closed. The scans take at most a twentieth of the
-/// time.
-const SCAN: Duration = Duration::from_secs(5);
 /// Time before a failed call to Rucio is retried.
-const PAUSE: Duration = Duration::from_secs(30);
+pub const PAUSE: Duration = Duration::from_secs(30);
 /// Maximum number of files that are registered in one call.
-const BATCH: usize = 1_000;
+pub const BATCH: usize = 1_000;
 /// Maximum number of created datasets that a node remembers.
 const MADE_MAX: usize = 10_000;
 /// Maximum number of files that wait for registration. Further ones are found at the end of their task.
@@ -37,20 +31,28 @@ const WAITING_MAX: usize = 100_000;
 /// A dataset for outputs, and the container that it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dataset {
-    scope: String,
-    name: String,
+    pub scope: String,
+    pub name: String,
     container: Option<String>,
 }
 
 impl Dataset {
     /// Tasks write to containers, in which each has a dataset of its own. A name without `/` at its end is that of a
     /// dataset.
-    fn of(file: &Spec, task: u64) -> Dataset {
+    pub fn of(file: &Spec, task: u64) -> Dataset {
         let dataset = spec::text(file, "dataset");
         let (scope, name) = split(&dataset);
         match dataset.ends_with('/') {
             true => Dataset { scope, name: format!("{name}.{task}"), container: Some(name.to_owned()) },
             false => Dataset { scope, name: name.to_owned(), container: None },
+        }
+    }
+
+    /// Closes the dataset, if it exists.
+    pub async fn close(&self, rucio: &Rucio) -> Result<(), Error> {
+        match rucio.set_open(&self.scope, &self.name, false).await {
+            Err(error) if error.is_missing() => Ok(()),
+            closed => closed.map(drop),
         }
     }
 
@@ -80,16 +82,7 @@ pub struct Written {
     set: Dataset,
     rse: String,
     file: Replica,
-}
-
-/// What is known of a task's outputs in Rucio.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Registered {
-    /// Number of the task's parts whose outputs are all registered.
-    pub parts: usize,
-    /// Why the outputs of the other parts are not registered.
-    #[serde(rename = "trouble", default, skip_serializing_if = "String::is_empty")]
-    pub error: String,
+    is_log: bool,
 }
 
 pub struct Catalogue {
@@ -119,7 +112,7 @@ impl Catalogue {
     /// Registers files, and makes datasets that are missing. Files that are registered already stay.
     pub async fn register(&self, written: &[Written]) -> Result<(), Error> {
         let mut groups: BTreeMap<(&Dataset, &str), Vec<Replica>> = BTreeMap::new();
-        for Written { set, rse, file } in written {
+        for Written { set, rse, file, .. } in written {
             groups.entry((set, rse)).or_default().push(file.clone());
         }
         let sets: Vec<&Dataset> = groups.keys().map(|(set, _)| *set).collect();
@@ -155,28 +148,6 @@ impl Catalogue {
             last = done.and(last);
         }
         last
-    }
-
-    /// Whether Rucio has all outputs of a job. `known`: the files of the datasets that were asked for before.
-    async fn has_outputs(
-        &self,
-        spec: &Spec,
-        task: u64,
-        known: &mut BTreeMap<Dataset, BTreeSet<String>>,
-    ) -> Result<bool, Error> {
-        let mut has_all = true;
-        for file in spec::files(spec, &["output", "log"]) {
-            let set = Dataset::of(file, task);
-            if !known.contains_key(&set) {
-                let files = match self.rucio.files(&set.scope, &set.name).await {
-                    Err(error) if error.is_missing() => Vec::new(),
-                    files => files?,
-                };
-                known.insert(set.clone(), files.into_iter().map(|file| file.name).collect());
-            }
-            has_all &= known[&set].contains(&spec::text(file, "lfn"));
-        }
-        Ok(has_all)
     }
 
     /// Makes the containers for a new task's outputs, so that a user who may not write there learns it at once.
@@ -219,18 +190,6 @@ impl Catalogue {
     }
 }
 
-impl ClientTask {
-    /// Whether some of the task's outputs may be missing in Rucio.
-    fn is_incomplete(&self) -> bool {
-        self.registered.as_ref().is_some_and(|known| known.parts < self.parts.len())
-    }
-
-    /// Whether the task lives on until its outputs are complete.
-    pub fn waits_for_outputs(&self) -> bool {
-        self.is_incomplete() && self.command != "kill"
-    }
-}
-
 impl PandaService {
     /// What a job at a queue has written, by its pilot's report.
     pub fn written(&self, spec: &Spec, task: u64, queue: &str, report: &Map<String, Value>) -> Vec<Written> {
@@ -250,14 +209,24 @@ impl PandaService {
             // Pilot 3.7 does not report the storage. It writes to the one that the job names.
             let named = [spec::text(found, "endpoint"), spec::text(file, "destinationSE")];
             let rse = named.into_iter().find(|rse| !rse.is_empty());
-            Some(Written { set, rse: rse.unwrap_or_else(|| storage.clone()), file: replica })
+            Some(Written {
+                set,
+                rse: rse.unwrap_or_else(|| storage.clone()),
+                file: replica,
+                is_log: spec::text(file, "type") == "log",
+            })
         };
         // Files are not registered at a queue without a storage that Rucio knows.
         report::outputs(report).filter(|_| !storage.is_empty()).filter_map(written).collect()
     }
 
-    /// The files that a job has written, by the last update before its end.
-    pub async fn written_by(&self, id: JobId, report: &Map<String, Value>) -> Result<Vec<Written>, Fault> {
+    /// The files of an attempt that this node must register, by the last update before its end.
+    pub async fn written_by(
+        &self,
+        id: JobId,
+        finished: bool,
+        report: &Map<String, Value>,
+    ) -> Result<Vec<Written>, Fault> {
         if self.catalogue.is_none() || report::outputs(report).next().is_none() {
             return Ok(Vec::new());
         }
@@ -266,89 +235,26 @@ impl PandaService {
             Err(fault) if fault.code == Code::NotFound => return Ok(Vec::new()),
             job => job?,
         };
+        if finished && !job.step.is_empty() {
+            return Ok(Vec::new());
+        }
         let Some(body) = self.body(&job.body).await? else { return Ok(Vec::new()) };
         let task = match &body {
             Body::Task(task) => task.task.unwrap_or(job.task_id),
             Body::Job(_) => job.task_id,
         };
-        let index = u32::try_from(id.0.saturating_sub(job.task_id + 1)).unwrap_or(u32::MAX);
-        Ok(self.written(&body.spec(job.task_id, index, job.attempt, ""), task, &job.queue, report))
+        let mut written =
+            self.written(&body.spec(job.task_id, describe::index(&job), job.attempt, ""), task, &job.queue, report);
+        // The next attempt writes the same events again.
+        written.retain(|file| finished || file.is_log);
+        Ok(written)
     }
 
     /// Registers outputs, and closes datasets of tasks that have ended, until `stopping`.
     pub(crate) async fn keep_catalogue(&self, stopping: watch::Receiver<bool>) {
-        let Some(catalogue) = &self.catalogue else { return };
-        tokio::join!(catalogue.deliver(stopping.clone()), self.complete_tasks(catalogue, stopping));
-    }
-
-    async fn complete_tasks(&self, catalogue: &Catalogue, mut stopping: watch::Receiver<bool>) {
-        let (mut wait, mut later) = (SCAN, BTreeMap::new());
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(wait) => {}
-                _ = stopping.wait_for(|stopping| *stopping) => return,
-            }
-            let started = Instant::now();
-            later.retain(|_, time| *time > started);
-            if self.node.leads_objects()
-                && let Err(fault) = self.complete_all(catalogue, &mut later).await
-            {
-                tracing::warn!(fault = %fault.message, "cannot close the datasets of ended tasks; will retry");
-            }
-            wait = SCAN.max(started.elapsed() * 20);
-        }
-    }
-
-    /// Completes all ended tasks. `later`: for tasks that failed to complete, the time of the next attempt.
-    async fn complete_all(&self, catalogue: &Catalogue, later: &mut BTreeMap<u64, Instant>) -> Result<(), Fault> {
-        for task in ClientTask::all(self).await?.into_iter().filter(ClientTask::is_incomplete) {
-            if later.contains_key(&task.id) || !task.has_ended(self).await? {
-                continue;
-            }
-            let error = self.complete(catalogue, &task).await.err().map(|refusal| refusal.message);
-            if error.is_some() {
-                later.insert(task.id, Instant::now() + PAUSE);
-            }
-            let parts = if error.is_none() { task.parts.len() } else { 0 };
-            let known = Registered { parts, error: error.unwrap_or_default() };
-            if task.registered.as_ref() != Some(&known) {
-                task.change(self, "moso", |task| task.registered = Some(known.clone())).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Registers what is missing of an ended task's outputs, and closes its datasets.
-    async fn complete(&self, catalogue: &Catalogue, task: &ClientTask) -> Result<(), Refusal> {
-        let params = task.params(self).await?;
-        let mut known = BTreeMap::new();
-        for part in &task.parts {
-            let body = Body::Task(task.body_of(params.clone(), part));
-            let mut cursor = Some(String::new());
-            while let Some(from) = cursor {
-                let (jobs, next) = self.page_of(part.task, Some("finished"), from).await?;
-                let mut missing = Vec::new();
-                for job in jobs {
-                    let index = u32::try_from(job.job_id.saturating_sub(part.task + 1)).unwrap_or(u32::MAX);
-                    let spec = body.spec(task.id, index, job.attempt, "");
-                    if !catalogue.has_outputs(&spec, task.id, &mut known).await? {
-                        let view = self.node.job(JobId(job.job_id), false).await?;
-                        missing.extend(self.written(&spec, task.id, &view.queue, &describe::details(&view)));
-                    }
-                }
-                for batch in missing.chunks(BATCH) {
-                    catalogue.register(batch).await?;
-                }
-                cursor = next;
-            }
-        }
-        for set in known.keys() {
-            match catalogue.rucio.set_open(&set.scope, &set.name, false).await {
-                Err(error) if error.is_missing() => {}
-                closed => drop(closed?),
-            }
-        }
-        Ok(())
+        let Some(catalogue) = &self.catalogue else { return self.register_tasks(stopping).await };
+        let (tasks, legacy) = (self.register_tasks(stopping.clone()), self.complete_tasks(catalogue, stopping.clone()));
+        tokio::join!(catalogue.deliver(stopping), tasks, legacy);
     }
 }
 

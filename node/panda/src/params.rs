@@ -1,5 +1,4 @@
-//! Parameters of tasks. Those with long lists of files are too large for an object or a job's body: they are stored
-//! like uploads, and referred to by the hash of their content.
+//! Parameters of tasks. Those with long lists of files are too large for a job's body: they are stored like uploads.
 
 use super::PandaService;
 use super::generate::Params;
@@ -7,12 +6,17 @@ use super::limits::TASK_BYTES_MAX;
 use super::reply::Refusal;
 use super::sandbox::{Hash, hex, on_disk, unhex};
 use super::spec::Body;
+use super::stored::{Content, Naming};
+use super::{build, generate};
+use futures::TryStreamExt as _;
 use moso_proto::{Code, level};
 use moso_queue::Fault;
 use serde_json::{Map, Value};
 use std::sync::PoisonError;
 
-/// The only key of a reference to long parameters. No task has a parameter of this name.
+/// The only key of a reference to long parameters: a stored file's name, or for a legacy task the hash of its content.
+/// No task has a parameter of these names.
+const BLOB: &str = "$blob";
 const FILE: &str = "$file";
 
 /// The file that has the parameters, if they are long.
@@ -22,7 +26,28 @@ pub fn file_of(short: &Params) -> Option<Hash> {
 
 impl PandaService {
     /// Returns the short form of the parameters: the parameters themselves, or a reference to a file with them.
-    pub async fn shorten(&self, params: &Params) -> Result<Params, Refusal> {
+    pub async fn shorten(&self, params: &Params, user: &str) -> Result<Params, Fault> {
+        let bytes = serde_json::to_vec(params).expect("texts, numbers and lists are JSON");
+        if bytes.len() <= TASK_BYTES_MAX {
+            return Ok(params.clone());
+        }
+        // No upload can have such a name.
+        let name = format!("params/{}", hex(&rand::random::<Hash>()));
+        self.store(Naming::new(&name, user, ""), Content::Bytes(bytes.into())).await?;
+        Ok(Map::from_iter([(BLOB.to_owned(), name.into())]))
+    }
+
+    /// The stored files that a task needs. A sandbox that is kept elsewhere is not among them.
+    pub async fn files_of_task(&self, params: &Params, short: &Params) -> Result<Vec<String>, Fault> {
+        let mut files = Vec::from_iter(short.get(BLOB).and_then(Value::as_str).map(str::to_owned));
+        if let Some(name) = build::sources(params).or_else(|| generate::sandbox(params)) {
+            files.extend(self.has_blob(&name).await?.then_some(name));
+        }
+        Ok(files)
+    }
+
+    /// Like [`shorten`](Self::shorten), for a legacy task.
+    pub async fn shorten_to_file(&self, params: &Params) -> Result<Params, Refusal> {
         let bytes = serde_json::to_vec(params).expect("texts, numbers and lists are JSON");
         if bytes.len() <= TASK_BYTES_MAX {
             return Ok(params.clone());
@@ -47,18 +72,31 @@ impl PandaService {
 
     /// The parameters for which [`PandaService::shorten`] returned this short form.
     pub async fn lengthen(&self, short: Params) -> Result<Params, Fault> {
-        let Some(hash) = file_of(&short) else { return Ok(short) };
+        let reference = [BLOB, FILE].iter().find_map(|key| short.get(*key)?.as_str());
+        let Some(name) = reference.map(str::to_owned) else { return Ok(short) };
         let last = || self.last_params.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, params)) = last().as_ref().filter(|(known, _)| *known == hash) {
+        if let Some((_, params)) = last().as_ref().filter(|(known, _)| *known == name) {
             return Ok(params.clone());
         }
-        let path = self.sandboxes.fetch(&*self.node, &hash).await?;
-        let damaged = |error: &dyn std::fmt::Display| {
-            Fault::new(Code::Internal, format!("the parameters of a task cannot be read: {error}"))
+        let damaged = |code, error: &dyn std::fmt::Display| {
+            Fault::new(code, format!("the parameters of a task cannot be read: {error}"))
         };
-        let bytes = on_disk(move || std::fs::read(path).map_err(|error| damaged(&error))).await?;
-        let params: Params = serde_json::from_slice(&bytes).map_err(|error| damaged(&error))?;
-        *last() = Some((hash, params.clone()));
+        let bytes = match file_of(&short) {
+            Some(hash) => {
+                let path = self
+                    .sandboxes
+                    .fetch(&*self.node, &hash)
+                    .await
+                    .map_err(|fault| damaged(Code::Unavailable, &fault.message))?;
+                on_disk(move || std::fs::read(path).map_err(|error| damaged(Code::Internal, &error))).await?
+            }
+            None => {
+                let file = self.stored(&name).await?.ok_or_else(|| damaged(Code::NotFound, &"their file is gone"))?;
+                self.open(file, 0, u64::MAX).await?.try_collect::<Vec<_>>().await?.concat()
+            }
+        };
+        let params: Params = serde_json::from_slice(&bytes).map_err(|error| damaged(Code::Internal, &error))?;
+        *last() = Some((name, params.clone()));
         Ok(params)
     }
 

@@ -7,12 +7,12 @@
 use super::args::Args;
 use super::caller::clean_name;
 use super::keys::{self, Leased};
+use super::legacy::LegacyTask;
 use super::limits::{ACQUIRE_JOBS_MAX, BULK_MAX, LEADER_TIME};
 use super::node::{Heartbeat, LeaseRequest};
 use super::reply::{Done, Pairs, Refusal, Reply, envelope, status};
 use super::spec::{self, BODY_TYPE, Body, Role};
-use super::tasks::ClientTask;
-use super::{Call, PandaService, report};
+use super::{Call, PandaService, merge, report};
 use moso_proto::v1::{JobView, Lease};
 use moso_proto::{Code, JobId, JobState, TaskId};
 use moso_queue::Fault;
@@ -20,6 +20,7 @@ use moso_queue::codec::cut;
 use moso_queue::command::{JobResult, Outcome};
 use moso_queue::filter::WorkerOffer;
 use moso_queue::job::{Report, Used};
+use moso_queue::limits::TEXT_BYTES_MAX;
 use moso_queue::rights::{Principal, Queues};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -94,7 +95,7 @@ impl PandaService {
             return Err(Fault::new(Code::Forbidden, "no production/pilot role in VOMS FQANs or non pilot owner"));
         }
         let parts = match wanted.task {
-            Some(id) => match ClientTask::load(self, id).await? {
+            Some(id) => match LegacyTask::load(self, id).await? {
                 Some(task) => task.present().iter().map(|part| Some(part.task)).collect(),
                 None => vec![Some(id)],
             },
@@ -118,46 +119,60 @@ impl PandaService {
         let mut jobs = Vec::with_capacity(leases.len());
         for lease in &leases {
             let sent = self.sent.fetch_add(1, Ordering::Relaxed) + 1;
-            let read = if lease.body_type == BODY_TYPE { self.body(&lease.body).await } else { Ok(None) };
-            let Ok(body) = read else {
-                self.decline(lease, Outcome::Released, Report::default()).await;
-                continue;
-            };
-            let Some(body) = body else {
-                // The job was submitted for other workers. No pilot could run it, so it is not retried.
-                let text = format!("a pilot cannot run a job with a body of type {:?}", lease.body_type);
-                let errors = vec![("jobDispatcher".into(), 102, text.into())];
-                self.decline(lease, Outcome::FailedForGood, Report { errors, ..Report::default() }).await;
-                continue;
-            };
-            let mut spec = body.spec(lease.task_id, lease.index, lease.attempt, &call.base);
-            // Scouts may have shown what the job needs, or it has lacked memory before.
-            if let Some(needs) = lease.needs.filter(|needs| needs.memory_mib > 0) {
-                spec.insert("minRamCount".into(), needs.memory_mib.into());
-            }
-            let prepared = match &body {
-                Body::Task(task) if task.role == Role::Build => self.let_upload(lease, task, &mut spec).await,
-                Body::Task(task) if task.role == Role::Merge => self.add_inputs(lease, task, &mut spec).await,
-                _ => Ok(()),
-            };
-            if prepared.is_err() {
-                self.decline(lease, Outcome::Released, Report::default()).await;
-                continue;
-            }
-            let (job, attempt) = (lease.job_id, lease.attempt);
-            let mut pairs = keys::of(&Leased { job, attempt, sent, spec: &spec, endpoint: &endpoint });
-            if spec::uses_secrets(&body) {
-                match self.owners_secrets(JobId(job)).await {
-                    Ok(secrets) => pairs.push("secrets", secrets),
-                    Err(_) => {
-                        self.decline(lease, Outcome::Released, Report::default()).await;
-                        continue;
-                    }
+            match self.pairs_for(call, lease, sent, &endpoint).await {
+                Ok(Some(pairs)) => jobs.push(pairs),
+                // The job's share of its parent's outputs has none that it reads.
+                Ok(None) => self.decline(lease, Outcome::Finished, Report::default()).await,
+                // No pilot could run it, so it is not retried.
+                Err(fault) if matches!(fault.code, Code::Invalid | Code::NotFound) => {
+                    let errors = vec![("jobDispatcher".into(), 102, cut(&fault.message, TEXT_BYTES_MAX).into())];
+                    self.decline(lease, Outcome::FailedForGood, Report { errors, ..Report::default() }).await;
                 }
+                Err(_) => self.decline(lease, Outcome::Released, Report::default()).await,
             }
-            jobs.push(pairs);
         }
         Ok(jobs)
+    }
+
+    /// A leased job as its pilot gets it. `None`: it has nothing to do.
+    async fn pairs_for(&self, call: &Call, lease: &Lease, sent: u64, endpoint: &str) -> Result<Option<Pairs>, Fault> {
+        let body = if lease.body_type == BODY_TYPE { self.body(&lease.body).await? } else { None };
+        let foreign = || format!("a pilot cannot run a job with a body of type {:?}", lease.body_type);
+        let mut body = body.ok_or_else(|| Fault::new(Code::Invalid, foreign()))?;
+        if let Body::Task(task) = &mut body
+            && task.follows
+        {
+            let files = self.parents_files(lease.job_id, task).await?;
+            if files.is_empty() {
+                return Ok(None);
+            }
+            task.inputs = Some(files);
+        }
+        let mut spec = body.spec(lease.task_id, lease.index, lease.attempt, &call.base);
+        // Scouts may have shown what the job needs, it has lacked memory before, or its owner has changed that.
+        if let Some(needs) = lease.needs.filter(|needs| needs.memory_mib > 0) {
+            spec.insert("minRamCount".into(), needs.memory_mib.into());
+            spec.insert("coreCount".into(), needs.cores.into());
+        }
+        match &body {
+            Body::Task(task) if task.role == Role::Build => self.let_upload(lease, task, &mut spec).await?,
+            Body::Task(task) if task.role == Role::Merge && task.task.is_some() => {
+                self.add_legacy_inputs(lease, task, &mut spec).await?
+            }
+            Body::Task(task) if task.role == Role::Merge => {
+                merge::add_inputs(&mut spec, &self.read_by(lease.job_id).await?)
+            }
+            _ => {}
+        }
+        if lease.wall_time_s > 0 && matches!(body, Body::Task(_)) {
+            spec.insert("maxWalltime".into(), lease.wall_time_s.into());
+        }
+        let (job, attempt) = (lease.job_id, lease.attempt);
+        let mut pairs = keys::of(&Leased { job, attempt, sent, spec: &spec, endpoint });
+        if spec::uses_secrets(&body) {
+            pairs.push("secrets", self.owners_secrets(JobId(job)).await?);
+        }
+        Ok(Some(pairs))
     }
 
     /// Ends a lease that no pilot gets to see.
@@ -198,7 +213,7 @@ impl PandaService {
                 let outcome = if again { Outcome::Failed } else { Outcome::FailedForGood };
                 let command = self.end(shard.0, id, attempt, outcome, args).await?;
                 if let Some((task, Role::Build)) = of_task
-                    && let Some(task) = ClientTask::load(self, task).await?
+                    && let Some(task) = LegacyTask::load(self, task).await?
                 {
                     task.end_unbuilt(self).await?;
                 }
@@ -252,7 +267,7 @@ impl PandaService {
 
     /// Ends an attempt and returns the command for its pilot.
     async fn end(&self, shard: u16, id: JobId, attempt: u32, outcome: Outcome, args: &Args) -> Result<String, Fault> {
-        let written = self.written_by(id, &report::files(args, id.0)).await?;
+        let written = self.written_by(id, outcome == Outcome::Finished, &report::files(args, id.0)).await?;
         let said = self.end_attempt(shard, id, attempt, outcome, args).await?;
         if let Some(catalogue) = self.catalogue.as_ref().filter(|_| said != KILL) {
             catalogue.add(written);

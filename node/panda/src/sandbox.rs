@@ -1,6 +1,7 @@
-//! Uploaded files on this node's disk, named by the hash of their content.
+//! Files on this node's disk: uploads while they arrive, and, named by the hash of their content, those from before the
+//! cluster had [`level::STEPS`](moso_proto::level::STEPS).
 //!
-//! An upload is acknowledged once a majority of the meta group's voters have it on disk; then an object of the meta
+//! Such an upload is acknowledged once a majority of the meta group's voters have it on disk; then an object of the meta
 //! group names it. A node that lacks a requested file fetches it from another and keeps it. Voters also fetch what they
 //! lack from time to time, so that an upload outlives the nodes that took it. Files that no object names are deleted.
 
@@ -78,6 +79,16 @@ impl Drop for Incoming {
 }
 
 impl Incoming {
+    /// The hash of what was written so far.
+    pub fn hash(&self) -> Hash {
+        self.hash.clone().finalize().into()
+    }
+
+    /// Opens what was written. It stays readable after this is dropped.
+    pub fn open(&self) -> Result<File, Fault> {
+        File::open(&self.path).map_err(failed)
+    }
+
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)?;
         self.hash.update(bytes);

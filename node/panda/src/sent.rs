@@ -1,123 +1,118 @@
-//! Files that users of moso's own API send with their tasks. They are stored like the uploads of PanDA's clients.
+//! Files that users and workers of moso's own API store for tasks.
 
 use super::PandaService;
-use super::files;
+use super::files::{self, OWN};
+use super::node::Chunks;
+use super::pilot::state_of;
 use super::reply::Refusal;
-use super::sandbox::{Hash, hex, on_disk};
-use super::store::Kept;
+use super::sandbox::{Hash, hex};
+use super::stored::{Content, Naming, StoredFile};
 use bytes::Bytes;
 use futures::Stream;
 use moso_proto::object::kind;
-use moso_proto::{Code, TaskId, v1};
+use moso_proto::step::{Role, build_file};
+use moso_proto::{Code, JobId, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::rights::{Principal, Queues};
-use serde_json::{Map, Value};
 use std::fmt::Display;
-use std::fs::File;
-use std::io::{self, Read as _, Seek as _, SeekFrom};
 use tokio::time::Instant;
-
-/// The field of a file's object that names the task for which it is kept.
-const TASK: &str = "task";
 
 fn fault(refusal: Refusal) -> Fault {
     let code = if refusal.is_retryable { Code::Unavailable } else { Code::Invalid };
     Fault::new(code, refusal.message.trim_start_matches("ERROR : "))
 }
 
-fn number(map: &Map<String, Value>, field: &str) -> u64 {
-    map.get(field).and_then(Value::as_u64).unwrap_or(0)
-}
-
-fn view(name: &str, map: &Map<String, Value>) -> v1::FileView {
-    let [bytes, expires_ms, task_id] = ["size", "expires_ms", TASK].map(|field| number(map, field));
-    v1::FileView { name: name.to_owned(), bytes, expires_ms, task_id }
+fn view(StoredFile { name, bytes, expires_ms, task, .. }: StoredFile) -> v1::FileView {
+    v1::FileView { name, bytes, expires_ms, task_id: task }
 }
 
 impl PandaService {
-    /// Stores a file and chooses its name.
+    /// Stores a file and chooses its name. `build`: the attempt that has made it.
     pub async fn take_file<E: Display>(
         &self,
         who: &Principal,
+        build: Option<(JobId, u32)>,
         content: impl Stream<Item = Result<Bytes, E>> + Unpin,
     ) -> Result<v1::FileView, Fault> {
-        if !who.submitter && !who.operator {
-            return Err(Fault::new(Code::Forbidden, "only those who may submit tasks may send files"));
+        match build {
+            Some(attempt) => drop(self.running_build(who, attempt).await?),
+            None if who.submitter || who.operator => {}
+            None => return Err(Fault::new(Code::Forbidden, "only those who may submit tasks may send files")),
         }
         let busy = |_| Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, "too many uploads at this node") };
         let _permit = self.uploads.try_acquire().map_err(busy)?;
-        let name = format!("sources.{}.moso", &hex(&rand::random::<Hash>())[..32]);
-        let file = files::receive_file(self, &name, content, Instant::now(), false).await.map_err(fault)?;
-        let expires_ms = files::keep(self, &name, &who.user, &file.hash, (file.size, 0)).await.map_err(fault)?;
-        Ok(v1::FileView { name, bytes: file.size, expires_ms, task_id: 0 })
+        let name = format!("sources.{}{OWN}", &hex(&rand::random::<Hash>())[..32]);
+        let content =
+            Content::File(files::receive_file(self, &name, content, Instant::now(), false).await.map_err(fault)?.file);
+        let Some(attempt) = build else {
+            return self.store(Naming::new(&name, &who.user, ""), content).await.map(view);
+        };
+        // The attempt may have been lost while its file arrived.
+        let job = self.running_build(who, attempt).await?;
+        let name = build_file(job.task_id);
+        self.store(Naming { task: job.task_id, replaces_foreign: true, ..Naming::new(&name, &job.owner, "") }, content)
+            .await
+            .map(view)
+    }
+
+    async fn running_build(&self, who: &Principal, (id, attempt): (JobId, u32)) -> Result<v1::JobView, Fault> {
+        let is_held =
+            |job: &v1::JobView| job.attempt == attempt && state_of(job).is_leased() && who.may_work(&job.queue);
+        let job = self.look(id).await?.filter(|job| job.step == Role::Build.name() && is_held(job));
+        job.ok_or_else(|| Fault::new(Code::Forbidden, "only the running build of a task may store its result"))
     }
 
     /// Ties a caller's own file to a task.
     pub async fn keep_file(&self, who: &Principal, request: v1::KeepRequest) -> Result<v1::FileView, Fault> {
         let v1::KeepRequest { name, task_id } = request;
-        self.sent(who, &name, false).await?;
-        let expires_ms = self.now_ms() + self.times.upload_life_ms();
-        let set = |map: &mut Map<String, Value>| {
-            map.insert(TASK.into(), task_id.into());
-            map.insert("expires_ms".into(), expires_ms.into());
-            view(&name, map)
-        };
-        self.change(kind::PANDA_FILE, &name, &who.user, set).await
+        self.stored(&name).await?.filter(|file| is_own_api(file) && owns(who, file)).ok_or_else(|| missing(&name))?;
+        self.renew(&name, &who.user, Some(task_id)).await?.map(view).ok_or_else(|| missing(&name))
     }
 
     /// Opens a part of a file for its owner, or for a worker.
-    pub async fn give_file(
-        &self,
-        who: &Principal,
-        part: v1::FilePart,
-    ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>, Fault> {
-        let kept = self.sent(who, &part.name, true).await?;
-        let hash = files::hash_of(&kept.map).ok_or_else(|| missing(&part.name))?;
-        let path = self.sandboxes.fetch(&*self.node, &hash).await?;
-        let open = move || {
-            let mut file = File::open(path)?;
-            file.seek(SeekFrom::Start(part.at))?;
-            Ok(file.take(if part.bytes == 0 { u64::MAX } else { part.bytes }))
-        };
-        let failed = |error: io::Error| Fault::new(Code::Internal, format!("this node cannot read the file: {error}"));
-        Ok(files::content(on_disk(move || open().map_err(failed)).await?))
+    pub async fn give_file(&self, who: &Principal, part: v1::FilePart) -> Result<Chunks, Fault> {
+        let file =
+            self.stored(&part.name).await?.filter(|file| may_read(who, file)).ok_or_else(|| missing(&part.name))?;
+        self.open(file, part.at, if part.bytes == 0 { u64::MAX } else { part.bytes }).await
     }
 
     /// The files that are kept for a task.
     pub async fn files_of(&self, who: &Principal, task: u64) -> Result<v1::FileList, Fault> {
-        let all = self.objects(kind::PANDA_FILE).await?;
-        let of_task = all.into_iter().filter(|(_, kept)| number(&kept.map, TASK) == task && may_read(who, kept));
-        Ok(v1::FileList { files: of_task.map(|(name, kept)| view(&name, &kept.map)).collect() })
-    }
-
-    async fn sent(&self, who: &Principal, name: &str, reads: bool) -> Result<Kept, Fault> {
-        let found = self.object(kind::PANDA_FILE, name).await?;
-        let may = |kept: &Kept| if reads { may_read(who, kept) } else { owns(who, kept) };
-        // The error for a missing file and for another user's file alike, so that nobody learns which names others use.
-        found.filter(|kept| name.ends_with(".moso") && may(kept)).ok_or_else(|| missing(name))
-    }
-
-    /// Whether a file is kept for a task that has not ended.
-    pub async fn is_awaited(&self, map: &Map<String, Value>) -> Result<bool, Fault> {
-        match number(map, TASK) {
-            0 => Ok(false),
-            task => match self.node.task(TaskId(task)).await {
-                Ok(task) => Ok(task.ended_ms == 0),
-                Err(fault) if fault.code == Code::NotFound => Ok(false),
-                Err(fault) => Err(fault),
-            },
+        let mut files = Vec::new();
+        if self.view().may_have(kind::PANDA_FILE) {
+            let all = self.objects(kind::PANDA_FILE).await?;
+            files.extend(
+                all.iter().map(|(name, kept)| StoredFile::legacy(name, &kept.map)).filter(|file| file.task == task),
+            );
         }
+        if self.has_blobs() {
+            files.extend(self.node.blobs_of(task).await?.into_iter().map(StoredFile::from));
+            let names = match self.node.task(TaskId(task)).await {
+                Err(fault) if fault.code == Code::NotFound => Vec::new(),
+                view => view?.files,
+            };
+            for name in names.iter().filter(|name| files.iter().all(|file| file.name != **name)).collect::<Vec<_>>() {
+                files.extend(self.stored(name).await?);
+            }
+        }
+        let own = files.into_iter().filter(|file| may_read(who, file));
+        Ok(v1::FileList { files: own.map(|file| v1::FileView { task_id: task, ..view(file) }).collect() })
     }
 }
 
-fn owns(who: &Principal, kept: &Kept) -> bool {
-    who.operator || kept.map.get("user").is_some_and(|user| user == &*who.user)
+fn is_own_api(file: &StoredFile) -> bool {
+    file.name.ends_with(OWN)
 }
 
-fn may_read(who: &Principal, kept: &Kept) -> bool {
-    who.worker != Queues::None || owns(who, kept)
+fn owns(who: &Principal, file: &StoredFile) -> bool {
+    who.operator || file.user == *who.user
 }
 
+fn may_read(who: &Principal, file: &StoredFile) -> bool {
+    is_own_api(file) && (who.worker != Queues::None || owns(who, file))
+}
+
+/// The error for a missing file and for another user's file alike, so that nobody learns which names others use.
 fn missing(name: &str) -> Fault {
     Fault::new(Code::NotFound, format!("there is no file {name:?} of yours: it was deleted, or never stored"))
 }

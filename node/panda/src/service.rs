@@ -8,7 +8,7 @@ use super::limits::{self, Times};
 use super::node::Node;
 use super::outputs::Catalogue;
 use super::reply::{self, Refusal, text};
-use super::sandbox::{Hash, Sandboxes};
+use super::sandbox::Sandboxes;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
@@ -35,8 +35,8 @@ pub struct PandaService {
     pub(crate) uploads: Semaphore,
     /// Rucio, if the operator has named it.
     pub(crate) catalogue: Option<Catalogue>,
-    /// The long parameters that were read last, with the hash of their file: pilots ask for jobs of the same tasks.
-    pub(crate) last_params: Mutex<Option<(Hash, Params)>>,
+    /// The long parameters that were read last, with the name of their file: pilots ask for jobs of the same tasks.
+    pub(crate) last_params: Mutex<Option<(String, Params)>>,
     /// Jobs given to pilots by this node.
     pub(crate) sent: AtomicU64,
     bodies: body::Reader,

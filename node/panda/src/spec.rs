@@ -4,7 +4,8 @@
 //! which [`super::generate`] makes each specification when it is needed.
 
 use super::split::SplitRule;
-use super::{attempt, fields, generate, merge};
+use super::{attempt, build, fields, generate, merge};
+use moso_proto::step;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -28,6 +29,20 @@ pub enum Role {
 }
 
 impl Role {
+    /// The name of the step in moso's own API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Work => step::Role::Work,
+            Role::Build => step::Role::Build,
+            Role::Merge => step::Role::Merge,
+        }
+        .name()
+    }
+
+    pub fn named(name: &str) -> Role {
+        [Role::Build, Role::Merge].into_iter().find(|role| role.name() == name).unwrap_or_default()
+    }
+
     pub fn is_work(&self) -> bool {
         *self == Role::Work
     }
@@ -56,6 +71,12 @@ pub struct TaskBody {
     pub split_rule: Option<SplitRule>,
     #[serde(default, skip_serializing_if = "Role::is_work")]
     pub role: Role,
+    /// The jobs read outputs of the task's parent, which are known when a pilot takes the job.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows: bool,
+    /// Those of one such job.
+    #[serde(skip)]
+    pub inputs: Option<Vec<Value>>,
 }
 
 pub fn is_zero(number: &u32) -> bool {
@@ -63,6 +84,16 @@ pub fn is_zero(number: &u32) -> bool {
 }
 
 impl TaskBody {
+    /// Makes the body of a task's work that of another step.
+    pub fn of_step(self, role: Role) -> TaskBody {
+        let params = match role {
+            Role::Work => return self,
+            Role::Build => build::params(&self.params).unwrap_or_default(),
+            Role::Merge => merge::params(&self.params),
+        };
+        TaskBody { params, role, split_rule: Some(SplitRule::default()), follows: false, ..self }
+    }
+
     /// The position in the client's task of the job at `index` of this moso task.
     pub fn position(&self, index: u32) -> u32 {
         let mut left = index;

@@ -160,6 +160,22 @@ impl SplitRule {
         })
     }
 
+    /// The rule of a task whose files are not known yet.
+    pub fn by_files(params: &Params) -> SplitRule {
+        let max = positive(params, "nMaxFilesPerJob");
+        let files = positive(params, "nFilesPerJob").or(max).unwrap_or(1).min(max.unwrap_or(u64::MAX));
+        SplitRule { files: usize::try_from(files).unwrap_or(usize::MAX), ..SplitRule::default() }
+    }
+
+    pub fn files_per_job(&self) -> u32 {
+        u32::try_from(self.files).unwrap_or(u32::MAX)
+    }
+
+    /// What the job at `position` works on if these are its own files.
+    pub fn all_of<'a>(&self, files: &'a [&'a Value], position: u32) -> JobInput<'a> {
+        JobInput { files, at: (position as usize).saturating_mul(self.files), skip: 0, first: 1, events: 0 }
+    }
+
     /// The number of jobs.
     pub fn jobs(&self, files: &[&Value]) -> u64 {
         match self.files {

@@ -1,20 +1,20 @@
 //! `task/submit`, and how a task gets its queue.
 
-use super::claim::{NAME_BYTES, alone};
 use super::generate::{self, Params};
 use super::inputs::with_files_of;
-use super::outputs::Registered;
+use super::legacy::{self, LegacyTask, claim};
+use super::node::TaskExtras;
 use super::parameters::{self, check_placeholders};
 use super::reply::{Done, Refusal, Reply};
-use super::sandbox::hex;
-use super::spec::{self, BODY_TYPE, Body, Role, TaskBody};
-use super::task_calls::{SPLIT, rerun};
-use super::tasks::{ClientTask, TaskPart};
-use super::{Call, PandaService, build, merge, params, plan};
-use moso_proto::{level, pool, v1};
+use super::retry::{SPLIT, rerun};
+use super::spec::{self, Role, TaskBody};
+use super::split::SplitRule;
+use super::tasks::{ClientTask, Note};
+use super::{Call, PandaService, follow, merge, plan, steps};
+use moso_proto::object::kind;
+use moso_proto::{TaskId, pool, v1};
 use moso_queue::codec::cut;
-use moso_queue::meta::MetaView;
-use moso_queue::rights::Principal;
+use moso_queue::limits::NAME_BYTES_MAX;
 use serde_json::{Map, Value};
 
 /// PanDA's codes for a submission whose name is taken: by another task that still runs, and by a task that this
@@ -45,96 +45,6 @@ pub fn queue_of(params: &Params) -> String {
     }
 }
 
-/// The share of a working group's jobs with this label: the one named after the group, or else the label. Empty: none.
-pub fn share(view: &MetaView, group: &str, label: &str) -> String {
-    let share = [group, label].into_iter().find(|name| !name.is_empty() && view.share(name).is_some());
-    share.unwrap_or_default().to_owned()
-}
-
-/// Submits parts of a client's task, and before them the build if its library is not there. They wait until the moso
-/// tasks in `parents` have ended. Adds these parts to the task, and returns the short form of the parameters.
-pub async fn start(
-    service: &PandaService,
-    who: &Principal,
-    task: &mut ClientTask,
-    params: &Params,
-    mut parts: Vec<TaskPart>,
-    parents: Vec<u64>,
-) -> Result<Params, Refusal> {
-    if params.get("buildSpec").is_some_and(parameters::is_set) && !service.has_library(task.id, params).await? {
-        parts.insert(0, TaskPart::of(Role::Build));
-    }
-    for part in &parts {
-        check_placeholders(&task.body_of(params.clone(), part))?;
-    }
-    let short = service.shorten(params).await?;
-    let mut previous: Option<TaskPart> = None;
-    for part in parts {
-        // The outputs of finished jobs are merged even if other jobs have failed.
-        let after_any = previous.as_ref().is_none_or(|previous| previous.role.is_work());
-        let after = previous.map_or_else(|| parents.clone(), |previous| vec![previous.task]);
-        let jobs = task.size(params, &part);
-        let plan = match service.view().level() >= level::PLANS || !after.is_empty() {
-            true => {
-                v1::Plan { after, after_any, ..plan::of(params, part.role, if jobs == task.jobs { jobs } else { 0 }) }
-            }
-            false => v1::Plan::default(),
-        };
-        submit_part(service, who, task, part, (params, &short), jobs, plan).await?;
-        previous = task.parts.last().cloned();
-    }
-    task.sandbox = build::sources(params).or_else(|| generate::sandbox(params));
-    task.library = build::library(task.id, params);
-    task.file = params::file_of(&short).map(|hash| hex(&hash));
-    Ok(short)
-}
-
-/// Submits a part of a client's task as an array.
-async fn submit_part(
-    service: &PandaService,
-    who: &Principal,
-    task: &mut ClientTask,
-    part: TaskPart,
-    (params, short): (&Params, &Params),
-    jobs: u32,
-    plan: v1::Plan,
-) -> Result<(), Refusal> {
-    let body = task.body_of(params.clone(), &part);
-    let params = &body.params;
-    let stored = if part.role.is_work() { short } else { params };
-    let (cores, memory_mib) = (generate::cores(params), generate::memory_mib(params));
-    let label = spec::label(params);
-    let view = service.view();
-    let spec = v1::TaskSpec {
-        name: cut(&task.name, NAME_BYTES).to_owned(),
-        queue: body.site.clone(),
-        owner: body.user.clone(),
-        group: task.group.clone(),
-        share: share(&view, &task.group, &label),
-        priority: generate::priority(params),
-        needs: Some(v1::Needs {
-            cores,
-            // Jobs whose owner does not say how much they need ask for what the scouts needed.
-            memory_mib: if generate::says_memory(params) || plan.scouts == 0 { memory_mib } else { 0 },
-            disk_mib: generate::disk_mib(&body),
-            wall_time_s: generate::wall_time_s(params),
-            resource_type: spec::resource_type(cores, memory_mib).into(),
-            ..v1::Needs::default()
-        }),
-        retry: Some(v1::RetryPolicy { max_attempts: generate::attempts(params), ..v1::RetryPolicy::default() }),
-        body_type: BODY_TYPE.into(),
-        body: Body::Task(TaskBody { params: stored.clone(), ..body.clone() }).write().into(),
-        label,
-        ..v1::TaskSpec::default()
-    };
-    let submission_id = service.submission_id().to_vec().into();
-    let request = v1::SubmitRequest { submission_id, task: Some(spec), jobs: Vec::new(), array: jobs };
-    let id = service.node.submit(who, request, plan).await?.task_id;
-    task.id = if task.id == 0 { id } else { task.id };
-    task.parts.push(TaskPart { task: id, ..part });
-    Ok(())
-}
-
 /// An argument that is an object, or the JSON of one.
 fn object(call: &Call, name: &str) -> Result<Map<String, Value>, Refusal> {
     match call.args.get(name) {
@@ -163,33 +73,46 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
         return Err(Refusal::new(format!("{user} may not submit for the group {group:?}")));
     }
     let is_unique = params.get("uniqueTaskName").is_some_and(|value| *value == true);
-    let accept = async {
-        let before = if is_unique { known(service, call, &params, &user).await? } else { None };
-        match before {
-            Some(done) => Ok(done),
-            None => submit_new(service, call, params.clone(), &user).await,
-        }
-    };
-    alone(service, &user, &name, accept).await
+    if !service.node.has_steps().await {
+        let accept = async {
+            match LegacyTask::named(service, &user, &name).await?.filter(|_| is_unique) {
+                Some(task) => known(service, call, &task.into(), &params).await,
+                None => {
+                    legacy::submit::submit(service, call, prepare(service, call, params.clone(), &user).await?).await
+                }
+            }
+        };
+        return claim::alone(service, &user, &name, accept).await;
+    }
+    // The shard checks the name in any case. This spares Rucio the listing of a task that is known.
+    let asks_first = is_unique && (service.catalogue.is_some() || service.view().may_have(kind::PANDA_TASK));
+    if asks_first && let Some(task) = ClientTask::named(service, &user, &name).await? {
+        return task.alone(service, known(service, call, &task, &params)).await;
+    }
+    let prepared = prepare(service, call, params.clone(), &user).await?;
+    let reply = submit_new(service, call, prepared, is_unique).await?;
+    match reply.repeated && is_unique {
+        true => known(service, call, &service.node.task(TaskId(reply.task_id)).await?.into(), &params).await,
+        false => Ok(accepted(reply.task_id)),
+    }
 }
 
-/// Handles a submission whose name the user has given to a task before. `None`: there is no such task.
-async fn known(service: &PandaService, call: &Call, params: &Params, user: &str) -> Result<Option<Done>, Refusal> {
-    let name = spec::text(params, "taskName");
-    let named = ClientTask::all(service).await?.into_iter().filter(|task| task.name == name && task.user == user);
-    let Some(task) = named.max_by_key(|task| task.created_ms) else { return Ok(None) };
-    let old = task.params(service).await?;
+pub fn accepted(id: u64) -> Done {
+    Done { message: format!("succeeded. new jediTaskID={id}"), data: id.into() }
+}
+
+/// Handles a submission whose name the user has given to a task before.
+async fn known(service: &PandaService, call: &Call, task: &ClientTask, params: &Params) -> Reply {
+    let (name, old) = (spec::text(params, "taskName"), task.params(service).await?);
     let params = &with_files_of(&old, params);
-    let (id, status) = (task.id, task.progress(service).await?);
-    if status.ended_ms == 0 {
+    let (id, progress) = (task.id, task.progress(service).await?);
+    if progress.ended_ms == 0 {
+        let status = progress.status;
         return Err(match old == *params {
             true => refused(KNOWN, format!("the task has been submitted before: jediTaskID={id}")),
             false => refused(
                 TAKEN,
-                format!(
-                    "{name} is taken by jediTaskID={id}, which is {}: wait for its end or use another name",
-                    status.status
-                ),
+                format!("{name} is taken by jediTaskID={id}, which is {status}: wait for its end or use another name"),
             ),
         });
     }
@@ -205,54 +128,110 @@ async fn known(service: &PandaService, call: &Call, params: &Params, user: &str)
             ),
         ));
     }
-    let jobs = rerun(service, call, &task, &old, params.clone()).await?;
-    let message = format!("reactivation accepted. jediTaskID={id}: {jobs} job(s) will run again");
-    Ok(Some(Done { message, data: id.into() }))
+    let jobs = rerun(service, call, task, &old, params.clone()).await?;
+    Ok(Done {
+        message: format!("reactivation accepted. jediTaskID={id}: {jobs} job(s) will run again"),
+        data: id.into(),
+    })
 }
 
-/// The parts of the parent task for whose end a new task waits.
-async fn parents(service: &PandaService, call: &Call, params: &Params) -> Result<Vec<u64>, Refusal> {
-    let given = call.args.get("parent_tid").filter(|_| params.get("noWaitParent").is_none_or(|value| *value != true));
-    let Some(id) = given.and_then(super::args::whole) else { return Ok(Vec::new()) };
+/// A new task whose inputs are listed and split.
+pub struct Prepared {
+    /// Of its work.
+    pub body: TaskBody,
+    /// 0 if it follows its parent.
+    pub jobs: u32,
+    /// Its parent, if that has not ended.
+    pub parent: Option<ClientTask>,
+}
+
+impl Prepared {
+    /// The tasks that must end first.
+    pub fn after(&self) -> Vec<u64> {
+        let waits = self.body.params.get("noWaitParent").is_none_or(|value| *value != true);
+        self.parent.iter().filter(|_| waits).flat_map(ClientTask::selected).collect()
+    }
+}
+
+async fn live_parent(service: &PandaService, call: &Call) -> Result<Option<ClientTask>, Refusal> {
+    let Some(id) = call.args.get("parent_tid").and_then(super::args::whole) else { return Ok(None) };
     let parent = ClientTask::load(service, id.unsigned_abs()).await?;
     let parent = parent.ok_or_else(|| Refusal::new(format!("there is no parent task jediTaskID={id}")))?;
-    let ended = parent.progress(service).await?.ended_ms > 0;
-    Ok(parent.present().iter().filter(|_| !ended).map(|part| part.task).collect())
+    Ok((parent.progress(service).await?.ended_ms == 0).then_some(parent))
 }
 
-async fn submit_new(service: &PandaService, call: &Call, mut params: Params, user: &str) -> Reply {
+async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: &str) -> Result<Prepared, Refusal> {
+    let parent = live_parent(service, call).await?;
+    let follows = match &parent {
+        Some(parent) => follow::reads_outputs(&params, &parent.params(service).await?)?,
+        None => false,
+    };
+    if follows && parent.as_ref().is_some_and(|parent| parent.legacy().is_some()) {
+        return Err(Refusal::new("the parent task is from before the upgrade: submit this task once that has ended"));
+    }
     let mut site = queue_of(&params);
     if let Some(catalogue) = &service.catalogue {
-        site = service.near(site, &catalogue.list_inputs(&mut params).await?);
+        site = service.near(site, &catalogue.list_inputs(&mut params, follows).await?);
         catalogue.make_containers(&params).await?;
     }
-    let params = &params;
-    let (split_rule, jobs) = generate::split_task(params)?;
-    let parents = parents(service, call, params).await?;
+    let (split_rule, jobs) = if follows { (SplitRule::by_files(&params), 0) } else { generate::split_task(&params)? };
     let host = |url: &str| url.split("://").nth(1).unwrap_or_default().trim_end_matches('/').to_owned();
-    let here = host(&spec::text(params, "sourceURL")) == host(&call.base);
-    let now_ms = service.now_ms();
-    let mut task = ClientTask {
-        name: spec::text(params, "taskName"),
-        group: spec::text(params, "workingGroup"),
-        label: generate::label(params),
-        vo: spec::text(params, "vo"),
-        priority: generate::priority(params),
-        jobs,
-        created_ms: now_ms,
-        changed_ms: now_ms,
-        user: user.to_owned(),
-        site,
-        here,
-        split_rule: Some(split_rule),
-        registered: service.catalogue.as_ref().map(|_| Registered::default()),
-        ..ClientTask::default()
+    let here = host(&spec::text(&params, "sourceURL")) == host(&call.base);
+    let (user, split_rule) = (user.to_owned(), Some(split_rule));
+    let body = TaskBody { params, user, site, here, split_rule, follows, ..TaskBody::default() };
+    Ok(Prepared { body, jobs, parent })
+}
+
+async fn submit_new(
+    service: &PandaService,
+    call: &Call,
+    task: Prepared,
+    is_unique: bool,
+) -> Result<v1::SubmitReply, Refusal> {
+    let (Prepared { body, jobs, .. }, params) = (&task, &task.body.params);
+    steps::roles(params).try_for_each(|role| check_placeholders(&steps::example(body, role)))?;
+    let (short, view) = (service.shorten(params, &body.user).await?, service.view());
+    let step = |role: Role| {
+        let plan = plan::of(params, role, 0);
+        let v1::TaskSpec { body, needs, retry, label, .. } =
+            steps::spec(&view, &body.clone().of_step(role), None, &plan);
+        let step = v1::StepSpec { body, needs, retry, label, rules: plan.rules, ..v1::StepSpec::default() };
+        steps::roles(params).any(|has| has == role).then_some(step)
     };
-    let merge = merge::is_asked(params).then(|| TaskPart::of(Role::Merge));
-    let parts = std::iter::once(TaskPart::default()).chain(merge).collect();
-    let short = start(service, &call.caller, &mut task, params, parts, parents).await?;
-    task.save(service, &short).await?;
-    Ok(Done { message: format!("succeeded. new jediTaskID={}", task.id), data: task.id.into() })
+    let plan = v1::Plan { after: task.after(), after_any: true, ..plan::of(params, Role::Work, *jobs) };
+    let (submission_id, spec) =
+        (service.submission_id().to_vec().into(), steps::spec(&view, body, Some(&short), &plan));
+    let jobs_per_job = body.split_rule.as_ref().map_or(1, SplitRule::files_per_job);
+    let parent = task.parent.as_ref().filter(|_| body.follows);
+    let name = spec::text(params, "taskName");
+    let submission = v1::TaskSubmission {
+        work: Some(v1::SubmitRequest { submission_id, task: Some(spec), jobs: Vec::new(), array: *jobs }),
+        plan: Some(plan),
+        build: step(Role::Build),
+        merge: step(Role::Merge).map(|step| v1::Merge {
+            step: Some(step),
+            jobs_per_job: merge::share(params),
+            partial: true,
+        }),
+        parent: parent.map(|parent| v1::Parent { task_id: parent.id, jobs_per_job, any_end: true }),
+        key: steps::key(&name),
+        files: service.files_of_task(params, &short).await?,
+        notify: Vec::new(),
+    };
+    let long_name =
+        if name.len() > NAME_BYTES_MAX { cut(&name, Note::NAME_BYTES_MAX).to_owned() } else { String::new() };
+    let note = Note {
+        name: long_name,
+        vo: cut(&spec::text(params, "vo"), NAME_BYTES_MAX).to_owned(),
+        label: generate::label(params),
+    };
+    let extras = TaskExtras {
+        note: serde_json::to_string(&note).expect("texts are JSON"),
+        registers: service.catalogue.is_some(),
+        shares_key: !is_unique,
+        any_files: true,
+    };
+    Ok(service.node.submit_task(&call.caller, submission, extras).await?)
 }
 
 #[cfg(test)]

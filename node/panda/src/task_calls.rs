@@ -1,60 +1,41 @@
 //! The calls of module `task`.
 
-use super::claim::alone;
+use super::legacy::LegacyTask;
 use super::limits::BULK_MAX;
 use super::reply::{Done, Refusal, Reply};
 use super::spec::{Body, Role};
-use super::submit::{opt_object, queue_of, start};
-use super::tasks::{ClientTask, JOBS_MAX, TaskPart, known};
-use super::{Call, PandaService, describe, generate, merge, parameters, secondary, split, time};
-use moso_proto::object::kind;
+use super::submit::opt_object;
+use super::tasks::{ClientTask, JOBS_MAX, known};
+use super::{Call, PandaService, describe, generate, secondary, split, time};
 use moso_proto::v1::act_request::Action;
-use moso_proto::{JobId, v1};
+use moso_proto::{JobId, level, step, v1};
 use moso_queue::Fault;
 use moso_queue::codec::cut;
-use moso_queue::rights::Principal;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 /// PanDA's code for a command that does not fit the task's state.
-const WRONG_STATE: i64 = 4;
+pub const WRONG_STATE: i64 = 4;
 const NO_PERMISSION: i64 = 3;
 /// Kill codes of PanDA: by a command for the task, and for a task that finishes early.
 const KILL: u32 = 50;
 const FINISH: u32 = 55;
-/// PanDA's code for a retry with new parameters.
-const WITH_PARAMETERS: i64 = 3;
 /// Maximum number of tasks in a list.
 const ROWS_MAX: i64 = 2_000;
-/// Parameters by which a task was split into jobs. A retry cannot change them.
-pub const SPLIT: [&str; 11] = [
-    "nFilesPerJob",
-    "nFiles",
-    "nMaxFilesPerJob",
-    "nEvents",
-    "nEventsPerJob",
-    "nEventsPerFile",
-    "nGBPerJob",
-    "nJobs",
-    "pfnList",
-    "jobParameters",
-    "noInput",
-];
-
-fn refused(code: i64, message: impl Into<String>) -> Refusal {
+pub fn refused(code: i64, message: impl Into<String>) -> Refusal {
     Refusal { data: code.into(), ..Refusal::new(message) }
 }
 
-/// Acts on the task's jobs in these states, or on all, and returns how many changed.
-async fn act(
+/// Acts on the jobs of these tasks in these states, or on all, and returns how many changed.
+pub async fn act(
     service: &PandaService,
     call: &Call,
-    task: &ClientTask,
+    tasks: Vec<u64>,
     states: &[&str],
     action: Action,
 ) -> Result<u64, Fault> {
     let selector = v1::Selector {
-        tasks: task.present().iter().map(|part| part.task).collect(),
+        tasks,
         states: states.iter().map(|state| (*state).to_owned()).collect(),
         ..v1::Selector::default()
     };
@@ -64,7 +45,7 @@ async fn act(
 }
 
 /// The task that the call names, if the caller may control it.
-async fn steered(service: &PandaService, call: &Call) -> Result<ClientTask, Refusal> {
+pub async fn steered(service: &PandaService, call: &Call) -> Result<ClientTask, Refusal> {
     let task = known(service, call).await?;
     if task.may_steer(call) {
         return Ok(task);
@@ -87,14 +68,14 @@ async fn live(service: &PandaService, call: &Call) -> Result<ClientTask, Refusal
 }
 
 async fn note(service: &PandaService, call: &Call, task: &ClientTask, command: &str) -> Result<(), Fault> {
-    task.change(service, &call.caller.user, |task| task.command = command.to_owned()).await
+    task.note(service, call, |task| task.command = command.to_owned()).await
 }
 
 /// `task/kill`: pilots of running jobs are told with their next update.
 pub async fn kill(service: &PandaService, call: &Call) -> Reply {
     let task = live(service, call).await?;
     note(service, call, &task, "kill").await?;
-    act(service, call, &task, &[], Action::Kill(v1::Kill { code: KILL })).await?;
+    act(service, call, task.selected(), &[], Action::Kill(v1::Kill { code: KILL })).await?;
     Ok(registered("kill"))
 }
 
@@ -104,13 +85,14 @@ pub async fn finish(service: &PandaService, call: &Call) -> Reply {
     let task = live(service, call).await?;
     note(service, call, &task, "finish").await?;
     // Finished outputs are still merged.
-    let parts = task.parts.iter().filter(|part| part.role != Role::Merge).cloned().collect();
-    let task = ClientTask { parts, ..task };
+    let mut tasks = task.selected();
+    let merges = task.legacy().into_iter().flat_map(|task| &task.parts).filter(|part| part.role == Role::Merge);
+    merges.for_each(|part| tasks.retain(|task| *task != part.task));
     let action = match soft {
         true => Action::Finish(v1::Finish { code: FINISH }),
         false => Action::Kill(v1::Kill { code: FINISH }),
     };
-    act(service, call, &task, &[], action).await?;
+    act(service, call, tasks, &[], action).await?;
     Ok(Done { message: "command=finish was registered".into(), data: 0.into() })
 }
 
@@ -118,7 +100,7 @@ pub async fn finish(service: &PandaService, call: &Call) -> Reply {
 pub async fn pause(service: &PandaService, call: &Call) -> Reply {
     let task = live(service, call).await?;
     let reason = "task paused".to_owned();
-    act(service, call, &task, &[], Action::Hold(v1::Hold { reason })).await?;
+    act(service, call, task.selected(), &[], Action::Hold(v1::Hold { reason })).await?;
     note(service, call, &task, "pause").await?;
     Ok(registered("pause"))
 }
@@ -137,7 +119,7 @@ pub async fn avalanche(service: &PandaService, call: &Call) -> Reply {
     if status != "scouting" {
         return Err(refused(WRONG_STATE, format!("command rejected: the task is {status}, not scouting")));
     }
-    act(service, call, &task, &["waiting"], Action::Release(v1::Release {})).await?;
+    act(service, call, task.selected(), &["waiting"], Action::Release(v1::Release {})).await?;
     Ok(registered("avalanche"))
 }
 
@@ -145,7 +127,7 @@ pub async fn avalanche(service: &PandaService, call: &Call) -> Reply {
 pub async fn resume(service: &PandaService, call: &Call) -> Reply {
     let task = live(service, call).await?;
     let states = ["throttled", "defined", "sent", "starting", "running"];
-    act(service, call, &task, &states, Action::Release(v1::Release {})).await?;
+    act(service, call, task.selected(), &states, Action::Release(v1::Release {})).await?;
     note(service, call, &task, "").await?;
     Ok(registered("resume"))
 }
@@ -163,8 +145,8 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
     }
     let site = call.args.text("site")?.to_owned();
     let task = live(service, call).await?;
-    act(service, call, &task, &[], Action::Move(v1::Move { queue: site.clone() })).await?;
-    task.change(service, &call.caller.user, |task| task.site.clone_from(&site)).await?;
+    act(service, call, task.selected(), &[], Action::Move(v1::Move { queue: site.clone() })).await?;
+    task.note(service, call, |task| task.site.clone_from(&site)).await?;
     Ok(registered("reassign"))
 }
 
@@ -172,7 +154,7 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
 pub async fn increase_attempts(service: &PandaService, call: &Call) -> Reply {
     let more = call.args.opt_int("increase")?.unwrap_or(3).clamp(1, 1_000) as u32;
     let task = live(service, call).await?;
-    act(service, call, &task, &[], Action::Retry(v1::Retry { attempts: more })).await?;
+    act(service, call, task.selected(), &[], Action::Retry(v1::Retry { attempts: more })).await?;
     Ok(registered("increase"))
 }
 
@@ -181,8 +163,8 @@ pub async fn change_priority(service: &PandaService, call: &Call) -> Reply {
     let priority = call.args.int("priority")?;
     let priority = i32::try_from(priority).map_err(|_| Refusal::new("Type error: 'priority' is out of range"))?;
     let task = steered(service, call).await?;
-    act(service, call, &task, &[], Action::Priority(v1::SetPriority { priority })).await?;
-    task.change(service, &call.caller.user, |task| task.priority = priority).await?;
+    act(service, call, task.selected(), &[], Action::Priority(v1::SetPriority { priority })).await?;
+    task.note(service, call, |task| task.priority = priority).await?;
     Ok(registered("priority"))
 }
 
@@ -191,7 +173,7 @@ pub async fn kill_unfinished_jobs(service: &PandaService, call: &Call) -> Reply 
     let code = call.args.opt_int("code")?.map_or(Ok(KILL), u32::try_from);
     let code = code.map_err(|_| Refusal::new("Type error: 'code' is out of range"))?;
     let task = live(service, call).await?;
-    act(service, call, &task, &[], Action::Kill(v1::Kill { code })).await?;
+    act(service, call, task.selected(), &[], Action::Kill(v1::Kill { code })).await?;
     Ok(registered("kill"))
 }
 
@@ -199,83 +181,6 @@ pub async fn kill_unfinished_jobs(service: &PandaService, call: &Call) -> Reply 
 pub async fn reload_input(service: &PandaService, call: &Call) -> Reply {
     live(service, call).await?;
     Ok(Done { message: "command=incexec was registered".into(), data: 0.into() })
-}
-
-/// `task/retry` and `task/reactivate`: reruns the jobs that did not finish.
-pub async fn retry(service: &PandaService, call: &Call) -> Reply {
-    let new = opt_object(call, "new_parameters")?;
-    let task = steered(service, call).await?;
-    if let Some(name) = SPLIT.iter().find(|name| new.contains_key(**name)) {
-        let text = format!(
-            "command rejected: {name} cannot change, because it decided how the task was split: submit a new task"
-        );
-        return Err(refused(WRONG_STATE, text));
-    }
-    parameters::check(&new)?;
-    alone(service, &task.user, &task.name, retry_with(service, call, new)).await
-}
-
-async fn retry_with(service: &PandaService, call: &Call, new: generate::Params) -> Reply {
-    // Another retry may have ended just now.
-    let task = steered(service, call).await?;
-    let code = if new.is_empty() { 0 } else { WITH_PARAMETERS };
-    let said = |jobs: u64| Done {
-        message: format!("command=retry was registered. {jobs} job(s) will be retried"),
-        data: code.into(),
-    };
-    if task.progress(service).await?.ended_ms == 0 {
-        if !new.is_empty() {
-            let text = "command rejected: the task has not ended. New parameters are for a retry of an ended task";
-            return Err(refused(WRONG_STATE, text));
-        }
-        let more = Action::Retry(v1::Retry { attempts: 3 });
-        return Ok(said(act(service, call, &task, &[], more).await?));
-    }
-    let old = task.params(service).await?;
-    let mut params = old.clone();
-    params.extend(new);
-    rerun(service, call, &task, &old, params).await.map(|jobs| said(jobs.into()))
-}
-
-/// Reruns the unfinished jobs of an ended task, and merges what is not merged. This and later retries use these
-/// parameters. Returns the number of the jobs.
-pub async fn rerun(
-    service: &PandaService,
-    call: &Call,
-    task: &ClientTask,
-    old: &generate::Params,
-    params: generate::Params,
-) -> Result<u32, Refusal> {
-    let (work, merges) = (task.missing(service, Role::Work).await?, task.missing(service, Role::Merge).await?);
-    let unmerged = match merge::is_asked(&params) {
-        true => merge::missing(task, old, &work.positions, &merges.positions),
-        false => Vec::new(),
-    };
-    let parts = [(Role::Work, work.positions, work.attempts), (Role::Merge, unmerged, merges.attempts)];
-    let parts = parts.into_iter().filter(|(_, positions, _)| !positions.is_empty());
-    let parts: Vec<TaskPart> =
-        parts.map(|(role, positions, earlier)| TaskPart { positions, earlier, ..TaskPart::of(role) }).collect();
-    let Some(count) = parts.first().map(|part| task.size(&params, part)) else {
-        let text = format!("command rejected: all jobs of jediTaskID={} have finished", task.id);
-        return Err(refused(WRONG_STATE, text));
-    };
-    // The task stays where it was moved, unless the retry names other sites.
-    let site = if queue_of(old) == queue_of(&params) { task.site.clone() } else { queue_of(&params) };
-    let mut next = ClientTask { site, ..task.clone() };
-    // A retry is submitted in the name of the task's owner, although the caller may have no right to submit for that
-    // user.
-    let trusted = Principal::anyone();
-    let short = start(service, &trusted, &mut next, &params, parts, Vec::new()).await?;
-    let new = &next.parts[task.parts.len()..];
-    let add = |task: &mut ClientTask| {
-        let parts = [std::mem::take(&mut task.parts), new.to_vec()].concat();
-        *task = ClientTask { parts, command: String::new(), ..next.clone() };
-    };
-    if *old != params {
-        service.put(kind::PANDA_PARAMS, &task.id.to_string(), &short, None, &call.caller.user).await?;
-    }
-    task.change(service, &call.caller.user, add).await?;
-    Ok(count)
 }
 
 /// `task/get_status`.
@@ -306,8 +211,8 @@ pub async fn get_details(service: &PandaService, call: &Call) -> Reply {
     if !with_params {
         row["taskParams"] = Value::Null;
     }
-    row["PandaID"] = job_ids(&task).into();
-    row["mergePandaID"] = json!([]);
+    row["PandaID"] = job_ids(&task, false).into();
+    row["mergePandaID"] = job_ids(&task, true).into();
     row["statistics"] = format!("finished:{},failed:{}", row["nFilesFinished"], row["nFilesFailed"]).into();
     for name in ["inDS", "outDS"] {
         row[name] = "".into();
@@ -321,36 +226,39 @@ pub async fn get_task_parameters(service: &PandaService, call: &Call) -> Reply {
     Ok(Done::with(task.params(service).await?))
 }
 
-/// The ids of a task's jobs, at most [`JOBS_MAX`].
-fn job_ids(task: &ClientTask) -> Vec<u64> {
-    let of = |part: &TaskPart| {
-        let jobs = if part.role == Role::Build { 1 } else { task.jobs_in(part).into() };
-        part.task + 1..part.task + 1 + jobs
-    };
-    task.parts.iter().filter(|part| part.role != Role::Merge).flat_map(of).take(JOBS_MAX).collect()
+/// The ids of a task's merge jobs or of its others, at most [`JOBS_MAX`].
+fn job_ids(task: &ClientTask, merges: bool) -> Vec<u64> {
+    let steps = task.job_ids().into_iter().filter(|(role, _)| (*role == Role::Merge) == merges);
+    steps.flat_map(|(_, ids)| ids).take(JOBS_MAX).collect()
 }
 
 /// `task/get_job_ids`.
 pub async fn get_job_ids(service: &PandaService, call: &Call) -> Reply {
-    Ok(Done::with(job_ids(&known(service, call).await?)))
+    Ok(Done::with(job_ids(&known(service, call).await?, false)))
 }
 
 /// `task/get_job_descriptions`: describes the first [`BULK_MAX`] jobs.
 pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply {
     let unsuccessful = call.args.flag("unsuccessful_only")?;
     let task = known(service, call).await?;
-    let params = task.params(service).await?;
-    let ids: Vec<u64> = job_ids(&task).into_iter().take(BULK_MAX).collect();
-    let bodies: BTreeMap<u64, Body> = (task.parts.iter())
-        .filter_map(|part| Some((part.task, Body::Task(task.body(params.clone(), part.task)?))))
-        .collect();
+    let ids: Vec<u64> = job_ids(&task, false).into_iter().take(BULK_MAX).collect();
+    let mut bodies = BTreeMap::new();
+    if let Some(legacy) = task.legacy() {
+        let params = legacy.params(service).await?;
+        bodies.extend(
+            legacy.parts.iter().map(|part| ((part.task, ""), Body::Task(legacy.body_of(params.clone(), part)))),
+        );
+    }
+    for role in [step::Role::Build, step::Role::Work] {
+        bodies.extend(task.body_of(service, role).await?.map(|body| ((task.id, role.name()), Body::Task(body))));
+    }
     let mut rows = Vec::new();
-    for view in ClientTask::views_of(service, &ids).await? {
+    for view in service.views_of(&ids).await? {
         if unsuccessful && !matches!(view.state.as_str(), "failed" | "cancelled" | "closed") {
             continue;
         }
-        let index = u32::try_from(view.job_id.saturating_sub(view.task_id + 1)).unwrap_or(u32::MAX);
-        let spec = bodies.get(&view.task_id).map(|body| body.spec(task.id, index, view.attempt, &call.base));
+        let body = bodies.get(&(view.task_id, view.step.as_str()));
+        let spec = body.map(|body| body.spec(task.id, describe::index(&view), view.attempt, &call.base));
         rows.push(describe::row(&view, spec, None));
     }
     Ok(Done::with(rows))
@@ -391,25 +299,38 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     let user = named.unwrap_or(&call.caller.user).to_owned();
     let first = args.opt_int("min_task_id")?.map_or(0, i64::unsigned_abs);
     let label = args.opt_text("prod_source_label")?;
-    let mut tasks = ClientTask::all(service).await?;
-    tasks.retain(|task| (user.is_empty() || task.user == user) && task.changed_ms >= since);
-    tasks.retain(|task| task.id >= first && label.is_none_or(|label| task.label == label));
-    tasks.sort_by_key(|task| std::cmp::Reverse(task.created_ms));
+    let is_wanted = |task: &ClientTask| task.id >= first && label.is_none_or(|label| task.label == label);
+    let mut legacy: Vec<ClientTask> = LegacyTask::all(service).await?.into_iter().map(ClientTask::from).collect();
+    legacy.retain(|task| (user.is_empty() || task.user == user) && task.changed_ms >= since);
+    legacy.sort_by_key(|task| std::cmp::Reverse(task.created_ms));
+    let limit = max as u32;
+    let mut next = Some(v1::FindRequest { owner: user, since_ms: since, limit, ..v1::FindRequest::default() });
+    next = next.filter(|_| service.view().level() >= level::STEPS);
     let mut rows = Vec::new();
-    for task in tasks {
-        let row = task.row(&task.progress(service).await?, None);
-        let same = |(key, wanted): (&String, &Value)| {
-            let any = |value: &Value| text(wanted).split('|').any(|wanted| text(value) == wanted);
-            key == "userName" || row.get(key).is_some_and(any)
+    while rows.len() < max && (next.is_some() || !legacy.is_empty()) {
+        let tasks = match next.take() {
+            Some(request) => {
+                let v1::TaskList { tasks, cursor } = service.node.find_tasks(request.clone()).await?;
+                next = (!cursor.is_empty()).then_some(v1::FindRequest { cursor, ..request });
+                tasks.into_iter().map(ClientTask::from).collect()
+            }
+            None => legacy.drain(..legacy.len().min(max)).collect::<Vec<_>>(),
         };
-        if filters.iter().all(same) {
-            rows.push(row);
-        }
-        if rows.len() >= max {
-            break;
+        for task in tasks.into_iter().filter(is_wanted) {
+            let row = task.row(&task.progress(service).await?, None);
+            rows.extend(matches(&row, &filters).then_some((std::cmp::Reverse(task.created_ms), row)));
         }
     }
-    Ok(Done::with(rows))
+    rows.truncate(max);
+    rows.sort_by_key(|(newest, _)| *newest);
+    Ok(Done::with(rows.into_iter().map(|(_, row)| row).collect::<Vec<_>>()))
+}
+
+fn matches(row: &Value, filters: &Map<String, Value>) -> bool {
+    filters.iter().all(|(key, wanted)| {
+        let any = |value: &Value| text(wanted).split('|').any(|wanted| text(value) == wanted);
+        key == "userName" || row.get(key).is_some_and(any)
+    })
 }
 
 fn text(value: &Value) -> String {
@@ -420,7 +341,7 @@ fn text(value: &Value) -> String {
 pub async fn get_metadata(service: &PandaService, call: &Call) -> Reply {
     let task = known(service, call).await?;
     let mut rows = Vec::new();
-    for (_, view) in task.jobs(service, Some("finished")).await?.into_iter().take(BULK_MAX) {
+    for view in task.jobs(service, Some("finished"), BULK_MAX).await? {
         let view = service.node.job(JobId(view.job_id), false).await?;
         let report = describe::details(&view);
         let get = |name: &str| report.get(name).cloned().unwrap_or_default();

@@ -1,7 +1,9 @@
 //! The calls of `/api/v1`: one row each.
 
 use super::reply::{Done, Refusal, Reply, forbidden, respond};
-use super::{Call, PandaService, creds, debug, files, harvester, job_calls, pilot, stats, submit, task_calls, worker};
+use super::{
+    Call, PandaService, creds, debug, files, harvester, job_calls, pilot, retry, stats, submit, task_calls, worker,
+};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method};
@@ -124,13 +126,13 @@ static CALLS: &[Row] = &[
     row("task", "kill", Post, Anyone, run!(task_calls::kill)).takes("task_id"),
     row("task", "kill_unfinished_jobs", Post, Anyone, run!(task_calls::kill_unfinished_jobs)).takes("task_id code"),
     row("task", "pause", Post, Anyone, run!(task_calls::pause)).takes("task_id"),
-    row("task", "reactivate", Post, Anyone, run!(task_calls::retry)).takes("task_id"),
+    row("task", "reactivate", Post, Anyone, run!(retry::retry)).takes("task_id"),
     row("task", "reassign", Post, Anyone, run!(task_calls::reassign)).takes("task_id site cloud nucleus mode"),
     row("task", "reassign_global_share", Post, Anyone, NotServed),
     row("task", "release", Post, Anyone, run!(task_calls::release)).takes("task_id"),
     row("task", "reload_input", Post, Anyone, run!(task_calls::reload_input)).takes("task_id"),
     row("task", "resume", Post, Anyone, run!(task_calls::resume)).takes("task_id"),
-    row("task", "retry", Post, Anyone, run!(task_calls::retry)).takes("task_id new_parameters"),
+    row("task", "retry", Post, Anyone, run!(retry::retry)).takes("task_id new_parameters"),
     row("task", "submit", Post, Anyone, run!(submit::submit)).takes("task_parameters parent_tid"),
     row("harvester", "acknowledge_commands", Post, Harvester, run!(harvester::acknowledge_commands)),
     row("harvester", "acquire_commands", Post, Harvester, run!(harvester::acquire_commands)),

@@ -1,5 +1,6 @@
 //! Routing of requests to nodes and shards, and the information that nodes exchange for it.
 
+mod blobs;
 pub mod caps;
 pub mod dispatch;
 pub mod explain;
@@ -12,3 +13,4 @@ pub mod pools;
 pub mod router;
 pub mod successors;
 pub mod usage;
+pub mod workflows;

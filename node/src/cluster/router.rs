@@ -24,6 +24,8 @@ use tokio::time::Instant;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between retries while a shard has no leader.
 const PAUSE: Duration = Duration::from_millis(25);
+/// Maximum number of tries of a change while others interfere.
+const CONFLICTS_MAX: u64 = 100;
 /// Maximum time that a request waits for this node to learn of an object that exists.
 const BEHIND_MAX: Duration = Duration::from_millis(1_500);
 
@@ -140,6 +142,19 @@ impl Router {
     /// Runs a query at the shard's leader, and retries while the leadership changes.
     pub async fn query(&self, shard: u16, query: &QueryCall) -> Result<Bytes, Fault> {
         retry(QUERY_TIMEOUT, || self.query_once(shard, query)).await
+    }
+
+    /// Runs a query that reads and then proposes. Repeats it if another such change came in between.
+    pub async fn query_again(&self, shard: u16, query: &QueryCall) -> Result<Bytes, Fault> {
+        for tries in 1..CONFLICTS_MAX {
+            match self.query(shard, query).await {
+                Err(fault) if fault.code == Code::VersionMismatch => {
+                    tokio::time::sleep(Duration::from_millis(rand::random_range(0..tries.min(40)))).await;
+                }
+                reply => return reply,
+            }
+        }
+        self.query(shard, query).await
     }
 
     async fn query_once(&self, shard: u16, query: &QueryCall) -> Result<Bytes, Fault> {

@@ -120,7 +120,7 @@ fn is_met(any: bool, state: Option<TaskState>) -> bool {
 /// The view of a task, by shard and number. If the task waits for others, its verdict describes their states.
 pub async fn task(router: &Router, at: (u16, u64)) -> Result<v1::TaskView, Fault> {
     let mut task = read(router, at).await?;
-    if task.state == TaskState::Pending.name() {
+    if task.state == TaskState::Pending.name() && !task.after.is_empty() {
         let others = task.after.iter().map(|&id| async move { (id, read(router, locate(id)).await) });
         task.verdict = waits_for(&task, &join_all(others).await);
     }

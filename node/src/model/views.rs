@@ -1,14 +1,17 @@
 //! Converts jobs and tasks, live or archived, to the API's messages.
 
+mod tasks;
+
+pub use tasks::{ended_task, live_task};
+
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId, v1};
 use moso_queue::class::ClassKey;
 use moso_queue::codec::{Get, Put};
 use moso_queue::effect::Change;
-use moso_queue::job::{EndedJob, Job, Reason, Report, Used};
+use moso_queue::job::{EndedJob, Job, Reason, Report, StepOf, Used};
 use moso_queue::meta::MetaView;
-use moso_queue::plan::{Plan, Stage};
-use moso_queue::task::{EndedTask, Task};
+use moso_queue::task::Task;
 use moso_queue::{Error, Machine};
 
 /// Encodes a row of the status log for the store.
@@ -63,10 +66,12 @@ fn reason_text(job: &Job) -> String {
     }
 }
 
-fn base(shard: ShardId, job: &Job, class: &ClassKey, meta: &MetaView) -> v1::JobView {
+fn base(shard: ShardId, job: &Job, step: Option<StepOf>, class: &ClassKey, meta: &MetaView) -> v1::JobView {
     v1::JobView {
         job_id: shard.id(job.seq),
-        task_id: shard.id(job.task),
+        task_id: shard.id(step.map_or(job.task, |step| step.workflow)),
+        step: step.map(|step| step.role.name().into()).unwrap_or_default(),
+        index: job.seq.saturating_sub(job.task + 1) as u32,
         state: job.state.name().into(),
         reason: reason_text(job),
         attempt: job.attempt,
@@ -90,7 +95,8 @@ fn base(shard: ShardId, job: &Job, class: &ClassKey, meta: &MetaView) -> v1::Job
 pub fn live_job(machine: &Machine, job: &Job, meta: &MetaView) -> v1::JobView {
     let shard = machine.shard();
     let class = &machine.classes().get(job.class).key;
-    let mut view = base(shard, job, class, meta);
+    let step = machine.task(job.task).and_then(|task| step_of(task, machine.number_of(task)));
+    let mut view = base(shard, job, step, class, meta);
     // The worker's report may not be in the log yet.
     let said = if job.phase == 2 { JobState::Running } else { JobState::Starting };
     if job.phase > 0 && job.state.is_leased() && said > job.state {
@@ -110,18 +116,33 @@ pub fn live_job(machine: &Machine, job: &Job, meta: &MetaView) -> v1::JobView {
     view
 }
 
-/// An array job without a record.
-pub fn unmade_job(shard: ShardId, task: &Task, class: &ClassKey, seq: u64, meta: &MetaView) -> v1::JobView {
+fn step_of(task: &Task, workflow: u64) -> Option<StepOf> {
+    task.role.map(|role| StepOf { workflow, role })
+}
+
+/// An array job without a record, in a live task.
+pub fn live_unmade_job(machine: &Machine, task: &Task, seq: u64, meta: &MetaView) -> v1::JobView {
+    unmade_job(machine.shard(), (machine.number_of(task), task), &machine.classes().get(task.class).key, seq, meta)
+}
+
+/// An array job without a record. `number`: that of its whole task.
+pub fn unmade_job(
+    shard: ShardId,
+    (number, task): (u64, &Task),
+    class: &ClassKey,
+    seq: u64,
+    meta: &MetaView,
+) -> v1::JobView {
     v1::JobView {
         created_ms: task.created_ms,
         ended_ms: task.rest_end_of((seq - task.first()) as u32).map_or(0, |end| end.time_ms),
         body_type: task.body_type.to_string(),
-        ..base(shard, &task.unmade(seq), class, meta)
+        ..base(shard, &task.unmade(seq), step_of(task, number), class, meta)
     }
 }
 
 pub fn ended_job(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobView {
-    let mut view = base(shard, &ended.job, &ended.key, meta);
+    let mut view = base(shard, &ended.job, ended.step, &ended.key, meta);
     view.created_ms = ended.created_ms;
     view.ended_ms = ended.ended_ms;
     view.worker = ended.worker.to_string();
@@ -140,57 +161,6 @@ pub fn ended_job(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobVi
         view.started_ms = *started_ms;
     }
     view
-}
-
-fn task_view(shard: ShardId, task: &Task, class: &ClassKey, meta: &MetaView) -> v1::TaskView {
-    let counts = JobState::ALL
-        .iter()
-        .filter(|&&state| task.counts[state as usize] > 0)
-        .map(|&state| v1::StateCount { state: state.name().into(), jobs: task.counts[state as usize] })
-        .collect();
-    v1::TaskView {
-        task_id: shard.id(task.seq),
-        name: task.name.to_string(),
-        state: task.state().name().into(),
-        queue: queue_name(meta, class.queue),
-        owner: class.owner.to_string(),
-        group: class.group.to_string(),
-        share: share_name(meta, class.share),
-        label: class.label.to_string(),
-        priority: task.priority,
-        created_ms: task.created_ms,
-        ended_ms: task.ended_ms,
-        first_job_id: shard.id(task.first()),
-        jobs: task.jobs,
-        counts,
-        body_type: task.body_type.to_string(),
-        after: task.plan.as_ref().filter(|_| task.is_pending()).map(|plan| plan.after.clone()).unwrap_or_default(),
-        after_any: task.plan.as_ref().is_some_and(|plan| plan.after_any),
-        verdict: task.plan.as_ref().map(|plan| verdict(plan, shard.id(task.seq))).unwrap_or_default(),
-        succeeded: task.has_succeeded(),
-        ..v1::TaskView::default()
-    }
-}
-
-/// The reason for the plan's stage, and what the user can do about it.
-fn verdict(plan: &Plan, task: u64) -> String {
-    match plan.stage {
-        Stage::Paused => format!("{}: `moso release --task {task}` goes on", plan.verdict),
-        Stage::Scouts => format!(
-            "its first {} jobs show whether the others are worth running; {} have finished",
-            plan.scouts,
-            plan.samples.len()
-        ),
-        _ => plan.verdict.to_string(),
-    }
-}
-
-pub fn live_task(machine: &Machine, task: &Task, meta: &MetaView) -> v1::TaskView {
-    task_view(machine.shard(), task, &machine.classes().get(task.class).key, meta)
-}
-
-pub fn ended_task(shard: ShardId, ended: &EndedTask, meta: &MetaView) -> v1::TaskView {
-    task_view(shard, &ended.task, &ended.key, meta)
 }
 
 /// The job's status log: stored rows, and the latest ones, which follow from its record.

@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::model::error::{Error, Result};
 use crate::shards::bootstrap;
-use crate::shards::machine::figures;
+use crate::shards::machine::{figures, load_machine};
 use crate::store::{
     self, Applied, DataFolder, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateStore,
 };
@@ -202,6 +202,8 @@ impl RestoredState<'_> {
                     None => batch.delete_record(&key),
                 }
             }
+        } else {
+            load_machine(shard, &store)?.mark_restored().iter().for_each(|row| batch.change_row(row));
         }
         store.commit(batch, applied, Some(members))?;
         store.flush()

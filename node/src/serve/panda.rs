@@ -2,26 +2,32 @@
 
 use crate::cluster::dispatch::{Ask, Dispatcher, Leases};
 use crate::cluster::router::Router;
+use crate::cluster::successors::locate;
 use crate::model::calls::{HeartbeatCall, call, pack, unpack};
 use crate::net::tls::Caller;
 use crate::node_state::{Counters, NodeState};
 use crate::serve::api::jobs::{JobsApi, NEWEST, PAGE_MAX, decode_all};
 use crate::serve::api::selector::Of;
 use crate::serve::identity::Guard;
-use crate::shards::query::{self, MetaQueryCall, QueryCall};
+use crate::shards::query::{self, Batch, Keep, MetaQueryCall, QueryCall, on_reactor};
 use axum::extract::ConnectInfo;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
+use bytes::Bytes;
 use moso_panda::sandbox::{Chunk, ChunkReply, ChunkRequest};
-use moso_panda::{ClassCounts, Heartbeat, LeaseRequest, Node};
+use moso_panda::{Chunks, ClassCounts, Heartbeat, LeaseRequest, Node, TaskExtras, Unregistered};
 use moso_proto::object::kind;
+use moso_proto::step::Role;
 use moso_proto::v1::Resources;
 use moso_proto::{Code, JobId, TaskId, TaskState, v1};
-use moso_queue::Fault;
-use moso_queue::command::{JobResult, Reply, ResultStatus};
+use moso_queue::blob::Blob;
+use moso_queue::command::{JobResult, Reply, ResultStatus, Update};
 use moso_queue::job::Used;
 use moso_queue::meta::{MetaCommand, MetaView, Object};
 use moso_queue::rights::Principal;
+use moso_queue::workflow::{Registration, Steps};
+use moso_queue::{Fault, Machine, Task};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -91,6 +97,15 @@ async fn lease(dispatcher: &Dispatcher, request: LeaseRequest) -> Result<Leases,
     Ok(leases)
 }
 
+fn unregistered(machine: &Machine) -> Vec<Unregistered> {
+    let due = machine.due_workflows().filter(Steps::needs_registration).map(|steps| {
+        let range = |step: &Task| Some((step.role?, steps.readable(step)..step.finished()));
+        let task = TaskId::new(machine.shard(), steps.work.seq);
+        Unregistered { task, steps: steps.iter().filter_map(range).collect(), is_over: steps.is_over() }
+    });
+    due.collect()
+}
+
 #[tonic::async_trait]
 impl Node for PandaNode {
     fn asks_callers(&self) -> bool {
@@ -127,6 +142,72 @@ impl Node for PandaNode {
         plan: v1::Plan,
     ) -> Result<v1::SubmitReply, Fault> {
         self.jobs.submit_request(caller, request, plan).await
+    }
+
+    async fn has_steps(&self) -> bool {
+        self.router.has_steps().await
+    }
+
+    async fn submit_task(
+        &self,
+        caller: &Principal,
+        task: v1::TaskSubmission,
+        extras: TaskExtras,
+    ) -> Result<v1::SubmitReply, Fault> {
+        self.jobs.submit_workflow(caller, task, extras).await
+    }
+
+    async fn amend(&self, caller: &Principal, request: v1::AmendRequest) -> Result<v1::AgainReply, Fault> {
+        self.jobs.amend_request(caller, request, true).await
+    }
+
+    async fn find_tasks(&self, request: v1::FindRequest) -> Result<v1::TaskList, Fault> {
+        self.jobs.find(request).await
+    }
+
+    async fn inputs(&self, request: v1::InputsRequest) -> Result<v1::Inputs, Fault> {
+        self.jobs.inputs(request).await
+    }
+
+    async fn finished(&self, task: TaskId, role: Role, jobs: Range<u32>) -> Result<v1::Inputs, Fault> {
+        self.jobs.finished(Batch { task: task.0, role: Some(role), jobs }).await
+    }
+
+    async fn unregistered(&self) -> Vec<Unregistered> {
+        let asked = self
+            .node_state()
+            .with_effects()
+            .map(|shard| on_reactor(&self.router.local, shard, |s| unregistered(s.machine)));
+        futures::future::join_all(asked).await.into_iter().flatten().flatten().collect()
+    }
+
+    async fn registered(&self, task: TaskId, Registration { jobs, closed, error }: Registration) -> Result<(), Fault> {
+        let (shard, task) = locate(task.0);
+        self.router.update(shard, Update::Registered { task, jobs, closed, error }).await
+    }
+
+    async fn blob(&self, name: &str) -> Result<Option<Blob>, Fault> {
+        self.router.blob(name).await
+    }
+
+    async fn put_blob(&self, blob: Blob, chunks: Chunks, replaces_foreign: bool) -> Result<(), Fault> {
+        self.router.put_blob(blob, chunks, replaces_foreign).await
+    }
+
+    async fn read_blob(&self, blob: &Blob, chunk: u32) -> Result<Bytes, Fault> {
+        self.router.read_blob(blob, chunk).await
+    }
+
+    async fn keep_blob(&self, name: &str, for_ms: u64, task: Option<u64>) -> Result<Option<Blob>, Fault> {
+        self.router.keep_blob(name, Keep { for_ms, task, ..Keep::default() }).await
+    }
+
+    async fn delete_blob(&self, blob: Blob) -> Result<(), Fault> {
+        self.router.delete_blob(blob).await
+    }
+
+    async fn blobs_of(&self, task: u64) -> Result<Vec<Blob>, Fault> {
+        self.router.blobs_of(task).await
     }
 
     async fn act(&self, caller: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {

@@ -36,6 +36,7 @@ use moso_proto::v1::admin_server::AdminServer;
 use moso_proto::v1::backups_server::BackupsServer;
 use moso_proto::v1::files_server::FilesServer;
 use moso_proto::v1::jobs_server::JobsServer;
+use moso_proto::v1::tasks_server::TasksServer;
 use moso_proto::v1::workers_server::WorkersServer;
 use moso_rucio::Rucio;
 use std::sync::Arc;
@@ -121,13 +122,16 @@ impl Ports {
         let api = incoming(listeners.api, config.api_connections, Port::Api);
         let heads = Heads { time: PAGE_CONNECTION_IDLE_MAX, bytes: PAGE_HEAD_BYTES, fields: PAGE_HEADERS_MAX };
         let rucio = services.rucio.take();
-        let service = panda_service(&services, rucio, config, &gate, &stop);
+        let upload_life = Duration::from_secs(config.panda_upload_s);
+        let jobs =
+            JobsApi::new(services.router.clone(), services.guard.clone(), upload_life, gate.clone(), stop.clone());
+        let service = panda_service(&services, rucio, config, jobs.clone());
         let files = FilesApi { service: service.clone() };
         let served = vec![
             tokio::spawn(gate::http::serve(http, pages, heads, stop.clone())),
             tokio::spawn(serve_panda(panda, service, stop.clone())),
             tokio::spawn(async move {
-                if let Err(error) = serve_api(api, services, files, gate, stop).await {
+                if let Err(error) = serve_api(api, services, (jobs, files), gate, stop).await {
                     tracing::error!(%error, "the gRPC server has stopped");
                 }
             }),
@@ -144,15 +148,8 @@ impl Ports {
     }
 }
 
-fn panda_service(
-    services: &Services,
-    rucio: Option<Rucio>,
-    config: &Config,
-    gate: &Arc<Gate>,
-    stop: &watch::Receiver<bool>,
-) -> Arc<PandaService> {
-    let Services { router, dispatcher, guard, sandboxes, clock, .. } = services;
-    let jobs = JobsApi::new(router.clone(), guard.clone(), *clock, gate.clone(), stop.clone());
+fn panda_service(services: &Services, rucio: Option<Rucio>, config: &Config, jobs: JobsApi) -> Arc<PandaService> {
+    let Services { router, dispatcher, guard, sandboxes, .. } = services;
     let node = PandaNode { router: router.clone(), dispatcher: dispatcher.clone(), jobs, guard: guard.clone() };
     let times = Times {
         body: Duration::from_secs(config.panda_body_s),
@@ -174,12 +171,14 @@ async fn serve_panda(incoming: Option<Incoming>, service: Arc<PandaService>, sto
 async fn serve_api(
     lines: Incoming,
     services: Services,
-    files: FilesApi,
+    (jobs, files): (JobsApi, FilesApi),
     gate: Arc<Gate>,
     mut stopping: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
-    let Services { router, dispatcher, sessions, info, backups, guard, clock, .. } = services;
-    let jobs = JobsApi::new(router.clone(), guard.clone(), clock, gate.clone(), stopping.clone());
+    let Services { router, dispatcher, sessions, info, backups, guard, .. } = services;
+    let tasks = TasksServer::new(jobs.clone())
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
     let jobs = JobsServer::new(jobs)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
@@ -200,6 +199,7 @@ async fn serve_api(
         .layer(CallLayer { gate })
         .layer(InterceptorLayer::new(move |request| identify(&guard, request)))
         .add_service(jobs)
+        .add_service(tasks)
         .add_service(workers)
         .add_service(admin)
         .add_service(BackupsServer::new(backups))

@@ -35,6 +35,9 @@ pub fn load_machine(shard: u16, store: &StateStore) -> Result<Machine, Error> {
         machine.load_submission(submission, record);
         Ok(())
     })?;
+    for (key, value) in store.first_keyed(moso_queue::rows::loaded(), usize::MAX)? {
+        machine.load_row(&key, &value).map_err(|e| damaged_record(shard, 0, &e))?;
+    }
     Ok(machine)
 }
 
@@ -69,7 +72,7 @@ pub fn figures(shard: u16, store: &StateStore) -> Result<Figures, Error> {
     Ok(Figures {
         digest: machine.digest(),
         live_jobs: machine.live(),
-        tasks: machine.tasks_from(0).count() as u64,
+        tasks: machine.tasks_from(0).filter(|task| task.is_task()).count() as u64,
         ended_jobs: machine.ended_jobs(),
         objects: 0,
     })

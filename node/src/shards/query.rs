@@ -1,21 +1,30 @@
 //! Queries to a shard led here: live jobs and tasks, confirmed by a quorum, followed by archived ones.
 
+mod blobs;
 mod ended;
 mod extend;
 mod live;
 mod meta;
 mod newest;
+mod notices;
+mod of_task;
 mod order;
+mod outputs;
 mod rerun;
 mod right;
 mod targets;
+mod window;
+mod workflows;
 
+pub use blobs::{BlobCall, Keep, expired_blobs};
 pub use ended::Ended;
 pub use live::{By, Counts, Group, add};
 pub use meta::run_meta;
 pub use order::Ends;
-pub use rerun::{RerunCall, RerunReply};
+pub use outputs::Batch;
+pub use rerun::{Amendment, Force, RerunCall, RerunReply};
 pub use right::{Right, RightfulTargets};
+pub use workflows::{FindCall, Found, WorkflowCall, forget};
 
 use crate::model::calls::pack;
 use crate::model::clock::day_of;
@@ -87,10 +96,24 @@ impl Filter {
         self.state(job.state) && self.class(&machine.classes().get(job.class).key, job.home)
     }
 
-    fn task(&self, task: &Task, class: &moso_queue::ClassKey) -> bool {
-        (!self.by_id || self.tasks.binary_search(&task.seq).is_ok())
+    fn task(&self, seq: u64, class: &moso_queue::ClassKey, state: impl FnOnce() -> TaskState) -> bool {
+        (!self.by_id || self.tasks.binary_search(&seq).is_ok())
             && self.class(class, 0)
-            && (self.task_states.is_empty() || self.task_states.iter().any(|s| s == task.state().name()))
+            && (self.task_states.is_empty() || self.task_states.contains(&state().name().to_owned()))
+    }
+
+    /// Steps count only as parts of their task.
+    fn live_task(&self, machine: &Machine, task: &Task) -> bool {
+        let state = || machine.steps(task.seq).map_or_else(|| task.state(), |steps| steps.state());
+        task.is_task() && self.task(task.seq, &machine.classes().get(task.class).key, state)
+    }
+
+    /// The live tasks and steps that may have matching jobs from this number on.
+    fn records<'a>(&'a self, machine: &'a Machine, from: u64) -> Box<dyn Iterator<Item = &'a Task> + 'a> {
+        match self.by_id {
+            true => Box::new(self.tasks.iter().flat_map(|&seq| machine.records_of(seq))),
+            false => Box::new(machine.tasks_from(machine.task_of(from).map_or(from, |task| task.seq))),
+        }
     }
 
     /// Whether the array jobs without a record match.
@@ -130,21 +153,47 @@ pub enum From {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum QueryCall {
     /// Returns an encoded `v1::JobView`.
-    Job { seq: u64, body: bool },
+    Job {
+        seq: u64,
+        body: bool,
+    },
     /// Returns an encoded `v1::TaskView`.
-    Task { seq: u64 },
+    Task {
+        seq: u64,
+    },
     /// Returns a [`Page`] of encoded `v1::JobView`.
-    Jobs { filter: Filter, from: From, limit: usize },
+    Jobs {
+        filter: Filter,
+        from: From,
+        limit: usize,
+    },
     /// Returns a [`Page`] of encoded `v1::TaskView`.
-    Tasks { filter: Filter, from: From, limit: usize },
+    Tasks {
+        filter: Filter,
+        from: From,
+        limit: usize,
+    },
     /// Finds live jobs to act on. Returns [`Targets`].
-    Targets { filter: Filter, from: u64, limit: usize },
+    Targets {
+        filter: Filter,
+        from: u64,
+        limit: usize,
+    },
     /// Like `Targets`, but only jobs that the caller may act on. Returns [`RightfulTargets`].
-    RightfulTargets { filter: Filter, right: Right, from: u64, limit: usize },
+    RightfulTargets {
+        filter: Filter,
+        right: Right,
+        from: u64,
+        limit: usize,
+    },
     /// Counts live jobs by class and state. Returns [`ClassCounts`].
     Counts,
     /// The newest jobs or tasks first. Returns a single [`Page`] of their encoded views.
-    Newest { filter: Filter, tasks: bool, limit: usize },
+    Newest {
+        filter: Filter,
+        tasks: bool,
+        limit: usize,
+    },
     /// Reruns ended jobs of a task. Returns [`RerunReply`].
     Rerun(RerunCall),
     /// Dry run of this encoded [`moso_queue::Command::Act`]. Returns its [`moso_queue::command::Reply`].
@@ -152,13 +201,23 @@ pub enum QueryCall {
     /// Which of these tasks have ended, and how. Returns [`Ended`].
     Ended(Vec<u64>),
     /// Counts live jobs. Returns a list of [`Group`]s with their [`Counts`].
-    Live { filter: Filter, by: By },
+    Live {
+        filter: Filter,
+        by: By,
+    },
     /// Carries out this encoded [`Command::Extend`], whose sender need not know whether the task has ended. Returns its
     /// [`moso_queue::command::Reply`].
     Extend(Vec<u8>),
     /// Jobs or tasks in the order in which they ended, after the first `skip` of those from `from_ms` on. Returns
     /// [`Ends`].
-    Order { tasks: bool, from_ms: u64, skip: u32, limit: usize },
+    Order {
+        tasks: bool,
+        from_ms: u64,
+        skip: u32,
+        limit: usize,
+    },
+    Workflow(WorkflowCall),
+    Blob(BlobCall),
 }
 
 /// For each class: queue, resource type, label, and live jobs by state.
@@ -175,7 +234,8 @@ pub struct Page {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Targets {
     pub jobs: Vec<u64>,
-    /// Array tasks whose jobs without a record are selected, with the number of these jobs.
+    /// Array tasks whose jobs without a record are selected, with the number of these jobs. 0 stands for a workflow as a
+    /// whole.
     pub rests: Vec<(u64, u32)>,
     /// Requested ids that are not live.
     pub missing: Vec<u64>,
@@ -185,8 +245,9 @@ pub struct Targets {
 
 impl Targets {
     pub fn targets(&self) -> Vec<Target> {
+        let rests = |whole: bool| self.rests.iter().filter(move |(_, jobs)| (*jobs == 0) == whole).map(|&(seq, _)| seq);
         let jobs = self.jobs.iter().map(|&seq| Target::Job(seq));
-        jobs.chain(self.rests.iter().map(|&(seq, _)| Target::Rest(seq))).collect()
+        rests(true).map(Target::Whole).chain(jobs).chain(rests(false).map(Target::Rest)).collect()
     }
 }
 
@@ -269,7 +330,9 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
             }
             _ => Err(Fault::new(Code::Internal, "another node sent a command that is not an action")),
         },
-        QueryCall::Rerun(call) => Ok(pack(&rerun::run(local, shard, call).await?)),
+        QueryCall::Rerun(call) => Ok(pack(&rerun::run(local, shard, call, None).await?)),
+        QueryCall::Workflow(call) => Box::pin(workflows::run(asked, call)).await,
+        QueryCall::Blob(call) => Box::pin(blobs::run(local, shard, call)).await,
         QueryCall::Extend(command) => match Command::decode(command.into()) {
             Ok(Command::Extend(extend)) => Ok(pack(&extend::run(local, shard, *extend).await?)),
             _ => Err(Fault::new(Code::Internal, "another node sent a command that is not an extension")),
@@ -308,11 +371,10 @@ impl ShardQuery<'_> {
             let live = s.machine.job(seq).map(|job| views::live_job(s.machine, job, &meta));
             let unmade = || {
                 let task = s.machine.task_of(seq).filter(|t| t.array)?;
-                let class = &s.machine.classes().get(task.class).key;
                 let position = task.position(seq)?;
                 // A job that was created and is not live has ended, and is in the archive.
                 let never = task.is_unmade(position) || task.rest_end_of(position).is_some();
-                never.then(|| views::unmade_job(shard, task, class, seq, &meta))
+                never.then(|| views::live_unmade_job(s.machine, task, seq, &meta))
             };
             let body_at = s.machine.task_of(seq).map(|task| if task.array { task.seq } else { seq });
             (live.or_else(unmade), body_at, s.machine.now_ms())
@@ -332,10 +394,10 @@ impl ShardQuery<'_> {
             if body {
                 let at = match body_at {
                     Some(at) => at,
-                    None => archive
-                        .task_of(seq, today)?
-                        .filter(|ended| ended.task.array)
-                        .map_or(seq, |ended| ended.task.seq),
+                    None => {
+                        let is_array = archive.task_of(seq, today)?.is_some_and(|ended| ended.task.array);
+                        if is_array { array_of(&view) } else { seq }
+                    }
                 };
                 view.body = archive.store.body(at).map_err(error::Error::into_fault)?.unwrap_or_default();
             }
@@ -348,7 +410,10 @@ impl ShardQuery<'_> {
     async fn task(&self, seq: u64) -> Result<v1::TaskView, Fault> {
         let (meta, archive) = (self.meta.clone(), self.archive()?);
         let (live, now_ms) = on_reactor(self.local, self.shard, move |s| {
-            (s.machine.task(seq).map(|t| views::live_task(s.machine, t, &meta)), s.machine.now_ms())
+            (
+                s.machine.task(seq).filter(|t| t.is_task()).map(|t| views::live_task(s.machine, t, &meta)),
+                s.machine.now_ms(),
+            )
         })
         .await?;
         if let Some(view) = live {
@@ -406,8 +471,14 @@ impl ShardQuery<'_> {
                 None
             }
         };
+        if kind == EndedKind::Job && filter.by_id {
+            return self.ended_of_tasks(filter, after, limit).await;
+        }
         written(self.local, self.shard).await?;
         on_disk(move || {
+            if filter.by_id {
+                return archive.tasks_by_id(&filter, after, limit);
+            }
             let rows = archive.store.scan_ended(kind, after, ARCHIVE_STEP).map_err(error::Error::into_fault)?;
             ended_page(rows, limit, |seq, bytes| archive.view(kind, &filter, seq, bytes))
         })
@@ -434,15 +505,15 @@ impl Archive {
     fn task_of(&self, seq: u64, today: u16) -> Result<Option<EndedTask>, Fault> {
         let found = self.store.ended_task_before(seq, 0..=today).map_err(error::Error::into_fault)?;
         let ended = found.map(|(task, bytes)| EndedTask::decode(task, bytes).map_err(damaged)).transpose()?;
-        Ok(ended.filter(|ended| ended.task.position(seq).is_some()))
+        Ok(ended.filter(|ended| ended.parts().any(|(step, _)| step.position(seq).is_some())))
     }
 
     /// A job of an ended array that never got its own record. Its task says how it ended.
     fn unmade(&self, seq: u64, today: u16) -> Result<Option<v1::JobView>, Fault> {
-        let ended = self.task_of(seq, today)?.filter(|ended| {
-            ended.task.position(seq).is_some_and(|position| ended.task.rest_end_of(position).is_some())
-        });
-        Ok(ended.map(|ended| views::unmade_job(self.shard, &ended.task, &ended.key, seq, &self.meta)))
+        let Some(ended) = self.task_of(seq, today)? else { return Ok(None) };
+        let has_ended = |step: &Task| step.position(seq).is_some_and(|position| step.rest_end_of(position).is_some());
+        let step = ended.parts().find(|(step, _)| has_ended(step));
+        Ok(step.map(|(step, key)| views::unmade_job(self.shard, (ended.task.seq, step), key, seq, &self.meta)))
     }
 
     fn add_log(&self, view: &mut v1::JobView, seq: u64, today: u16) -> Result<(), Fault> {
@@ -456,7 +527,7 @@ impl Archive {
         // Add the array's rows from before this job had a record of its own.
         let leased = (view.leased_ms > 0).then_some(view.leased_ms);
         let made_ms = rows.iter().map(|row| row.time_ms).chain(leased).min().unwrap_or(u64::MAX);
-        rows.extend(rows_of(TaskId(view.task_id).seq())?.into_iter().filter(|row| row.time_ms < made_ms));
+        rows.extend(rows_of(array_of(view))?.into_iter().filter(|row| row.time_ms < made_ms));
         view.log = views::status_log(view, &rows);
         Ok(())
     }
@@ -465,17 +536,23 @@ impl Archive {
     fn view(&self, kind: EndedKind, filter: &Filter, seq: u64, bytes: Bytes) -> Result<Option<Vec<u8>>, Fault> {
         if kind == EndedKind::Task {
             let ended = EndedTask::decode(seq, bytes).map_err(damaged)?;
-            let wanted = filter.task(&ended.task, &ended.key);
+            let wanted = filter.task(seq, &ended.key, || ended.state());
             return Ok(wanted.then(|| views::ended_task(self.shard, &ended, &self.meta).encode_to_vec()));
         }
         let ended = EndedJob::decode(seq, bytes).map_err(damaged)?;
-        let of_task = !filter.by_id || filter.tasks.contains(&ended.job.task);
+        let task = ended.step.map_or(ended.job.task, |step| step.workflow);
+        let of_task = !filter.by_id || filter.tasks.contains(&task);
         let wanted = of_task && filter.state(ended.job.state) && filter.class(&ended.key, ended.job.home);
         Ok(wanted.then(|| {
             let view = views::ended_job(self.shard, &ended, &self.meta);
             v1::JobView { details: Default::default(), ..view }.encode_to_vec()
         }))
     }
+}
+
+/// Number of the task or step that has a job.
+fn array_of(job: &v1::JobView) -> u64 {
+    TaskId(job.job_id).seq() - u64::from(job.index) - 1
 }
 
 fn counts(machine: &Machine) -> ClassCounts {
@@ -502,7 +579,7 @@ fn live_tasks(machine: &Machine, filter: &Filter, start: u64, limit: usize, meta
             page.next = Some(From::Live(task.seq));
             break;
         }
-        if filter.task(task, &machine.classes().get(task.class).key) {
+        if filter.live_task(machine, task) {
             page.items.push(views::live_task(machine, task, meta).encode_to_vec());
         }
     }
@@ -510,11 +587,7 @@ fn live_tasks(machine: &Machine, filter: &Filter, start: u64, limit: usize, meta
 }
 
 fn live_page(machine: &Machine, filter: &Filter, start: u64, limit: usize, meta: &MetaView) -> Page {
-    let tasks: Box<dyn Iterator<Item = &Task>> = if filter.by_id {
-        Box::new(filter.tasks.iter().filter_map(|&seq| machine.task(seq)))
-    } else {
-        Box::new(machine.tasks_from(machine.task_of(start).map_or(start, |task| task.seq)))
-    };
+    let tasks = filter.records(machine, start);
     let mut page = Page::default();
     for (seen, (seq, task, job)) in tasks.flat_map(|task| live_jobs(machine, task, start)).enumerate() {
         if seen == STEP_JOBS || page.items.len() == limit.min(STEP_VIEWS) {
@@ -526,8 +599,7 @@ fn live_page(machine: &Machine, filter: &Filter, start: u64, limit: usize, meta:
                 page.items.push(views::live_job(machine, job, meta).encode_to_vec());
             }
             None if filter.rest(machine, task) => {
-                let class = &machine.classes().get(task.class).key;
-                page.items.push(views::unmade_job(machine.shard(), task, class, seq, meta).encode_to_vec());
+                page.items.push(views::live_unmade_job(machine, task, seq, meta).encode_to_vec());
             }
             _ => {}
         }

@@ -9,6 +9,7 @@
 //!        05 | kind u8           the machine's small records
 //!        07 | day u16 | seq u64 ended job or array whose body is kept, because it may run again
 //! body   seq u64                body of a job or of an array's task
+//!        01 … and above          the machine's rows (`moso_queue::rows`)
 //! hist   day u16 | seq u64 | index u64 | n u32     n-th row of the status log made by the entry at index
 //!        day u16 | FF … FF or FF … FE | time u64 | n u32   numbers of jobs or tasks that ended then, in order
 //! arch   day u16 | kind u8 | seq u64               kind 0: ended job, 1: ended task

@@ -20,6 +20,7 @@ mod batch;
 mod checkpoint;
 mod offline;
 mod packs;
+mod rows;
 mod scan;
 
 pub use archive::HistoryRow;
@@ -32,7 +33,7 @@ const HIST: &str = "hist";
 const ARCH: &str = "arch";
 
 /// Version of the format. Newer ones are refused.
-pub const STATE_FORMAT: u32 = 2;
+pub const STATE_FORMAT: u32 = 3;
 /// Format of a new store, which nodes of all versions can install as a snapshot.
 const FIRST_FORMAT: u32 = 1;
 

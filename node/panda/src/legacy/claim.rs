@@ -4,13 +4,14 @@
 //! group claims the task's name. If this claim expires, the node has stopped between the two steps. The next call for
 //! the name, or else the sweep, then kills the jobs that no task lists.
 
-use super::job_calls::ABORTED;
-use super::limits::CALL_TIME;
-use super::reply::{Refusal, Reply};
-use super::sandbox::{Hash, hex};
-use super::spec::{BODY_TYPE, Body};
-use super::tasks::ClientTask;
-use super::{PandaService, files};
+use super::LegacyTask;
+use crate::job_calls::ABORTED;
+use crate::limits::CALL_TIME;
+use crate::reply::{Refusal, Reply};
+use crate::sandbox::{Hash, hex};
+use crate::spec::{BODY_TYPE, Body};
+use crate::stored::is_expired;
+use crate::{PandaService, files};
 use moso_proto::object::kind;
 use moso_proto::v1::act_request::Action;
 use moso_proto::{Code, JobId, v1};
@@ -80,7 +81,7 @@ impl PandaService {
         let hash: Hash = Sha256::digest(format!("{user}\n{}", cut(name, NAME_BYTES))).into();
         let object = format!("{}task-{}", files::SUM, &hex(&hash)[..32]);
         let kept = self.object(kind::PANDA_FILE, &object).await?.unwrap_or_default();
-        if !files::is_expired(&kept.map, self.now_ms()) {
+        if !is_expired(&kept.map, self.now_ms()) {
             return Ok(None);
         }
         match self.put_claim(&object, (user, name), CALL_TIME + MARGIN, Some(kept.version)).await {
@@ -114,7 +115,7 @@ impl PandaService {
         if found.is_empty() {
             return Ok(());
         }
-        let tasks = ClientTask::all(self).await?;
+        let tasks = LegacyTask::all(self).await?;
         let listed: BTreeSet<u64> = tasks.iter().flat_map(|task| &task.parts).map(|part| part.task).collect();
         let mut unlisted = Vec::new();
         for task in found.into_iter().map(|task| task.task_id).filter(|task| !listed.contains(task)) {

@@ -1,29 +1,30 @@
-//! Tasks of clients: how they are stored, and their progress.
+//! Tasks that were submitted before all nodes had [`level::STEPS`](moso_proto::level::STEPS). They end in this form.
 //!
-//! A client's task is made of parts, which are moso tasks: the build if there is one, the jobs, those that merge, and
-//! further ones for each retry of the ended task. The first part's id is the task's. The meta group holds two objects
+//! Such a task is made of parts, which are plain tasks in any shard: the build if there is one, the jobs, those that merge,
+//! and further ones for each retry of the ended task. The first part's id is the task's. The meta group holds two objects
 //! for each task: a small one that lists the parts, and the client's parameters.
 
-use super::limits::{DEBUG_LIFE_MS, TASK_LIFE_MS};
-use super::outputs::Registered;
-use super::reply::Refusal;
-use super::spec::{Role, TaskBody, is_zero};
-use super::split::SplitRule;
-use super::{Call, PandaService, build, generate, merge, time};
+pub mod claim;
+mod files;
+mod merge;
+mod outputs;
+pub mod submit;
+
+use crate::limits::TASK_LIFE_MS;
+use crate::reply::Refusal;
+use crate::spec::{Role, TaskBody, is_zero};
+use crate::split::SplitRule;
+use crate::tasks::{Progress, of_state};
+use crate::{PandaService, generate};
 use moso_proto::object::kind;
-use moso_proto::v1::{self, JobView, TaskView};
-use moso_proto::{Code, JobId, TaskId};
+use moso_proto::v1::TaskView;
+use moso_proto::{Code, TaskId};
 use moso_queue::Fault;
+use outputs::Registered;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
-/// Jobs read at a time.
-const PAGE: u32 = 5_000;
-/// Jobs looked up by id at a time.
-const IDS_STEP: usize = 200;
-/// Maximum number of jobs of one task in a list.
-pub const JOBS_MAX: usize = 100_000;
 /// Maximum number of ranges of missing jobs that are kept with a task, so that its object stays small.
 const RANGES_MAX: usize = 1_000;
 
@@ -82,7 +83,7 @@ pub struct Missing {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ClientTask {
+pub struct LegacyTask {
     /// The id of the first part.
     pub id: u64,
     pub name: String,
@@ -120,38 +121,33 @@ pub struct ClientTask {
     pub file: Option<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Progress {
-    /// PanDA's state.
-    pub status: String,
-    pub finished: u32,
-    /// Jobs that ended otherwise and are not being retried.
-    pub failed: u32,
-    /// When the last job ended, Unix ms. 0: the task is live.
-    pub ended_ms: u64,
-}
-
-impl ClientTask {
+impl LegacyTask {
     fn map(&self) -> Map<String, Value> {
         let Ok(Value::Object(map)) = serde_json::to_value(self) else { unreachable!("a structure is an object") };
         map
     }
 
-    pub async fn load(service: &PandaService, id: u64) -> Result<Option<ClientTask>, Fault> {
+    pub async fn load(service: &PandaService, id: u64) -> Result<Option<LegacyTask>, Fault> {
+        if !service.view().may_have(kind::PANDA_TASK) {
+            return Ok(None);
+        }
         let kept = service.object(kind::PANDA_TASK, &id.to_string()).await?;
         Ok(kept.and_then(|kept| serde_json::from_value(kept.map.into()).ok()))
     }
 
     /// The client's task that has this moso task as a part.
-    pub async fn of_part(service: &PandaService, task: TaskId) -> Result<Option<ClientTask>, Fault> {
-        if let Some(found) = ClientTask::load(service, task.0).await? {
+    pub async fn of_part(service: &PandaService, task: TaskId) -> Result<Option<LegacyTask>, Fault> {
+        if let Some(found) = LegacyTask::load(service, task.0).await? {
             return Ok(Some(found));
         }
-        let holds = |found: &ClientTask| found.parts.iter().any(|part| part.task == task.0);
-        Ok(ClientTask::all(service).await?.into_iter().find(holds))
+        let holds = |found: &LegacyTask| found.parts.iter().any(|part| part.task == task.0);
+        Ok(LegacyTask::all(service).await?.into_iter().find(holds))
     }
 
-    pub async fn all(service: &PandaService) -> Result<Vec<ClientTask>, Fault> {
+    pub async fn all(service: &PandaService) -> Result<Vec<LegacyTask>, Fault> {
+        if !service.view().may_have(kind::PANDA_TASK) {
+            return Ok(Vec::new());
+        }
         let all = service.objects(kind::PANDA_TASK).await?;
         Ok(all.into_iter().filter_map(|(_, kept)| serde_json::from_value(kept.map.into()).ok()).collect())
     }
@@ -168,11 +164,11 @@ impl ClientTask {
         &self,
         service: &PandaService,
         who: &str,
-        mut change: impl FnMut(&mut ClientTask),
+        mut change: impl FnMut(&mut LegacyTask),
     ) -> Result<(), Fault> {
         let now_ms = service.now_ms();
         let set = |map: &mut Map<String, Value>| {
-            if let Ok(mut task) = serde_json::from_value::<ClientTask>(map.clone().into()) {
+            if let Ok(mut task) = serde_json::from_value::<LegacyTask>(map.clone().into()) {
                 change(&mut task);
                 task.changed_ms = now_ms;
                 *map = task.map();
@@ -193,22 +189,15 @@ impl ClientTask {
 
     /// The body of the jobs of a part.
     pub fn body_of(&self, params: generate::Params, part: &TaskPart) -> TaskBody {
-        let (params, split_rule) = match part.role {
-            Role::Work => (params, self.split_rule.clone()),
-            Role::Build => (build::params(&params).unwrap_or_default(), Some(SplitRule::default())),
-            Role::Merge => (merge::params(&params), Some(SplitRule::default())),
-        };
-        TaskBody {
-            params,
-            user: self.user.clone(),
-            site: self.site.clone(),
-            task: Some(self.id).filter(|&id| id > 0),
-            positions: part.positions.clone(),
-            here: self.here,
-            earlier: part.earlier,
-            split_rule,
-            role: part.role,
-        }
+        let (user, site, split_rule) = (self.user.clone(), self.site.clone(), self.split_rule.clone());
+        let work = TaskBody { params, user, site, here: self.here, split_rule, ..TaskBody::default() };
+        let task = Some(self.id).filter(|&id| id > 0);
+        TaskBody { task, positions: part.positions.clone(), earlier: part.earlier, ..work.of_step(part.role) }
+    }
+
+    /// Why outputs are missing in Rucio.
+    pub fn registration_error(&self) -> Option<&str> {
+        self.registered.as_ref().map(|known| known.error.as_str()).filter(|error| !error.is_empty())
     }
 
     /// The current parts, in the order in which they run. They contain every job that earlier parts did not finish.
@@ -239,7 +228,7 @@ impl ClientTask {
         match part.role {
             Role::Work => self.jobs_in(part),
             Role::Build => 1,
-            Role::Merge => merge::count(params, self.jobs_in(part)),
+            Role::Merge => crate::merge::count(params, self.jobs_in(part)),
         }
     }
 
@@ -316,79 +305,6 @@ impl ClientTask {
         Progress { status: status.to_owned(), finished, failed: ended, ended_ms }
     }
 
-    /// The task as clients show it.
-    pub fn row(&self, progress: &Progress, params: Option<generate::Params>) -> Value {
-        let percent = |n: u32| (u64::from(n) * 100).checked_div(u64::from(self.jobs)).unwrap_or(0);
-        let above = match progress.status.as_str() {
-            "aborting" | "finishing" | "paused" | "pending" | "scouting" => "running",
-            status => status,
-        };
-        json!({
-            "jediTaskID": self.id, "reqID": generate::request_id(self.id), "taskName": self.name,
-            "status": progress.status, "superStatus": above, "userName": self.user, "prodSourceLabel": self.label,
-            "creationDate": time::value(self.created_ms),
-            "modificationTime": time::value(self.changed_ms.max(progress.ended_ms)),
-            "startTime": time::value(self.created_ms), "endTime": time::value(progress.ended_ms),
-            "vo": self.vo, "workingGroup": self.group, "site": self.site, "errorDialog": null,
-            "taskPriority": self.priority, "currentPriority": self.priority,
-            "nFiles": self.jobs, "nFilesFinished": progress.finished, "nFilesFailed": progress.failed,
-            "pctFinished": percent(progress.finished), "pctFailed": percent(progress.failed),
-            "jobParamsTemplate": "", "taskParams": params,
-        })
-    }
-
-    /// Why jobs of the task failed: the errors of one of them, and the end of its output.
-    pub async fn complaint(&self, service: &PandaService, progress: &Progress) -> Result<Option<String>, Fault> {
-        if let Some(Registered { error, .. }) = self.registered.as_ref().filter(|known| !known.error.is_empty()) {
-            return Ok(Some(format!("the jobs have ended, but not all outputs are registered yet: {error}")));
-        }
-        let is_done = progress.status == "done" || progress.ended_ms == 0 && progress.failed == 0;
-        for part in self.present().into_iter().filter(|_| !is_done) {
-            let selector =
-                v1::Selector { tasks: vec![part.task], states: vec!["failed".into()], ..v1::Selector::default() };
-            let request = v1::ListRequest { selector: Some(selector), limit: 1, cursor: String::new() };
-            let Some(job) = service.node.list_jobs(request).await?.jobs.pop() else { continue };
-            let job = service.node.job(JobId(job.job_id), false).await?;
-            let what = match part.role {
-                Role::Work => "job",
-                Role::Build => "the build, job",
-                Role::Merge => "the merging, job",
-            };
-            let verdict = service.node.task(TaskId(part.task)).await?.verdict;
-            let errors: Vec<_> =
-                job.errors.iter().map(|error| format!("{} {}: {}", error.source, error.code, error.text)).collect();
-            let output = String::from_utf8_lossy(&job.output);
-            let text = format!("{verdict}\n{what} {} failed: {}\n{output}", job.job_id, errors.join("; "));
-            return Ok(Some(text.trim().to_owned()));
-        }
-        Ok(None)
-    }
-
-    /// The task's jobs, or those in one state, each with the index of its part.
-    pub async fn jobs(&self, service: &PandaService, state: Option<&str>) -> Result<Vec<(usize, JobView)>, Fault> {
-        let mut found = Vec::new();
-        for (number, part) in self.parts.iter().enumerate() {
-            let mut cursor = Some(String::new());
-            while let Some(from) = cursor.filter(|_| found.len() < JOBS_MAX) {
-                let (jobs, next) = service.page_of(part.task, state, from).await?;
-                found.extend(jobs.into_iter().map(|job| (number, job)));
-                cursor = next;
-            }
-        }
-        Ok(found)
-    }
-
-    /// Looks up jobs by id. That also finds jobs of an array that have no record of their own yet.
-    pub async fn views_of(service: &PandaService, ids: &[u64]) -> Result<Vec<JobView>, Fault> {
-        let mut found = Vec::with_capacity(ids.len());
-        for jobs in ids.chunks(IDS_STEP) {
-            let selector = v1::Selector { jobs: jobs.to_vec(), ..v1::Selector::default() };
-            let request = v1::ListRequest { selector: Some(selector), limit: PAGE, cursor: String::new() };
-            found.extend(service.node.list_jobs(request).await?.jobs);
-        }
-        Ok(found)
-    }
-
     /// The jobs of this kind that a retry of the ended task must run: the last part had everything that was missing
     /// before it.
     pub async fn missing(&self, service: &PandaService, role: Role) -> Result<Missing, Refusal> {
@@ -423,7 +339,7 @@ impl ClientTask {
             }
             cursor = next;
         }
-        if finished.len() < of_state(view, "finished") as usize {
+        if finished.len() < of_state(&view.counts, "finished") as usize {
             return Ok(None);
         }
         let positions = match part.role {
@@ -432,19 +348,11 @@ impl ClientTask {
         };
         Ok(Some(Missing { positions, attempts: part.earlier.saturating_add(attempts) }))
     }
-
-    pub fn may_steer(&self, call: &Call) -> bool {
-        call.caller.may_steer(&self.user, &self.group)
-    }
-}
-
-fn of_state(view: &TaskView, state: &str) -> u32 {
-    view.counts.iter().filter(|count| count.state == state).map(|count| count.jobs).sum()
 }
 
 fn end_of(view: &TaskView) -> PartEnd {
-    let (finished, failed) = (of_state(view, "finished"), of_state(view, "failed"));
-    let stopped = !view.verdict.is_empty() && failed > 0 && of_state(view, "closed") > 0;
+    let (finished, failed) = (of_state(&view.counts, "finished"), of_state(&view.counts, "failed"));
+    let stopped = !view.verdict.is_empty() && failed > 0 && of_state(&view.counts, "closed") > 0;
     PartEnd { finished, failed, time_ms: view.ended_ms, stopped, missing: None }
 }
 
@@ -472,28 +380,14 @@ fn forgotten() -> Refusal {
 }
 
 fn unsuccessful(view: &TaskView) -> u32 {
-    ["failed", "cancelled", "closed"].iter().map(|state| of_state(view, state)).sum()
+    ["failed", "cancelled", "closed"].iter().map(|state| of_state(&view.counts, state)).sum()
 }
 
 impl PandaService {
-    /// A page of a moso task's jobs, and the cursor of the next page.
-    pub async fn page_of(
-        &self,
-        task: u64,
-        state: Option<&str>,
-        cursor: String,
-    ) -> Result<(Vec<JobView>, Option<String>), Fault> {
-        let states = state.into_iter().map(str::to_owned).collect();
-        let selector = v1::Selector { tasks: vec![task], states, ..v1::Selector::default() };
-        let request = v1::ListRequest { selector: Some(selector), limit: PAGE, cursor };
-        let page = self.node.list_jobs(request).await?;
-        Ok((page.jobs, Some(page.cursor).filter(|cursor| !cursor.is_empty())))
-    }
-
     /// Stores the results of tasks that have ended, and deletes old tasks. Only the meta group's leader does so.
     pub async fn sweep_tasks(&self) -> Result<(), Fault> {
         let now_ms = self.now_ms();
-        for task in ClientTask::all(self).await? {
+        for task in LegacyTask::all(self).await? {
             // The pilot of a build may have been lost.
             task.end_unbuilt(self).await?;
             let views = task.views(self).await?;
@@ -516,7 +410,7 @@ impl PandaService {
                 ends.push(Some(PartEnd { missing, ..end_of(view) }));
             }
             if ends.iter().any(Option::is_some) {
-                let keep = |kept: &mut ClientTask| {
+                let keep = |kept: &mut LegacyTask| {
                     for (part, end) in kept.parts.iter_mut().zip(&ends) {
                         part.ended = part.ended.take().or_else(|| end.clone());
                     }
@@ -526,28 +420,6 @@ impl PandaService {
         }
         Ok(())
     }
-
-    /// Deletes old debug commands of jobs that have ended.
-    pub async fn sweep_debug(&self) -> Result<(), Fault> {
-        for (name, kept) in self.objects(kind::PANDA_DEBUG).await? {
-            let job = match name.parse() {
-                Ok(id) => self.look(JobId(id)).await?,
-                Err(_) => None,
-            };
-            let old = kept.time_ms + DEBUG_LIFE_MS < self.now_ms();
-            if job.is_none_or(|job| job.ended_ms > 0) && old {
-                self.forget(kind::PANDA_DEBUG, &name).await?;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// The task that the call names.
-pub async fn known(service: &PandaService, call: &Call) -> Result<ClientTask, Refusal> {
-    let id = call.args.id("task_id")?;
-    let missing = || Refusal { data: 2.into(), ..Refusal::new(format!("jediTaskID={id} is not found")) };
-    ClientTask::load(service, id).await?.ok_or_else(missing)
 }
 
 #[cfg(test)]

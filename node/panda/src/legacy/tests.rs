@@ -7,8 +7,8 @@ fn view(state: &str, ended_ms: u64, counts: &[(&str, u32)]) -> Option<TaskView> 
     Some(TaskView { state: state.into(), ended_ms, counts, ..TaskView::default() })
 }
 
-fn task(parts: usize, command: &str) -> ClientTask {
-    ClientTask { jobs: 4, parts: vec![TaskPart::default(); parts], command: command.into(), ..ClientTask::default() }
+fn task(parts: usize, command: &str) -> LegacyTask {
+    LegacyTask { jobs: 4, parts: vec![TaskPart::default(); parts], command: command.into(), ..LegacyTask::default() }
 }
 
 #[test]
@@ -26,7 +26,7 @@ fn a_retry_runs_what_is_missing() {
 
 #[test]
 fn the_state_of_a_task_follows_from_its_parts() {
-    let status = |task: &ClientTask, views: &[Option<TaskView>]| task.summary(views).status;
+    let status = |task: &LegacyTask, views: &[Option<TaskView>]| task.summary(views).status;
     let some = view("finished", 9, &[("finished", 3), ("failed", 1)]);
     assert_eq!(status(&task(1, ""), std::slice::from_ref(&some)), "finished");
     assert_eq!(status(&task(2, ""), &[some.clone(), view("ready", 0, &[("activated", 1)])]), "ready");
@@ -51,7 +51,7 @@ fn the_state_of_a_task_follows_from_its_parts() {
 #[test]
 fn renamed_fields_keep_their_stored_names() {
     let (split_rule, registered) = (Some(SplitRule::default()), Some(Registered { parts: 0, error: "down".into() }));
-    let task = ClientTask { split_rule: split_rule.clone(), registered, ..ClientTask::default() };
+    let task = LegacyTask { split_rule: split_rule.clone(), registered, ..LegacyTask::default() };
     let stored = serde_json::to_value(task).unwrap();
     assert!(stored["cut"].is_object() && stored["registered"]["trouble"] == "down", "{stored}");
     let body = serde_json::to_value(TaskBody { split_rule, ..TaskBody::default() }).unwrap();

@@ -39,6 +39,7 @@ fn shown(command: &Command) -> Value {
             let target = |target: &Target| match target {
                 Target::Job(job) => json!({ "job": job }),
                 Target::Rest(task) => json!({ "rest_of": task }),
+                Target::Whole(task) => json!({ "task": task }),
             };
             let targets: Vec<_> = targets.iter().map(target).collect();
             json!({ "act": format!("{action:?}"), "targets": targets, "actor": actor })
@@ -51,6 +52,16 @@ fn shown(command: &Command) -> Value {
         Command::Extend(extend) => json!({ "extend": extend.task, "jobs": extend.jobs, "from": extend.from }),
         Command::Plan { task, step } => json!({ "plan_of": task, "step": format!("{step:?}") }),
         Command::Level(level) => json!({ "level": level }),
+        Command::SubmitWorkflow(submit) => {
+            let [build, merge] = [&submit.build, &submit.merge].map(|step| step.as_ref().map(submission));
+            json!({ "work": submission(&submit.work), "build": build, "merge": merge, "key": submit.options.key })
+        }
+        Command::Update(update) => json!({ "update": update }),
+        Command::Blobs(change) => {
+            let chunk =
+                change.chunk.as_ref().map(|(_, number, bytes)| json!({ "number": number, "bytes": bytes.len() }));
+            json!({ "blob": change.add, "remove": change.remove, "chunk": chunk })
+        }
     }
 }
 

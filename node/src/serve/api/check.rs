@@ -35,7 +35,7 @@ pub fn priority(value: i32) -> Result<i32, Fault> {
     }
 }
 
-fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
+pub fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
     if needs.cores > CORES_MAX {
         return Err(invalid(format!("cores {} is above {CORES_MAX}", needs.cores)));
     }

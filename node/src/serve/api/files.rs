@@ -4,6 +4,7 @@ use super::caller::caller;
 use crate::serve::status::status_of;
 use futures::StreamExt as _;
 use moso_panda::PandaService;
+use moso_proto::JobId;
 use moso_proto::v1::{self, files_server::Files};
 use moso_queue::Fault;
 use std::pin::Pin;
@@ -26,8 +27,11 @@ impl Files for FilesApi {
 
     async fn put_file(&self, request: Request<Streaming<v1::FileBytes>>) -> Result<Response<v1::FileView>, Status> {
         let who = caller(&request)?;
-        let content = request.into_inner().map(|part| part.map(|part| part.data));
-        answer(self.service.take_file(&who, content).await)
+        let mut parts = request.into_inner();
+        let first = parts.message().await?.unwrap_or_default();
+        let build = (first.build_job_id > 0).then_some((JobId(first.build_job_id), first.build_attempt));
+        let content = tokio_stream::once(Ok(first)).chain(parts).map(|part| part.map(|part| part.data));
+        answer(self.service.take_file(&who, build, content).await)
     }
 
     async fn keep_file(&self, request: Request<v1::KeepRequest>) -> Result<Response<v1::FileView>, Status> {
@@ -39,8 +43,8 @@ impl Files for FilesApi {
         let who = caller(&request)?;
         let content = self.service.give_file(&who, request.into_inner()).await.map_err(status_of)?;
         let parts = content.map(|part| match part {
-            Ok(data) => Ok(v1::FileBytes { data }),
-            Err(error) => Err(Status::unavailable(format!("this node cannot read the file: {error}"))),
+            Ok(data) => Ok(v1::FileBytes { data, ..v1::FileBytes::default() }),
+            Err(error) => Err(status_of(error)),
         });
         Ok(Response::new(Box::pin(parts)))
     }

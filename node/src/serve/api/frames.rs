@@ -9,7 +9,7 @@ use moso_proto::{Code, JobId, v1};
 use moso_queue::Fault;
 use moso_queue::command::{JobResult, Outcome, Reply, ResultStatus};
 use moso_queue::job::{Report, Used};
-use moso_queue::limits::{ERRORS_MAX, OUTPUT_BYTES_MAX, TEXT_BYTES_MAX};
+use moso_queue::limits::{DETAILS_BYTES_MAX, ERRORS_MAX, OUTPUT_BYTES_MAX, TEXT_BYTES_MAX};
 use std::collections::BTreeMap;
 
 /// Splits results by shard, into parts that are each small enough for one command.
@@ -108,6 +108,12 @@ pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
             format!("result too large: the limits are {OUTPUT_BYTES_MAX} bytes of output and {ERRORS_MAX} errors"),
         ));
     }
+    let is_object = |json: &[u8]| serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(json).is_ok();
+    if result.details.len() > DETAILS_BYTES_MAX || !result.details.is_empty() && !is_object(&result.details) {
+        return Err(invalid(format!(
+            "the details of a result must be a JSON object of at most {DETAILS_BYTES_MAX} bytes"
+        )));
+    }
     let report = Report {
         exit_code: result.exit_code,
         errors: result
@@ -122,7 +128,7 @@ pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
         cpu_ms: result.cpu_ms,
         memory_peak_kib: result.memory_peak_kib,
         started_ms: result.started_ms,
-        details: bytes::Bytes::new(),
+        details: result.details,
     };
     let empty = report == Report::default();
     Ok(JobResult {

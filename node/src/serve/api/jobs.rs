@@ -1,13 +1,17 @@
 //! The API for submitters and other users.
 
+mod amend;
 mod capacity;
 mod ended;
 mod extend;
+mod find;
+mod inputs;
 mod live;
 mod newest;
 mod rerun;
 mod submit;
 mod tally;
+mod workflow;
 
 use super::caller::caller;
 use super::selector::{Of, Scope, read_cursor, scope, write_cursor};
@@ -62,6 +66,8 @@ pub struct JobsApi {
     router: Arc<Router>,
     guard: Arc<Guard>,
     clock: Clock,
+    /// How long a stored file stays that no task needs, ms.
+    upload_life_ms: u64,
     watches: Arc<Semaphore>,
     gate: Arc<Gate>,
     stopping: watch::Receiver<bool>,
@@ -72,11 +78,12 @@ impl JobsApi {
     pub fn new(
         router: Arc<Router>,
         guard: Arc<Guard>,
-        clock: Clock,
+        upload_life: Duration,
         gate: Arc<Gate>,
         stopping: watch::Receiver<bool>,
     ) -> Self {
-        JobsApi { stopping, router, guard, clock, gate, watches: Arc::new(Semaphore::new(WATCHES_MAX)) }
+        let (clock, upload_life_ms) = (router.node_state.clock, upload_life.as_millis() as u64);
+        JobsApi { stopping, router, guard, clock, upload_life_ms, gate, watches: Arc::new(Semaphore::new(WATCHES_MAX)) }
     }
 
     pub(super) fn full(&self, what: &str) -> Fault {
@@ -102,7 +109,7 @@ impl JobsApi {
         self.router.node_state.shards.len() as u16
     }
 
-    fn answer<T>(&self, result: Result<T, Fault>) -> Result<Response<T>, Status> {
+    pub(super) fn answer<T>(&self, result: Result<T, Fault>) -> Result<Response<T>, Status> {
         result.map(Response::new).map_err(|fault| status(fault, &self.meta()))
     }
 
@@ -258,7 +265,11 @@ impl JobsApi {
         let mut from = 0;
         loop {
             let rightful = self.targets(shard, &filter, from, act).await?;
-            let found: Targets = rightful.targets;
+            let mut found: Targets = rightful.targets;
+            // An action on jobs in certain states leaves those alone that the task gets later, but a release of held jobs
+            // also ends the task's hold.
+            let releases = act.action == Action::Release && filter.states.contains(&JobState::Throttled);
+            found.rests.retain(|&(_, jobs)| jobs > 0 || filter.states.is_empty() || releases);
             if rightful.forbidden > 0 {
                 tally.forbid(rightful.forbidden, ShardId(shard).id(rightful.example));
             }
@@ -271,7 +282,7 @@ impl JobsApi {
             if act.dry_run && self.meta().level() < level::AGAIN {
                 // Older nodes do not report how many jobs changed.
                 tally.changed += count;
-            } else if count > 0 {
+            } else {
                 for targets in found.targets().chunks(COMMAND_JOBS_MAX) {
                     let (action, actor) = (act.action.clone(), act.actor.clone());
                     let command = Command::Act { action, targets: targets.to_vec(), actor };

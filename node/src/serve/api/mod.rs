@@ -9,4 +9,5 @@ pub mod frames;
 pub mod jobs;
 pub mod selector;
 mod submissions;
+mod tasks;
 pub mod workers;

@@ -35,14 +35,14 @@ impl Kind {
     fn of(path: &str) -> Kind {
         let question = Kind { share: share::READS, bytes: QUESTION_BYTES, stream: false, submits: false };
         match path.rsplit('/').next().unwrap_or_default() {
-            "Submit" | "SubmitPlan" | "Extend" => {
+            "Submit" | "SubmitPlan" | "Extend" | "SubmitTask" => {
                 Kind { share: share::SUBMISSIONS, bytes: CALL_BYTES, submits: true, ..question }
             }
             "SubmitStream" => Kind { share: share::SUBMISSIONS, bytes: STREAM_BYTES, stream: true, ..question },
             "PutFile" => Kind { share: share::SUBMISSIONS, bytes: STREAM_BYTES, stream: true, ..question },
             "Session" => Kind { share: share::RUNNING, bytes: STREAM_BYTES, stream: true, ..question },
             "ListJobs" | "ListTasks" | "ListEnded" | "ListObjects" | "ListWorkers" | "CountLive" | "History"
-            | "Cluster" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
+            | "Cluster" | "FindTasks" | "GetInputs" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
             _ => question,
         }
     }

@@ -14,7 +14,7 @@ use crate::model::hints::{ShardStatus, Usage};
 use crate::node_state::NodeState;
 use crate::node_state::request::{CommandReply, JobRequest, LeaseFor, LeaseReply, Request};
 use crate::shards::snapshot::Loaded;
-use moso_proto::setting;
+use moso_proto::{level, setting};
 use moso_queue::command::{Command, JobResult, Reply, is_submission};
 use moso_queue::meta::MetaView;
 use moso_queue::ready::Popped;
@@ -160,6 +160,7 @@ impl Kind for JobShard {
             ready.keys().for_each(|&queue| drop(cx.node_state.busy.get_or_insert(queue)));
             slot.ready.store(Arc::new(ready));
             slot.status.store(Arc::new(group.status(leads)));
+            slot.has_effects.store(leads && group.core().state().has_effects_due(), Ordering::Relaxed);
             slot.pending.store(group.core().has_pending(), Ordering::Relaxed);
         }
         Ok(())
@@ -200,6 +201,10 @@ impl Group<JobShard> {
     fn take(&mut self, request: Request, now: Instant, cx: &Context<'_>) {
         match request {
             Request::Command { bytes, reply } if is_submission(&bytes) => {
+                // The first tasks of a new cluster must not be stored as by an older version.
+                if self.core().state().level() < level::LEVEL {
+                    self.raft.core().record_level(cx.node_state.meta.load().level());
+                }
                 let taker = self.taker(&bytes, cx);
                 if self.command(&bytes, reply, now)
                     && let Some(taker) = taker

@@ -27,7 +27,7 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
     Some(LeasedJob {
         seq,
         body: core.body(at).map_or(Body::Stored(at), Body::Here),
-        task: task.seq,
+        task: machine.number_of(task),
         index: task.position(seq).unwrap_or(0),
         attempt,
         spare_attempt: attempt < job.last_attempt,
@@ -124,7 +124,8 @@ pub(super) fn leased_under(machine: &Machine, capped: &Capped) -> u64 {
 
 /// Ready jobs of the wanted task that fit the worker, regardless of their order.
 pub(super) fn pick_from_task(machine: &Machine, filter: &LeaseFilter, node_state: &NodeState) -> Vec<Popped> {
-    let Some(task) = filter.task.and_then(|task| machine.task(task)) else { return Vec::new() };
+    let has_ready = |step: &&moso_queue::Task| step.counts[JobState::Activated as usize] > 0;
+    let Some(task) = filter.task.and_then(|task| machine.records_of(task).find(has_ready)) else { return Vec::new() };
     let fits = |class| {
         let class = &machine.classes().get(class).key;
         filter.sources.contains(&class.queue) && filter.fits(class) && !node_state.leaves(class, filter.queue.id)

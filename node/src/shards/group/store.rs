@@ -56,6 +56,9 @@ impl Records for Jobs {
             put_order(batch, EndedKind::Job, write.changes.ended_jobs(), write.at.index);
             put_order(batch, EndedKind::Task, write.changes.ended_tasks(), write.at.index);
         }
+        if write.changes.level >= level::STEPS {
+            batch.allow_rows();
+        }
         batch.put_meta(META_RECORD, &write.changes.meta.encode());
     }
 }
@@ -224,6 +227,7 @@ pub fn put(batch: &mut StateBatch<'_>, record: Record<'_>, position: Position) {
         Record::EndedTask(seq, time_ms, bytes) => batch.put_ended_task(day_of(time_ms), seq, bytes),
         Record::Submission(id, bytes) => batch.put_dedup(id, bytes),
         Record::SubmissionsBelow(id) => batch.delete_dedup_below(id),
+        Record::Row(row) => batch.change_row(row),
     }
 }
 

@@ -8,7 +8,7 @@ use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::store::keys::EndedKind;
 use moso_proto::TaskState;
 use moso_queue::Fault;
-use moso_queue::task::{EndedTask, Task};
+use moso_queue::task::EndedTask;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
@@ -36,8 +36,7 @@ pub async fn run(local: &LocalShards, shard: u16, tasks: Vec<u64>) -> Result<End
             // Search one more day, because the shard's clock may be ahead.
             let found = store.ended(EndedKind::Task, seq, 0..=today.saturating_add(1)).map_err(Error::into_fault)?;
             let ended = found.map(|(_, bytes)| EndedTask::decode(seq, bytes).map_err(damaged)).transpose()?;
-            let state = |task: &Task| if task.has_succeeded() { TaskState::Done } else { task.state() };
-            Ok((seq, ended.map(|ended| state(&ended.task))))
+            Ok((seq, ended.map(|ended| if ended.has_succeeded() { TaskState::Done } else { ended.state() })))
         };
         Ok(Ended { rounds, tasks: gone.into_iter().map(state).collect::<Result<_, Fault>>()? })
     })

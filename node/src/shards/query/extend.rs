@@ -1,6 +1,6 @@
 //! Adds jobs to a task. If the task has ended, the leader reads it from the archive, as for a rerun.
 
-use super::{damaged, not_found, on_disk, on_reactor, store_of};
+use super::{damaged, not_found, notices, on_disk, on_reactor, store_of};
 use crate::model::error::Error;
 use crate::shards::local::LocalShards;
 use crate::store::keys::EndedKind;
@@ -22,7 +22,9 @@ pub(super) async fn run(local: &LocalShards, shard: u16, mut extend: Extend) -> 
                 store.body(seq).map_err(Error::into_fault)?.or(replaced.then(Default::default)).ok_or_else(gone)?;
             Ok(Box::new((EndedTask::decode(seq, record).map_err(damaged)?, body)))
         };
-        (extend.round, extend.ended) = (round, Some(on_disk(read).await?));
+        let mut ended = on_disk(read).await?;
+        notices::add_to(&mut ended.0, local, shard).await?;
+        (extend.round, extend.ended) = (round, Some(ended));
     }
     local.command(shard, Command::Extend(Box::new(extend)).to_bytes().into()).await
 }

@@ -52,7 +52,7 @@ fn ended_newest(archive: &Archive, filter: &Filter, kind: EndedKind, room: usize
 
 fn live_newest_tasks(machine: &Machine, filter: &Filter, limit: usize, meta: &MetaView) -> Vec<Vec<u8>> {
     let tasks = machine.newest_tasks().take(STEP_JOBS);
-    let tasks = tasks.filter(|task| filter.task(task, &machine.classes().get(task.class).key));
+    let tasks = tasks.filter(|task| filter.live_task(machine, task));
     tasks.take(limit.min(STEP_VIEWS)).map(|task| views::live_task(machine, task, meta).encode_to_vec()).collect()
 }
 
@@ -60,10 +60,7 @@ fn live_newest_jobs(machine: &Machine, filter: &Filter, limit: usize, meta: &Met
     let jobs = machine.newest_tasks().flat_map(|task| live_jobs(machine, task, 0)).take(STEP_JOBS);
     let views = jobs.filter_map(|(seq, task, job)| match job {
         Some(job) => filter.job(machine, job).then(|| views::live_job(machine, job, meta)),
-        None => filter.rest(machine, task).then(|| {
-            let class = &machine.classes().get(task.class).key;
-            views::unmade_job(machine.shard(), task, class, seq, meta)
-        }),
+        None => filter.rest(machine, task).then(|| views::live_unmade_job(machine, task, seq, meta)),
     });
     views.take(limit.min(STEP_VIEWS)).map(|view| view.encode_to_vec()).collect()
 }

@@ -1,26 +1,40 @@
 //! Reruns ended jobs. The leader reads them from the archive and proposes them as a command. If another rerun came in
 //! between, the command changes nothing, and the caller repeats the call.
 
-use super::{on_disk, on_reactor, store_of};
-use crate::model::clock::day_of;
+use super::window::{self, Live};
+use super::{damaged, notices, on_disk};
 use crate::model::error::Error;
 use crate::shards::local::LocalShards;
-use crate::store::keys::EndedKind;
-use crate::store::state::StateStore;
-use bytes::Bytes;
-use moso_proto::{Code, JobState, setting};
-use moso_queue::command::{Command, Reply};
+use moso_proto::{Code, JobState};
+use moso_queue::command::{Amend, Command, Reply, Rerun};
 use moso_queue::job::EndedJob;
-use moso_queue::limits::COMMAND_JOBS_MAX;
-use moso_queue::task::{EndedTask, Task};
 use moso_queue::{ArchivedTask, Fault};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
+
+/// A change of the task that goes with a rerun.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Amendment {
+    pub amend: Amend,
+    pub force: Force,
+}
+
+/// When a command is proposed although no job runs again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Force {
+    #[default]
+    Never,
+    /// A task that has ended is refused.
+    IfLive,
+    /// A workflow that has ended goes on: it builds, merges or follows its parent again.
+    Always,
+}
 
 /// Selects the ended jobs of a task to rerun.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RerunCall {
+    /// A plain task, or a step.
     pub task: u64,
     /// Only these jobs; empty: all.
     pub jobs: BTreeSet<u64>,
@@ -62,82 +76,61 @@ impl RerunCall {
     }
 }
 
-/// The part of a task that is in the shard's memory.
-struct Live {
-    round: u64,
-    now_ms: u64,
-    task: Option<EndedTask>,
-    /// Jobs of this step that have not ended.
-    jobs: BTreeSet<u64>,
-}
-
-/// Reads the archive's part of a task. Arrays are read in steps; other tasks, whose jobs may depend on each other, as a
-/// whole.
-fn archived(
-    store: &StateStore,
-    live: Live,
-    call: &RerunCall,
-    whole: impl Fn(u64) -> bool,
-) -> Result<ArchivedTask, Fault> {
-    let damaged = |error: moso_queue::Error| Fault::new(Code::Internal, error.to_string());
-    let lives = live.task.is_some();
-    let task = match live.task {
-        Some(task) => task,
-        None => {
-            let found = store.ended(EndedKind::Task, call.task, 0..=u16::MAX).map_err(Error::into_fault)?;
-            let (_, record) = found.ok_or_else(|| Fault::new(Code::NotFound, "the task has left the archive"))?;
-            EndedTask::decode(call.task, record).map_err(damaged)?
+pub(super) async fn run(
+    local: &LocalShards,
+    shard: u16,
+    call: RerunCall,
+    amendment: Option<Amendment>,
+) -> Result<RerunReply, Fault> {
+    let live = window::live(local, shard, call.task, call.from).await?;
+    let plan = move || {
+        let (archived, end) = archived(&live, &call)?;
+        let (reply, rerun) = choose(&live, &archived, end, &call)?;
+        let force = amendment.as_ref().map_or(Force::Never, |amendment| amendment.force);
+        if force == Force::IfLive && !archived.lives {
+            return Err(Fault::new(Code::WrongState, "the task has ended: retry it with the change"));
         }
+        let has_body = amendment.iter().flat_map(|amendment| &amendment.amend.steps).any(|step| !step.body.is_empty());
+        if has_body && !archived.step().array {
+            return Err(Fault::new(Code::Invalid, "the jobs of the task differ, so they cannot get one new body"));
+        }
+        let is_forced = force != Force::Never && (archived.lives || archived.task.workflow.is_some());
+        let amend = amendment.map(|amendment| Box::new(amendment.amend));
+        Ok((
+            reply,
+            Some(Rerun { amend, ..rerun }).filter(|rerun| !call.dry_run && (is_forced || !rerun.jobs.is_empty())),
+        ))
     };
-    let (first, step) = (task.task.first(), step(&task, call.from));
-    let records = store.ended_among(first + u64::from(step.start)..first + u64::from(step.end));
-    let mut jobs = BTreeMap::new();
-    for (seq, record) in records.map_err(Error::into_fault)? {
-        jobs.insert((seq - first) as u32, EndedJob::decode(seq, record).map_err(damaged)?);
+    let (reply, rerun) = on_disk(plan).await?;
+    let Some(mut rerun) = rerun else { return Ok(reply) };
+    if let Some(ended) = &mut rerun.ended {
+        notices::add_to(&mut ended.0, local, shard).await?;
     }
-    // If the archive has dropped a day of the task, it is unknown which array jobs had a record.
-    let all = if whole(task.task.created_ms) { step } else { 0..0 };
-    let known: BTreeSet<u32> = jobs.keys().copied().collect();
-    let unmade = all.filter(|at| !known.contains(at) && !live.jobs.contains(&(first + u64::from(*at))));
-    Ok(ArchivedTask::new(live.round, task, lives, jobs, unmade))
-}
-
-/// The positions of one step.
-fn step(task: &EndedTask, from: u32) -> Range<u32> {
-    match task.task.array {
-        true => from..from.saturating_add(COMMAND_JOBS_MAX as u32).min(task.task.jobs),
-        false => 0..task.task.jobs,
-    }
-}
-
-pub(super) async fn run(local: &LocalShards, shard: u16, call: RerunCall) -> Result<RerunReply, Fault> {
-    let (store, seq, from) = (store_of(local, shard)?, call.task, call.from);
-    let live = on_reactor(local, shard, move |s| {
-        let key = |task: &Task| s.machine.classes().get(task.class).key.clone();
-        let task = s.machine.task(seq).map(|task| EndedTask { task: task.clone(), key: key(task) });
-        let step = task.as_ref().map_or(0..0, |task| step(task, from));
-        let jobs = s.machine.jobs().from(seq + 1 + u64::from(step.start)).map(|job| job.seq);
-        let jobs = jobs.take_while(|&job| job <= seq + u64::from(step.end)).collect();
-        Live { round: s.machine.rounds(), now_ms: s.machine.now_ms(), task, jobs }
-    })
-    .await?;
-    let kept = local.node_state.meta.load().setting(&setting::ARCHIVE_DAYS);
-    let (reply, command) = on_disk(move || plan(&store, live, call, kept)).await?;
-    let Some(command) = command else { return Ok(reply) };
-    match local.command(shard, command).await? {
+    match local.command(shard, Command::Rerun(Box::new(rerun)).to_bytes().into()).await? {
         Reply::Acted { .. } => Ok(reply),
         other => Err(Fault::new(Code::Internal, format!("unexpected answer: {other:?}"))),
     }
 }
 
-/// Chooses the jobs of a step, and makes the command for them.
-fn plan(store: &StateStore, live: Live, call: RerunCall, kept: u64) -> Result<(RerunReply, Option<Bytes>), Fault> {
-    let now_ms = live.now_ms;
-    let oldest = u64::from(day_of(now_ms)).saturating_sub(kept);
-    let archived = archived(store, live, &call, |created_ms| u64::from(day_of(created_ms)) >= oldest)?;
-    let task = &archived.task.task;
-    let behind = step(&archived.task, call.from).end;
-    let mut reply = RerunReply { now_ms, next: (behind < task.jobs).then_some(behind), ..RerunReply::default() };
+/// Reads the archive's part of a task. Also returns the position after those that were read.
+fn archived(live: &Live, call: &RerunCall) -> Result<(ArchivedTask, u32), Fault> {
+    let gone = || Fault::new(Code::NotFound, "the task has left the archive");
+    let window = live.read(|_| !call.ended_ms.is_empty())?.ok_or_else(gone)?;
+    // The archive may keep a workflow longer than its rows.
+    if window.task.workflow.is_some() && live.store.body(call.task).map_err(Error::into_fault)?.is_none() {
+        return Err(gone());
+    }
+    let first = window.step.0.first();
+    let decode = |(at, record): (u32, _)| Ok((at, EndedJob::decode(first + u64::from(at), record).map_err(damaged)?));
+    let jobs = window.records.into_iter().map(decode).collect::<Result<_, Fault>>()?;
+    let task = (window.task, call.task);
+    Ok((ArchivedTask::new(live.round, task, window.lives, jobs, window.unmade.into_iter()), window.positions.end))
+}
+
+/// Chooses the jobs below position `end`, and makes the command for them.
+fn choose(live: &Live, archived: &ArchivedTask, end: u32, call: &RerunCall) -> Result<(RerunReply, Rerun), Fault> {
+    let (task, store) = (archived.step(), &live.store);
+    let mut reply = RerunReply { now_ms: live.now_ms, next: (end < task.jobs).then_some(end), ..RerunReply::default() };
     loop {
         let chosen = archived.choose(&reply.gone, |job| call.wants(job));
         let seqs = |positions: &[u32]| positions.iter().map(|&at| task.first() + u64::from(at)).collect::<Vec<u64>>();
@@ -149,7 +142,7 @@ fn plan(store: &StateStore, live: Live, call: RerunCall, kept: u64) -> Result<(R
             continue;
         }
         if call.dry_run || count == 0 {
-            return Ok((reply, None));
+            return Ok((reply, rerun));
         }
         reply.jobs.truncate(count);
         if let Some(&next) = chosen.jobs.get(count) {
@@ -159,6 +152,6 @@ fn plan(store: &StateStore, live: Live, call: RerunCall, kept: u64) -> Result<(R
                 (reply.blocked, reply.gone) = Default::default();
             }
         }
-        return Ok((reply, Some(Command::Rerun(Box::new(rerun)).to_bytes().into())));
+        return Ok((reply, rerun));
     }
 }

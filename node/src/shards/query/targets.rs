@@ -1,7 +1,7 @@
 //! Finds the jobs that an action applies to, in steps short enough not to delay the shard.
 
 use super::{Filter, STEP_JOBS, Targets};
-use moso_queue::task::Task;
+use moso_queue::workflow::Role;
 use moso_queue::{ClassKey, Machine};
 
 /// A job or an array that may be selected.
@@ -26,14 +26,9 @@ pub fn find(
     if filter.by_id && from == 0 {
         named(machine, filter, &mut found, may);
     }
-    let tasks: Box<dyn Iterator<Item = &Task>> = if filter.by_id {
-        Box::new(filter.tasks.iter().filter_map(|&seq| machine.task(seq)))
-    } else {
-        Box::new(machine.tasks_from(machine.task_of(from).map_or(from, |task| task.seq)))
-    };
     let mut seen = 0;
     let mut more = limit.saturating_sub(found.jobs.len()).max(1);
-    for task in tasks {
+    for task in filter.records(machine, from) {
         // Otherwise an earlier page covered the array.
         if from <= task.seq {
             if seen >= STEP_JOBS || more == 0 {
@@ -42,6 +37,12 @@ pub fn find(
             }
             seen += 1;
             let rest = |jobs| Asked { class: &machine.classes().get(task.class).key, id: task.seq, jobs };
+            let whole = rest(0);
+            if task.role == Some(Role::Work) && filter.class(whole.class, 0) {
+                // Counts as one job if it is forbidden and has none, so that the caller is told.
+                let is_idle = machine.records_of(task.seq).all(|step| !step.is_live());
+                found.rests.extend(may(Asked { jobs: is_idle.into(), ..whole }).then_some((task.seq, 0)));
+            }
             if task.rest_len() > 0 && filter.rest(machine, task) && may(rest(task.rest_len())) {
                 found.rests.push((task.seq, task.rest_len()));
                 more -= 1;
@@ -83,7 +84,7 @@ fn named(machine: &Machine, filter: &Filter, found: &mut Targets, may: &mut dyn 
             },
         }
     }
-    found.missing.extend(filter.tasks.iter().filter(|&&seq| machine.task(seq).is_none()));
+    found.missing.extend(filter.tasks.iter().filter(|&&seq| machine.records_of(seq).next().is_none()));
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use crate::model::error::{Error, Result};
 use crate::store::keys::{self, EndedKind};
 use crate::store::rocks::{rows, write_error};
 use bytes::Bytes;
+use moso_queue::rows as keyed;
 use rocksdb::{ReadOptions, WriteBatch};
 use std::ops::{Range, RangeInclusive};
 
@@ -52,17 +53,23 @@ impl StateStore {
     }
 
     /// Finds a job or task that ended within `days`. Returns the day and the record. Searches the newest days first.
+    /// Workflows and their jobs are found on any day for as long as their rows are kept, and then have day 0.
     pub fn ended(&self, kind: EndedKind, seq: u64, days: RangeInclusive<u16>) -> Result<Option<(u16, Bytes)>> {
         for day in self.stored_days(ARCH, days)?.rev() {
             if let Some((_, bytes)) = self.of_day((day, kind), seq..seq.saturating_add(1), Direction::Up, 1)?.pop() {
                 return Ok(Some((day, bytes)));
             }
         }
-        Ok(None)
+        let key = if kind == EndedKind::Job { keyed::ended_job(seq) } else { keyed::ended_workflow(seq) };
+        Ok(self.keyed(&key)?.map(|record| (0, record)))
     }
 
-    /// Numbers and records of the ended jobs among these.
+    /// Numbers and records of the ended jobs among these, which belong to one task.
     pub fn ended_among(&self, jobs: Range<u64>) -> Result<Vec<(u64, Bytes)>> {
+        let rows = self.first_keyed(keyed::ended_job(jobs.start)..keyed::ended_job(jobs.end), usize::MAX)?;
+        if !rows.is_empty() {
+            return Ok(rows.into_iter().map(|(key, record)| (keyed::last_number(&key), record)).collect());
+        }
         let mut found = Vec::new();
         for day in self.stored_days(ARCH, 0..=u16::MAX)? {
             found.extend(self.of_day((day, EndedKind::Job), jobs.clone(), Direction::Up, usize::MAX)?);

@@ -54,6 +54,9 @@ impl StateStore {
     /// Calls `f` with number and content of each body.
     pub fn for_each_body(&self, mut f: impl FnMut(u64, &[u8]) -> Result<()>) -> Result<()> {
         self.walk(BODY, "body", |key, value| {
+            if key.first().is_some_and(|&kind| kind > 0) {
+                return Ok(());
+            }
             let seq = key.try_into().map(u64::from_be_bytes);
             f(seq.map_err(|_| Error::damaged(self.shard, "body key", 0, "wrong length"))?, value)
         })

@@ -5,13 +5,15 @@ use super::{ARCH, HOT, StateBatch, StateStore};
 use crate::model::error::Result;
 use crate::store::keys::{self, EndedKind};
 use bytes::Bytes;
+use moso_queue::rows;
 use rocksdb::ReadOptions;
 use std::ops::RangeInclusive;
 
 impl StateStore {
     /// The ended task with the highest number below `seq`. If `seq` is an ended job, that is its task.
     pub fn ended_task_before(&self, seq: u64, days: RangeInclusive<u16>) -> Result<Option<(u64, Bytes)>> {
-        let mut best: Option<(u64, Bytes)> = None;
+        let workflow = self.last_keyed(rows::ended_workflow(0)..rows::ended_workflow(seq), 1)?.pop();
+        let mut best = workflow.map(|(key, record)| (rows::last_number(&key), record));
         for day in self.stored_days(ARCH, days)? {
             best = best.max(self.of_day((day, EndedKind::Task), 0..seq, Direction::Down, 1)?.pop());
         }

@@ -10,7 +10,7 @@ use moso_proto::object::kind;
 use moso_proto::pilot::BODY_TYPE;
 use moso_proto::{Code, ShardId, level, setting, v1};
 use moso_queue::Fault;
-use moso_queue::command::{Command, Extend, Reply};
+use moso_queue::command::{Amend, Command, Extend, Reply};
 use moso_queue::rights::Principal;
 use prost::Message as _;
 
@@ -23,7 +23,7 @@ impl JobsApi {
         let bytes = request.encode_to_vec();
         let _admitted = self.admit(bytes.len())?;
         let (submission, content) = (check::submission_id(&request.submission_id)?, check::content(&bytes));
-        let v1::ExtendRequest { task_id, jobs, from, body, .. } = request;
+        let v1::ExtendRequest { task_id, jobs, from, body, files, .. } = request;
         let (shard, task) = self.job_shard(task_id)?;
         let view = self.task(task_id).await?;
         let meta = self.router.meta_with(&[(kind::QUEUE, &view.queue)]).await?;
@@ -48,9 +48,11 @@ impl JobsApi {
         self.guard.may_submit_now(who, jobs)?;
         self.check_user_capacity(&meta, &view.owner, jobs.into())?;
         self.check_shard_capacity(ShardId(shard), &meta)?;
-        let extend = Extend { submission, content, task, from, jobs, body, ..Extend::default() };
+        let files = self.new_files(who, &view, ShardId(shard), files, false).await?;
+        let amend = files.is_some().then(|| Box::new(Amend { files, ..Amend::default() }));
+        let extend = Extend { submission, content, task, from, jobs, body, amend, ..Extend::default() };
         let command = Command::Extend(Box::new(extend)).to_bytes();
-        match unpack(&self.revive(shard, &QueryCall::Extend(command)).await?)? {
+        match unpack(&self.router.query_again(shard, &QueryCall::Extend(command)).await?)? {
             Reply::Submitted { task: before, jobs, repeated } => {
                 self.count_submission(jobs, repeated);
                 Ok(v1::SubmitReply { task_id, first_job_id: ShardId(shard).id(before + 1), jobs, repeated })

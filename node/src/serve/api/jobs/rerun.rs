@@ -6,21 +6,17 @@ use crate::model::calls::unpack;
 use crate::serve::api::check;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::shards::query::{QueryCall, RerunCall, RerunReply, Right};
-use bytes::Bytes;
+use crate::shards::query::{Amendment, Force, QueryCall, RerunCall, RerunReply, Right, WorkflowCall};
+use moso_proto::step::Role;
 use moso_proto::{Code, JobId, JobState, ShardId, level, v1};
-use moso_queue::command::Action;
+use moso_queue::command::{Action, Amend};
 use moso_queue::limits::ATTEMPTS_MAX;
 use moso_queue::rights::Principal;
 use moso_queue::{Fault, Reason};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 /// States of jobs that ended without success.
-const FAILED: [JobState; 3] = [JobState::Failed, JobState::Cancelled, JobState::Closed];
-/// Maximum attempts of a step if other reruns in its shard interfere, and the pause between them.
-const TRIES: usize = 100;
-const PAUSE: Duration = Duration::from_millis(20);
+pub(super) const FAILED: [JobState; 3] = [JobState::Failed, JobState::Cancelled, JobState::Closed];
 
 const UNKNOWN: &str = "it does not exist, or ended longer ago than the archive reaches";
 const FINISHED: &str = "it has finished";
@@ -29,9 +25,23 @@ const GONE: &str = "its command is no longer kept";
 
 /// What a call has done so far.
 #[derive(Default)]
-struct Done {
-    tally: Tally,
+pub(super) struct Done {
+    pub tally: Tally,
     jobs: Vec<u64>,
+}
+
+impl Done {
+    pub(super) fn reply(self) -> v1::AgainReply {
+        let v1::ActReply { matched, changed, refused } = self.tally.reply();
+        v1::AgainReply { matched, changed, refused, jobs: self.jobs }
+    }
+}
+
+/// The steps of a task in the order in which they run, or the plain task as one.
+fn steps_of(task: &v1::TaskView) -> Vec<v1::StepView> {
+    let plain =
+        || v1::StepView { first_job_id: task.first_job_id, counts: task.counts.clone(), ..v1::StepView::default() };
+    if task.steps.is_empty() { vec![plain()] } else { task.steps.clone() }
 }
 
 impl JobsApi {
@@ -70,12 +80,10 @@ impl JobsApi {
         if !call.states.is_empty() {
             self.rerun_ended(who, &selector, call, &mut done).await?;
         }
-        let Done { tally, jobs } = done;
-        if let Some(outcome) = tally.outcome(who).filter(|_| !dry_run) {
+        if let Some(outcome) = done.tally.outcome(who).filter(|_| !dry_run) {
             self.guard.did(&act.actor, "retry", selected(&selector), outcome);
         }
-        let v1::ActReply { matched, changed, refused } = tally.reply();
-        Ok(v1::AgainReply { matched, changed, refused, jobs })
+        Ok(done.reply())
     }
 
     async fn rerun_ended(
@@ -87,7 +95,11 @@ impl JobsApi {
     ) -> Result<(), Fault> {
         if !selector.jobs.is_empty() || !selector.tasks.is_empty() {
             for (task, jobs) in self.named(selector, &mut done.tally).await? {
-                self.rerun_task(who, &task, RerunCall { jobs, ..call.clone() }, done).await?;
+                // A workflow that is named without conditions goes on even if none of its jobs has failed.
+                let is_whole =
+                    jobs.is_empty() && call.error.is_none() && call.ended_ms.start == 0 && selector.states.is_empty();
+                let amend = (is_whole && !task.steps.is_empty()).then(Amend::default);
+                self.rerun_task(who, &task, RerunCall { jobs, ..call.clone() }, amend, done).await?;
             }
             return Ok(());
         }
@@ -97,7 +109,7 @@ impl JobsApi {
             let request = v1::ListRequest { selector: Some(selector.clone()), limit: PAGE_MAX, cursor };
             let (tasks, cursor) = self.list(request, Of::Tasks).await?;
             for task in decode_all::<v1::TaskView>(tasks)? {
-                self.rerun_task(who, &task, call.clone(), done).await?;
+                self.rerun_task(who, &task, call.clone(), None, done).await?;
             }
             next = Some(cursor).filter(|cursor| !cursor.is_empty());
         }
@@ -139,9 +151,12 @@ impl JobsApi {
         for &id in &selector.jobs {
             match self.job(id, false).await {
                 Ok(job) if job.state == JobState::Finished.name() => refuse(FINISHED, id),
-                Ok(v1::JobView { task_id, owner, group, .. }) => {
-                    let task = v1::TaskView { task_id, owner, group, ..v1::TaskView::default() };
-                    tasks.entry(task_id).or_insert((task, BTreeSet::new())).1.insert(JobId(id).seq());
+                Ok(v1::JobView { task_id, owner, group, step, index, .. }) => {
+                    // Each step is retried like a plain task, in the order in which they run.
+                    let first_job_id = id - u64::from(index);
+                    let task = v1::TaskView { task_id, owner, group, first_job_id, ..v1::TaskView::default() };
+                    let step = (task_id, Role::named(&step));
+                    tasks.entry(step).or_insert((task, BTreeSet::new())).1.insert(JobId(id).seq());
                 }
                 Err(fault) if fault.code == Code::NotFound => refuse(UNKNOWN, id),
                 Err(fault) => return Err(fault),
@@ -149,7 +164,10 @@ impl JobsApi {
         }
         for &id in &selector.tasks {
             match self.task(id).await {
-                Ok(task) => drop(tasks.insert(id, (task, BTreeSet::new()))),
+                Ok(task) => {
+                    tasks.retain(|(other, _), _| *other != id);
+                    tasks.insert((id, None), (task, BTreeSet::new()));
+                }
                 Err(fault) if fault.code == Code::NotFound => refuse(UNKNOWN, id),
                 Err(fault) => return Err(fault),
             }
@@ -157,31 +175,26 @@ impl JobsApi {
         Ok(tasks.into_values().collect())
     }
 
-    /// Asks a shard to change ended jobs or tasks. Retries if another such change came between its read and its
-    /// command.
-    pub(super) async fn revive(&self, shard: u16, call: &QueryCall) -> Result<Bytes, Fault> {
-        for _ in 0..TRIES {
-            match self.router.query(shard, call).await {
-                Err(fault) if fault.code == Code::VersionMismatch => tokio::time::sleep(PAUSE).await,
-                reply => return reply,
-            }
-        }
-        self.router.query(shard, call).await
-    }
-
-    async fn rerun_task(
+    /// Reruns jobs of a task, step by step. With `amend`, the task also changes, and a workflow goes on in any case.
+    pub(super) async fn rerun_task(
         &self,
         who: &Principal,
         task: &v1::TaskView,
-        mut call: RerunCall,
-        Done { tally, jobs: rerun }: &mut Done,
+        call: RerunCall,
+        amend: Option<Amend>,
+        done: &mut Done,
     ) -> Result<(), Fault> {
         let failed = |count: &v1::StateCount| call.states.iter().any(|state| state.name() == count.state);
-        if !task.counts.is_empty() && !task.counts.iter().any(failed) {
+        let builds = amend.iter().flat_map(|amend| &amend.steps).any(|step| step.again);
+        let is_build = |step: &v1::StepView| step.step == Role::Build.name();
+        let mut steps = steps_of(task);
+        steps.retain(|step| !call.jobs.is_empty() || step.counts.iter().any(failed) || builds && is_build(step));
+        let goes_on = amend.is_some() && (task.ended_ms == 0 || !task.succeeded || task.parent > 0);
+        if steps.is_empty() && !goes_on {
             return Ok(());
         }
         if !who.is_anyone() && !who.may_steer(&task.owner, &task.group) {
-            tally.forbid(call.jobs.len().max(1) as u64, task.task_id);
+            done.tally.forbid(call.jobs.len().max(1) as u64, task.task_id);
             return Ok(());
         }
         let (shard, seq) = self.job_shard(task.task_id)?;
@@ -189,10 +202,43 @@ impl JobsApi {
             self.check_user_capacity(&self.meta(), &task.owner, 1)?;
             self.check_shard_capacity(ShardId(shard), &self.meta())?;
         }
-        call.task = seq;
+        let before = done.tally.changed;
+        for step in steps {
+            let force = if builds && is_build(&step) { Force::Always } else { Force::Never };
+            let mut amendment = amend.clone().map(|amend| Amendment { amend, force });
+            amendment
+                .iter_mut()
+                .flat_map(|some| &mut some.amend.steps)
+                .for_each(|change| change.again &= is_build(&step));
+            let call = RerunCall { task: JobId(step.first_job_id).seq() - 1, ..call.clone() };
+            self.rerun_step(shard, call, amendment, done).await?;
+        }
+        if let Some(amend) = amend.filter(|_| goes_on && !builds && done.tally.changed == before) {
+            let call = RerunCall { task: seq, ended_ms: 0..0, ..call };
+            self.rerun_step(shard, call, Some(Amendment { amend, force: Force::Always }), done).await?;
+            done.tally.changed += u64::from(task.ended_ms > 0 && !task.succeeded && !task.steps.is_empty());
+        }
+        if *task.owner != *who.user {
+            done.tally.foreign += done.tally.changed - before;
+        }
+        Ok(())
+    }
+
+    /// Reruns jobs of a plain task or a step.
+    pub(super) async fn rerun_step(
+        &self,
+        shard: u16,
+        mut call: RerunCall,
+        amendment: Option<Amendment>,
+        Done { tally, jobs: rerun }: &mut Done,
+    ) -> Result<(), Fault> {
         loop {
-            let reply = self.revive(shard, &QueryCall::Rerun(call.clone())).await?;
-            let RerunReply { jobs, blocked, gone, now_ms, next } = unpack(&reply)?;
+            let query = match amendment.clone() {
+                Some(amendment) => QueryCall::Workflow(WorkflowCall::Amend(call.clone(), amendment)),
+                None => QueryCall::Rerun(call.clone()),
+            };
+            let RerunReply { jobs, blocked, gone, now_ms, next } =
+                unpack(&self.router.query_again(shard, &query).await?)?;
             let changed = jobs.len() as u64;
             let room = (PAGE_MAX as usize).saturating_sub(rerun.len());
             rerun.extend(jobs.iter().take(room).map(|&seq| ShardId(shard).id(seq)));
@@ -200,9 +246,6 @@ impl JobsApi {
             call.ended_ms.end = call.ended_ms.end.min(now_ms + 1);
             tally.changed += changed;
             tally.matched += changed + (blocked.len() + gone.len()) as u64;
-            if *task.owner != *who.user {
-                tally.foreign += changed;
-            }
             for (why, jobs) in [(BLOCKED, blocked), (GONE, gone.into_iter().collect())] {
                 jobs.first()
                     .into_iter()

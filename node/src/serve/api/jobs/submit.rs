@@ -11,7 +11,7 @@ use bytes::Bytes;
 use moso_proto::id::shard_of_submission;
 use moso_proto::object::{LIMIT, kind};
 use moso_proto::pool::is_pool;
-use moso_proto::{Code, level, setting, v1};
+use moso_proto::{Code, ShardId, level, setting, v1};
 use moso_queue::Fault;
 use moso_queue::command::{Reply, Submit};
 use moso_queue::meta::{MetaView, QueueEntry, SHARE_UNDEFINED};
@@ -38,15 +38,33 @@ impl JobsApi {
     pub(crate) async fn submit_request(
         &self,
         who: &Principal,
-        mut request: v1::SubmitRequest,
+        request: v1::SubmitRequest,
         plan: v1::Plan,
     ) -> Result<v1::SubmitReply, Fault> {
+        // In the first moments of a new cluster, an array would get no spare numbers.
+        if request.array > 0 && self.meta().level() < level::STEPS {
+            Box::pin(self.router.has_steps()).await;
+        }
+        let (submit, _admitted) = self.checked(who, request, plan).await?;
+        let shard = shard_of_submission(&submit.submission, self.shards());
+        self.check_shard_capacity(shard, &self.meta())?;
+        let bytes: Bytes = check::encode(&submit).into();
+        self.submitted(shard, self.router.command(shard.0, bytes).await?)
+    }
+
+    /// Checks rights, names and limits, and makes the command.
+    pub(super) async fn checked(
+        &self,
+        who: &Principal,
+        mut request: v1::SubmitRequest,
+        plan: v1::Plan,
+    ) -> Result<(Submit, (OwnedSemaphorePermit, Held)), Fault> {
         let plan = self.plan(plan).await?;
         let jobs = request.array.max(u32::try_from(request.jobs.len()).unwrap_or(u32::MAX));
         self.own(who, &mut request, jobs)?;
-        let _admitted = self.admit(request.encoded_len())?;
+        let admitted = self.admit(request.encoded_len())?;
         let spec = request.task.as_ref().ok_or_else(|| invalid("task is missing"))?;
-        let submission = check::submission_id(&request.submission_id)?;
+        check::submission_id(&request.submission_id)?;
         self.know_limits(&request).await?;
         if is_pool(&spec.queue) {
             Box::pin(self.router.make_pool(&spec.queue)).await?;
@@ -61,11 +79,11 @@ impl JobsApi {
         self.check_user_capacity(&meta, &spec.owner, jobs.into())?;
         let share = meta.share(share_name).ok_or_else(|| unknown(kind::SHARE, share_name))?;
         let body_max = meta.setting(&setting::BODY_BYTES_MAX) as usize;
-        let shard = shard_of_submission(&submission, self.shards());
-        self.check_shard_capacity(shard, &meta)?;
-        let submit = Submit { plan, ..check::submit(request, queue.id, share.id, body_max)? };
-        let bytes: Bytes = check::encode(&submit).into();
-        match self.router.command(shard.0, bytes).await? {
+        Ok((Submit { plan, ..check::submit(request, queue.id, share.id, body_max)? }, admitted))
+    }
+
+    pub(super) fn submitted(&self, shard: ShardId, reply: Reply) -> Result<v1::SubmitReply, Fault> {
+        match reply {
             Reply::Submitted { task, jobs, repeated } => {
                 self.count_submission(jobs, repeated);
                 Ok(v1::SubmitReply { task_id: shard.id(task), first_job_id: shard.id(task + 1), jobs, repeated })
@@ -93,7 +111,7 @@ impl JobsApi {
     }
 
     /// Refuses jobs that use an undefined limit.
-    async fn know_limits(&self, request: &v1::SubmitRequest) -> Result<(), Fault> {
+    pub(super) async fn know_limits(&self, request: &v1::SubmitRequest) -> Result<(), Fault> {
         let needs = request.task.iter().flat_map(|task| &task.needs);
         let needs = needs.chain(request.jobs.iter().flat_map(|job| &job.needs));
         let limits: BTreeSet<&str> =

@@ -59,7 +59,8 @@ impl Tally {
     pub fn reply(self) -> v1::ActReply {
         let refused = self.refused.into_iter();
         v1::ActReply {
-            matched: self.matched,
+            // A workflow without live jobs counts as one.
+            matched: self.matched.max(self.changed),
             changed: self.changed,
             refused: refused
                 .map(|(reason, (jobs, example))| v1::ActRefusal { reason: reason.into(), jobs, example })

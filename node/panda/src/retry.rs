@@ -1,0 +1,136 @@
+//! `task/retry` and `task/reactivate`: reruns the jobs that did not finish, with new parameters if there are any.
+
+use super::generate::{self, Params};
+use super::parameters::{self, check_placeholders};
+use super::reply::{Done, Refusal, Reply};
+use super::spec::{Role, TaskBody};
+use super::submit::{opt_object, queue_of};
+use super::task_calls::{WRONG_STATE, act, refused, steered};
+use super::tasks::ClientTask;
+use super::{Call, PandaService, legacy, steps};
+use moso_proto::v1::{self, act_request::Action};
+use moso_queue::codec::cut;
+use moso_queue::limits::NAME_BYTES_MAX;
+
+/// PanDA's code for a retry with new parameters.
+const WITH_PARAMETERS: i64 = 3;
+/// Parameters by which a task was split into jobs. A retry cannot change them.
+pub const SPLIT: [&str; 11] = [
+    "nFilesPerJob",
+    "nFiles",
+    "nMaxFilesPerJob",
+    "nEvents",
+    "nEventsPerJob",
+    "nEventsPerFile",
+    "nGBPerJob",
+    "nJobs",
+    "pfnList",
+    "jobParameters",
+    "noInput",
+];
+/// Parameters by which a task got its steps and its share. A retry cannot change them either.
+const FIXED: [&str; 4] = ["nFilesPerMergeJob", "nMaxFilesPerMergeJob", "workingGroup", "prodSourceLabel"];
+
+pub async fn retry(service: &PandaService, call: &Call) -> Reply {
+    let new = opt_object(call, "new_parameters")?;
+    let task = steered(service, call).await?;
+    if let Some(name) = SPLIT.iter().find(|name| new.contains_key(**name)) {
+        let text = format!(
+            "command rejected: {name} cannot change, because it decided how the task was split: submit a new task"
+        );
+        return Err(refused(WRONG_STATE, text));
+    }
+    parameters::check(&new)?;
+    task.alone(service, retry_with(service, call, new)).await
+}
+
+async fn retry_with(service: &PandaService, call: &Call, new: Params) -> Reply {
+    // Another retry may have ended just now.
+    let task = steered(service, call).await?;
+    let code = if new.is_empty() { 0 } else { WITH_PARAMETERS };
+    let said = |jobs: u64| Done {
+        message: format!("command=retry was registered. {jobs} job(s) will be retried"),
+        data: code.into(),
+    };
+    if task.progress(service).await?.ended_ms == 0 {
+        if !new.is_empty() {
+            let text = "command rejected: the task has not ended. New parameters are for a retry of an ended task";
+            return Err(refused(WRONG_STATE, text));
+        }
+        let more = Action::Retry(v1::Retry { attempts: 3 });
+        return Ok(said(act(service, call, task.selected(), &[], more).await?));
+    }
+    let old = task.params(service).await?;
+    let mut params = old.clone();
+    params.extend(new);
+    rerun(service, call, &task, &old, params).await.map(said)
+}
+
+/// Reruns the unfinished jobs of an ended task, and merges what is not merged. This and later retries use these
+/// parameters. Returns the number of the jobs.
+pub async fn rerun(
+    service: &PandaService,
+    call: &Call,
+    task: &ClientTask,
+    old: &Params,
+    params: Params,
+) -> Result<u64, Refusal> {
+    let jobs = match task.legacy() {
+        Some(task) => legacy::submit::rerun(service, call, task, old, params).await?,
+        None => {
+            let actor = cut(&call.caller.user, NAME_BYTES_MAX).to_owned();
+            let mut request = v1::AmendRequest { task_id: task.id, retry: true, actor, ..v1::AmendRequest::default() };
+            if *old != params {
+                add_changes(service, task, params, &mut request).await?;
+            }
+            let reply = service.node.amend(&call.caller, request).await?;
+            // Users count the jobs that they asked for, not a build or the merging.
+            let is_work = |job: &&u64| (task.id + 1..=task.id + u64::from(task.jobs)).contains(*job);
+            let others = reply.jobs.iter().filter(|job| !is_work(job)).count() as u64;
+            if reply.changed > others { reply.changed - others } else { reply.changed }
+        }
+    };
+    match jobs {
+        0 => Err(refused(WRONG_STATE, format!("command rejected: all jobs of jediTaskID={} have finished", task.id))),
+        jobs => Ok(jobs),
+    }
+}
+
+/// Adds what new parameters mean for each step.
+async fn add_changes(
+    service: &PandaService,
+    task: &ClientTask,
+    params: Params,
+    request: &mut v1::AmendRequest,
+) -> Result<(), Refusal> {
+    let reject = |why: &str| refused(WRONG_STATE, format!("command rejected: {why}: submit a new task"));
+    let old = task.body(service).await?.ok_or_else(|| reject("the task has no parameters of PanDA"))?;
+    if let Some(name) = FIXED.iter().find(|name| old.params.get(**name) != params.get(**name)) {
+        return Err(reject(&format!("{name} cannot change")));
+    }
+    if !steps::roles(&old.params).eq(steps::roles(&params)) {
+        return Err(reject("a retry cannot add or remove the build or the merging"));
+    }
+    // The task stays where it was moved, unless the retry names other sites.
+    let queue = Some(queue_of(&params)).filter(|queue| *queue != queue_of(&old.params));
+    let priority = Some(generate::priority(&params)).filter(|priority| *priority != generate::priority(&old.params));
+    let (short, is_built) = (service.shorten(&params, &task.user).await?, service.has_library(task.id, &params).await?);
+    let is_done = task.progress(service).await?.status == "done";
+    (request.files, request.attempts) = (service.files_of_task(&params, &short).await?, generate::attempts(&params));
+    let new = TaskBody { params, site: queue.clone().unwrap_or_else(|| old.site.clone()), ..old.clone() };
+    for role in steps::roles(&new.params) {
+        check_placeholders(&steps::example(&new, role))?;
+        let (before, body) = (old.clone().of_step(role), new.clone().of_step(role));
+        request.steps.push(v1::StepChange {
+            step: role.name().into(),
+            body: steps::encode(&body, role.is_work().then_some(&short)),
+            queue: queue.clone().unwrap_or_default(),
+            priority,
+            // Otherwise what the scouts and earlier attempts have shown still holds.
+            needs: Some(steps::needs(&body)).filter(|needs| *needs != steps::needs(&before)),
+            again: role == Role::Build && !is_built && !is_done,
+            ..v1::StepChange::default()
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! The steps of a client's task, as moso's own API describes them.
+
+use super::generate::{self, Params};
+use super::merge;
+use super::parameters::is_set;
+use super::sandbox::{Hash, hex};
+use super::spec::{self, BODY_TYPE, Body, Role, TaskBody};
+use moso_proto::v1;
+use moso_queue::codec::cut;
+use moso_queue::limits::NAME_BYTES_MAX;
+use moso_queue::meta::MetaView;
+use sha2::{Digest as _, Sha256};
+
+/// The steps that the parameters ask for, in the order in which they run.
+pub fn roles(params: &Params) -> impl Iterator<Item = Role> + use<> {
+    let build = params.get("buildSpec").is_some_and(is_set).then_some(Role::Build);
+    build.into_iter().chain([Role::Work]).chain(merge::is_asked(params).then_some(Role::Merge))
+}
+
+/// The key by which a task's name finds it.
+pub fn key(name: &str) -> String {
+    if name.len() <= NAME_BYTES_MAX { name.to_owned() } else { hex(&Hash::from(Sha256::digest(name))) }
+}
+
+/// The body of a step, with an input if that is not known yet, so that its placeholders can be checked.
+pub fn example(work: &TaskBody, role: Role) -> TaskBody {
+    let body = work.clone().of_step(role);
+    TaskBody { inputs: body.follows.then(|| vec!["input".into()]), ..body }
+}
+
+/// What each job of a step needs.
+pub fn needs(body: &TaskBody) -> v1::Needs {
+    let (cores, memory_mib) = (generate::cores(&body.params), generate::memory_mib(&body.params));
+    v1::Needs {
+        cores,
+        memory_mib,
+        disk_mib: generate::disk_mib(body),
+        wall_time_s: generate::wall_time_s(&body.params),
+        resource_type: spec::resource_type(cores, memory_mib).into(),
+        ..v1::Needs::default()
+    }
+}
+
+/// The encoded body. `short`: what stands for its parameters, if they are kept apart.
+pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
+    let TaskBody { user, site, positions, split_rule, .. } = body;
+    let (user, site, positions, split_rule) = (user.clone(), site.clone(), positions.clone(), split_rule.clone());
+    let params = short.unwrap_or(&body.params).clone();
+    Body::Task(TaskBody { params, user, site, positions, split_rule, inputs: None, ..*body }).write().into()
+}
+
+pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1::Plan) -> v1::TaskSpec {
+    let params = &body.params;
+    let (label, group) = (spec::label(params), spec::text(params, "workingGroup"));
+    let mut needs = needs(body);
+    // Jobs whose owner does not say how much they need ask for what the scouts needed.
+    if plan.scouts > 0 && !generate::says_memory(params) {
+        needs.memory_mib = 0;
+    }
+    v1::TaskSpec {
+        name: cut(&spec::text(params, "taskName"), NAME_BYTES_MAX).to_owned(),
+        queue: body.site.clone(),
+        owner: body.user.clone(),
+        share: share(view, &group, &label),
+        group,
+        priority: generate::priority(params),
+        needs: Some(needs),
+        retry: Some(v1::RetryPolicy { max_attempts: generate::attempts(params), ..v1::RetryPolicy::default() }),
+        body_type: BODY_TYPE.into(),
+        body: encode(body, short),
+        label,
+        ..v1::TaskSpec::default()
+    }
+}
+
+/// The share of a working group's jobs with this label: the one named after the group, or else the label. Empty: none.
+pub fn share(view: &MetaView, group: &str, label: &str) -> String {
+    let share = [group, label].into_iter().find(|name| !name.is_empty() && view.share(name).is_some());
+    share.unwrap_or_default().to_owned()
+}

@@ -1,0 +1,144 @@
+//! Stores and reads blobs, each in the shard that its name chooses, and deletes those that nobody needs.
+
+use super::router::Router;
+use super::successors::{locate, read};
+use crate::model::calls::unpack;
+use crate::shards::query::{BlobCall, Keep, QueryCall, WorkflowCall, expired_blobs};
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use moso_proto::Code;
+use moso_proto::id::shard_of_name;
+use moso_queue::blob::{Blob, BlobChange};
+use moso_queue::command::Command;
+use moso_queue::limits::{CLOCK_AHEAD_MAX_MS, DEDUP_WINDOW_MS};
+use moso_queue::{Fault, rows};
+use std::time::Duration;
+
+/// An unfinished upload is deleted after this long, ms. The shard has refused its chunks for an hour by then.
+const UPLOAD_LIFE_MS: u64 = 2 * DEDUP_WINDOW_MS + CLOCK_AHEAD_MAX_MS;
+/// Chunks of one upload that are on their way at a time.
+const CHUNKS_AT_ONCE: usize = 4;
+/// How often a chunk is offered to a shard that is busy, and the pause in between.
+const BUSY_TRIES: u32 = 100;
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
+
+impl Router {
+    fn blob_shard(&self, name: &str) -> u16 {
+        shard_of_name("", name, self.node_state.shards.len() as u16).0
+    }
+
+    async fn blob_call(&self, shard: u16, call: BlobCall) -> Result<Option<Blob>, Fault> {
+        unpack(&self.query_again(shard, &QueryCall::Blob(call)).await?)
+    }
+
+    pub async fn blob(&self, name: &str) -> Result<Option<Blob>, Fault> {
+        self.blob_call(self.blob_shard(name), BlobCall::Get(name.to_owned())).await
+    }
+
+    /// Adds or replaces a blob, whole or not at all. `chunks` must have the sizes that the blob's size implies. Another
+    /// owner's blob with another note is refused, unless `replaces_foreign`.
+    pub async fn put_blob(
+        &self,
+        blob: Blob,
+        mut chunks: impl Stream<Item = Result<Bytes, Fault>> + Unpin,
+        replaces_foreign: bool,
+    ) -> Result<(), Fault> {
+        let shard = self.blob_shard(&blob.name);
+        let put = |blob, chunk, upload| self.blob_call(shard, BlobCall::Put { blob, chunk, upload, replaces_foreign });
+        if blob.chunks() <= 1 {
+            return put(blob, chunks.try_next().await?, None).await.map(drop);
+        }
+        // The content counts towards the quota from now on, under a name that no file can have.
+        let name: String = blob.content.iter().fold("/".to_owned(), |name, byte| format!("{name}{byte:02x}"));
+        let expires_ms = self.node_state.clock.wall_ms() + UPLOAD_LIFE_MS;
+        let upload = Blob { name: name.as_str().into(), expires_ms, task: 0, ..blob.clone() };
+        put(upload.clone(), None, None).await?;
+        let content = blob.content;
+        let sends = chunks
+            .enumerate()
+            .map(|(n, bytes)| async move { self.put_chunk(shard, (content, n as u32, bytes?)).await });
+        let stored = match sends.buffer_unordered(CHUNKS_AT_ONCE).try_collect().await {
+            Ok(()) => put(blob, None, Some(name)).await.map(drop),
+            failed => failed,
+        };
+        if stored.is_err() {
+            let _ = self.blob_call(shard, BlobCall::Swap { old: upload, new: None }).await;
+        }
+        stored
+    }
+
+    async fn put_chunk(&self, shard: u16, chunk: ([u8; 16], u32, Bytes)) -> Result<(), Fault> {
+        let command = Command::Blobs(Box::new(BlobChange { chunk: Some(chunk), ..BlobChange::default() }));
+        let command = Bytes::from(command.to_bytes());
+        for _ in 0..BUSY_TRIES {
+            match self.command(shard, command.clone()).await {
+                Err(fault) if fault.code == Code::Busy => tokio::time::sleep(BUSY_PAUSE).await,
+                reply => return reply.map(drop),
+            }
+        }
+        self.command(shard, command).await.map(drop)
+    }
+
+    /// A chunk never changes, so any replica that has it will do.
+    pub async fn read_blob(&self, blob: &Blob, n: u32) -> Result<Bytes, Fault> {
+        let (shard, key) = (self.blob_shard(&blob.name), rows::chunk(&blob.content, n));
+        if let Some(store) = self.node_state.shard(shard).and_then(|slot| slot.store.load_full())
+            && let Ok(Ok(Some(chunk))) = tokio::task::spawn_blocking(move || store.keyed(&key)).await
+        {
+            return Ok(chunk);
+        }
+        self.query(shard, &QueryCall::Blob(BlobCall::Read(blob.content, n))).await
+    }
+
+    /// `None`: there is no such blob.
+    pub async fn keep_blob(&self, name: &str, keep: Keep) -> Result<Option<Blob>, Fault> {
+        self.blob_call(self.blob_shard(name), BlobCall::Keep(name.to_owned(), keep)).await
+    }
+
+    /// Deletes a blob, unless it has changed since it was read.
+    pub async fn delete_blob(&self, old: Blob) -> Result<(), Fault> {
+        self.blob_call(self.blob_shard(&old.name), BlobCall::Swap { old, new: None }).await.map(drop)
+    }
+
+    /// The blobs that were kept for a task after its submission.
+    pub async fn blobs_of(&self, task: u64) -> Result<Vec<Blob>, Fault> {
+        let call = QueryCall::Blob(BlobCall::OfTask(task));
+        let replies = self.node_state.shards.iter().map(|slot| self.query(slot.shard, &call));
+        let mut all = Vec::new();
+        for reply in futures::future::try_join_all(replies).await? {
+            all.extend(unpack::<Vec<Blob>>(&reply)?);
+        }
+        Ok(all)
+    }
+
+    /// Deletes expired blobs of a shard led here, and gives those that tasks need another `life_ms`. Returns whether there
+    /// were any.
+    pub async fn sweep_blobs(&self, shard: u16, life_ms: u64) -> Result<bool, Fault> {
+        let now_ms = self.node_state.clock.wall_ms();
+        let expired = expired_blobs(&self.local, shard, now_ms).await?;
+        for old in &expired {
+            let mut shards = Vec::new();
+            for &other in &old.shards {
+                let keeps = self.query(other, &QueryCall::Workflow(WorkflowCall::Keeps(old.name.to_string()))).await?;
+                shards.extend(unpack::<bool>(&keeps)?.then_some(other));
+            }
+            // It gets one more life after its last workflow, whose running jobs may still name it.
+            let is_needed = !old.shards.is_empty() || self.needs_blobs(old.task).await?;
+            let new = is_needed.then(|| Blob { expires_ms: now_ms + life_ms, shards, ..old.clone() });
+            self.blob_call(shard, BlobCall::Swap { old: old.clone(), new }).await?;
+        }
+        Ok(!expired.is_empty())
+    }
+
+    /// Whether a task is live, or is a workflow that can be retried.
+    async fn needs_blobs(&self, task: u64) -> Result<bool, Fault> {
+        if task == 0 {
+            return Ok(false);
+        }
+        match read(self, locate(task)).await {
+            Ok(task) => Ok(task.ended_ms == 0 || !task.steps.is_empty()),
+            Err(fault) if fault.code == Code::NotFound => Ok(false),
+            Err(fault) => Err(fault),
+        }
+    }
+}

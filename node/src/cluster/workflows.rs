@@ -1,0 +1,120 @@
+//! What the leader of a shard does for its workflows outside the log: it tells them how far their parents have come, and
+//! deletes those that ended long ago, and blobs that nobody needs.
+
+use super::router::Router;
+use super::successors::locate;
+use crate::model::calls::unpack;
+use crate::shards::query::{QueryCall, WorkflowCall, forget, on_reactor};
+use futures::future::join_all;
+use moso_proto::{level, setting};
+use moso_queue::Fault;
+use moso_queue::command::{Command, Update};
+use moso_queue::meta::limits::DAY_MS;
+use moso_queue::workflow::Outputs;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// Pause between two looks at the parents, as a multiple of the last one's time.
+const PAUSE_FACTOR: u32 = 30;
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Timeout for the reply of a parent's shard, which is asked again in the next round.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of parents in one call.
+const CALL_TASKS: usize = 500;
+/// Longest time between two searches for what can be deleted.
+const SWEEP_MAX: Duration = Duration::from_secs(600);
+
+/// How long a call waits for a cluster that is about to raise its feature level.
+const LEVEL_WAIT: Duration = Duration::from_secs(3);
+
+/// A workflow's number, and its parent's number with what it has seen of that.
+type Follower = (u64, (u64, Outputs));
+
+/// Runs until the node stops.
+pub async fn follow_parents(router: Arc<Router>) {
+    loop {
+        let start = Instant::now();
+        join_all(router.node_state.with_effects().map(|shard| follow_in(&router, shard))).await;
+        let pause = (start.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        sleep_until(router.node_state.clock.beat_after(pause)).await;
+    }
+}
+
+async fn follow_in(router: &Router, shard: u16) {
+    let followers = on_reactor(&router.local, shard, |s| {
+        let mut by_shard: BTreeMap<u16, Vec<Follower>> = BTreeMap::new();
+        for steps in s.machine.due_workflows() {
+            if let Some(parent) = steps.workflow.parent.as_ref().filter(|parent| parent.open) {
+                let (other, seq) = locate(parent.task);
+                by_shard.entry(other).or_default().push((steps.work.seq, (seq, parent.seen)));
+            }
+        }
+        by_shard
+    });
+    let by_shard = followers.await.unwrap_or_default();
+    let calls = by_shard.iter().flat_map(|(&other, all)| all.chunks(CALL_TASKS).map(move |some| (other, some)));
+    // What fails is tried again in the next round.
+    join_all(calls.map(|(other, some)| timeout(REPLY_TIMEOUT, tell(router, shard, other, some)))).await;
+}
+
+/// Tells followers in `shard` what is new about their parents in `other`.
+async fn tell(router: &Router, shard: u16, other: u16, followers: &[Follower]) -> Result<(), Fault> {
+    let call = WorkflowCall::Outputs(followers.iter().map(|(_, parent)| *parent).collect());
+    let now: Vec<Option<Outputs>> = unpack(&router.query(other, &QueryCall::Workflow(call)).await?)?;
+    let changed = followers.iter().zip(now).filter(|((_, (_, seen)), now)| *now != Some(*seen));
+    join_all(changed.map(|(&(task, _), seen)| router.update(shard, Update::Parent { task, seen }))).await;
+    Ok(())
+}
+
+/// Runs until the node stops. `upload_life`: how long a blob stays that no task needs.
+pub async fn clean_up(router: Arc<Router>, upload_life: Duration) {
+    loop {
+        sleep(SWEEP_MAX.min(upload_life / 4).mul_f64(rand::random_range(0.5..1.0))).await;
+        let meta = router.node_state.meta.load_full();
+        // The archive must not know a task whose results are gone.
+        let days = meta.setting(&setting::TASK_DAYS).max(meta.setting(&setting::ARCHIVE_DAYS) + 1);
+        let led = router.node_state.led_here().map(|slot| slot.shard).filter(|_| meta.level() >= level::STEPS);
+        for shard in led.collect::<Vec<_>>() {
+            let swept = async {
+                while forget(&router.local, shard, days * DAY_MS).await? {}
+                while router.sweep_blobs(shard, upload_life.as_millis() as u64).await? {
+                    // The next search must see what this one has changed.
+                    on_reactor(&router.local, shard, |_| ()).await?;
+                }
+                Ok::<(), Fault>(())
+            };
+            if let Err(fault) = swept.await {
+                tracing::debug!(shard, reason = fault.message, "cannot delete old tasks and files; will retry");
+            }
+        }
+    }
+}
+
+impl Router {
+    /// Records what this node has read or done for a shard.
+    pub async fn update(&self, shard: u16, update: Update) -> Result<(), Fault> {
+        self.command_once(shard, Command::Update(Box::new(update)).to_bytes().into()).await.map(drop)
+    }
+
+    /// Whether tasks can have steps. A new cluster needs a moment to find out that all its nodes know them.
+    pub async fn has_steps(&self) -> bool {
+        let deadline = Instant::now() + LEVEL_WAIT;
+        loop {
+            let changed = self.node_state.meta_changed.notified();
+            let meta = self.node_state.meta.load_full();
+            let knows = |&node: &u32| match node == self.node_state.node {
+                true => self.peers.own_level() >= level::STEPS,
+                false => self.peers.is_connected(node) && self.peers.level_of(node) >= Some(level::STEPS),
+            };
+            if meta.level() >= level::STEPS {
+                return true;
+            }
+            if !meta.nodes().keys().all(knows) || tokio::time::timeout_at(deadline, changed).await.is_err() {
+                return false;
+            }
+        }
+    }
+}

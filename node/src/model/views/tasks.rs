@@ -1,0 +1,133 @@
+//! Converts tasks, live or ended, to the API's messages.
+
+use super::{queue_name, share_name};
+use moso_proto::{JobState, ShardId, v1};
+use moso_queue::meta::MetaView;
+use moso_queue::plan::Stage;
+use moso_queue::task::{EndedTask, Task};
+use moso_queue::workflow::{Steps, Stop};
+use moso_queue::{ClassKey, Machine};
+
+pub fn live_task(machine: &Machine, task: &Task, meta: &MetaView) -> v1::TaskView {
+    let view = plain(machine.shard(), task, &machine.classes().get(task.class).key, meta);
+    with_steps(view, machine.shard(), task.role.and_then(|_| machine.steps(task.seq)))
+}
+
+pub fn ended_task(shard: ShardId, ended: &EndedTask, meta: &MetaView) -> v1::TaskView {
+    with_steps(plain(shard, &ended.task, &ended.key, meta), shard, ended.steps())
+}
+
+fn counts(task: &Task) -> Vec<v1::StateCount> {
+    let count = |state: &JobState| v1::StateCount { state: state.name().into(), jobs: task.counts[*state as usize] };
+    JobState::ALL.iter().filter(|&&state| task.counts[state as usize] > 0).map(count).collect()
+}
+
+/// The tasks that must end first, and whether any end will do.
+fn after(task: &Task) -> (Vec<u64>, bool) {
+    let waits = task.plan.as_ref().filter(|_| task.is_pending()).map(|plan| plan.after.clone());
+    (waits.unwrap_or_default(), task.plan.as_ref().is_some_and(|plan| plan.after_any))
+}
+
+fn plain(shard: ShardId, task: &Task, class: &ClassKey, meta: &MetaView) -> v1::TaskView {
+    let (after, after_any) = after(task);
+    v1::TaskView {
+        task_id: shard.id(task.seq),
+        name: task.name.to_string(),
+        state: task.state().name().into(),
+        queue: queue_name(meta, class.queue),
+        owner: class.owner.to_string(),
+        group: class.group.to_string(),
+        share: share_name(meta, class.share),
+        label: class.label.to_string(),
+        priority: task.priority,
+        created_ms: task.created_ms,
+        ended_ms: task.ended_ms,
+        first_job_id: shard.id(task.first()),
+        jobs: task.jobs,
+        counts: counts(task),
+        body_type: task.body_type.to_string(),
+        after,
+        after_any,
+        verdict: verdict(task, shard.id(task.seq)),
+        succeeded: task.has_succeeded(),
+        ..v1::TaskView::default()
+    }
+}
+
+/// Makes the view of a work step that of its whole task.
+fn with_steps(view: v1::TaskView, shard: ShardId, steps: Option<Steps<'_>>) -> v1::TaskView {
+    let Some(steps) = steps else { return view };
+    let (id, workflow) = (view.task_id, steps.workflow);
+    let step = |step: &Task| v1::StepView {
+        step: step.role.map(|role| role.name().into()).unwrap_or_default(),
+        first_job_id: shard.id(step.first()),
+        jobs: step.jobs,
+        counts: counts(step),
+        verdict: verdict(step, id),
+    };
+    let (after, after_any) = after(steps.build.unwrap_or(steps.work));
+    let stopped_by = workflow.stop.map_or("", |stop| if stop == Stop::Kill { "kill" } else { "finish" });
+    v1::TaskView {
+        state: steps.state().name().into(),
+        after,
+        after_any,
+        verdict: whole_verdict(steps, id).unwrap_or(view.verdict),
+        succeeded: steps.has_succeeded(),
+        steps: steps.iter().map(step).collect(),
+        key: workflow.key.to_string(),
+        files: workflow.files.iter().map(ToString::to_string).collect(),
+        parent: workflow.parent.as_ref().map_or(0, |parent| parent.task),
+        stopped_by: stopped_by.into(),
+        note: workflow.note.to_string(),
+        ..view
+    }
+}
+
+/// The reason for the stage of a task's or step's plan, and what the user can do about it.
+fn verdict(task: &Task, id: u64) -> String {
+    let Some(plan) = &task.plan else { return String::new() };
+    match plan.stage {
+        Stage::Paused => format!("{}: `moso release --task {id}` goes on", plan.verdict),
+        Stage::Scouts => format!(
+            "its first {} jobs show whether the others are worth running; {} have finished",
+            plan.scouts,
+            plan.samples.len()
+        ),
+        _ => plan.verdict.to_string(),
+    }
+}
+
+/// What the work step's own verdict cannot tell.
+fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
+    let workflow = steps.workflow;
+    let unregistered = workflow.registration.as_ref().filter(|registration| !registration.error.is_empty());
+    let failed = |step: &Task| step.counts[JobState::Failed as usize] > 0 && !step.is_live();
+    Some(match unregistered {
+        Some(registration) => format!("not all outputs are registered yet: {}", registration.error),
+        _ if workflow.held => format!("it is held: `moso release --task {id}` goes on"),
+        _ if steps.build.is_some_and(failed) => format!("its build has failed: `moso retry {id}` builds again"),
+        _ if steps.merge.is_some_and(failed) => format!("its merge has failed: `moso retry {id}` merges again"),
+        _ if steps.has_ended() && steps.unmerged() > 0 && steps.work.plan.as_ref()?.verdict.is_empty() => {
+            format!("the outputs of {} jobs are not merged: `moso retry {id}` runs what is missing", steps.unmerged())
+        }
+        _ => return parent_verdict(steps, id).filter(|_| !steps.work.is_paused()),
+    })
+}
+
+fn parent_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
+    let parent = steps.workflow.parent.as_ref()?;
+    let (other, taken, seen) = (parent.task, parent.batches.taken, parent.seen);
+    Some(match seen.succeeded {
+        _ if parent.is_set_back => {
+            format!("a restore has set task {other} back behind what this task had read: submit this task anew")
+        }
+        Some(false) if parent.open => format!(
+            "task {other} has ended without success: `moso retry {other}` runs what is missing, `moso release --task {id}` \
+             goes on with what there is"
+        ),
+        None if parent.open => format!("it reads the outputs of task {other} as they come; {} so far", seen.jobs),
+        _ if seen.jobs == 0 => format!("it got no outputs of task {other}"),
+        _ if taken < seen.jobs || !parent.is_complete() => format!("it has read only {taken} outputs of task {other}"),
+        _ => return None,
+    })
+}

@@ -1,0 +1,146 @@
+//! Changes the command or the needs of a task, and retries it with the change.
+
+use super::JobsApi;
+use super::rerun::{Done, FAILED};
+use crate::cluster::router::unknown;
+use crate::serve::api::check;
+use crate::serve::status::invalid;
+use crate::shards::query::{Amendment, Force, RerunCall};
+use moso_proto::object::kind;
+use moso_proto::step::Role;
+use moso_proto::{Code, ShardId, setting, v1};
+use moso_queue::command::{Amend, StepChange};
+use moso_queue::limits::ATTEMPTS_MAX;
+use moso_queue::rights::Principal;
+use moso_queue::{ClassKey, Fault};
+
+impl JobsApi {
+    /// `any_files`: the task may keep files of other users.
+    pub(crate) async fn amend_request(
+        &self,
+        who: &Principal,
+        request: v1::AmendRequest,
+        any_files: bool,
+    ) -> Result<v1::AgainReply, Fault> {
+        self.needs_steps().await?;
+        let v1::AmendRequest { task_id, steps, files, retry, attempts, actor } = request;
+        let (task, (shard, seq)) = (self.task(task_id).await?, self.job_shard(task_id)?);
+        if !who.is_anyone() && !who.may_steer(&task.owner, &task.group) {
+            let text = format!("user {} may not change task {task_id}: it belongs to {}", who.user, task.owner);
+            return Err(self.guard.forbid(who, "jobs of others", text));
+        }
+        if attempts > ATTEMPTS_MAX || attempts > 0 && !retry {
+            return Err(invalid(format!(
+                "attempts are for a retry, and must be at most {ATTEMPTS_MAX}, not {attempts}"
+            )));
+        }
+        if self.meta().user(&task.owner).banned {
+            return Err(Fault::new(Code::Forbidden, format!("user {} may not submit", task.owner)));
+        }
+        let mut amend = Amend::default();
+        for change in steps {
+            amend.steps.push(self.step_change(who, &task, change).await?);
+        }
+        amend.files = self.new_files(who, &task, ShardId(shard), files, any_files).await?;
+        let actor = check::name("actor", who.name_or(&actor))?.to_owned();
+        let call = RerunCall { task: seq, attempts, actor, ..RerunCall::default() };
+        let mut done = Done::default();
+        if retry {
+            let all = RerunCall { states: FAILED.into(), ended_ms: 0..u64::MAX, ..call.clone() };
+            self.rerun_task(who, &task, all, Some(amend), &mut done).await?;
+        } else {
+            let amendment = Amendment { amend, force: Force::IfLive };
+            self.rerun_step(shard, call.clone(), Some(amendment), &mut done).await?;
+            let counts = task
+                .steps
+                .iter()
+                .flat_map(|step| &step.counts)
+                .chain(task.counts.iter().filter(|_| task.steps.is_empty()));
+            let is_live = |state: &str| state.parse().is_ok_and(|state: moso_proto::JobState| !state.is_final());
+            done.tally.changed = counts.filter(|count| is_live(&count.state)).map(|count| u64::from(count.jobs)).sum();
+        }
+        if who.is_anyone() || *who.user != *task.owner {
+            let verb = if retry { "retry" } else { "change" };
+            self.guard.did(&call.actor, verb, format!("task {task_id}"), format!("{} changed", done.tally.changed));
+        }
+        Ok(done.reply())
+    }
+
+    /// Checks the files that replace those of a task. `None`: they stay.
+    pub(super) async fn new_files(
+        &self,
+        who: &Principal,
+        task: &v1::TaskView,
+        shard: ShardId,
+        files: Vec<String>,
+        any_files: bool,
+    ) -> Result<Option<Vec<Box<str>>>, Fault> {
+        if files.is_empty() {
+            return Ok(None);
+        }
+        if task.steps.is_empty() {
+            return Err(invalid(format!("task {} is a plain one: keep its files with KeepFile", task.task_id)));
+        }
+        let (mut kept, new): (Vec<String>, _) = files.into_iter().partition(|name| task.files.contains(name));
+        let owner = Some(&*who.user).filter(|_| !any_files && !who.operator && !who.is_anyone());
+        kept.extend(self.keep_files(new, shard, owner).await?.into_iter().map(String::from));
+        kept.sort_unstable();
+        kept.dedup();
+        if kept.len() > moso_queue::workflow::FILES_MAX {
+            return Err(Fault::new(
+                Code::TooLarge,
+                format!("a task keeps at most {} files", moso_queue::workflow::FILES_MAX),
+            ));
+        }
+        Ok(Some(kept.into_iter().map(Into::into).collect()))
+    }
+
+    /// Makes the checks of a submission.
+    async fn step_change(
+        &self,
+        who: &Principal,
+        task: &v1::TaskView,
+        change: v1::StepChange,
+    ) -> Result<StepChange, Fault> {
+        let v1::StepChange { step, body, queue, share, priority, needs, again } = change;
+        let has = |role: &Role| *role == Role::Work || task.steps.iter().any(|step| step.step == role.name());
+        let role = Role::named(&step).filter(has);
+        let role = role.ok_or_else(|| invalid(format!("task {} has no step {step:?}", task.task_id)))?;
+        let needs = needs.unwrap_or_default();
+        if !needs.tags.is_empty() || again && role != Role::Build {
+            return Err(invalid("the tags of a task cannot change, and only a build can be made again"));
+        }
+        let checked = check::needs(&ClassKey::default(), &needs)?;
+        let body_max = self.meta().setting(&setting::BODY_BYTES_MAX) as usize;
+        if body.len() > body_max {
+            return Err(invalid(format!("the body has {} bytes, the maximum is {body_max}", body.len())));
+        }
+        priority
+            .iter()
+            .try_for_each(|&priority| self.guard.may_prefer(who, &task.group, check::priority(priority)?))?;
+        let mut change = StepChange {
+            role: Some(role),
+            body,
+            priority,
+            cores: needs.cores,
+            memory_mib: checked.memory_mib,
+            disk_mib: checked.disk_mib,
+            wall_time_s: checked.wall_time_s,
+            resource_type: (*checked.resource_type).into(),
+            again,
+            ..StepChange::default()
+        };
+        if !queue.is_empty() {
+            self.router.make_pool(&queue).await?;
+            let meta = self.router.meta_with(&[(kind::QUEUE, &queue)]).await?;
+            let entry = meta.queue(&queue).ok_or_else(|| unknown(kind::QUEUE, &queue))?;
+            self.takes_jobs(&meta, entry, &task.owner)?;
+            change.queue = entry.id;
+        }
+        if !share.is_empty() {
+            let meta = self.router.meta_with(&[(kind::SHARE, &share)]).await?;
+            change.share = Some(meta.share(&share).ok_or_else(|| unknown(kind::SHARE, &share))?.id);
+        }
+        Ok(change)
+    }
+}

@@ -1,0 +1,46 @@
+//! The finished jobs whose outputs a job reads.
+
+use super::{JobsApi, decode};
+use crate::model::calls::unpack;
+use crate::shards::query::{Batch, QueryCall, WorkflowCall};
+use moso_proto::v1;
+use moso_queue::Fault;
+use moso_queue::rights::Principal;
+
+impl JobsApi {
+    /// For the job's owner, and for workers that may run it.
+    pub(in crate::serve) async fn inputs_for(
+        &self,
+        who: &Principal,
+        request: v1::InputsRequest,
+    ) -> Result<v1::Inputs, Fault> {
+        self.needs_steps().await?;
+        if !who.is_anyone() {
+            let job = self.job(request.job_id, false).await?;
+            if !who.may_read(&job.owner, &job.group) && !who.may_work(&job.queue) {
+                let text = format!(
+                    "user {} may not read the inputs of job {}: it belongs to {}",
+                    who.user, job.job_id, job.owner
+                );
+                return Err(self.guard.forbid(who, "body of a job", text));
+            }
+        }
+        self.inputs(request).await
+    }
+
+    pub(crate) async fn inputs(
+        &self,
+        v1::InputsRequest { job_id, skip }: v1::InputsRequest,
+    ) -> Result<v1::Inputs, Fault> {
+        let (shard, seq) = self.job_shard(job_id)?;
+        let batch: Batch = unpack(&self.router.query(shard, &QueryCall::Workflow(WorkflowCall::Batch(seq))).await?)?;
+        let (total, jobs) = (batch.jobs.len() as u32, batch.jobs.start.saturating_add(skip)..batch.jobs.end);
+        Ok(v1::Inputs { total, ..self.finished(Batch { jobs, ..batch }).await? })
+    }
+
+    /// The first jobs of a batch.
+    pub(crate) async fn finished(&self, batch: Batch) -> Result<v1::Inputs, Fault> {
+        let (shard, _) = self.job_shard(batch.task)?;
+        decode(self.router.query(shard, &QueryCall::Workflow(WorkflowCall::Finished(batch))).await?)
+    }
+}

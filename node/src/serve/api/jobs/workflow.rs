@@ -1,0 +1,178 @@
+//! Checks a task with steps and takes it to its shard.
+
+use super::JobsApi;
+use crate::model::calls::unpack;
+use crate::serve::api::check;
+use crate::serve::status::invalid;
+use crate::shards::query::{Keep, QueryCall, WorkflowCall};
+use moso_panda::TaskExtras;
+use moso_proto::id::{shard_of_name, shard_of_submission};
+use moso_proto::{Code, ShardId, setting, v1};
+use moso_queue::Fault;
+use moso_queue::command::{Command, Submit, SubmitWorkflow, WorkflowOptions};
+use moso_queue::limits::ARRAY_JOBS_MAX;
+use moso_queue::notice::TARGETS_MAX;
+use moso_queue::rights::Principal;
+use moso_queue::workflow::FILES_MAX;
+use prost::Message as _;
+
+impl JobsApi {
+    pub(super) async fn needs_steps(&self) -> Result<(), Fault> {
+        match self.router.has_steps().await {
+            true => Ok(()),
+            false => Err(Fault::new(Code::WrongState, "tasks can have steps once all nodes are upgraded")),
+        }
+    }
+
+    pub(crate) async fn submit_workflow(
+        &self,
+        who: &Principal,
+        task: v1::TaskSubmission,
+        extras: TaskExtras,
+    ) -> Result<v1::SubmitReply, Fault> {
+        self.needs_steps().await?;
+        let content = check::content(&task.encode_to_vec());
+        let v1::TaskSubmission { work, plan, build, merge, parent, key, files, notify } = task;
+        let (mut request, plan) = (work.unwrap_or_default(), plan.unwrap_or_default());
+        if !request.jobs.is_empty() {
+            return Err(invalid("the work of a task with steps must be an array, not a list of jobs"));
+        }
+        let expected = match &parent {
+            Some(parent) => self.expected_of(who, parent, &request, &plan).await?,
+            None => request.array,
+        };
+        let spec = request.task.clone().unwrap_or_default();
+        // A follower's jobs do not count towards its owner's limits before they exist.
+        request.array = if parent.is_some() { 1 } else { expected };
+        let (work, _admitted) = self.checked(who, request, plan).await?;
+        let mut work = Submit { content, array: expected, ..work };
+        let options = WorkflowOptions {
+            key: check::name("key", &key)?.into(),
+            note: extras.note.into(),
+            notify: self.notify_targets(notify)?,
+            merge: merge.as_ref().map_or((0, false), |merge| (merge.jobs_per_job, merge.partial)),
+            parent: parent.map(|parent| (parent.task_id, parent.jobs_per_job, parent.any_end)),
+            registers: extras.registers,
+            quota: self.meta().setting(&setting::USER_TASKS_MAX),
+            ..WorkflowOptions::default()
+        };
+        let mut build = self.step(&work, &spec, build).await?;
+        let merge = self.step(&work, &spec, merge.map(|merge| merge.step.unwrap_or_default())).await?;
+        if let (Some(build), Some(plan)) = (&mut build, &mut work.plan) {
+            let own = build.plan.get_or_insert_default();
+            (own.after, own.after_any) = (std::mem::take(&mut plan.after), plan.after_any);
+        }
+        let shard = self.shard_for(&work, &options)?;
+        self.check_shard_capacity(shard, &self.meta())?;
+        let owner = Some(&*work.class.owner).filter(|_| !extras.any_files && !who.operator);
+        let options = WorkflowOptions { files: self.keep_files(files, shard, owner).await?, ..options };
+        let is_unique = !key.is_empty() && !extras.shares_key;
+        let command =
+            Command::SubmitWorkflow(Box::new(SubmitWorkflow { work, build, merge, options })).to_bytes().into();
+        let reply = match is_unique {
+            true => unpack(
+                &self.router.query_again(shard.0, &QueryCall::Workflow(WorkflowCall::SubmitUnique(command))).await?,
+            )?,
+            false => self.router.command(shard.0, command).await?,
+        };
+        self.submitted(shard, reply)
+    }
+
+    /// A key must lead to its task. A follower goes to its parent, so that every backup has both at the same moment.
+    fn shard_for(&self, work: &Submit, options: &WorkflowOptions) -> Result<ShardId, Fault> {
+        Ok(match options.parent {
+            _ if !options.key.is_empty() => shard_of_name(&work.class.owner, &options.key, self.shards()),
+            Some((parent, ..)) => ShardId(self.job_shard(parent)?.0),
+            None => shard_of_submission(&work.submission, self.shards()),
+        })
+    }
+
+    /// Checks a task's parent. Returns the number of jobs to reserve numbers for.
+    async fn expected_of(
+        &self,
+        who: &Principal,
+        parent: &v1::Parent,
+        request: &v1::SubmitRequest,
+        plan: &v1::Plan,
+    ) -> Result<u32, Fault> {
+        if request.array > 0 || plan.goal_permille > 0 || plan.scouts > 0 {
+            return Err(invalid(
+                "a task that follows another gets its jobs one by one: it has no count, goal or scouts",
+            ));
+        }
+        let (id, view) = (parent.task_id, self.task(parent.task_id).await?);
+        if view.steps.is_empty() {
+            return Err(invalid(format!(
+                "the cluster does not keep the outputs of task {id}, so no task can follow it"
+            )));
+        }
+        if !who.may_read(&view.owner, &view.group) {
+            let text = format!("user {} may not read the outputs of task {id}: it belongs to {}", who.user, view.owner);
+            return Err(self.guard.forbid(who, "submission", text));
+        }
+        // The parent may double, and this task doubles what is expected.
+        Ok(view.jobs.saturating_mul(2).checked_div(parent.jobs_per_job).unwrap_or(0).clamp(1, ARRAY_JOBS_MAX))
+    }
+
+    /// Checks the build or the merge step.
+    async fn step(
+        &self,
+        work: &Submit,
+        spec: &v1::TaskSpec,
+        step: Option<v1::StepSpec>,
+    ) -> Result<Option<Submit>, Fault> {
+        let Some(v1::StepSpec { body, body_type, needs, retry, label, rules }) = step else { return Ok(None) };
+        let or = |own: String, works: &str| if own.is_empty() { works.to_owned() } else { own };
+        let (body_type, label, owner) =
+            (or(body_type, &spec.body_type), or(label, &spec.label), work.class.owner.to_string());
+        let task = v1::TaskSpec { body, body_type, needs, retry, label, owner, max_failed: 0, ..spec.clone() };
+        let request = v1::SubmitRequest {
+            submission_id: work.submission.to_vec().into(),
+            task: Some(task),
+            jobs: Vec::new(),
+            array: 1,
+        };
+        self.know_limits(&request).await?;
+        let body_max = self.meta().setting(&setting::BODY_BYTES_MAX) as usize;
+        let step = check::submit(request, work.class.queue, work.class.share, body_max)?;
+        Ok(Some(Submit { plan: check::plan(v1::Plan { rules, ..v1::Plan::default() })?, ..step }))
+    }
+
+    fn notify_targets(&self, targets: Vec<String>) -> Result<Vec<Box<str>>, Fault> {
+        if targets.len() > TARGETS_MAX {
+            let text = format!("too many targets for messages: {}, the maximum is {TARGETS_MAX}", targets.len());
+            return Err(Fault::new(Code::TooLarge, text));
+        }
+        let check = |target: String| self.router.node_state.notifier.check(&target).map(|()| target.into());
+        targets.into_iter().map(check).collect::<Result<_, _>>().map_err(|why| Fault::new(Code::Forbidden, why))
+    }
+
+    /// Tells the shards of stored files that a workflow in `shard` is about to keep them. Without an `owner`, they may be
+    /// anybody's.
+    pub(super) async fn keep_files(
+        &self,
+        names: Vec<String>,
+        shard: ShardId,
+        owner: Option<&str>,
+    ) -> Result<Vec<Box<str>>, Fault> {
+        if names.len() > FILES_MAX {
+            return Err(Fault::new(
+                Code::TooLarge,
+                format!("too many files: {}, the maximum is {FILES_MAX}", names.len()),
+            ));
+        }
+        let keep = async |name: String| {
+            let keep = Keep {
+                owner: owner.map(str::to_owned),
+                for_ms: self.upload_life_ms / 2,
+                shard: Some(shard.0),
+                task: None,
+            };
+            match self.router.keep_blob(check::name("a file's name", &name)?, keep).await? {
+                Some(blob) => Ok(blob.name),
+                None => Err(Fault::new(Code::NotFound, format!("there is no file {name:?} of yours: store it again"))),
+            }
+        };
+        futures::future::try_join_all(names.into_iter().map(keep)).await
+    }
+}

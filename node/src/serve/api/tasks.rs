@@ -1,0 +1,33 @@
+//! The service for tasks with steps.
+
+use super::caller::caller;
+use super::jobs::JobsApi;
+use moso_panda::TaskExtras;
+use moso_proto::v1::{self, tasks_server::Tasks};
+use tonic::{Request, Response, Status};
+
+#[tonic::async_trait]
+impl Tasks for JobsApi {
+    async fn submit_task(&self, request: Request<v1::TaskSubmission>) -> Result<Response<v1::SubmitReply>, Status> {
+        let who = caller(&request)?;
+        self.answer(self.submit_workflow(&who, request.into_inner(), TaskExtras::default()).await)
+    }
+
+    async fn amend(&self, request: Request<v1::AmendRequest>) -> Result<Response<v1::AgainReply>, Status> {
+        let who = caller(&request)?;
+        self.answer(self.amend_request(&who, request.into_inner(), false).await)
+    }
+
+    async fn get_inputs(&self, request: Request<v1::InputsRequest>) -> Result<Response<v1::Inputs>, Status> {
+        let who = caller(&request)?;
+        self.answer(self.inputs_for(&who, request.into_inner()).await)
+    }
+
+    async fn find_tasks(&self, request: Request<v1::FindRequest>) -> Result<Response<v1::TaskList>, Status> {
+        let (who, mut request) = (caller(&request)?, request.into_inner());
+        if request.owner.is_empty() && !request.key.is_empty() {
+            request.owner = who.user.to_string();
+        }
+        self.answer(self.find(request).await)
+    }
+}

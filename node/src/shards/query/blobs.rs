@@ -1,0 +1,155 @@
+//! Reads and changes the blobs of a shard led here. A change reads the descriptions that it replaces, and is refused
+//! with `VersionMismatch` if another one came in between. Every call may be repeated.
+
+use super::{damaged, on_disk, on_reactor, store_of, written};
+use crate::model::calls::pack;
+use crate::model::error::Error;
+use crate::shards::local::LocalShards;
+use crate::store::state::StateStore;
+use bytes::Bytes;
+use moso_proto::{Code, setting};
+use moso_queue::blob::{Blob, BlobChange};
+use moso_queue::codec::decode_value;
+use moso_queue::command::Command;
+use moso_queue::{Fault, rows};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// Maximum number of blobs in one list.
+const LISTED_MAX: usize = 1_000;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum BlobCall {
+    /// Returns an `Option<Blob>`, as do the calls that change one.
+    Get(String),
+    /// Returns the bytes of a chunk.
+    Read([u8; 16], u32),
+    /// Adds or replaces a blob. Its content is `chunk`, or is taken over from the blob named `upload`, or follows.
+    Put {
+        blob: Blob,
+        chunk: Option<Bytes>,
+        upload: Option<String>,
+        replaces_foreign: bool,
+    },
+    Keep(String, Keep),
+    /// Replaces or deletes a blob unless it has changed.
+    Swap {
+        old: Blob,
+        new: Option<Blob>,
+    },
+    /// Returns the blobs that were kept for the task with this id.
+    OfTask(u64),
+}
+
+/// Why a blob must stay.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Keep {
+    /// Refuses blobs of other owners, as if they were missing.
+    pub owner: Option<String>,
+    /// It stays at least for this long, ms, and usually twice as long.
+    pub for_ms: u64,
+    pub shard: Option<u16>,
+    pub task: Option<u64>,
+}
+
+fn get(store: &StateStore, name: &str) -> Result<Option<Blob>, Fault> {
+    let row = store.keyed(&rows::blob(name)).map_err(Error::into_fault)?;
+    row.map(|row| decode_value(&row, "description of a blob").map_err(damaged)).transpose()
+}
+
+fn listed(store: &StateStore, keys: Range<Vec<u8>>) -> Result<Vec<Blob>, Fault> {
+    let rows = store.first_keyed(keys, LISTED_MAX).map_err(Error::into_fault)?;
+    rows.iter().filter_map(|(key, _)| get(store, rows::blob_name(key)).transpose()).collect()
+}
+
+/// Some of the blobs whose time is up, as far as this replica has written them.
+pub async fn expired_blobs(local: &LocalShards, shard: u16, now_ms: u64) -> Result<Vec<Blob>, Fault> {
+    let store = store_of(local, shard)?;
+    on_disk(move || listed(&store, rows::blob_by_expiry(0, "")..rows::blob_by_expiry(now_ms, ""))).await
+}
+
+pub(super) async fn run(local: &LocalShards, shard: u16, call: BlobCall) -> Result<Bytes, Fault> {
+    let store = store_of(local, shard)?;
+    if let BlobCall::Read(content, n) = call {
+        written(local, shard).await?;
+        let chunk = on_disk(move || store.keyed(&rows::chunk(&content, n)).map_err(Error::into_fault)).await?;
+        return chunk.ok_or_else(|| Fault::new(Code::NotFound, "the file was replaced or deleted while it was read"));
+    }
+    let rounds = on_reactor(local, shard, |s| s.machine.blob_rounds()).await?;
+    let now_ms = local.node_state.clock.wall_ms();
+    let (reply, change) = on_disk(move || decide(&store, call, now_ms)).await?;
+    if change != BlobChange::default() {
+        let quota_bytes = local.node_state.meta.load().setting(&setting::USER_FILES_MIB) << 20;
+        let command = Command::Blobs(Box::new(BlobChange { rounds, quota_bytes, ..change }));
+        local.command(shard, command.to_bytes().into()).await?;
+    }
+    Ok(reply)
+}
+
+/// The reply, and the change that must be made first.
+fn decide(store: &StateStore, call: BlobCall, now_ms: u64) -> Result<(Bytes, BlobChange), Fault> {
+    let swap = |old: Option<Blob>, new: Option<Blob>| match old == new {
+        true => (pack(&new), BlobChange::default()),
+        false => (pack(&new), BlobChange { remove: Vec::from_iter(old), add: new, ..BlobChange::default() }),
+    };
+    Ok(match call {
+        BlobCall::Get(name) => (pack(&get(store, &name)?), BlobChange::default()),
+        BlobCall::OfTask(task) => {
+            let keys = rows::blob_by_task(task, "")..rows::blob_by_task(task.saturating_add(1), "");
+            (pack(&listed(store, keys)?), BlobChange::default())
+        }
+        BlobCall::Put { blob, chunk, upload, replaces_foreign } => {
+            let upload = upload.map(|name| get(store, &name)).transpose()?;
+            let change = put(get(store, &blob.name)?, blob.clone(), upload, replaces_foreign)?;
+            let chunk = chunk.filter(|_| change.add.as_ref().is_some_and(|new| new.content == blob.content));
+            (pack(&Some(&blob)), BlobChange { chunk: chunk.map(|bytes| (blob.content, 0, bytes)), ..change })
+        }
+        BlobCall::Keep(name, keep) => {
+            let old = get(store, &name)?.filter(|old| keep.owner.as_ref().is_none_or(|owner| **owner == *old.owner));
+            swap(old.clone(), old.map(|old| kept(old, &keep, now_ms)))
+        }
+        BlobCall::Swap { old, new } => match get(store, &old.name)? {
+            Some(now) if now == old => swap(Some(old), new),
+            now => swap(now.clone(), now),
+        },
+        BlobCall::Read(..) => unreachable!("a read changes nothing"),
+    })
+}
+
+/// `upload`: the blob with the content, if one was named.
+fn put(
+    old: Option<Blob>,
+    mut new: Blob,
+    upload: Option<Option<Blob>>,
+    replaces_foreign: bool,
+) -> Result<BlobChange, Fault> {
+    if old.as_ref().is_some_and(|old| old.content == new.content) {
+        return Ok(BlobChange::default());
+    }
+    if upload.as_ref().is_some_and(Option::is_none) {
+        return Err(Fault::new(Code::Timeout, "the upload took too long, and was deleted"));
+    }
+    if let Some(old) = &old {
+        if old.owner != new.owner && old.note != new.note && !replaces_foreign {
+            return Err(Fault::new(Code::Conflict, format!("another user has a different file {}", old.name)));
+        }
+        // Whoever needed the name still does, and only its first owner may change what it stands for.
+        (new.shards, new.task) = (old.shards.clone(), if new.task > 0 { new.task } else { old.task });
+        if !replaces_foreign && old.owner != new.owner {
+            new = Blob { expires_ms: new.expires_ms.max(old.expires_ms), ..old.clone() };
+        }
+    }
+    Ok(BlobChange {
+        remove: old.into_iter().chain(upload.flatten()).collect(),
+        add: Some(new),
+        ..BlobChange::default()
+    })
+}
+
+fn kept(mut blob: Blob, keep: &Keep, now_ms: u64) -> Blob {
+    if blob.expires_ms < now_ms + keep.for_ms {
+        blob.expires_ms = now_ms + 2 * keep.for_ms;
+    }
+    blob.shards.extend(keep.shard.filter(|shard| !blob.shards.contains(shard)));
+    Blob { task: keep.task.unwrap_or(blob.task), ..blob }
+}

@@ -1,0 +1,55 @@
+//! Reads and changes whom to tell about a task.
+
+use super::{damaged, not_found, on_disk, on_reactor, store_of, window};
+use crate::model::error::Error;
+use crate::shards::local::LocalShards;
+use moso_proto::ShardId;
+use moso_queue::codec::decode_value;
+use moso_queue::command::{Command, EndedAs, Update};
+use moso_queue::notice::Notices;
+use moso_queue::task::EndedTask;
+use moso_queue::{Fault, rows};
+
+/// The notifications of a task, from memory or else from their row.
+async fn read(local: &LocalShards, shard: u16, task: u64) -> Result<Option<Notices>, Fault> {
+    let store = store_of(local, shard)?;
+    if let Some(notices) = on_reactor(local, shard, move |s| s.machine.notices(task).cloned()).await? {
+        return Ok(Some(notices));
+    }
+    let row = on_disk(move || store.keyed(&rows::ended_notices(task)).map_err(Error::into_fault)).await?;
+    row.map(|row| decode_value(&row, "record of notifications").map_err(damaged)).transpose()
+}
+
+/// Adds its notifications to a workflow that is about to be reopened.
+pub(super) async fn add_to(ended: &mut EndedTask, local: &LocalShards, shard: u16) -> Result<(), Fault> {
+    if let Some(workflow) = &mut ended.workflow {
+        workflow.notices = read(local, shard, ended.task.seq).await?;
+    }
+    Ok(())
+}
+
+/// Adds targets, after removing all if `stop`. Returns the targets.
+pub(super) async fn change(
+    local: &LocalShards,
+    shard: u16,
+    task: u64,
+    stop: bool,
+    add: Vec<Box<str>>,
+) -> Result<Notices, Fault> {
+    if stop || !add.is_empty() {
+        let store = store_of(local, shard)?;
+        let (round, lives) =
+            on_reactor(local, shard, move |s| (s.machine.rounds(), s.machine.task(task).is_some())).await?;
+        let ended = match lives {
+            true => None,
+            false => {
+                let ended = on_disk(move || window::ended_task(&store, task)).await?;
+                let ended = ended.ok_or_else(|| not_found("task", ShardId(shard).id(task)))?;
+                Some(EndedAs { state: ended.state(), is_workflow: ended.workflow.is_some() })
+            }
+        };
+        let update = Update::Notify { round, task, stored: read(local, shard, task).await?, ended, stop, add };
+        local.command(shard, Command::Update(Box::new(update)).to_bytes().into()).await?;
+    }
+    Ok(read(local, shard, task).await?.unwrap_or_default())
+}

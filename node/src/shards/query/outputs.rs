@@ -1,0 +1,129 @@
+//! The finished jobs of a workflow, for the jobs that read their outputs.
+
+use super::{STEP_BYTES, ShardQuery, damaged, not_found, on_disk, on_reactor, window};
+use crate::model::error::Error;
+use crate::model::views;
+use crate::store::state::StateStore;
+use moso_proto::{Code, ShardId, v1};
+use moso_queue::job::EndedJob;
+use moso_queue::task::EndedTask;
+use moso_queue::workflow::{Outputs, Role};
+use moso_queue::{Fault, rows};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// Maximum number of finished jobs in one reply. Each is a read of the store.
+const JOBS_MAX: usize = 2_000;
+
+/// Some of the finished jobs of a step, by the order in which they finished.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Batch {
+    /// Id of the task.
+    pub task: u64,
+    /// `None`: its last step.
+    pub role: Option<Role>,
+    pub jobs: Range<u32>,
+}
+
+impl ShardQuery<'_> {
+    /// The workflow that has this number of a task, step or job, whether it is live or has ended.
+    pub(super) async fn workflow(&self, seq: u64) -> Result<Option<EndedTask>, Fault> {
+        let live = move |s: crate::node_state::request::ConfirmedState<'_>| {
+            s.machine.steps(seq).map(|steps| s.machine.record_of(steps.work))
+        };
+        let store = self.archive()?.store;
+        if let Some(live) = on_reactor(self.local, self.shard, live).await? {
+            return Ok(Some(live));
+        }
+        on_disk(move || ended_workflow(&store, seq)).await
+    }
+
+    /// What a job reads.
+    pub(super) async fn batch(&self, job: u64) -> Result<Batch, Fault> {
+        let (shard, workflow) = (ShardId(self.shard), self.workflow(job).await?);
+        let batch = || {
+            let steps = workflow.as_ref()?.steps()?;
+            let (role, position) = steps.iter().find_map(|step| Some((step.role?, step.position(job)?)))?;
+            let jobs = steps.workflow.batches(role)?.of(position);
+            Some(match steps.workflow.parent.as_ref().filter(|_| role == Role::Work) {
+                Some(parent) => Batch { task: parent.task, role: None, jobs },
+                None => Batch { task: shard.id(steps.work.seq), role: Some(Role::Work), jobs },
+            })
+        };
+        batch()
+            .ok_or_else(|| Fault::new(Code::NotFound, format!("there is no job {} that reads outputs", shard.id(job))))
+    }
+
+    /// The first jobs of a batch, and the body of their step.
+    pub(super) async fn finished(&self, Batch { task, role, jobs }: Batch) -> Result<v1::Inputs, Fault> {
+        let (seq, archive) = (moso_proto::TaskId(task).seq(), self.archive()?);
+        let workflow = self.workflow(seq).await?;
+        on_disk(move || {
+            let steps = workflow.as_ref().and_then(EndedTask::steps).filter(|steps| steps.work.seq == seq);
+            let step = steps
+                .and_then(|steps| role.map_or(Some(steps.last()), |_| steps.iter().find(|step| step.role == role)));
+            let step = step.ok_or_else(|| not_found("task with this step", task))?;
+            let body = archive.store.body(step.seq).map_err(Error::into_fault)?.unwrap_or_default();
+            let total = jobs.len() as u32;
+            let mut inputs =
+                v1::Inputs { task_id: task, body_type: step.body_type.to_string(), body, jobs: Vec::new(), total };
+            let mut bytes = 0;
+            for n in jobs.take(JOBS_MAX) {
+                let job =
+                    views::ended_job(archive.shard, &finished_job(&archive.store, task, step.seq, n)?, &archive.meta);
+                let v1::JobView { job_id, index, attempt, queue, details, .. } = job;
+                bytes += details.len();
+                inputs.jobs.push(v1::JobOutput { job_id, index, attempt, queue, details });
+                if bytes >= STEP_BYTES {
+                    break;
+                }
+            }
+            Ok(inputs)
+        })
+        .await
+    }
+
+    /// How far each of these tasks has come since it was seen. `None`: a restore has set it back.
+    pub(super) async fn outputs(&self, seen: Vec<(u64, Outputs)>) -> Result<Vec<Option<Outputs>>, Fault> {
+        let (store, tasks) = (self.archive()?.store, seen.iter().map(|(task, _)| *task).collect::<Vec<_>>());
+        let live = on_reactor(self.local, self.shard, move |s| {
+            let outputs = |task| s.machine.steps(task).map(|steps| (steps.last().seq, steps.outputs()));
+            tasks.into_iter().map(outputs).collect::<Vec<_>>()
+        });
+        let live = live.await?;
+        let now = move |((task, seen), live): ((u64, Outputs), Option<(u64, Outputs)>)| {
+            let ended = if live.is_none() { window::ended_task(&store, task)? } else { None };
+            let ended = ended.as_ref().and_then(EndedTask::steps).map(|steps| (steps.last().seq, steps.outputs()));
+            // A task that is forgotten gives nothing more.
+            let Some((step, now)) = live.or(ended) else { return Ok(Some(Outputs { succeeded: Some(false), ..seen })) };
+            let end_ms = |jobs: u32| match jobs.checked_sub(1) {
+                Some(last) => Ok(store
+                    .keyed(&rows::finished(step, last))
+                    .map_err(Error::into_fault)?
+                    .map(|row| rows::end_of(&row).0)),
+                None => Ok::<_, Fault>(Some(0)),
+            };
+            let last_ms = end_ms(now.jobs)?.unwrap_or(0);
+            // A registration that a restore has undone is made again, for the same jobs.
+            Ok((end_ms(seen.jobs)? == Some(seen.last_ms)).then_some(Outputs { last_ms, ..now }))
+        };
+        on_disk(move || seen.into_iter().zip(live).map(now).collect()).await
+    }
+}
+
+fn ended_workflow(store: &StateStore, seq: u64) -> Result<Option<EndedTask>, Fault> {
+    let row =
+        store.last_keyed(rows::ended_workflow(0)..rows::ended_workflow(seq + 1), 1).map_err(Error::into_fault)?.pop();
+    let ended =
+        row.map(|(key, record)| EndedTask::decode(rows::last_number(&key), record).map_err(damaged)).transpose()?;
+    Ok(ended.filter(|ended| ended.steps().is_some_and(|steps| seq < steps.workflow.end)))
+}
+
+/// The `n`-th job of a step that finished.
+fn finished_job(store: &StateStore, task: u64, step: u64, n: u32) -> Result<EndedJob, Fault> {
+    let missing = || Fault::new(Code::NotFound, format!("the cluster does not know output {n} of task {task}"));
+    let seq =
+        rows::last_number(&store.keyed(&rows::finished(step, n)).map_err(Error::into_fault)?.ok_or_else(missing)?);
+    let record = store.keyed(&rows::ended_job(seq)).map_err(Error::into_fault)?.ok_or_else(missing)?;
+    EndedJob::decode(seq, record).map_err(damaged)
+}

@@ -1,0 +1,188 @@
+//! Queries about workflows: those that read an index, and those that lead to a command.
+
+use super::outputs::Batch;
+use super::rerun::{self, Amendment, RerunCall};
+use super::{ShardQuery, damaged, notices, on_disk, on_reactor, store_of, written};
+use crate::model::calls::pack;
+use crate::model::error::Error;
+use crate::model::views;
+use crate::shards::local::LocalShards;
+use crate::store::state::StateStore;
+use bytes::Bytes;
+use moso_proto::Code;
+use moso_queue::command::{Command, Reply, SubmitWorkflow, Update};
+use moso_queue::task::EndedTask;
+use moso_queue::workflow::Outputs;
+use moso_queue::{Fault, rows};
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of workflows that one command deletes.
+const FORGOTTEN_MAX: usize = 256;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum WorkflowCall {
+    /// Carries out this encoded [`Command::SubmitWorkflow`] unless its key is taken. Returns its [`Reply`].
+    SubmitUnique(Bytes),
+    /// Returns [`RerunReply`](super::RerunReply).
+    Amend(RerunCall, Amendment),
+    /// What this job reads. Returns a [`Batch`].
+    Batch(u64),
+    /// Returns an encoded `v1::Inputs`.
+    Finished(Batch),
+    /// How far these tasks have come since they were seen. Returns an `Option<Outputs>` for each.
+    Outputs(Vec<(u64, Outputs)>),
+    /// Returns a list of [`Found`].
+    Find(FindCall),
+    /// Returns the encoded views of these workflows, as far as they are known.
+    Views(Vec<u64>),
+    /// Adds targets of notifications, after removing all if `stop`. Returns [`Notices`](moso_queue::notice::Notices).
+    Notify { task: u64, stop: bool, add: Vec<Box<str>> },
+    /// Returns whether a workflow keeps the blob with this name.
+    Keeps(String),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FindCall {
+    /// Empty: everybody.
+    pub owner: String,
+    /// Only the newest task with this key; empty: all.
+    pub key: String,
+    pub since_ms: u64,
+    /// Only those after this one in the list, by [`Found::ended_ms`] and number.
+    pub after: (u64, u64),
+    pub limit: usize,
+}
+
+/// A workflow's place in a list, which has the highest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Found {
+    /// `u64::MAX`: it is live.
+    pub ended_ms: u64,
+    /// 0 if it has ended.
+    pub created_ms: u64,
+    pub seq: u64,
+}
+
+pub(super) async fn run(asked: ShardQuery<'_>, call: WorkflowCall) -> Result<Bytes, Fault> {
+    let (local, shard) = (asked.local, asked.shard);
+    Ok(match call {
+        WorkflowCall::SubmitUnique(command) => match Command::decode(command) {
+            Ok(Command::SubmitWorkflow(submit)) => pack(&asked.submit_unique(submit).await?),
+            _ => return Err(Fault::new(Code::Internal, "another node sent a command that is not a submission")),
+        },
+        WorkflowCall::Amend(call, amendment) => pack(&rerun::run(local, shard, call, Some(amendment)).await?),
+        WorkflowCall::Batch(job) => pack(&asked.batch(job).await?),
+        WorkflowCall::Finished(batch) => asked.finished(batch).await?.encode_to_vec().into(),
+        WorkflowCall::Outputs(seen) => pack(&asked.outputs(seen).await?),
+        WorkflowCall::Find(call) => pack(&asked.find(call).await?),
+        WorkflowCall::Views(tasks) => pack(&asked.views(tasks).await?),
+        WorkflowCall::Notify { task, stop, add } => pack(&notices::change(local, shard, task, stop, add).await?),
+        WorkflowCall::Keeps(name) => {
+            written(local, shard).await?;
+            let (store, keys) = (store_of(local, shard)?, rows::by_blob(&name, 0)..rows::by_blob(&name, u64::MAX));
+            pack(&!on_disk(move || store.first_keyed(keys, 1).map_err(Error::into_fault)).await?.is_empty())
+        }
+    })
+}
+
+/// Number of the owner's newest workflow with this key.
+fn with_key(store: &StateStore, owner: &str, key: &str) -> Result<Option<u64>, Fault> {
+    let found = store.last_keyed(rows::by_key(owner, key, 0)..rows::by_key(owner, key, u64::MAX), 1);
+    Ok(found.map_err(Error::into_fault)?.pop().map(|(key, _)| rows::last_number(&key)))
+}
+
+fn ended(store: &StateStore, seq: u64) -> Result<Option<EndedTask>, Fault> {
+    let record = store.keyed(&rows::ended_workflow(seq)).map_err(Error::into_fault)?;
+    record.map(|record| EndedTask::decode(seq, record).map_err(damaged)).transpose()
+}
+
+impl ShardQuery<'_> {
+    async fn submit_unique(&self, mut submit: Box<SubmitWorkflow>) -> Result<Reply, Fault> {
+        let store = store_of(self.local, self.shard)?;
+        let below = on_reactor(self.local, self.shard, |s| s.machine.next_seq()).await?;
+        let (owner, key) = (submit.work.class.owner.clone(), submit.options.key.clone());
+        if let Some(task) = on_disk(move || with_key(&store, &owner, &key)).await? {
+            return Ok(Reply::Submitted { task, jobs: self.task(task).await?.jobs, repeated: true });
+        }
+        submit.options.unique_below = Some(below);
+        self.local.command(self.shard, Command::SubmitWorkflow(submit).to_bytes().into()).await
+    }
+
+    async fn find(&self, call: FindCall) -> Result<Vec<Found>, Fault> {
+        let FindCall { owner, key, since_ms, after, limit } = call;
+        let (store, of, lists_live) =
+            (store_of(self.local, self.shard)?, owner.clone(), key.is_empty() && after.0 == u64::MAX);
+        let mut found: Vec<Found> = on_reactor(self.local, self.shard, move |s| {
+            let live = s.machine.workflows_below(&of, after.1).take(if lists_live { limit } else { 0 });
+            let found = |seq| Some(Found { ended_ms: u64::MAX, created_ms: s.machine.task(seq)?.created_ms, seq });
+            live.filter_map(found).collect()
+        })
+        .await?;
+        on_disk(move || {
+            if !key.is_empty() {
+                return Ok(Vec::from_iter(with_key(&store, &owner, &key)?.map(|seq| Found {
+                    ended_ms: 0,
+                    created_ms: 0,
+                    seq,
+                })));
+            }
+            let keys = rows::by_end(&owner, since_ms, 0)..rows::by_end(&owner, after.0, after.1);
+            let ended = store.last_keyed(keys, limit - found.len()).map_err(Error::into_fault)?;
+            let ended = ended.iter().map(|(key, _)| rows::end_of(key));
+            found.extend(ended.map(|(ended_ms, seq)| Found { ended_ms, created_ms: 0, seq }));
+            Ok(found)
+        })
+        .await
+    }
+
+    async fn views(&self, tasks: Vec<u64>) -> Result<Vec<Vec<u8>>, Fault> {
+        let (meta, archive) = (self.meta.clone(), self.archive()?);
+        let live = on_reactor(self.local, self.shard, move |s| {
+            let view = |seq| (seq, s.machine.task(seq).map(|task| views::live_task(s.machine, task, &meta)));
+            tasks.into_iter().map(view).collect::<Vec<_>>()
+        });
+        let live = live.await?;
+        on_disk(move || {
+            let mut all = Vec::with_capacity(live.len());
+            for (seq, live) in live {
+                let ended = if live.is_none() { ended(&archive.store, seq)? } else { None };
+                let view = live.or(ended.map(|ended| views::ended_task(archive.shard, &ended, &archive.meta)));
+                all.extend(view.map(|view| view.encode_to_vec()));
+            }
+            Ok(all)
+        })
+        .await
+    }
+}
+
+/// Deletes some of the workflows that ended more than `kept_ms` ago. Returns whether there were any.
+pub async fn forget(local: &LocalShards, shard: u16, kept_ms: u64) -> Result<bool, Fault> {
+    let (store, now_ms) = (store_of(local, shard)?, local.node_state.clock.wall_ms());
+    let oldest = move |store: &StateStore, now_ms: u64| {
+        let keys = rows::by_end("", 0, 0)..rows::by_end("", now_ms.saturating_sub(kept_ms), 0);
+        store.first_keyed(keys, FORGOTTEN_MAX).map_err(Error::into_fault)
+    };
+    // An idle shard is not woken for nothing.
+    let early = store.clone();
+    if on_disk(move || oldest(&early, now_ms)).await?.is_empty() {
+        return Ok(false);
+    }
+    let (round, shard_ms) = on_reactor(local, shard, |s| (s.machine.rounds(), s.machine.now_ms())).await?;
+    let read = move || {
+        let mut all = Vec::new();
+        for (key, _) in oldest(&store, now_ms.min(shard_ms))? {
+            let (ended_ms, seq) = rows::end_of(&key);
+            all.extend(ended(&store, seq)?.and_then(|ended| ended.workflow).map(|whole| (whole.workflow, ended_ms)));
+        }
+        Ok(all)
+    };
+    let ended = on_disk(read).await?;
+    if ended.is_empty() {
+        return Ok(false);
+    }
+    local
+        .command(shard, Command::Update(Box::new(Update::Forget { round, ended })).to_bytes().into())
+        .await
+        .map(|_| true)
+}
