@@ -23,7 +23,7 @@ use clap::Parser;
 use harness::cluster::until_interrupted;
 use scenarios::{
     choice, growth, latency, lifecycle, maintenance, overload, pages, panda, plans, replay, running, scale, shares,
-    soak,
+    soak, tasks,
 };
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
@@ -65,6 +65,7 @@ async fn run(cli: &Cli) -> Result<bool> {
         Command::Shares(args) => shares::run(common, args).await,
         Command::Pages(args) => pages::run(args).await,
         Command::Panda(args) => panda::run(common, args).await,
+        Command::Tasks(args) => tasks::run(common, args).await,
         Command::Peer(args) => compare::peer(common, args).await,
         Command::Compare(args) => until_interrupted(compare::run(common, args)).await,
         Command::BareNode(args) => compare::bare_node(args).await,

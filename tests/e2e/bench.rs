@@ -104,3 +104,10 @@ async fn nothing_is_lost_or_done_twice_under_faults() {
     assert!(count("submit_ok") > 0 && count("lease_ok") > 0 && count("result_ok") > 0);
     assert!(count("found_job") as u64 >= jobs && count("fault_over") == kinds.len());
 }
+
+/// The command fails unless every end is reported, and no task changes the meta group.
+#[tokio::test]
+async fn tasks_of_both_apis_leave_the_meta_group_alone() {
+    let printed = passes("moso-bench", "tasks --first 100 --tasks 300 --users 7 --samples 5 --settle 0s").await;
+    assert!(printed.contains("the meta group has changed 0 times"), "{printed}");
+}

@@ -12,7 +12,7 @@ pub use peers::Kind;
 #[cfg(feature = "peers")]
 pub use peers::Part;
 pub use peers::{BareNode, Compare, Peer};
-pub use sizes::{Axis, Growth, Maintenance, Plans, Shares, Soak, name_of};
+pub use sizes::{Axis, Growth, Maintenance, Plans, Shares, Soak, Tasks, name_of};
 
 use clap::{Args, Parser, Subcommand};
 use moso_local::LocalOptions;
@@ -136,6 +136,8 @@ pub enum Command {
     Shares(Shares),
     /// Play PanDA's pilots: get a job, report it running, report it finished, one HTTP request each
     Panda(Panda),
+    /// Time the calls about tasks while the cluster knows few of them, and again when it knows many
+    Tasks(Tasks),
     /// Time the pages of a running `moso web`, and find out what their readers cost the nodes
     Pages(Pages),
 }

@@ -49,6 +49,11 @@ pub struct Target {
 
 impl Target {
     pub async fn open(common: &Common) -> Result<Target> {
+        Target::open_with(common, Vec::new()).await
+    }
+
+    /// `env`: further environment variables of the nodes, if they are started here.
+    pub async fn open_with(common: &Common, env: Vec<(String, String)>) -> Result<Target> {
         let options = ClientOptions {
             tls: common.ca.clone().map(|ca| TlsOptions { ca, ..TlsOptions::default() }),
             token: common.token_file.clone().map(Token::File),
@@ -63,6 +68,7 @@ impl Target {
                 data: common.data.clone(),
                 cluster: "bench".to_owned(),
                 secure: common.tls,
+                env,
                 ..LocalOptions::default()
             };
             let cluster = LocalCluster::start(options).await.context("local cluster")?;

@@ -16,3 +16,4 @@ pub mod running;
 pub mod scale;
 pub mod shares;
 pub mod soak;
+pub mod tasks;
