@@ -14,7 +14,7 @@ use rand::{RngCore, SeedableRng, rngs::SmallRng};
 use std::time::Instant;
 
 const SESSION: &str = "/moso.v1.Workers/Session";
-const METHODS: [&str; 23] = [
+const METHODS: [&str; 27] = [
     "Jobs/Submit",
     "Jobs/SubmitStream",
     "Jobs/Extend",
@@ -29,6 +29,10 @@ const METHODS: [&str; 23] = [
     "Jobs/CountLive",
     "Jobs/Notify",
     "Jobs/ListEnded",
+    "Tasks/SubmitTask",
+    "Tasks/Amend",
+    "Tasks/GetInputs",
+    "Tasks/FindTasks",
     "Workers/Session",
     "Admin/PutObject",
     "Admin/GetObject",
