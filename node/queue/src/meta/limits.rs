@@ -10,6 +10,9 @@ pub const JSON_BYTES_MAX: usize = 64 * 1024;
 pub const TABLE_BYTES_MAX: usize = 512 * 1024;
 /// Maximum bytes of the JSON of all live objects, because the limits above alone would allow too much memory.
 pub const JSON_BYTES_TOTAL_MAX: usize = 256 * 1024 * 1024;
+/// The part of both limits that can be filled by what users and their programs write, such as secrets. The rest is for
+/// operators.
+pub const USERS_PERCENT: usize = 90;
 /// Maximum bytes of a change's author. Enough for a certificate's subject.
 pub const AUTHOR_BYTES_MAX: usize = 256;
 /// Maximum bytes of an object's name.

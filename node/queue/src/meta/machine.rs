@@ -4,7 +4,7 @@ use super::state::{Counters, Key, MetaMachine};
 use super::{MetaCommand, MetaError, Object, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, check, limits};
 use moso_proto::object::{Node, ObjectError, Setting, ShardTable, Share, Timeouts, kind};
 use moso_proto::shards::{FOUNDING_INCARNATION, node_of};
-use moso_proto::{Code, setting};
+use moso_proto::{Code, level, setting};
 
 mod audited;
 mod restore;
@@ -192,13 +192,23 @@ impl MetaMachine {
 
     fn check_space(&self, key: &Key, json_bytes: usize) -> Result<(), Refusal> {
         let old = self.object(key);
-        if old.is_none() && self.objects() >= limits::OBJECTS_MAX as u64 {
-            let message = format!("there are {} objects already", limits::OBJECTS_MAX);
+        let is_users =
+            !kind::ALL.contains(&key.0.as_str()) && self.setting(&setting::FEATURE_LEVEL) >= level::STEPS.into();
+        // Tasks from before the upgrade must be able to end, however many there are.
+        let percent = if is_users && key.0 != kind::PANDA_TASK && old.is_none_or(|old| old.json.len() < json_bytes) {
+            limits::USERS_PERCENT
+        } else {
+            100
+        };
+        let [objects_max, bytes_max] =
+            [limits::OBJECTS_MAX, limits::JSON_BYTES_TOTAL_MAX].map(|max| max * percent / 100);
+        if old.is_none() && self.objects() >= objects_max as u64 {
+            let message = format!("there are {objects_max} objects already");
             return Err(Refusal::new(Code::TooLarge, message));
         }
         let rest = self.objects_bytes() - old.map_or(0, |o| o.json.len());
-        if rest + json_bytes > limits::JSON_BYTES_TOTAL_MAX {
-            return Err(too_large("JSON of all", limits::JSON_BYTES_TOTAL_MAX));
+        if rest + json_bytes > bytes_max {
+            return Err(too_large("JSON of all", bytes_max));
         }
         Ok(())
     }
