@@ -40,7 +40,7 @@ struct Before {
     load: Vec<SubmitReply>,
 }
 
-async fn moso(connect: &str, line: &[&str]) -> Run {
+pub async fn moso(connect: &str, line: &[&str]) -> Run {
     common::run(Command::new(program("moso")).args(["--connect", connect, "--output", "json"]).args(line)).await
 }
 
@@ -137,7 +137,7 @@ async fn look(cluster: &Cluster, submissions: Vec<(Submission, SubmitReply)>, lo
 }
 
 /// A new cluster whose folders are restored before its first start.
-async fn restored(backup: &Path, name: &str, nodes: u32) -> Cluster {
+pub async fn restored(backup: &Path, name: &str, nodes: u32) -> Cluster {
     let options = LocalOptions { nodes, cluster: name.into(), ..LocalOptions::default() };
     let mut local = LocalCluster::prepare(options).unwrap();
     for node in 1..=nodes {

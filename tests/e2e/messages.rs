@@ -153,6 +153,32 @@ async fn people_and_programs_are_told_when_a_task_ends() {
     assert_eq!(refusal(cluster.client.notify(foreign).await).0, Code::Forbidden);
 }
 
+#[tokio::test]
+async fn a_message_says_why_a_task_waits_too_long() {
+    let (hook, mut told) = hook().await;
+    let env = vec![("MOSO_NODE_NOTIFY".to_owned(), hook.clone())];
+    let cluster = Cluster::start_with(LocalOptions { nodes: 1, env, ..LocalOptions::default() }).await;
+    cluster.is_of_one_version().await;
+    cluster.queue("Q").await;
+    cluster.set("task_wait_s", 1).await;
+    let task_id = cluster.submit_array(task("Q"), 1).await.task_id;
+    cluster
+        .client
+        .notify(NotifyRequest { task_id, targets: vec![format!("{hook}/secret")], stop: false })
+        .await
+        .unwrap();
+    let (first, again) = (told.recv().await.unwrap(), told.recv().await.unwrap());
+    let text = first.1["text"].as_str().unwrap();
+    assert!(
+        first == again && ["ready (1 activated)", "for a long time", "worker"].iter().all(|part| text.contains(part)),
+        "{text}"
+    );
+    let mut session = cluster.session("w").await;
+    let leases = take(&mut session, "Q", 1).await;
+    report(&mut session, vec![result(&leases[0], Outcome::Finished)]).await;
+    assert_eq!(told.recv().await.unwrap().1["text"], format!("Task {task_id}: done (1 finished)"));
+}
+
 /// A relay that confirms a mail only when the test says so. For each mail it sends the means to do that.
 async fn slow_relay() -> (String, UnboundedReceiver<oneshot::Sender<()>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -15,6 +15,7 @@ mod rucio;
 mod server;
 mod tasks;
 mod transcript;
+mod workflows;
 
 use crate::common::{Cluster, Program, http, until};
 use moso_client::proto::object::Queue;
@@ -81,6 +82,11 @@ async fn panda_cluster() -> Cluster {
 async fn panda_cluster_with(options: LocalOptions) -> Cluster {
     let cluster = Cluster::start_with(options).await;
     cluster.queue_with(QUEUE, pilots()).await;
+    knows_the_queue(&cluster).await;
+    cluster
+}
+
+async fn knows_the_queue(cluster: &Cluster) {
     for address in cluster.nodes.panda_addrs() {
         let path = format!("/cache/schedconfig/{QUEUE}.all.json");
         // Nodes refuse these calls until they know that no node is of an older version.
@@ -90,5 +96,4 @@ async fn panda_cluster_with(options: LocalOptions) -> Cluster {
         })
         .await;
     }
-    cluster
 }

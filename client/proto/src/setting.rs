@@ -188,9 +188,20 @@ pub const USER_FILES_MIB: Schema = Schema {
     since: level::STEPS,
 };
 
+/// How long a task may be without a running job before its targets are notified.
+pub const TASK_WAIT_S: Schema = Schema {
+    name: "task_wait_s",
+    unit: "s",
+    min: 1,
+    max: 31_536_000,
+    default: 86_400,
+    doc: "after this time without a running job, a message says why the task waits",
+    since: level::STEPS,
+};
+
 /// All settings. [`ALL`] cannot grow, because its length is part of its type.
 pub fn all() -> impl Iterator<Item = &'static Schema> {
-    ALL.iter().chain([&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB])
+    ALL.iter().chain([&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB, &TASK_WAIT_S])
 }
 
 /// The settings of version 0.2. See [`all`].

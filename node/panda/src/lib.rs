@@ -15,6 +15,7 @@
 //! | `parameters` `params` | what moso does with each parameter of a task, and where long ones are kept |
 //! | `plan` `build` | when a task's jobs run, and how often; the job that makes a library of a user's code |
 //! | `merge` `follow` | the jobs that merge outputs; tasks that read those of their parent |
+//! | `growth` `file_states` | input files that are added later; what has become of each input file |
 //! | `inputs` `outputs` `registration` | datasets in Rucio |
 //! | `tasks` `steps` `submit` `retry` `task_calls` `job_calls` `describe` | tasks and jobs of clients |
 //! | `stored` `files` `sent` `sandbox` | files that the cluster keeps: PanDA's uploads, those of moso's own API |
@@ -41,9 +42,11 @@ mod describe;
 #[cfg(test)]
 mod fake;
 mod fields;
+mod file_states;
 mod files;
 mod follow;
 mod generate;
+mod growth;
 mod harvester;
 mod inputs;
 mod job_calls;

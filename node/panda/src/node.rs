@@ -109,6 +109,11 @@ pub trait Node: Send + Sync {
 
     async fn amend(&self, caller: &Principal, request: v1::AmendRequest) -> Result<v1::AgainReply, Fault>;
 
+    async fn extend(&self, caller: &Principal, request: v1::ExtendRequest) -> Result<v1::SubmitReply, Fault>;
+
+    /// Why no job of a live task runs. `None`: one does, or none waits.
+    async fn why_waiting(&self, task: &v1::TaskView) -> Option<String>;
+
     async fn find_tasks(&self, request: v1::FindRequest) -> Result<v1::TaskList, Fault>;
 
     /// The jobs whose outputs a job reads.

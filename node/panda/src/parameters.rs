@@ -8,7 +8,7 @@ use super::statics::RUN_GEN;
 use serde_json::Value;
 
 /// Parameters that moso obeys as PanDA does.
-const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup vo prodSourceLabel processingType taskPriority \
+const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup vo prodSourceLabel processingType framework taskPriority \
     currentPriority site includedSite excludedSite architecture transUses transHome transPath container_name sourceURL \
     jobParameters log destination noInput pfnList nFiles nFilesPerJob nMaxFilesPerJob nGBPerJob nJobs nEvents nEventsPerJob \
     nEventsPerFile nEventsPerInputFile coreCount ramCount ramUnit ramCountUnit baseRamCount memory workDiskCount \
@@ -18,7 +18,7 @@ const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup v
 
 /// Parameters without effect on the result, and why.
 const IDLE: [(&str, &str); 10] = [
-    ("cliParams osInfo framework campaign ticketID ticketSystemType reqID taskType", "kept for people to read"),
+    ("cliParams osInfo campaign ticketID ticketSystemType reqID taskType", "kept for people to read"),
     ("noEmail", "moso sends no e-mail"),
     ("respectSplitRule", "scouts are split like the other jobs"),
     ("messageDriven pushStatusChanges ddmBackEnd noAutoPause", "about PanDA's own daemons"),

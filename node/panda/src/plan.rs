@@ -8,6 +8,9 @@ use moso_proto::v1::{MoreMemory, Plan, RetryRule};
 
 /// Number of scouts: the jobs that run first in a larger task.
 const SCOUTS: u32 = 10;
+/// A task is paused once this many of its jobs have ended, and this part of them has failed, in thousandths.
+const PAUSE_AFTER: u32 = 100;
+const PAUSE_PERMILLE: u32 = 900;
 /// For a job that lacked memory: the increase, and the maximum for each core, MiB.
 const MEMORY_PERCENT: u32 = 150;
 const MEMORY_MAX_MIB: u32 = 8_000;
@@ -33,6 +36,11 @@ pub fn of(params: &Params, role: Role, untried: u32) -> Plan {
     let codes = if fixed { &[][..] } else { &NO_MEMORY };
     let goal_permille = if untried > 0 { goal(params) } else { 0 };
     Plan { scouts, rules: rules(codes, Then::Memory(memory)), goal_permille, ..Plan::default() }
+}
+
+/// The plan of the work of a task with steps.
+pub fn of_work(params: &Params, jobs: u32) -> Plan {
+    Plan { pause_permille: PAUSE_PERMILLE, pause_after: PAUSE_AFTER, ..of(params, Role::Work, jobs) }
 }
 
 /// The share of the jobs that must finish, in thousandths; 0: all. Clients give a percentage.

@@ -52,7 +52,16 @@ async fn retry_with(service: &PandaService, call: &Call, new: Params) -> Reply {
         message: format!("command=retry was registered. {jobs} job(s) will be retried"),
         data: code.into(),
     };
-    if task.progress(service).await?.ended_ms == 0 {
+    let progress = task.progress(service).await?;
+    if progress.ended_ms == 0 && progress.status == "paused" && progress.failed > 0 && task.legacy().is_none() {
+        // Failures have paused it, and `pbook` has no other command that goes on, or changes the parameters.
+        let old = task.params(service).await?;
+        let params = old.clone().into_iter().chain(new).collect();
+        let jobs = rerun(service, call, &task, &old, params).await?;
+        act(service, call, task.selected(), &["throttled"], Action::Release(v1::Release {})).await?;
+        return Ok(said(jobs));
+    }
+    if progress.ended_ms == 0 {
         if !new.is_empty() {
             let text = "command rejected: the task has not ended. New parameters are for a retry of an ended task";
             return Err(refused(WRONG_STATE, text));

@@ -7,6 +7,7 @@ use super::spec;
 use regex::RegexSet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::ops::Range;
 
 /// Maximum number of files for a job whose size is limited, if the task does not say: PanDA's default.
 const FILES_BY_SIZE: u64 = 200;
@@ -23,6 +24,9 @@ pub struct SplitRule {
     /// Maximum total size of a job's files, unless the job has only one. 0: no limit.
     #[serde(default, skip_serializing_if = "is_any")]
     bytes: u64,
+    /// Where the files begin that were added later. A job begins there too, so that earlier jobs keep their files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added: Vec<usize>,
 }
 
 fn is_any(bytes: &u64) -> bool {
@@ -133,7 +137,7 @@ impl SplitRule {
             _ => positive(params, "nFilesPerJob").or(max).unwrap_or(if bytes > 0 { FILES_BY_SIZE } else { 1 }),
         };
         let files = usize::try_from(whole.min(max.unwrap_or(u64::MAX))).unwrap_or(usize::MAX);
-        Ok(SplitRule { files, events: 0, events_in, bytes })
+        Ok(SplitRule { files, events_in, bytes, ..SplitRule::default() })
     }
 
     /// Events of each file, or those of the task if it has no input.
@@ -176,8 +180,37 @@ impl SplitRule {
         JobInput { files, at: (position as usize).saturating_mul(self.files), skip: 0, first: 1, events: 0 }
     }
 
+    /// The files that were submitted together, each part with its position.
+    fn parts<'a>(&self, files: &'a [&'a Value]) -> impl Iterator<Item = (usize, &'a [&'a Value])> {
+        let added = self.added.iter().copied().filter(|&at| at < files.len());
+        let ends = added.clone().chain([files.len()]);
+        std::iter::once(0).chain(added).zip(ends).map(|(start, end)| (start, &files[start..end]))
+    }
+
     /// The number of jobs.
     pub fn jobs(&self, files: &[&Value]) -> u64 {
+        self.parts(files).fold(0, |sum, (_, part)| sum.saturating_add(self.jobs_in(part)))
+    }
+
+    /// Which files each job reads.
+    pub fn files_of_jobs(&self, files: &[&Value], jobs_max: usize) -> Vec<Range<usize>> {
+        let mut all = Vec::new();
+        for (at, part) in self.parts(files) {
+            if self.files == 0 {
+                let jobs =
+                    |(at, events): (usize, u64)| (0..events.div_ceil(self.events.max(1))).map(move |_| at..at + 1);
+                all.extend((at..at + part.len()).zip(self.sizes(part)).flat_map(jobs).take(jobs_max));
+                continue;
+            }
+            let whole = SplitRule { bytes: if self.bytes == 0 { u64::MAX } else { self.bytes }, ..self.clone() };
+            let mut start = at;
+            all.extend(whole.ends(part).map(|end| std::mem::replace(&mut start, at + end)..at + end));
+        }
+        all.truncate(jobs_max);
+        all
+    }
+
+    fn jobs_in(&self, files: &[&Value]) -> u64 {
         match self.files {
             _ if self.bytes > 0 => self.ends(files).count() as u64,
             0 => self.sizes(files).fold(0, |sum, events| sum.saturating_add(events.div_ceil(self.events.max(1)))),
@@ -186,7 +219,21 @@ impl SplitRule {
     }
 
     /// What the job at `position` works on. Empty for a position beyond the last job.
-    pub fn job_input<'a>(&self, files: &'a [&'a Value], position: u32) -> JobInput<'a> {
+    pub fn job_input<'a>(&self, files: &'a [&'a Value], mut position: u32) -> JobInput<'a> {
+        for (at, part) in self.parts(files) {
+            let is_last = at + part.len() == files.len();
+            let jobs = if is_last { u64::MAX } else { self.jobs_in(part) };
+            if u64::from(position) < jobs {
+                let own = self.job_in(part, position);
+                let before = self.sizes(files).take(at).fold(0, u64::saturating_add);
+                return JobInput { at: at + own.at, first: own.first.saturating_add(before), ..own };
+            }
+            position -= jobs as u32;
+        }
+        unreachable!("the last part has every further position")
+    }
+
+    fn job_in<'a>(&self, files: &'a [&'a Value], position: u32) -> JobInput<'a> {
         if self.files > 0 {
             let (start, end) = match self.bytes {
                 0 => {
@@ -283,6 +330,27 @@ mod tests {
             let expected: Vec<_> = expected.into_iter().map(|(names, a, b, c)| (names.to_owned(), a, b, c)).collect();
             assert_eq!(found, expected, "{params}");
             assert!(split_rule.job_input(&files, u32::MAX).files.is_empty(), "{params}");
+        }
+    }
+
+    #[test]
+    fn added_files_leave_earlier_jobs_as_they_were() {
+        let all: Vec<Value> =
+            (0..8).map(|at| json!({"lfn": format!("f{at}"), "events": 4, "fsize": 2 << 20})).collect();
+        let all: Vec<&Value> = all.iter().collect();
+        for (rule, expected) in [
+            (SplitRule { files: 2, ..SplitRule::default() }, vec![0..2, 2..3, 3..5, 5..7, 7..8]),
+            (SplitRule { files: 9, bytes: 7 << 20, ..SplitRule::default() }, vec![0..3, 3..6, 6..8]),
+            (SplitRule { events: 3, ..SplitRule::default() }, (0..16).map(|job| job / 2..job / 2 + 1).collect()),
+        ] {
+            let grown = SplitRule { added: vec![3], ..rule.clone() };
+            assert_eq!((grown.jobs(&all), grown.files_of_jobs(&all, 99)), (expected.len() as u64, expected.clone()));
+            for (job, files) in (0..).zip(expected) {
+                let input = grown.job_input(&all, job);
+                assert_eq!((input.at, input.first - input.skip), (files.start, 4 * files.start as u64 + 1));
+                assert_eq!(input.files, &all[files.clone()]);
+                assert!(files.start >= 3 || input == rule.job_input(&all[..3], job));
+            }
         }
     }
 }

@@ -5,6 +5,7 @@ use super::merge;
 use super::parameters::is_set;
 use super::sandbox::{Hash, hex};
 use super::spec::{self, BODY_TYPE, Body, Role, TaskBody};
+use moso_proto::object::LIMIT;
 use moso_proto::v1;
 use moso_queue::codec::cut;
 use moso_queue::limits::NAME_BYTES_MAX;
@@ -56,6 +57,10 @@ pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1:
     // Jobs whose owner does not say how much they need ask for what the scouts needed.
     if plan.scouts > 0 && !generate::says_memory(params) {
         needs.memory_mib = 0;
+    }
+    let limit = format!("{LIMIT}{}", spec::text(params, "framework"));
+    if view.limit(&limit) > 0 || view.starts_per_min(&limit) > 0 {
+        needs.tags.push(limit);
     }
     v1::TaskSpec {
         name: cut(&spec::text(params, "taskName"), NAME_BYTES_MAX).to_owned(),

@@ -10,7 +10,7 @@ use super::retry::{SPLIT, rerun};
 use super::spec::{self, Role, TaskBody};
 use super::split::SplitRule;
 use super::tasks::{ClientTask, Note};
-use super::{Call, PandaService, follow, merge, plan, steps};
+use super::{Call, PandaService, follow, growth, merge, plan, steps};
 use moso_proto::object::kind;
 use moso_proto::{TaskId, pool, v1};
 use moso_queue::codec::cut;
@@ -102,19 +102,29 @@ pub fn accepted(id: u64) -> Done {
 }
 
 /// Handles a submission whose name the user has given to a task before.
-async fn known(service: &PandaService, call: &Call, task: &ClientTask, params: &Params) -> Reply {
-    let (name, old) = (spec::text(params, "taskName"), task.params(service).await?);
-    let params = &with_files_of(&old, params);
+async fn known(service: &PandaService, call: &Call, task: &ClientTask, asked: &Params) -> Reply {
+    let (name, old) = (spec::text(asked, "taskName"), task.params(service).await?);
+    let mut params = with_files_of(&old, asked);
+    if task.legacy().is_none() {
+        params = growth::without_new_files(&old, params);
+    }
     let (id, progress) = (task.id, task.progress(service).await?);
-    if progress.ended_ms == 0 {
-        let status = progress.status;
-        return Err(match old == *params {
-            true => refused(KNOWN, format!("the task has been submitted before: jediTaskID={id}")),
-            false => refused(
-                TAKEN,
-                format!("{name} is taken by jediTaskID={id}, which is {status}: wait for its end or use another name"),
-            ),
-        });
+    let accepted = |jobs: u64, files: usize| {
+        let more = if files > 0 { format!(", and {files} new input file(s) were added") } else { String::new() };
+        let message = format!("reactivation accepted. jediTaskID={id}: {jobs} job(s) will run again{more}");
+        Done { message, data: id.into() }
+    };
+    let has_ended = progress.ended_ms > 0;
+    if old == params && (!has_ended || progress.status == "done") {
+        match growth::add_files(service, call, id, asked.clone()).await? {
+            0 if has_ended => {}
+            0 => return Err(refused(KNOWN, format!("the task has been submitted before: jediTaskID={id}"))),
+            files => return Ok(accepted(0, files)),
+        }
+    }
+    if !has_ended {
+        let text = format!("{name} is taken by jediTaskID={id}, which is {}", progress.status);
+        return Err(refused(TAKEN, format!("{text}: wait for its end or use another name")));
     }
     // The jobs that are missing run again, but only if they are still the same jobs.
     let with_new_code = params.contains_key("fixedSandbox");
@@ -128,11 +138,8 @@ async fn known(service: &PandaService, call: &Call, task: &ClientTask, params: &
             ),
         ));
     }
-    let jobs = rerun(service, call, task, &old, params.clone()).await?;
-    Ok(Done {
-        message: format!("reactivation accepted. jediTaskID={id}: {jobs} job(s) will run again"),
-        data: id.into(),
-    })
+    let jobs = rerun(service, call, task, &old, params).await?;
+    Ok(accepted(jobs, growth::add_files(service, call, id, asked.clone()).await?))
 }
 
 /// A new task whose inputs are listed and split.
@@ -198,7 +205,7 @@ async fn submit_new(
         let step = v1::StepSpec { body, needs, retry, label, rules: plan.rules, ..v1::StepSpec::default() };
         steps::roles(params).any(|has| has == role).then_some(step)
     };
-    let plan = v1::Plan { after: task.after(), after_any: true, ..plan::of(params, Role::Work, *jobs) };
+    let plan = v1::Plan { after: task.after(), after_any: true, ..plan::of_work(params, *jobs) };
     let (submission_id, spec) =
         (service.submission_id().to_vec().into(), steps::spec(&view, body, Some(&short), &plan));
     let jobs_per_job = body.split_rule.as_ref().map_or(1, SplitRule::files_per_job);

@@ -6,7 +6,7 @@ use super::reply::{Done, Refusal, Reply};
 use super::spec::{Body, Role};
 use super::submit::opt_object;
 use super::tasks::{ClientTask, JOBS_MAX, known};
-use super::{Call, PandaService, describe, generate, secondary, split, time};
+use super::{Call, PandaService, describe, time};
 use moso_proto::v1::act_request::Action;
 use moso_proto::{JobId, level, step, v1};
 use moso_queue::Fault;
@@ -177,12 +177,6 @@ pub async fn kill_unfinished_jobs(service: &PandaService, call: &Call) -> Reply 
     Ok(registered("kill"))
 }
 
-/// `task/reload_input`: nothing to do, as for [`release`].
-pub async fn reload_input(service: &PandaService, call: &Call) -> Reply {
-    live(service, call).await?;
-    Ok(Done { message: "command=incexec was registered".into(), data: 0.into() })
-}
-
 /// `task/get_status`.
 pub async fn get_status(service: &PandaService, call: &Call) -> Reply {
     let task = known(service, call).await?;
@@ -262,26 +256,6 @@ pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply 
         rows.push(describe::row(&view, spec, None));
     }
     Ok(Done::with(rows))
-}
-
-/// `task/get_datasets_and_files`: the files that the parameters name.
-pub async fn get_datasets_and_files(service: &PandaService, call: &Call) -> Reply {
-    let task = known(service, call).await?;
-    let types = if call.args.get("dataset_types").is_some() { call.args.list("dataset_types")? } else { Vec::new() };
-    if !types.is_empty() && !types.contains(&"input".into()) {
-        return Ok(Done::with(Vec::<Value>::new()));
-    }
-    let params = task.params(service).await?;
-    let first = generate::fetched(secondary::primary(&params), &split::chosen(&params)?);
-    let streams = secondary::Stream::all(&params)?;
-    let others = streams.iter().map(|stream| generate::fetched(Some(stream.item), &stream.all));
-    let row = |file: &Value| json!({"lfn": file["lfn"], "dataset": file["dataset"]});
-    let only = call.args.flag("dataset_only")?;
-    let list = std::iter::once(first).chain(others).zip(1..).filter_map(|(files, id)| {
-        let rows: Vec<Value> = files.iter().filter(|_| !only).map(row).collect();
-        Some(json!({"dataset": {"name": files.first()?["dataset"], "id": id}, "files": rows}))
-    });
-    Ok(Done::with(list.collect::<Vec<_>>()))
 }
 
 /// `task/get_tasks_detailed_info_since` and `task/get_tasks_modified_since`.

@@ -267,15 +267,13 @@ impl ClientTask {
             let text = format!("{verdict}\n{what} {} failed: {}\n{output}", job.job_id, errors.join("; "));
             return Ok(Some(text.trim().to_owned()));
         }
-        Ok(match &self.form {
-            // What scouts have shown about a task that goes well is no complaint.
-            Form::Whole(view)
-                if view.steps.iter().all(|step| step.verdict != view.verdict) || view.state == "paused" =>
-            {
-                Some(view.verdict.clone()).filter(|verdict| !verdict.is_empty())
-            }
-            _ => None,
-        })
+        let Form::Whole(view) = &self.form else { return Ok(None) };
+        // What scouts have shown about a task that goes well is no complaint.
+        let is_news = view.steps.iter().all(|step| step.verdict != view.verdict) || view.state == "paused";
+        match is_news && !view.verdict.is_empty() {
+            true => Ok(Some(view.verdict.clone())),
+            false => Ok(service.node.why_waiting(view).await),
+        }
     }
 
     /// The task's jobs, or those in one state.

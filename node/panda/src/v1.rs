@@ -107,7 +107,7 @@ static CALLS: &[Row] = &[
     row("task", "enable_job_cloning", Post, Anyone, NotServed),
     row("task", "enable_jumbo_jobs", Post, Anyone, NotServed),
     row("task", "finish", Post, Anyone, run!(task_calls::finish)).takes("task_id soft"),
-    row("task", "get_datasets_and_files", Get, Anyone, run!(task_calls::get_datasets_and_files))
+    row("task", "get_datasets_and_files", Get, Anyone, run!(super::file_states::get_datasets_and_files))
         .takes("task_id dataset_types dataset_only"),
     row("task", "get_detailed_info", Get, Anyone, run!(task_calls::get_detailed_info)).takes("task_id"),
     row("task", "get_details", Get, Anyone, run!(task_calls::get_details)).takes("task_id include_parameters"),
@@ -130,7 +130,7 @@ static CALLS: &[Row] = &[
     row("task", "reassign", Post, Anyone, run!(task_calls::reassign)).takes("task_id site cloud nucleus mode"),
     row("task", "reassign_global_share", Post, Anyone, NotServed),
     row("task", "release", Post, Anyone, run!(task_calls::release)).takes("task_id"),
-    row("task", "reload_input", Post, Anyone, run!(task_calls::reload_input)).takes("task_id"),
+    row("task", "reload_input", Post, Anyone, run!(super::growth::reload_input)).takes("task_id"),
     row("task", "resume", Post, Anyone, run!(task_calls::resume)).takes("task_id"),
     row("task", "retry", Post, Anyone, run!(retry::retry)).takes("task_id new_parameters"),
     row("task", "submit", Post, Anyone, run!(submit::submit)).takes("task_parameters parent_tid"),

@@ -4,17 +4,21 @@
 
 use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::successors;
+use crate::model::calls::unpack;
 use crate::model::caps::Capped;
 use crate::model::hints::priority_at;
 use crate::node_state::NodeState;
 use crate::node_state::offers::{Workers, offer_at};
+use crate::shards::query::{self, Filter, Page, QueryCall};
 use futures::stream::{self, StreamExt as _};
+use moso_proto::JobState;
 use moso_proto::object::{LIMIT, QueueState};
 use moso_proto::pool::is_pool;
-use moso_proto::v1::{Explanation, Gate, JobView};
+use moso_proto::v1::{Explanation, Gate, JobView, TaskView};
 use moso_queue::filter::{Mismatch, WorkerOffer};
 use moso_queue::meta::{MetaView, QueueEntry};
 use moso_queue::{ClassKey, Reason};
+use prost::Message as _;
 use std::cmp::Reverse;
 
 /// Reasons for which a job waits because of its task's plan.
@@ -42,6 +46,31 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
     };
     gates.extend(of_queue);
     Explanation { job_id: job.job_id, state: job.state.clone(), gates, verdict }
+}
+
+/// Explains a waiting job of a task that has no running job. `None`: it has one, or no job waits.
+pub async fn why_waiting(task: &TaskView, dispatcher: &Dispatcher) -> Option<String> {
+    let counts = task.steps.iter().flat_map(|step| &step.counts).chain(&task.counts);
+    let has = |state: JobState| counts.clone().any(|count| count.state == state.name() && count.jobs > 0);
+    if JobState::ALL.into_iter().any(|state| state.is_leased() && has(state)) {
+        return None;
+    }
+    // The job that is closest to running.
+    let state = [JobState::Activated, JobState::Defined, JobState::Throttled, JobState::Waiting]
+        .into_iter()
+        .find(|&s| has(s))?;
+    let (shard, seq) = successors::locate(task.task_id);
+    let filter = Filter { tasks: vec![seq], by_id: true, states: vec![state], ..Filter::default() };
+    let mut from = query::From::Start;
+    loop {
+        let call = QueryCall::Jobs { filter: filter.clone(), from, limit: 1 };
+        let page: Page = unpack(&dispatcher.router().query(shard, &call).await.ok()?).ok()?;
+        if let Some(job) = page.items.first() {
+            let job = JobView::decode(&job[..]).ok()?;
+            return Some(format!("job {} waits: {}", job.job_id, explain(&job, dispatcher).await.verdict));
+        }
+        from = page.next?;
+    }
 }
 
 /// The conditions of the task's plan that hold the job back. The task's verdict has the details.

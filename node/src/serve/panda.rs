@@ -161,6 +161,14 @@ impl Node for PandaNode {
         self.jobs.amend_request(caller, request, true).await
     }
 
+    async fn extend(&self, caller: &Principal, request: v1::ExtendRequest) -> Result<v1::SubmitReply, Fault> {
+        self.jobs.extend_request(caller, request, true).await
+    }
+
+    async fn why_waiting(&self, task: &v1::TaskView) -> Option<String> {
+        crate::cluster::explain::why_waiting(task, &self.dispatcher).await
+    }
+
     async fn find_tasks(&self, request: v1::FindRequest) -> Result<v1::TaskList, Fault> {
         self.jobs.find(request).await
     }

@@ -3,24 +3,24 @@
 
 use super::files::{acquired, acquired_at, update};
 use super::{QUEUE, panda_cluster, pilots};
-use crate::common::{eventually, http, logged, until};
+use crate::common::{eventually, http, until};
 use futures::future::join_all;
 use moso_client::proto::object::{User, kind};
 use moso_client::v1::{ListRequest, Selector};
 use serde_json::{Value, json};
 
-fn task(name: &str, more: Value) -> Value {
+pub fn task(name: &str, more: Value) -> Value {
     let mut task = json!({"taskName": name, "uniqueTaskName": true, "userName": "ann", "noInput": true, "site": QUEUE,
         "jobParameters": [{"type": "constant", "value": "-p x"}]});
     task.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     task
 }
 
-async fn submit(address: &str, task: &Value) -> Value {
+pub async fn submit(address: &str, task: &Value) -> Value {
     http::post(address, "/api/v1/task/submit", &json!({"task_parameters": task})).await.json()
 }
 
-async fn call(address: &str, name: &str, body: Value) -> Value {
+pub async fn call(address: &str, name: &str, body: Value) -> Value {
     http::post(address, &format!("/api/v1/task/{name}"), &body).await.json()
 }
 
@@ -100,7 +100,7 @@ async fn a_retry_changes_parameters_for_good() {
 }
 
 /// What a client sees of a task: its state, and why jobs failed.
-async fn shown(address: &str, id: &Value) -> (String, String) {
+pub async fn shown(address: &str, id: &Value) -> (String, String) {
     let row = http::get(address, &format!("/api/v1/task/get_detailed_info?task_id={id}")).await.json()["data"].clone();
     let text = |name: &str| row[name].as_str().unwrap_or_default().to_owned();
     (text("status"), text("errorDialog"))
@@ -299,7 +299,7 @@ async fn a_task_waits_for_its_parent_and_its_jobs_get_the_memory_that_they_lacke
 }
 
 #[tokio::test]
-async fn a_task_of_which_a_part_is_refused_leaves_no_jobs() {
+async fn a_task_of_which_a_step_is_refused_leaves_no_jobs() {
     let cluster = panda_cluster().await;
     let addresses = cluster.nodes.panda_addrs();
     for (name, user) in [
@@ -320,9 +320,7 @@ async fn a_task_of_which_a_part_is_refused_leaves_no_jobs() {
     let selector = Some(Selector { owner: "ann".into(), ..Selector::default() });
     let tasks =
         cluster.client.list_tasks(ListRequest { selector, limit: 10, cursor: String::new() }).await.unwrap().tasks;
-    let [build] = &tasks[..] else { panic!("{tasks:?}") };
-    let build = cluster.job(build.first_job_id).await;
-    assert_eq!((logged(&build).last(), build.log[1].who.as_str()), (Some(&"cancelled"), "moso"), "{build:?}");
+    assert_eq!(tasks, []);
     let tasks =
         http::get(&addresses[0], "/api/v1/task/get_tasks_modified_since?since=2020-01-01%2000:00:00&dn=ann").await;
     assert_eq!(tasks.json()["data"], json!([]));

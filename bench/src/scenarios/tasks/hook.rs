@@ -40,7 +40,7 @@ async fn answer(stream: TcpStream, ids: Ids) -> std::io::Result<()> {
         match line.trim_end().to_ascii_lowercase().split_once(": ") {
             Some(("content-length", value)) => length = value.parse().unwrap_or(0),
             Some(("idempotency-key", id)) => {
-                drop(ids.lock().expect("nothing panics with this lock").insert(id.to_owned()))
+                ids.lock().expect("nothing panics with this lock").insert(id.to_owned());
             }
             _ => {}
         }

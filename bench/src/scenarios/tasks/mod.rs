@@ -148,7 +148,7 @@ impl Bench<'_> {
                 }
                 times.record(since.elapsed());
             }
-            let cpu_us = (self.used().await?.0 - before) as f64 / f64::from(self.args.samples);
+            let cpu_us = self.used().await?.0.saturating_sub(before) as f64 / f64::from(self.args.samples);
             let p50_ms = times.spread().p50_ms;
             println!("  {:14} {cpu_us:7.0} µs of all nodes' CPU, p50 {p50_ms:.2} ms", call.name());
             round[call.name()] = json!({"cpu_us": cpu_us, "p50_ms": p50_ms});

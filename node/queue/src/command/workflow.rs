@@ -98,6 +98,8 @@ pub enum Update {
     Notify { round: u64, task: u64, stored: Option<Notices>, ended: Option<EndedAs>, stop: bool, add: Vec<Box<str>> },
     /// A notification was sent. `is_final`: it has arrived, or was refused for good.
     Notified { task: u64, address: Box<str>, event: u32, state: TaskState, is_final: bool, error: Box<str> },
+    /// No job of a task has run for long, and its targets must be told.
+    Stalled { task: u64 },
 }
 
 /// How a task has ended.

@@ -8,7 +8,7 @@ use crate::error::Refusal;
 use crate::notice::{KEPT_MS, Notices, TARGETS_MAX};
 use crate::rows::{self, Row};
 use crate::task::Task;
-use moso_proto::{Code, TaskState};
+use moso_proto::{Code, JobState, TaskState};
 
 impl Machine {
     /// The notifications of a task, unless they are in the store only.
@@ -19,6 +19,27 @@ impl Machine {
     /// The notifications that the leader must send.
     pub fn due_notices(&self) -> impl Iterator<Item = &Notices> {
         self.due_notices.iter().filter_map(|task| self.notices.get(task))
+    }
+
+    /// The live tasks with targets that have no running job and nothing to tell, each with the number of its ended jobs.
+    pub fn idle_tasks(&self) -> impl Iterator<Item = (u64, u32)> {
+        self.notices.values().filter_map(|notices| Some((notices.task, self.idle(notices)?)))
+    }
+
+    fn idle(&self, notices: &Notices) -> Option<u32> {
+        let runs =
+            |step: &Task| JobState::ALL.iter().any(|&state| state.is_leased() && step.counts[state as usize] > 0);
+        let is_idle =
+            notices.state.is_none() && !notices.targets.is_empty() && !self.records_of(notices.task).any(runs);
+        self.records_of(notices.task).map(Task::ended).reduce(u32::saturating_add).filter(|_| is_idle)
+    }
+
+    /// Makes a task's present state news, until the task changes.
+    pub(super) fn note_stall(&mut self, task: u64, effects: &mut Effects) {
+        if self.notices.get(&task).and_then(|notices| self.idle(notices)).is_some() {
+            let state = self.steps(task).map_or_else(|| self.tasks[&task].state(), |steps| steps.state());
+            self.note_state(task, Some(state), effects);
+        }
     }
 
     #[inline]

@@ -1,10 +1,13 @@
-//! Notifications when a task ends or is paused.
+//! Notifications when a task ends, is paused, or waits too long.
 //!
 //! A task's shard knows its targets and what is due ([`moso_queue::notice`]). The shard's leader sends that, and records
 //! what has arrived. If the leader fails in between, the next one sends the same notification again, with the same id.
 
 mod legacy;
+mod stalls;
 
+use super::dispatch::Dispatcher;
+use super::explain::why_waiting;
 use super::router::Router;
 use super::successors::{locate, read};
 use crate::model::calls::unpack;
@@ -117,7 +120,9 @@ fn leads(router: &Router, due: &Due) -> bool {
 /// Runs until the node stops.
 pub async fn run(router: Arc<Router>) {
     let (mut mails, mut hooks) = (Sender::default(), Sender::default());
+    let (mut stalls, dispatcher) = (stalls::Stalls::default(), Dispatcher::new(router.clone()));
     loop {
+        stalls.look(&router).await;
         let start = Instant::now();
         // This must precede the poll, which still finds those notifications due that a batch is sending.
         let (mails_idle, hooks_idle) = (mails.is_idle(), hooks.is_idle());
@@ -126,7 +131,7 @@ pub async fn run(router: Arc<Router>) {
             let (sender, is_idle) = sender(target);
             is_idle && sender.backoffs.get(target).is_none_or(|(until, _)| *until <= start)
         };
-        let due = poll(&router, can_send).await;
+        let due = poll(&dispatcher, can_send).await;
         let pause = (start.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         let is_behind = due.len() >= POLLED_MAX;
         let (to_mail, to_hooks): (Vec<_>, Vec<_>) = due.into_iter().partition(|due| is_mail(&due.target));
@@ -140,7 +145,8 @@ pub async fn run(router: Arc<Router>) {
 }
 
 /// Finds the notifications that are due and can be sent now.
-async fn poll(router: &Router, can_send: impl Fn(&str) -> bool) -> Vec<Due> {
+async fn poll(dispatcher: &Dispatcher, can_send: impl Fn(&str) -> bool) -> Vec<Due> {
+    let router = dispatcher.router();
     let node_state = &router.node_state;
     let mut due = Vec::new();
     if node_state.meta_leader.load(Ordering::Relaxed) == node_state.node && node_state.meta.load().may_have(NOTIFY) {
@@ -155,15 +161,22 @@ async fn poll(router: &Router, can_send: impl Fn(&str) -> bool) -> Vec<Due> {
         all.iter_mut().for_each(|notices| notices.targets.retain(|target| can_send(&target.address)));
         all.retain(|notices| notices.due().next().is_some());
         all.truncate(POLLED_MAX);
-        let views = futures::stream::iter(all).map(|notices| due_of(router, shard, notices));
+        let views = futures::stream::iter(all).map(|notices| due_of(dispatcher, shard, notices));
         due.extend(views.buffer_unordered(CONCURRENCY_MAX).concat().await);
     }
     due
 }
 
-async fn due_of(router: &Router, shard: u16, notices: Notices) -> Vec<Due> {
+async fn due_of(dispatcher: &Dispatcher, shard: u16, notices: Notices) -> Vec<Due> {
+    let router = dispatcher.router();
     // If the task has gone on, or its shard has no leader for a moment, the next poll knows more.
-    let (Some(state), Ok(view)) = (notices.state, read(router, (shard, notices.task)).await) else { return Vec::new() };
+    let (Some(state), Ok(mut view)) = (notices.state, read(router, (shard, notices.task)).await) else {
+        return Vec::new();
+    };
+    if !state.is_final() && state != TaskState::Paused {
+        let why = why_waiting(&view, dispatcher).await.unwrap_or(view.verdict);
+        view.verdict = format!("No job has run for a long time: {why}");
+    }
     let due = |target: &Target| Due {
         task: ShardId(shard).id(notices.task),
         target: target.address.to_string(),

@@ -244,6 +244,7 @@ impl Machine {
                 self.touch(task);
             }
             Update::Registered { .. } => {}
+            Update::Stalled { task } => self.note_stall(task, effects),
             Update::Forget { round, ended } => return self.forget(round, ended, effects),
             update @ (Update::Notify { .. } | Update::Notified { .. }) => return self.update_notices(update, effects),
         }

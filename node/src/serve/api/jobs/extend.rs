@@ -15,10 +15,12 @@ use moso_queue::rights::Principal;
 use prost::Message as _;
 
 impl JobsApi {
-    pub(super) async fn extend_request(
+    /// `by_panda`: PanDA's API asks, which knows how its tasks are split.
+    pub(crate) async fn extend_request(
         &self,
         who: &Principal,
         request: v1::ExtendRequest,
+        by_panda: bool,
     ) -> Result<v1::SubmitReply, Fault> {
         let bytes = request.encode_to_vec();
         let _admitted = self.admit(bytes.len())?;
@@ -34,9 +36,9 @@ impl JobsApi {
             let text = format!("user {} may not extend task {task_id}: it belongs to {}", who.user, view.owner);
             return Err(self.guard.forbid(who, "submission", text));
         }
-        if view.body_type == BODY_TYPE {
+        if view.body_type == BODY_TYPE && !by_panda {
             return Err(invalid(format!(
-                "PanDA's client has cut the input of task {task_id} into jobs: submit a new task"
+                "PanDA's client has cut the input of task {task_id} into jobs: give it the same command again"
             )));
         }
         let body_max = meta.setting(&setting::BODY_BYTES_MAX) as usize;
@@ -48,7 +50,7 @@ impl JobsApi {
         self.guard.may_submit_now(who, jobs)?;
         self.check_user_capacity(&meta, &view.owner, jobs.into())?;
         self.check_shard_capacity(ShardId(shard), &meta)?;
-        let files = self.new_files(who, &view, ShardId(shard), files, false).await?;
+        let files = self.new_files(who, &view, ShardId(shard), files, by_panda).await?;
         let amend = files.is_some().then(|| Box::new(Amend { files, ..Amend::default() }));
         let extend = Extend { submission, content, task, from, jobs, body, amend, ..Extend::default() };
         let command = Command::Extend(Box::new(extend)).to_bytes();

@@ -1,0 +1,257 @@
+//! A client's task is one task for every API, from its build to its follower, through failures, a restore and an upgrade.
+
+use super::files::{acquired, update};
+use super::tasks::{call, shown, submit, task};
+use super::{QUEUE, knows_the_queue, panda_cluster, pilots};
+use crate::backup::{moso, restored};
+use crate::common::{Cluster, http, until};
+use moso_client::proto::level;
+use moso_client::proto::object::{User, kind};
+use moso_client::v1::act_request::Action;
+use moso_client::v1::{FindRequest, Hold, Kill, Release, Selector};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+
+const UPLOAD: &str = "/api/v1/file_server/upload_cache_file";
+const SOURCES: &str = "sources.x.tar.gz";
+
+fn output(name: &str) -> Value {
+    json!({"type": "template", "param_type": "output", "value": format!("{name}.${{SN}}.txt"),
+        "dataset": format!("user.ann.{name}/")})
+}
+
+/// A task with a build, ten files a job, and merging.
+fn with_steps(name: &str, files: &[String]) -> Value {
+    let build = json!({"archiveName": SOURCES, "prodSourceLabel": "panda", "jobParameters": "-i ${IN} -o ${OUT}"});
+    let files: Vec<Value> = files.iter().map(|name| json!({"lfn": name})).collect();
+    let input = json!({"type": "template", "param_type": "input", "value": "-i ${IN/T}", "dataset": "user.ann.in",
+        "files": files});
+    let more = json!({"noInput": false, "buildSpec": build, "nFilesPerJob": 10, "mergeOutput": true,
+        "nFilesPerMergeJob": 8, "mergeSpec": {"jobParameters": "-r . ${TRN_OUTPUT:OUTPUT}"},
+        "jobParameters": [input, output(name), {"type": "constant", "value": "-l ${LIB}"}]});
+    task(&format!("user.ann.{name}/"), more)
+}
+
+fn inputs(count: usize) -> Vec<String> {
+    (0..count).map(|at| format!("in.{at:04}")).collect()
+}
+
+/// The files that jobs have written: for each, the inputs that have gone into it.
+#[derive(Default)]
+struct Storage(BTreeMap<String, Vec<String>>);
+
+impl Storage {
+    /// Plays a pilot whose job puts its inputs one after the other.
+    async fn run(&mut self, address: &str, job: &Value) {
+        let words: Vec<&str> = job["jobPars"].as_str().unwrap().split(' ').collect();
+        let path = |word: &str| format!("/cache/{}", word.split_once("/cache/").unwrap().1);
+        if words[0] == "--build" {
+            let sources = http::get(address, &format!("/cache/{SOURCES}")).await.body;
+            let key = format!("Authorization: Bearer {}", words[5].strip_prefix("--key=").unwrap());
+            let library = format!("built from {sources}");
+            assert_eq!(http::request(address, "PUT", &path(words[4]), &[&key], library.as_bytes()).await.code, 201);
+        } else if let Some(at) = words.iter().position(|word| *word == "-l") {
+            assert_eq!(http::get(address, &path(words[at + 1])).await.body, "built from code");
+        }
+        let names = |key: &str| job[key].as_str().unwrap_or_default().split(',').filter(|name| !name.is_empty());
+        let read = |name: &str| if name.starts_with("in.") { vec![name.to_owned()] } else { self.0[name].clone() };
+        let content: Vec<String> = names("inFiles").filter(|name| *name != "NULL").flat_map(read).collect();
+        let mut report = Map::new();
+        for name in names("outFiles") {
+            self.0.insert(name.to_owned(), content.clone());
+            report.insert(name.to_owned(), json!({"guid": name, "fsize": 7, "adler32": "0a0b0c0d"}));
+        }
+        update(address, job, json!({"job_status": "finished", "job_output_report": json!(report).to_string()})).await;
+    }
+
+    async fn run_some(&mut self, cluster: &Cluster, jobs: usize) {
+        for address in cluster.nodes.panda_addrs().iter().cycle().take(jobs) {
+            self.run(address, &acquired(address).await).await;
+        }
+    }
+
+    /// What has gone into all files whose names begin so.
+    fn content(&self, start: &str) -> Vec<String> {
+        let mut all: Vec<String> = self
+            .0
+            .iter()
+            .filter(|(name, _)| name.starts_with(start))
+            .flat_map(|(_, content)| content.clone())
+            .collect();
+        all.sort();
+        all
+    }
+}
+
+/// Waits until PanDA's API and moso's own give the task this state.
+async fn both_say(cluster: &Cluster, id: &Value, state: &str) {
+    until(&format!("task {id} is {state}"), async || {
+        let own = cluster.task(id.as_u64().unwrap()).await.state;
+        own == state && shown(&cluster.nodes.panda_addrs()[0], id).await.0 == state
+    })
+    .await;
+}
+
+async fn upload_sources(cluster: &Cluster) {
+    let uploaded = http::upload(&cluster.nodes.panda_addrs()[0], UPLOAD, SOURCES, b"code", "").await;
+    assert_eq!(uploaded.json()["success"], true, "{uploaded:?}");
+}
+
+async fn accepted(cluster: &Cluster, task: &Value) -> Value {
+    let reply = submit(&cluster.nodes.panda_addrs()[1], task).await;
+    assert_eq!(reply["success"], true, "{reply}");
+    reply["data"].clone()
+}
+
+#[tokio::test]
+async fn a_follower_reads_each_file_once_although_nodes_die_and_a_backup_is_restored() {
+    let (mut cluster, mut storage, files) = (panda_cluster().await, Storage::default(), inputs(1_000));
+    upload_sources(&cluster).await;
+    let parent = accepted(&cluster, &with_steps("first", &files)).await;
+    let input = json!({"type": "template", "param_type": "input", "value": "-i ${IN/T}", "dataset": "user.ann.first/"});
+    let more =
+        json!({"noInput": false, "nFilesPerJob": 2, "noWaitParent": true, "jobParameters": [input, output("last")]});
+    let body = json!({"task_parameters": task("user.ann.last/", more), "parent_tid": parent});
+    let reply = call(&cluster.nodes.panda_addrs()[2], "submit", body).await;
+    assert_eq!(reply["success"], true, "{reply}");
+    storage.run_some(&cluster, 1 + 30).await;
+    for node in [1, 2] {
+        cluster.kill_and_restart(node).await;
+    }
+    knows_the_queue(&cluster).await;
+    storage.run_some(&cluster, 30).await;
+
+    let backup = tempfile::tempdir().unwrap();
+    moso(&cluster.nodes.addrs()[0], &["backup", "create", backup.path().to_str().unwrap()]).await.json();
+    let unknown_to_the_backup = accepted(&cluster, &task("user.ann.late/", json!({}))).await;
+    drop(cluster);
+    let cluster = restored(backup.path(), "restored", 3).await;
+    knows_the_queue(&cluster).await;
+    // The rest of the work, 13 merge jobs, and a job of the follower for every two of these.
+    storage.run_some(&cluster, 40 + 13 + 7).await;
+    for id in [&parent, &reply["data"]] {
+        both_say(&cluster, id, "done").await;
+    }
+    assert_eq!((storage.content("first."), storage.content("last.")), (files.clone(), files));
+    let steps = cluster.task(parent.as_u64().unwrap()).await.steps;
+    let steps: Vec<_> = steps.iter().map(|step| (step.step.as_str(), step.jobs)).collect();
+    assert_eq!(steps, [("build", 1), ("work", 100), ("merge", 13)]);
+    assert_ne!(accepted(&cluster, &task("user.ann.late/", json!({}))).await, unknown_to_the_backup);
+}
+
+#[tokio::test]
+async fn commands_of_one_api_act_on_the_whole_task_of_the_other() {
+    let (cluster, mut storage, files) = (panda_cluster().await, Storage::default(), inputs(30));
+    upload_sources(&cluster).await;
+    let id = accepted(&cluster, &with_steps("whole", &files)).await;
+    let task = || Selector { tasks: vec![id.as_u64().unwrap()], ..Selector::default() };
+    assert_eq!(cluster.act(task(), Action::Hold(Hold::default())).await.changed, 4);
+    both_say(&cluster, &id, "paused").await;
+    cluster.act(task(), Action::Release(Release {})).await;
+    storage.run_some(&cluster, 2).await;
+    assert_eq!(cluster.act(task(), Action::Kill(Kill::default())).await.changed, 2);
+    both_say(&cluster, &id, "aborted").await;
+    assert_eq!(storage.content("whole."), [""; 0], "a killed task merges nothing");
+
+    let said = call(&cluster.nodes.panda_addrs()[0], "retry", json!({"task_id": id})).await;
+    assert!(said["message"].as_str().unwrap().contains("2 job(s)"), "{said}");
+    storage.run_some(&cluster, 2 + 1).await;
+    both_say(&cluster, &id, "done").await;
+    assert_eq!(storage.content("whole."), files);
+}
+
+#[tokio::test]
+async fn tasks_in_any_step_go_on_through_an_upgrade() {
+    let (mut cluster, mut storage, files) =
+        (Cluster::start_older(level::STEPS - 1).await, Storage::default(), inputs(20));
+    cluster.queue_with(QUEUE, pilots()).await;
+    knows_the_queue(&cluster).await;
+    upload_sources(&cluster).await;
+    // One task is left with its merging, one with half of its work, and one with its build.
+    let (mut ids, mut held) = (Vec::new(), Vec::new());
+    for (name, jobs) in [("merges", 3), ("works", 2), ("builds", 0)] {
+        ids.push(accepted(&cluster, &with_steps(name, &files)).await);
+        storage.run_some(&cluster, jobs).await;
+        held.push(acquired(&cluster.nodes.panda_addrs()[0]).await);
+    }
+    for node in 1..=3 {
+        cluster.upgrade(node).await;
+        knows_the_queue(&cluster).await;
+    }
+    until("the level rises", async || cluster.client.find_tasks(FindRequest::default()).await.is_ok()).await;
+    knows_the_queue(&cluster).await;
+    let address = &cluster.nodes.panda_addrs()[0];
+    assert_eq!(submit(address, &with_steps("works", &files)).await["data"], 3, "the name is still known");
+    ids.push(accepted(&cluster, &with_steps("new", &files)).await);
+    for job in &held {
+        storage.run(address, job).await;
+    }
+    storage.run_some(&cluster, 1 + 3 + 4).await;
+    for (name, id) in ["merges.", "works.", "builds.", "new."].into_iter().zip(&ids) {
+        until("the task is done", async || shown(address, id).await.0 == "done").await;
+        assert_eq!(storage.content(name), files, "{name}");
+    }
+    let listed = http::get(address, "/api/v1/task/get_tasks_modified_since?since=2020-01-01%2000:00:00&dn=ann").await;
+    let listed: Vec<Value> =
+        listed.json()["data"].as_array().unwrap().iter().map(|row| row["jediTaskID"].clone()).collect();
+    assert_eq!(listed, ids.into_iter().rev().collect::<Vec<_>>());
+}
+
+/// The state of each input file.
+async fn file_states(address: &str, id: &Value) -> Vec<String> {
+    let reply = http::get(address, &format!("/api/v1/task/get_datasets_and_files?task_id={id}")).await.json();
+    reply["data"][0]["files"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|file| file["status"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+#[tokio::test]
+async fn the_same_command_adds_new_files() {
+    let (cluster, mut storage) = (panda_cluster().await, Storage::default());
+    let address = &cluster.nodes.panda_addrs()[0];
+    upload_sources(&cluster).await;
+    let id = accepted(&cluster, &with_steps("grows", &inputs(15))).await;
+    let why = shown(address, &id).await.1;
+    assert!(why.contains("waits") && why.contains("worker"), "{why}");
+    storage.run_some(&cluster, 2).await;
+    // The new files come first in the list, and the task's last job has room for some.
+    let more: Vec<String> = inputs(18).into_iter().rev().collect();
+    assert_eq!(accepted(&cluster, &with_steps("grows", &more)).await, id);
+    assert_eq!(file_states(address, &id).await, [vec!["finished"; 10], vec!["ready"; 8]].concat());
+    storage.run_some(&cluster, 2 + 1).await;
+    both_say(&cluster, &id, "done").await;
+    assert_eq!(accepted(&cluster, &with_steps("grows", &inputs(30))).await, id);
+    storage.run_some(&cluster, 2 + 1).await;
+    both_say(&cluster, &id, "done").await;
+    assert_eq!(
+        (storage.content("grows."), file_states(address, &id).await),
+        (inputs(30), vec!["finished".to_owned(); 30])
+    );
+    assert_eq!(submit(address, &with_steps("grows", &inputs(29))).await["data"], 2, "another list is another task");
+}
+
+#[tokio::test]
+async fn failures_pause_a_task_that_obeys_the_limit_of_its_framework() {
+    let cluster = panda_cluster().await;
+    let address = &cluster.nodes.panda_addrs()[0];
+    moso(&cluster.nodes.addrs()[0], &["limit", "set", "geant4", "1"]).await.json();
+    cluster.client.put_object(kind::USER, "eve", &User { banned: true, ..User::default() }, None).await.unwrap();
+    let banned = async || http::get(address, "/api/v1/metaconfig/get_banned_users").await.body.contains("eve");
+    until("the node knows both changes", banned).await;
+    let more = json!({"nJobs": 150, "maxAttempt": 1, "skipScout": true, "framework": "geant4"});
+    let id = submit(address, &task("user.ann.fails/", more)).await["data"].clone();
+    let first = cluster.job(id.as_u64().unwrap() + 1).await;
+    assert_eq!(first.needs.unwrap().tags, ["limit:geant4"]);
+    for _ in 0..100 {
+        update(address, &acquired(address).await, json!({"job_status": "failed", "pilot_error_code": 1_305})).await;
+    }
+    both_say(&cluster, &id, "paused").await;
+    assert!(shown(address, &id).await.1.contains("100 of 100 jobs have failed"));
+    let said = call(address, "retry", json!({"task_id": id, "new_parameters": {"ramCount": 3_000}})).await;
+    assert!(said["message"].as_str().unwrap().contains("100 job(s)"), "{said}");
+    assert_eq!(acquired(address).await["minRamCount"], 3_000);
+    both_say(&cluster, &id, "running").await;
+}
