@@ -93,6 +93,7 @@ async fn nothing_is_lost_or_done_twice_under_faults() {
     for kind in kinds {
         assert_eq!(report["faults"][kind]["faults"], 1, "{report}");
     }
+    assert!(report["chains"].as_u64().unwrap() > 0, "{report}");
     let verdict = |key: &str| report["verdict"][key].as_u64().unwrap();
     let jobs = verdict("jobs");
     assert!(jobs > 0 && verdict("successes") + verdict("successes_unseen") >= jobs, "{report}");

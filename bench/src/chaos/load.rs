@@ -141,7 +141,7 @@ impl Load {
             owner: "chaos".to_owned(),
             priority: 1_000,
             body_type: "chaos".to_owned(),
-            retry: Some(RetryPolicy { max_attempts: ATTEMPTS, ..RetryPolicy::default() }),
+            retry: Some(endless()),
             body: if is_array { body(rng).into() } else { Default::default() },
             ..TaskSpec::default()
         };
@@ -161,6 +161,10 @@ impl Load {
         };
         (submission, jobs)
     }
+}
+
+pub(super) fn endless() -> RetryPolicy {
+    RetryPolicy { max_attempts: ATTEMPTS, ..RetryPolicy::default() }
 }
 
 /// The submission named by a job's body.

@@ -5,9 +5,11 @@
 //! | `tools`, `faults` | what each kind of fault needs, and how it is made |
 //! | `site`, `links`, `disk` | the cluster, and the links and disk of its nodes |
 //! | `load`, `submitter`, `worker` | its clients |
+//! | `chains` | tasks with steps, their workers, and their checks |
 //! | `history`, `checker` | what the clients did and were told, and whether it is consistent |
 //! | `gaps`, `report`, `finish` | the end of a run, and its report |
 
+mod chains;
 mod checker;
 mod disk;
 mod faults;
@@ -23,8 +25,10 @@ mod tools;
 mod worker;
 
 use crate::args::{Chaos, Common, FaultKind};
+use crate::harness::hook::Hook;
 use crate::harness::report::write_json;
 use anyhow::{Context, Result};
+use chains::Chains;
 use history::History;
 use load::{Load, Phase};
 use moso_client::{Client, ClientOptions};
@@ -48,6 +52,8 @@ const HEARTBEAT_MS: u32 = 3_000;
 /// Clients under load give up soon, so that unknown outcomes occur.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
 const RETRY_BUDGET: Duration = Duration::from_secs(5);
+/// Chains of tasks that run at a time.
+const CHAINS: usize = 3;
 /// How long the load runs before the first fault.
 const WARM_UP: Duration = Duration::from_secs(2);
 
@@ -72,7 +78,7 @@ fn check_again(path: &Path) -> Result<Report> {
     Ok(report)
 }
 
-async fn make_faults(common: &Common, args: &Chaos, cluster: LocalOptions) -> Result<Report> {
+async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -> Result<Report> {
     let LocalOptions { nodes, shards, .. } = cluster;
     let scratch = tempfile::tempdir().context("temporary folder")?;
     let tools = Tools::find(args, scratch.path(), nodes).await;
@@ -82,6 +88,8 @@ async fn make_faults(common: &Common, args: &Chaos, cluster: LocalOptions) -> Re
     }
     let history = Arc::new(History::new(args.history.as_deref())?);
     let mut rng = StdRng::seed_from_u64(common.seed);
+    let hook = Hook::start().await?;
+    cluster.env.push(("MOSO_NODE_NOTIFY".to_owned(), hook.server.clone()));
     let mut site = Site::open(cluster, args, &kinds, &tools, history.clone(), &mut rng).await?;
     println!(
         "chaos: {nodes} nodes, {shards} shards, seed {}, data in {}",
@@ -98,7 +106,8 @@ async fn make_faults(common: &Common, args: &Chaos, cluster: LocalOptions) -> Re
         skipped: skipped.into_iter().map(|(kind, reason)| (kind.name(), reason)).collect(),
         ..Report::default()
     };
-    let mut crowd = Crowd::start(args, &load, common.seed);
+    let chains = Chains::open(&operator(args, &site).await?, load.clone(), hook).await?;
+    let mut crowd = Crowd::start(args, &load, Arc::new(chains), common.seed);
     let began = Instant::now();
     disturb(args, &kinds, &mut site, &load, &mut rng, &mut report.calm).await?;
     report.seconds = began.elapsed().as_secs_f64();
@@ -128,10 +137,11 @@ async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<L
 struct Crowd {
     submitters: JoinSet<()>,
     workers: JoinSet<()>,
+    chains: Arc<Chains>,
 }
 
 impl Crowd {
-    fn start(args: &Chaos, load: &Arc<Load>, seed: u64) -> Crowd {
+    fn start(args: &Chaos, load: &Arc<Load>, chains: Arc<Chains>, seed: u64) -> Crowd {
         let mut seeds = StdRng::seed_from_u64(seed.wrapping_add(1));
         let (mut submitters, mut workers) = (JoinSet::new(), JoinSet::new());
         for _ in 0..args.submitters {
@@ -141,7 +151,13 @@ impl Crowd {
             workers.spawn(worker::run(load.clone(), index, seeds.random()));
         }
         workers.spawn(load.clone().watch_ready());
-        Crowd { submitters, workers }
+        for _ in 0..chains::WORKERS {
+            workers.spawn(chains.clone().work());
+        }
+        for _ in 0..CHAINS {
+            submitters.spawn(chains.clone().submit(seeds.random()));
+        }
+        Crowd { submitters, workers, chains }
     }
 }
 
@@ -188,7 +204,7 @@ async fn conclude(
     load.enter(Phase::Drain);
     let ended = async { while crowd.submitters.join_next().await.is_some() {} };
     if tokio::time::timeout(args.bound, ended).await.is_err() {
-        site.problem(format!("a submission was not answered within {:?} after the last fault", args.bound));
+        site.problem(format!("a submission or a chain of tasks was still open {:?} after the last fault", args.bound));
         crowd.submitters.shutdown().await;
     }
     let drained = finish::drain(site, args.bound).await?;
@@ -200,7 +216,7 @@ async fn conclude(
     if tokio::time::timeout(args.bound, async { while crowd.workers.join_next().await.is_some() {} }).await.is_err() {
         crowd.workers.shutdown().await;
     }
-    report.operations = *load.operations.lock();
+    (report.operations, report.chains) = (*load.operations.lock(), crowd.chains.finish());
     let read = async { finish::read(&operator(args, site).await?, QUEUE, &load.history).await }.await;
     if let Err(error) = &read {
         site.problem(format!("the jobs could not be listed at the end: {error:#}"));

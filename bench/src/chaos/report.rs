@@ -55,6 +55,8 @@ pub(super) struct Report {
     pub results_unknown: u64,
     pub results_refused: BTreeMap<String, u64>,
     pub workers_died: u64,
+    /// Tasks with steps whose follower has read each input once.
+    pub chains: u64,
     /// Acknowledged jobs or tasks that are missing at the end.
     pub lost: u64,
     /// Jobs with two successes or two records, and submissions with two tasks.
@@ -105,7 +107,7 @@ impl Report {
 
     fn write(&self, out: &mut String) -> std::fmt::Result {
         let Report { seed, nodes, shards, seconds, drain_seconds, submits_refused, results_refused, .. } = self;
-        let Report { submits_unknown, leases_unknown, results_unknown, workers_died, .. } = self;
+        let Report { submits_unknown, leases_unknown, results_unknown, workers_died, chains, .. } = self;
         let Operations { submits, leases, heartbeats, results } = self.operations;
         let Calm { times, seconds: calm_seconds, per_s, slowest_per_s, .. } = self.calm;
         let Verdict { jobs, jobs_unacknowledged, successes, successes_unseen, leases_again, .. } = self.verdict;
@@ -120,6 +122,7 @@ jobs        {jobs} acknowledged, {jobs_unacknowledged} more of abandoned submiss
 successes   {successes} acknowledged, {successes_unseen} recorded but never acknowledged; {leases_again} repeated leases
 no reply   {submits_unknown} submissions, {leases_unknown} lease requests, {results_unknown} results; {workers_died} workers died
 refused     submissions {submits_refused:?}, results {results_refused:?}
+chains      {chains} tasks with steps, each with a follower that has read every input once
 drained     every job ended {drain_seconds:.1} s after the load
 "
         )?;

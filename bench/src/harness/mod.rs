@@ -9,6 +9,7 @@ pub mod counter;
 pub mod flow;
 pub mod histogram;
 pub mod holder;
+pub mod hook;
 pub mod http;
 pub mod lease_check;
 pub mod ledger;

@@ -4,16 +4,15 @@
 //! the cluster ends up with ended tasks, as it would after a month.
 
 mod calls;
-mod hook;
 
 use crate::args::{Common, Tasks};
 use crate::harness::cluster::{Target, until_interrupted};
 use crate::harness::histogram::Times;
+use crate::harness::hook::Hook;
 use crate::harness::report::write_json;
 use anyhow::{Context, Result, ensure};
 use calls::{Call, Caller, QUEUE};
 use futures::future::try_join_all;
-use hook::Hook;
 use moso_client::Client;
 use moso_proto::object::{Queue, kind};
 use serde_json::{Value, json};

@@ -29,6 +29,12 @@ impl Hook {
         Ok(Hook { server, ids, _serving: serving })
     }
 
+    /// Whether a notification has said that this task is done.
+    pub fn knows_done(&self, task: u64) -> bool {
+        let (ids, task) = (self.ids.lock().expect("nothing panics with this lock"), format!("-{task}-"));
+        ids.iter().any(|id| id.contains(&task) && id.ends_with("-done"))
+    }
+
     pub fn told(&self) -> u64 {
         self.ids.lock().expect("nothing panics with this lock").len() as u64
     }
