@@ -9,6 +9,7 @@ pub(crate) mod meta;
 pub(crate) mod peers;
 mod records;
 mod segments;
+mod workflows;
 
 pub use api::MESSAGES;
 pub use records::submit_to;
@@ -32,7 +33,7 @@ pub struct Sample {
 /// Names and bytes of the samples that this version adds. Remove them once `MOSO_WRITE_FORMATS` has written them to the
 /// folder of this version.
 fn added() -> Vec<(&'static str, Vec<u8>)> {
-    Vec::new()
+    workflows::samples()
 }
 
 /// All samples of this version.

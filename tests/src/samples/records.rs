@@ -4,7 +4,7 @@ use super::{Value, bytes_of, unknown};
 use bytes::Bytes;
 use moso_proto::ShardId;
 use moso_queue::class::ClassKey;
-use moso_queue::codec::Get;
+use moso_queue::codec::{Get, decode_value, encode_value};
 use moso_queue::command::{Command, EntryBuilder, Reply, read_entry};
 use moso_queue::dependencies::Dependencies;
 use moso_queue::job::{EndedJob, Job};
@@ -47,8 +47,15 @@ pub(super) fn read_record(what: &str, bytes: &[u8]) -> Result<Value, String> {
         "shard" => again(MetaRecord::decode(copy), |record, out| out.extend(record.encode())),
         "ended_job" => again(EndedJob::decode(2, copy), EndedJob::encode),
         "ended_task" => again(EndedTask::decode(1, copy), EndedTask::encode),
+        "workflow" => read_row::<moso_queue::workflow::Workflow>(bytes),
+        "notices" => read_row::<moso_queue::notice::Notices>(bytes),
+        "blob" => read_row::<moso_queue::blob::Blob>(bytes),
         _ => Err(unknown(what)),
     }
+}
+
+fn read_row<T: Debug + serde::Serialize + serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<Value, String> {
+    again(decode_value::<T>(&Bytes::copy_from_slice(bytes), "row"), |row, out| *out = encode_value(row))
 }
 
 fn read_class(bytes: Bytes) -> Result<ClassKey, moso_queue::Error> {
