@@ -7,6 +7,7 @@ use crate::effect::Effects;
 use crate::error::Refusal;
 use crate::job::{EndedJob, Job, Reason};
 use crate::limits::{ATTEMPTS_MAX, LIVE_JOBS_MAX};
+use crate::plan::Stage;
 use crate::rows::{self, Row};
 use crate::task::EndedTask;
 use bytes::Bytes;
@@ -36,7 +37,12 @@ impl Machine {
         }
         let retries = reopens || amend.is_none() || !jobs.is_empty();
         if !jobs.is_empty() {
+            let scouts_again = self.has_failed_scouts(task, &jobs);
             self.revive_step(task);
+            let step = self.tasks.edit_if(task, |step| scouts_again && step.stage() == Some(Stage::Open));
+            if let Some(plan) = step.and_then(|step| step.plan.as_mut()) {
+                (plan.stage, plan.verdict) = (Stage::Scouts, Box::default());
+            }
         }
         let mut tally = Tally::default();
         let mut back = Vec::with_capacity(jobs.len());
@@ -60,6 +66,18 @@ impl Machine {
         self.settle_task(task, effects);
         tally.changed = back.len() as u64;
         tally.reply()
+    }
+
+    /// Whether these jobs include all scouts of a step of which nothing has finished. The others then wait for them again.
+    fn has_failed_scouts(&self, task: u64, jobs: &[(EndedJob, Bytes)]) -> bool {
+        let step = &self.tasks[&task];
+        let Some(plan) = step.plan.as_ref().filter(|plan| plan.stage == Stage::Stopped) else { return false };
+        let is_back =
+            |scout: u64| jobs.iter().any(|(ended, _)| ended.job.seq == scout && ended.job.attempt < ATTEMPTS_MAX);
+        step.role.is_some()
+            && !step.is_live()
+            && step.finished() == 0
+            && (step.first()..).take(plan.scouts as usize).all(is_back)
     }
 
     fn check_rerun(
