@@ -35,7 +35,7 @@ const SOURCES: [(&str, &str); 7] = [
 
 /// The pilot's report, empty if there is none.
 pub fn details(view: &JobView) -> Map<String, Value> {
-    report::with_guids(serde_json::from_slice(&view.details).unwrap_or_default(), view.job_id)
+    read_details(&view.details, view.job_id)
 }
 
 /// Describes a job. `debug`: its debug command, and the output.
@@ -166,8 +166,8 @@ pub fn index(view: &JobView) -> u32 {
     if view.step.is_empty() { in_task() } else { view.index }
 }
 
-pub fn read_details(json: &[u8]) -> Map<String, Value> {
-    serde_json::from_slice(json).unwrap_or_default()
+pub fn read_details(json: &[u8], job: u64) -> Map<String, Value> {
+    report::with_guids(serde_json::from_slice(json).unwrap_or_default(), job)
 }
 
 impl PandaService {

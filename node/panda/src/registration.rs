@@ -119,6 +119,6 @@ impl PandaService {
     pub(crate) async fn specs_of(&self, inputs: &Inputs) -> Result<Vec<(Spec, Map<String, Value>)>, Fault> {
         let body = self.body_of(inputs).await?;
         let spec = |job: &moso_proto::v1::JobOutput| body.spec(inputs.task_id, job.index, job.attempt, "");
-        Ok(inputs.jobs.iter().map(|job| (spec(job), describe::read_details(&job.details))).collect())
+        Ok(inputs.jobs.iter().map(|job| (spec(job), describe::read_details(&job.details, job.job_id))).collect())
     }
 }

@@ -6,7 +6,7 @@ use super::reply::{Refusal, Reply};
 use super::spec::{Body, Role, TaskBody};
 use super::{Call, PandaService, steps, time};
 use moso_proto::v1::{self, JobView, StateCount, TaskView};
-use moso_proto::{Code, JobId, TaskId, step};
+use moso_proto::{Code, JobId, TaskId, setting, step};
 use moso_queue::Fault;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -16,6 +16,8 @@ use std::ops::Range;
 const PAGE: u32 = 5_000;
 /// Jobs looked up by id at a time.
 const IDS_STEP: usize = 200;
+/// It is no complaint that no job of a task runs in its first minutes.
+const PATIENCE_S: u64 = 600;
 /// Maximum number of jobs of one task in a list.
 pub const JOBS_MAX: usize = 100_000;
 
@@ -270,8 +272,10 @@ impl ClientTask {
         let Form::Whole(view) = &self.form else { return Ok(None) };
         // What scouts have shown about a task that goes well is no complaint.
         let is_news = view.steps.iter().all(|step| step.verdict != view.verdict) || view.state == "paused";
+        let patience_ms = 1_000 * service.view().setting(&setting::TASK_WAIT_S).min(PATIENCE_S);
         match is_news && !view.verdict.is_empty() {
             true => Ok(Some(view.verdict.clone())),
+            false if service.node.now_ms() < self.created_ms + patience_ms => Ok(None),
             false => Ok(service.node.why_waiting(view).await),
         }
     }

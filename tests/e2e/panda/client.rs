@@ -119,7 +119,7 @@ async fn prun_submits_and_pbook_shows_kills_and_retries() {
         assert!(run.code == Some(0) && said.contains(words), "{command}: {said}");
         assert_eq!(venv.python(&addresses[0], &status).await, json!([0, after]), "after {command}");
     }
-    assert_eq!(counts(&cluster.task(task).await), [("cancelled", 3)].into());
+    assert_eq!(counts(&cluster.task(task).await), [("closed", 3)].into());
     // The sandbox is served by every node, also by one that did not take it.
     sandboxes(&venv, &cluster).await;
 }

@@ -177,9 +177,8 @@ async fn an_outage_of_rucio_delays_the_end_of_a_task() {
         let ended = json!({"job_status": "finished", "job_output_report": file.to_string()});
         update(&addresses[0], &job, ended).await;
     }
-    grid.cluster.ended_task(task).await;
+    assert_eq!(grid.cluster.task(task).await.state, "running");
     assert_eq!(task_status(&addresses[2], task).await["status"], "running", "an output is not registered");
-    // The node loses its list of files to register.
     let mut grid = grid;
     grid.cluster.kill_and_restart(1).await;
     grid.rucio.signal(Signal::SIGCONT);

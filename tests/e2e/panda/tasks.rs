@@ -219,12 +219,13 @@ async fn outputs_are_merged_once_the_jobs_have_ended() {
     assert_eq!(job["outFiles"], name, "{job}");
     let report = json!({name: {"guid": "G", "fsize": 7, "adler32": "0a0b0c0d"}}).to_string();
     update(&addresses[0], &job, json!({"job_status": "finished", "job_output_report": report})).await;
-    for attempt in 2..=5 {
+    for attempt in 1..=4 {
         let job = acquired(&addresses[1]).await;
-        assert_eq!((&job["outFiles"], &job["inFiles"]), (&json!(format!("ann.000002.txt.{attempt}")), &json!(name)));
-        let state = if attempt < 5 { "failed" } else { "finished" };
+        let merged = if attempt == 1 { "ann.000002.txt".to_owned() } else { format!("ann.000002.txt.{attempt}") };
+        assert_eq!((&job["outFiles"], &job["inFiles"]), (&json!(merged), &json!(name)));
+        let state = if attempt < 4 { "failed" } else { "finished" };
         update(&addresses[0], &job, json!({"job_status": state})).await;
-        if attempt == 4 {
+        if attempt == 3 {
             assert_eq!(shown(&addresses[2], &id).await.0, "finished");
             retry().await;
         }

@@ -214,8 +214,8 @@ async fn the_same_command_adds_new_files() {
     let address = &cluster.nodes.panda_addrs()[0];
     upload_sources(&cluster).await;
     let id = accepted(&cluster, &with_steps("grows", &inputs(15))).await;
-    let why = shown(address, &id).await.1;
-    assert!(why.contains("waits") && why.contains("worker"), "{why}");
+    cluster.set("task_wait_s", 1).await;
+    until("the task says why it waits", async || shown(address, &id).await.1.contains("waits: no workers")).await;
     storage.run_some(&cluster, 2).await;
     // The new files come first in the list, and the task's last job has room for some.
     let more: Vec<String> = inputs(18).into_iter().rev().collect();
