@@ -1,8 +1,8 @@
 //! Decodes random and damaged bytes. That may fail, but must never panic, and what can be decoded can be applied.
 
-use crate::random::{run, steps};
+use crate::random::{run, steps, workflow_steps};
 use crate::store::{SHARD, Store};
-use crate::strategies::command;
+use crate::strategies::any_command;
 use bytes::Bytes;
 use moso_queue::class::ClassKey;
 use moso_queue::codec::Get;
@@ -11,7 +11,7 @@ use moso_queue::dependencies::Dependencies;
 use moso_queue::job::{EndedJob, Job};
 use moso_queue::machine::MetaRecord;
 use moso_queue::task::{EndedTask, Task};
-use moso_queue::{Effects, Machine, check};
+use moso_queue::{Effects, Machine, check, rows};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -75,6 +75,7 @@ fn load_damaged(store: &Store, at: &Index, damages: &[Damage]) {
         .chain(store.tasks.values_mut())
         .chain(store.jobs.values_mut())
         .chain(store.bodies.values_mut())
+        .chain(store.rows.range_mut(rows::loaded()).map(|(_, value)| value))
         .collect();
     if records.is_empty() {
         return;
@@ -92,6 +93,10 @@ fn load_damaged(store: &Store, at: &Index, damages: &[Damage]) {
     for (&seq, record) in &store.jobs {
         let _ = machine.load_job(seq, record.clone());
     }
+    // A node does not go on with a machine after a row was refused.
+    if store.rows.range(rows::loaded()).any(|(key, value)| machine.load_row(key, value).is_err()) {
+        return;
+    }
     let _ = check::check(&machine);
     let _ = machine.digest();
 }
@@ -100,7 +105,7 @@ proptest! {
     #![proptest_config(crate::cases(1_000))]
 
     #[test]
-    fn arbitrary_bytes_do_no_harm(bytes in vec(any::<u8>(), 0..200), kind in 0..12u8) {
+    fn arbitrary_bytes_do_no_harm(bytes in vec(any::<u8>(), 0..200), kind in 0..20u8) {
         read_as_all(&bytes.clone().into());
         // As a command of some kind, a record and an entry of the current format.
         let mut bytes = bytes;
@@ -109,13 +114,13 @@ proptest! {
     }
 
     #[test]
-    fn commands_come_back(command in command()) {
+    fn commands_come_back(command in any_command()) {
         prop_assert_eq!(Command::decode(command.to_bytes().into()), Ok(command));
     }
 
     #[test]
     fn damaged_commands_keep_the_invariants(
-        commands in vec((command(), vec(damage(), 0..3)), 1..40),
+        commands in vec((any_command(), vec(damage(), 0..3)), 1..40),
         times in vec(prop_oneof![0..30_000u64, any::<u64>()], 40),
     ) {
         let (mut machine, mut store) = (Machine::new(SHARD), Store::default());
@@ -139,7 +144,7 @@ proptest! {
 
     #[test]
     fn damaged_records_are_refused_or_read(
-        steps in steps(20),
+        steps in prop_oneof![steps(20), workflow_steps(20)],
         damages in vec((any::<Index>(), vec(damage(), 1..3)), 20),
     ) {
         let store = run(&steps);

@@ -47,7 +47,7 @@ impl FromStr for Time {
 
 /// A list: `1,2,3`.
 #[derive(Clone, Default)]
-pub struct List(Vec<String>);
+pub struct List(pub Vec<String>);
 
 impl FromStr for List {
     type Err = String;
@@ -60,11 +60,15 @@ impl FromStr for List {
 #[derive(goldenscript::Command)]
 pub enum Command {
     /// Sets the clock for the following commands: at 10s
-    At { time: Time },
+    At {
+        time: Time,
+    },
     /// Prints all tables.
     Show,
     /// Submits `count` single jobs and kills each at once.
-    Flood { count: u64 },
+    Flood {
+        count: u64,
+    },
     /// submit jobs=3 depends="1<0,2<1" (job 1 waits for job 0, ...); submit array=10 attempts=5 scouts=2 after=7,8
     /// on=137:200 (after exit code 137, twice the memory) on=2:stop on=3:free on=4:elsewhere goal=950 pause=300
     /// pause_after=10
@@ -123,7 +127,9 @@ pub enum Command {
         attempt: Option<u32>,
     },
     /// wake 1 2: jobs, or tasks by their own number
-    Wake { jobs: Vec<u64> },
+    Wake {
+        jobs: Vec<u64>,
+    },
     /// timeout 2 code=51; timeout 2 fail=true code=102 state=sent since=5s
     Timeout {
         jobs: Vec<u64>,
@@ -184,8 +190,32 @@ pub enum Command {
         #[arg(key, optional)]
         memory: u32,
     },
+    /// A line about workflows, notifications or blobs: see [`crate::phrases`].
+    Task {
+        verb: String,
+        #[arg(optional)]
+        task: u64,
+        #[arg(key, many, optional)]
+        fields: BTreeMap<String, String>,
+    },
+    /// run finished 2 3: leases jobs and reports their results; also failed, which is for good
+    Run {
+        outcome: String,
+        jobs: Vec<u64>,
+    },
+    /// From now on, a line prints its reply and all workflows instead of its effects.
+    Brief,
+    /// Prints all rows.
+    Rows,
+    /// The next command is made now, but applied only by `deliver`.
+    Delay,
+    Deliver,
+    /// Loads the machine as from a backup.
+    Restore,
     /// level 4: raises the feature level
-    Level { level: u32 },
+    Level {
+        level: u32,
+    },
     /// prune below=10s
     Prune {
         #[arg(key)]
@@ -201,19 +231,19 @@ pub fn submission(picked_ms: u64, number: u64) -> [u8; 16] {
     id
 }
 
-struct Fields(BTreeMap<String, String>);
+pub struct Fields(pub BTreeMap<String, String>);
 
 impl Fields {
-    fn take<T: FromStr<Err: std::fmt::Display>>(&mut self, name: &str, default: T) -> Result<T, String> {
+    pub fn take<T: FromStr<Err: std::fmt::Display>>(&mut self, name: &str, default: T) -> Result<T, String> {
         match self.0.remove(name) {
             Some(text) => text.parse().map_err(|error| format!("{name}={text}: {error}")),
             None => Ok(default),
         }
     }
 
-    fn end(self) -> Result<(), String> {
+    pub fn end(self) -> Result<(), String> {
         match self.0.into_keys().next() {
-            Some(name) => Err(format!("submit has no field {name}")),
+            Some(name) => Err(format!("there is no field {name}")),
             None => Ok(()),
         }
     }
@@ -276,13 +306,7 @@ impl Command {
                 command::Command::Plan { task: *task, step }
             }
             Command::Level { level } => command::Command::Level(*level),
-            Command::At { .. }
-            | Command::Show
-            | Command::Flood { .. }
-            | Command::Rerun { .. }
-            | Command::Extend { .. } => {
-                return Err("not a command of the machine".into());
-            }
+            _ => return Err("not a command of the machine".into()),
         })
     }
 
@@ -361,7 +385,7 @@ fn plan(fields: &mut Fields) -> Result<Option<Box<Plan>>, Box<dyn Error>> {
     Ok((plan != Plan::default()).then(|| Box::new(plan)))
 }
 
-fn submit(mut fields: Fields, now_ms: u64, number: u64) -> Result<Submit, Box<dyn Error>> {
+pub fn submit(mut fields: Fields, now_ms: u64, number: u64) -> Result<Submit, Box<dyn Error>> {
     let base = RetryPolicy::default();
     let mut submit = Submit {
         submission: submission(fields.take("picked", Time(now_ms))?.0, fields.take("id", number)?),

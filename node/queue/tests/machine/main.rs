@@ -5,8 +5,12 @@
 
 mod decode;
 mod language;
+mod leader;
+mod phrases;
 mod print;
+mod print_rows;
 mod random;
+mod random_workflows;
 mod scripts;
 mod store;
 mod strategies;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 /// A time in the notation of the scripts.
-fn time(ms: u64) -> String {
+pub fn time(ms: u64) -> String {
     match ms.checked_sub(START_MS) {
         None => "never".into(),
         Some(ms) if ms % 1_000 == 0 => format!("{}s", ms / 1_000),
@@ -19,7 +19,7 @@ fn time(ms: u64) -> String {
     }
 }
 
-fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+pub fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(" ")
 }
 
@@ -81,7 +81,7 @@ fn job_line(machine: &Machine, job: &Job) -> String {
     out
 }
 
-fn counts(task: &Task) -> String {
+pub fn counts(task: &Task) -> String {
     let counted = JobState::ALL.iter().filter(|&&s| task.counts[s as usize] > 0);
     list(counted.map(|&s| format!("{s}={}", task.counts[s as usize])))
 }

@@ -3,12 +3,16 @@
 //! command of the entry could hide a change that was not written. The leader must be told everything that it needs to
 //! know.
 
+use crate::leader::{act_on_whole, update};
+use crate::random_workflows::{lease, registered};
 use crate::store::{SHARD, Store};
-use crate::strategies::{Op, op};
+use crate::strategies::{Op, op, workflow_op};
 use moso_proto::JobState;
-use moso_queue::command::{Command, EntryBuilder, Reply, ResultStatus};
+use moso_queue::command::{Action, Command, EntryBuilder, JobResult, Outcome, Reply, ResultStatus, Update};
 use moso_queue::job::{EndedJob, Job};
+use moso_queue::plan;
 use moso_queue::task::{EndedTask, Task};
+use moso_queue::workflow::Outputs;
 use moso_queue::{ClassId, Effects, Machine, check};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -17,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// An entry: time since the last one, whether to reload the second machine first, and commands.
 type Step = (u64, bool, Vec<Op>);
 
-fn step() -> impl Strategy<Value = Step> {
-    (0..1_500u64, proptest::bool::weighted(0.3), vec(op(), 1..4))
+fn step(op: impl Strategy<Value = Op>) -> impl Strategy<Value = Step> {
+    (0..1_500u64, proptest::bool::weighted(0.3), vec(op, 1..4))
 }
 
 /// What the leader was told about ready jobs and timers. It has no other source.
@@ -109,7 +113,7 @@ fn wanted(effects: &Effects) -> String {
             (&effects.bodies, &effects.bodies_dropped, &effects.bodies_kept),
             (&effects.changes, &effects.ended_jobs, &effects.ended_tasks),
             (&effects.submissions, effects.submissions_below, &effects.ready, &effects.ready_arrays),
-            (&effects.timers, &effects.leased, effects.unready, &effects.signals),
+            (&effects.timers, &effects.leased, effects.unready, &effects.signals, &effects.rows),
         )
     )
 }
@@ -159,13 +163,15 @@ pub fn run(steps: &[Step]) -> Store {
     loaded_store.write(&loaded, &Effects::default());
     let (mut stepwise, mut stepwise_store) = (Machine::new(SHARD), Store::default());
     let (mut told, mut attempts, mut now_ms) = (Told::default(), BTreeMap::new(), 0);
+    let mut earlier = Vec::new();
     for (passed, load, ops) in steps {
         now_ms += passed;
         if *load {
             loaded = loaded_store.load();
         }
         // All commands are created before the entry is applied, so later ones may miss their target.
-        let commands: Vec<Command> = ops.iter().map(|op| op.command(&machine, &store)).collect();
+        let commands: Vec<Command> = ops.iter().map(|op| op.command(&machine, &store, &earlier)).collect();
+        earlier.extend(commands.iter().cloned());
         let mut entry = EntryBuilder::default();
         commands.iter().for_each(|command| entry.push_command(command));
         let entry = entry.finish(now_ms);
@@ -197,7 +203,53 @@ pub fn run(steps: &[Step]) -> Store {
 }
 
 pub fn steps(len: usize) -> impl Strategy<Value = Vec<Step>> {
-    vec(step(), 1..len)
+    vec(step(op()), 1..len)
+}
+
+pub fn workflow_steps(len: usize) -> impl Strategy<Value = Vec<Step>> {
+    vec(step(workflow_op()), 1..len)
+}
+
+/// What helpful workers, leaders and owners do next for the live workflows.
+fn helpful(machine: &Machine) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for steps in machine.workflows_below("", u64::MAX).filter_map(|task| machine.steps(task)) {
+        let task = steps.work.seq;
+        commands.extend(registered(machine, task, 0, false));
+        let seen = steps.workflow.parent.as_ref().map(|parent| Outputs { succeeded: Some(true), ..parent.seen });
+        commands.extend(seen.map(|seen| update(Update::Parent { task, seen: Some(seen) })));
+        commands.push(act_on_whole(machine, task, Action::Release));
+        for step in steps.iter() {
+            commands.push(Command::Plan { task: step.seq, step: plan::Step::Go { memory_mib: 0, verdict: "".into() } });
+            commands.push(lease(machine, step, usize::MAX));
+        }
+    }
+    let leased = machine.jobs().from(0).filter(|job| job.state.is_leased());
+    commands.extend(leased.map(|job| {
+        let result =
+            JobResult { seq: job.seq, attempt: job.attempt, outcome: Outcome::Finished, report: None, then: None };
+        Command::Results { session: job.session, results: vec![result] }
+    }));
+    commands
+}
+
+/// Whatever has happened, every workflow can end, and then be forgotten without a trace.
+fn check_end(mut store: Store) {
+    let mut machine = store.load();
+    let now_ms = machine.now_ms();
+    for _ in 0..20 {
+        let commands = helpful(&machine);
+        check_each_command(&mut machine, &mut store, &commands, now_ms);
+        assert_eq!(check::check(&machine), Ok(()));
+    }
+    let stuck = machine.workflows_below("", u64::MAX).next().and_then(|task| machine.steps(task));
+    assert!(stuck.is_none(), "{stuck:?}");
+    let forget = store.forget(&machine, u64::MAX);
+    check_each_command(&mut machine, &mut store, &[forget], now_ms);
+    store.check_bodies(&machine);
+    // Commands that make no sense leave notifications of tasks that never were.
+    let left = store.rows.range(vec![0x10]..vec![0x30]).find(|(key, _)| key[0] != 0x13);
+    assert_eq!(left, None);
 }
 
 proptest! {
@@ -206,5 +258,14 @@ proptest! {
     #[test]
     fn a_machine_loaded_from_its_records_goes_on_the_same(steps in steps(80)) {
         run(&steps);
+    }
+}
+
+proptest! {
+    #![proptest_config(crate::cases(300))]
+
+    #[test]
+    fn workflows_go_on_the_same_and_end(steps in workflow_steps(80)) {
+        check_end(run(&steps));
     }
 }

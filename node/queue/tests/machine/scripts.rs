@@ -4,10 +4,11 @@
 //! `UPDATE_GOLDENFILES=1 cargo nextest run --release -p moso-queue scripts` rewrites the expected output. Read the
 //! difference before you commit it.
 
-use crate::language::{Command, submission};
-use crate::print;
+use crate::language::{Command, Fields, submission};
+use crate::phrases::Context;
 use crate::store::{SHARD, Store};
-use moso_queue::command::{self, EntryBuilder, Extend, Reply, Submit, Target};
+use crate::{print, print_rows};
+use moso_queue::command::{self, EntryBuilder, Extend, JobResult, Outcome, Reply, Submit, Target};
 use moso_queue::{Effects, Machine, check};
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -20,13 +21,16 @@ struct Shard {
     store: Store,
     now_ms: u64,
     submissions: u64,
+    brief: bool,
+    delays: bool,
+    delayed: Option<command::Command>,
 }
 
 impl Default for Shard {
     fn default() -> Self {
         let (machine, mut store) = (Machine::new(SHARD), Store::default());
         store.write(&machine, &Effects::default());
-        Shard { machine, store, now_ms: START_MS, submissions: 0 }
+        Shard { machine, store, now_ms: START_MS, submissions: 0, brief: false, delays: false, delayed: None }
     }
 }
 
@@ -40,6 +44,33 @@ impl Shard {
         Ok((replies.remove(0), effects))
     }
 
+    /// Applies or delays a command, and prints the outcome.
+    fn propose(&mut self, command: command::Command) -> Result<String, Box<dyn Error>> {
+        if std::mem::take(&mut self.delays) {
+            self.delayed = Some(command);
+            return Ok(String::new());
+        }
+        let (reply, effects) = self.apply(&command)?;
+        Ok(print::reply(&reply)
+            + &match self.brief {
+                true => print_rows::workflows(&self.machine, &self.store),
+                false => print::effects(&self.machine, &effects),
+            })
+    }
+
+    fn run_jobs(&mut self, outcome: &str, jobs: &[u64]) -> Result<String, Box<dyn Error>> {
+        let (session, worker, jobs) = (7, "w7".into(), jobs.to_vec());
+        let lease = command::Command::Lease { session, worker, ttl_ms: 60_000, request: 1, queue: 0, jobs };
+        let (Reply::Leased(leased), _) = self.apply(&lease)? else { return Err("no lease".into()) };
+        let outcome = if outcome == "finished" { Outcome::Finished } else { Outcome::FailedForGood };
+        let results =
+            leased.iter().map(|&(seq, attempt)| JobResult { seq, attempt, outcome, report: None, then: None });
+        match leased.is_empty() {
+            true => Ok(print::reply(&Reply::Leased(leased))),
+            false => self.propose(command::Command::Results { session, results: results.collect() }),
+        }
+    }
+
     fn rerun(&mut self, task: u64, jobs: &[u64], attempts: u32, round: Option<u64>) -> Result<String, Box<dyn Error>> {
         let mut archived = self.store.archived(&self.machine, task).ok_or("no such task")?;
         archived.round = round.unwrap_or(archived.round);
@@ -47,12 +78,11 @@ impl Shard {
         let body = |seq| Ok::<_, Box<dyn Error>>(self.store.bodies.get(&seq).cloned());
         let (rerun, _, gone) = archived.command(&chosen.jobs, attempts, "ann", body)?;
         assert!(gone.is_empty(), "bodies of {gone:?} are gone");
-        let (reply, effects) = self.apply(&command::Command::Rerun(Box::new(rerun)))?;
         let blocked = match chosen.blocked.len() {
             0 => String::new(),
             count => format!("{count} blocked\n"),
         };
-        Ok(blocked + &print::reply(&reply) + &print::effects(&self.machine, &effects))
+        Ok(blocked + &self.propose(command::Command::Rerun(Box::new(rerun)))?)
     }
 
     fn verify(&self) -> Result<(), Box<dyn Error>> {
@@ -102,14 +132,39 @@ impl goldenscript::Runner for Shard {
                 let submission = submission(self.now_ms, number.unwrap_or(self.submissions));
                 let extend =
                     Extend { submission, from: *from, jobs: *jobs, ..self.store.extension(&self.machine, *task) };
-                let (reply, effects) = self.apply(&command::Command::Extend(Box::new(extend)))?;
-                print::reply(&reply) + &print::effects(&self.machine, &effects)
+                self.propose(command::Command::Extend(Box::new(extend)))?
+            }
+            Command::Task { verb, task, fields } => {
+                self.submissions += 1;
+                let Shard { machine, store, now_ms, submissions, .. } = self;
+                let context = Context { machine, store, now_ms: *now_ms, number: *submissions };
+                let command = context.build(verb, *task, Fields(fields.clone()))?;
+                self.propose(command)?
+            }
+            Command::Run { outcome, jobs } => self.run_jobs(outcome, jobs)?,
+            Command::Rows => print_rows::all(&self.store),
+            Command::Brief => {
+                self.brief = true;
+                String::new()
+            }
+            Command::Delay => {
+                self.delays = true;
+                String::new()
+            }
+            Command::Deliver => {
+                let command = self.delayed.take().ok_or("no command is delayed")?;
+                self.propose(command)?
+            }
+            Command::Restore => {
+                let rows = self.store.load().mark_restored();
+                self.store.write_rows(&rows);
+                self.machine = self.store.load();
+                String::new()
             }
             command => {
                 self.submissions += 1;
                 let command = command.build(&self.machine, self.now_ms, self.submissions)?;
-                let (reply, effects) = self.apply(&command)?;
-                print::reply(&reply) + &print::effects(&self.machine, &effects)
+                self.propose(command)?
             }
         };
         self.verify().map_err(|error| format!("{error}\nafter:\n{out}"))?;

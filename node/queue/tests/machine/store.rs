@@ -5,6 +5,7 @@ use moso_proto::ShardId;
 use moso_queue::command::Extend;
 use moso_queue::job::EndedJob;
 use moso_queue::machine::MetaRecord;
+use moso_queue::rows::{self, Row};
 use moso_queue::task::EndedTask;
 use moso_queue::{ArchivedTask, Effects, Machine};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ pub struct Store {
     pub ended_tasks: BTreeMap<u64, Bytes>,
     /// Jobs and arrays that ended without success, whose bodies are kept.
     pub kept: BTreeSet<u64>,
+    pub rows: BTreeMap<Vec<u8>, Bytes>,
 }
 
 fn put<K: Ord>(records: &mut BTreeMap<K, Bytes>, key: K, encode: impl FnOnce(&mut Vec<u8>) -> bool) {
@@ -71,14 +73,28 @@ impl Store {
                 continue;
             }
             let ended = EndedTask::decode(*seq, record.clone()).unwrap();
-            assert!(ended.task.state().is_final() && ended.task.ended_ms == *time);
+            assert!(ended.state().is_final() && ended.task.ended_ms == *time);
             assert!(self.ended_tasks.insert(*seq, record.clone()).is_none(), "task {seq} ended twice");
         }
         self.submissions.extend(effects.submissions.iter().copied());
         if let Some(below) = effects.submissions_below {
             self.submissions = self.submissions.split_off(&below);
         }
+        self.write_rows(&effects.rows);
         self.meta = machine.meta_record().encode().into();
+    }
+
+    pub fn write_rows(&mut self, rows: &[Row]) {
+        for row in rows {
+            match row {
+                Row::Put(key, value) => drop(self.rows.insert(key.clone(), value.clone())),
+                Row::Delete(key) => drop(self.rows.remove(key)),
+                Row::DeleteRange(keys) => {
+                    assert!(keys.start <= keys.end, "RocksDB refuses {keys:?}");
+                    self.rows.retain(|key, _| !keys.contains(key));
+                }
+            }
+        }
     }
 
     /// Loads a machine from the records.
@@ -96,7 +112,27 @@ impl Store {
         for (&submission, &record) in &self.submissions {
             machine.load_submission(submission, record);
         }
+        for (key, value) in self.rows.range(rows::loaded()) {
+            machine.load_row(key, value).unwrap();
+        }
         machine
+    }
+
+    /// The workflows that have ended and are not forgotten.
+    pub fn ended_workflows(&self) -> impl Iterator<Item = EndedTask> {
+        let records = self.rows.range(rows::ended_workflow(0)..rows::ended_workflow(u64::MAX));
+        records.map(|(key, record)| EndedTask::decode(rows::last_number(key), record.clone()).unwrap())
+    }
+
+    /// The ended task that is or has this step, as a leader puts it into a command.
+    pub fn ended(&self, machine: &Machine, step: u64) -> Option<EndedTask> {
+        let (&seq, record) = self.ended_tasks.range(..=step).next_back()?;
+        let mut ended = EndedTask::decode(seq, record.clone()).unwrap();
+        if let Some(workflow) = &mut ended.workflow {
+            self.rows.get(&rows::ended_workflow(seq))?;
+            workflow.notices = self.notices(machine, seq);
+        }
+        Some(ended).filter(|ended| ended.parts().any(|(part, _)| part.seq == step))
     }
 
     /// What a leader reads before jobs of a task run again.
@@ -104,29 +140,29 @@ impl Store {
         let live = machine.task(task);
         let ended = match live {
             Some(task) => machine.record_of(task),
-            None => EndedTask::decode(task, self.ended_tasks.get(&task)?.clone()).unwrap(),
+            None => self.ended(machine, task)?,
         };
-        let first = ended.task.first();
-        let records = self.ended_jobs.range(first..first + u64::from(ended.task.jobs));
+        let (first, count) =
+            ended.parts().find(|(part, _)| part.seq == task).map(|(part, _)| (part.first(), part.jobs))?;
+        let records = self.ended_jobs.range(first..first + u64::from(count));
         let jobs = records.map(|(&seq, record)| ((seq - first) as u32, EndedJob::decode(seq, record.clone()).unwrap()));
         let known = |at: &u32| self.ended_jobs.contains_key(&(first + u64::from(*at)));
         let lives = |at: &u32| machine.job(first + u64::from(*at)).is_some();
-        let unmade = (0..ended.task.jobs).filter(|at| !known(at) && !lives(at));
+        let unmade = (0..count).filter(|at| !known(at) && !lives(at));
         Some(ArchivedTask::new(machine.rounds(), (ended, task), live.is_some(), jobs.collect(), unmade))
     }
 
     /// More jobs for a task, with what a leader reads if it has ended.
     pub fn extension(&self, machine: &Machine, task: u64) -> Extend {
-        let ended = self.ended_tasks.get(&task).map(|record| {
-            let body = self.bodies.get(&task).cloned().unwrap_or_default();
-            Box::new((EndedTask::decode(task, record.clone()).unwrap(), body))
-        });
+        let ended = self.ended(machine, task);
+        let ended = ended.map(|ended| Box::new((ended, self.bodies.get(&task).cloned().unwrap_or_default())));
         Extend { task, round: machine.rounds(), ended, ..Extend::default() }
     }
 
     /// Every live job must have its body, and there must be no others, which would fill the disk.
     pub fn check_bodies(&self, machine: &Machine) {
         let mut needed = self.kept.clone();
+        needed.extend(self.ended_workflows().flat_map(|ended| ended.workflow.unwrap().workflow.steps()));
         for task in machine.tasks_from(0) {
             if task.array || task.deps().is_some() {
                 needed.insert(task.seq);

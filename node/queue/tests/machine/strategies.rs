@@ -2,13 +2,14 @@
 //! submissions.
 
 use crate::language::submission;
+use crate::random_workflows::{self, On};
 use crate::store::{SHARD, Store};
 use bytes::Bytes;
 use moso_proto::{JobState, level};
 use moso_queue::Effects;
 use moso_queue::class::{ClassId, ClassKey};
 use moso_queue::command::{
-    Action, Command, EntryBuilder, Extend, JobResult, Outcome, Rerun, Submit, SubmitJob, Target,
+    Action, Command, EntryBuilder, Extend, JobResult, Outcome, Rerun, Submit, SubmitJob, Target, Update,
 };
 use moso_queue::job::{EndedJob, Job, Report};
 use moso_queue::machine::Machine;
@@ -21,13 +22,17 @@ use proptest::sample::Index;
 use std::collections::BTreeSet;
 
 /// Job numbers in commands. Low, because the first tasks get these.
-const SEQS: std::ops::Range<u64> = 0..48;
+pub const SEQS: std::ops::Range<u64> = 0..48;
 const SESSIONS: std::ops::Range<u64> = 0..4;
+const NOTHING: Command = Command::Prune { below_ms: 0 };
 
 /// A random operation. Some need to look at the machine to have any effect.
 #[derive(Clone, Debug)]
 pub enum Op {
     Plain(Command),
+    On(Index, On),
+    /// One of the earlier commands once more, which is stale by now.
+    Late(Index),
     /// A result from the session that holds or held the job. Its attempt is `behind` less than the current one.
     Result {
         seq: u64,
@@ -64,8 +69,10 @@ pub enum Op {
 
 impl Op {
     /// The command for this operation in the machine's current state.
-    pub fn command(&self, machine: &Machine, store: &Store) -> Command {
+    pub fn command(&self, machine: &Machine, store: &Store, earlier: &[Command]) -> Command {
         match self {
+            Op::On(index, on) => on.command(index, machine, store).unwrap_or(NOTHING),
+            Op::Late(index) => earlier.get(index.index(earlier.len().max(1))).cloned().unwrap_or(NOTHING),
             // Leaders take ended tasks from the archive, so they propose none that never was there.
             Op::Plain(Command::Rerun(rerun)) if !store.ended_tasks.contains_key(&rerun.task) => {
                 Command::Rerun(Box::new(Rerun { ended: None, ..Rerun::clone(rerun) }))
@@ -93,7 +100,7 @@ impl Op {
                 let tasks = store.ended_tasks.keys().copied().chain(machine.tasks_from(0).map(|task| task.seq));
                 let task = tasks.filter(|seq| seq <= task).max();
                 let Some(archived) = task.and_then(|task| store.archived(machine, task)) else {
-                    return Command::Prune { below_ms: 0 };
+                    return NOTHING;
                 };
                 let chosen = archived.choose(&BTreeSet::new(), |job| jobs.is_empty() || jobs.contains(&job.job.seq));
                 let body = |seq| Ok::<_, ()>(store.bodies.get(&seq).cloned());
@@ -127,7 +134,7 @@ fn seqs() -> impl Strategy<Value = Vec<u64>> {
     vec(SEQS, 0..6)
 }
 
-fn text() -> impl Strategy<Value = Box<str>> {
+pub fn text() -> impl Strategy<Value = Box<str>> {
     "[a-zé]{0,6}".prop_map(Into::into)
 }
 
@@ -232,7 +239,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn outcome() -> impl Strategy<Value = Outcome> {
+pub fn outcome() -> impl Strategy<Value = Outcome> {
     prop::sample::select(vec![
         Outcome::Finished,
         Outcome::Failed,
@@ -275,18 +282,19 @@ fn rerun() -> impl Strategy<Value = Rerun> {
             EndedJob { job, key: class.into(), created_ms: 1, ended_ms: 7, worker: "w".into(), report, step: None };
         (ended, Bytes::from_static(b"body"))
     });
-    (0..2u64, SEQS, option::of(submit()), vec(job, 0..4), 0..3u32, text()).prop_map(
-        |(round, task, ended, jobs, attempts, actor)| {
+    let amend = option::weighted(0.2, random_workflows::amend().prop_map(Box::new));
+    (0..2u64, SEQS, option::of(submit()), vec(job, 0..4), 0..3u32, text(), amend).prop_map(
+        |(round, task, ended, jobs, attempts, actor, amend)| {
             let ended = ended.and_then(ended_task).map(|mut ended| {
                 ended.task.seq = task;
                 Box::new((ended, Bytes::from_static(b"body")))
             });
-            Rerun { round, task, ended, jobs, attempts, actor, amend: None }
+            Rerun { round, task, ended, jobs, attempts, actor, amend }
         },
     )
 }
 
-fn action() -> impl Strategy<Value = Action> {
+pub fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
         prop::sample::select(vec![0, 2, 3, 9, 51, 55, 99]).prop_map(Action::Kill),
         Just(Action::Finish(55)),
@@ -357,4 +365,26 @@ pub fn op() -> impl Strategy<Value = Op> {
         1 => (SEQS, 0..4u8).prop_map(|(seq, phase)| Op::Phase(seq, phase)),
         1 => (seqs(), any::<bool>(), any::<u8>()).prop_map(|(jobs, fail, code)| Op::TimeOut { jobs, fail, code }),
     ]
+}
+
+/// Any command, for tests that do not mind if workflows take the low numbers.
+pub fn any_command() -> impl Strategy<Value = Command> {
+    prop_oneof![4 => command().boxed(), 1 => random_workflows::command().boxed()]
+}
+
+/// Mostly for workflows.
+pub fn workflow_op() -> impl Strategy<Value = Op> {
+    prop_oneof![
+        2 => random_workflows::workflow().prop_map(|submit| Op::Plain(Command::SubmitWorkflow(Box::new(submit)))),
+        // The log does not check what a leader has read, so it is not told to forget what never was.
+        1 => random_workflows::command().boxed().prop_filter("forgets", |command| !forgets(command)).prop_map(Op::Plain),
+        40 => (any::<Index>(), random_workflows::on()).prop_map(|(index, on)| Op::On(index, on)),
+        3 => any::<Index>().prop_map(Op::Late),
+        2 => (any::<Index>(), step()).prop_map(|(index, step)| Op::Plan(index, step)),
+        2 => op().boxed(),
+    ]
+}
+
+fn forgets(command: &Command) -> bool {
+    matches!(command, Command::Update(update) if matches!(**update, Update::Forget { .. }))
 }

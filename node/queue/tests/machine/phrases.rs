@@ -1,0 +1,146 @@
+//! The lines of the golden scripts for workflows, notifications and blobs: `task VERB [NUMBER] [FIELD=VALUE]...`.
+//!
+//! ```text
+//! task submit array=3 build=true merge=2 partial=true parent=2 any_end=true registers=true key=k unique_below=1
+//!             files="a,b" notify="x,y" quota=2, and the fields of `submit`. merge and parent give the size of batches
+//! task kill 1                    also finish, hold, release, retry, move to=2, priority to=7: with all its jobs
+//! task amend 1 step=build again=true retry=true memory=2000 queue=2 priority=7 body=new files="a,b"
+//! task parent 1 jobs=3 succeeded=true; task set_back 1
+//! task registered 1 jobs="1,3,0" closed=true error=down
+//! task notify 1 add="x,y" stop=true; task notified 1 to=x event=1 error=down
+//! task forget before=10s
+//! task put name=a owner=ann content=1 bytes=300000 quota=1000000 upload=b chunk=0; task delete name=a
+//! task chunk name=a n=1
+//! ```
+
+use crate::language::{Fields, List, Time, submission, submit};
+use crate::leader::{act_on_whole, update};
+use crate::scripts::START_MS;
+use crate::store::Store;
+use bytes::Bytes;
+use moso_proto::TaskState;
+use moso_queue::Machine;
+use moso_queue::blob::{Blob, BlobChange};
+use moso_queue::command::{Action, Amend, Command, StepChange, Submit, SubmitWorkflow, Update, WorkflowOptions};
+use moso_queue::workflow::{FINISH_CODE, Outputs, Role};
+use std::error::Error;
+
+type Built<T> = Result<T, Box<dyn Error>>;
+
+/// What a line is read against.
+pub struct Context<'a> {
+    pub machine: &'a Machine,
+    pub store: &'a Store,
+    pub now_ms: u64,
+    /// The number of a submission.
+    pub number: u64,
+}
+
+impl Fields {
+    fn text(&mut self, name: &str) -> Box<str> {
+        self.0.remove(name).unwrap_or_default().into()
+    }
+
+    fn texts(&mut self, name: &str) -> Built<Vec<Box<str>>> {
+        Ok(self.take(name, List::default())?.0.into_iter().map(Into::into).collect())
+    }
+
+    fn maybe<T: std::str::FromStr<Err: Error + 'static>>(&mut self, name: &str) -> Built<Option<T>> {
+        Ok(self.0.remove(name).map(|text| text.parse()).transpose()?)
+    }
+}
+
+impl Context<'_> {
+    pub fn build(&self, verb: &str, task: u64, mut fields: Fields) -> Built<Command> {
+        let (machine, store) = (self.machine, self.store);
+        let act = |action| act_on_whole(machine, task, action);
+        let command = match verb {
+            "submit" => return self.workflow(fields),
+            "kill" => act(Action::Kill(9)),
+            "finish" => act(Action::Finish(FINISH_CODE)),
+            "hold" => act(Action::Hold("".into())),
+            "release" => act(Action::Release),
+            "retry" => act(Action::Retry(1)),
+            "move" => act(Action::Move(fields.take("to", 0)?)),
+            "priority" => act(Action::Priority(fields.take("to", 0)?)),
+            "amend" => {
+                let retry = fields.take("retry", false)?;
+                store.amendment(machine, task, retry, amend(&mut fields)?).ok_or("no such task")?
+            }
+            "parent" => {
+                let seen = Outputs { jobs: fields.take("jobs", 0)?, last_ms: 0, succeeded: fields.maybe("succeeded")? };
+                update(Update::Parent { task, seen: Some(seen) })
+            }
+            "set_back" => update(Update::Parent { task, seen: None }),
+            "registered" => {
+                let jobs: Vec<u32> = fields.texts("jobs")?.iter().map(|n| n.parse()).collect::<Result<_, _>>()?;
+                let (closed, error) = (fields.take("closed", false)?, fields.text("error"));
+                update(Update::Registered { task, jobs: jobs[..].try_into()?, closed, error })
+            }
+            "notify" => store.notify(machine, task, fields.take("stop", false)?, fields.texts("add")?),
+            "notified" => {
+                let (address, event, error) = (fields.text("to"), fields.take("event", 1)?, fields.text("error"));
+                let state = machine.notices(task).and_then(|notices| notices.state).unwrap_or(TaskState::Done);
+                update(Update::Notified { task, address, event, state, is_final: error.is_empty(), error })
+            }
+            "forget" => store.forget(machine, fields.take("before", Time(u64::MAX))?.0),
+            _ => Command::Blobs(Box::new(self.blobs(verb, &mut fields)?)),
+        };
+        fields.end()?;
+        Ok(command)
+    }
+
+    fn workflow(&self, mut fields: Fields) -> Built<Command> {
+        let (has_build, merge) = (fields.take("build", false)?, fields.maybe("merge")?);
+        let any_end = fields.take("any_end", false)?;
+        let options = WorkflowOptions {
+            key: fields.text("key"),
+            unique_below: fields.maybe("unique_below")?,
+            note: "".into(),
+            files: fields.texts("files")?,
+            notify: fields.texts("notify")?,
+            merge: (merge.unwrap_or(0), fields.take("partial", false)?),
+            parent: fields.maybe("parent")?.map(|size| (7, size, any_end)),
+            registers: fields.take("registers", false)?,
+            quota: fields.take("quota", 100)?,
+        };
+        let work = submit(fields, self.now_ms, self.number)?;
+        let step = Submit { plan: None, max_failed: 0, ..work.clone() };
+        let (build, merge) = (has_build.then(|| step.clone()), merge.map(|_| step));
+        Ok(Command::SubmitWorkflow(Box::new(SubmitWorkflow { work, build, merge, options })))
+    }
+
+    fn blobs(&self, verb: &str, fields: &mut Fields) -> Built<BlobChange> {
+        let (name, quota) = (fields.text("name"), fields.take("quota", u64::MAX)?);
+        let swap = |names: &[&str], add| self.store.swap(self.machine, names, add, quota);
+        let chunk = |content, n| (content, n, Bytes::from_static(b"chunk"));
+        Ok(match verb {
+            "put" => {
+                let content = submission(START_MS, fields.take("content", 1)?);
+                let (owner, bytes) = (fields.take("owner", "ann".to_owned())?.into(), fields.take("bytes", 5)?);
+                let blob = Blob { name: name.clone(), owner, content, bytes, ..Blob::default() };
+                let change = swap(&[&name, &fields.text("upload")], Some(blob));
+                BlobChange { chunk: fields.maybe("chunk")?.map(|n| chunk(content, n)), ..change }
+            }
+            "chunk" => {
+                let blob = self.store.blob(&name).ok_or("no such blob")?;
+                BlobChange { chunk: Some(chunk(blob.content, fields.take("n", 0)?)), ..swap(&[&name], Some(blob)) }
+            }
+            "delete" => swap(&[&name], None),
+            other => return Err(format!("no verb {other}").into()),
+        })
+    }
+}
+
+fn amend(fields: &mut Fields) -> Built<Amend> {
+    let change = StepChange {
+        role: Role::named(&fields.text("step")),
+        body: fields.text("body").into_string().into(),
+        queue: fields.take("queue", 0)?,
+        priority: fields.maybe("priority")?,
+        memory_mib: fields.take("memory", 0)?,
+        again: fields.take("again", false)?,
+        ..StepChange::default()
+    };
+    Ok(Amend { steps: vec![change], files: Some(fields.texts("files")?).filter(|files| !files.is_empty()), note: None })
+}
