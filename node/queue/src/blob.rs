@@ -57,7 +57,8 @@ pub struct BlobChange {
     /// As they were read. Their chunks are deleted too, unless `add` has the same.
     pub remove: Vec<Blob>,
     pub add: Option<Blob>,
-    /// Content, number and bytes.
+    /// Content, number and bytes. Unless its blob is new, that must be in both `remove` and `add`, or a late chunk would
+    /// outlast it.
     pub chunk: Option<([u8; 16], u32, Bytes)>,
     /// Maximum size of all blobs of the new blob's owner in this shard.
     pub quota_bytes: u64,

@@ -91,6 +91,7 @@ impl Machine {
                 }
             }
         }
+        self.act_on_added(action, targets, effects);
         released.into_iter().for_each(|task| self.open_if_released(task));
         tally.reply()
     }

@@ -22,6 +22,15 @@ impl Amend {
 }
 
 impl Machine {
+    /// Adds a build job if the change asks for one. That comes first, so that the work of the same command waits for it.
+    pub(super) fn build_again(&mut self, seq: u64, amend: &Amend, effects: &mut Effects) {
+        let is_wanted = amend.steps.iter().any(|change| change.again && change.role() == Role::Build);
+        let build = self.steps(seq).and_then(|steps| steps.build);
+        if let Some(build) = build.filter(|build| is_wanted && build.has_succeeded() && build.spare() > 0) {
+            self.grow(build.seq, 1, true, effects);
+        }
+    }
+
     /// `seq`: the number of a plain task, or of any step of a workflow.
     pub(super) fn amend(&mut self, seq: u64, amend: Amend, actor: &str, effects: &mut Effects) {
         for change in &amend.steps {
@@ -49,7 +58,6 @@ impl Machine {
     fn amend_step(&mut self, seq: u64, change: &StepChange, actor: &str, effects: &mut Effects) {
         let step = &self.tasks[&seq];
         let (class, priority, queue) = (step.class, step.priority, self.classes.get(step.class).key.queue);
-        let builds = change.again && step.role == Some(Role::Build) && step.has_succeeded() && step.spare() > 0;
         if step.array && !change.body.is_empty() {
             effects.bodies.push((seq, change.body.clone()));
         }
@@ -72,9 +80,6 @@ impl Machine {
                 Action::Move(queue) => drop(self.reclass_task(seq, |key| key.queue = queue, effects)),
                 _ => self.tasks.edit(seq).expect("it is live").priority = change.priority.unwrap_or(priority),
             }
-        }
-        if builds {
-            self.grow(seq, 1, true, effects);
         }
     }
 }

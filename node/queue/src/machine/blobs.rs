@@ -18,7 +18,11 @@ impl Machine {
         if let Err(refusal) = self.check_blobs(&change) {
             return Reply::Refused(refusal);
         }
-        let BlobChange { remove, add, chunk, .. } = change;
+        let BlobChange { mut remove, mut add, chunk, .. } = change;
+        // A chunk names its upload only to be refused once that is gone. It must not disturb the other chunks.
+        if remove == add.as_slice() {
+            (remove, add) = Default::default();
+        }
         for old in &remove {
             self.file_blob(old, false, effects);
             if old.bytes > 0 && add.as_ref().is_none_or(|new| new.content != old.content) {
@@ -38,7 +42,6 @@ impl Machine {
         if remove.iter().chain(add).any(|blob| rounds[blob.set()] != current[blob.set()]) {
             return Err(Refusal::new(Code::VersionMismatch, "a file may have changed meanwhile: read it again"));
         }
-        // An unfinished upload is deleted after longer than its id is valid, so no chunk is left without a blob.
         chunk.iter().try_for_each(|(content, ..)| self.check_id(content))?;
         let Some(new) = add else { return Ok(()) };
         let own = remove.iter().filter(|old| old.owner == new.owner);

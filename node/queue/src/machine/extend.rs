@@ -32,6 +32,7 @@ impl Machine {
         }
         // A step whose jobs have all ended is still in memory.
         let reopens = reopens || !self.tasks[&task].is_live();
+        amend.iter().for_each(|amend| self.build_again(task, amend, effects));
         self.revive_step(task);
         self.resume_workflow(task);
         let first = self.grow(task, jobs, reopens, effects);

@@ -118,6 +118,8 @@ impl Machine {
                     let text = format!("too many targets for messages: {count}, the maximum is {TARGETS_MAX}");
                     return Reply::Refused(Refusal::new(Code::TooLarge, text));
                 }
+                // Whoever has read the targets of an ended workflow would bring back the old ones.
+                self.rounds += u64::from(lasting && state.is_some());
                 self.notices.insert(notices);
                 match state {
                     Some(_) => self.note_state(task, state, effects),

@@ -36,6 +36,7 @@ impl Machine {
             return Reply::Refused(Refusal::new(Code::VersionMismatch, "the task has ended: read the archive again"));
         }
         let retries = reopens || amend.is_none() || !jobs.is_empty();
+        amend.iter().for_each(|amend| self.build_again(task, amend, effects));
         if !jobs.is_empty() {
             let scouts_again = self.has_failed_scouts(task, &jobs);
             self.revive_step(task);

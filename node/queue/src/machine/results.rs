@@ -47,6 +47,7 @@ impl Machine {
         let (seq, task, last) = (job.seq, job.task, job.last_attempt);
         let report = result.report.map_or_else(Report::default, |r| *r);
         match result.outcome {
+            Outcome::Finished if waits && self.merges_all(task) => return ResultStatus::Refused(Code::StaleAttempt),
             Outcome::Finished if leased || waits => {
                 self.end_job(seq, JobState::Finished, Reason::None, report, effects);
             }

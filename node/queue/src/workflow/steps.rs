@@ -74,7 +74,8 @@ impl<'a> Steps<'a> {
     }
 
     pub(crate) fn may_merge(&self) -> bool {
-        let wanted = self.workflow.merge.as_ref().is_some_and(|merge| merge.partial || self.has_work_succeeded());
+        let is_enough = self.workflow.stop == Some(Stop::Finish) || self.has_work_succeeded();
+        let wanted = self.workflow.merge.as_ref().is_some_and(|merge| merge.partial || is_enough);
         wanted && self.is_built() && self.workflow.stop != Some(Stop::Kill)
     }
 

@@ -1,10 +1,11 @@
 //! What an action on a whole workflow means for the jobs that it does not have yet.
 
-use crate::command::Action;
+use crate::command::{Action, Target};
 use crate::effect::Effects;
 use crate::limits::ATTEMPTS_MAX;
 use crate::machine::Machine;
 use crate::workflow::{FINISH_CODE, Stop, Workflow};
+use moso_proto::JobState;
 
 impl Machine {
     /// The workflow's record after the action, if that changes it.
@@ -53,5 +54,24 @@ impl Machine {
             }
         }
         self.touch(seq);
+    }
+
+    /// Acts on the jobs that steps have got since the leader looked for targets. Those that it found have been changed
+    /// already, and nothing but more attempts would change them twice.
+    pub(crate) fn act_on_added(&mut self, action: &Action, targets: &[Target], effects: &mut Effects) {
+        for target in targets {
+            let Target::Whole(seq) = target else { continue };
+            for step in self.workflows.get(seq).map(Workflow::steps).into_iter().flatten() {
+                let record = &self.tasks[&step];
+                let applies = match action {
+                    Action::Retry(_) => false,
+                    Action::Release => record.rest_state == JobState::Throttled && !record.is_paused(),
+                    _ => true,
+                };
+                if applies {
+                    let _ = self.act_on_rest(step, action, effects);
+                }
+            }
+        }
     }
 }

@@ -13,7 +13,7 @@ use crate::limits::LIVE_JOBS_MAX;
 use crate::plan::Stage;
 use crate::task::Task;
 use crate::workflow::{Registration, Role, Steps, Stop, Workflow};
-use moso_proto::JobState;
+use moso_proto::{JobState, level};
 use std::sync::Arc;
 
 impl Machine {
@@ -129,7 +129,7 @@ impl Machine {
             self.workflows.edit(&seq).expect("just looked at").parent = Some(parent);
         }
         if jobs > 0 {
-            self.grow(seq, jobs, false, effects);
+            self.add_batches(seq, jobs, effects);
         }
     }
 
@@ -161,8 +161,18 @@ impl Machine {
             self.unblock(step, may_merge, effects);
         }
         if jobs > 0 {
-            self.grow(step, jobs, false, effects);
+            self.add_batches(step, jobs, effects);
         }
+    }
+
+    /// Adds jobs to a step that reads outputs.
+    fn add_batches(&mut self, seq: u64, jobs: u32, effects: &mut Effects) {
+        if !self.live_steps(seq).is_built() {
+            self.block(seq);
+        }
+        self.grow(seq, jobs, false, effects);
+        // Failures pause a step only while it has live jobs. It has no goal, so no job ends here.
+        self.weigh(seq, &mut Vec::new(), effects);
     }
 
     fn spare(&self, step: &Task) -> u32 {
@@ -195,10 +205,17 @@ impl Machine {
         if step.is_live() {
             return;
         }
-        let step = self.tasks.edit(seq).expect("just looked at");
+        self.tasks.edit(seq).expect("just looked at").resume("run again by hand");
+        if waits {
+            self.block(seq);
+        }
+    }
+
+    /// Lets the next jobs of a step wait for the earlier steps, unless some of its jobs are live and so have begun.
+    fn block(&mut self, seq: u64) {
+        let Some(step) = self.tasks.edit_if(seq, |step| !step.is_live()) else { return };
         self.task_bytes -= step.memory_bytes();
-        step.resume("run again by hand");
-        if let Some(plan) = step.plan.as_mut().filter(|plan| waits && plan.stage != Stage::Blocked) {
+        if let Some(plan) = step.plan.as_mut().filter(|plan| plan.stage != Stage::Blocked) {
             (plan.stage, plan.scouts, plan.samples) = (Stage::Blocked, 0, Vec::new());
         }
         self.task_bytes += step.memory_bytes();
@@ -215,11 +232,19 @@ impl Machine {
         self.touch(seq);
     }
 
+    /// Whether this step's jobs read all outputs, so that a later attempt may have more to read than an earlier one.
+    pub(super) fn merges_all(&self, step: u64) -> bool {
+        let merge = self.workflow_of(step).and_then(|workflow| workflow.merge.as_ref());
+        merge.is_some_and(|merge| merge.seq == step && merge.batches.size == 0)
+    }
+
     fn edit_registration(&mut self, seq: u64, edit: impl FnOnce(&mut Registration)) {
         self.workflows.edit(&seq).and_then(|workflow| workflow.registration.as_mut()).map(edit);
     }
 
     pub(super) fn update(&mut self, update: Update, effects: &mut Effects) -> Reply {
+        // As for a submission. A shard without a level would not store its rounds.
+        self.level = self.level.max(level::STEPS);
         match update {
             Update::Parent { task, seen } => {
                 let parent = self.workflows.edit(&task).and_then(|workflow| workflow.parent.as_mut());

@@ -127,6 +127,10 @@ impl Machine {
         if blocked {
             plan.after.clear();
         }
+        // A goal is a part of all jobs, and a step that gets them one by one would reach it too early.
+        if role != Role::Work || step.array == 0 {
+            plan.goal = 0;
+        }
         let opens = plan.after.is_empty() && !blocked;
         let seq = self.add_submitted(&step, Default::default(), room, effects);
         let task = self.tasks.edit(seq).expect("just added");
