@@ -32,6 +32,11 @@ impl Command {
         Command { argv: argv.into_iter().map(Into::into).collect(), ..Command::default() }
     }
 
+    /// A command that `sh` runs.
+    pub fn shell(script: impl Into<String>) -> Self {
+        Command::new(["sh".to_owned(), "-c".to_owned(), script.into()])
+    }
+
     /// Encodes the command as a body.
     pub fn encode(&self) -> Bytes {
         serde_json::to_vec(self).expect("strings and maps of strings are always JSON").into()

@@ -3,8 +3,9 @@
 use crate::command::Command;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::ops::Not;
 
-/// A command with files: the body of jobs with the body type [`StagedCommand::BODY_TYPE`], encoded as JSON. The crate
+/// A command with files: the body of jobs with its [body type](StagedCommand::body_type), encoded as JSON. The crate
 /// `moso-data` submits such jobs, and `moso-runner` runs them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -24,6 +25,18 @@ pub struct StagedCommand {
     /// A dataset and a site. Instead of running a command, the worker has Rucio copy the dataset to the site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub brings: Option<(String, String)>,
+    /// The job is its task's build: once it has succeeded, the worker stores its folder.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub builds: bool,
+    /// The worker unpacks the folder that the task's build has left, in place of the bundle.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub uses_build: bool,
+    /// The job's inputs are outputs of other jobs, which [`Client::inputs`](crate::Client::inputs) names.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub reads_outputs: bool,
+    /// The folder and the name of a merge job's output. They are not in the manifest, which an extension replaces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merges_to: Option<(String, String)>,
 }
 
 /// A job's body is not a command. Its submitter must correct it.
@@ -34,20 +47,34 @@ pub struct BadBody(String);
 impl StagedCommand {
     /// The body type of commands with files.
     pub const BODY_TYPE: &'static str = "command with files";
+    /// The body type of commands that depend on another step or task. Older workers would run them without their
+    /// files, and refuse this type.
+    pub const STEP_BODY_TYPE: &'static str = "command in steps";
+
+    /// The type with which this body must be submitted.
+    pub fn body_type(&self) -> &'static str {
+        let is_step = self.builds || self.uses_build || self.reads_outputs || self.merges_to.is_some();
+        if is_step { Self::STEP_BODY_TYPE } else { Self::BODY_TYPE }
+    }
+
+    /// Whether bodies of this type are commands with files.
+    pub fn is_body_type(body_type: &str) -> bool {
+        [Self::BODY_TYPE, Self::STEP_BODY_TYPE].contains(&body_type)
+    }
 
     /// Encodes the command as a body.
     pub fn encode(&self) -> Bytes {
         serde_json::to_vec(self).expect("strings and maps of strings are always JSON").into()
     }
 
-    /// Decodes a body of this type, or that of a plain [`Command`], which has no files.
+    /// Decodes a body of these types, or that of a plain [`Command`], which has no files.
     ///
     /// # Errors
     /// [`BadBody`] if the body has another type, is malformed, or names no program.
     pub fn decode(body_type: &str, body: &[u8]) -> Result<Self, BadBody> {
         match body_type {
             Command::BODY_TYPE => Command::decode(body).map(Self::from).map_err(|error| BadBody(error.to_string())),
-            Self::BODY_TYPE => {
+            Self::BODY_TYPE | Self::STEP_BODY_TYPE => {
                 let staged: Self = serde_json::from_slice(body)
                     .map_err(|error| BadBody(format!("the body is not a command with files: {error}")))?;
                 let runs_command = staged.closes.is_none() && staged.brings.is_none();
@@ -70,6 +97,15 @@ impl From<Command> for StagedCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_older_workers_would_run_wrongly_has_its_own_type() {
+        let plain = StagedCommand::from(Command::new(["true"]));
+        assert_eq!((plain.body_type(), plain.encode()), (StagedCommand::BODY_TYPE, plain.command.encode()));
+        let follower = StagedCommand { reads_outputs: true, ..plain };
+        assert_eq!(follower.body_type(), StagedCommand::STEP_BODY_TYPE);
+        assert_eq!(StagedCommand::decode(follower.body_type(), &follower.encode()).unwrap(), follower);
+    }
 
     #[test]
     fn only_commands_are_decoded() {
