@@ -2,15 +2,18 @@
 
 use crate::error::{IoContext as _, Result, refuse};
 use bytes::Bytes;
-use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use flate2::{Compression, GzBuilder};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 /// Maximum size of an archive, bytes. Workers fetch it from the nodes, which are not meant to carry data.
 const BYTES_MAX: usize = 256 << 20;
+/// The first so many bytes of a build's archive tell it from that of any other build.
+pub const STAMP_BYTES: u64 = 64;
 
 type Archive = tar::Builder<GzEncoder<Vec<u8>>>;
 
@@ -56,6 +59,40 @@ fn add_content(archive: &mut Archive, folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Packs all that a build has left in its folder, also hidden files. Links stay links.
+///
+/// # Errors
+/// If a file cannot be read, or if the archive exceeds 256 MiB.
+pub fn pack_build(folder: &Path, attempt: u32) -> Result<Bytes> {
+    let stamp = format!("{attempt} {}", UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
+    let packed = GzBuilder::new().comment(stamp).write(Bounded(Vec::new()), Compression::default());
+    let mut archive = tar::Builder::new(packed);
+    archive.follow_symlinks(false);
+    match archive.append_dir_all(".", folder).and_then(|()| archive.into_inner()?.finish()) {
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+            let most = BYTES_MAX >> 20;
+            refuse!("the build has left more than {most} MiB, packed: let it delete what the jobs do not need")
+        }
+        packed => Ok(packed.context(|| "cannot pack what the build has left")?.0.into()),
+    }
+}
+
+/// Memory for an archive, so that a build of any size cannot take all of the worker's.
+struct Bounded(Vec<u8>);
+
+impl io::Write for Bounded {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.0.len() + bytes.len() > BYTES_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Unpacks an archive into a folder.
 ///
 /// # Errors
@@ -68,6 +105,19 @@ pub fn unpack(archive: &Path, folder: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_build_arrives_whole_and_differs_from_the_one_before() {
+        let [built, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        fs::write(built.path().join(".hidden"), "made").unwrap();
+        std::os::unix::fs::symlink("nowhere", built.path().join("link")).unwrap();
+        let [first, second] = [1, 2].map(|attempt| pack_build(built.path(), attempt).unwrap());
+        assert_ne!(first[..STAMP_BYTES as usize], second[..STAMP_BYTES as usize]);
+        fs::write(built.path().join("archive"), first).unwrap();
+        unpack(&built.path().join("archive"), to.path()).unwrap();
+        assert_eq!(fs::read_to_string(to.path().join(".hidden")).unwrap(), "made");
+        assert!(to.path().join("link").is_symlink());
+    }
 
     #[test]
     fn files_and_folders_arrive_under_their_names() {

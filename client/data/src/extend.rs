@@ -1,13 +1,14 @@
 //! Adds jobs to a task: further runs of its command, or jobs for files that are new.
 
 use crate::error::{Error, Result, refuse};
-use crate::find::find;
+use crate::find::{find, find_any};
 use crate::location::Input;
 use crate::manifest::{self, Manifest};
-use crate::{locality, storage, task};
+use crate::{check, locality, steps, storage};
 use moso_client::v1::{ExtendRequest, SubmitReply, TaskView};
 use moso_client::{Client, StagedCommand};
 use moso_proto::object::kind::QUEUE;
+use moso_proto::step::Role;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -28,8 +29,8 @@ pub struct Extension {
     client: Client,
     task: u64,
     words: Vec<String>,
-    /// The new files of the last look, with their sizes then.
-    seen: BTreeSet<Input>,
+    /// The new files of the last look, with their sizes then. `None`: there was no look yet.
+    seen: Option<BTreeSet<Input>>,
 }
 
 /// Jobs that were added.
@@ -47,7 +48,7 @@ pub struct Extended {
 impl Extension {
     /// An extension of the task with this id.
     pub fn new(client: &Client, task: u64) -> Self {
-        Extension { client: client.clone(), task, words: Vec::new(), seen: BTreeSet::new() }
+        Extension { client: client.clone(), task, words: Vec::new(), seen: None }
     }
 
     /// Looks for files here, named as for [`find`]. Default: where the task has found its files.
@@ -62,10 +63,12 @@ impl Extension {
     /// # Errors
     /// [`Error::Invalid`] if the task reads files.
     pub async fn add_jobs(&self, jobs: u32) -> Result<Extended> {
-        let (_, _, None) = self.open().await? else {
+        let (task, _, manifest) = self.open().await?;
+        if manifest.as_ref().is_some_and(Manifest::has_inputs) {
             let id = self.task;
             return Err(Error::Invalid(format!("the jobs of task {id} read files: add files, not a count of jobs")));
-        };
+        }
+        manifest.iter().try_for_each(|manifest| check_writable(&task, manifest))?;
         let reply = self.client.extend(ExtendRequest { task_id: self.task, jobs, ..ExtendRequest::default() }).await?;
         Ok(Extended { reply, files: 0, bytes: 0 })
     }
@@ -88,7 +91,8 @@ impl Extension {
     }
 
     async fn add_files(&mut self, only_settled: bool) -> Result<Option<Extended>> {
-        let (task, mut staged, Some(manifest)) = self.open().await? else {
+        let (task, staged, manifest) = self.open().await?;
+        let Some(manifest) = manifest.filter(Manifest::has_inputs) else {
             return Err(Error::Invalid(format!("task {} reads no files: give a count of jobs to add", self.task)));
         };
         let Some(source) = manifest.source() else {
@@ -96,10 +100,15 @@ impl Extension {
         };
         let mut jobs = manifest.jobs().await?;
         let known: HashSet<&str> = jobs.inputs.iter().map(|input| input.path.as_str()).collect();
-        let mut new = find(if self.words.is_empty() { &source.words } else { &self.words }).await?;
+        // A place that is watched may be empty for a while. One that is named for a single look is likely mistyped.
+        let mut new = match (self.words.is_empty(), only_settled || self.seen.is_some()) {
+            (true, _) => find_any(&source.words).await?,
+            (false, true) => find_any(&self.words).await?,
+            (false, false) => find(&self.words).await?,
+        };
         new.retain(|input| !known.contains(input.path.as_str()));
         if only_settled {
-            let before = std::mem::replace(&mut self.seen, new.iter().cloned().collect());
+            let before = self.seen.replace(new.iter().cloned().collect()).unwrap_or_default();
             new.retain(|input| before.contains(input));
         }
         if new.is_empty() {
@@ -109,38 +118,50 @@ impl Extension {
         let (first, files, bytes) = (jobs.count, new.len() as u64, new.iter().map(|input| input.bytes).sum());
         jobs.add(new, source.rule)?;
         let jobs = Arc::new(jobs);
-        task::check(&staged.command, &jobs, first, manifest.output()).await?;
-        let longer = manifest::write(&jobs, manifest.output().cloned(), Some(source.clone()));
-        let name = self.client.put_file(longer).await?.name;
-        staged.manifest = Some(name.clone());
+        check::work(&staged.command, &jobs, first, manifest.output(), manifest.merged()).await?;
+        let (output, merged) = (manifest.output().cloned(), manifest.merged().cloned());
+        let name = self.client.put_file(manifest::write(&jobs, output, merged, Some(source.clone()))).await?.name;
+        Ok(Some(Extended { reply: self.extend(&task, jobs.count - first, name).await?, files, bytes }))
+    }
+
+    /// Adds jobs, and gives all jobs the longer manifest.
+    async fn extend(&self, task: &TaskView, jobs: u32, manifest: String) -> Result<SubmitReply> {
+        // Read again, because the command may have been changed while the files were listed.
+        let mut body = steps::work_body(&self.client, task).await?;
+        body.manifest = Some(manifest.clone());
+        let is_plain = task.steps.is_empty();
         let request = ExtendRequest {
             task_id: self.task,
-            jobs: jobs.count - first,
+            jobs,
             from: task.jobs,
-            body: staged.encode(),
+            body: body.encode(),
+            files: body.manifest.into_iter().chain(body.bundle).filter(|_| !is_plain).collect(),
             ..ExtendRequest::default()
         };
         let reply = self.client.extend(request).await?;
-        self.client.keep_file(&name, self.task).await?;
-        Ok(Some(Extended { reply, files, bytes }))
+        if is_plain {
+            self.client.keep_file(&manifest, self.task).await?;
+        }
+        Ok(reply)
     }
 
-    /// The task, its command if it has files, and its manifest if it reads any.
+    /// The task, and its command and manifest if it has files.
     async fn open(&self) -> Result<(TaskView, StagedCommand, Option<Manifest>)> {
         let task = self.client.task(self.task).await?;
-        if task.body_type != StagedCommand::BODY_TYPE {
+        if task.parent > 0 {
+            let (id, parent) = (self.task, task.parent);
+            return Err(Error::Invalid(format!("task {id} reads the outputs of task {parent}: extend that one")));
+        }
+        if !StagedCommand::is_body_type(&task.body_type) {
             return Ok((task, StagedCommand::default(), None));
         }
-        let body = self.client.job_with_body(task.first_job_id).await?.body;
-        let Ok(staged) = StagedCommand::decode(&task.body_type, &body) else {
-            refuse!("the task's command is no longer kept: submit a new task");
-        };
-        // This fails if the files are gone, and otherwise keeps them for a further while.
-        for name in staged.bundle.iter().chain(&staged.manifest) {
+        let staged = steps::work_body(&self.client, &task).await?;
+        // The files of a plain task expire. This fails if they are gone, and otherwise keeps them for a further while.
+        for name in staged.bundle.iter().chain(&staged.manifest).filter(|_| task.steps.is_empty()) {
             self.client.keep_file(name, self.task).await?;
         }
         let manifest = match &staged.manifest {
-            Some(name) => Some(Manifest::open(&self.client, name).await?).filter(Manifest::has_inputs),
+            Some(name) => Some(Manifest::open(&self.client, name).await?),
             None => None,
         };
         Ok((task, staged, manifest))
@@ -148,15 +169,26 @@ impl Extension {
 
     /// Refuses new files that the task's workers may not see, or whose outputs have no place any more.
     async fn check_reach(&self, task: &TaskView, manifest: &Manifest, new: &[Input]) -> Result<()> {
-        let target = manifest.output();
-        if let Some(target) = target.filter(|target| task.ended_ms > 0 && storage::must_be_closed(&target.folder)) {
-            refuse!("{} was closed when the task had ended: submit a new task with another output", target.folder);
-        }
+        check_writable(task, manifest)?;
         let needs = self.client.job(task.first_job_id).await?.needs.unwrap_or_default().tags;
-        let tags = locality::tags(&self.client.find_objects(QUEUE).await?, new, target)?;
+        let tags = locality::tags(&self.client.find_objects(QUEUE).await?, new, manifest.output())?;
         match tags.iter().find(|tag| !needs.contains(tag)) {
             Some(tag) => refuse!("workers of this task may not see {tag}: submit a new task for these files"),
             None => Ok(()),
         }
     }
+}
+
+/// Refuses further jobs of a task whose results are final, as those in Rucio are.
+fn check_writable(task: &TaskView, manifest: &Manifest) -> Result<()> {
+    let merged = manifest.merged().filter(|merged| storage::must_be_closed(&merged.target.folder));
+    let mut datasets = manifest.output().into_iter().chain(merged.map(|merged| &merged.target));
+    if let Some(target) = datasets.find(|target| task.ended_ms > 0 && storage::must_be_closed(&target.folder)) {
+        refuse!("{} was closed when the task had ended: submit a new task with another output", target.folder);
+    }
+    let has_merged = task.steps.iter().any(|step| step.step == Role::Merge.name() && step.jobs > 0);
+    if let Some(merged) = merged.filter(|merged| merged.jobs_per_job == 0 && has_merged) {
+        refuse!("Rucio cannot replace {} by a larger merge: submit a new task", merged.target.file(0, &[]));
+    }
+    Ok(())
 }

@@ -19,21 +19,30 @@ const THREADS_MAX: usize = 32;
 /// # Errors
 /// If a location cannot be read or has no files, or if there are more than ten million files.
 pub async fn find(words: &[impl AsRef<str>]) -> Result<Vec<Input>> {
+    search(words, false).await
+}
+
+/// Like [`find`], but a folder, pattern or dataset may have no files for now.
+pub(crate) async fn find_any(words: &[impl AsRef<str>]) -> Result<Vec<Input>> {
+    search(words, true).await
+}
+
+async fn search(words: &[impl AsRef<str>], may_be_empty: bool) -> Result<Vec<Input>> {
     let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
     let mut found = Vec::new();
     for word in &words {
         found.extend(match word.strip_prefix('@') {
             Some(list) => {
                 let lines = lines(list).await.map_err(|error| error.during(format!("cannot read the list {list}")))?;
-                find_all(&lines).await.map_err(|error| error.during(format!("in the list {list}")))?
+                find_all(&lines, may_be_empty).await.map_err(|error| error.during(format!("in the list {list}")))?
             }
-            None => find_all(&[(*word).to_owned()]).await?,
+            None => find_all(&[(*word).to_owned()], may_be_empty).await?,
         });
     }
     found.sort();
     found.dedup();
     match found.len() {
-        0 => refuse!("{} has no files; `DIR/**/*` also finds those in subfolders", words.join(" ")),
+        0 if !may_be_empty => refuse!("{} has no files; `DIR/**/*` also finds those in subfolders", words.join(" ")),
         files if files > INPUTS_MAX => refuse!("{files} input files are too many: the maximum is {INPUTS_MAX}"),
         _ => Ok(found),
     }
@@ -53,21 +62,21 @@ async fn lines(list: &str) -> Result<Vec<String>> {
     Ok(text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect())
 }
 
-async fn find_all(locations: &[String]) -> Result<Vec<Input>> {
+async fn find_all(locations: &[String], may_be_empty: bool) -> Result<Vec<Input>> {
     let (mut paths, mut found) = (Vec::new(), Vec::new());
     for text in locations {
         match text.parse()? {
             Location::Path(path) => paths.push(path),
             remote => match storage::list(&remote).await? {
-                files if files.is_empty() => refuse!("{remote} has no files"),
+                files if files.is_empty() && !may_be_empty => refuse!("{remote} has no files"),
                 files => found.extend(files),
             },
         }
     }
-    blocking(move || paths.iter().try_for_each(|path| add(path, &mut found)).map(|()| found)).await
+    blocking(move || paths.iter().try_for_each(|path| add(path, may_be_empty, &mut found)).map(|()| found)).await
 }
 
-fn add(path: &Path, found: &mut Vec<Input>) -> Result<()> {
+fn add(path: &Path, may_be_empty: bool, found: &mut Vec<Input>) -> Result<()> {
     let name = text(path)?;
     match fs::metadata(path) {
         Ok(metadata) if metadata.is_dir() => {
@@ -83,7 +92,7 @@ fn add(path: &Path, found: &mut Vec<Input>) -> Result<()> {
             let unreadable =
                 |error: glob::GlobError| Error::io(format!("cannot list {}", error.path().display()), error.into());
             add_files(paths.map(|path| path.map_err(unreadable)).collect::<Result<_>>()?, found)?;
-            if found.len() == before { refuse!("no file matches {name}") } else { Ok(()) }
+            if found.len() == before && !may_be_empty { refuse!("no file matches {name}") } else { Ok(()) }
         }
     }
 }
@@ -159,6 +168,7 @@ mod tests {
             fs::write(at("list"), text).unwrap();
             assert_eq!(names(&[format!("@{}", at("list"))]).await, ["a.root", "b.root"]);
         }
+        assert_eq!(find_any(&[at("*.txt2")]).await.unwrap(), []);
         for (word, why) in
             [(at("c.root"), "cannot read"), (at("*.txt2"), "no file matches"), ("gsiftp://x".into(), "not in gsiftp:")]
         {

@@ -2,8 +2,9 @@
 //!
 //! [`FileTask`] finds the input files, splits them into jobs, and submits the task. The cluster keeps the list of
 //! files ([`Manifest`]) and the user's scripts ([`bundle`]); the data themselves never pass through a node.
-//! [`TaskFiles`] shows the state of each file and fetches the outputs, and [`Extension`] adds jobs for new files. The
-//! crate `moso-runner` runs the jobs; `examples/count_words.rs` does all of it.
+//! [`TaskFiles`] shows the state of each file and fetches the outputs, [`Extension`] adds jobs for new files, and
+//! [`Amendment`] changes what the jobs run and need. The crate `moso-runner` runs the jobs; see
+//! `examples/count_words.rs`.
 //!
 //! ```no_run
 //! use moso_client::{Client, Command};
@@ -22,6 +23,32 @@
 //! for file in TaskFiles::open(&client, task.id()).await?.files().await? {
 //!     println!("{}: {}", file.input.path, file.state);
 //! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A task can build its program first and [`Merge`] its outputs, and another one can read them as they come. The cluster
+//! does all that without the submitter's process:
+//!
+//! ```no_run
+//! use moso_client::{Client, Command};
+//! use moso_data::{FileTask, Merge};
+//!
+//! # async fn example(client: Client) -> moso_data::Result<()> {
+//! let reco = FileTask::command("CERN", Command::new(["./reco", "{input}", "{output}"]))
+//!     .send(".")
+//!     .build(Command::shell("make reco"))
+//!     .input("/data/run7")
+//!     .output("/data/reco7")
+//!     .key("reco of run 7")
+//!     .submit(&client)
+//!     .await?;
+//! FileTask::command("CERN", Command::new(["fill", "{input}", "{output}"]))
+//!     .follow(reco.id())
+//!     .output("/data/hist7")
+//!     .merge(Merge::new(Command::shell("hadd {output} {inputs}"), "/data/run7.hist"))
+//!     .submit(&client)
+//!     .await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -47,7 +74,11 @@
 
 #![warn(missing_docs)]
 
+mod amend;
 pub mod bundle;
+mod chain;
+mod check;
+mod copy;
 mod error;
 mod extend;
 mod find;
@@ -55,15 +86,20 @@ pub mod locality;
 mod location;
 mod logs;
 mod manifest;
+pub mod outputs;
 pub mod overwrite;
 pub mod placeholders;
 mod split;
 mod status;
+mod steps;
 pub mod storage;
+mod submission;
 mod target;
 mod task;
 mod text;
 
+pub use amend::Amendment;
+pub use copy::Fetched;
 pub use error::{Error, Result};
 pub use extend::{Extended, Extension};
 pub use find::find;
@@ -71,7 +107,8 @@ pub use location::{Input, Location};
 pub use logs::LogStore;
 pub use manifest::Manifest;
 pub use split::{JOB_FILES_MAX, SplitRule};
-pub use status::{Fetched, FileState, FileStatus, JobFiles, Stuck, TaskFiles};
+pub use status::{FileState, FileStatus, JobFiles, Stuck, TaskFiles};
+pub use steps::Merge;
 pub use target::Target;
 pub use task::{FileTask, Submitted};
 pub use text::decode_text;

@@ -5,12 +5,14 @@
 use crate::error::{Error, Result};
 use crate::location::Input;
 use crate::split::{Jobs, SplitRule};
-use crate::target::Target;
+use crate::target::{Merged, Target};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use moso_client::v1::TaskView;
 use moso_client::{Client, Code};
+use moso_proto::step::build_file;
 use serde::{Deserialize, Serialize};
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
@@ -33,6 +35,8 @@ struct Head {
     parts: Vec<(u32, u64, u64)>,
     output: Option<Target>,
     source: Option<Source>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    merged: Option<Merged>,
 }
 
 /// Where a task has found its files, to look there again for new ones.
@@ -48,7 +52,7 @@ pub(crate) struct Source {
 type Part = Arc<Vec<Vec<Input>>>;
 
 /// Encodes the manifest of these jobs.
-pub(crate) fn write(jobs: &Jobs, output: Option<Target>, source: Option<Source>) -> Bytes {
+pub(crate) fn write(jobs: &Jobs, output: Option<Target>, merged: Option<Merged>, source: Option<Source>) -> Bytes {
     const IN_MEMORY: &str = "strings and numbers can always be written to memory";
     let (mut parts, mut body) = (Vec::new(), Vec::new());
     let mut first = 0;
@@ -64,7 +68,7 @@ pub(crate) fn write(jobs: &Jobs, output: Option<Target>, source: Option<Source>)
         first += fit;
     }
     let source = source.filter(|source| source.words.iter().map(String::len).sum::<usize>() < SOURCE_BYTES_MAX);
-    let head = Head { moso_files: jobs.inputs.len() as u64, parts, output, source };
+    let head = Head { moso_files: jobs.inputs.len() as u64, parts, output, source, merged };
     let mut file = serde_json::to_vec(&head).expect(IN_MEMORY);
     file.push(b'\n');
     file.append(&mut body);
@@ -99,12 +103,21 @@ impl Manifest {
     /// # Errors
     /// If a call of the cluster fails.
     pub async fn of_task(client: &Client, task: u64) -> Result<Option<Manifest>> {
+        Manifest::of(client, &client.task(task).await?).await
+    }
+
+    pub(crate) async fn of(client: &Client, task: &TaskView) -> Result<Option<Manifest>> {
+        let names = match task.steps.is_empty() {
+            true => client.files_of(task.task_id).await?.into_iter().map(|file| file.name).collect(),
+            false => task.files.clone(),
+        };
         let mut longest: Option<Manifest> = None;
-        for file in client.files_of(task).await? {
-            let found = match Manifest::open(client, &file.name).await {
-                // The task's bundle, or a file that has expired meanwhile.
+        for name in names.iter().filter(|name| **name != build_file(task.task_id)) {
+            let found = match Manifest::open(client, name).await {
+                // The task's bundle.
                 Err(Error::Damaged(_)) => continue,
-                Err(Error::Cluster(error)) if error.code() == Some(Code::NotFound) => continue,
+                // The lists of a plain task expire one by one.
+                Err(Error::Cluster(error)) if task.steps.is_empty() && error.code() == Some(Code::NotFound) => continue,
                 found => found?,
             };
             longest = longest.into_iter().chain([found]).max_by_key(|manifest| manifest.head.moso_files);
@@ -135,6 +148,10 @@ impl Manifest {
         !self.head.parts.is_empty()
     }
 
+    pub(crate) fn merged(&self) -> Option<&Merged> {
+        self.head.merged.as_ref()
+    }
+
     pub(crate) fn source(&self) -> Option<&Source> {
         self.head.source.as_ref()
     }
@@ -143,11 +160,7 @@ impl Manifest {
     pub(crate) async fn jobs(&self) -> Result<Jobs> {
         let mut jobs = Jobs::default();
         for number in 0..self.head.parts.len() {
-            for files in &*self.part(number).await? {
-                jobs.ranges.push(jobs.inputs.len()..jobs.inputs.len() + files.len());
-                jobs.inputs.extend_from_slice(files);
-                jobs.count += 1;
-            }
+            self.part(number).await?.iter().for_each(|files| jobs.push(files));
         }
         Ok(jobs)
     }
@@ -186,7 +199,7 @@ mod tests {
         let path = |n| format!("/eos/data/2026/run7/events_{n:07}.root");
         let inputs: Vec<Input> = (0..100_000).map(|n| Input { path: path(n), bytes: 2_000_000_000 + n }).collect();
         let jobs: Vec<_> = (0..10_000).map(|job| job * 10..job * 10 + 10).collect();
-        let file = write(&Jobs { inputs: inputs.clone(), ranges: jobs, count: 10_000 }, None, None);
+        let file = write(&Jobs { inputs: inputs.clone(), ranges: jobs, count: 10_000 }, None, None, None);
         assert!(file.len() < 1_200_000, "{} bytes", file.len());
         let (head, start) = read_head(&file[..HEAD_BYTES as usize]).unwrap();
         assert_eq!((head.moso_files, head.parts.len()), (100_000, 10));
@@ -211,7 +224,7 @@ mod tests {
         let mut jobs = Jobs::default();
         jobs.add(inputs, SplitRule::files(2)).unwrap();
         let source = Source { words: vec!["/data/run7".into()], rule: SplitRule::files(2) };
-        let written = write(&jobs, Target::parse("file:/data/out7", true).ok(), Some(source));
+        let written = write(&jobs, Target::parse("file:/data/out7", true).ok(), None, Some(source));
         assert_eq!(read(&written), (head, part));
         assert_eq!(written.split(|byte| *byte == b'\n').next(), sample.split(|byte| *byte == b'\n').next());
     }

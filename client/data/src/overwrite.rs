@@ -2,16 +2,18 @@
 //!
 //! Files are compared by device and inode, so that no other spelling of a path, link or second mount hides an input. A
 //! folder that a job has published carries a digest of its entries in an extended attribute. Only while the digest
-//! matches may a later output replace the folder; on a file system without such attributes, none may.
+//! matches may a later output replace the folder; on a file system without such attributes, none may. Merged
+//! files carry such a digest too, because they get their names from the user, long before they are written.
 
 use crate::error::{IoContext as _, Result, blocking, refuse};
 use crate::find::in_parallel;
 use crate::location::{Input, Location};
 use crate::split::Jobs;
 use crate::storage::rucio;
-use crate::target::Target;
+use crate::target::{Merged, Target};
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
+use rustix::io::Errno;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
@@ -20,7 +22,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-/// The extended attribute with the digest of a published folder.
+/// The extended attribute with the digest of a published folder or merged file.
 const ATTRIBUTE: &str = "user.moso.output";
 /// Maximum number of links on the way to a file, as in Linux.
 const LINKS_MAX: usize = 41;
@@ -90,12 +92,77 @@ fn check_folders(outputs: &[PathBuf]) -> Result<()> {
     }
 }
 
-/// Marks a folder that a job has written, so that a later attempt may replace it.
+/// Refuses to write a merged file over a file that is not as a merge has left it. Where the file system has no
+/// extended attributes, the check at the submission has to do.
 ///
 /// # Errors
-/// If the folder cannot be read, or its file system has no extended attributes.
-pub fn mark_published(folder: &Path) -> io::Result<()> {
-    Ok(lsetxattr(folder, ATTRIBUTE, &digest(folder)?, XattrFlags::empty())?)
+/// [`Error::Refused`](crate::Error::Refused), naming the file.
+pub fn check_merged_path(path: &Path) -> Result<()> {
+    match lgetxattr(path, ATTRIBUTE, &mut [0_u8; SHA256_OUTPUT_LEN][..]) {
+        Err(Errno::NOTSUP) => Ok(()),
+        // A link cannot be marked, and has no data to lose.
+        _ if path.is_symlink() => Ok(()),
+        _ => check_own_file(path),
+    }
+}
+
+fn check_own_file(path: &Path) -> Result<()> {
+    if path.symlink_metadata().is_ok_and(|found| !found.is_dir()) && !is_as_published(path) {
+        refuse!(
+            "the merge would replace {}, which moso cannot tell to be its own: move the file away, or merge into \
+             another one",
+            path.display()
+        );
+    }
+    Ok(())
+}
+
+/// Marks a folder or a merged file that a job has written, so that a later job may replace it.
+///
+/// # Errors
+/// If it cannot be read, or its file system has no extended attributes.
+pub fn mark_published(output: &Path) -> io::Result<()> {
+    Ok(lsetxattr(output, ATTRIBUTE, &digest(output)?, XattrFlags::empty())?)
+}
+
+/// Refuses merged files that would replace an input or an output of these jobs. Those of a new task must not replace
+/// anything else either.
+pub(crate) async fn check_merged(merged: &Merged, outputs: &Target, jobs: &Arc<Jobs>, is_new: bool) -> Result<()> {
+    let (folder, names) = (&merged.target.folder, merged.names(jobs.count));
+    // Files of Rucio are named within their scope, whatever their dataset.
+    if is_same_folder(folder, &outputs.folder) || folder.join("x") == outputs.folder.join("x") {
+        let names: HashSet<&String> = names.iter().collect();
+        if let Some(name) = outputs.names(jobs, 0).find(|name| names.contains(name)) {
+            refuse!("a job and the merge would both write {}: merge into another file", folder.join(&name));
+        }
+    }
+    match folder {
+        Location::Path(folder) => {
+            let (folder, jobs) = (without_missing(folder), jobs.clone());
+            blocking(move || {
+                let taken = existing(&folder, names.into_iter())?;
+                check_inputs(&taken, &jobs.inputs)?;
+                let foreign = if is_new { &taken[..] } else { &[] };
+                foreign.iter().try_for_each(|path| check_own_file(path)).and_then(|()| check_folders(foreign))
+            })
+            .await
+        }
+        Location::S3 { .. } => check_objects(folder, names.into_iter(), &jobs.inputs),
+        Location::Rucio { .. } if is_new => rucio::check_unused(folder, names.into_iter(), true).await,
+        Location::Rucio { .. } => Ok(()),
+    }
+}
+
+/// Whether two locations are the same folder, however they are spelled or linked.
+pub(crate) fn is_same_folder(one: &Location, other: &Location) -> bool {
+    let found = |path: &Path| without_missing(path).metadata().ok().map(|found| identity(&found));
+    match (one, other) {
+        (Location::Path(one), Location::Path(other)) => {
+            one == other || found(one).is_some_and(|one| Some(one) == found(other))
+        }
+        (Location::S3 { .. }, _) => one.join("") == other.join(""),
+        _ => one == other,
+    }
 }
 
 /// Refuses the outputs of the jobs from `first` on if they would destroy anything, as far as that can be known now. No
@@ -110,15 +177,16 @@ pub(crate) async fn check_outputs(target: &Target, jobs: &Arc<Jobs>, first: u32)
             })
             .await
         }
-        Location::S3 { .. } => {
-            let inputs: HashSet<&str> = jobs.inputs.iter().map(|input| &*input.path).collect();
-            let mut outputs = target.names(jobs, 0).map(|name| target.folder.join(&name).to_string());
-            match outputs.find(|output| inputs.contains(&**output)) {
-                Some(output) => refuse!("a job would write over the input {output}: choose another folder for outputs"),
-                None => Ok(()),
-            }
-        }
+        Location::S3 { .. } => check_objects(&target.folder, target.names(jobs, 0), &jobs.inputs),
         Location::Rucio { .. } => rucio::check_unused(&target.folder, target.names(jobs, first), first == 0).await,
+    }
+}
+
+fn check_objects(folder: &Location, names: impl Iterator<Item = String>, inputs: &[Input]) -> Result<()> {
+    let inputs: HashSet<&str> = inputs.iter().map(|input| &*input.path).collect();
+    match names.map(|name| folder.join(&name).to_string()).find(|output| inputs.contains(&**output)) {
+        Some(output) => refuse!("a job would write over the input {output}: choose another folder for outputs"),
+        None => Ok(()),
     }
 }
 
@@ -157,26 +225,35 @@ fn identity(metadata: &Metadata) -> (u64, u64) {
 
 /// Whether a folder is empty, or exactly as a job has published it. A link to a folder is neither.
 fn is_replaceable(folder: &Path) -> bool {
-    let mut marked = [0; SHA256_OUTPUT_LEN];
     let is_empty = fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none());
-    let is_marked = lgetxattr(folder, ATTRIBUTE, &mut marked[..]).is_ok();
-    !folder.is_symlink() && (is_empty || is_marked && digest(folder).is_ok_and(|found| found == marked))
+    !folder.is_symlink() && (is_empty || is_as_published(folder))
 }
 
-/// A digest of the names, sizes and times of all that a folder has. The inode tells the folder from a copy.
-fn digest(folder: &Path) -> io::Result<Vec<u8>> {
-    let mut sum = Context::new(&SHA256);
-    sum.update(&folder.symlink_metadata()?.ino().to_le_bytes());
-    let mut folders = vec![PathBuf::new()];
+fn is_as_published(output: &Path) -> bool {
+    let mut marked = [0; SHA256_OUTPUT_LEN];
+    lgetxattr(output, ATTRIBUTE, &mut marked[..]).is_ok() && digest(output).is_ok_and(|found| found == marked)
+}
+
+/// A digest of the size and time of a file, or of the names, sizes and times of all that a folder has. The inode tells
+/// it from a copy.
+fn digest(output: &Path) -> io::Result<Vec<u8>> {
+    let (mut sum, own) = (Context::new(&SHA256), output.symlink_metadata()?);
+    let version = |file: &Metadata| format!("{} {} {}\n", file.len(), file.mtime(), file.mtime_nsec());
+    sum.update(&own.ino().to_le_bytes());
+    let mut folders = Vec::new();
+    match own.is_dir() {
+        true => folders.push(PathBuf::new()),
+        false => sum.update(version(&own).as_bytes()),
+    }
     while let Some(inner) = folders.pop() {
-        let mut entries = fs::read_dir(folder.join(&inner))?.collect::<io::Result<Vec<_>>>()?;
+        let mut entries = fs::read_dir(output.join(&inner))?.collect::<io::Result<Vec<_>>>()?;
         entries.sort_by_key(fs::DirEntry::file_name);
         for entry in entries {
             let (path, found) = (inner.join(entry.file_name()), entry.metadata()?);
             sum.update(format!("{path:?}\n").as_bytes());
             match found.is_dir() {
                 true => folders.push(path),
-                false => sum.update(format!("{} {} {}\n", found.len(), found.mtime(), found.mtime_nsec()).as_bytes()),
+                false => sum.update(version(&found).as_bytes()),
             }
         }
     }
@@ -268,6 +345,27 @@ mod tests {
         assert!(tree.refusal("data/s1/s1.fastq", "data/{stem}").await.contains("write over the input"));
         fs::create_dir_all(tree.at("empty/s1")).unwrap();
         assert_eq!(tree.refusal("in/s1.fastq", "empty/{stem}").await, "");
+    }
+
+    #[tokio::test]
+    async fn a_merged_file_replaces_only_an_unchanged_merged_file() {
+        let (tree, mut jobs) = (Tree::new(&["in/a.txt", "out/all"]), Jobs::default());
+        jobs.add(vec![Input::new(tree.at("in/a.txt").to_str().unwrap(), 4)], SplitRule::default()).unwrap();
+        let (jobs, outputs) = (Arc::new(jobs), Target::parse(tree.at("out").to_str().unwrap(), true).unwrap());
+        let refusal = async |name: &str| {
+            let merged = Merged::parse(tree.at(name).to_str().unwrap(), 0).unwrap();
+            check_merged(&merged, &outputs, &jobs, true).await.err().map(|error| error.to_string()).unwrap_or_default()
+        };
+        assert_eq!(refusal("out/new").await, "");
+        assert!(refusal("in/../out/a.txt").await.contains("would both write"));
+        assert!(refusal("in/a.txt").await.contains("write over the input"));
+        assert!(refusal("in").await.contains("write over the input"));
+        assert!(refusal("out/all").await.contains("cannot tell to be its own"));
+        let is_marked = mark_published(&tree.at("out/all")).is_ok();
+        assert_eq!(refusal("out/all").await.is_empty(), is_marked);
+        assert!(check_merged_path(&tree.at("out/all")).is_ok());
+        fs::write(tree.at("out/all"), "edited").unwrap();
+        assert_eq!(check_merged_path(&tree.at("out/all")).is_err(), is_marked);
     }
 
     #[tokio::test]

@@ -85,6 +85,13 @@ impl Jobs {
         Ok(())
     }
 
+    /// Adds a job that reads these files.
+    pub fn push(&mut self, files: &[Input]) {
+        self.ranges.push(self.inputs.len()..self.inputs.len() + files.len());
+        self.inputs.extend_from_slice(files);
+        self.count += 1;
+    }
+
     /// The input files of a job.
     pub fn files(&self, index: u32) -> &[Input] {
         self.ranges.get(index as usize).map_or(&[], |job| &self.inputs[job.clone()])

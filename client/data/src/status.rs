@@ -1,26 +1,28 @@
 //! How far a task is with its files, and its outputs.
 
-use crate::error::{Error, IoContext as _, Result, blocking, refuse};
+use crate::copy::{Fetched, copy_all};
+use crate::error::{Error, Result, blocking, refuse};
 use crate::location::{Input, Location};
 use crate::manifest::Manifest;
+use crate::outputs::Outputs;
 use crate::split::Jobs;
 use crate::target::Target;
-use crate::{overwrite, storage};
+use crate::{overwrite, steps};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_client::v1::{JobView, Selector, TaskView};
 use moso_client::{Client, StagedCommand};
+use moso_proto::step::Role;
 use moso_proto::{JobState, pilot};
 use serde::Serialize;
-use std::collections::{BTreeMap, HashMap};
-use std::os::unix::fs::symlink;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, fs, io};
 
-/// Maximum number of outputs that are copied at the same time.
-const COPIES_MAX: usize = 8;
+/// Maximum number of jobs of a follower whose inputs are asked for at the same time.
+const CALLS_MAX: usize = 32;
 
 /// The state of an input file, which follows from that of its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,16 +96,6 @@ pub struct Stuck {
     pub reason: String,
 }
 
-/// Outputs that were copied.
-#[derive(Clone, Copy, Debug, Serialize)]
-#[non_exhaustive]
-pub struct Fetched {
-    /// Number of files.
-    pub files: u64,
-    /// Their size together.
-    pub bytes: u64,
-}
-
 /// The files of one job.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
@@ -120,14 +112,34 @@ impl JobFiles {
     /// # Errors
     /// If the manifest cannot be read.
     pub async fn of(client: &Client, task: &TaskView, job: u64) -> Result<Option<JobFiles>> {
-        if task.body_type != StagedCommand::BODY_TYPE {
+        if !StagedCommand::is_body_type(&task.body_type) {
             return Ok(None);
         }
-        let Some(manifest) = Manifest::of_task(client, task.task_id).await? else { return Ok(None) };
-        let index = job.saturating_sub(task.first_job_id) as u32;
-        let inputs = manifest.job(index).await?;
-        Ok(Some(JobFiles { output: manifest.output().map(|target| target.file(index, &inputs)), inputs }))
+        let Some(manifest) = Manifest::of(client, task).await? else { return Ok(None) };
+        let place = match task.steps.is_empty() {
+            true => Some((Role::Work, job.saturating_sub(task.first_job_id) as u32)),
+            false => place(task, &client.job(job).await?),
+        };
+        let (index, inputs, target) = match place {
+            Some((Role::Work, index)) if task.parent == 0 => (index, manifest.job(index).await?, manifest.output()),
+            Some((Role::Work, index)) => (index, read_by(client, job).await?, manifest.output()),
+            Some((Role::Merge, index)) => (index, read_by(client, job).await?, manifest.merged().map(|to| &to.target)),
+            _ => return Ok(None),
+        };
+        Ok(Some(JobFiles { output: target.map(|target| target.file(index, &inputs)), inputs }))
     }
+}
+
+/// A job's step and its position there.
+fn place(task: &TaskView, job: &JobView) -> Option<(Role, u32)> {
+    // Older nodes do not tell the position.
+    let index = if task.steps.is_empty() { job.job_id.checked_sub(task.first_job_id)? as u32 } else { job.index };
+    Some((Role::named(&job.step)?, index))
+}
+
+async fn read_by(client: &Client, job: u64) -> Result<Vec<Input>> {
+    let outputs = Outputs::read_by(client, job).await?.files.into_iter();
+    Ok(outputs.map(|output| Input::new(output.path, output.bytes.unwrap_or(0))).collect())
 }
 
 /// The files of a task, with the states that its jobs had when this was opened.
@@ -135,33 +147,54 @@ pub struct TaskFiles {
     client: Client,
     task: TaskView,
     manifest: Manifest,
-    /// Jobs of an array have no record before a worker takes them.
-    records: HashMap<u64, JobView>,
+    /// The jobs of the work by their positions. Those of an array have no record before a worker takes them.
+    records: HashMap<u32, JobView>,
+    /// The positions of the merge jobs that have finished.
+    merges: Vec<u32>,
 }
 
 impl TaskFiles {
     /// Reads a task and its jobs.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the task has no files, or if the cluster has deleted their manifest.
+    /// [`Error::Refused`] if the task has no files, or if the cluster has forgotten their manifest or some of the jobs.
     pub async fn open(client: &Client, id: u64) -> Result<TaskFiles> {
-        let records = client.stream_jobs(Selector { tasks: vec![id], ..Selector::default() });
-        let records = records.map_ok(|job| (job.job_id, job)).try_collect();
-        let (task, records) = tokio::try_join!(client.task(id), records)?;
-        let Some(manifest) = Manifest::of_task(client, id).await? else {
+        // Read before its jobs, so that each job that it counts as finished must be among them.
+        let task = client.task(id).await?;
+        let Some(manifest) = Manifest::of(client, &task).await? else {
             refuse!("task {id} has no files, or the cluster has deleted their list");
         };
-        Ok(TaskFiles { client: client.clone(), task, manifest, records })
+        let (mut records, mut merges) = (HashMap::new(), Vec::new());
+        let mut jobs = client.stream_jobs(Selector { tasks: vec![id], ..Selector::default() });
+        let finished = JobState::Finished.name();
+        while let Some(job) = jobs.try_next().await? {
+            match place(&task, &job) {
+                Some((Role::Work, index)) => drop(records.insert(index, job)),
+                Some((Role::Merge, index)) if job.state == finished => merges.push(index),
+                _ => {}
+            }
+        }
+        let merge = task.steps.iter().filter(|step| step.step == Role::Merge.name());
+        let counts = task.counts.iter().chain(merge.flat_map(|step| &step.counts));
+        let counted: usize = counts.filter(|count| count.state == finished).map(|count| count.jobs as usize).sum();
+        let known = records.values().filter(|job| job.state == finished).count() + merges.len();
+        if known < counted {
+            refuse!(
+                "{counted} jobs of task {id} have finished, but the cluster remembers only {known}: see its outputs"
+            );
+        }
+        Ok(TaskFiles { client: client.clone(), task, manifest, records, merges })
     }
 
-    /// Each input file with its state.
+    /// Each input file with its state. A follower has those files that the cluster has given to its jobs so far.
     ///
     /// # Errors
-    /// If the manifest cannot be read.
+    /// If the manifest cannot be read, or the cluster has forgotten the task that this one follows.
     pub async fn files(&self) -> Result<Vec<FileStatus>> {
-        let Jobs { inputs, ranges, .. } = self.manifest.jobs().await?;
-        let jobs = (self.task.first_job_id..).zip(ranges).flat_map(|(job, files)| files.map(move |_| job));
-        Ok(jobs.zip(inputs).map(|(job, input)| FileStatus { input, state: self.state(job), job }).collect())
+        let Jobs { inputs, ranges, .. } = self.jobs().await?;
+        let jobs = (0..).zip(ranges).flat_map(|(index, files)| files.map(move |_| index));
+        let status = |(index, input)| FileStatus { input, state: self.state(index), job: self.id(index) };
+        Ok(jobs.zip(inputs).map(status).collect())
     }
 
     /// Why files that are neither done nor running have no result.
@@ -171,8 +204,9 @@ impl TaskFiles {
     pub async fn stuck(&self) -> Result<Vec<Stuck>> {
         let mut reasons: BTreeMap<String, (u64, u64)> = BTreeMap::new();
         let mut waiting: Option<String> = None;
-        for (id, files) in (self.task.first_job_id..).zip(self.manifest.jobs().await?.ranges) {
-            let reason = match (self.state(id), self.records.get(&id), &waiting) {
+        for (index, files) in (0..).zip(self.jobs().await?.ranges) {
+            let id = self.id(index);
+            let reason = match (self.state(index), self.records.get(&index), &waiting) {
                 (FileState::Done | FileState::Running, ..) => continue,
                 (FileState::Waiting, _, Some(reason)) => reason.clone(),
                 (FileState::Waiting, _, None) => waiting.insert(self.why_waiting(id).await?).clone(),
@@ -189,10 +223,10 @@ impl TaskFiles {
     /// # Errors
     /// [`Error::Refused`] if no job has finished with input files.
     pub async fn bytes_per(&self, time: Duration) -> Result<u64> {
-        let jobs = self.manifest.jobs().await?;
+        let jobs = self.jobs().await?;
         let (mut bytes, mut ms) = (0, 0);
-        for (id, index) in (self.task.first_job_id..).zip(0..jobs.count) {
-            if let Some(job) = self.records.get(&id).filter(|_| self.state(id) == FileState::Done) {
+        for index in 0..jobs.count {
+            if let Some(job) = self.records.get(&index).filter(|_| self.state(index) == FileState::Done) {
                 bytes += jobs.files(index).iter().map(|file| file.bytes).sum::<u64>();
                 ms += job.ended_ms.saturating_sub(job.started_ms).max(1);
             }
@@ -204,28 +238,65 @@ impl TaskFiles {
         Ok(u64::try_from(u128::from(bytes) * time.as_millis() / u128::from(ms)).unwrap_or(u64::MAX).max(1))
     }
 
-    /// Copies the outputs of the finished jobs to a folder, where each appears once it is complete.
+    /// Copies the results of the task to a folder, where each appears once it is complete: the merged files, or the
+    /// outputs of the finished jobs if it has no merge.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the jobs write no files, or if a copy would replace one of the task's inputs.
+    /// [`Error::Refused`] if the jobs write no files, if nothing is merged yet, or if a copy would replace one of the
+    /// task's inputs.
     pub async fn fetch_outputs(&self, folder: &Path) -> Result<Fetched> {
+        if !steps::has(&self.task, Role::Merge) {
+            return self.fetch_unmerged(folder).await;
+        }
+        let Some(merged) = self.manifest.merged().filter(|_| !self.merges.is_empty()) else {
+            refuse!("task {} has merged nothing yet: wait, or ask for the unmerged outputs", self.task.task_id)
+        };
+        let names: BTreeSet<String> = self.merges.iter().map(|&index| merged.target.name(index, &[])).collect();
+        let copies: Vec<_> = names.iter().map(|name| folder.join(name)).collect();
+        let inputs = self.jobs().await?.inputs;
+        blocking(move || overwrite::check_paths(&copies, &inputs)).await?;
+        copy_all(&merged.target.folder, names.into_iter().collect(), folder).await
+    }
+
+    /// Like [`fetch_outputs`](Self::fetch_outputs), but copies the outputs of the finished work jobs in any case.
+    ///
+    /// # Errors
+    /// The same as [`fetch_outputs`](Self::fetch_outputs).
+    pub async fn fetch_unmerged(&self, folder: &Path) -> Result<Fetched> {
         let Some(target) = self.manifest.output() else {
             refuse!("the jobs of task {} write no files", self.task.task_id)
         };
-        let jobs = Arc::new(Jobs { count: self.task.jobs, ..self.manifest.jobs().await? });
+        let jobs = Arc::new(Jobs { count: self.task.jobs, ..self.jobs().await? });
         let copies = Target { folder: Location::Path(folder.to_owned()), name: target.name.clone() };
         overwrite::check_outputs(&copies, &jobs, 0).await?;
-        fs::create_dir_all(folder).context(|| format!("cannot create {}", folder.display()))?;
-        let done = (self.task.first_job_id..).zip(target.names(&jobs, 0));
-        let done: Vec<String> =
-            done.filter(|(id, _)| self.state(*id) == FileState::Done).map(|(_, name)| name).collect();
-        let copies = stream::iter(done).map(|name| copy(&target.folder, name, folder));
-        let sizes: Vec<u64> = copies.buffer_unordered(COPIES_MAX).try_collect().await?;
-        Ok(Fetched { files: sizes.len() as u64, bytes: sizes.iter().sum() })
+        let done = (0..).zip(target.names(&jobs, 0)).filter(|(index, _)| self.state(*index) == FileState::Done);
+        copy_all(&target.folder, done.map(|(_, name)| name).collect(), folder).await
     }
 
-    fn state(&self, job: u64) -> FileState {
-        let Some(job) = self.records.get(&job) else {
+    /// The jobs that read files.
+    async fn jobs(&self) -> Result<Jobs> {
+        let (id, count) = (self.task.task_id, self.task.jobs);
+        let mut jobs = self.manifest.jobs().await?;
+        if self.manifest.has_inputs() && jobs.count < count {
+            refuse!("task {id} has {count} jobs, but the cluster has the list of files for only {}", jobs.count);
+        }
+        if self.task.parent > 0 {
+            let mut read =
+                stream::iter(0..count).map(|index| read_by(&self.client, self.id(index))).buffered(CALLS_MAX);
+            while let Some(files) = read.try_next().await? {
+                jobs.push(&files);
+            }
+        }
+        Ok(jobs)
+    }
+
+    /// The id of the work job at this position.
+    fn id(&self, index: u32) -> u64 {
+        self.records.get(&index).map_or(self.task.first_job_id + u64::from(index), |job| job.job_id)
+    }
+
+    fn state(&self, index: u32) -> FileState {
+        let Some(job) = self.records.get(&index) else {
             return if self.task.ended_ms > 0 { FileState::Failed } else { FileState::Waiting };
         };
         match job.state.parse::<JobState>() {
@@ -250,39 +321,4 @@ impl TaskFiles {
         }
         Ok(why)
     }
-}
-
-/// Copies an output to a folder, where it appears once it is complete. Returns its size.
-async fn copy(from: &Location, name: String, folder: &Path) -> Result<u64> {
-    let (file, partial) = (from.join(&name), folder.join(format!(".{name}.part")));
-    let here = storage::with_retry(|| storage::fetch(&file, &partial)).await?;
-    let destination = folder.join(&name);
-    let what = format!("cannot copy {file} to {}", folder.display());
-    blocking(move || finish_copy(&here, &partial, &destination).context(|| what)).await
-}
-
-fn finish_copy(from: &Path, partial: &Path, destination: &Path) -> io::Result<u64> {
-    let bytes = if from == partial { partial.metadata()?.len() } else { copy_tree(&from.canonicalize()?, partial)? };
-    if partial.is_dir() {
-        // Without the mark, the next copy is refused; this one is still right.
-        let _ = overwrite::mark_published(partial);
-    }
-    // The caller has checked that such a folder is moso's own.
-    if destination.is_dir() {
-        fs::remove_dir_all(destination)?;
-    }
-    fs::rename(partial, destination).map(|()| bytes)
-}
-
-/// Copies a file, a link or a folder, over what an interrupted copy has left. Returns the size of the files.
-fn copy_tree(from: &Path, to: &Path) -> io::Result<u64> {
-    let _ = fs::remove_file(to).or_else(|_| fs::remove_dir_all(to));
-    if from.is_symlink() {
-        return symlink(from.read_link()?, to).map(|()| 0);
-    }
-    if !from.is_dir() {
-        return fs::copy(from, to);
-    }
-    fs::create_dir(to)?;
-    fs::read_dir(from)?.map(|entry| entry.and_then(|entry| copy_tree(&entry.path(), &to.join(entry.file_name())))).sum()
 }

@@ -1,9 +1,10 @@
 //! Where the jobs of a task write.
 
-use crate::error::{Result, refuse};
+use crate::error::{Error, Result, refuse};
 use crate::location::{Input, Location};
 use crate::split::Jobs;
 use crate::text::expand;
+use moso_client::StagedCommand;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::path::Path;
@@ -40,6 +41,15 @@ impl Target {
             }
             _ => Ok(Target { folder: folder(&whole)?, name: if has_inputs { "{name}" } else { "{index}" }.into() }),
         }
+    }
+
+    /// Where the merge job with this body writes. `None`: it is another kind of job.
+    ///
+    /// # Errors
+    /// If the body names no location.
+    pub fn of_merge(body: &StagedCommand) -> Result<Option<Target>> {
+        let target = |(folder, name): &(String, String)| Ok(Target { folder: folder.parse()?, name: name.clone() });
+        body.merges_to.as_ref().map(target).transpose()
     }
 
     /// The name of the output of the job with this position and these inputs.
@@ -90,6 +100,52 @@ impl Target {
     }
 }
 
+/// Where the merge jobs of a task write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Merged {
+    pub target: Target,
+    /// 0: one job reads all outputs.
+    pub jobs_per_job: u32,
+}
+
+impl Merged {
+    /// Parses the file that all outputs are merged into, or else a folder or a name with `{index}`.
+    pub fn parse(text: &str, jobs_per_job: u32) -> Result<Merged> {
+        let invalid = |why: &str| Err(Error::Invalid(format!("cannot merge into {text}: {why}")));
+        if text.contains("{name}") || text.contains("{stem}") {
+            return invalid("merged files are not named after inputs, so leave out {name} and {stem}");
+        }
+        if jobs_per_job > 0 {
+            let target = Target::parse(text, false)?;
+            if !target.name.contains("{index}") {
+                return invalid("there will be several files, so put {index} into their name");
+            }
+            return Ok(Merged { target, jobs_per_job });
+        }
+        let location: Location = text.parse()?;
+        let whole = location.to_string();
+        let (folder, name) = match (&location, whole.rsplit_once('/')) {
+            _ if text.contains("{index}") => return invalid("there will be one file, so leave out {index}"),
+            (Location::S3 { key, .. }, _) if key.is_empty() => ("", String::new()),
+            (_, Some((folder, name))) => (folder, name.to_owned()),
+            // Names are unique in a scope, so the file cannot have that of its dataset.
+            (Location::Rucio { name, .. }, None) => (&*whole, format!("{name}.0")),
+            (_, None) => ("", String::new()),
+        };
+        if matches!(&*name, "" | "." | "..") {
+            return invalid("name the file, such as file:/data/out/all.root");
+        }
+        let folder = Some(folder.trim_end_matches('/')).filter(|folder| !folder.is_empty()).unwrap_or("/").parse()?;
+        Ok(Merged { target: Target { folder, name }, jobs_per_job })
+    }
+
+    /// The names of the files into which the outputs of so many jobs are merged.
+    pub fn names(&self, jobs: u32) -> Vec<String> {
+        let files = if self.jobs_per_job == 0 { 1 } else { jobs.div_ceil(self.jobs_per_job).max(1) };
+        (0..files).map(|index| self.target.name(index, &[])).collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -117,6 +173,35 @@ mod tests {
         assert_eq!(Target::parse("rucio:me:out/{stem}", true).unwrap().folder.to_string(), "rucio:me:out");
         assert_eq!(Target::parse("/out", false).unwrap().name(7, &[]), "7");
         assert!(Target::parse("/{stem}/result.txt", true).is_err() && Target::parse("ftp://y", true).is_err());
+    }
+
+    #[test]
+    fn merged_files_have_one_name_or_numbers() {
+        let files = |text, every| {
+            let merged = Merged::parse(text, every).map_err(|error| error.to_string())?;
+            let files = merged.names(5).into_iter().map(|name| merged.target.folder.join(&name).to_string());
+            Ok::<_, String>(files.collect::<Vec<_>>().join(" "))
+        };
+        for (text, every, named) in [
+            ("file:/out/all.root", 0, "/out/all.root"),
+            ("/all", 0, "/all"),
+            ("s3://b/all", 0, "s3://b/all"),
+            ("rucio:me:sums", 0, "rucio:me:sums.0"),
+            ("rucio:me:sums/all.root", 0, "rucio:me:all.root"),
+            ("/out", 3, "/out/0 /out/1"),
+            ("/out/{index}.root", 5, "/out/0.root"),
+        ] {
+            assert_eq!(files(text, every).unwrap(), named);
+        }
+        for (text, every, why) in [
+            ("/out/", 0, "name the file"),
+            ("s3://b", 0, "name the file"),
+            ("/out/{index}", 0, "one file"),
+            ("/out/{stem}", 2, "not named after inputs"),
+            ("/out/{x}", 2, "several files"),
+        ] {
+            assert!(files(text, every).unwrap_err().contains(why), "{text}");
+        }
     }
 
     #[test]

@@ -1,15 +1,18 @@
 //! Submits a task with the files that it sends along, reads and writes.
 
+use crate::chain::{self, Written};
 use crate::error::{Error, Result, blocking};
 use crate::find::{absolute, find};
 use crate::location::Location;
 use crate::manifest::{self, Source};
 use crate::split::{Jobs, SplitRule};
-use crate::target::Target;
-use crate::{bundle, locality, overwrite, placeholders, storage};
-use moso_client::v1::{Plan, RetryPolicy, SubmitReply, TaskSpec};
+use crate::steps::{self, Merge};
+use crate::target::{Merged, Target};
+use crate::{bundle, check, locality, storage, submission};
+use moso_client::v1::{self, Needs, Plan, RetryPolicy, StepSpec, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission};
 use moso_client::{Client, Command, StagedCommand, Submission};
 use moso_proto::object::kind::QUEUE;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -32,13 +35,37 @@ pub struct FileTask {
     rule: SplitRule,
     output: Option<String>,
     sent: Vec<PathBuf>,
+    build: Option<Command>,
+    merge: Option<Merge>,
+    key: Option<String>,
+    notify: Vec<String>,
+}
+
+/// The files of a task, found and checked.
+#[derive(Default)]
+struct Files {
+    /// None for a follower, to which the cluster adds them.
+    jobs: Arc<Jobs>,
+    target: Option<Target>,
+    merged: Option<Merged>,
+    /// The tags of the workers that see the files of the work, and those of the merge.
+    tags: BTreeSet<String>,
+    merge_tags: BTreeSet<String>,
+    transfers: Vec<(Location, String)>,
+}
+
+impl Files {
+    /// The folders and datasets that are written.
+    fn folders(&self) -> impl Iterator<Item = &Location> {
+        self.target.iter().chain(self.merged.iter().map(|merged| &merged.target)).map(|target| &target.folder)
+    }
 }
 
 /// A task that the cluster has accepted.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Submitted {
-    /// The ids of the task and its jobs.
+    /// The ids of the task and its work jobs. If the task's key was known, `repeated` is set, and no files are counted.
     pub reply: SubmitReply,
     /// Number of input files.
     pub files: u64,
@@ -58,8 +85,19 @@ impl Submitted {
 impl FileTask {
     /// A task with these settings. If it gets files, its body must be a [`Command`].
     pub fn new(spec: TaskSpec) -> Self {
-        let (plan, rule) = (Plan::default(), SplitRule::default());
-        FileTask { spec, plan, array: None, inputs: Vec::new(), rule, output: None, sent: Vec::new() }
+        FileTask {
+            spec,
+            plan: Plan::default(),
+            array: None,
+            inputs: Vec::new(),
+            rule: SplitRule::default(),
+            output: None,
+            sent: Vec::new(),
+            build: None,
+            merge: None,
+            key: None,
+            notify: Vec::new(),
+        }
     }
 
     /// A task that runs a command in a queue or pool, with the defaults of `moso submit`.
@@ -76,7 +114,7 @@ impl FileTask {
         })
     }
 
-    /// Adds input files, named as for [`find`].
+    /// Adds input files, named as for [`find`]. `task:17` is the same as [`follow`](Self::follow).
     pub fn input(self, word: impl Into<String>) -> Self {
         self.inputs([word])
     }
@@ -85,6 +123,12 @@ impl FileTask {
     pub fn inputs(mut self, words: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.inputs.extend(words.into_iter().map(Into::into));
         self
+    }
+
+    /// Reads the outputs of another task's last step, and nothing else. The cluster adds jobs as they come, and the task
+    /// ends after the other. It waits for a task that has failed, unless its plan names that task with `after_any`.
+    pub fn follow(self, task: u64) -> Self {
+        self.input(format!("{}{task}", chain::TASK))
     }
 
     /// Sets how much each job reads. Default: one file.
@@ -117,99 +161,191 @@ impl FileTask {
         self
     }
 
+    /// Runs a command once before all other jobs, in the folder with the files that are [sent](Self::send). The other
+    /// jobs get a copy of that folder as the command has left it.
+    pub fn build(mut self, command: Command) -> Self {
+        self.build = Some(command);
+        self
+    }
+
+    /// Merges the [outputs](Self::output) of the jobs.
+    pub fn merge(mut self, merge: Merge) -> Self {
+        self.merge = Some(merge);
+        self
+    }
+
+    /// Makes a repeat harmless: while the cluster remembers a task of the same owner with this key, that one is returned.
+    pub fn key(mut self, key: impl Into<String>) -> Self {
+        self.key = Some(key.into());
+        self
+    }
+
+    /// Has a web hook or a mail address told when the task ends or is paused.
+    pub fn notify(mut self, target: impl Into<String>) -> Self {
+        self.notify.push(target.into());
+        self
+    }
+
     /// Finds the files, stores their manifest in the cluster, and submits the task.
     ///
     /// # Errors
-    /// [`Error::Refused`] if there are no input files, if no queue sees them, if two jobs would write the same file, if
-    /// an output would replace an input or a folder, or if a file's name could run as a part of the command.
+    /// [`Error::Refused`] if there are no input files, if no queue sees them, if an awaited task is still writing them,
+    /// if two jobs would write the same file, if an output would replace an input or a folder, or if a file's name could
+    /// run as a part of the command. A build, a merge, a key and following need a cluster without older nodes.
     pub async fn submit(mut self, client: &Client) -> Result<Submitted> {
-        let has_manifest = !self.inputs.is_empty() || self.output.is_some();
-        let (mut submitted, mut count) = (Submitted::default(), self.array.unwrap_or(1));
+        self.check_settings()?;
+        let parent = chain::parent(&self.inputs, self.rule)?;
         // With TLS, the cluster knows the caller.
         if self.spec.owner.is_empty() && client.options().tls.is_none() {
             self.spec.owner.clone_from(&client.options().author);
         }
-        let (mut staged, mut dataset) = (StagedCommand::default(), None);
-        if has_manifest || !self.sent.is_empty() {
-            staged.command = self.checked_command()?;
-            let paths = std::mem::take(&mut self.sent);
-            let bundle = blocking(move || (!paths.is_empty()).then(|| bundle::pack(&paths)).transpose()).await?;
-            if has_manifest {
-                let (jobs, target) = self.prepare(client, &staged.command, &mut submitted).await?;
-                let words = self.inputs.iter().map(|word| absolute(word)).collect::<Result<Vec<_>>>()?;
-                let source = (!words.is_empty()).then_some(Source { words, rule: self.rule });
-                count = jobs.count;
-                dataset = target.clone().map(|target| target.folder).filter(storage::must_be_closed);
-                staged.manifest = Some(client.put_file(manifest::write(&jobs, target, source)).await?.name);
-            }
-            if let Some(bundle) = bundle {
-                staged.bundle = Some(client.put_file(bundle).await?.name);
-            }
-            (self.spec.body_type, self.spec.body) = (StagedCommand::BODY_TYPE.into(), staged.encode());
+        // Asked first, because the checks of the files may fail on what the first task has done to them.
+        if let Some(key) = &self.key
+            && let Some(reply) = submission::with_key(client, &self.spec.owner, key).await?
+        {
+            return Ok(Submitted { reply, ..Submitted::default() });
         }
-        for (dataset, site) in &submitted.transfers {
+        let (mut task, mut files) = (TaskSubmission::default(), Files::default());
+        let mut array = self.array.unwrap_or(1);
+        if self.has_manifest() || !self.sent.is_empty() || self.build.is_some() {
+            let body;
+            (body, files) = self.store(client, parent).await?;
+            task = self.with_steps(&body, &files);
+            array = if self.has_manifest() { files.jobs.count } else { array };
+            (self.spec.body_type, self.spec.body) = (body.body_type().into(), body.encode());
+            self.spec.needs = self.needs(&files.tags);
+        }
+        for (dataset, site) in &files.transfers {
             self.plan.after.push(client.submit(bringing(&self.spec, dataset, site)).await?.task_id);
         }
-        submitted.reply = client.submit(Submission::new(self.spec.clone()).array(count).plan(self.plan)).await?;
-        let id = submitted.id();
-        for name in staged.bundle.iter().chain(&staged.manifest) {
-            if let Err(error) = client.keep_file(name, id).await {
-                tracing::warn!("task {id} has its files for a few days only: {error}");
-            }
+        task.parent = parent.map(|task_id| {
+            let any_end = self.plan.after_any && self.plan.after.contains(&task_id);
+            v1::Parent { task_id, jobs_per_job: self.rule.files, any_end }
+        });
+        task.work = Some(SubmitRequest { task: Some(self.spec.clone()), array, ..SubmitRequest::default() });
+        task.plan = (self.plan != Plan::default()).then_some(self.plan);
+        (task.key, task.notify) = (self.key.unwrap_or_default(), self.notify);
+        let reply = submission::send(client, task).await?;
+        for dataset in files.folders().filter(|folder| storage::must_be_closed(folder)) {
+            client.submit(closing(&self.spec, dataset, reply.task_id)).await?;
         }
-        if let Some(dataset) = dataset {
-            client.submit(closing(&self.spec, &dataset, id)).await?;
-        }
-        Ok(submitted)
+        let (inputs, transfers) = (&files.jobs.inputs, files.transfers);
+        Ok(Submitted {
+            reply,
+            files: inputs.len() as u64,
+            bytes: inputs.iter().map(|input| input.bytes).sum(),
+            transfers,
+        })
     }
 
-    fn checked_command(&self) -> Result<Command> {
+    fn has_manifest(&self) -> bool {
+        !self.inputs.is_empty() || self.output.is_some()
+    }
+
+    fn check_settings(&self) -> Result<()> {
         self.rule.check()?;
-        if self.array.is_some() && !self.inputs.is_empty() {
-            return Err(Error::Invalid("input files decide the number of jobs: leave out the array's size".into()));
+        for command in self.build.iter().chain(self.merge.iter().map(|merge| &merge.command)) {
+            steps::checked(command.clone())?;
         }
-        Command::decode(&self.spec.body).map_err(|error| Error::Invalid(error.to_string()))
+        let why = if self.array.is_some() && !self.inputs.is_empty() {
+            "input files decide the number of jobs: leave out the array's size"
+        } else if self.merge.is_some() && self.output.is_none() {
+            "a merge reads the outputs of the jobs: say where they write"
+        } else if self.key.as_ref().is_some_and(String::is_empty) {
+            "the key is empty: give one, or leave it out"
+        } else {
+            return Ok(());
+        };
+        Err(Error::Invalid(why.into()))
     }
 
-    /// Finds and checks the files, sends the task to the queues that reach them, and creates the folder for outputs.
-    async fn prepare(
-        &mut self,
-        client: &Client,
-        command: &Command,
-        submitted: &mut Submitted,
-    ) -> Result<(Arc<Jobs>, Option<Target>)> {
+    /// Stores the manifest and the bundle in the cluster. Returns the body of the work, which names them.
+    async fn store(&mut self, client: &Client, parent: Option<u64>) -> Result<(StagedCommand, Files)> {
+        let command = Command::decode(&self.spec.body).map_err(|error| Error::Invalid(error.to_string()))?;
+        let (mut body, mut files) = (StagedCommand::from(command), Files::default());
+        (body.uses_build, body.reads_outputs) = (self.build.is_some(), parent.is_some());
+        let paths = std::mem::take(&mut self.sent);
+        let bundle = blocking(move || (!paths.is_empty()).then(|| bundle::pack(&paths)).transpose()).await?;
+        if self.has_manifest() {
+            files = self.prepare(client, &body.command, parent).await?;
+            let words = self.inputs.iter().filter(|_| parent.is_none()).map(|word| absolute(word));
+            let words = words.collect::<Result<Vec<_>>>()?;
+            let source = (!words.is_empty()).then_some(Source { words, rule: self.rule });
+            let manifest = manifest::write(&files.jobs, files.target.clone(), files.merged.clone(), source);
+            body.manifest = Some(client.put_file(manifest).await?.name);
+        }
+        if let Some(bundle) = bundle {
+            body.bundle = Some(client.put_file(bundle).await?.name);
+        }
+        Ok((body, files))
+    }
+
+    /// Finds and checks the files, sends the task to the queues that reach them, and creates the folders for outputs.
+    async fn prepare(&mut self, client: &Client, command: &Command, parent: Option<u64>) -> Result<Files> {
         let target = self.output.as_ref().map(|text| Target::parse(text, !self.inputs.is_empty())).transpose()?;
+        let merged = self.merge.as_ref().map(Merge::merged).transpose()?;
         let mut jobs = Jobs::without_inputs(self.array.unwrap_or(1));
-        if !self.inputs.is_empty() {
+        if let Some(parent) = parent {
+            jobs = Written::by(client, parent).await?.jobs(self.rule, target.as_ref())?;
+        } else if !self.inputs.is_empty() {
+            chain::check_awaited(client, &self.plan, &self.inputs).await?;
             jobs.add(find(&self.inputs).await?, self.rule)?;
         }
-        (submitted.files, submitted.bytes) =
-            (jobs.inputs.len() as u64, jobs.inputs.iter().map(|input| input.bytes).sum());
         let jobs = Arc::new(jobs);
-        check(command, &jobs, 0, target.as_ref()).await?;
+        check::work(command, &jobs, 0, target.as_ref(), merged.as_ref()).await?;
         let queues = client.find_objects(QUEUE).await?;
-        self.spec.needs.get_or_insert_default().tags.extend(locality::tags(&queues, &jobs.inputs, target.as_ref())?);
-        for word in self.inputs.iter().filter(|word| !word.starts_with('@')) {
-            if let dataset @ Location::Rucio { .. } = word.parse()?
-                && let Some(site) = locality::restrict_to_sites(&mut self.spec.queue, &queues, &dataset).await?
-            {
-                submitted.transfers.push((dataset, site));
+        let mut files = Files { tags: locality::tags(&queues, &jobs.inputs, target.as_ref())?, ..Files::default() };
+        if let (Some(merge), Some(target), Some(merged)) = (&self.merge, &target, &merged) {
+            check::merge(&merge.command, &jobs, target, merged)?;
+            files.merge_tags = locality::tags(&queues, &[], Some(target))?;
+            files.merge_tags.extend(locality::tags(&queues, &[], Some(&merged.target))?);
+        }
+        if parent.is_none() {
+            files.jobs = jobs;
+            for word in self.inputs.iter().filter(|word| !word.starts_with('@')) {
+                if let dataset @ Location::Rucio { .. } = word.parse()?
+                    && let Some(site) = locality::restrict_to_sites(&mut self.spec.queue, &queues, &dataset).await?
+                {
+                    files.transfers.push((dataset, site));
+                }
             }
         }
-        if let Some(target) = &target {
-            storage::prepare(&target.folder).await?;
+        (files.target, files.merged) = (target, merged);
+        for folder in files.folders() {
+            storage::prepare(folder).await?;
         }
-        Ok((jobs, target))
+        Ok(files)
     }
-}
 
-/// Refuses the jobs from `first` on if they would destroy data or run a file's name.
-pub(crate) async fn check(command: &Command, jobs: &Arc<Jobs>, first: u32, target: Option<&Target>) -> Result<()> {
-    if let Some(target) = target {
-        target.check_names(jobs)?;
-        overwrite::check_outputs(target, jobs, first).await?;
+    /// A submission with the files, the build and the merge of this work.
+    fn with_steps(&self, work: &StagedCommand, files: &Files) -> TaskSubmission {
+        let step = |body: StagedCommand, tags| StepSpec {
+            body_type: body.body_type().into(),
+            body: body.encode(),
+            needs: self.needs(tags),
+            retry: self.spec.retry,
+            label: self.spec.label.clone(),
+            rules: self.plan.rules.clone(),
+        };
+        let (no_tags, merge) = (BTreeSet::new(), self.merge.as_ref().zip(files.merged.as_ref()));
+        TaskSubmission {
+            files: work.manifest.iter().chain(&work.bundle).cloned().collect(),
+            build: self.build.as_ref().map(|command| step(steps::build_body(work, command), &no_tags)),
+            merge: merge.map(|(merge, merged)| v1::Merge {
+                step: Some(step(steps::merge_body(work, &merge.command, merged), &files.merge_tags)),
+                jobs_per_job: merged.jobs_per_job,
+                partial: false,
+            }),
+            ..TaskSubmission::default()
+        }
     }
-    placeholders::check(&command.argv, jobs, first, target)
+
+    /// What the user has asked for, with these tags too.
+    fn needs(&self, tags: &BTreeSet<String>) -> Option<Needs> {
+        let mut needs = self.spec.needs.clone().unwrap_or_default();
+        needs.tags.extend(tags.iter().cloned());
+        Some(needs)
+    }
 }
 
 /// A task of one job beside the user's, which does something in Rucio with the worker's credentials.

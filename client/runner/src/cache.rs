@@ -2,10 +2,13 @@
 
 use crate::process::guard::Guard;
 use moso_client::Client;
+use moso_data::bundle::STAMP_BYTES;
 use moso_data::{Error, Manifest, Result};
+use moso_proto::step::build_file;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
+use tempfile::TempPath;
 use tokio::fs;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::OnceCell;
@@ -38,14 +41,14 @@ impl<T: Clone> Recent<T> {
 }
 
 pub struct TaskCache {
-    client: Client,
+    pub client: Client,
     pub guard: Guard,
     /// Where `folder` is created.
     parent: PathBuf,
     folder: OnceCell<PathBuf>,
     manifests: Recent<Arc<Manifest>>,
-    /// Archives on this machine.
-    bundles: Recent<PathBuf>,
+    /// Archives on this machine. Each is deleted once it is neither kept nor being unpacked.
+    bundles: Recent<Arc<TempPath>>,
 }
 
 impl TaskCache {
@@ -71,11 +74,26 @@ impl TaskCache {
     }
 
     /// The path of a task's archive on this machine.
-    pub async fn bundle(&self, name: &str) -> Result<PathBuf> {
+    pub async fn bundle(&self, name: &str) -> Result<Arc<TempPath>> {
         self.bundles.get(name, self.fetch(name)).await
     }
 
-    async fn fetch(&self, name: &str) -> Result<PathBuf> {
+    /// The path of what a task's build has left. A task can be built again under the same name, so each job asks the
+    /// cluster which build it has.
+    pub async fn build(&self, task: u64) -> Result<Arc<TempPath>> {
+        let name = build_file(task);
+        let stamp = self.client.get_file(&name, 0, STAMP_BYTES).await?;
+        let fetch = async {
+            let archive = self.fetch(&name).await?;
+            match self.client.get_file(&name, 0, STAMP_BYTES).await? == stamp {
+                true => Ok(archive),
+                false => Err(Error::Refused(format!("task {task} was built again while its build was fetched"))),
+            }
+        };
+        self.bundles.get(&format!("{name} {stamp:x}"), fetch).await
+    }
+
+    async fn fetch(&self, name: &str) -> Result<Arc<TempPath>> {
         // The name comes from the job's body, so it must not choose the path.
         let cannot = |error| Error::io("cannot write the task's archive", error);
         let file = tempfile::Builder::new().prefix("bundle-").tempfile_in(self.folder().await?).map_err(cannot)?;
@@ -87,7 +105,7 @@ impl TaskCache {
             at += part.len() as u64;
             if (part.len() as u64) < STEP {
                 file.flush().await.map_err(cannot)?;
-                return path.keep().map_err(|error| cannot(error.error));
+                return Ok(Arc::new(path));
             }
         }
     }

@@ -104,7 +104,11 @@ impl Host {
             return Ok(outcome);
         }
         tokio::select! {
-            published = stage.publish(job) => published.map_err(|failure| with_usage(failure, &ended)).map(|()| outcome),
+            published = Box::pin(stage.publish(job)) => match published {
+                Ok(Some(outputs)) => Ok(outcome.details(outputs.encode())),
+                Ok(None) => Ok(outcome),
+                Err(failure) => Err(with_usage(failure, &ended)),
+            },
             _ = job.stopped_at_once() => Ok(JobOutcome::cancelled()),
         }
     }

@@ -6,6 +6,7 @@
 
 use crate::cache::TaskCache;
 use moso_client::{Command, Job, JobOutcome, StagedCommand, Stop};
+use moso_data::outputs::{self, Outputs};
 use moso_data::storage::{self, with_retry};
 use moso_data::{Error, Input, Location, Result, Target, bundle, overwrite, placeholders};
 use moso_proto::pilot::error::{NO_OUTPUT, NOT_RUN, STAGE_IN, STAGE_OUT};
@@ -25,7 +26,11 @@ pub struct Stage<'a> {
     folders: Vec<PathBuf>,
     /// With the paths at which the job reads them.
     inputs: Vec<Input>,
+    /// See [`Outputs::origin`].
+    origin: Option<u32>,
     output: Option<Output>,
+    /// The folder of a build, which is its result.
+    built: Option<PathBuf>,
 }
 
 struct Output {
@@ -34,59 +39,93 @@ struct Output {
     /// The destination.
     folder: Location,
     name: String,
+    is_merged: bool,
 }
 
 impl<'a> Stage<'a> {
     /// Prepares a job. `Err`: its outcome, as it cannot run.
-    pub async fn new(job: &Job, staged: StagedCommand, cache: &'a TaskCache) -> std::result::Result<Self, JobOutcome> {
-        let StagedCommand { command, bundle, manifest, .. } = staged;
-        let mut stage = Stage { command, cache, folders: Vec::new(), inputs: Vec::new(), output: None };
-        if bundle.is_none() && manifest.is_none() {
+    pub async fn new(
+        job: &Job,
+        mut staged: StagedCommand,
+        cache: &'a TaskCache,
+    ) -> std::result::Result<Self, JobOutcome> {
+        let command = std::mem::take(&mut staged.command);
+        let (folders, inputs) = (Vec::new(), Vec::new());
+        let mut stage = Stage { command, cache, folders, inputs, origin: None, output: None, built: None };
+        if staged == StagedCommand::default() {
             return Ok(stage);
         }
-        let staged_in = stage.stage_in(job, bundle, manifest.as_deref()).await;
-        staged_in.map_err(|error| JobOutcome::failed("worker", STAGE_IN, error.to_string()))?;
-        if manifest.is_some() {
+        let staged_in = stage.stage_in(job, &staged).await;
+        let own = staged_in.map_err(|error| JobOutcome::failed("worker", STAGE_IN, error.to_string()))?;
+        if staged.manifest.is_some() || staged.reads_outputs {
             let refused = |error: Error| JobOutcome::failed("worker", NOT_RUN, error.to_string()).no_retry();
             // Checked again later. A job whose result could not be kept need not run.
             stage.check_destination().await.map_err(refused)?;
             let output = stage.command.env.get("MOSO_OUTPUT").filter(|_| stage.output.is_some()).map(String::as_str);
-            stage.command.argv =
+            let mut argv =
                 placeholders::fill(&stage.command.argv, &stage.inputs, output, job.index).map_err(refused)?;
+            placeholders::check_length(&argv).map_err(refused)?;
+            let moved = placeholders::move_long_scripts(&mut argv, &own);
+            moved.map_err(|error| JobOutcome::failed("worker", STAGE_IN, error.to_string()))?;
+            stage.command.argv = argv;
         }
         Ok(stage)
     }
 
-    async fn stage_in(&mut self, job: &Job, bundle: Option<String>, manifest: Option<&str>) -> Result<()> {
+    /// Returns the job's own folder.
+    async fn stage_in(&mut self, job: &Job, staged: &StagedCommand) -> Result<PathBuf> {
         let own = self.cache.folder().await?.join(format!("{}.{}", job.id, job.attempt));
         self.create_temporary(&own)?;
-        if let Some(name) = bundle {
-            let (archive, files) = (self.cache.bundle(&name).await?, create(own.join("files"))?);
-            self.command.cwd = Some(text(&files)?);
-            blocking(move || bundle::unpack(&archive, &files)).await?;
+        self.unpack(job, staged, &own).await?;
+        let (mut target, mut inputs) = (Target::of_merge(staged)?, Vec::new());
+        if let Some(name) = &staged.manifest {
+            let manifest = self.cache.manifest(name).await?;
+            (target, inputs) = (manifest.output().cloned(), manifest.job(job.index).await?);
         }
-        let Some(name) = manifest else { return Ok(()) };
-        let manifest = self.cache.manifest(name).await?;
-        let inputs = manifest.job(job.index).await?;
-        if let Some(target) = manifest.output() {
-            self.prepare_output(job, target, target.name(job.index, &inputs), &own)?;
+        let mut sizes: Vec<Option<u64>> = inputs.iter().map(|input| Some(input.bytes)).collect();
+        if staged.reads_outputs {
+            let read = Outputs::read_by(&self.cache.client, job.id).await?;
+            self.origin = read.origin;
+            (inputs, sizes) = read.files.into_iter().map(|file| (Input::new(file.path, 0), file.bytes)).unzip();
+        }
+        if let Some(target) = target {
+            let name = target.name(job.index, &inputs);
+            let written = self.prepare_output(job, &target, &own)?.join(&name);
+            self.command.env.insert("MOSO_OUTPUT".into(), text(&written)?);
+            self.output = Some(Output { written, folder: target.folder, name, is_merged: staged.merges_to.is_some() });
         }
         if !inputs.is_empty() {
-            self.inputs = fetch(inputs, &own).await?;
+            let since = if staged.reads_outputs { "when it was written" } else { "when the task was submitted" };
+            self.inputs = fetch(inputs, sizes, since, &own).await?;
             let list = own.join("inputs.txt");
             let lines: String = self.inputs.iter().map(|input| format!("{}\n", input.path)).collect();
             fs::write(&list, lines).map_err(|error| cannot("write", &list, error))?;
             self.command.env.insert("MOSO_INPUTS".into(), text(&list)?);
         }
-        Ok(())
+        Ok(own)
     }
 
-    fn prepare_output(&mut self, job: &Job, target: &Target, name: String, own: &Path) -> Result<()> {
-        let folder = match target.local_folder() {
-            None => create(own.join("out"))?,
+    /// Lets the job run in a copy of the files that were sent along, or of what the build has made of them.
+    async fn unpack(&mut self, job: &Job, staged: &StagedCommand, own: &Path) -> Result<()> {
+        let archive = match &staged.bundle {
+            _ if staged.uses_build => Some(self.cache.build(job.task).await?),
+            Some(name) => Some(self.cache.bundle(name).await?),
+            None if staged.builds => None,
+            None => return Ok(()),
+        };
+        let files = create(own.join("files"))?;
+        self.command.cwd = Some(text(&files)?);
+        self.built = staged.builds.then(|| files.clone());
+        blocking(move || archive.map_or(Ok(()), |archive| bundle::unpack(&archive, &files))).await
+    }
+
+    /// Returns the folder in which the job writes.
+    fn prepare_output(&mut self, job: &Job, target: &Target, own: &Path) -> Result<PathBuf> {
+        match target.local_folder() {
+            None => create(own.join("out")),
             Some(folder) if !folder.is_dir() => {
                 let text = format!("the folder {} for outputs is not there", target.folder);
-                return Err(Error::Refused(text + ": this machine may lack a file system"));
+                Err(Error::Refused(text + ": this machine may lack a file system"))
             }
             Some(folder) => {
                 let hidden = folder.join(HIDDEN);
@@ -94,14 +133,9 @@ impl<'a> Stage<'a> {
                     remove_older(&hidden, job);
                 }
                 let folder = hidden.join(format!("{}.{}", job.id, job.attempt));
-                self.create_temporary(&folder)?;
-                folder
+                self.create_temporary(&folder).map(|()| folder)
             }
-        };
-        let written = folder.join(&name);
-        self.command.env.insert("MOSO_OUTPUT".into(), text(&written)?);
-        self.output = Some(Output { written, folder: target.folder.clone(), name });
-        Ok(())
+        }
     }
 
     /// Creates a folder that is deleted with the stage, or by the guard if the worker is killed.
@@ -115,27 +149,28 @@ impl<'a> Stage<'a> {
         Ok(())
     }
 
-    /// Refuses a destination that has one of the job's inputs, or a folder that moso has not written.
+    /// Refuses a destination that has one of the job's inputs, or a folder or merged file that moso has not written.
     async fn check_destination(&self) -> Result<()> {
-        let Some(Output { folder: Location::Path(folder), name, .. }) = &self.output else { return Ok(()) };
-        let (destination, inputs) = (folder.join(name), self.inputs.clone());
-        blocking(move || overwrite::check_paths(&[destination], &inputs)).await
+        let Some(Output { folder: Location::Path(folder), name, is_merged, .. }) = &self.output else { return Ok(()) };
+        let (destination, inputs, is_merged) = (folder.join(name), self.inputs.clone(), *is_merged);
+        blocking(move || {
+            overwrite::check_paths(std::slice::from_ref(&destination), &inputs)?;
+            if is_merged { overwrite::check_merged_path(&destination) } else { Ok(()) }
+        })
+        .await
     }
 
-    /// Moves the output of a job that has succeeded to its destination. `Err`: the job's outcome, as that is
-    /// impossible.
-    pub async fn publish(&self, job: &Job) -> std::result::Result<(), JobOutcome> {
-        let Some(Output { written, folder, name }) = &self.output else { return Ok(()) };
-        if !written.exists() {
-            let text = format!("the command succeeded, but did not write {{output}}, {}", written.display());
-            return Err(JobOutcome::failed("worker", NO_OUTPUT, text));
-        }
-        let published = match folder {
-            Location::Path(folder) => self.move_to(written, &folder.join(name), job).await,
-            _ if written.is_dir() => {
-                Err(Error::Refused(format!("the command wrote a folder, but {} can only be a file", folder.join(name))))
+    /// Moves the output of a job that has succeeded to its destination, or stores the folder of a build. Returns what
+    /// other jobs can read. `Err`: the job's outcome, as that is impossible.
+    pub async fn publish(&self, job: &Job) -> std::result::Result<Option<Outputs>, JobOutcome> {
+        let published = match (&self.built, &self.output) {
+            (Some(folder), _) => self.store_build(folder.clone(), job).await.map(|()| None),
+            (None, None) => Ok(None),
+            (None, Some(Output { written, .. })) if !written.exists() => {
+                let text = format!("the command succeeded, but did not write {{output}}, {}", written.display());
+                return Err(JobOutcome::failed("worker", NO_OUTPUT, text));
             }
-            _ => with_retry(|| storage::put(written, folder, name, job.id)).await,
+            (None, Some(output)) => self.put(output, job).await.map(|file| Some(Outputs::new(vec![file], self.origin))),
         };
         published.map_err(|error| {
             let failure = JobOutcome::failed("worker", STAGE_OUT, error.to_string());
@@ -144,13 +179,36 @@ impl<'a> Stage<'a> {
         })
     }
 
-    async fn move_to(&self, written: &Path, destination: &Path, job: &Job) -> Result<()> {
-        let synced = written.to_owned();
-        blocking(move || seal(&synced).map_err(|error| cannot("write", &synced, error))).await?;
+    async fn store_build(&self, folder: PathBuf, job: &Job) -> Result<()> {
+        let attempt = job.attempt;
+        let archive = blocking(move || bundle::pack_build(&folder, attempt)).await?;
+        self.cache.client.put_build(job.id, attempt, archive).await?;
+        Ok(())
+    }
+
+    async fn put(&self, output: &Output, job: &Job) -> Result<outputs::Output> {
+        let Output { written, folder, name, .. } = output;
+        let found = fs::metadata(written).map_err(|error| cannot("read", written, error))?;
+        match folder {
+            Location::Path(folder) => self.move_to(output, &folder.join(name), job).await?,
+            _ if found.is_dir() => {
+                let file = folder.join(name);
+                return Err(Error::Refused(format!("the command wrote a folder, but {file} can only be a file")));
+            }
+            _ => with_retry(|| storage::put(written, folder, name, job.id)).await?,
+        }
+        // Rucio keeps the file of an earlier attempt, which may have another size.
+        let is_known = !found.is_dir() && (job.attempt == 1 || !matches!(folder, Location::Rucio { .. }));
+        Ok(outputs::Output::new(&folder.join(name), is_known.then_some(found.len())))
+    }
+
+    async fn move_to(&self, output: &Output, destination: &Path, job: &Job) -> Result<()> {
+        let (synced, is_merged) = (output.written.clone(), output.is_merged);
+        blocking(move || seal(&synced, is_merged).map_err(|error| cannot("write", &synced, error))).await?;
         self.check_destination().await?;
         // Without the lease, another attempt may have put its output there.
         let moved = match job.stop() {
-            None | Some(Stop::SoftKilled) => replace(written, destination),
+            None | Some(Stop::SoftKilled) => replace(&output.written, destination),
             Some(_) => Err(io::Error::other("the job was stopped before its output was published")),
         };
         moved.map_err(|error| cannot("write", destination, error))
@@ -174,23 +232,22 @@ impl Drop for Stage<'_> {
     }
 }
 
-/// Copies the inputs that this machine does not see to the job's own folder, and checks all sizes.
-async fn fetch(mut inputs: Vec<Input>, own: &Path) -> Result<Vec<Input>> {
+/// Copies the inputs that this machine does not see to the job's own folder, and checks that all are there with the
+/// sizes that they had. `since` says when that was.
+async fn fetch(mut inputs: Vec<Input>, sizes: Vec<Option<u64>>, since: &'static str, own: &Path) -> Result<Vec<Input>> {
     for (number, input) in inputs.iter_mut().enumerate().filter(|(_, input)| !input.is_path()) {
         let (file, to) = (input.path.parse()?, create(own.join(format!("in/{number}")))?.join(input.name()));
         input.path = text(&with_retry(|| storage::fetch(&file, &to)).await?)?;
     }
-    blocking(move || inputs.iter().try_for_each(check_size).map(|()| inputs)).await
-}
-
-fn check_size(input: &Input) -> Result<()> {
-    let Input { path, bytes, .. } = input;
-    match fs::metadata(path).map_err(|error| Error::io(format!("cannot read the input {path}"), error))?.len() {
-        now if now == *bytes => Ok(()),
-        now => Err(Error::Refused(format!(
-            "the input {path} had {bytes} bytes when the task was submitted, and has {now}"
-        ))),
-    }
+    let check = move |(input, bytes): (&Input, Option<u64>)| {
+        let path = &input.path;
+        let now = fs::metadata(path).map_err(|error| Error::io(format!("cannot read the input {path}"), error))?.len();
+        match bytes.filter(|bytes| *bytes != now) {
+            Some(bytes) => Err(Error::Refused(format!("the input {path} had {bytes} bytes {since}, and has {now}"))),
+            None => Ok(()),
+        }
+    };
+    blocking(move || inputs.iter().zip(sizes).try_for_each(check).map(|()| inputs)).await
 }
 
 /// Deletes what earlier attempts have left, whose workers are lost.
@@ -204,13 +261,13 @@ fn remove_older(hidden: &Path, job: &Job) {
     }
 }
 
-/// Syncs an output, and marks one that is a folder as moso's own.
-fn seal(output: &Path) -> io::Result<()> {
+/// Syncs an output, and marks a folder or a merged file as moso's own.
+fn seal(output: &Path, is_merged: bool) -> io::Result<()> {
     if output.is_symlink() {
         return make_absolute(output);
     }
     sync(output)?;
-    if output.is_dir()
+    if (is_merged || output.is_dir())
         && let Err(error) = overwrite::mark_published(output)
     {
         tracing::debug!("no later output can replace {}: {error}", output.display());

@@ -13,6 +13,7 @@
 mod evaluation;
 mod hazard;
 mod language;
+mod length;
 mod shell;
 
 use crate::error::Result;
@@ -24,6 +25,8 @@ use hazard::Hazard;
 use language::is_plain;
 use shell::{Position, Quote};
 use std::collections::BTreeMap;
+
+pub use length::{check_length, move_long_scripts};
 
 /// The command of a job, with `{inputs}`, `{input}`, `{output}`, `{index}`, `{name}` and `{stem}` filled in. An
 /// argument `{inputs}` becomes one argument for each file. In the script of a shell, names are separated by spaces, and

@@ -1,0 +1,135 @@
+//! Changes what the jobs of a task run and need.
+
+use crate::error::{Error, Result, refuse};
+use crate::manifest::Manifest;
+use crate::split::Jobs;
+use crate::{check, placeholders, steps};
+use bytes::Bytes;
+use moso_client::v1::{AgainReply, AmendRequest, Needs, StepChange, TaskView};
+use moso_client::{Client, Command};
+use moso_proto::step::Role;
+use std::collections::BTreeMap;
+
+/// A change of a task's commands, needs, queue or share. Jobs that are running get it with their next attempt.
+///
+/// ```no_run
+/// # async fn example(client: moso_client::Client) -> moso_data::Result<()> {
+/// use moso_client::v1::Needs;
+///
+/// let more = Needs { memory_mib: 8_192, ..Needs::default() };
+/// let again = moso_data::Amendment::default().needs(more).retry(&client, 17, 0).await?;
+/// println!("{} jobs run again", again.changed);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, Default, PartialEq)]
+#[must_use = "nothing happens until the amendment is applied"]
+#[non_exhaustive]
+pub struct Amendment {
+    /// What changes in each of the chosen steps.
+    change: StepChange,
+    only: Option<Role>,
+    commands: BTreeMap<Role, Vec<String>>,
+}
+
+impl Amendment {
+    /// Sets those of the cores, memory, disk and wall time that are not 0.
+    pub fn needs(mut self, needs: Needs) -> Self {
+        self.change.needs = (needs != Needs::default()).then_some(needs);
+        self
+    }
+
+    /// Sets the queue or pool.
+    pub fn queue(mut self, queue: impl Into<String>) -> Self {
+        self.change.queue = queue.into();
+        self
+    }
+
+    /// Sets the share.
+    pub fn share(mut self, share: impl Into<String>) -> Self {
+        self.change.share = share.into();
+        self
+    }
+
+    /// Changes needs, queue and share of this step only. Default: of all steps.
+    pub fn only(mut self, step: Role) -> Self {
+        self.only = Some(step);
+        self
+    }
+
+    /// Replaces the program and the arguments of a step. Its files and variables stay. A build then runs again.
+    pub fn command(mut self, step: Role, argv: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.commands.insert(step, argv.into_iter().map(Into::into).collect());
+        self
+    }
+
+    /// Changes a task that has not ended.
+    ///
+    /// # Errors
+    /// If the task has no such step, if a file's name could run as a part of a new command, or if the cluster refuses.
+    pub async fn apply(&self, client: &Client, task: u64) -> Result<AgainReply> {
+        Ok(client.amend(self.request(client, task).await?).await?)
+    }
+
+    /// Changes a task, and runs its jobs again that ended without success. `attempts`: 0 for as many as at first.
+    ///
+    /// # Errors
+    /// The same as [`apply`](Self::apply).
+    pub async fn retry(&self, client: &Client, task: u64, attempts: u32) -> Result<AgainReply> {
+        Ok(client.amend(AmendRequest { retry: true, attempts, ..self.request(client, task).await? }).await?)
+    }
+
+    async fn request(&self, client: &Client, task_id: u64) -> Result<AmendRequest> {
+        let task = client.task(task_id).await?;
+        if let Some(role) = self.commands.keys().chain(&self.only).find(|role| !steps::has(&task, **role)) {
+            return Err(Error::Invalid(format!("task {task_id} has no {} step", role.name())));
+        }
+        let (mut bodies, mut steps) = (self.bodies(client, &task).await?, Vec::new());
+        for role in Role::ALL.into_iter().filter(|role| steps::has(&task, *role)) {
+            let mut change = Some(self.change.clone()).filter(|_| self.only.is_none_or(|only| only == role));
+            if let Some(body) = bodies.remove(&role) {
+                change = Some(StepChange { body, again: role == Role::Build, ..change.unwrap_or_default() });
+            }
+            let change = change.filter(|change| *change != StepChange::default());
+            steps.extend(change.map(|change| StepChange { step: role.name().into(), ..change }));
+        }
+        Ok(AmendRequest { task_id, steps, ..AmendRequest::default() })
+    }
+
+    /// The bodies with the new commands, checked as at a submission.
+    async fn bodies(&self, client: &Client, task: &TaskView) -> Result<BTreeMap<Role, Bytes>> {
+        if self.commands.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let (id, work) = (task.task_id, steps::work_body(client, task).await?);
+        let manifest = match &work.manifest {
+            Some(name) => Some(Manifest::open(client, name).await?),
+            None => None,
+        };
+        let jobs = match &manifest {
+            Some(manifest) => Jobs { count: task.jobs, ..manifest.jobs().await? },
+            None => Jobs::default(),
+        };
+        let (target, merged) = manifest.as_ref().map_or((None, None), |found| (found.output(), found.merged()));
+        let mut bodies = BTreeMap::new();
+        for (&role, argv) in &self.commands {
+            let command = steps::checked(Command::new(argv))?;
+            let body = match (role, target.zip(merged)) {
+                (Role::Build, _) => steps::build_body(&work, &command),
+                (Role::Work, _) => {
+                    placeholders::check(argv, &jobs, 0, target)?;
+                    let mut body = work.clone();
+                    body.command.argv = command.argv;
+                    body
+                }
+                (_, Some((target, merged))) => {
+                    check::merge(&command, &jobs, target, merged)?;
+                    steps::merge_body(&work, &command, merged)
+                }
+                (_, None) => refuse!("task {id} does not say where it merges to: submit a new task"),
+            };
+            bodies.insert(role, body.encode());
+        }
+        Ok(bodies)
+    }
+}

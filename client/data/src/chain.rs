@@ -1,0 +1,179 @@
+//! Tasks that read what other tasks write.
+
+use crate::error::{Error, Result, refuse};
+use crate::location::{Input, Location};
+use crate::manifest::Manifest;
+use crate::overwrite::is_same_folder;
+use crate::split::{Jobs, SplitRule};
+use crate::steps;
+use crate::target::Target;
+use moso_client::v1::{Plan, TaskView};
+use moso_client::{Client, Code, StagedCommand};
+use moso_proto::step::Role;
+
+/// How an input names the outputs of a task.
+pub(crate) const TASK: &str = "task:";
+
+/// The task whose outputs are the inputs. `None`: the words name files.
+pub(crate) fn parent(words: &[String], rule: SplitRule) -> Result<Option<u64>> {
+    let Some(id) = words.iter().find_map(|word| word.strip_prefix(TASK)) else { return Ok(None) };
+    let why = match id.parse() {
+        _ if words.len() > 1 => "a task that follows another has no further inputs",
+        _ if rule.bytes != u64::MAX => "outputs are taken as they come, so give a number of files per job, not a size",
+        Ok(id) if id > 0 => return Ok(Some(id)),
+        _ => "expected the id of a task, as in task:17",
+    };
+    Err(Error::Invalid(format!("{TASK}{id}: {why}")))
+}
+
+/// What a step of a task writes, as far as that is known now.
+pub(crate) struct Written {
+    pub folder: Location,
+    names: Vec<String>,
+    /// The names are made up, because the task itself follows another.
+    are_examples: bool,
+}
+
+impl Written {
+    /// What the last step of a task writes.
+    pub async fn by(client: &Client, id: u64) -> Result<Written> {
+        let task = client.task(id).await?;
+        let role = if steps::has(&task, Role::Merge) { Role::Merge } else { Role::Work };
+        let written = match Manifest::of(client, &task).await? {
+            Some(manifest) => Written::by_step(&task, &manifest, role).await?,
+            None => None,
+        };
+        let Some(written) = written else {
+            refuse!("task {id} has no outputs to follow: it must be submitted with a location for them");
+        };
+        Ok(written)
+    }
+
+    async fn by_step(task: &TaskView, manifest: &Manifest, role: Role) -> Result<Option<Written>> {
+        if role == Role::Merge {
+            let Some(merged) = manifest.merged() else { return Ok(None) };
+            let (folder, names) = (merged.target.folder.clone(), merged.names(task.jobs));
+            return Ok(Some(Written { folder, names, are_examples: false }));
+        }
+        let Some(target) = manifest.output() else { return Ok(None) };
+        let names = match task.parent {
+            0 => target.names(&Jobs { count: task.jobs, ..manifest.jobs().await? }, 0).collect(),
+            _ => (0..2).map(|index| target.name(index, &[Input::new(format!("{index}.out"), 0)])).collect(),
+        };
+        Ok(Some(Written { folder: target.folder.clone(), names, are_examples: task.parent > 0 }))
+    }
+
+    /// The jobs that a follower would have if these outputs came in order. They serve for checks only.
+    pub fn jobs(&self, rule: SplitRule, target: Option<&Target>) -> Result<Jobs> {
+        let split = |rule| {
+            let mut jobs = Jobs::default();
+            jobs.add(self.names.iter().map(|name| Input::new(self.folder.join(name), 0)).collect(), rule).map(|()| jobs)
+        };
+        if let Some(target) = target {
+            if is_same_folder(&target.folder, &self.folder) {
+                let folder = &self.folder;
+                refuse!("outputs in {folder} could replace inputs that are still to come: choose another folder");
+            }
+            // Any file can be the first of a job, and give its output the name.
+            target.check_names(&split(SplitRule::files(1))?)?;
+        }
+        split(rule)
+    }
+
+    /// Whether a location stands for files that are written here. A single file does not: it is whole, or missing.
+    fn is_named_by(&self, location: &Location) -> bool {
+        if is_same_folder(location, &self.folder) {
+            return true;
+        }
+        let text = location.to_string();
+        let (Some((folder, name)), true) = (text.rsplit_once('/'), text.contains(['*', '?', '['])) else {
+            return false;
+        };
+        let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::default() };
+        let matches = |pattern: &str, text: &dyn Fn(&str) -> String| {
+            let pattern = glob::Pattern::new(pattern);
+            pattern.is_ok_and(|pattern| self.names.iter().any(|name| pattern.matches_with(&text(name), options)))
+        };
+        match folder.parse().is_ok_and(|folder| is_same_folder(&folder, &self.folder)) {
+            true => self.are_examples || matches(name, &str::to_owned),
+            false => matches(&text, &|name| self.folder.join(name).to_string()),
+        }
+    }
+}
+
+/// Refuses inputs that an awaited task is still writing. They are listed now, so those to come would be left out.
+pub(crate) async fn check_awaited(client: &Client, plan: &Plan, words: &[String]) -> Result<()> {
+    let words = words.iter().filter(|word| !word.starts_with('@'));
+    let locations = words.map(|word| word.parse()).collect::<Result<Vec<Location>>>()?;
+    for &id in &plan.after {
+        let written = match still_written(client, id, plan.after_any).await {
+            // The cluster itself judges a task that it does not know, and others' lists of files cannot be read.
+            Err(Error::Cluster(error)) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => continue,
+            written => written?,
+        };
+        if let Some(location) = locations.iter().find(|location| written.iter().any(|to| to.is_named_by(location))) {
+            refuse!(
+                "task {id} has not written all of {location} yet, and only the files that are there now would be \
+                 read: give {TASK}{id} as the input, to read its outputs as they come"
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn still_written(client: &Client, id: u64, any_end: bool) -> Result<Vec<Written>> {
+    let task = client.task(id).await?;
+    // Nodes of older versions do not set `succeeded`.
+    let is_over = task.succeeded || task.state == moso_proto::TaskState::Done.name() || any_end && task.ended_ms > 0;
+    let mut written = Vec::new();
+    if !is_over
+        && StagedCommand::is_body_type(&task.body_type)
+        && let Some(manifest) = Manifest::of(client, &task).await?
+    {
+        for role in [Role::Work, Role::Merge] {
+            written.extend(Written::by_step(&task, &manifest, role).await?);
+        }
+    }
+    Ok(written)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn written() -> Written {
+        Written { folder: "/data/out".parse().unwrap(), names: vec!["a.x".into(), "a.y".into()], are_examples: false }
+    }
+
+    #[test]
+    fn a_follower_has_one_input() {
+        let of = |words: &[&str], rule| parent(&words.iter().map(|word| (*word).into()).collect::<Vec<_>>(), rule);
+        let rule = SplitRule::files(3);
+        assert_eq!((of(&["task:17"], rule).unwrap(), of(&["/task:17"], rule).unwrap()), (Some(17), None));
+        assert!(of(&["task:x"], rule).is_err() && of(&["task:17", "/data"], rule).is_err());
+        assert!(of(&["task:17"], SplitRule::bytes(9)).is_err());
+    }
+
+    #[test]
+    fn folders_and_patterns_name_what_is_still_written() {
+        for (word, is_named) in [
+            ("/data/out/", true),
+            ("/data/out/*.y", true),
+            ("/data/**/*.x", true),
+            ("/data/out/*.txt", false),
+            ("/data/out/a.x", false),
+            ("/data/*", false),
+            ("/data", false),
+        ] {
+            assert_eq!(written().is_named_by(&word.parse().unwrap()), is_named, "{word}");
+        }
+    }
+
+    #[test]
+    fn a_followers_outputs_replace_neither_its_inputs_nor_each_other() {
+        let jobs = |output| written().jobs(SplitRule::files(2), Some(&Target::parse(output, true).unwrap()));
+        assert_eq!(jobs("/data/next").unwrap().count, 1);
+        assert!(jobs("/data/out/{index}").unwrap_err().to_string().contains("another folder"));
+        assert!(jobs("/data/next/{stem}").unwrap_err().to_string().contains("would both write"));
+    }
+}

@@ -1,0 +1,85 @@
+//! The steps before and after the work of a task.
+
+use crate::error::{Error, Result, refuse};
+use crate::target::Merged;
+use moso_client::v1::TaskView;
+use moso_client::{Client, Command, StagedCommand};
+use moso_proto::step::Role;
+
+/// The step that merges the outputs of a task's jobs, once these have succeeded. In its command, `{inputs}` stands for
+/// the outputs in the order of the task's inputs, and `{output}` for the file to write.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Merge {
+    pub(crate) command: Command,
+    location: String,
+    jobs_per_job: u32,
+}
+
+impl Merge {
+    /// Merges all outputs into the file at this location. If the task is extended, they are all merged again.
+    pub fn new(command: Command, location: impl Into<String>) -> Merge {
+        Merge { command, location: location.into(), jobs_per_job: 0 }
+    }
+
+    /// Merges the outputs of each so many jobs into a file of their own. The location is then a folder, or has
+    /// `{index}` in its name. 0: all into one.
+    #[must_use]
+    pub fn every(mut self, jobs: u32) -> Merge {
+        self.jobs_per_job = jobs;
+        self
+    }
+
+    pub(crate) fn merged(&self) -> Result<Merged> {
+        Merged::parse(&self.location, self.jobs_per_job)
+    }
+}
+
+/// Whether a task has such a step. A plain task is all work.
+pub(crate) fn has(task: &TaskView, role: Role) -> bool {
+    role == Role::Work || task.steps.iter().any(|step| step.step == role.name())
+}
+
+/// Refuses a command that names no program.
+pub(crate) fn checked(command: Command) -> Result<Command> {
+    Command::decode(&command.encode()).map_err(|error| Error::Invalid(error.to_string()))
+}
+
+/// What the work step of a task runs now.
+pub(crate) async fn work_body(client: &Client, task: &TaskView) -> Result<StagedCommand> {
+    let (id, body_type) = (task.task_id, &task.body_type);
+    if body_type != Command::BODY_TYPE && !StagedCommand::is_body_type(body_type) {
+        return Err(Error::Invalid(format!("the jobs of task {id} run no command: their body type is {body_type:?}")));
+    }
+    if task.jobs == 0 {
+        refuse!("task {id} has no job yet that shows its command: wait for one, or submit a new task");
+    }
+    match StagedCommand::decode(body_type, &client.job_with_body(task.first_job_id).await?.body) {
+        Ok(body) => Ok(body),
+        Err(_) => refuse!("the command of task {id} is no longer kept: submit a new task"),
+    }
+}
+
+/// The body of the build that prepares this work.
+pub(crate) fn build_body(work: &StagedCommand, command: &Command) -> StagedCommand {
+    let mut body = beside(work, command);
+    body.builds = true;
+    body
+}
+
+/// The body of the jobs that merge the outputs of this work.
+pub(crate) fn merge_body(work: &StagedCommand, command: &Command, merged: &Merged) -> StagedCommand {
+    let mut body = beside(work, command);
+    (body.uses_build, body.reads_outputs) = (work.uses_build, true);
+    body.merges_to = Some((merged.target.folder.to_string(), merged.target.name.clone()));
+    body
+}
+
+/// A command with the files that were sent along, and the work's folder and variables unless it sets its own.
+fn beside(work: &StagedCommand, command: &Command) -> StagedCommand {
+    let env = work.command.env.clone().into_iter().chain(command.env.clone()).collect();
+    let cwd = command.cwd.clone().or_else(|| work.command.cwd.clone());
+    let mut body = StagedCommand::from(Command { argv: command.argv.clone(), env, cwd });
+    body.bundle.clone_from(&work.bundle);
+    body
+}
