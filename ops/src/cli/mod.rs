@@ -74,10 +74,10 @@ enum Command {
     ///
     /// Takes jobs for which cores, memory and disk space are left.
     ///
-    /// Jobs see MOSO_JOB_ID, MOSO_TASK_ID, MOSO_ARRAY_INDEX (position in the task, from 0), MOSO_ATTEMPT (from 1),
+    /// Jobs see MOSO_JOB_ID, MOSO_TASK_ID, MOSO_ARRAY_INDEX (position in its step, from 0), MOSO_ATTEMPT (from 1),
     /// MOSO_QUEUE, MOSO_CORES and, if they asked for memory, MOSO_MEMORY_MIB.
     Worker(worker::WorkerArgs),
-    /// Show a task, or add jobs to it.
+    /// Show or change a task, or add jobs to it.
     Task(tasks::Task),
     /// List tasks.
     Tasks(tasks::Tasks),

@@ -122,6 +122,16 @@ impl Table {
         self.rows.push(cells.map(ToString::to_string).to_vec());
     }
 
+    /// Leaves out the column with this heading if none of its cells has text.
+    pub fn without_empty(mut self, heading: &str) -> Self {
+        let column = self.rows[0].iter().position(|found| found == heading);
+        if let Some(column) = column.filter(|&column| self.rows[1..].iter().all(|row| row[column].is_empty())) {
+            self.rows.iter_mut().for_each(|row| drop(row.remove(column)));
+            self.columns -= 1;
+        }
+        self
+    }
+
     pub fn render(&self) -> String {
         let mut text = String::new();
         let widths: Vec<usize> = (0..self.columns).map(|c| self.width(c)).collect();

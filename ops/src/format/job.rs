@@ -39,6 +39,7 @@ pub fn details(job: &JobView) -> String {
     fields([
         ("job", &job.job_id),
         ("task", &job.task_id),
+        ("step", &if job.step.is_empty() { String::new() } else { format!("{}, index {}", job.step, job.index) }),
         ("state", &job.state),
         ("reason", &job.reason),
         ("attempt", &format!("{} of {}", job.attempt, job.max_attempts)),

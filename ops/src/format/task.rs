@@ -1,7 +1,7 @@
 //! The numbers of a task's jobs.
 
 use moso_proto::JobState;
-use moso_proto::v1::TaskView;
+use moso_proto::v1::{StateCount, StepView, TaskView};
 
 /// Number of the task's jobs in the wanted states.
 pub fn count(task: &TaskView, wanted: impl Fn(JobState) -> bool) -> u32 {
@@ -14,7 +14,37 @@ pub fn count(task: &TaskView, wanted: impl Fn(JobState) -> bool) -> u32 {
 
 /// The number of jobs in each state, such as `3 running, 5 finished`.
 pub fn counts(task: &TaskView) -> String {
-    let counts = task.counts.iter().filter(|count| count.jobs > 0);
+    listed(&task.counts)
+}
+
+/// Likewise for a step.
+pub fn step_counts(step: &StepView) -> String {
+    listed(&step.counts)
+}
+
+/// The counts of each step that has jobs, such as `build: 1 finished; work: 3 running`.
+pub fn progress(task: &TaskView) -> String {
+    if task.steps.len() < 2 {
+        return counts(task);
+    }
+    let steps = task.steps.iter().filter(|step| step.jobs > 0);
+    steps.map(|step| format!("{}: {}", step.step, step_counts(step))).collect::<Vec<_>>().join("; ")
+}
+
+/// Whether a job of any step has failed.
+pub fn has_failed_job(task: &TaskView) -> bool {
+    let mut counts = task.counts.iter().chain(task.steps.iter().flat_map(|step| &step.counts));
+    counts.any(|count| count.jobs > 0 && count.state == JobState::Failed.name())
+}
+
+/// The ids of the work jobs, such as `10 to 24`. Empty: there are none yet.
+pub fn job_ids(task: &TaskView) -> String {
+    let range = |more| format!("{} to {}", task.first_job_id, task.first_job_id + u64::from(more));
+    task.jobs.checked_sub(1).map(range).unwrap_or_default()
+}
+
+fn listed(counts: &[StateCount]) -> String {
+    let counts = counts.iter().filter(|count| count.jobs > 0);
     let counts = counts.map(|count| format!("{} {}", count.jobs, count.state));
     counts.collect::<Vec<_>>().join(", ")
 }

@@ -23,6 +23,8 @@ const NEWEST: &str = "newest";
 const ROWS: usize = 100;
 /// Maximum number of jobs that are read to find those with a certain error.
 const READ: usize = 1_000;
+/// Maximum number of input files that are shown. Only a merge can have more.
+const FILES: usize = moso_data::JOB_FILES_MAX as usize;
 /// Bytes of a log that are sent at a time.
 const LOG_PART: usize = 64 << 10;
 

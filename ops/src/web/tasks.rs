@@ -68,7 +68,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
     let selector = Selector { tasks: vec![id], ..Selector::default() };
     // Whole days, so that many readers share a cached query.
     let days = text::now_ms().saturating_sub(task.created_ms) / DAY.as_millis() as u64 + 1;
-    let failed = if show::failed(&task) > 0 {
+    let failed = if show::failed(&task) > 0 || tasks::has_failed_job(&task) {
         visit.failed(&selector, DAY * days as u32).await?.0
     } else {
         Failures::Newest(Vec::new())
@@ -77,7 +77,8 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
     let well = Selector { states: states.map(|state| state.to_string()).to_vec(), ..selector.clone() };
     let request = ListRequest { selector: Some(well), limit: SAMPLE, cursor: "newest".to_owned() };
     let sample = visit.sample(&task, request).await?;
-    let first = visit.submitted_job(task.first_job_id).await?;
+    // A follower begins without jobs.
+    let first = if task.jobs > 0 { visit.submitted_job(task.first_job_id).await? } else { JobView::default() };
     let finished = || sample.jobs.iter().filter(|job| job.ended_ms > 0);
     let ran_ms = |job: &JobView| job.ended_ms.saturating_sub(job.started_ms.max(job.leased_ms));
     let run_ms: Vec<u64> = finished().map(ran_ms).collect();

@@ -1,5 +1,6 @@
 //! `moso kill`, `hold`, `release`, `retry`, `priority`, `move`: actions on jobs.
 
+use super::change::Changes;
 use super::jobs::Filter;
 use crate::cli::exit::Usage;
 use crate::cli::input;
@@ -8,10 +9,11 @@ use crate::format::text;
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use futures::TryStreamExt as _;
-use moso_client::Client;
+use moso_client::{Client, Code};
+use moso_data::Amendment;
 use moso_proto::TaskState;
 use moso_proto::v1::act_request::Action;
-use moso_proto::v1::{self, ActRefusal, ActRequest, AgainRequest, Selector};
+use moso_proto::v1::{self, ActRefusal, ActRequest, AgainReply, AgainRequest, FindRequest, Selector};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -37,7 +39,7 @@ pub enum Act {
         /// Let running jobs end. They are not started again.
         #[arg(long)]
         soft: bool,
-        /// Also kill the tasks that wait for these, and those that wait for them in turn. Only with --task.
+        /// Also kill the tasks that wait for these or read their outputs, and so on. Only with --task.
         #[arg(long)]
         followers: bool,
     },
@@ -63,7 +65,9 @@ pub enum Act {
         to: String,
     },
     /// Run jobs again that did not succeed, and those that were closed because of them.
-    Retry(Retry),
+    ///
+    /// Whole tasks can get other needs, another queue or another command first.
+    Retry(Box<Retry>),
     /// Change the priority of jobs.
     Priority {
         /// -10000 to 10000; higher runs first.
@@ -93,6 +97,8 @@ pub struct Retry {
     /// Number of further attempts, also for jobs that have not ended. Default: ended jobs get as many as at first.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     attempts: Option<u32>,
+    #[command(flatten)]
+    changes: Changes,
 }
 
 impl Act {
@@ -133,13 +139,60 @@ impl Retry {
             dry_run: self.target.dry_run,
             ..AgainRequest::default()
         };
-        let reply = client.again(request).await?;
+        let reply = match self.changes.amendment(None)? {
+            Some(amendment) => retry_changed(client, &amendment, request).await?,
+            None => client.again(request).await?,
+        };
         let jobs = if reply.jobs.is_empty() { String::new() } else { format!(": {}", text::ids(&reply.jobs)) };
         let done = if self.target.dry_run { "would run again" } else { "run again" };
         out.show(&reply, |reply| {
             format!("{} jobs match, {} {done}{jobs}\n{}", reply.matched, reply.changed, refused(&reply.refused))
         })?;
         check(reply.changed, &reply.refused)
+    }
+}
+
+/// Changes whole tasks and retries them.
+async fn retry_changed(client: &Client, amendment: &Amendment, request: AgainRequest) -> Result<AgainReply> {
+    let mut tasks = request.selector.as_ref().map(|selector| selector.tasks.clone()).unwrap_or_default();
+    let selector = Some(Selector { tasks: tasks.clone(), ..Selector::default() });
+    if request != (AgainRequest { selector, attempts: request.attempts, ..AgainRequest::default() }) {
+        let text = "a change is for whole tasks: name them without other filters or --dry-run; --to gives a new queue";
+        return Err(Usage(text.into()).into());
+    }
+    tasks.sort_unstable();
+    tasks.dedup();
+    let mut all = AgainReply::default();
+    for (done, &task) in tasks.iter().enumerate() {
+        let reply = match amendment.retry(client, task, request.attempts).await {
+            Err(error) if done > 0 => {
+                let text = format!("retried {}, but not task {task} and those after it", text::ids(&tasks[..done]));
+                return Err(anyhow::Error::new(error).context(text));
+            }
+            reply => reply?,
+        };
+        (all.matched, all.changed) = (all.matched + reply.matched, all.changed + reply.changed);
+        all.refused.extend(reply.refused);
+        all.jobs.extend(reply.jobs);
+    }
+    Ok(all)
+}
+
+/// Each task that reads the outputs of another and has not ended, after that other one.
+async fn readers(client: &Client) -> Result<Vec<(u64, u64)>> {
+    let (mut found, mut request) =
+        (Vec::new(), FindRequest { since_ms: u64::MAX, limit: 10_000, ..FindRequest::default() });
+    loop {
+        let page = match client.find_tasks(request.clone()).await {
+            // A cluster with older nodes has no such tasks.
+            Err(error) if error.code() == Some(Code::WrongState) => return Ok(found),
+            page => page?,
+        };
+        found.extend(page.tasks.iter().filter(|task| task.parent > 0).map(|task| (task.parent, task.task_id)));
+        if page.cursor.is_empty() {
+            return Ok(found);
+        }
+        request.cursor = page.cursor;
     }
 }
 
@@ -153,7 +206,7 @@ impl Target {
         Ok(selector)
     }
 
-    /// Adds the tasks that wait for the selected ones, directly or not.
+    /// Adds the tasks that wait for the selected ones or read their outputs, directly or not.
     async fn add_followers(&mut self, client: &Client) -> Result<()> {
         let selector = self.selector(client)?;
         let mut found = selector.tasks.clone();
@@ -165,6 +218,7 @@ impl Target {
         for task in client.stream_tasks(pending).try_collect::<Vec<_>>().await? {
             task.after.iter().for_each(|&after| followers.entry(after).or_default().push(task.task_id));
         }
+        readers(client).await?.into_iter().for_each(|(parent, task)| followers.entry(parent).or_default().push(task));
         let mut at = 0;
         while let Some(task) = found.get(at) {
             found.extend(followers.remove(task).unwrap_or_default());

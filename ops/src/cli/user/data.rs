@@ -22,12 +22,15 @@ pub enum Data {
         #[arg(long = "state", value_delimiter = ',', value_name = "STATE")]
         states: Vec<String>,
     },
-    /// Copy what the jobs of a task have written to a folder.
+    /// Copy what the jobs of a task have written to a folder: the merged files, if it has a merge.
     Get {
         #[arg(value_parser = input::id)]
         task: u64,
         #[arg(default_value = ".")]
         folder: PathBuf,
+        /// Copy the outputs that the merge reads instead.
+        #[arg(long)]
+        unmerged: bool,
     },
     /// Show which queues see a folder.
     Where {
@@ -64,9 +67,14 @@ impl Data {
                 let wanted = files.filter(|file| states.is_empty() || states.contains(&file.state));
                 list(wanted.map(|FileStatus { input, state, job, .. }| Row::new(input, state.name(), Some(job))), out)
             }
-            Data::Get { task, folder } => out.show(&open(task).await?.fetch_outputs(&folder).await?, |fetched| {
-                format!("{} files ({}) in {}", fetched.files, text::bytes(fetched.bytes), folder.display())
-            }),
+            Data::Get { task, folder, unmerged } => {
+                let task = open(task).await?;
+                let fetched =
+                    if unmerged { task.fetch_unmerged(&folder).await } else { task.fetch_outputs(&folder).await };
+                out.show(&fetched?, |fetched| {
+                    format!("{} files ({}) in {}", fetched.files, text::bytes(fetched.bytes), folder.display())
+                })
+            }
             Data::Where { location } => match location.parse()? {
                 dataset @ Location::Rucio { .. } => out.show(&rucio::sites(&dataset).await?, |sites| {
                     let mut table = Table::new(["SITE", "FILES", "OF"]);

@@ -13,7 +13,8 @@ use std::time::Duration;
 pub struct FileArgs {
     /// Files that the jobs read, of which each gets its part: a folder such as file:/data/run7 or s3://BUCKET/run7, a
     /// pattern, a file, or @FILE for a list. Workers must see folders under the same path. `{inputs}` in the command
-    /// stands for the files of a job. May be repeated.
+    /// stands for the files of a job. May be repeated. Or task:17, also task:last, for the outputs of that task as they
+    /// come.
     #[arg(long, value_name = "FILES", conflicts_with_all = ["array", "body_file"])]
     input: Vec<String>,
     /// Input files of each job. Default: 1, or as many as --size-per-job allows.
@@ -43,6 +44,9 @@ impl FileArgs {
     pub async fn add_to(self, client: &Client, task: FileTask, array: u32) -> Result<FileTask> {
         let task = match self.input.is_empty() {
             true => task.array(array),
+            false if self.input == ["task:last"] => {
+                task.split(self.rule(client).await?).follow(last::task(client, last::LAST)?)
+            }
             false => task.split(self.rule(client).await?).inputs(self.input),
         };
         let task = self.send.into_iter().fold(task, FileTask::send);

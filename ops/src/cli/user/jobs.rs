@@ -104,8 +104,9 @@ impl Jobs {
         jobs.truncate(limit as usize);
         let rows: Vec<_> = jobs.iter().map(to_json).collect();
         out.show(&rows, |_| {
-            let mut table =
-                Table::new(["JOB", "TASK", "STATE", "QUEUE", "OWNER", "PRIO", "TRY", "SINCE", "WORKER", "REASON"]);
+            let mut table = Table::new([
+                "JOB", "TASK", "STATE", "QUEUE", "OWNER", "PRIO", "TRY", "SINCE", "WORKER", "STEP", "REASON",
+            ]);
             for job in &jobs {
                 table.row([
                     &job.job_id,
@@ -117,10 +118,11 @@ impl Jobs {
                     &format!("{}/{}", job.attempt, job.max_attempts),
                     &text::time(last_change(job)),
                     &job.worker,
+                    &job.step,
                     &reason(job),
                 ]);
             }
-            table.render()
+            table.without_empty("STEP").render()
         })?;
         match more {
             true => out.cut(format!("… and more: raise --limit, now {limit}")),

@@ -1,6 +1,7 @@
 //! Commands for those who submit, run and follow jobs.
 
 pub mod act;
+mod change;
 pub mod data;
 mod extend;
 mod files;
@@ -9,6 +10,7 @@ pub mod jobs;
 pub mod logs;
 pub mod notify;
 mod plan;
+mod steps;
 pub mod submit;
 pub mod tasks;
 pub mod watch;

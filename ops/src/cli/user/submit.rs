@@ -3,10 +3,11 @@
 use super::files::{self, FileArgs};
 use super::jobs;
 use super::plan::PlanArgs;
+use super::steps::StepArgs;
 use crate::cli::exit::Usage;
 use crate::cli::output::Output;
 use crate::cli::{input, last};
-use crate::format::task::{count, counts};
+use crate::format::task::{count, progress};
 use crate::format::text;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use moso_client::{Client, Command};
 use moso_data::FileTask;
 use moso_proto::object::LIMIT;
-use moso_proto::v1::{FailurePolicy, Needs, NotifyRequest, RetryPolicy, TaskSpec, TaskView};
+use moso_proto::v1::{FailurePolicy, Needs, RetryPolicy, TaskSpec, TaskView};
 use moso_proto::{JobState, TaskState};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -43,6 +44,10 @@ pub struct Submit {
     /// Name of the task, for people. Default: the program or script.
     #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
+    /// Makes a repeat harmless: if you have submitted a task with this key, and the cluster still remembers it, that
+    /// task is shown and nothing is submitted.
+    #[arg(long)]
+    key: Option<String>,
     /// Owner of the task. Default: you, as your token or certificate says, or else $USER.
     #[arg(long)]
     owner: Option<String>,
@@ -97,6 +102,8 @@ pub struct Submit {
     plan: PlanArgs,
     #[command(flatten)]
     pub files: FileArgs,
+    #[command(flatten)]
+    steps: StepArgs,
     /// Environment variable for the command; may be repeated.
     #[arg(long = "env", value_parser = input::assignment, value_name = "NAME=VALUE")]
     env: Vec<(String, String)>,
@@ -125,29 +132,26 @@ impl Submit {
     pub async fn run(mut self, client: &Client, out: &Output) -> Result<()> {
         let (array, wait, files) = (self.array, self.wait, std::mem::take(&mut self.files));
         let plan = self.plan.plan(client)?;
-        let mut notify = NotifyRequest { targets: std::mem::take(&mut self.notify), ..NotifyRequest::default() };
-        if !notify.targets.is_empty() {
-            client.notify(notify.clone()).await?;
+        let (steps, notify, key) = (std::mem::take(&mut self.steps), std::mem::take(&mut self.notify), self.key.take());
+        let task = notify.into_iter().fold(FileTask::new(self.task()?).plan(plan), FileTask::notify);
+        let task = key.iter().fold(steps.add_to(task), FileTask::key);
+        let submitted = files.add_to(client, task, array).await?.submit(client).await?;
+        match key.filter(|_| submitted.reply.repeated) {
+            Some(key) => {
+                eprintln!("moso: task {} has the key {key:?} already: nothing new was submitted", submitted.id())
+            }
+            None => files::report(&submitted),
         }
-        let task = files.add_to(client, FileTask::new(self.task()?).plan(plan), array).await?;
-        let submitted = task.submit(client).await?;
-        files::report(&submitted);
         let reply = submitted.reply;
         if let Err(error) = last::remember(client, &reply) {
             tracing::debug!(%error, "`last` will not find the task");
-        }
-        notify.task_id = reply.task_id;
-        if !notify.targets.is_empty()
-            && let Err(error) = client.notify(notify).await
-        {
-            eprintln!("moso: the task was submitted, but nobody will be told of its end: {error}");
         }
         if !wait {
             return out.show(&reply, |reply| reply.task_id.to_string());
         }
         out.note(reply.task_id.to_string())?;
         let task = follow(client, reply.task_id).await?;
-        out.show(&task, |task| format!("{}: {}", task.state, counts(task)))?;
+        out.show(&task, |task| format!("{}: {}", task.state, progress(task)))?;
         // Nodes of older versions do not set `succeeded`.
         match task.succeeded || task.state == TaskState::Done.name() {
             true => Ok(()),
@@ -252,7 +256,7 @@ async fn follow(client: &Client, id: u64) -> Result<TaskView> {
         }
         bar.set_length(view.jobs.into());
         bar.set_position(count(&view, JobState::is_final).into());
-        bar.set_message(counts(&view));
+        bar.set_message(progress(&view));
         last = Some(view);
     }
     bar.finish_and_clear();

@@ -1,11 +1,12 @@
 //! `moso task`, `moso tasks`.
 
 use super::act::Act;
+use super::change;
 use super::extend::Extend;
 use super::jobs;
 use crate::cli::output::{Output, Table};
 use crate::cli::{input, last};
-use crate::format::task::{count, counts};
+use crate::format::task::{count, counts, has_failed_job, job_ids, step_counts};
 use crate::format::text;
 use crate::format::text::fields;
 use anyhow::Result;
@@ -21,13 +22,15 @@ pub struct Task {
     #[arg(value_parser = input::id, required = true)]
     id: Option<u64>,
     #[command(subcommand)]
-    change: Option<Change>,
+    action: Option<Action>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Change {
+enum Action {
     /// Add jobs to a task, also after its end. They run its command, and MOSO_ARRAY_INDEX goes on.
     Extend(Extend),
+    /// Change the memory, time, cores, share or command of a task that has not ended.
+    Change(Box<change::Change>),
     /// Move the jobs of a task to another queue, like `moso move --task`.
     Move {
         #[arg(value_parser = input::id)]
@@ -40,14 +43,14 @@ enum Change {
 
 impl Task {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        match self.change {
-            Some(Change::Extend(extend)) => return extend.run(client, out).await,
-            Some(Change::Move { task, to }) => return Act::move_task(task, to).run(client, out).await,
+        match self.action {
+            Some(Action::Extend(extend)) => return extend.run(client, out).await,
+            Some(Action::Move { task, to }) => return Act::move_task(task, to).run(client, out).await,
+            Some(Action::Change(change)) => return change.run(client, out).await,
             None => {}
         }
         let task = client.task(last::task(client, self.id.unwrap_or(last::LAST))?).await?;
-        let failed = count(&task, |state| state == JobState::Failed) > 0;
-        let failure = if failed { jobs::failure(client, task.task_id).await } else { String::new() };
+        let failure = if has_failed_job(&task) { jobs::failure(client, task.task_id).await } else { String::new() };
         out.show(&task, |task| format!("{}\n\n{failure}", show(task).trim_end()).trim_end().to_owned())
     }
 }
@@ -101,14 +104,17 @@ fn list(tasks: &[TaskView]) -> String {
 }
 
 fn show(task: &TaskView) -> String {
-    let last_job = task.first_job_id + u64::from(task.jobs.max(1)) - 1;
-    fields([
+    let jobs = if task.jobs == 0 { "0".to_owned() } else { format!("{} ({})", task.jobs, counts(task)) };
+    let shown = fields([
         ("task", &task.task_id),
         ("name", &task.name),
+        ("key", &task.key),
         ("state", &task.state),
+        ("stopped by", &task.stopped_by),
+        ("parent", &text::some(task.parent)),
         ("plan", &task.verdict),
-        ("jobs", &format!("{} ({})", task.jobs, counts(task))),
-        ("job ids", &format!("{} to {last_job}", task.first_job_id)),
+        ("jobs", &jobs),
+        ("job ids", &job_ids(task)),
         ("queue", &task.queue),
         ("owner", &task.owner),
         ("group", &task.group),
@@ -119,7 +125,17 @@ fn show(task: &TaskView) -> String {
         ("created", &text::time(task.created_ms)),
         ("ended", &text::time(task.ended_ms)),
         ("time", &text::between_ms(task.created_ms, task.ended_ms)),
-    ])
+    ]);
+    // A single step is the task itself.
+    if task.steps.len() < 2 {
+        return shown;
+    }
+    let mut table = Table::new(["STEP", "JOBS", "FIRST JOB", "STATES", "PLAN"]);
+    for step in &task.steps {
+        let first = text::some(if step.jobs > 0 { step.first_job_id } else { 0 });
+        table.row([&step.step, &step.jobs, &first, &step_counts(step), &step.verdict]);
+    }
+    format!("{shown}\n{}", table.render())
 }
 
 #[cfg(test)]

@@ -1,0 +1,108 @@
+//! `moso task change`, and the options with which `moso retry` changes a task.
+
+use crate::cli::exit::Usage;
+use crate::cli::output::Output;
+use crate::cli::{input, last};
+use anyhow::Result;
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use moso_client::{Client, Command};
+use moso_data::Amendment;
+use moso_proto::step::Role;
+use moso_proto::v1::Needs;
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Changes")]
+pub struct Changes {
+    /// Cores of each job.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    cores: Option<u32>,
+    /// Memory of each job, such as 2G or 500M.
+    #[arg(long, value_parser = size, value_name = "SIZE")]
+    memory: Option<u32>,
+    /// Scratch space of each job, such as 20G.
+    #[arg(long, value_parser = size, value_name = "SIZE")]
+    disk: Option<u32>,
+    /// Maximum run time of each job, such as 2h.
+    #[arg(long, value_parser = input::seconds, value_name = "TIME")]
+    wall_time: Option<u32>,
+    /// Queue whose workers run the jobs from now on, or several as with `moso submit --queue`.
+    #[arg(long, value_name = "QUEUE", value_parser = NonEmptyStringValueParser::new())]
+    to: Option<String>,
+    /// Change needs, queue and share of this step only: build, work or merge. Default: of all steps.
+    #[arg(long, value_parser = step)]
+    step: Option<Role>,
+    /// New shell command of the build, which then runs again.
+    #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
+    build: Option<String>,
+    /// New shell command of the merge.
+    #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
+    merge: Option<String>,
+    /// New command and arguments of the work jobs. Their files and variables stay.
+    #[arg(last = true, value_name = "COMMAND")]
+    argv: Vec<String>,
+}
+
+impl Changes {
+    /// `None`: nothing is to change.
+    pub fn amendment(self, share: Option<String>) -> Result<Option<Amendment>> {
+        let needs = Needs {
+            cores: self.cores.unwrap_or(0),
+            memory_mib: self.memory.unwrap_or(0),
+            disk_mib: self.disk.unwrap_or(0),
+            wall_time_s: self.wall_time.unwrap_or(0),
+            ..Needs::default()
+        };
+        let mut amendment =
+            Amendment::default().needs(needs).queue(self.to.unwrap_or_default()).share(share.unwrap_or_default());
+        if self.step.is_some() && amendment == Amendment::default() {
+            let text = "--step says whose needs, queue or share change, but none does; --build and --merge give these \
+                        steps new commands";
+            return Err(Usage(text.into()).into());
+        }
+        let shell = |script: Option<String>| script.map_or_else(Vec::new, |script| Command::shell(script).argv);
+        for (role, argv) in
+            [(Role::Build, shell(self.build)), (Role::Work, self.argv), (Role::Merge, shell(self.merge))]
+        {
+            if !argv.is_empty() {
+                amendment = amendment.command(role, argv);
+            }
+        }
+        let amendment = self.step.into_iter().fold(amendment, Amendment::only);
+        Ok((amendment != Amendment::default()).then_some(amendment))
+    }
+}
+
+fn size(text: &str) -> Result<u32, String> {
+    Some(input::mebibytes(text)?).filter(|mib| *mib > 0).ok_or_else(|| "must be at least 1M".into())
+}
+
+fn step(text: &str) -> Result<Role, String> {
+    Role::named(text).ok_or_else(|| "expected build, work or merge".into())
+}
+
+#[derive(Debug, Args)]
+pub struct Change {
+    /// Task id, or `last`.
+    #[arg(value_parser = input::id)]
+    task: u64,
+    /// Share that the jobs count towards from now on.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), help_heading = "Changes")]
+    share: Option<String>,
+    #[command(flatten)]
+    changes: Changes,
+}
+
+impl Change {
+    pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
+        let Some(amendment) = self.changes.amendment(self.share)? else {
+            let text = "say what changes: --memory, --wall-time, --cores, --disk, --share, --to, or a command after --";
+            return Err(Usage(text.into()).into());
+        };
+        let id = last::task(client, self.task)?;
+        let reply = amendment.apply(client, id).await?;
+        out.show(&reply, |_| {
+            format!("task {id} is changed; jobs that are running keep what they have for this attempt")
+        })
+    }
+}

@@ -1,0 +1,33 @@
+//! The options of `moso submit` for the steps before and after the work.
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use moso_client::Command;
+use moso_data::{FileTask, Merge};
+
+#[derive(Debug, Default, Args)]
+pub struct StepArgs {
+    /// Shell command that runs once before the jobs, in the folder with the files of --send. The jobs get that folder
+    /// as the command has left it.
+    #[arg(long, value_name = "COMMAND", requires = "send", value_parser = NonEmptyStringValueParser::new())]
+    build: Option<String>,
+    /// Shell command that merges what the jobs have written to --output, once they have succeeded. `{inputs}` stands
+    /// for their outputs in the order of the input files, and `{output}` for the file to write.
+    #[arg(long, value_name = "COMMAND", requires = "merged", conflicts_with = "body_file", value_parser = NonEmptyStringValueParser::new())]
+    merge: Option<String>,
+    /// File that --merge writes, such as file:/data/all.root. With --merge-every, a folder or a name with `{index}`.
+    #[arg(long, value_name = "LOCATION", requires = "merge")]
+    merged: Option<String>,
+    /// Merge the outputs of every N jobs into a file of their own. Default: all into one.
+    #[arg(long, value_name = "N", requires = "merge", value_parser = clap::value_parser!(u32).range(1..))]
+    merge_every: Option<u32>,
+}
+
+impl StepArgs {
+    pub fn add_to(self, task: FileTask) -> FileTask {
+        let merge = self.merge.zip(self.merged).map(|(script, to)| Merge::new(Command::shell(script), to));
+        let merge = merge.map(|merge| merge.every(self.merge_every.unwrap_or(0)));
+        let task = self.build.map(Command::shell).into_iter().fold(task, FileTask::build);
+        merge.into_iter().fold(task, FileTask::merge)
+    }
+}
