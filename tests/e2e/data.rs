@@ -17,8 +17,8 @@ const INPUTS: usize = 30;
 const FILES: &str = "MOSO_DATA_FILES";
 
 /// A cluster whose queue Q sees a folder, with input files in it.
-struct Site {
-    cluster: Cluster,
+pub struct Site {
+    pub cluster: Cluster,
     folder: tempfile::TempDir,
     /// Environment of `moso`.
     env: Vec<(&'static str, String)>,
@@ -31,7 +31,11 @@ impl Site {
     }
 
     async fn with(inputs: usize) -> Site {
-        let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+        Site::on(Cluster::start().await, inputs).await
+    }
+
+    pub async fn on(cluster: Cluster, inputs: usize) -> Site {
+        let folder = tempfile::tempdir().unwrap();
         let tags = vec![format!("file:{}", folder.path().display()), "rse:CERN".to_owned()];
         let queue = Queue { lease_ttl_ms: 15_000, heartbeat_ms: 5_000, tags, ..Queue::default() };
         cluster.queue_with("Q", queue).await;
@@ -42,12 +46,21 @@ impl Site {
         Site { cluster, folder, env: Vec::new(), rucio_port: ReservedPort::new() }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
+    pub fn write(&self, name: &str, text: &str) {
+        fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
+        fs::write(self.path(name), text).unwrap();
+    }
+
+    pub fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
     /// `moso` in a folder of its own. `@` in an argument stands for the site's folder.
-    fn command(&self, line: &[&str]) -> Command {
+    pub fn command(&self, line: &[&str]) -> Command {
         let mut command = Command::new(program("moso"));
         let here = self.folder.path().to_str().unwrap();
         let line = line.iter().map(|word| word.replace('@', here));
@@ -57,11 +70,11 @@ impl Site {
         command
     }
 
-    async fn moso(&self, line: &[&str]) -> Run {
+    pub async fn moso(&self, line: &[&str]) -> Run {
         run(&mut self.command(line)).await
     }
 
-    fn worker(&self) -> Program {
+    pub fn worker(&self) -> Program {
         Program::start(&mut self.command(&["worker", "--queue", "Q", "--slots", "2"]))
     }
 
@@ -74,7 +87,7 @@ impl Site {
     }
 
     /// Submits a task, and returns its id.
-    async fn submit(&self, line: &str, argv: &[&str]) -> u64 {
+    pub async fn submit(&self, line: &str, argv: &[&str]) -> u64 {
         let line: Vec<&str> = line.split_whitespace().chain(["--output", "json", "--"]).collect();
         self.moso(&[&["submit"], &line[..], argv].concat()).await.json()["task_id"].as_u64().unwrap()
     }
@@ -90,7 +103,7 @@ impl Site {
 }
 
 /// Everything in a folder, also hidden files.
-fn names(folder: &Path) -> Vec<String> {
+pub fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).unwrap();
     let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
@@ -138,6 +151,10 @@ async fn a_task_takes_new_files_as_they_come() {
     let (id, _worker) = (task.to_string(), site.worker());
     let _watch = Program::start(&mut site.command(&["task", "extend", &id, "--every", "1s"]));
     site.cluster.ended_task(task).await;
+    for name in names(&site.path("in")) {
+        fs::remove_file(site.path("in").join(name)).unwrap();
+    }
+    assert_eq!(site.moso(&["task", "extend", &id]).await.stdout, "no new files\n", "an empty folder is no error");
     fs::write(site.path("in/new.txt"), "new").unwrap();
     until("the new file is processed", async || site.path("out/new.txt").exists()).await;
 }

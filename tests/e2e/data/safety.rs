@@ -5,15 +5,6 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 impl Site {
-    fn write(&self, name: &str, text: &str) {
-        fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
-        fs::write(self.path(name), text).unwrap();
-    }
-
-    fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.path(name)).unwrap()
-    }
-
     /// Waits for a task of one job, and returns the job's first error. Empty: it has finished.
     async fn error_of(&self, task: u64) -> String {
         let job = self.cluster.job(self.cluster.ended_task(task).await.first_job_id).await;

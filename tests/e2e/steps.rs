@@ -1,0 +1,323 @@
+//! Tasks with a build, a merge, a parent or a key, judged by the content of the files that they end with.
+
+use crate::backup::restored;
+use crate::common::{Cluster, Program, Run, counts, report, result, take, until};
+use crate::data::{Site, names};
+use crate::web;
+use moso_client::proto::level;
+use moso_client::proto::object::Queue;
+use moso_client::v1::{FindRequest, Outcome, TaskView};
+use moso_client::{Command, StagedCommand};
+use moso_data::{FileState, FileTask, Merge, SplitRule, TaskFiles};
+use nix::sys::signal::Signal;
+use serde_json::json;
+use std::fs;
+
+const FILES: usize = 1_000;
+/// Makes the program that the jobs run, and a hidden file that it needs.
+const BUILD: &str = "cp tag.in tag && chmod +x tag && echo built > .word";
+const TAG: &str = "#!/bin/sh\nout=$1; shift; sed \"s/^/$(cat .word) /\" \"$@\" > \"$out\"\n";
+const CAT: &str = "cat {inputs} > {output}";
+const COPY: [&str; 3] = ["cp", "{input}", "{output}"];
+
+/// A site whose cluster takes tasks with steps.
+async fn site(inputs: usize) -> Site {
+    let site = Site::on(Cluster::start().await, inputs).await;
+    site.cluster.is_of_one_version().await;
+    until("tasks can have steps", async || site.cluster.client.find_tasks(FindRequest::default()).await.is_ok()).await;
+    site
+}
+
+impl Site {
+    /// Runs `moso` with the words of a line, and then these arguments.
+    async fn run(&self, line: &str, more: &[&str]) -> Run {
+        self.moso(&line.split_whitespace().chain(more.iter().copied()).collect::<Vec<_>>()).await
+    }
+
+    /// Submits a task to Q, and returns its id.
+    async fn task(&self, line: &str, more: &[&str]) -> u64 {
+        let submitted = self.run(&format!("submit --queue Q --output json {line}"), more).await;
+        submitted.json()["task_id"].as_u64().unwrap()
+    }
+
+    /// Waits until a task has ended in this state.
+    async fn ends(&self, id: u64, state: &str) -> TaskView {
+        let task = self.cluster.ended_task(id).await;
+        if task.state != state {
+            panic!("not {state}: {}", self.run(&format!("task {id}"), &[]).await.stdout);
+        }
+        task
+    }
+
+    async fn finished(&self, id: u64) -> u32 {
+        counts(&self.cluster.task(id).await).get("finished").copied().unwrap_or(0)
+    }
+
+    /// The input files in the order of their names, with a word before each line.
+    fn all(&self, word: &str) -> String {
+        names(&self.path("in")).iter().map(|name| word.to_owned() + &self.read(&format!("in/{name}"))).collect()
+    }
+}
+
+fn steps(task: &TaskView) -> Vec<(&str, u32)> {
+    task.steps.iter().map(|step| (&*step.step, step.jobs)).collect()
+}
+
+/// A task with build and merge, a follower of it, and a follower of that with a merge of its own. The jobs of the first
+/// task wait halfway until the file `go` is there.
+async fn submit_by_command(site: &Site, work: &str) -> [u64; 3] {
+    let line = "--input @/in --files-per-job 10 --send @/tag.in --output @/a/parts --merged @/a/tens --merge-every 10";
+    let first = site.task(line, &["--build", BUILD, "--merge", CAT, "--", "sh", "-c", work]).await;
+    let second = site
+        .task(
+            &format!("--input task:{first} --output @/a/seen"),
+            &["--", "sh", "-c", "sed 's/^/seen /' {input} > {output}"],
+        )
+        .await;
+    let line = format!("--input task:{second} --output @/a/copies --merged @/a/all");
+    [first, second, site.task(&line, &[&["--merge", CAT, "--"], &COPY[..]].concat()).await]
+}
+
+/// The same with the client crate.
+async fn submit_by_crate(site: &Site, work: &str) -> [u64; 3] {
+    let at = |name: &str| site.path(name).to_str().unwrap().to_owned();
+    let submit = async |task: FileTask| task.submit(&site.cluster.client).await.unwrap().id();
+    let first = FileTask::command("Q", Command::shell(work))
+        .input(at("in"))
+        .split(SplitRule::files(10))
+        .send(at("tag.in"))
+        .build(Command::shell(BUILD))
+        .output(at("b/parts"))
+        .merge(Merge::new(Command::shell(CAT), at("b/tens")).every(10));
+    let first = submit(first).await;
+    let second = FileTask::command("Q", Command::shell("sed 's/^/seen /' {input} > {output}"));
+    let second = submit(second.follow(first).output(at("b/seen"))).await;
+    let third = FileTask::command("Q", Command::new(COPY)).follow(second).output(at("b/copies"));
+    [first, second, submit(third.merge(Merge::new(Command::shell(CAT), at("b/all")))).await]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_chain_with_build_and_merges_survives_a_lost_node_and_a_restore() {
+    let mut site = site(FILES).await;
+    site.write("tag.in", TAG);
+    let go = site.path("go").display().to_string();
+    let work = format!("until [ {{index}} -lt 50 -o -e {go} ]; do sleep 0.1; done; ./tag {{output}} {{inputs}}");
+    let chains = [("a", submit_by_command(&site, &work).await), ("b", submit_by_crate(&site, &work).await)];
+    assert_eq!(site.cluster.task(chains[0].1[1]).await.jobs, 0);
+    // More slots than jobs can wait, so that both tasks get halfway.
+    let worker = Program::start(&mut site.command(&["worker", "--queue", "Q", "--slots", "104"]));
+    until("the work has begun", async || site.finished(chains[0].1[0]).await > 0).await;
+    site.cluster.kill_and_restart(2).await;
+    for (_, [first, ..]) in chains {
+        until("half of the work is done", async || site.finished(first).await == 50).await;
+    }
+    assert_eq!(site.run("backup create @/backup", &[]).await.code, Some(0));
+    worker.signal(Signal::SIGKILL);
+    site.cluster.nodes.stop().await.unwrap();
+    site.cluster = restored(&site.path("backup"), "again", 3).await;
+    site.write("go", "");
+    let _worker = site.worker();
+
+    for (folder, [first, second, third]) in chains {
+        assert_eq!(steps(&site.ends(first, "done").await), [("build", 1), ("work", 100), ("merge", 10)]);
+        assert_eq!(site.ends(second, "done").await.parent, first);
+        assert_eq!(steps(&site.ends(third, "done").await), [("work", 10), ("merge", 1)]);
+        let sorted = |text: String| {
+            let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+            lines.sort();
+            lines
+        };
+        // Which ten jobs are merged together depends on when they finish.
+        assert_eq!(sorted(site.read(&format!("{folder}/all"))), sorted(site.all("seen built ")), "{folder}");
+        for (task, files) in [(first, FILES), (second, 10), (third, 10)] {
+            let found = TaskFiles::open(&site.cluster.client, task).await.unwrap().files().await.unwrap();
+            assert_eq!(found.iter().filter(|file| file.state == FileState::Done).count(), files);
+        }
+        site.run(&format!("data get {third} @/{folder}/got --output json"), &[]).await.json();
+        assert_eq!(site.read(&format!("{folder}/got/all")), site.read(&format!("{folder}/all")));
+        let parts = site.run(&format!("data get {first} @/{folder}/got --unmerged --output json"), &[]).await;
+        assert_eq!(parts.json()["files"], 100);
+    }
+}
+
+#[tokio::test]
+async fn a_retry_with_a_new_command_leads_to_a_whole_merge_and_so_does_an_extension() {
+    let site = site(4).await;
+    site.write("in/it's $(x).txt", "odd\n");
+    let _worker = site.worker();
+    let line = "--max-attempts 1 --input @/in --output @/out --merged @/out/all";
+    let task = site.task(line, &["--merge", CAT, "--", "sh", "-c", "[ {index} != 1 ] && cp {input} {output}"]).await;
+    assert_eq!(counts(&site.cluster.ended_task(task).await), [("failed", 1), ("finished", 4)].into());
+    assert!(!site.path("out/all").exists(), "a part of the outputs is not merged");
+    site.run(&format!("data get {task} @/got"), &[]).await.refused(&["merged nothing yet"]);
+    site.run(&format!("retry {task} --memory 3M --error 1"), &[]).await.refused(&["whole tasks"]);
+    site.run(&format!("retry {task} --build make"), &[]).await.refused(&["no build step"]);
+    site.run(&format!("retry {task} -- flock lock -c"), &["cat {input}"]).await.refused(&["an argument of its own"]);
+
+    let script = "[ $MOSO_MEMORY_MIB = 3 ] && cp {input} {output}";
+    let retried = site.run(&format!("retry {task} --memory 3M --output json -- sh -c"), &[script]).await;
+    assert_eq!(retried.json()["jobs"], json!([task + 2]));
+    site.ends(task, "done").await;
+    assert_eq!(site.read("out/all"), site.all(""));
+
+    site.write("in/late.txt", "late\n");
+    assert_eq!(site.run(&format!("task extend {task} --output json"), &[]).await.json()["jobs"], 1);
+    let ended = site.ends(task, "done").await;
+    assert_eq!((steps(&ended), ended.files.len()), (vec![("work", 6), ("merge", 2)], 1));
+    assert_eq!(site.read("out/all"), site.all(""));
+    let line = format!("--input task:{task} --output @/next --merged @/last");
+    site.ends(site.task(&line, &[&["--merge", CAT, "--"], &COPY[..]].concat()).await, "done").await;
+    assert_eq!(site.read("last"), site.all(""), "a follower reads the newest merge, once");
+}
+
+#[tokio::test]
+async fn a_failed_build_and_a_failed_merge_are_mended_and_no_worker_keeps_the_old_build() {
+    let site = site(2).await;
+    site.write("note", "");
+    let _worker = site.worker();
+    let line = "--max-attempts 1 --input @/in --send @/note --output @/out --merged @/all --build false --merge false";
+    let task = site.task(line, &["--", "sh", "-c", "[ {index} = 0 ] || grep second word && cp word {output}"]).await;
+    let retry = async |more: &[&str]| {
+        site.run(&format!("retry {task} --output json"), more).await.json();
+        site.cluster.ended_task(task).await
+    };
+    assert!(!site.cluster.ended_task(task).await.succeeded);
+    assert_eq!(counts(&retry(&["--build", "echo first > word"]).await), [("failed", 1), ("finished", 1)].into());
+    assert!(!retry(&["--build", "echo second > word"]).await.succeeded);
+    let shown = site.run(&format!("task {task}"), &[]).await.stdout;
+    assert!(shown.lines().any(|line| line.starts_with("merge") && line.contains("1 failed")), "{shown}");
+    assert_eq!(retry(&["--merge", "cat word {inputs} > {output}"]).await.state, "done");
+    assert_eq!(site.read("all"), "second\nfirst\nsecond\n");
+}
+
+#[tokio::test]
+async fn a_follower_takes_outputs_as_they_come_where_they_are_seen() {
+    let site = site(3).await;
+    let far = tempfile::tempdir().unwrap();
+    let tags = [site.path(""), far.path().to_owned()].map(|path| format!("file:{}", path.display()));
+    site.cluster.queue_with("Q", Queue { tags: tags.to_vec(), ..Queue::default() }).await;
+    let _worker = site.worker();
+    let late = "until [ {index} != 0 -o -e @/go ]; do sleep 0.1; done; cp {input} {output}";
+    let first = site.task(&format!("--input @/in --output {}", far.path().display()), &["--", "sh", "-c", late]).await;
+    let early = format!("submit --queue Q --after {first} --input {} -- true", far.path().display());
+    site.run(&early, &[]).await.refused(&[&format!("task:{first}")]);
+    let line = format!("--input task:{first} --output @/out --merged @/all");
+    let second = site.task(&line, &[&["--merge", CAT, "--"], &COPY[..]].concat()).await;
+    until("two outputs are read", async || site.finished(second).await == 2).await;
+    let follower = site.cluster.task(second).await;
+    assert_eq!(follower.ended_ms, 0);
+    assert_eq!(site.cluster.job(follower.first_job_id).await.needs.unwrap().tags.len(), 2);
+    site.run(&format!("task extend {second}"), &[]).await.refused(&["extend that one"]);
+    site.write("go", "");
+    site.ends(second, "done").await;
+    assert_eq!(site.read("all"), "0\n1\n2\n", "in the order of the first task's inputs, though the first came last");
+}
+
+#[tokio::test]
+async fn a_task_is_changed_shown_and_killed_as_a_whole() {
+    let site = site(3).await;
+    site.write("note", "");
+    let line = "--key whole --input @/in --send @/note --output @/out --merged @/all --build true --merge true";
+    let task = site.task(line, &[&["--"], &COPY[..]].concat()).await;
+    let follower = site.task(&format!("--input task:{task}"), &["--", "true"]).await;
+    site.run(&format!("task change {task} --memory 5M --output json"), &[]).await.json();
+    site.run(&format!("task change {task} --wall-time 1h --step work --output json"), &[]).await.json();
+    let mut needs = Vec::new();
+    for step in &site.cluster.task(task).await.steps[..2] {
+        let job = site.cluster.job(step.first_job_id).await;
+        needs.extend(job.needs.map(|needs| (job.step, needs.memory_mib, needs.wall_time_s)));
+    }
+    assert_eq!(needs, [("build".into(), 5, 0), ("work".into(), 5, 3_600)]);
+    assert!(site.run(&format!("jobs --task {task}"), &[]).await.stdout.contains("build"));
+
+    let pages = web::Site::new(Program::start(&mut site.command(&["web", "--listen", "127.0.0.1:0"]))).await;
+    let page = pages.page(&format!("/task/{task}")).await.body;
+    assert!(["<h2>Steps</h2>", "<td>build</td>", "<dd>whole</dd>"].iter().all(|part| page.contains(part)), "{page}");
+    assert!(pages.page(&format!("/task/{follower}")).await.body.contains(&format!("/task/{task}")));
+
+    site.run(&format!("kill --task {task} --followers --output json"), &[]).await.json();
+    for id in [task, follower] {
+        assert_eq!(site.ends(id, "aborted").await.stopped_by, "kill");
+    }
+    let shown = site.run(&format!("task {task}"), &[]).await.stdout;
+    assert!(["whole", "stopped by", "STEP", "build"].iter().all(|part| shown.contains(part)), "{shown}");
+    let _worker = site.worker();
+    site.ends(site.task("", &["--", "true"]).await, "done").await;
+    assert_eq!((names(&site.path("out")), site.path("all").exists()), (Vec::new(), false));
+}
+
+#[tokio::test]
+async fn a_repeat_with_the_same_key_submits_nothing() {
+    let site = site(2).await;
+    let _worker = site.worker();
+    let line = "submit --queue Q --key run7 --wait --input @/in --output @/out --merged @/all --merge";
+    let submit = async || site.run(line, &[CAT, "--", "mv", "{input}", "{output}"]).await;
+    let (first, second) = (submit().await, submit().await);
+    assert_eq!((first.code, second.code, &first.stdout), (Some(0), Some(0), &second.stdout), "{first:?} {second:?}");
+    assert!(second.stderr.contains("nothing new was submitted") && !first.stderr.contains("nothing new"), "{second:?}");
+    assert_eq!(site.read("all"), "0\n1\n");
+    let mine = site.task("--key plain -- true", &[]).await;
+    assert_eq!(site.task("--key plain -- false", &[]).await, mine);
+    assert_ne!(site.task("--key plain --owner other -- true", &[]).await, mine);
+}
+
+#[tokio::test]
+async fn a_merge_reads_what_older_workers_wrote_and_more_names_than_an_argument_holds() {
+    let site = site(0).await;
+    let long = "n".repeat(200);
+    (0..700).for_each(|number| site.write(&format!("in/{long}{number:03}"), &format!("{number}\n")));
+    let task =
+        site.task("--input @/in --output @/out --merged @/all", &[&["--merge", CAT, "--"], &COPY[..]].concat()).await;
+    let mut older = site.cluster.session("reports no outputs").await;
+    let leases = take(&mut older, "Q", 700).await;
+    assert!(leases.iter().all(|lease| lease.body_type == StagedCommand::BODY_TYPE));
+    for name in names(&site.path("in")) {
+        fs::copy(site.path("in").join(&name), site.path("out").join(&name)).unwrap();
+    }
+    let (hidden, last) = (site.path("hidden"), site.path(&format!("out/{long}699")));
+    fs::rename(&last, &hidden).unwrap();
+    report(&mut older, leases.iter().rev().map(|lease| result(lease, Outcome::Finished)).collect()).await;
+    let _worker = site.worker();
+    assert!(!site.cluster.ended_task(task).await.succeeded, "an output is missing");
+    assert!(site.run(&format!("task {task}"), &[]).await.stdout.contains("cannot read the input"));
+    fs::rename(&hidden, &last).unwrap();
+    site.run(&format!("retry {task} --output json"), &[]).await.json();
+    site.ends(task, "done").await;
+    assert_eq!(site.read("all"), site.all(""));
+}
+
+#[tokio::test]
+async fn a_merge_that_cannot_work_or_would_destroy_a_file_is_refused() {
+    let site = site(2).await;
+    site.write("mine", "precious");
+    for (line, why) in [
+        ("--input @/in --merged @/all", "say where they write"),
+        ("--input @/in --output @/out --merged @/mine", "cannot tell to be its own"),
+        ("--input @/in --output @/out --merged @/in/00.txt", "write over the input"),
+        ("--input @/in --output @/out --merged @/out/01.txt", "would both write"),
+        ("--count 100000 --output @/out --merged @/all", "$MOSO_INPUTS"),
+    ] {
+        site.run(&format!("submit --queue Q {line} --merge"), &[CAT, "--", "true"]).await.refused(&[why]);
+    }
+    let silent = site.task("--input @/in -- true", &[]).await;
+    site.run(&format!("submit --queue Q --input task:{silent} -- true"), &[]).await.refused(&["no outputs to follow"]);
+    let task =
+        site.task("--input @/in --output @/out --merged @/all", &[&["--merge", CAT, "--"], &COPY[..]].concat()).await;
+    site.write("all", "precious too");
+    let _worker = site.worker();
+    assert!(!site.cluster.ended_task(task).await.succeeded);
+    assert_eq!([site.read("mine"), site.read("all")], ["precious", "precious too"]);
+}
+
+#[tokio::test]
+async fn older_nodes_take_tasks_with_files_and_refuse_steps() {
+    let site = Site::on(Cluster::start_older(level::STEPS - 1).await, 2).await;
+    let _worker = site.worker();
+    let task = site.task("--input @/in --output @/out", &[&["--"], &COPY[..]].concat()).await;
+    assert_eq!(steps(&site.ends(task, "done").await), []);
+    assert_eq!(site.run(&format!("data get {task} @/got --output json"), &[]).await.json()["files"], 2);
+    assert_eq!(site.read("got/01.txt"), "1\n");
+    for line in ["--key run7", "--output @/more --merge true --merged @/all", &format!("--input task:{task}")] {
+        site.run(&format!("submit --queue Q {line} -- true"), &[]).await.refused(&["upgraded"]);
+    }
+}
