@@ -34,6 +34,9 @@ pub struct StagedCommand {
     /// The job's inputs are outputs of other jobs, which [`Client::inputs`](crate::Client::inputs) names.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub reads_outputs: bool,
+    /// The manifest names further outputs beside `{output}`.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub has_extra_outputs: bool,
     /// The folder and the name of a merge job's output. They are not in the manifest, which an extension replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merges_to: Option<(String, String)>,
@@ -47,14 +50,14 @@ pub struct BadBody(String);
 impl StagedCommand {
     /// The body type of commands with files.
     pub const BODY_TYPE: &'static str = "command with files";
-    /// The body type of commands that depend on another step or task. Older workers would run them without their
-    /// files, and refuse this type.
+    /// The body type of commands that depend on another step or task, or write several outputs. Older workers would run
+    /// them without their files, and refuse this type.
     pub const STEP_BODY_TYPE: &'static str = "command in steps";
 
     /// The type with which this body must be submitted.
     pub fn body_type(&self) -> &'static str {
         let is_step = self.builds || self.uses_build || self.reads_outputs || self.merges_to.is_some();
-        if is_step { Self::STEP_BODY_TYPE } else { Self::BODY_TYPE }
+        if is_step || self.has_extra_outputs { Self::STEP_BODY_TYPE } else { Self::BODY_TYPE }
     }
 
     /// Whether bodies of this type are commands with files.

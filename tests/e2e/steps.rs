@@ -247,6 +247,27 @@ async fn a_task_is_changed_shown_and_killed_as_a_whole() {
 }
 
 #[tokio::test]
+async fn a_job_has_all_its_outputs_or_none() {
+    let site = site(2).await;
+    let _worker = site.worker();
+    let line =
+        "--max-attempts 1 --input @/in --output @/out --extra-output log=@/out/{stem}.log --extra-output b=@/it's";
+    let clash = format!("submit --queue Q {line} --extra-output c=@/out -- true");
+    site.run(&clash, &[]).await.refused(&["two outputs would both write"]);
+    let script = "cp {input} {output}; echo log {index} > {output.log}; [ {index} = 1 ] || echo b > {output.b}";
+    let task = site.task(line, &["--merged", "@/all", "--merge", CAT, "--", "sh", "-c", script]).await;
+    assert!(!site.cluster.ended_task(task).await.succeeded);
+    assert!(site.run(&format!("task {task}"), &[]).await.stdout.contains("did not write {output.b}"));
+    until("only the first job's outputs are there", async || names(&site.path("out")) == ["00.log", "00.txt"]).await;
+    let script = script.replace("[ {index} = 1 ] || echo b > {output.b}", "echo B > \"$MOSO_OUTPUT_B\"");
+    site.run(&format!("retry {task} --output json -- sh -c"), &[&script]).await.json();
+    site.ends(task, "done").await;
+    assert_eq!(site.run(&format!("data get {task} @/got --output json"), &[]).await.json()["files"], 5);
+    let got = ["all", "log/01.log", "b/00.txt", "b/01.txt"].map(|name| site.read(&format!("got/{name}")));
+    assert_eq!(got, ["0\n1\n", "log 1\n", "b\n", "B\n"]);
+}
+
+#[tokio::test]
 async fn a_repeat_with_the_same_key_submits_nothing() {
     let site = site(2).await;
     let _worker = site.worker();

@@ -110,14 +110,14 @@ impl Amendment {
             Some(manifest) => Jobs { count: task.jobs, ..manifest.jobs().await? },
             None => Jobs::default(),
         };
-        let (target, merged) = manifest.as_ref().map_or((None, None), |found| (found.output(), found.merged()));
+        let targets = manifest.map(|manifest| manifest.targets().clone()).unwrap_or_default();
         let mut bodies = BTreeMap::new();
         for (&role, argv) in &self.commands {
             let command = steps::checked(Command::new(argv))?;
-            let body = match (role, target.zip(merged)) {
+            let body = match (role, targets.output.as_ref().zip(targets.merged.as_ref())) {
                 (Role::Build, _) => steps::build_body(&work, &command),
                 (Role::Work, _) => {
-                    placeholders::check(argv, &jobs, 0, target)?;
+                    placeholders::check(argv, &jobs, 0, &targets)?;
                     let mut body = work.clone();
                     body.command.argv = command.argv;
                     body

@@ -6,7 +6,7 @@ use crate::manifest::Manifest;
 use crate::overwrite::is_same_folder;
 use crate::split::{Jobs, SplitRule};
 use crate::steps;
-use crate::target::Target;
+use crate::target::{Merged, Target, Targets};
 use moso_client::v1::{Plan, TaskView};
 use moso_client::{Client, Code, StagedCommand};
 use moso_proto::step::Role;
@@ -38,38 +38,35 @@ impl Written {
     /// What the last step of a task writes.
     pub async fn by(client: &Client, id: u64) -> Result<Written> {
         let task = client.task(id).await?;
-        let role = if steps::has(&task, Role::Merge) { Role::Merge } else { Role::Work };
-        let written = match Manifest::of(client, &task).await? {
-            Some(manifest) => Written::by_step(&task, &manifest, role).await?,
-            None => None,
-        };
-        let Some(written) = written else {
-            refuse!("task {id} has no outputs to follow: it must be submitted with a location for them");
-        };
-        Ok(written)
+        let (manifest, is_merged) = (Manifest::of(client, &task).await?, steps::has(&task, Role::Merge));
+        match manifest.as_ref().map(|manifest| (manifest, manifest.targets())) {
+            Some((_, Targets { merged: Some(merged), .. })) => Ok(Written::by_merge(&task, merged)),
+            Some((manifest, Targets { output: Some(target), .. })) if !is_merged => {
+                Written::by_work(&task, manifest, target).await
+            }
+            _ => refuse!("task {id} has no outputs to follow: it must be submitted with a location for them"),
+        }
     }
 
-    async fn by_step(task: &TaskView, manifest: &Manifest, role: Role) -> Result<Option<Written>> {
-        if role == Role::Merge {
-            let Some(merged) = manifest.merged() else { return Ok(None) };
-            let (folder, names) = (merged.target.folder.clone(), merged.names(task.jobs));
-            return Ok(Some(Written { folder, names, are_examples: false }));
-        }
-        let Some(target) = manifest.output() else { return Ok(None) };
+    fn by_merge(task: &TaskView, merged: &Merged) -> Written {
+        Written { folder: merged.target.folder.clone(), names: merged.names(task.jobs), are_examples: false }
+    }
+
+    async fn by_work(task: &TaskView, manifest: &Manifest, target: &Target) -> Result<Written> {
         let names = match task.parent {
             0 => target.names(&Jobs { count: task.jobs, ..manifest.jobs().await? }, 0).collect(),
             _ => (0..2).map(|index| target.name(index, &[Input::new(format!("{index}.out"), 0)])).collect(),
         };
-        Ok(Some(Written { folder: target.folder.clone(), names, are_examples: task.parent > 0 }))
+        Ok(Written { folder: target.folder.clone(), names, are_examples: task.parent > 0 })
     }
 
     /// The jobs that a follower would have if these outputs came in order. They serve for checks only.
-    pub fn jobs(&self, rule: SplitRule, target: Option<&Target>) -> Result<Jobs> {
+    pub fn jobs(&self, rule: SplitRule, targets: &Targets) -> Result<Jobs> {
         let split = |rule| {
             let mut jobs = Jobs::default();
             jobs.add(self.names.iter().map(|name| Input::new(self.folder.join(name), 0)).collect(), rule).map(|()| jobs)
         };
-        if let Some(target) = target {
+        for target in targets.of_work() {
             if is_same_folder(&target.folder, &self.folder) {
                 let folder = &self.folder;
                 refuse!("outputs in {folder} could replace inputs that are still to come: choose another folder");
@@ -130,8 +127,9 @@ async fn still_written(client: &Client, id: u64, any_end: bool) -> Result<Vec<Wr
         && StagedCommand::is_body_type(&task.body_type)
         && let Some(manifest) = Manifest::of(client, &task).await?
     {
-        for role in [Role::Work, Role::Merge] {
-            written.extend(Written::by_step(&task, &manifest, role).await?);
+        written.extend(manifest.targets().merged.iter().map(|merged| Written::by_merge(&task, merged)));
+        for target in manifest.targets().of_work() {
+            written.push(Written::by_work(&task, &manifest, target).await?);
         }
     }
     Ok(written)
@@ -171,7 +169,8 @@ mod tests {
 
     #[test]
     fn a_followers_outputs_replace_neither_its_inputs_nor_each_other() {
-        let jobs = |output| written().jobs(SplitRule::files(2), Some(&Target::parse(output, true).unwrap()));
+        let targets = |output| Targets { output: Target::parse(output, true).ok(), ..Targets::default() };
+        let jobs = |output| written().jobs(SplitRule::files(2), &targets(output));
         assert_eq!(jobs("/data/next").unwrap().count, 1);
         assert!(jobs("/data/out/{index}").unwrap_err().to_string().contains("another folder"));
         assert!(jobs("/data/next/{stem}").unwrap_err().to_string().contains("would both write"));

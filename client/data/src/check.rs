@@ -1,32 +1,52 @@
 //! Refuses jobs that would destroy data, run a file's name, or be unable to start.
 
-use crate::error::Result;
-use crate::location::Input;
+use crate::error::{Result, refuse};
+use crate::location::{Input, Location};
 use crate::split::Jobs;
-use crate::target::{Merged, Target};
+use crate::target::{Merged, Target, Targets};
 use crate::{overwrite, placeholders};
 use moso_client::Command;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Maximum number of outputs with which a merge command is tried. No command can have the names of so many.
 const TRIED_MAX: usize = 200_000;
 
 /// Checks the jobs from `first` on.
-pub(crate) async fn work(
-    command: &Command,
-    jobs: &Arc<Jobs>,
-    first: u32,
-    target: Option<&Target>,
-    merged: Option<&Merged>,
-) -> Result<()> {
-    if let Some(target) = target {
+pub(crate) async fn work(command: &Command, jobs: &Arc<Jobs>, first: u32, targets: &Targets) -> Result<()> {
+    for (number, target) in targets.of_work().enumerate() {
         target.check_names(jobs)?;
         overwrite::check_outputs(target, jobs, first).await?;
-        if let Some(merged) = merged {
-            overwrite::check_merged(merged, target, jobs, first == 0).await?;
+        for other in targets.of_work().take(number) {
+            check_apart(&other.folder, other.names(jobs, 0), target, jobs, "two outputs")?;
+        }
+        if let Some(merged) = &targets.merged {
+            let names = merged.names(jobs.count).into_iter();
+            check_apart(&merged.target.folder, names, target, jobs, "a job and the merge")?;
         }
     }
-    placeholders::check(&command.argv, jobs, first, target)
+    if let Some(merged) = &targets.merged {
+        overwrite::check_merged(merged, jobs, first == 0).await?;
+    }
+    placeholders::check(&command.argv, jobs, first, targets)
+}
+
+/// Refuses names in a folder that the jobs also give to their outputs in a target.
+fn check_apart(
+    folder: &Location,
+    names: impl Iterator<Item = String>,
+    target: &Target,
+    jobs: &Jobs,
+    who: &str,
+) -> Result<()> {
+    // Files of Rucio are named within their scope, whatever their dataset.
+    if overwrite::is_same_folder(folder, &target.folder) || folder.join("x") == target.folder.join("x") {
+        let names: HashSet<String> = names.collect();
+        if let Some(name) = target.names(jobs, 0).find(|name| names.contains(name)) {
+            refuse!("{who} would both write {}: give one of them another name or folder", folder.join(&name));
+        }
+    }
+    Ok(())
 }
 
 /// Tries a merge command with the outputs of these jobs, so that it does not fail only once they have all run.

@@ -13,13 +13,19 @@ use std::{fs, io};
 const COPIES_MAX: usize = 8;
 
 /// Outputs that were copied.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Fetched {
     /// Number of files.
     pub files: u64,
     /// Their size together.
     pub bytes: u64,
+}
+
+impl Fetched {
+    pub(crate) fn and(self, more: Fetched) -> Fetched {
+        Fetched { files: self.files + more.files, bytes: self.bytes + more.bytes }
+    }
 }
 
 pub(crate) async fn copy_all(from: &Location, names: Vec<String>, folder: &Path) -> Result<Fetched> {

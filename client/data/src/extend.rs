@@ -118,9 +118,9 @@ impl Extension {
         let (first, files, bytes) = (jobs.count, new.len() as u64, new.iter().map(|input| input.bytes).sum());
         jobs.add(new, source.rule)?;
         let jobs = Arc::new(jobs);
-        check::work(&staged.command, &jobs, first, manifest.output(), manifest.merged()).await?;
-        let (output, merged) = (manifest.output().cloned(), manifest.merged().cloned());
-        let name = self.client.put_file(manifest::write(&jobs, output, merged, Some(source.clone()))).await?.name;
+        check::work(&staged.command, &jobs, first, manifest.targets()).await?;
+        let name =
+            self.client.put_file(manifest::write(&jobs, manifest.targets().clone(), Some(source.clone()))).await?.name;
         Ok(Some(Extended { reply: self.extend(&task, jobs.count - first, name).await?, files, bytes }))
     }
 
@@ -171,7 +171,7 @@ impl Extension {
     async fn check_reach(&self, task: &TaskView, manifest: &Manifest, new: &[Input]) -> Result<()> {
         check_writable(task, manifest)?;
         let needs = self.client.job(task.first_job_id).await?.needs.unwrap_or_default().tags;
-        let tags = locality::tags(&self.client.find_objects(QUEUE).await?, new, manifest.output())?;
+        let tags = locality::tags(&self.client.find_objects(QUEUE).await?, new, manifest.targets().of_work())?;
         match tags.iter().find(|tag| !needs.contains(tag)) {
             Some(tag) => refuse!("workers of this task may not see {tag}: submit a new task for these files"),
             None => Ok(()),
@@ -181,11 +181,11 @@ impl Extension {
 
 /// Refuses further jobs of a task whose results are final, as those in Rucio are.
 fn check_writable(task: &TaskView, manifest: &Manifest) -> Result<()> {
-    let merged = manifest.merged().filter(|merged| storage::must_be_closed(&merged.target.folder));
-    let mut datasets = manifest.output().into_iter().chain(merged.map(|merged| &merged.target));
-    if let Some(target) = datasets.find(|target| task.ended_ms > 0 && storage::must_be_closed(&target.folder)) {
-        refuse!("{} was closed when the task had ended: submit a new task with another output", target.folder);
+    let targets = manifest.targets();
+    if let Some(dataset) = targets.folders().find(|folder| task.ended_ms > 0 && storage::must_be_closed(folder)) {
+        refuse!("{dataset} was closed when the task had ended: submit a new task with another output");
     }
+    let merged = targets.merged.as_ref().filter(|merged| storage::must_be_closed(&merged.target.folder));
     let has_merged = task.steps.iter().any(|step| step.step == Role::Merge.name() && step.jobs > 0);
     if let Some(merged) = merged.filter(|merged| merged.jobs_per_job == 0 && has_merged) {
         refuse!("Rucio cannot replace {} by a larger merge: submit a new task", merged.target.file(0, &[]));

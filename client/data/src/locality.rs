@@ -29,13 +29,17 @@ fn folders(queue: &Queue) -> impl Iterator<Item = (&String, &Path)> {
     queue.tags.iter().filter_map(|tag| Some((tag, folder_of_tag(tag)?)))
 }
 
-/// The tags of the workers that see these inputs and the folder for outputs.
-pub(crate) fn tags(queues: &[(String, Queue)], inputs: &[Input], target: Option<&Target>) -> Result<BTreeSet<String>> {
+/// The tags of the workers that see these inputs and the folders for outputs.
+pub(crate) fn tags<'a>(
+    queues: &[(String, Queue)],
+    inputs: &'a [Input],
+    targets: impl IntoIterator<Item = &'a Target>,
+) -> Result<BTreeSet<String>> {
     let local = inputs.iter().filter(|input| input.is_path());
     let mut folders: Vec<&str> = local.filter_map(|input| Some(input.path.rsplit_once('/')?.0)).collect();
     // Nearly all files are in the same folder as the one before.
     folders.dedup();
-    let output = target.and_then(Target::local_folder);
+    let output = targets.into_iter().filter_map(Target::local_folder);
     let paths: BTreeSet<&Path> = folders.into_iter().map(Path::new).chain(output).collect();
     tags_for(queues, paths.into_iter())
 }

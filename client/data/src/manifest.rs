@@ -5,7 +5,7 @@
 use crate::error::{Error, Result};
 use crate::location::Input;
 use crate::split::{Jobs, SplitRule};
-use crate::target::{Merged, Target};
+use crate::target::{Target, Targets};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzDecoder;
@@ -33,10 +33,9 @@ struct Head {
     moso_files: u64,
     /// The first job of each part, and where the part begins and ends after the first line.
     parts: Vec<(u32, u64, u64)>,
-    output: Option<Target>,
+    #[serde(flatten)]
+    targets: Targets,
     source: Option<Source>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    merged: Option<Merged>,
 }
 
 /// Where a task has found its files, to look there again for new ones.
@@ -52,7 +51,7 @@ pub(crate) struct Source {
 type Part = Arc<Vec<Vec<Input>>>;
 
 /// Encodes the manifest of these jobs.
-pub(crate) fn write(jobs: &Jobs, output: Option<Target>, merged: Option<Merged>, source: Option<Source>) -> Bytes {
+pub(crate) fn write(jobs: &Jobs, targets: Targets, source: Option<Source>) -> Bytes {
     const IN_MEMORY: &str = "strings and numbers can always be written to memory";
     let (mut parts, mut body) = (Vec::new(), Vec::new());
     let mut first = 0;
@@ -68,7 +67,7 @@ pub(crate) fn write(jobs: &Jobs, output: Option<Target>, merged: Option<Merged>,
         first += fit;
     }
     let source = source.filter(|source| source.words.iter().map(String::len).sum::<usize>() < SOURCE_BYTES_MAX);
-    let head = Head { moso_files: jobs.inputs.len() as u64, parts, output, source, merged };
+    let head = Head { moso_files: jobs.inputs.len() as u64, parts, targets, source };
     let mut file = serde_json::to_vec(&head).expect(IN_MEMORY);
     file.push(b'\n');
     file.append(&mut body);
@@ -127,7 +126,12 @@ impl Manifest {
 
     /// Where the jobs write.
     pub fn output(&self) -> Option<&Target> {
-        self.head.output.as_ref()
+        self.head.targets.output.as_ref()
+    }
+
+    /// Where they write their further outputs, each with its label.
+    pub fn extra_outputs(&self) -> impl Iterator<Item = (&str, &Target)> {
+        self.head.targets.extra.iter().map(|(label, target)| (label.as_str(), target))
     }
 
     /// The input files of the job at this position in the task.
@@ -148,8 +152,8 @@ impl Manifest {
         !self.head.parts.is_empty()
     }
 
-    pub(crate) fn merged(&self) -> Option<&Merged> {
-        self.head.merged.as_ref()
+    pub(crate) fn targets(&self) -> &Targets {
+        &self.head.targets
     }
 
     pub(crate) fn source(&self) -> Option<&Source> {
@@ -199,7 +203,7 @@ mod tests {
         let path = |n| format!("/eos/data/2026/run7/events_{n:07}.root");
         let inputs: Vec<Input> = (0..100_000).map(|n| Input { path: path(n), bytes: 2_000_000_000 + n }).collect();
         let jobs: Vec<_> = (0..10_000).map(|job| job * 10..job * 10 + 10).collect();
-        let file = write(&Jobs { inputs: inputs.clone(), ranges: jobs, count: 10_000 }, None, None, None);
+        let file = write(&Jobs { inputs: inputs.clone(), ranges: jobs, count: 10_000 }, Targets::default(), None);
         assert!(file.len() < 1_200_000, "{} bytes", file.len());
         let (head, start) = read_head(&file[..HEAD_BYTES as usize]).unwrap();
         assert_eq!((head.moso_files, head.parts.len()), (100_000, 10));
@@ -224,7 +228,8 @@ mod tests {
         let mut jobs = Jobs::default();
         jobs.add(inputs, SplitRule::files(2)).unwrap();
         let source = Source { words: vec!["/data/run7".into()], rule: SplitRule::files(2) };
-        let written = write(&jobs, Target::parse("file:/data/out7", true).ok(), None, Some(source));
+        let targets = Targets { output: Target::parse("file:/data/out7", true).ok(), ..Targets::default() };
+        let written = write(&jobs, targets, Some(source));
         assert_eq!(read(&written), (head, part));
         assert_eq!(written.split(|byte| *byte == b'\n').next(), sample.split(|byte| *byte == b'\n').next());
     }

@@ -19,12 +19,15 @@ pub struct Output {
     /// Its size. `None`: it is a folder, or its size is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
+    /// The label of an extra output, which no merge or follower reads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
 }
 
 impl Output {
     /// An output at this location.
     pub fn new(location: &Location, bytes: Option<u64>) -> Output {
-        Output { path: location.to_string(), bytes }
+        Output { path: location.to_string(), bytes, label: None }
     }
 }
 
@@ -61,10 +64,11 @@ impl Outputs {
         let body = StagedCommand::decode(&inputs.body_type, &inputs.body).unwrap_or_default();
         let (mut manifest, mut written) = (None, Vec::with_capacity(inputs.jobs.len()));
         for job in &inputs.jobs {
-            let outputs = match serde_json::from_slice::<Outputs>(&job.details) {
-                Ok(outputs) if !outputs.files.is_empty() => outputs,
+            let mut outputs = match serde_json::from_slice::<Outputs>(&job.details) {
+                Ok(outputs) if outputs.files.iter().any(|file| file.label.is_none()) => outputs,
                 _ => derive(client, &inputs, &body, job, &mut manifest).await?,
             };
+            outputs.files.retain(|file| file.label.is_none());
             written.push((job.job_id, Outputs { origin: outputs.origin.or(Some(job.index)), ..outputs }));
         }
         join(written, body.merges_to.is_some_and(|(_, name)| !name.contains("{index}")))
@@ -122,7 +126,7 @@ mod tests {
     use super::*;
 
     fn wrote(job: u64, path: &str, origin: u32) -> (u64, Outputs) {
-        (job, Outputs::new(vec![Output { path: path.into(), bytes: Some(job) }], Some(origin)))
+        (job, Outputs::new(vec![Output::new(&path.parse().unwrap(), Some(job))], Some(origin)))
     }
 
     #[test]
@@ -136,7 +140,7 @@ mod tests {
         assert_eq!((joined.origin, &*joined.files[0].path, &*joined.files[1].path), (Some(3), "/b", "/a"));
         let twice = || vec![wrote(1, "/all", 0), wrote(2, "/all", 0)];
         assert!(join(twice(), false).unwrap_err().to_string().contains("jobs 1 and 2"));
-        assert_eq!(join(twice(), true).unwrap().files, [Output { path: "/all".into(), bytes: None }]);
+        assert_eq!(join(twice(), true).unwrap().files, [Output::new(&"/all".parse().unwrap(), None)]);
         assert!(join(Vec::new(), false).is_err());
     }
 }

@@ -125,17 +125,10 @@ pub fn mark_published(output: &Path) -> io::Result<()> {
     Ok(lsetxattr(output, ATTRIBUTE, &digest(output)?, XattrFlags::empty())?)
 }
 
-/// Refuses merged files that would replace an input or an output of these jobs. Those of a new task must not replace
+/// Refuses merged files that would replace an input of these jobs. Those of a new task must not replace
 /// anything else either.
-pub(crate) async fn check_merged(merged: &Merged, outputs: &Target, jobs: &Arc<Jobs>, is_new: bool) -> Result<()> {
+pub(crate) async fn check_merged(merged: &Merged, jobs: &Arc<Jobs>, is_new: bool) -> Result<()> {
     let (folder, names) = (&merged.target.folder, merged.names(jobs.count));
-    // Files of Rucio are named within their scope, whatever their dataset.
-    if is_same_folder(folder, &outputs.folder) || folder.join("x") == outputs.folder.join("x") {
-        let names: HashSet<&String> = names.iter().collect();
-        if let Some(name) = outputs.names(jobs, 0).find(|name| names.contains(name)) {
-            refuse!("a job and the merge would both write {}: merge into another file", folder.join(&name));
-        }
-    }
     match folder {
         Location::Path(folder) => {
             let (folder, jobs) = (without_missing(folder), jobs.clone());
@@ -351,13 +344,12 @@ mod tests {
     async fn a_merged_file_replaces_only_an_unchanged_merged_file() {
         let (tree, mut jobs) = (Tree::new(&["in/a.txt", "out/all"]), Jobs::default());
         jobs.add(vec![Input::new(tree.at("in/a.txt").to_str().unwrap(), 4)], SplitRule::default()).unwrap();
-        let (jobs, outputs) = (Arc::new(jobs), Target::parse(tree.at("out").to_str().unwrap(), true).unwrap());
+        let jobs = Arc::new(jobs);
         let refusal = async |name: &str| {
             let merged = Merged::parse(tree.at(name).to_str().unwrap(), 0).unwrap();
-            check_merged(&merged, &outputs, &jobs, true).await.err().map(|error| error.to_string()).unwrap_or_default()
+            check_merged(&merged, &jobs, true).await.err().map(|error| error.to_string()).unwrap_or_default()
         };
         assert_eq!(refusal("out/new").await, "");
-        assert!(refusal("in/../out/a.txt").await.contains("would both write"));
         assert!(refusal("in/a.txt").await.contains("write over the input"));
         assert!(refusal("in").await.contains("write over the input"));
         assert!(refusal("out/all").await.contains("cannot tell to be its own"));

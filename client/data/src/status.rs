@@ -6,7 +6,7 @@ use crate::location::{Input, Location};
 use crate::manifest::Manifest;
 use crate::outputs::Outputs;
 use crate::split::Jobs;
-use crate::target::Target;
+use crate::target::{Target, Targets};
 use crate::{overwrite, steps};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_client::v1::{JobView, Selector, TaskView};
@@ -104,6 +104,9 @@ pub struct JobFiles {
     pub inputs: Vec<Input>,
     /// What it writes.
     pub output: Option<Location>,
+    /// What else it writes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub extra_outputs: Vec<Location>,
 }
 
 impl JobFiles {
@@ -120,13 +123,17 @@ impl JobFiles {
             true => Some((Role::Work, job.saturating_sub(task.first_job_id) as u32)),
             false => place(task, &client.job(job).await?),
         };
-        let (index, inputs, target) = match place {
-            Some((Role::Work, index)) if task.parent == 0 => (index, manifest.job(index).await?, manifest.output()),
-            Some((Role::Work, index)) => (index, read_by(client, job).await?, manifest.output()),
-            Some((Role::Merge, index)) => (index, read_by(client, job).await?, manifest.merged().map(|to| &to.target)),
+        let (index, inputs) = match place {
+            Some((Role::Work, index)) if task.parent == 0 => (index, manifest.job(index).await?),
+            Some((Role::Work | Role::Merge, index)) => (index, read_by(client, job).await?),
             _ => return Ok(None),
         };
-        Ok(Some(JobFiles { output: target.map(|target| target.file(index, &inputs)), inputs }))
+        let (Targets { output, extra, merged }, file) = (manifest.targets(), |to: &Target| to.file(index, &inputs));
+        let (output, extra_outputs) = match place {
+            Some((Role::Merge, _)) => (merged.as_ref().map(|merged| file(&merged.target)), Vec::new()),
+            _ => (output.as_ref().map(file), extra.values().map(file).collect()),
+        };
+        Ok(Some(JobFiles { inputs, output, extra_outputs }))
     }
 }
 
@@ -239,7 +246,7 @@ impl TaskFiles {
     }
 
     /// Copies the results of the task to a folder, where each appears once it is complete: the merged files, or the
-    /// outputs of the finished jobs if it has no merge.
+    /// outputs of the finished jobs if it has no merge. Extra outputs go to subfolders that are named by their labels.
     ///
     /// # Errors
     /// [`Error::Refused`] if the jobs write no files, if nothing is merged yet, or if a copy would replace one of the
@@ -248,14 +255,16 @@ impl TaskFiles {
         if !steps::has(&self.task, Role::Merge) {
             return self.fetch_unmerged(folder).await;
         }
-        let Some(merged) = self.manifest.merged().filter(|_| !self.merges.is_empty()) else {
+        let Some(merged) = self.manifest.targets().merged.as_ref().filter(|_| !self.merges.is_empty()) else {
             refuse!("task {} has merged nothing yet: wait, or ask for the unmerged outputs", self.task.task_id)
         };
         let names: BTreeSet<String> = self.merges.iter().map(|&index| merged.target.name(index, &[])).collect();
         let copies: Vec<_> = names.iter().map(|name| folder.join(name)).collect();
-        let inputs = self.jobs().await?.inputs;
-        blocking(move || overwrite::check_paths(&copies, &inputs)).await?;
-        copy_all(&merged.target.folder, names.into_iter().collect(), folder).await
+        let jobs = Arc::new(Jobs { count: self.task.jobs, ..self.jobs().await? });
+        let checked = jobs.clone();
+        blocking(move || overwrite::check_paths(&copies, &checked.inputs)).await?;
+        let extra = self.fetch_work(None, &jobs, folder).await?;
+        Ok(copy_all(&merged.target.folder, names.into_iter().collect(), folder).await?.and(extra))
     }
 
     /// Like [`fetch_outputs`](Self::fetch_outputs), but copies the outputs of the finished work jobs in any case.
@@ -267,10 +276,23 @@ impl TaskFiles {
             refuse!("the jobs of task {} write no files", self.task.task_id)
         };
         let jobs = Arc::new(Jobs { count: self.task.jobs, ..self.jobs().await? });
-        let copies = Target { folder: Location::Path(folder.to_owned()), name: target.name.clone() };
-        overwrite::check_outputs(&copies, &jobs, 0).await?;
-        let done = (0..).zip(target.names(&jobs, 0)).filter(|(index, _)| self.state(*index) == FileState::Done);
-        copy_all(&target.folder, done.map(|(_, name)| name).collect(), folder).await
+        self.fetch_work(Some(target), &jobs, folder).await
+    }
+
+    /// Copies the extra outputs of the finished jobs, and these too.
+    async fn fetch_work(&self, output: Option<&Target>, jobs: &Arc<Jobs>, folder: &Path) -> Result<Fetched> {
+        let extra = self.manifest.extra_outputs().map(|(label, target)| (target, folder.join(label)));
+        let all: Vec<_> = output.map(|target| (target, folder.to_owned())).into_iter().chain(extra).collect();
+        for (target, to) in &all {
+            let copies = Target { folder: Location::Path(to.clone()), name: target.name.clone() };
+            overwrite::check_outputs(&copies, jobs, 0).await?;
+        }
+        let mut fetched = Fetched::default();
+        for (target, to) in &all {
+            let done = (0..).zip(target.names(jobs, 0)).filter(|(index, _)| self.state(*index) == FileState::Done);
+            fetched = copy_all(&target.folder, done.map(|(_, name)| name).collect(), to).await?.and(fetched);
+        }
+        Ok(fetched)
     }
 
     /// The jobs that read files.

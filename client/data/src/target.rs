@@ -6,7 +6,7 @@ use crate::split::Jobs;
 use crate::text::expand;
 use moso_client::StagedCommand;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 /// A folder or dataset, and the name of each job's output in it.
@@ -97,6 +97,30 @@ impl Target {
             taken.insert(name, index);
         }
         Ok(())
+    }
+}
+
+/// All that a task writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Targets {
+    /// For `{output}`, which a merge or a follower reads.
+    pub output: Option<Target>,
+    /// For `{output.LABEL}`, by label.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub extra: BTreeMap<String, Target>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub merged: Option<Merged>,
+}
+
+impl Targets {
+    /// Where the work jobs write.
+    pub fn of_work(&self) -> impl Iterator<Item = &Target> {
+        self.output.iter().chain(self.extra.values())
+    }
+
+    /// The folders and datasets that any job writes to.
+    pub fn folders(&self) -> impl Iterator<Item = &Location> {
+        self.of_work().chain(self.merged.iter().map(|merged| &merged.target)).map(|target| &target.folder)
     }
 }
 

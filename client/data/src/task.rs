@@ -7,7 +7,7 @@ use crate::location::Location;
 use crate::manifest::{self, Source};
 use crate::split::{Jobs, SplitRule};
 use crate::steps::{self, Merge};
-use crate::target::{Merged, Target};
+use crate::target::{Target, Targets};
 use crate::{bundle, check, locality, storage, submission};
 use moso_client::v1::{self, Needs, Plan, RetryPolicy, StepSpec, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission};
 use moso_client::{Client, Command, StagedCommand, Submission};
@@ -18,6 +18,9 @@ use std::sync::Arc;
 
 /// The priority that `moso submit` gives by default.
 const PRIORITY: i32 = 1_000;
+/// Maximum number of extra outputs of a job, and of characters in their labels. They are in the manifest's first line.
+const EXTRA_OUTPUTS_MAX: usize = 16;
+const LABEL_CHARS_MAX: usize = 32;
 /// Maximum number of times that a job checks whether a dataset has arrived, at most ten minutes apart.
 const ARRIVAL_CHECKS_MAX: u32 = 100;
 
@@ -34,6 +37,8 @@ pub struct FileTask {
     inputs: Vec<String>,
     rule: SplitRule,
     output: Option<String>,
+    /// Labels and locations.
+    extra_outputs: Vec<(String, String)>,
     sent: Vec<PathBuf>,
     build: Option<Command>,
     merge: Option<Merge>,
@@ -46,19 +51,11 @@ pub struct FileTask {
 struct Files {
     /// None for a follower, to which the cluster adds them.
     jobs: Arc<Jobs>,
-    target: Option<Target>,
-    merged: Option<Merged>,
+    targets: Targets,
     /// The tags of the workers that see the files of the work, and those of the merge.
     tags: BTreeSet<String>,
     merge_tags: BTreeSet<String>,
     transfers: Vec<(Location, String)>,
-}
-
-impl Files {
-    /// The folders and datasets that are written.
-    fn folders(&self) -> impl Iterator<Item = &Location> {
-        self.target.iter().chain(self.merged.iter().map(|merged| &merged.target)).map(|target| &target.folder)
-    }
 }
 
 /// A task that the cluster has accepted.
@@ -92,6 +89,7 @@ impl FileTask {
             inputs: Vec::new(),
             rule: SplitRule::default(),
             output: None,
+            extra_outputs: Vec::new(),
             sent: Vec::new(),
             build: None,
             merge: None,
@@ -146,6 +144,13 @@ impl FileTask {
     /// Sets where the jobs write, as [`Target::parse`] reads it. An output appears there once its job has succeeded.
     pub fn output(mut self, location: impl Into<String>) -> Self {
         self.output = Some(location.into());
+        self
+    }
+
+    /// Adds a further output of each job, for which `{output.LABEL}` stands in the command. The label has small letters,
+    /// digits and `_`. A job succeeds only with all its outputs; a merge or a follower reads only the first.
+    pub fn extra_output(mut self, label: impl Into<String>, location: impl Into<String>) -> Self {
+        self.extra_outputs.push((label.into(), location.into()));
         self
     }
 
@@ -226,7 +231,7 @@ impl FileTask {
         task.plan = (self.plan != Plan::default()).then_some(self.plan);
         (task.key, task.notify) = (self.key.unwrap_or_default(), self.notify);
         let reply = submission::send(client, task).await?;
-        for dataset in files.folders().filter(|folder| storage::must_be_closed(folder)) {
+        for dataset in files.targets.folders().filter(|folder| storage::must_be_closed(folder)) {
             client.submit(closing(&self.spec, dataset, reply.task_id)).await?;
         }
         let (inputs, transfers) = (&files.jobs.inputs, files.transfers);
@@ -251,6 +256,8 @@ impl FileTask {
             "input files decide the number of jobs: leave out the array's size"
         } else if self.merge.is_some() && self.output.is_none() {
             "a merge reads the outputs of the jobs: say where they write"
+        } else if !self.extra_outputs.is_empty() && self.output.is_none() {
+            "extra outputs come with a first one: say where the jobs write that"
         } else if self.key.as_ref().is_some_and(String::is_empty) {
             "the key is empty: give one, or leave it out"
         } else {
@@ -264,6 +271,7 @@ impl FileTask {
         let command = Command::decode(&self.spec.body).map_err(|error| Error::Invalid(error.to_string()))?;
         let (mut body, mut files) = (StagedCommand::from(command), Files::default());
         (body.uses_build, body.reads_outputs) = (self.build.is_some(), parent.is_some());
+        body.has_extra_outputs = !self.extra_outputs.is_empty();
         let paths = std::mem::take(&mut self.sent);
         let bundle = blocking(move || (!paths.is_empty()).then(|| bundle::pack(&paths)).transpose()).await?;
         if self.has_manifest() {
@@ -271,7 +279,7 @@ impl FileTask {
             let words = self.inputs.iter().filter(|_| parent.is_none()).map(|word| absolute(word));
             let words = words.collect::<Result<Vec<_>>>()?;
             let source = (!words.is_empty()).then_some(Source { words, rule: self.rule });
-            let manifest = manifest::write(&files.jobs, files.target.clone(), files.merged.clone(), source);
+            let manifest = manifest::write(&files.jobs, files.targets.clone(), source);
             body.manifest = Some(client.put_file(manifest).await?.name);
         }
         if let Some(bundle) = bundle {
@@ -282,23 +290,21 @@ impl FileTask {
 
     /// Finds and checks the files, sends the task to the queues that reach them, and creates the folders for outputs.
     async fn prepare(&mut self, client: &Client, command: &Command, parent: Option<u64>) -> Result<Files> {
-        let target = self.output.as_ref().map(|text| Target::parse(text, !self.inputs.is_empty())).transpose()?;
-        let merged = self.merge.as_ref().map(Merge::merged).transpose()?;
+        let targets = self.targets()?;
         let mut jobs = Jobs::without_inputs(self.array.unwrap_or(1));
         if let Some(parent) = parent {
-            jobs = Written::by(client, parent).await?.jobs(self.rule, target.as_ref())?;
+            jobs = Written::by(client, parent).await?.jobs(self.rule, &targets)?;
         } else if !self.inputs.is_empty() {
             chain::check_awaited(client, &self.plan, &self.inputs).await?;
             jobs.add(find(&self.inputs).await?, self.rule)?;
         }
         let jobs = Arc::new(jobs);
-        check::work(command, &jobs, 0, target.as_ref(), merged.as_ref()).await?;
+        check::work(command, &jobs, 0, &targets).await?;
         let queues = client.find_objects(QUEUE).await?;
-        let mut files = Files { tags: locality::tags(&queues, &jobs.inputs, target.as_ref())?, ..Files::default() };
-        if let (Some(merge), Some(target), Some(merged)) = (&self.merge, &target, &merged) {
+        let mut files = Files { tags: locality::tags(&queues, &jobs.inputs, targets.of_work())?, ..Files::default() };
+        if let (Some(merge), Some(target), Some(merged)) = (&self.merge, &targets.output, &targets.merged) {
             check::merge(&merge.command, &jobs, target, merged)?;
-            files.merge_tags = locality::tags(&queues, &[], Some(target))?;
-            files.merge_tags.extend(locality::tags(&queues, &[], Some(&merged.target))?);
+            files.merge_tags = locality::tags(&queues, &[], [target, &merged.target])?;
         }
         if parent.is_none() {
             files.jobs = jobs;
@@ -310,11 +316,32 @@ impl FileTask {
                 }
             }
         }
-        (files.target, files.merged) = (target, merged);
-        for folder in files.folders() {
+        files.targets = targets;
+        for folder in files.targets.folders() {
             storage::prepare(folder).await?;
         }
         Ok(files)
+    }
+
+    fn targets(&self) -> Result<Targets> {
+        let parse = |text: &String| Target::parse(text, !self.inputs.is_empty());
+        let merged = self.merge.as_ref().map(Merge::merged).transpose()?;
+        let mut targets =
+            Targets { output: self.output.as_ref().map(parse).transpose()?, merged, ..Targets::default() };
+        for (label, location) in &self.extra_outputs {
+            let is_word = label.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+            let why = if !is_word || !(1..=LABEL_CHARS_MAX).contains(&label.len()) {
+                format!("a label has 1 to {LABEL_CHARS_MAX} small letters, digits or _")
+            } else if targets.extra.insert(label.clone(), parse(location)?).is_some() {
+                "another one has this label".to_owned()
+            } else if targets.extra.len() > EXTRA_OUTPUTS_MAX {
+                format!("the maximum is {EXTRA_OUTPUTS_MAX}, so let a job write a folder instead")
+            } else {
+                continue;
+            };
+            return Err(Error::Invalid(format!("cannot add the extra output {label:?}: {why}")));
+        }
+        Ok(targets)
     }
 
     /// A submission with the files, the build and the merge of this work.
@@ -327,7 +354,7 @@ impl FileTask {
             label: self.spec.label.clone(),
             rules: self.plan.rules.clone(),
         };
-        let (no_tags, merge) = (BTreeSet::new(), self.merge.as_ref().zip(files.merged.as_ref()));
+        let (no_tags, merge) = (BTreeSet::new(), self.merge.as_ref().zip(files.targets.merged.as_ref()));
         TaskSubmission {
             files: work.manifest.iter().chain(&work.bundle).cloned().collect(),
             build: self.build.as_ref().map(|command| step(steps::build_body(work, command), &no_tags)),

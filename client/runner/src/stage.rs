@@ -1,4 +1,4 @@
-//! Gives a job its files, and publishes its output.
+//! Gives a job its files, and publishes its outputs.
 //!
 //! A job writes beside its output's destination, in a hidden folder of its own attempt. Only a job that has succeeded,
 //! and still holds its lease, moves its output there, in one step: no file is half written, and no late attempt
@@ -28,12 +28,14 @@ pub struct Stage<'a> {
     inputs: Vec<Input>,
     /// See [`Outputs::origin`].
     origin: Option<u32>,
-    output: Option<Output>,
+    outputs: Vec<Output>,
     /// The folder of a build, which is its result.
     built: Option<PathBuf>,
 }
 
 struct Output {
+    /// That of an extra output.
+    label: Option<String>,
     /// Where the job writes.
     written: PathBuf,
     /// The destination.
@@ -50,26 +52,38 @@ impl<'a> Stage<'a> {
         cache: &'a TaskCache,
     ) -> std::result::Result<Self, JobOutcome> {
         let command = std::mem::take(&mut staged.command);
-        let (folders, inputs) = (Vec::new(), Vec::new());
-        let mut stage = Stage { command, cache, folders, inputs, origin: None, output: None, built: None };
+        let (folders, inputs, outputs) = Default::default();
+        let mut stage = Stage { command, cache, folders, inputs, origin: None, outputs, built: None };
         if staged == StagedCommand::default() {
             return Ok(stage);
         }
         let staged_in = stage.stage_in(job, &staged).await;
-        let own = staged_in.map_err(|error| JobOutcome::failed("worker", STAGE_IN, error.to_string()))?;
+        let failed = |error: Error| JobOutcome::failed("worker", STAGE_IN, error.to_string());
+        let own = staged_in.map_err(failed)?;
         if staged.manifest.is_some() || staged.reads_outputs {
             let refused = |error: Error| JobOutcome::failed("worker", NOT_RUN, error.to_string()).no_retry();
             // Checked again later. A job whose result could not be kept need not run.
-            stage.check_destination().await.map_err(refused)?;
-            let output = stage.command.env.get("MOSO_OUTPUT").filter(|_| stage.output.is_some()).map(String::as_str);
-            let mut argv =
-                placeholders::fill(&stage.command.argv, &stage.inputs, output, job.index).map_err(refused)?;
-            placeholders::check_length(&argv).map_err(refused)?;
-            let moved = placeholders::move_long_scripts(&mut argv, &own);
-            moved.map_err(|error| JobOutcome::failed("worker", STAGE_IN, error.to_string()))?;
-            stage.command.argv = argv;
+            stage.check_destinations().await.map_err(refused)?;
+            let filled = stage.fill(job, &own);
+            filled.map_err(|error| if matches!(error, Error::Refused(_)) { refused(error) } else { failed(error) })?;
         }
         Ok(stage)
+    }
+
+    /// Puts the names of the files into the command and its environment.
+    fn fill(&mut self, job: &Job, own: &Path) -> Result<()> {
+        let (mut output, mut extra) = (None, Vec::new());
+        for Output { label, written, .. } in &self.outputs {
+            let variable = label.as_deref().map_or_else(|| "MOSO_OUTPUT".into(), placeholders::extra_variable);
+            self.command.env.insert(variable, text(written)?);
+            match label {
+                Some(label) => extra.push((label.as_str(), text(written)?)),
+                None => output = Some(text(written)?),
+            }
+        }
+        let argv = &mut self.command.argv;
+        *argv = placeholders::fill_with_extra(argv, &self.inputs, output.as_deref(), &extra, job.index)?;
+        placeholders::move_long_scripts(argv, own)
     }
 
     /// Returns the job's own folder.
@@ -77,10 +91,13 @@ impl<'a> Stage<'a> {
         let own = self.cache.folder().await?.join(format!("{}.{}", job.id, job.attempt));
         self.create_temporary(&own)?;
         self.unpack(job, staged, &own).await?;
-        let (mut target, mut inputs) = (Target::of_merge(staged)?, Vec::new());
+        let mut targets: Vec<_> = Target::of_merge(staged)?.into_iter().map(|target| (None, target)).collect();
+        let mut inputs = Vec::new();
         if let Some(name) = &staged.manifest {
             let manifest = self.cache.manifest(name).await?;
-            (target, inputs) = (manifest.output().cloned(), manifest.job(job.index).await?);
+            targets.extend(manifest.output().map(|target| (None, target.clone())));
+            targets.extend(manifest.extra_outputs().map(|(label, target)| (Some(label.to_owned()), target.clone())));
+            inputs = manifest.job(job.index).await?;
         }
         let mut sizes: Vec<Option<u64>> = inputs.iter().map(|input| Some(input.bytes)).collect();
         if staged.reads_outputs {
@@ -88,11 +105,10 @@ impl<'a> Stage<'a> {
             self.origin = read.origin;
             (inputs, sizes) = read.files.into_iter().map(|file| (Input::new(file.path, 0), file.bytes)).unzip();
         }
-        if let Some(target) = target {
-            let name = target.name(job.index, &inputs);
+        for (label, target) in targets {
+            let (name, is_merged) = (target.name(job.index, &inputs), staged.merges_to.is_some());
             let written = self.prepare_output(job, &target, &own)?.join(&name);
-            self.command.env.insert("MOSO_OUTPUT".into(), text(&written)?);
-            self.output = Some(Output { written, folder: target.folder, name, is_merged: staged.merges_to.is_some() });
+            self.outputs.push(Output { label, written, folder: target.folder, name, is_merged });
         }
         if !inputs.is_empty() {
             let since = if staged.reads_outputs { "when it was written" } else { "when the task was submitted" };
@@ -122,7 +138,8 @@ impl<'a> Stage<'a> {
     /// Returns the folder in which the job writes.
     fn prepare_output(&mut self, job: &Job, target: &Target, own: &Path) -> Result<PathBuf> {
         match target.local_folder() {
-            None => create(own.join("out")),
+            // Outputs for different servers may have the same name.
+            None => create(own.join(format!("out/{}", self.outputs.len()))),
             Some(folder) if !folder.is_dir() => {
                 let text = format!("the folder {} for outputs is not there", target.folder);
                 Err(Error::Refused(text + ": this machine may lack a file system"))
@@ -150,29 +167,39 @@ impl<'a> Stage<'a> {
     }
 
     /// Refuses a destination that has one of the job's inputs, or a folder or merged file that moso has not written.
-    async fn check_destination(&self) -> Result<()> {
-        let Some(Output { folder: Location::Path(folder), name, is_merged, .. }) = &self.output else { return Ok(()) };
-        let (destination, inputs, is_merged) = (folder.join(name), self.inputs.clone(), *is_merged);
-        blocking(move || {
-            overwrite::check_paths(std::slice::from_ref(&destination), &inputs)?;
-            if is_merged { overwrite::check_merged_path(&destination) } else { Ok(()) }
-        })
-        .await
+    async fn check_destinations(&self) -> Result<()> {
+        for Output { folder, name, is_merged, .. } in &self.outputs {
+            let Location::Path(folder) = folder else { continue };
+            let (destination, inputs, is_merged) = (folder.join(name), self.inputs.clone(), *is_merged);
+            blocking(move || {
+                overwrite::check_paths(std::slice::from_ref(&destination), &inputs)?;
+                if is_merged { overwrite::check_merged_path(&destination) } else { Ok(()) }
+            })
+            .await?;
+        }
+        Ok(())
     }
 
-    /// Moves the output of a job that has succeeded to its destination, or stores the folder of a build. Returns what
-    /// other jobs can read. `Err`: the job's outcome, as that is impossible.
+    /// Moves the outputs of a job that has succeeded to their destinations, or stores the folder of a build. Returns what
+    /// was published. `Err`: the job's outcome, as that is impossible.
     pub async fn publish(&self, job: &Job) -> std::result::Result<Option<Outputs>, JobOutcome> {
-        let published = match (&self.built, &self.output) {
-            (Some(folder), _) => self.store_build(folder.clone(), job).await.map(|()| None),
-            (None, None) => Ok(None),
-            (None, Some(Output { written, .. })) if !written.exists() => {
-                let text = format!("the command succeeded, but did not write {{output}}, {}", written.display());
-                return Err(JobOutcome::failed("worker", NO_OUTPUT, text));
+        if let Some(Output { label, written, .. }) = self.outputs.iter().find(|output| !output.written.exists()) {
+            let label = label.as_ref().map(|label| format!(".{label}")).unwrap_or_default();
+            let text = format!("the command succeeded, but did not write {{output{label}}}, {}", written.display());
+            return Err(JobOutcome::failed("worker", NO_OUTPUT, text));
+        }
+        let published = async {
+            if let Some(folder) = &self.built {
+                self.store_build(folder.clone(), job).await?;
             }
-            (None, Some(output)) => self.put(output, job).await.map(|file| Some(Outputs::new(vec![file], self.origin))),
+            let mut files = Vec::new();
+            // The first output appears last, so that whoever sees it finds the others too.
+            for output in self.outputs.iter().rev() {
+                files.insert(0, self.put(output, job).await?);
+            }
+            Ok((!files.is_empty()).then(|| Outputs::new(files, self.origin)))
         };
-        published.map_err(|error| {
+        published.await.map_err(|error: Error| {
             let failure = JobOutcome::failed("worker", STAGE_OUT, error.to_string());
             // Another attempt would be refused for the same reason.
             if matches!(error, Error::Refused(_)) { failure.no_retry() } else { failure }
@@ -199,13 +226,15 @@ impl<'a> Stage<'a> {
         }
         // Rucio keeps the file of an earlier attempt, which may have another size.
         let is_known = !found.is_dir() && (job.attempt == 1 || !matches!(folder, Location::Rucio { .. }));
-        Ok(outputs::Output::new(&folder.join(name), is_known.then_some(found.len())))
+        let mut published = outputs::Output::new(&folder.join(name), is_known.then_some(found.len()));
+        published.label.clone_from(&output.label);
+        Ok(published)
     }
 
     async fn move_to(&self, output: &Output, destination: &Path, job: &Job) -> Result<()> {
         let (synced, is_merged) = (output.written.clone(), output.is_merged);
         blocking(move || seal(&synced, is_merged).map_err(|error| cannot("write", &synced, error))).await?;
-        self.check_destination().await?;
+        self.check_destinations().await?;
         // Without the lease, another attempt may have put its output there.
         let moved = match job.stop() {
             None | Some(Stop::SoftKilled) => replace(&output.written, destination),
@@ -304,7 +333,8 @@ fn sync(path: &Path) -> io::Result<()> {
 fn replace(written: &Path, destination: &Path) -> io::Result<()> {
     if destination.is_dir() {
         // A folder cannot be replaced in one step.
-        fs::rename(destination, written.with_file_name(".replaced"))?;
+        let aside = tempfile::Builder::new().prefix(".replaced").tempdir_in(written.parent().unwrap_or(written))?;
+        fs::rename(destination, aside.keep())?;
     }
     fs::rename(written, destination)?;
     File::open(destination.parent().unwrap_or(destination))?.sync_all()

@@ -13,10 +13,7 @@ const POINTER_BYTES: usize = 8;
 
 /// Refuses a filled command that is too long to be started. A shell would go on without it, and might succeed: the
 /// output of `cat {inputs} | sort` would be empty.
-///
-/// # Errors
-/// [`Error::Refused`](crate::Error::Refused), with the ways to read so many files.
-pub fn check_length(argv: &[String]) -> Result<()> {
+pub(crate) fn check_length(argv: &[String]) -> Result<()> {
     let bytes: usize = argv.iter().map(|text| text.len() + POINTER_BYTES * text.split(' ').count()).sum();
     if bytes > COMMAND_BYTES_MAX {
         refuse!(
@@ -31,10 +28,12 @@ pub fn check_length(argv: &[String]) -> Result<()> {
 /// Moves each script that is too long for an argument to a file in this folder, from which its shell then reads it.
 ///
 /// # Errors
-/// If the file cannot be written.
+/// [`Error::Refused`](crate::Error::Refused) if the script has more names than it could pass to a program, or an error
+/// if the file cannot be written.
 pub fn move_long_scripts(argv: &mut [String], folder: &Path) -> Result<()> {
     for at in shell::scripts(argv) {
         let Some(script) = argv.get_mut(at).filter(|script| script.len() >= ARGUMENT_BYTES_MAX) else { continue };
+        check_length(std::slice::from_ref(script))?;
         let file = folder.join(format!("script.{at}"));
         std::fs::write(&file, &*script).context(|| format!("cannot write {}", file.display()))?;
         *script = format!(". '{}'", file.to_string_lossy().replace('\'', r"'\''"));
@@ -56,7 +55,6 @@ mod tests {
     #[test]
     fn a_script_runs_with_as_many_names_as_are_accepted() {
         let (folder, mut argv) = (tempfile::tempdir().unwrap(), filled("env printf '%s\\n' {inputs} | wc -l", 8_000));
-        check_length(&argv).unwrap();
         move_long_scripts(&mut argv, folder.path()).unwrap();
         let printed = std::process::Command::new(&argv[0]).args(&argv[1..]).output().unwrap().stdout;
         assert_eq!(String::from_utf8(printed).unwrap().trim(), "8000");

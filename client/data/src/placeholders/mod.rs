@@ -19,14 +19,15 @@ mod shell;
 use crate::error::Result;
 use crate::location::Input;
 use crate::split::Jobs;
-use crate::target::Target;
+use crate::target::{Target, Targets};
 use crate::text::expand;
 use hazard::Hazard;
 use language::is_plain;
 use shell::{Position, Quote};
 use std::collections::BTreeMap;
 
-pub use length::{check_length, move_long_scripts};
+pub(crate) use length::check_length;
+pub use length::move_long_scripts;
 
 /// The command of a job, with `{inputs}`, `{input}`, `{output}`, `{index}`, `{name}` and `{stem}` filled in. An
 /// argument `{inputs}` becomes one argument for each file. In the script of a shell, names are separated by spaces, and
@@ -44,7 +45,26 @@ pub use length::{check_length, move_long_scripts};
 /// # Errors
 /// [`Error::Refused`](crate::Error::Refused) if a name could run as a part of the command.
 pub fn fill(argv: &[String], inputs: &[Input], output: Option<&str>, index: u32) -> Result<Vec<String>> {
-    let (values, scripts) = (Values { inputs, output, index }, shell::scripts(argv));
+    fill_with_extra(argv, inputs, output, &[], index)
+}
+
+/// The variable that has the path of `{output.LABEL}`.
+pub fn extra_variable(label: &str) -> String {
+    format!("MOSO_OUTPUT_{}", label.to_ascii_uppercase())
+}
+
+/// Like [`fill`], and also fills in `{output.LABEL}` for each label and path in `extra`.
+///
+/// # Errors
+/// The same as [`fill`].
+pub fn fill_with_extra(
+    argv: &[String],
+    inputs: &[Input],
+    output: Option<&str>,
+    extra: &[(&str, String)],
+    index: u32,
+) -> Result<Vec<String>> {
+    let (values, scripts) = (Values { inputs, output, extra, index }, shell::scripts(argv));
     let words: Vec<&str> = argv.iter().map(String::as_str).collect();
     let mut filled = Vec::with_capacity(argv.len());
     for (at, argument) in argv.iter().enumerate() {
@@ -72,14 +92,16 @@ pub fn fill(argv: &[String], inputs: &[Input], output: Option<&str>, index: u32)
 }
 
 /// Refuses the jobs from `first` on if a name of one of them could run.
-pub(crate) fn check(argv: &[String], jobs: &Jobs, first: u32, target: Option<&Target>) -> Result<()> {
+pub(crate) fn check(argv: &[String], jobs: &Jobs, first: u32, targets: &Targets) -> Result<()> {
     // Without inputs, the names of the jobs differ only by their numbers.
     let end = if jobs.inputs.is_empty() { jobs.count.min(1) } else { jobs.count };
-    let is_output_inert = target.is_none_or(|target| is_inert(&target.file(0, &[Input::new("x", 0)]).to_string()));
+    let is_output_inert = targets.of_work().all(|target| is_inert(&target.file(0, &[Input::new("x", 0)]).to_string()));
     for index in first..end {
         let inputs = jobs.files(index);
         if !is_output_inert || !inputs.iter().all(|input| is_inert(&input.path) && is_inert(input.name())) {
-            fill(argv, inputs, target.map(|target| target.file(index, inputs).to_string()).as_deref(), index)?;
+            let file = |target: &Target| target.file(index, inputs).to_string();
+            let extra: Vec<_> = targets.extra.iter().map(|(label, target)| (label.as_str(), file(target))).collect();
+            fill_with_extra(argv, inputs, targets.output.as_ref().map(file).as_deref(), &extra, index)?;
         }
     }
     Ok(())
@@ -90,6 +112,7 @@ pub(crate) fn check(argv: &[String], jobs: &Jobs, first: u32, target: Option<&Ta
 struct Values<'a> {
     inputs: &'a [Input],
     output: Option<&'a str>,
+    extra: &'a [(&'a str, String)],
     index: u32,
 }
 
@@ -108,7 +131,10 @@ impl Values<'_> {
             "index" => one("MOSO_ARRAY_INDEX", Some(&self.index.to_string())),
             "name" => one("MOSO_NAME", first.map(Input::name)),
             "stem" => one("MOSO_STEM", first.map(Input::stem).filter(|stem| !stem.is_empty())),
-            _ => Vec::new(),
+            _ => {
+                let extra = self.extra.iter().filter(|(label, _)| word.strip_prefix("output.") == Some(label));
+                extra.map(|(label, path)| (extra_variable(label), path.clone())).collect()
+            }
         }
     }
 }

@@ -33,6 +33,10 @@ pub struct FileArgs {
     /// May be repeated.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["cwd", "body_file"])]
     send: Vec<PathBuf>,
+    /// A further output of each job beside --output, such as log=file:/data/logs: `{output.log}` in the command then
+    /// stands for a file there. May be repeated.
+    #[arg(long, value_name = "LABEL=LOCATION", value_parser = input::assignment)]
+    extra_output: Vec<(String, String)>,
     /// Where the jobs write: `{output}` in the command stands for a file in this folder, or for its name if that has
     /// braces.
     #[arg(skip)]
@@ -50,6 +54,7 @@ impl FileArgs {
             false => task.split(self.rule(client).await?).inputs(self.input),
         };
         let task = self.send.into_iter().fold(task, FileTask::send);
+        let task = self.extra_output.into_iter().fold(task, |task, (label, to)| task.extra_output(label, to));
         Ok(self.output.into_iter().fold(task, FileTask::output))
     }
 
