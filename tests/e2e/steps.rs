@@ -217,7 +217,7 @@ async fn a_follower_takes_outputs_as_they_come_where_they_are_seen() {
 async fn a_task_is_changed_shown_and_killed_as_a_whole() {
     let site = site(3).await;
     site.write("note", "");
-    let line = "--key whole --input @/in --send @/note --output @/out --merged @/all --build true --merge true";
+    let line = "--task-key whole --input @/in --send @/note --output @/out --merged @/all --build true --merge true";
     let task = site.task(line, &[&["--"], &COPY[..]].concat()).await;
     let follower = site.task(&format!("--input task:{task}"), &["--", "true"]).await;
     site.run(&format!("task change {task} --memory 5M --output json"), &[]).await.json();
@@ -271,15 +271,15 @@ async fn a_job_has_all_its_outputs_or_none() {
 async fn a_repeat_with_the_same_key_submits_nothing() {
     let site = site(2).await;
     let _worker = site.worker();
-    let line = "submit --queue Q --key run7 --wait --input @/in --output @/out --merged @/all --merge";
+    let line = "submit --queue Q --task-key run7 --wait --input @/in --output @/out --merged @/all --merge";
     let submit = async || site.run(line, &[CAT, "--", "mv", "{input}", "{output}"]).await;
     let (first, second) = (submit().await, submit().await);
     assert_eq!((first.code, second.code, &first.stdout), (Some(0), Some(0), &second.stdout), "{first:?} {second:?}");
     assert!(second.stderr.contains("nothing new was submitted") && !first.stderr.contains("nothing new"), "{second:?}");
     assert_eq!(site.read("all"), "0\n1\n");
-    let mine = site.task("--key plain -- true", &[]).await;
-    assert_eq!(site.task("--key plain -- false", &[]).await, mine);
-    assert_ne!(site.task("--key plain --owner other -- true", &[]).await, mine);
+    let mine = site.task("--task-key plain -- true", &[]).await;
+    assert_eq!(site.task("--task-key plain -- false", &[]).await, mine);
+    assert_ne!(site.task("--task-key plain --owner other -- true", &[]).await, mine);
 }
 
 #[tokio::test]
@@ -338,7 +338,7 @@ async fn older_nodes_take_tasks_with_files_and_refuse_steps() {
     assert_eq!(steps(&site.ends(task, "done").await), []);
     assert_eq!(site.run(&format!("data get {task} @/got --output json"), &[]).await.json()["files"], 2);
     assert_eq!(site.read("got/01.txt"), "1\n");
-    for line in ["--key run7", "--output @/more --merge true --merged @/all", &format!("--input task:{task}")] {
+    for line in ["--task-key run7", "--output @/more --merge true --merged @/all", &format!("--input task:{task}")] {
         site.run(&format!("submit --queue Q {line} -- true"), &[]).await.refused(&["upgraded"]);
     }
 }

@@ -27,8 +27,8 @@
 //! # }
 //! ```
 //!
-//! A task can build its program first and [`Merge`] its outputs, and another one can read them as they come. The cluster
-//! does all that without the submitter's process:
+//! A task can build its program first and [`Merge`] its outputs, and another one can read them as they come. The
+//! cluster does all that without the submitter's process:
 //!
 //! ```no_run
 //! use moso_client::{Client, Command};

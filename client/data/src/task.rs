@@ -123,8 +123,8 @@ impl FileTask {
         self
     }
 
-    /// Reads the outputs of another task's last step, and nothing else. The cluster adds jobs as they come, and the task
-    /// ends after the other. It waits for a task that has failed, unless its plan names that task with `after_any`.
+    /// Reads the outputs of another task's last step, and nothing else. The cluster adds jobs as they come, and the
+    /// task ends after the other. It waits for one that has failed, unless its plan names that with `after_any`.
     pub fn follow(self, task: u64) -> Self {
         self.input(format!("{}{task}", chain::TASK))
     }
@@ -147,8 +147,8 @@ impl FileTask {
         self
     }
 
-    /// Adds a further output of each job, for which `{output.LABEL}` stands in the command. The label has small letters,
-    /// digits and `_`. A job succeeds only with all its outputs; a merge or a follower reads only the first.
+    /// Adds a further output of each job, for which `{output.LABEL}` stands in the command. The label has small
+    /// letters, digits and `_`. A job succeeds only with all its outputs; a merge or a follower reads only the first.
     pub fn extra_output(mut self, label: impl Into<String>, location: impl Into<String>) -> Self {
         self.extra_outputs.push((label.into(), location.into()));
         self
@@ -179,7 +179,7 @@ impl FileTask {
         self
     }
 
-    /// Makes a repeat harmless: while the cluster remembers a task of the same owner with this key, that one is returned.
+    /// Makes a repeat harmless: while the cluster remembers a task of the same owner with this key, it is returned.
     pub fn key(mut self, key: impl Into<String>) -> Self {
         self.key = Some(key.into());
         self
@@ -195,8 +195,8 @@ impl FileTask {
     ///
     /// # Errors
     /// [`Error::Refused`] if there are no input files, if no queue sees them, if an awaited task is still writing them,
-    /// if two jobs would write the same file, if an output would replace an input or a folder, or if a file's name could
-    /// run as a part of the command. A build, a merge, a key and following need a cluster without older nodes.
+    /// if two jobs would write the same file, if an output would replace an input or a folder, or if a file's name
+    /// could run as a part of the command. A build, a merge, a key and following need a cluster without older nodes.
     pub async fn submit(mut self, client: &Client) -> Result<Submitted> {
         self.check_settings()?;
         let parent = chain::parent(&self.inputs, self.rule)?;

@@ -180,8 +180,8 @@ impl<'a> Stage<'a> {
         Ok(())
     }
 
-    /// Moves the outputs of a job that has succeeded to their destinations, or stores the folder of a build. Returns what
-    /// was published. `Err`: the job's outcome, as that is impossible.
+    /// Moves the outputs of a job that has succeeded to their destinations, or stores the folder of a build. Returns
+    /// what was published. `Err`: the job's outcome, as that is impossible.
     pub async fn publish(&self, job: &Job) -> std::result::Result<Option<Outputs>, JobOutcome> {
         if let Some(Output { label, written, .. }) = self.outputs.iter().find(|output| !output.written.exists()) {
             let label = label.as_ref().map(|label| format!(".{label}")).unwrap_or_default();

@@ -43,7 +43,7 @@ fn documented_lines_are_accepted() {
         "submit --queue CERN --body-file f --body-type t",
         "submit --queue CERN --after 7,last --scouts 10 --retry-on 137:memory*2 --retry-on 2:stop -- true",
         "submit --queue CERN --after-any 7 -- true",
-        "submit --queue CERN --key run7 --send . --build make --input task:last --files-per-job 2 -- true",
+        "submit --queue CERN --task-key run7 --send . --build make --input task:last --files-per-job 2 -- true",
         "submit --queue CERN --output file:/out --merge cat --merged file:/all --merge-every 10 -- true",
         "retry 7 --memory 8G --wall-time 2h --cores 2 --disk 1T --to BNL --step work --merge cat -- sh -c true",
         "task change last --memory 8G --share Analysis",

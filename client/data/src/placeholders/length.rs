@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Linux takes no argument of this many bytes.
 const ARGUMENT_BYTES_MAX: usize = 128 << 10;
-/// Maximum size of a command, bytes. Linux takes 2 MiB with the environment, in which a script may have each name again.
+/// Maximum size of a command, bytes. Linux takes 2 MiB with the environment, where a script may repeat each name.
 const COMMAND_BYTES_MAX: usize = 1_000_000;
 /// What each argument costs beside its text.
 const POINTER_BYTES: usize = 8;

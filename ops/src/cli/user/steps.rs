@@ -13,7 +13,7 @@ pub struct StepArgs {
     build: Option<String>,
     /// Shell command that merges what the jobs have written to --output, once they have succeeded. `{inputs}` stands
     /// for their outputs in the order of the input files, and `{output}` for the file to write.
-    #[arg(long, value_name = "COMMAND", requires = "merged", conflicts_with = "body_file", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "COMMAND", requires = "merged", value_parser = NonEmptyStringValueParser::new())]
     merge: Option<String>,
     /// File that --merge writes, such as file:/data/all.root. With --merge-every, a folder or a name with `{index}`.
     #[arg(long, value_name = "LOCATION", requires = "merge")]

@@ -46,8 +46,9 @@ pub struct Submit {
     name: String,
     /// Makes a repeat harmless: if you have submitted a task with this key, and the cluster still remembers it, that
     /// task is shown and nothing is submitted.
-    #[arg(long)]
-    key: Option<String>,
+    // `--key` names the key of a certificate in every command.
+    #[arg(long, value_name = "KEY")]
+    task_key: Option<String>,
     /// Owner of the task. Default: you, as your token or certificate says, or else $USER.
     #[arg(long)]
     owner: Option<String>,
@@ -132,7 +133,8 @@ impl Submit {
     pub async fn run(mut self, client: &Client, out: &Output) -> Result<()> {
         let (array, wait, files) = (self.array, self.wait, std::mem::take(&mut self.files));
         let plan = self.plan.plan(client)?;
-        let (steps, notify, key) = (std::mem::take(&mut self.steps), std::mem::take(&mut self.notify), self.key.take());
+        let (steps, notify, key) =
+            (std::mem::take(&mut self.steps), std::mem::take(&mut self.notify), self.task_key.take());
         let task = notify.into_iter().fold(FileTask::new(self.task()?).plan(plan), FileTask::notify);
         let task = key.iter().fold(steps.add_to(task), FileTask::key);
         let submitted = files.add_to(client, task, array).await?.submit(client).await?;
