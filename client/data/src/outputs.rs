@@ -38,16 +38,29 @@ pub struct Outputs {
     /// The files.
     #[serde(rename = "outputs")]
     pub files: Vec<Output>,
-    /// The position of the first job that they stem from, in the first task of a chain. A follower's jobs are numbered
-    /// as their inputs come, so this is what keeps the order of the chain's input files.
+    /// Where they stem from.
+    #[serde(flatten)]
+    pub source: Source,
+}
+
+/// What outputs inherit along a chain of tasks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Source {
+    /// The position of the first job that they stem from, in the first task of the chain. A follower's jobs are
+    /// numbered as their inputs come, so this is what keeps the order of the chain's input files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<u32>,
+    /// The position of the job that has merged everything, if they stem from one. An extended task merges again, and
+    /// what stems from the later merge takes the place of what stems from the earlier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u32>,
 }
 
 impl Outputs {
-    /// What a job has written. `origin`: that of the outputs that it has read, if any.
-    pub fn new(files: Vec<Output>, origin: Option<u32>) -> Outputs {
-        Outputs { files, origin }
+    /// What a job has written. `source`: that of the outputs that it has read, or the default.
+    pub fn new(files: Vec<Output>, source: Source) -> Outputs {
+        Outputs { files, source }
     }
 
     /// The details of the job's result.
@@ -62,6 +75,7 @@ impl Outputs {
     pub async fn read_by(client: &Client, job: u64) -> Result<Outputs> {
         let inputs = client.inputs(job).await?;
         let body = StagedCommand::decode(&inputs.body_type, &inputs.body).unwrap_or_default();
+        let merges_all = body.merges_to.as_ref().is_some_and(|(_, name)| !name.contains("{index}"));
         let (mut manifest, mut written) = (None, Vec::with_capacity(inputs.jobs.len()));
         for job in &inputs.jobs {
             let mut outputs = match serde_json::from_slice::<Outputs>(&job.details) {
@@ -69,9 +83,13 @@ impl Outputs {
                 _ => derive(client, &inputs, &body, job, &mut manifest).await?,
             };
             outputs.files.retain(|file| file.label.is_none());
-            written.push((job.job_id, Outputs { origin: outputs.origin.or(Some(job.index)), ..outputs }));
+            outputs.source.origin.get_or_insert(job.index);
+            if merges_all {
+                outputs.source.version = Some(job.index);
+            }
+            written.push((job.job_id, outputs));
         }
-        join(written, body.merges_to.is_some_and(|(_, name)| !name.contains("{index}")))
+        join(written)
     }
 }
 
@@ -93,17 +111,17 @@ async fn derive(
         None => manifest.insert(Manifest::open(client, name).await?),
     };
     let file = manifest.output().ok_or_else(unknown)?.file(job.index, &manifest.job(job.index).await?);
-    Ok(Outputs::new(vec![Output::new(&file, None)], None))
+    Ok(Outputs::new(vec![Output::new(&file, None)], Source::default()))
 }
 
-/// Puts the outputs of jobs in order. `is_replaced`: the jobs are merges of everything, each of which replaces the file
-/// of the one before.
-fn join(mut written: Vec<(u64, Outputs)>, is_replaced: bool) -> Result<Outputs> {
-    if is_replaced {
-        written.truncate(1);
+/// Puts the outputs of jobs in order, without those that a later version has replaced.
+fn join(mut written: Vec<(u64, Outputs)>) -> Result<Outputs> {
+    if let newest @ Some(_) = written.iter().filter_map(|(_, outputs)| outputs.source.version).max() {
+        written.retain(|(_, outputs)| outputs.source.version == newest);
+        // A version that is not among these may have replaced the file already.
         written.iter_mut().flat_map(|(_, outputs)| &mut outputs.files).for_each(|file| file.bytes = None);
     }
-    written.sort_by_key(|(_, outputs)| outputs.origin);
+    written.sort_by_key(|(_, outputs)| outputs.source.origin);
     let mut writers = HashMap::new();
     for (job, path) in written.iter().flat_map(|(job, of)| of.files.iter().map(move |file| (job, &file.path))) {
         if let Some(other) = writers.insert(path, job) {
@@ -115,10 +133,10 @@ fn join(mut written: Vec<(u64, Outputs)>, is_replaced: bool) -> Result<Outputs> 
             refuse!("job {job} has written {path:?}, and a list of files cannot have a name with a line break");
         }
     }
-    let Some(origin) = written.first().map(|(_, outputs)| outputs.origin) else {
+    let Some(source) = written.first().map(|(_, outputs)| outputs.source) else {
         refuse!("the cluster names no job whose output is to be read");
     };
-    Ok(Outputs { files: written.into_iter().flat_map(|(_, outputs)| outputs.files).collect(), origin })
+    Ok(Outputs { files: written.into_iter().flat_map(|(_, outputs)| outputs.files).collect(), source })
 }
 
 #[cfg(test)]
@@ -126,7 +144,13 @@ mod tests {
     use super::*;
 
     fn wrote(job: u64, path: &str, origin: u32) -> (u64, Outputs) {
-        (job, Outputs::new(vec![Output::new(&path.parse().unwrap(), Some(job))], Some(origin)))
+        (
+            job,
+            Outputs::new(
+                vec![Output::new(&path.parse().unwrap(), Some(job))],
+                Source { origin: Some(origin), version: None },
+            ),
+        )
     }
 
     #[test]
@@ -136,11 +160,12 @@ mod tests {
 
     #[test]
     fn outputs_are_in_the_order_of_the_first_inputs_and_none_is_read_twice() {
-        let joined = join(vec![wrote(1, "/a", 7), wrote(2, "/b", 3)], false).unwrap();
-        assert_eq!((joined.origin, &*joined.files[0].path, &*joined.files[1].path), (Some(3), "/b", "/a"));
-        let twice = || vec![wrote(1, "/all", 0), wrote(2, "/all", 0)];
-        assert!(join(twice(), false).unwrap_err().to_string().contains("jobs 1 and 2"));
-        assert_eq!(join(twice(), true).unwrap().files, [Output::new(&"/all".parse().unwrap(), None)]);
-        assert!(join(Vec::new(), false).is_err());
+        let joined = join(vec![wrote(1, "/a", 7), wrote(2, "/b", 3)]).unwrap();
+        assert_eq!((joined.source.origin, &*joined.files[0].path, &*joined.files[1].path), (Some(3), "/b", "/a"));
+        let twice = join(vec![wrote(1, "/all", 0), wrote(2, "/all", 0)]);
+        assert!(twice.unwrap_err().to_string().contains("jobs 1 and 2") && join(Vec::new()).is_err());
+        let mut versions = vec![wrote(1, "/new", 0), wrote(2, "/old", 0)];
+        (versions[0].1.source.version, versions[1].1.source.version) = (Some(1), Some(0));
+        assert_eq!(join(versions).unwrap().files, [Output::new(&"/new".parse().unwrap(), None)]);
     }
 }

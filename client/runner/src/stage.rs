@@ -6,13 +6,14 @@
 
 use crate::cache::TaskCache;
 use moso_client::{Command, Job, JobOutcome, StagedCommand, Stop};
-use moso_data::outputs::{self, Outputs};
+use moso_data::outputs::{self, Outputs, Source};
 use moso_data::storage::{self, with_retry};
 use moso_data::{Error, Input, Location, Result, Target, bundle, overwrite, placeholders};
 use moso_proto::pilot::error::{NO_OUTPUT, NOT_RUN, STAGE_IN, STAGE_OUT};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// Where jobs write, in the folder of their outputs.
 const HIDDEN: &str = ".moso";
@@ -26,8 +27,9 @@ pub struct Stage<'a> {
     folders: Vec<PathBuf>,
     /// With the paths at which the job reads them.
     inputs: Vec<Input>,
-    /// See [`Outputs::origin`].
-    origin: Option<u32>,
+    source: Source,
+    /// The inputs that a later merge may replace, each with the time at which it was written.
+    replaceable: Vec<(PathBuf, Option<SystemTime>)>,
     outputs: Vec<Output>,
     /// The folder of a build, which is its result.
     built: Option<PathBuf>,
@@ -52,8 +54,8 @@ impl<'a> Stage<'a> {
         cache: &'a TaskCache,
     ) -> std::result::Result<Self, JobOutcome> {
         let command = std::mem::take(&mut staged.command);
-        let (folders, inputs, outputs) = Default::default();
-        let mut stage = Stage { command, cache, folders, inputs, origin: None, outputs, built: None };
+        let (folders, inputs, source, replaceable, outputs) = Default::default();
+        let mut stage = Stage { command, cache, folders, inputs, source, replaceable, outputs, built: None };
         if staged == StagedCommand::default() {
             return Ok(stage);
         }
@@ -102,7 +104,7 @@ impl<'a> Stage<'a> {
         let mut sizes: Vec<Option<u64>> = inputs.iter().map(|input| Some(input.bytes)).collect();
         if staged.reads_outputs {
             let read = Outputs::read_by(&self.cache.client, job.id).await?;
-            self.origin = read.origin;
+            self.source = read.source;
             (inputs, sizes) = read.files.into_iter().map(|file| (Input::new(file.path, 0), file.bytes)).unzip();
         }
         for (label, target) in targets {
@@ -113,6 +115,9 @@ impl<'a> Stage<'a> {
         if !inputs.is_empty() {
             let since = if staged.reads_outputs { "when it was written" } else { "when the task was submitted" };
             self.inputs = fetch(inputs, sizes, since, &own).await?;
+            let replaceable = self.inputs.iter().filter(|_| self.source.version.is_some());
+            self.replaceable =
+                replaceable.map(|input| (PathBuf::from(&input.path), written_at(input.path.as_ref()))).collect();
             let list = own.join("inputs.txt");
             let lines: String = self.inputs.iter().map(|input| format!("{}\n", input.path)).collect();
             fs::write(&list, lines).map_err(|error| cannot("write", &list, error))?;
@@ -188,6 +193,13 @@ impl<'a> Stage<'a> {
             let text = format!("the command succeeded, but did not write {{output{label}}}, {}", written.display());
             return Err(JobOutcome::failed("worker", NO_OUTPUT, text));
         }
+        // Its output would be out of date, and could replace that of the job which has read the new version.
+        if let Some((path, _)) =
+            self.replaceable.iter().find(|(path, then)| written_at(path).is_some_and(|now| Some(now) != *then))
+        {
+            let text = format!("the input {} was replaced while the job ran", path.display());
+            return Err(JobOutcome::failed("worker", STAGE_IN, text));
+        }
         let published = async {
             if let Some(folder) = &self.built {
                 self.store_build(folder.clone(), job).await?;
@@ -197,7 +209,7 @@ impl<'a> Stage<'a> {
             for output in self.outputs.iter().rev() {
                 files.insert(0, self.put(output, job).await?);
             }
-            Ok((!files.is_empty()).then(|| Outputs::new(files, self.origin)))
+            Ok((!files.is_empty()).then(|| Outputs::new(files, self.source)))
         };
         published.await.map_err(|error: Error| {
             let failure = JobOutcome::failed("worker", STAGE_OUT, error.to_string());
@@ -277,6 +289,10 @@ async fn fetch(mut inputs: Vec<Input>, sizes: Vec<Option<u64>>, since: &'static 
         }
     };
     blocking(move || inputs.iter().zip(sizes).try_for_each(check).map(|()| inputs)).await
+}
+
+fn written_at(path: &Path) -> Option<SystemTime> {
+    fs::metadata(path).and_then(|found| found.modified()).ok()
 }
 
 /// Deletes what earlier attempts have left, whose workers are lost.
