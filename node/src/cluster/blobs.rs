@@ -8,8 +8,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use moso_proto::Code;
 use moso_proto::id::shard_of_name;
-use moso_queue::blob::{Blob, BlobChange};
-use moso_queue::command::Command;
+use moso_queue::blob::Blob;
 use moso_queue::limits::{CLOCK_AHEAD_MAX_MS, DEDUP_WINDOW_MS};
 use moso_queue::{Fault, rows};
 use std::time::Duration;
@@ -52,13 +51,13 @@ impl Router {
         let name: String = blob.content.iter().fold("/".to_owned(), |name, byte| format!("{name}{byte:02x}"));
         let expires_ms = self.node_state.clock.wall_ms() + UPLOAD_LIFE_MS;
         let upload = Blob { name: name.as_str().into(), expires_ms, task: 0, ..blob.clone() };
-        put(upload.clone(), None, None).await?;
-        let content = blob.content;
-        let sends = chunks
-            .enumerate()
-            .map(|(n, bytes)| async move { self.put_chunk(shard, (content, n as u32, bytes?)).await });
+        self.blob_call(shard, BlobCall::Begin(upload.clone(), blob.name.to_string())).await?;
+        let sends = chunks.enumerate().map(|(n, bytes)| {
+            let name = name.clone();
+            async move { self.put_chunk(shard, BlobCall::Chunk(name, n as u32, bytes?)).await }
+        });
         let stored = match sends.buffer_unordered(CHUNKS_AT_ONCE).try_collect().await {
-            Ok(()) => put(blob, None, Some(name)).await.map(drop),
+            Ok(()) => put(blob, None, Some(name.clone())).await.map(drop),
             failed => failed,
         };
         if stored.is_err() {
@@ -67,16 +66,14 @@ impl Router {
         stored
     }
 
-    async fn put_chunk(&self, shard: u16, chunk: ([u8; 16], u32, Bytes)) -> Result<(), Fault> {
-        let command = Command::Blobs(Box::new(BlobChange { chunk: Some(chunk), ..BlobChange::default() }));
-        let command = Bytes::from(command.to_bytes());
+    async fn put_chunk(&self, shard: u16, call: BlobCall) -> Result<(), Fault> {
         for _ in 0..BUSY_TRIES {
-            match self.command(shard, command.clone()).await {
+            match self.blob_call(shard, call.clone()).await {
                 Err(fault) if fault.code == Code::Busy => tokio::time::sleep(BUSY_PAUSE).await,
                 reply => return reply.map(drop),
             }
         }
-        self.command(shard, command).await.map(drop)
+        self.blob_call(shard, call).await.map(drop)
     }
 
     /// A chunk never changes, so any replica that has it will do.

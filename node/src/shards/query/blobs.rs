@@ -24,7 +24,11 @@ pub enum BlobCall {
     Get(String),
     /// Returns the bytes of a chunk.
     Read([u8; 16], u32),
-    /// Adds or replaces a blob. Its content is `chunk`, or is taken over from the blob named `upload`, or follows.
+    /// Adds a blob that stands for content on its way to the blob with this name.
+    Begin(Blob, String),
+    /// Stores a chunk of the upload with this name, unless that has been completed or deleted.
+    Chunk(String, u32, Bytes),
+    /// Adds or replaces a blob. Its content is `chunk`, or is taken over from the blob named `upload`.
     Put {
         blob: Blob,
         chunk: Option<Bytes>,
@@ -98,6 +102,16 @@ fn decide(store: &StateStore, call: BlobCall, now_ms: u64) -> Result<(Bytes, Blo
             let keys = rows::blob_by_task(task, "")..rows::blob_by_task(task.saturating_add(1), "");
             (pack(&listed(store, keys)?), BlobChange::default())
         }
+        BlobCall::Begin(upload, name) => match (get(store, &upload.name)?, get(store, &name)?) {
+            // A repeat may come after the upload is complete. Its expiry would then delete the blob's chunks.
+            (None, done) if done.as_ref().is_none_or(|done| done.content != upload.content) => swap(None, Some(upload)),
+            (known, _) => swap(known.clone(), known),
+        },
+        BlobCall::Chunk(name, n, bytes) => {
+            let upload = get(store, &name)?.ok_or_else(too_slow)?;
+            let (reply, chunk) = (pack(&Some(&upload)), Some((upload.content, n, bytes)));
+            (reply, BlobChange { remove: vec![upload.clone()], add: Some(upload), chunk, ..BlobChange::default() })
+        }
         BlobCall::Put { blob, chunk, upload, replaces_foreign } => {
             let upload = upload.map(|name| get(store, &name)).transpose()?;
             let change = put(get(store, &blob.name)?, blob.clone(), upload, replaces_foreign)?;
@@ -116,6 +130,10 @@ fn decide(store: &StateStore, call: BlobCall, now_ms: u64) -> Result<(Bytes, Blo
     })
 }
 
+fn too_slow() -> Fault {
+    Fault::new(Code::Timeout, "the upload took too long, and was deleted")
+}
+
 /// `upload`: the blob with the content, if one was named.
 fn put(
     old: Option<Blob>,
@@ -127,7 +145,7 @@ fn put(
         return Ok(BlobChange::default());
     }
     if upload.as_ref().is_some_and(Option::is_none) {
-        return Err(Fault::new(Code::Timeout, "the upload took too long, and was deleted"));
+        return Err(too_slow());
     }
     if let Some(old) = &old {
         if old.owner != new.owner && old.note != new.note && !replaces_foreign {
