@@ -138,6 +138,10 @@ async fn each_file_is_processed_once_whoever_is_lost() {
     let task = site.submit(&format!("--queue Q --input @/in --time-per-job 9h --like {id}"), &["true"]).await;
     assert_eq!(site.cluster.task(task).await.jobs, 1, "jobs of a tenth of a second read all files in nine hours");
     assert_eq!(names(&site.path("copy")), outputs);
+    // As another task with the same outputs does. The size stays.
+    fs::write(site.path("out/00.sum"), "7\n8\n").unwrap();
+    site.moso(&["data", "get", &id, "@/later"]).await.refused(&["00.sum was replaced or changed"]);
+    assert!(!site.path("later/00.sum").exists());
     second.signal(Signal::SIGTERM);
     assert_eq!(second.end().await.code, Some(0));
     assert_eq!(names(&site.path("work")), Vec::<String>::new(), "the workers have deleted their own folders");

@@ -1,10 +1,12 @@
 //! Copies outputs to a folder of this machine.
 
-use crate::error::{IoContext as _, Result, blocking};
+use crate::error::{IoContext as _, Result, blocking, refuse};
 use crate::location::Location;
+use crate::outputs::Output;
 use crate::{overwrite, storage};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
+use std::collections::HashMap;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::{fs, io};
@@ -28,17 +30,31 @@ impl Fetched {
     }
 }
 
-pub(crate) async fn copy_all(from: &Location, names: Vec<String>, folder: &Path) -> Result<Fetched> {
+/// What jobs have reported about their outputs, by location.
+pub(crate) type Reported = HashMap<String, Output>;
+
+pub(crate) async fn copy_all(
+    from: &Location,
+    names: Vec<String>,
+    folder: &Path,
+    reported: &Reported,
+) -> Result<Fetched> {
     fs::create_dir_all(folder).context(|| format!("cannot create {}", folder.display()))?;
-    let copies = stream::iter(names).map(|name| copy(from, name, folder));
+    let copies = stream::iter(names).map(|name| copy(from, name, folder, reported));
     let sizes: Vec<u64> = copies.buffer_unordered(COPIES_MAX).try_collect().await?;
     Ok(Fetched { files: sizes.len() as u64, bytes: sizes.iter().sum() })
 }
 
 /// Copies an output to a folder, where it appears once it is complete. Returns its size.
-async fn copy(from: &Location, name: String, folder: &Path) -> Result<u64> {
+async fn copy(from: &Location, name: String, folder: &Path, reported: &Reported) -> Result<u64> {
     let (file, partial) = (from.join(&name), folder.join(format!(".{name}.part")));
     let here = storage::with_retry(|| storage::fetch(&file, &partial)).await?;
+    if reported.get(&file.to_string()).is_some_and(|written| written.differs(&file, &here)) {
+        let _ = fs::remove_file(&partial);
+        refuse!(
+            "{file} was replaced or changed after this task wrote it: run the task again, or copy the file yourself"
+        );
+    }
     let destination = folder.join(&name);
     let what = format!("cannot copy {file} to {}", folder.display());
     blocking(move || finish_copy(&here, &partial, &destination).context(|| what)).await

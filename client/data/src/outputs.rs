@@ -9,6 +9,9 @@ use moso_client::v1::{Inputs, JobOutput};
 use moso_client::{Client, StagedCommand};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
+use std::fs::Metadata;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 /// A file or folder that a job has published.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,13 +25,34 @@ pub struct Output {
     /// The label of an extra output, which no merge or follower reads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
+    /// When a file in a folder was last changed, ns since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    modified_ns: Option<u64>,
 }
 
 impl Output {
     /// An output at this location.
     pub fn new(location: &Location, bytes: Option<u64>) -> Output {
-        Output { path: location.to_string(), bytes, label: None }
+        Output { path: location.to_string(), bytes, label: None, modified_ns: None }
     }
+
+    /// Like [`new`](Self::new), for an output that this machine has just put there.
+    pub fn published(location: &Location, bytes: Option<u64>) -> Output {
+        Output { modified_ns: modified_ns(location), ..Output::new(location, bytes) }
+    }
+
+    /// Whether `copy`, or the file that it was made from, is not what the job has written.
+    pub(crate) fn differs(&self, location: &Location, copy: &Path) -> bool {
+        let differs = |known: Option<u64>, now: Option<u64>| known.zip(now).is_some_and(|(known, now)| known != now);
+        differs(self.bytes, copy.metadata().ok().map(|found| found.len()))
+            || differs(self.modified_ns, modified_ns(location))
+    }
+}
+
+fn modified_ns(location: &Location) -> Option<u64> {
+    let Location::Path(path) = location else { return None };
+    let modified = path.metadata().ok().filter(Metadata::is_file)?.modified().ok()?;
+    modified.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
 }
 
 /// The outputs that a job has written, or those that it reads.

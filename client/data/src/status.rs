@@ -1,6 +1,6 @@
 //! How far a task is with its files, and its outputs.
 
-use crate::copy::{Fetched, copy_all};
+use crate::copy::{Fetched, Reported, copy_all};
 use crate::error::{Error, Result, blocking, refuse};
 use crate::location::{Input, Location};
 use crate::manifest::Manifest;
@@ -156,8 +156,8 @@ pub struct TaskFiles {
     manifest: Manifest,
     /// The jobs of the work by their positions. Those of an array have no record before a worker takes them.
     records: HashMap<u32, JobView>,
-    /// The positions of the merge jobs that have finished.
-    merges: Vec<u32>,
+    /// The ids of the merge jobs that have finished, by their positions.
+    merges: BTreeMap<u32, u64>,
 }
 
 impl TaskFiles {
@@ -171,13 +171,13 @@ impl TaskFiles {
         let Some(manifest) = Manifest::of(client, &task).await? else {
             refuse!("task {id} has no files, or the cluster has deleted their list");
         };
-        let (mut records, mut merges) = (HashMap::new(), Vec::new());
+        let (mut records, mut merges) = (HashMap::new(), BTreeMap::new());
         let mut jobs = client.stream_jobs(Selector { tasks: vec![id], ..Selector::default() });
         let finished = JobState::Finished.name();
         while let Some(job) = jobs.try_next().await? {
             match place(&task, &job) {
                 Some((Role::Work, index)) => drop(records.insert(index, job)),
-                Some((Role::Merge, index)) if job.state == finished => merges.push(index),
+                Some((Role::Merge, index)) if job.state == finished => _ = merges.insert(index, job.job_id),
                 _ => {}
             }
         }
@@ -249,8 +249,8 @@ impl TaskFiles {
     /// outputs of the finished jobs if it has no merge. Extra outputs go to subfolders that are named by their labels.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the jobs write no files, if nothing is merged yet, or if a copy would replace one of the
-    /// task's inputs.
+    /// [`Error::Refused`] if the jobs write no files, if nothing is merged yet, if an output was changed since, or if a
+    /// copy would replace one of the task's inputs.
     pub async fn fetch_outputs(&self, folder: &Path) -> Result<Fetched> {
         if !steps::has(&self.task, Role::Merge) {
             return self.fetch_unmerged(folder).await;
@@ -258,13 +258,14 @@ impl TaskFiles {
         let Some(merged) = self.manifest.targets().merged.as_ref().filter(|_| !self.merges.is_empty()) else {
             refuse!("task {} has merged nothing yet: wait, or ask for the unmerged outputs", self.task.task_id)
         };
-        let names: BTreeSet<String> = self.merges.iter().map(|&index| merged.target.name(index, &[])).collect();
+        let names: BTreeSet<String> = self.merges.keys().map(|&index| merged.target.name(index, &[])).collect();
         let copies: Vec<_> = names.iter().map(|name| folder.join(name)).collect();
         let jobs = Arc::new(Jobs { count: self.task.jobs, ..self.jobs().await? });
         let checked = jobs.clone();
         blocking(move || overwrite::check_paths(&copies, &checked.inputs)).await?;
         let extra = self.fetch_work(None, &jobs, folder).await?;
-        Ok(copy_all(&merged.target.folder, names.into_iter().collect(), folder).await?.and(extra))
+        let reported = self.reported(self.merges.values().copied().collect()).await?;
+        Ok(copy_all(&merged.target.folder, names.into_iter().collect(), folder, &reported).await?.and(extra))
     }
 
     /// Like [`fetch_outputs`](Self::fetch_outputs), but copies the outputs of the finished work jobs in any case.
@@ -287,12 +288,26 @@ impl TaskFiles {
             let copies = Target { folder: Location::Path(to.clone()), name: target.name.clone() };
             overwrite::check_outputs(&copies, jobs, 0).await?;
         }
-        let mut fetched = Fetched::default();
+        let done = (0..jobs.count).filter(|&index| !all.is_empty() && self.state(index) == FileState::Done);
+        let (mut fetched, reported) =
+            (Fetched::default(), self.reported(done.map(|index| self.id(index)).collect()).await?);
         for (target, to) in &all {
             let done = (0..).zip(target.names(jobs, 0)).filter(|(index, _)| self.state(*index) == FileState::Done);
-            fetched = copy_all(&target.folder, done.map(|(_, name)| name).collect(), to).await?.and(fetched);
+            fetched = copy_all(&target.folder, done.map(|(_, name)| name).collect(), to, &reported).await?.and(fetched);
         }
         Ok(fetched)
+    }
+
+    /// What these jobs have written. Of several that wrote one file, the last counts.
+    async fn reported(&self, jobs: Vec<u64>) -> Result<Reported> {
+        let (mut jobs, mut all) =
+            (stream::iter(jobs).map(|id| self.client.job(id)).buffered(CALLS_MAX), Reported::new());
+        while let Some(job) = jobs.try_next().await? {
+            // Older workers report nothing.
+            let written = serde_json::from_slice::<Outputs>(&job.details).unwrap_or_default();
+            all.extend(written.files.into_iter().map(|file| (file.path.clone(), file)));
+        }
+        Ok(all)
     }
 
     /// The jobs that read files.

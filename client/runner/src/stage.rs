@@ -238,7 +238,7 @@ impl<'a> Stage<'a> {
         }
         // Rucio keeps the file of an earlier attempt, which may have another size.
         let is_known = !found.is_dir() && (job.attempt == 1 || !matches!(folder, Location::Rucio { .. }));
-        let mut published = outputs::Output::new(&folder.join(name), is_known.then_some(found.len()));
+        let mut published = outputs::Output::published(&folder.join(name), is_known.then_some(found.len()));
         published.label.clone_from(&output.label);
         Ok(published)
     }
