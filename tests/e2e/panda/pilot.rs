@@ -386,7 +386,7 @@ async fn from_prun(cluster: &Cluster, version: Version) {
     let task = venv.prun(&addresses[0], "user.mock.prun", command, &more).await;
     let ids = get(&addresses[1], &format!("/api/v1/task/get_job_ids?task_id={task}")).await.json()["data"].clone();
     let ids: Vec<u64> = ids.as_array().unwrap().iter().filter_map(Value::as_u64).collect();
-    assert_eq!((ids.len(), ids[0]), (2, task + 1), "the build, and the job that waits for it");
+    assert_eq!((ids.len(), ids[1]), (2, task + 1), "the build, and the job that waits for it");
     for id in ids {
         offered(&addresses, &["P_PRUN"], 1).await;
         start(Arguments { version, ..Arguments::of(&addresses[1], "P_PRUN") }, cluster)

@@ -7,8 +7,19 @@ use moso_proto::ShardId;
 use moso_queue::command::{Command, EntryBuilder, read_entry};
 use moso_queue::{Effects, Machine, check};
 
-pub(super) const KINDS: [&str; 8] =
-    ["job", "task", "class", "dependencies", "shard", "ended_job", "ended_task", "submission"];
+pub(super) const KINDS: [&str; 11] = [
+    "job",
+    "task",
+    "class",
+    "dependencies",
+    "shard",
+    "ended_job",
+    "ended_task",
+    "submission",
+    "workflow",
+    "notices",
+    "blob",
+];
 
 /// Reads the bytes as the sample `name`. Each value has one encoding.
 pub(super) fn read(name: &str, bytes: &[u8]) {

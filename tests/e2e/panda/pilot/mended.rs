@@ -90,11 +90,12 @@ async fn a_broken_task_of_prun_is_mended_while_a_node_is_down() {
 
     offered(&cluster.nodes.panda_addrs(), &SITES, 1).await;
     let mut pilots = vec![pilot(&cluster, &address, QUEUE).await];
-    cluster.job_in(task + 1, "running").await;
+    let build = cluster.task(task).await.steps[0].first_job_id;
+    cluster.job_in(build, "running").await;
     assert_eq!(taken.load(Ordering::Relaxed), 0, "the pilot talks to the first node");
     cluster.nodes.kill(1).unwrap();
     std::fs::write(at("down"), "").unwrap();
-    let build = pilots[0].ends(&cluster, task + 1, &["finished"]).await;
+    let build = pilots[0].ends(&cluster, build, &["finished"]).await;
     assert_eq!((build.attempt, taken.load(Ordering::Relaxed)), (1, 1));
 
     let (scouts, ()) = tokio::join!(
