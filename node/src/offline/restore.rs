@@ -45,7 +45,7 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
     DataFolder::fill(&config.data, &config.cluster, config.node, |data| {
         check_room(data, &parts)?;
         let shared = SharedRocks::new(&SharedOptions::default())?;
-        let mut states = Vec::new();
+        let (mut states, mut level) = (Vec::new(), 0);
         for part in &parts {
             let members = match usize::from(part.shard).checked_sub(1) {
                 None => bootstrap::initial_meta_members(config),
@@ -54,8 +54,8 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
             let from = dir.join(Backup::folder(part.shard));
             let to = store::replica_dir(data, part.shard, bootstrap::peer_of(config.node));
             copy_files(&from, &to, part)?;
-            let state = RestoredState { from: &from, to: &to, shared: &shared };
-            state.take_over(config, part, &backup, &members)?;
+            let state = RestoredState { from: &from, to: &to, shared: &shared, level };
+            level = state.take_over(config, part, &backup, &members)?;
             tracing::info!(shard = part.shard, index = part.index, live = part.live_jobs, "restored");
             states.push((part.shard, part.index, hard_state(part)));
         }
@@ -166,6 +166,8 @@ struct RestoredState<'a> {
     from: &'a Path,
     to: &'a Path,
     shared: &'a SharedRocks,
+    /// The backup's feature level, which the meta group tells. That is restored first.
+    level: u64,
 }
 
 impl RestoredState<'_> {
@@ -173,9 +175,9 @@ impl RestoredState<'_> {
         Error::Backup { path: self.from.to_owned(), reason }
     }
 
-    /// Opens a state, compares it with the manifest, and replaces its members.
-    fn take_over(&self, config: &Config, part: &BackupShard, backup: &Backup, members: &ConfState) -> Result<()> {
-        let shard = part.shard;
+    /// Opens a state, compares it with the manifest, and replaces its members. Returns the backup's feature level.
+    fn take_over(&self, config: &Config, part: &BackupShard, backup: &Backup, members: &ConfState) -> Result<u64> {
+        let (shard, mut level) = (part.shard, self.level);
         let store = StateStore::open(self.to, shard, self.shared)?;
         store.verify()?;
         let applied = Applied { index: part.index, term: part.term };
@@ -192,6 +194,7 @@ impl RestoredState<'_> {
         let mut batch = store.writer();
         if shard == 0 {
             let mut machine = MetaMachine::load(store.records()?.into_iter())?;
+            level = machine.setting(&moso_proto::setting::FEATURE_LEVEL);
             let new = bootstrap::bootstrap(config);
             machine
                 .bootstrap_from_backup(backup.time_ms, &new.cluster, &new.nodes, &new.shards)
@@ -202,11 +205,12 @@ impl RestoredState<'_> {
                     None => batch.delete_record(&key),
                 }
             }
-        } else {
+        } else if level >= moso_proto::level::STEPS.into() {
+            // Below that level, some replicas may be of a version that skips no numbers.
             load_machine(shard, &store)?.mark_restored().iter().for_each(|row| batch.change_row(row));
         }
         store.commit(batch, applied, Some(members))?;
-        store.flush()
+        store.flush().map(|()| level)
     }
 }
 

@@ -471,12 +471,15 @@ impl ShardQuery<'_> {
                 None
             }
         };
-        if kind == EndedKind::Job && filter.by_id {
+        // Older leaders page through the whole archive, with a day in the cursor, and the next page may be theirs.
+        let is_older = archive.meta.level() < moso_proto::level::STEPS
+            || after.is_some_and(|(nth, _)| usize::from(nth) >= filter.tasks.len());
+        if kind == EndedKind::Job && filter.by_id && (!is_older || filter.tasks.is_empty()) {
             return self.ended_of_tasks(filter, after, limit).await;
         }
         written(self.local, self.shard).await?;
         on_disk(move || {
-            if filter.by_id {
+            if filter.by_id && kind == EndedKind::Task {
                 return archive.tasks_by_id(&filter, after, limit);
             }
             let rows = archive.store.scan_ended(kind, after, ARCHIVE_STEP).map_err(error::Error::into_fault)?;

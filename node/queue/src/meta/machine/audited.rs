@@ -57,7 +57,8 @@ impl MetaMachine {
         self.push_audit(time_ms, event, most as usize, days)
     }
 
-    pub(super) fn setting(&self, schema: &Schema) -> u64 {
+    /// The value of a cluster setting, or its default.
+    pub fn setting(&self, schema: &Schema) -> u64 {
         let object = self.get(kind::SETTING, schema.name);
         let value = object.and_then(|object| check::parse::<Setting>(kind::SETTING, &object.json).ok());
         value.map_or(schema.default, |setting| setting.value)

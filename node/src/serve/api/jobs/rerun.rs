@@ -153,7 +153,8 @@ impl JobsApi {
                 Ok(job) if job.state == JobState::Finished.name() => refuse(FINISHED, id),
                 Ok(v1::JobView { task_id, owner, group, step, index, .. }) => {
                     // Each step is retried like a plain task, in the order in which they run.
-                    let first_job_id = id - u64::from(index);
+                    // Older nodes tell no position.
+                    let first_job_id = if step.is_empty() { task_id + 1 } else { id - u64::from(index) };
                     let task = v1::TaskView { task_id, owner, group, first_job_id, ..v1::TaskView::default() };
                     let step = (task_id, Role::named(&step));
                     tasks.entry(step).or_insert((task, BTreeSet::new())).1.insert(JobId(id).seq());
