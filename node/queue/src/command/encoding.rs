@@ -4,6 +4,7 @@
 //! a committed command, the shard would stop.
 
 use super::{Action, Amend, Command, Extend, JobResult, Outcome, Rerun, Submit, SubmitJob, SubmitWorkflow, Target};
+use crate::blob::BlobChange;
 use crate::class::ClassKey;
 use crate::codec::{Get, Put, decode_value, encode_value};
 use crate::error::Error;
@@ -34,6 +35,8 @@ const EXTEND: u8 = 16;
 const SUBMIT_WORKFLOW: u8 = 17;
 const UPDATE: u8 = 18;
 const BLOBS: u8 = 19;
+/// A change of blobs that stores a chunk. Only this is refused when the disk is nearly full.
+const CHUNK: u8 = 20;
 
 impl Command {
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -115,7 +118,7 @@ impl Command {
             }
             Command::SubmitWorkflow(submit) => submit.encode(out),
             Command::Update(update) => put_value(out, UPDATE, update),
-            Command::Blobs(change) => put_value(out, BLOBS, change),
+            Command::Blobs(change) => put_value(out, if change.chunk.is_some() { CHUNK } else { BLOBS }, change),
         }
     }
 
@@ -157,7 +160,10 @@ impl Command {
             LEVEL => Command::Level(get.u32()?),
             SUBMIT_WORKFLOW => Command::SubmitWorkflow(Box::new(SubmitWorkflow::decode(&mut get)?)),
             UPDATE => Command::Update(decode_value(&get.bytes()?, "command")?),
-            BLOBS => Command::Blobs(decode_value(&get.bytes()?, "command")?),
+            kind @ (BLOBS | CHUNK) => match decode_value::<Box<BlobChange>>(&get.bytes()?, "command")? {
+                change if change.chunk.is_some() == (kind == CHUNK) => Command::Blobs(change),
+                _ => return Err(get.damaged()),
+            },
             _ => return Err(get.damaged()),
         };
         get.end()?;
@@ -173,7 +179,7 @@ impl Command {
 
 /// Whether the command adds work or data, so that it is the first to be turned away.
 pub fn is_submission(encoded: &[u8]) -> bool {
-    matches!(encoded.first(), Some(&(SUBMIT | SUBMIT_PLAN | EXTEND | SUBMIT_WORKFLOW | BLOBS)))
+    matches!(encoded.first(), Some(&(SUBMIT | SUBMIT_PLAN | EXTEND | SUBMIT_WORKFLOW | CHUNK)))
 }
 
 pub fn has_results(encoded: &[u8]) -> bool {
