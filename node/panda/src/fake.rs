@@ -99,7 +99,12 @@ impl Node for FakeNode {
     async fn amend(&self, _: &Principal, _: v1::AmendRequest) -> Result<v1::AgainReply, Fault> {
         beyond()
     }
-    async fn extend(&self, _: &Principal, _: v1::ExtendRequest) -> Result<v1::SubmitReply, Fault> {
+    async fn extend(
+        &self,
+        _: &Principal,
+        _: v1::ExtendRequest,
+        _: Vec<v1::StepChange>,
+    ) -> Result<v1::SubmitReply, Fault> {
         beyond()
     }
     async fn why_waiting(&self, _: &v1::TaskView) -> Option<String> {

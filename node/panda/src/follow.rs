@@ -23,13 +23,20 @@ fn named(item: &Params) -> Vec<(String, String)> {
     names.map(|(scope, name)| (scope, name.to_owned())).collect()
 }
 
+/// Whether a name or pattern may stand for a container, or for a task's dataset in it.
+fn names_part_of(name: &str, container: &str) -> bool {
+    let start = name.split('*').next().unwrap_or_default();
+    let number = start.strip_prefix(container).and_then(|rest| rest.strip_prefix('.'));
+    let is_dataset = number.is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()));
+    is_dataset || name == container || start != name && container.starts_with(start)
+}
+
 /// Whether a task reads outputs of its parent, which has not ended. Refuses a task that would miss some.
 pub fn reads_outputs(params: &Params, parent: &Params) -> Result<bool, Refusal> {
     let log = parent.get("log").and_then(Value::as_object);
     let written: Vec<_> = generate::outputs(parent).chain(log).flat_map(named).collect();
     let is_written = |(scope, name): &(String, String)| {
-        let matches = |other: &str| name.split_once('*').map_or(name == other, |(start, _)| other.starts_with(start));
-        written.iter().any(|(own, other)| own == scope && matches(other))
+        written.iter().any(|(own, container)| own == scope && names_part_of(name, container))
     };
     let unlisted = |item: &&Params| !item.contains_key("files");
     let first = primary(params).filter(unlisted).map(named).unwrap_or_default();
@@ -49,6 +56,10 @@ pub fn reads_outputs(params: &Params, parent: &Params) -> Result<bool, Refusal> 
     }
     if !first.iter().all(|set| written.contains(set)) {
         return refuse("the input must name outputs of the parent in full, and nothing else");
+    }
+    let is_read = |item: &&Params| named(item).iter().any(|set| first.contains(set));
+    if generate::outputs(parent).filter(is_read).any(|item| spec::text(item, "value").starts_with("regex|")) {
+        return refuse("outputs that a regular expression names cannot be read yet");
     }
     let has_offset = primary(params).is_some_and(|item| spec::number(item, "offset") > 0);
     let given = NEED_ALL_FILES.into_iter().find(|name| params.get(*name).is_some_and(is_set));
@@ -102,6 +113,9 @@ mod tests {
             (json!({"jobParameters": [input("user.a.other/")]}), Ok(false)),
             (json!({"jobParameters": []}), Ok(false)),
             (json!({"jobParameters": [input("user.a.p_*")]}), Err("in full")),
+            (json!({"jobParameters": [input("user.a.p_out.17")]}), Err("in full")),
+            (json!({"jobParameters": [input("user.a.p_out.*")]}), Err("in full")),
+            (json!({"jobParameters": [input("user.a.p_out.v2")]}), Ok(false)),
             (json!({"jobParameters": [input("user.a.p_out/,user.a.other/")]}), Err("nothing else")),
             (json!({"jobParameters": [input("user.a.other/"), input("user.a.p_out/")]}), Err("secondary")),
             (json!({"jobParameters": [input("user.a.p_out/")], "nGBPerJob": 1}), Err("nGBPerJob")),

@@ -3,22 +3,28 @@
 
 use super::generate::{self, Params};
 use super::reply::{Done, Refusal, Reply};
+use super::retry::changes;
 use super::secondary::{Stream, primary};
-use super::task_calls::{WRONG_STATE, refused, steered};
+use super::spec::TaskBody;
+use super::task_calls::steered;
 use super::tasks::ClientTask;
-use super::{Call, PandaService, split, steps};
+use super::{Call, PandaService, split};
 use moso_proto::v1;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The list of a task's input files, if it has one.
-fn list(params: &mut Params) -> Option<&mut Vec<Value>> {
-    if params.get("pfnList").is_some_and(Value::is_array) {
-        return params.get_mut("pfnList")?.as_array_mut();
-    }
+fn primary_mut(params: &mut Params) -> Option<&mut Params> {
     let is_primary = |item: &Value| item.as_object().zip(primary(params)).is_some_and(|(a, b)| std::ptr::eq(a, b));
     let at = params.get("jobParameters")?.as_array()?.iter().position(is_primary)?;
-    params.get_mut("jobParameters")?.get_mut(at)?.get_mut("files")?.as_array_mut()
+    params.get_mut("jobParameters")?.get_mut(at)?.as_object_mut()
+}
+
+/// The list of a task's input files, if it has one.
+fn list(params: &mut Params) -> Option<&mut Vec<Value>> {
+    match params.get("pfnList").is_some_and(Value::is_array) {
+        true => params.get_mut("pfnList")?.as_array_mut(),
+        false => primary_mut(params)?.get_mut("files")?.as_array_mut(),
+    }
 }
 
 fn identity(file: &Value) -> (Option<&str>, String) {
@@ -31,27 +37,47 @@ fn missing(params: &Params, other: &Params) -> Vec<Value> {
     generate::inputs(params).into_iter().filter(|file| known.insert(identity(file))).cloned().collect()
 }
 
+/// Whether `nFiles` is no limit, but the length of the list, as `prun --pfnList` sends it.
+fn counts_all(params: &Params) -> bool {
+    split::positive(params, "nFiles") == Some(generate::inputs(params).len() as u64) && params.contains_key("pfnList")
+}
+
+/// Replaces the list of input files.
+fn set_list(params: &mut Params, files: Vec<Value>) {
+    if counts_all(params) {
+        params.insert("nFiles".into(), files.len().into());
+    }
+    if let Some(list) = list(params) {
+        *list = files;
+    }
+}
+
 /// If `new` lists all input files of `old`, makes its list that of `old`, so that the rest can be compared.
 pub fn without_new_files(old: &Params, mut new: Params) -> Params {
-    if missing(old, &new).is_empty()
-        && let Some(list) = list(&mut new)
-    {
-        *list = generate::inputs(old).into_iter().cloned().collect();
+    if missing(old, &new).is_empty() {
+        set_list(&mut new, generate::inputs(old).into_iter().cloned().collect());
     }
     new
 }
 
-/// Adds jobs for the input files that `asked` lists, or that its datasets have now, and that the task lacks. Returns the
-/// number of these files.
-pub async fn add_files(service: &PandaService, call: &Call, id: u64, mut asked: Params) -> Result<usize, Refusal> {
-    let Some(task) = ClientTask::load(service, id).await? else { return Ok(0) };
-    let Some(mut body) = task.body(service).await?.filter(|body| !body.follows) else { return Ok(0) };
-    let Some(mut rule) = body.split_rule.take() else { return Ok(0) };
+/// Adds jobs for the input files that `asked` lists, or that its datasets have now, and that the task lacks. If there are
+/// any, `params`, which list the task's present files, hold from now on. Returns the number of the new files.
+pub async fn add_files(
+    service: &PandaService,
+    call: &Call,
+    task: &ClientTask,
+    params: Params,
+    mut asked: Params,
+) -> Result<usize, Refusal> {
+    let Some(old) = task.body(service).await?.filter(|body| !body.follows) else { return Ok(0) };
+    let Some(mut rule) = old.split_rule.clone() else { return Ok(0) };
+    let mut body = TaskBody { params, ..old.clone() };
     if let Some(catalogue) = &service.catalogue {
         catalogue.list_inputs(&mut asked, false).await?;
     }
     let (before, new) = (split::chosen(&body.params)?.len(), missing(&asked, &body.params));
-    list(&mut body.params).into_iter().for_each(|list| list.extend(new.iter().cloned()));
+    let all = generate::inputs(&body.params).into_iter().cloned().chain(new).collect();
+    set_list(&mut body.params, all);
     // The task's filters and limits hold for new files too.
     let files = split::chosen(&body.params)?;
     let added = files.len() - before;
@@ -65,42 +91,27 @@ pub async fn add_files(service: &PandaService, call: &Call, id: u64, mut asked: 
         stream.check(&body.params, jobs - 1, &rule.job_input(&files, jobs - 1))?;
     }
     body.split_rule = Some(rule);
-    let short = service.shorten(&body.params, &task.user).await?;
-    let request = v1::ExtendRequest {
-        submission_id: service.submission_id().to_vec().into(),
-        task_id: id,
-        jobs: jobs.saturating_sub(task.jobs),
-        from: task.jobs,
-        body: steps::encode(&body, Some(&short)),
-        files: service.files_of_task(&body.params, &short).await?,
-    };
-    service.node.extend(&call.caller, request).await?;
+    let v1::AmendRequest { steps, files, .. } = changes(service, task, &old, body, true).await?;
+    let (submission_id, jobs) = (service.submission_id().to_vec().into(), jobs.saturating_sub(task.jobs));
+    let request =
+        v1::ExtendRequest { submission_id, task_id: task.id, jobs, from: task.jobs, files, ..Default::default() };
+    service.node.extend(&call.caller, request, steps).await?;
     Ok(added)
 }
 
 /// `task/reload_input`: asks Rucio again for the files of the task's datasets.
 pub async fn reload_input(service: &PandaService, call: &Call) -> Reply {
     let task = steered(service, call).await?;
-    let mut asked = task.params(service).await?;
+    let params = task.params(service).await?;
     let is_rucios = |file: &&Value| file.get("dataset").is_some() && file.get("fsize").is_some();
-    let added = match generate::inputs(&asked).first().is_some_and(is_rucios) && service.catalogue.is_some() {
-        true if task.legacy().is_some() => {
-            return Err(refused(
-                WRONG_STATE,
-                "command rejected: the task is from before the upgrade: submit a new task",
-            ));
-        }
-        true => {
-            let listed = primary(&asked).cloned().map(Value::Object);
-            let items = asked.get_mut("jobParameters").and_then(Value::as_array_mut).into_iter().flatten();
-            for item in items.filter(|item| Some(&**item) == listed.as_ref()).filter_map(Value::as_object_mut) {
-                item.remove("files");
-            }
-            add_files(service, call, task.id, asked).await?
-        }
-        false => 0,
-    };
-    Ok(Done { message: format!("command=incexec was registered. {added} new input file(s)"), data: 0.into() })
+    let mut added = 0;
+    if generate::inputs(&params).first().is_some_and(is_rucios) && service.catalogue.is_some() {
+        let mut asked = params.clone();
+        primary_mut(&mut asked).map(|item| item.remove("files"));
+        added = add_files(service, call, &task, params, asked).await?;
+    }
+    let more = if added > 0 { format!(". {added} new input file(s) were added") } else { String::new() };
+    Ok(Done { message: format!("command=incexec was registered{more}"), data: 0.into() })
 }
 
 #[cfg(test)]
@@ -110,7 +121,7 @@ mod tests {
 
     #[test]
     fn only_a_list_with_all_old_files_is_the_same_task() {
-        let listed = |files: &[&str]| json!({"pfnList": files}).as_object().unwrap().clone();
+        let listed = |files: &[&str]| json!({"pfnList": files, "nFiles": files.len()}).as_object().unwrap().clone();
         let old = listed(&["a", "b"]);
         let more = listed(&["c", "b^7", "a", "c"]);
         assert_eq!((missing(&more, &old), without_new_files(&old, more)), (vec![json!("c")], old.clone()));

@@ -8,7 +8,7 @@ use moso_proto::pool::{self, Patterns};
 use moso_queue::meta::QueueEntry;
 use moso_rucio::{File, Rucio};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of input files that each site has.
 pub type Files = BTreeMap<String, u64>;
@@ -100,10 +100,12 @@ impl Catalogue {
         let mut counts = Files::new();
         for item in unlisted(params).skip(follows.into()) {
             let names = spec::text(item, "dataset");
-            let mut files = Vec::new();
+            let (mut files, mut seen) = (Vec::new(), BTreeSet::new());
             for (scope, name) in sets(&self.rucio, &names).await? {
                 let mut found = self.rucio.files(&scope, &name).await?;
                 found.sort_by(|one, other| one.name.cmp(&other.name));
+                // Datasets can share files, and a pattern can match a container and its datasets.
+                found.retain(|file| seen.insert((file.scope.clone(), file.name.clone())));
                 files.extend(found.into_iter().map(|file| entry(file, &name)));
                 count_files(&self.rucio, &scope, &name, &mut counts).await?;
             }

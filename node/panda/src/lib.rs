@@ -17,7 +17,7 @@
 //! | `merge` `follow` | the jobs that merge outputs; tasks that read those of their parent |
 //! | `growth` `file_states` | input files that are added later; what has become of each input file |
 //! | `inputs` `outputs` `registration` | datasets in Rucio |
-//! | `tasks` `steps` `submit` `retry` `task_calls` `job_calls` `describe` | tasks and jobs of clients |
+//! | `tasks` `steps` `submit` `repeat` `retry` `task_calls` `job_calls` `describe` | tasks and jobs of clients |
 //! | `stored` `files` `sent` `sandbox` | files that the cluster keeps: PanDA's uploads, those of moso's own API |
 //! | `legacy` | tasks and uploads from before the upgrade that brought steps |
 //! | `harvester` `stats` `creds` `statics` | Harvester, statistics, secrets, queue data and the wrapper of user jobs |
@@ -62,6 +62,7 @@ mod params;
 mod pilot;
 mod plan;
 mod registration;
+mod repeat;
 mod reply;
 mod report;
 mod retry;

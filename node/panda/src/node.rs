@@ -109,7 +109,13 @@ pub trait Node: Send + Sync {
 
     async fn amend(&self, caller: &Principal, request: v1::AmendRequest) -> Result<v1::AgainReply, Fault>;
 
-    async fn extend(&self, caller: &Principal, request: v1::ExtendRequest) -> Result<v1::SubmitReply, Fault>;
+    /// Adds jobs and changes steps, in one command.
+    async fn extend(
+        &self,
+        caller: &Principal,
+        request: v1::ExtendRequest,
+        steps: Vec<v1::StepChange>,
+    ) -> Result<v1::SubmitReply, Fault>;
 
     /// Why no job of a live task runs. `None`: one does, or none waits.
     async fn why_waiting(&self, task: &v1::TaskView) -> Option<String>;

@@ -24,6 +24,9 @@ pub fn file_of(short: &Params) -> Option<Hash> {
     short.get(FILE).and_then(Value::as_str).and_then(unhex)
 }
 
+/// Begins the names of blobs with parameters. No upload can have such a name.
+const FOLDER: &str = "params/";
+
 impl PandaService {
     /// Returns the short form of the parameters: the parameters themselves, or a reference to a file with them.
     pub async fn shorten(&self, params: &Params, user: &str) -> Result<Params, Fault> {
@@ -31,8 +34,7 @@ impl PandaService {
         if bytes.len() <= TASK_BYTES_MAX {
             return Ok(params.clone());
         }
-        // No upload can have such a name.
-        let name = format!("params/{}", hex(&rand::random::<Hash>()));
+        let name = format!("{FOLDER}{}", hex(&rand::random::<Hash>()));
         self.store(Naming::new(&name, user, ""), Content::Bytes(bytes.into())).await?;
         Ok(Map::from_iter([(BLOB.to_owned(), name.into())]))
     }
@@ -91,7 +93,11 @@ impl PandaService {
                 on_disk(move || std::fs::read(path).map_err(|error| damaged(Code::Internal, &error))).await?
             }
             None => {
-                let file = self.stored(&name).await?.ok_or_else(|| damaged(Code::NotFound, &"their file is gone"))?;
+                let file = self
+                    .stored(&name)
+                    .await?
+                    .filter(|_| name.starts_with(FOLDER))
+                    .ok_or_else(|| damaged(Code::NotFound, &"their file is gone"))?;
                 self.open(file, 0, u64::MAX).await?.try_collect::<Vec<_>>().await?.concat()
             }
         };

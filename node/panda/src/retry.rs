@@ -88,10 +88,16 @@ pub async fn rerun(
         Some(task) => legacy::submit::rerun(service, call, task, old, params).await?,
         None => {
             let actor = cut(&call.caller.user, NAME_BYTES_MAX).to_owned();
-            let mut request = v1::AmendRequest { task_id: task.id, retry: true, actor, ..v1::AmendRequest::default() };
-            if *old != params {
-                add_changes(service, task, params, &mut request).await?;
-            }
+            let changed = match task.body(service).await? {
+                // A follower may get more jobs, although it is done.
+                Some(body) if *old != params || task.follows() => {
+                    let will_run = task.follows() || task.progress(service).await?.status != "done";
+                    changes(service, task, &body, TaskBody { params, ..body.clone() }, will_run).await?
+                }
+                None if *old != params => return Err(reject("the task has no parameters of PanDA")),
+                _ => v1::AmendRequest::default(),
+            };
+            let request = v1::AmendRequest { task_id: task.id, retry: true, actor, ..changed };
             let reply = service.node.amend(&call.caller, request).await?;
             // Users count the jobs that they asked for, not a build or the merging.
             let is_work = |job: &&u64| (task.id + 1..=task.id + u64::from(task.jobs)).contains(*job);
@@ -100,33 +106,38 @@ pub async fn rerun(
         }
     };
     match jobs {
-        0 => Err(refused(WRONG_STATE, format!("command rejected: all jobs of jediTaskID={} have finished", task.id))),
+        0 if !task.follows() => {
+            Err(refused(WRONG_STATE, format!("command rejected: all jobs of jediTaskID={} have finished", task.id)))
+        }
         jobs => Ok(jobs),
     }
 }
 
-/// Adds what new parameters mean for each step.
-async fn add_changes(
+fn reject(why: &str) -> Refusal {
+    refused(WRONG_STATE, format!("command rejected: {why}: submit a new task"))
+}
+
+/// What a new body of the work means for each step. `will_run`: jobs will need the library.
+pub async fn changes(
     service: &PandaService,
     task: &ClientTask,
-    params: Params,
-    request: &mut v1::AmendRequest,
-) -> Result<(), Refusal> {
-    let reject = |why: &str| refused(WRONG_STATE, format!("command rejected: {why}: submit a new task"));
-    let old = task.body(service).await?.ok_or_else(|| reject("the task has no parameters of PanDA"))?;
+    old: &TaskBody,
+    mut new: TaskBody,
+    will_run: bool,
+) -> Result<v1::AmendRequest, Refusal> {
+    let (params, mut request) = (&new.params, v1::AmendRequest::default());
     if let Some(name) = FIXED.iter().find(|name| old.params.get(**name) != params.get(**name)) {
         return Err(reject(&format!("{name} cannot change")));
     }
-    if !steps::roles(&old.params).eq(steps::roles(&params)) {
+    if !steps::roles(&old.params).eq(steps::roles(params)) {
         return Err(reject("a retry cannot add or remove the build or the merging"));
     }
     // The task stays where it was moved, unless the retry names other sites.
-    let queue = Some(queue_of(&params)).filter(|queue| *queue != queue_of(&old.params));
-    let priority = Some(generate::priority(&params)).filter(|priority| *priority != generate::priority(&old.params));
-    let (short, is_built) = (service.shorten(&params, &task.user).await?, service.has_library(task.id, &params).await?);
-    let is_done = task.progress(service).await?.status == "done";
-    (request.files, request.attempts) = (service.files_of_task(&params, &short).await?, generate::attempts(&params));
-    let new = TaskBody { params, site: queue.clone().unwrap_or_else(|| old.site.clone()), ..old.clone() };
+    let queue = Some(queue_of(params)).filter(|queue| *queue != queue_of(&old.params));
+    let priority = Some(generate::priority(params)).filter(|priority| *priority != generate::priority(&old.params));
+    let (short, is_built) = (service.shorten(params, &task.user).await?, service.has_library(task.id, params).await?);
+    (request.files, request.attempts) = (service.files_of_task(params, &short).await?, generate::attempts(params));
+    new.site = queue.clone().unwrap_or(new.site);
     for role in steps::roles(&new.params) {
         check_placeholders(&steps::example(&new, role))?;
         let (before, body) = (old.clone().of_step(role), new.clone().of_step(role));
@@ -137,9 +148,9 @@ async fn add_changes(
             priority,
             // Otherwise what the scouts and earlier attempts have shown still holds.
             needs: Some(steps::needs(&body)).filter(|needs| *needs != steps::needs(&before)),
-            again: role == Role::Build && !is_built && !is_done,
+            again: role == Role::Build && !is_built && will_run,
             ..v1::StepChange::default()
         });
     }
-    Ok(())
+    Ok(request)
 }

@@ -182,7 +182,9 @@ impl SplitRule {
 
     /// The files that were submitted together, each part with its position.
     fn parts<'a>(&self, files: &'a [&'a Value]) -> impl Iterator<Item = (usize, &'a [&'a Value])> {
-        let added = self.added.iter().copied().filter(|&at| at < files.len());
+        // Anybody can submit a body with other positions.
+        let added = if self.added.is_sorted() { &self.added[..] } else { &[] };
+        let added = added.iter().copied().filter(|&at| (1..files.len()).contains(&at));
         let ends = added.clone().chain([files.len()]);
         std::iter::once(0).chain(added).zip(ends).map(|(start, end)| (start, &files[start..end]))
     }

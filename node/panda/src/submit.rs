@@ -1,30 +1,20 @@
 //! `task/submit`, and how a task gets its queue.
 
 use super::generate::{self, Params};
-use super::inputs::with_files_of;
 use super::legacy::{self, LegacyTask, claim};
 use super::node::TaskExtras;
 use super::parameters::{self, check_placeholders};
+use super::repeat::known;
 use super::reply::{Done, Refusal, Reply};
-use super::retry::{SPLIT, rerun};
 use super::spec::{self, Role, TaskBody};
 use super::split::SplitRule;
 use super::tasks::{ClientTask, Note};
-use super::{Call, PandaService, follow, growth, merge, plan, steps};
+use super::{Call, PandaService, follow, merge, plan, steps};
 use moso_proto::object::kind;
 use moso_proto::{TaskId, pool, v1};
 use moso_queue::codec::cut;
 use moso_queue::limits::NAME_BYTES_MAX;
 use serde_json::{Map, Value};
-
-/// PanDA's codes for a submission whose name is taken: by another task that still runs, and by a task that this
-/// submission repeats or retries. Clients count the latter as success.
-const TAKEN: i64 = 2;
-const KNOWN: i64 = 3;
-
-fn refused(code: i64, message: String) -> Refusal {
-    Refusal { data: code.into(), ..Refusal::new(message) }
-}
 
 /// The queue for a task, or the pool of those that it may use: its jobs run where there is room first.
 pub fn queue_of(params: &Params) -> String {
@@ -99,47 +89,6 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
 
 pub fn accepted(id: u64) -> Done {
     Done { message: format!("succeeded. new jediTaskID={id}"), data: id.into() }
-}
-
-/// Handles a submission whose name the user has given to a task before.
-async fn known(service: &PandaService, call: &Call, task: &ClientTask, asked: &Params) -> Reply {
-    let (name, old) = (spec::text(asked, "taskName"), task.params(service).await?);
-    let mut params = with_files_of(&old, asked);
-    if task.legacy().is_none() {
-        params = growth::without_new_files(&old, params);
-    }
-    let (id, progress) = (task.id, task.progress(service).await?);
-    let accepted = |jobs: u64, files: usize| {
-        let more = if files > 0 { format!(", and {files} new input file(s) were added") } else { String::new() };
-        let message = format!("reactivation accepted. jediTaskID={id}: {jobs} job(s) will run again{more}");
-        Done { message, data: id.into() }
-    };
-    let has_ended = progress.ended_ms > 0;
-    if old == params && (!has_ended || progress.status == "done") {
-        match growth::add_files(service, call, id, asked.clone()).await? {
-            0 if has_ended => {}
-            0 => return Err(refused(KNOWN, format!("the task has been submitted before: jediTaskID={id}"))),
-            files => return Ok(accepted(0, files)),
-        }
-    }
-    if !has_ended {
-        let text = format!("{name} is taken by jediTaskID={id}, which is {}", progress.status);
-        return Err(refused(TAKEN, format!("{text}: wait for its end or use another name")));
-    }
-    // The jobs that are missing run again, but only if they are still the same jobs.
-    let with_new_code = params.contains_key("fixedSandbox");
-    let same = |key: &&str| old.get(*key) == params.get(*key) || with_new_code && **key == *"jobParameters";
-    if let Some(key) = SPLIT.iter().find(|key| !same(key)) {
-        return Err(refused(
-            TAKEN,
-            format!(
-                "jediTaskID={id} with the name {name} has ended, and its {key} was different: use another name, or \
-                 --allowTaskDuplication (--useNewCode if only your code has changed)"
-            ),
-        ));
-    }
-    let jobs = rerun(service, call, task, &old, params).await?;
-    Ok(accepted(jobs, growth::add_files(service, call, id, asked.clone()).await?))
 }
 
 /// A new task whose inputs are listed and split.

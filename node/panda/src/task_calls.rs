@@ -265,7 +265,7 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     let max = args.opt_int("n_tasks")?.unwrap_or(500).clamp(0, ROWS_MAX) as usize;
     let filters = opt_object(call, "filters")?;
     if let Some(id) = filters.get("jediTaskID").and_then(super::args::whole) {
-        let task = ClientTask::load(service, id.unsigned_abs()).await?;
+        let task = ClientTask::load(service, id.unsigned_abs()).await?.filter(|task| task.is_visible(call));
         let Some(task) = task else { return Ok(Done::with(Vec::<Value>::new())) };
         return Ok(Done::with(vec![full_row(service, &task).await?]));
     }

@@ -286,6 +286,17 @@ impl ClientTask {
         service.jobs_of(all, state, max).await
     }
 
+    /// Everybody may see PanDA's tasks, but others show their jobs' output only to those who may read it.
+    pub fn is_visible(&self, call: &Call) -> bool {
+        let is_pandas = !matches!(&self.form, Form::Whole(view) if view.body_type != super::spec::BODY_TYPE);
+        is_pandas || call.caller.may_read(&self.user, &self.group)
+    }
+
+    /// Whether its jobs read the outputs of its parent.
+    pub fn follows(&self) -> bool {
+        matches!(&self.form, Form::Whole(view) if view.parent > 0)
+    }
+
     pub fn may_steer(&self, call: &Call) -> bool {
         call.caller.may_steer(&self.user, &self.group)
     }
@@ -344,5 +355,5 @@ impl PandaService {
 pub async fn known(service: &PandaService, call: &Call) -> Result<ClientTask, Refusal> {
     let id = call.args.id("task_id")?;
     let missing = || Refusal { data: 2.into(), ..Refusal::new(format!("jediTaskID={id} is not found")) };
-    ClientTask::load(service, id).await?.ok_or_else(missing)
+    ClientTask::load(service, id).await?.filter(|task| task.is_visible(call)).ok_or_else(missing)
 }

@@ -161,8 +161,13 @@ impl Node for PandaNode {
         self.jobs.amend_request(caller, request, true).await
     }
 
-    async fn extend(&self, caller: &Principal, request: v1::ExtendRequest) -> Result<v1::SubmitReply, Fault> {
-        self.jobs.extend_request(caller, request, true).await
+    async fn extend(
+        &self,
+        caller: &Principal,
+        request: v1::ExtendRequest,
+        steps: Vec<v1::StepChange>,
+    ) -> Result<v1::SubmitReply, Fault> {
+        self.jobs.extend_request(caller, request, Some(steps)).await
     }
 
     async fn why_waiting(&self, task: &v1::TaskView) -> Option<String> {

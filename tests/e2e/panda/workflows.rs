@@ -47,7 +47,7 @@ impl Storage {
         let path = |word: &str| format!("/cache/{}", word.split_once("/cache/").unwrap().1);
         if words[0] == "--build" {
             let sources = http::get(address, &format!("/cache/{SOURCES}")).await.body;
-            let key = format!("Authorization: Bearer {}", words[5].strip_prefix("--key=").unwrap());
+            let key = format!("Authorization: Bearer {}", words.last().unwrap().strip_prefix("--key=").unwrap());
             let library = format!("built from {sources}");
             assert_eq!(http::request(address, "PUT", &path(words[4]), &[&key], library.as_bytes()).await.code, 201);
         } else if let Some(at) = words.iter().position(|word| *word == "-l") {
@@ -223,8 +223,11 @@ async fn the_same_command_adds_new_files() {
     assert_eq!(file_states(address, &id).await, [vec!["finished"; 10], vec!["ready"; 8]].concat());
     storage.run_some(&cluster, 2 + 1).await;
     both_say(&cluster, &id, "done").await;
-    assert_eq!(accepted(&cluster, &with_steps("grows", &inputs(30))).await, id);
-    storage.run_some(&cluster, 2 + 1).await;
+    // Another build comes first.
+    let mut rebuilt = with_steps("grows", &inputs(30));
+    rebuilt["buildSpec"]["jobParameters"] = "-i ${IN} -o ${OUT} --fast".into();
+    assert_eq!(accepted(&cluster, &rebuilt).await, id);
+    storage.run_some(&cluster, 1 + 2 + 1).await;
     both_say(&cluster, &id, "done").await;
     assert_eq!(
         (storage.content("grows."), file_states(address, &id).await),

@@ -96,7 +96,7 @@ impl JobsApi {
     }
 
     /// Makes the checks of a submission.
-    async fn step_change(
+    pub(super) async fn step_change(
         &self,
         who: &Principal,
         task: &v1::TaskView,

@@ -15,12 +15,12 @@ use moso_queue::rights::Principal;
 use prost::Message as _;
 
 impl JobsApi {
-    /// `by_panda`: PanDA's API asks, which knows how its tasks are split.
+    /// `of_panda`: PanDA's API asks, which knows how its tasks are split, and changes their steps so.
     pub(crate) async fn extend_request(
         &self,
         who: &Principal,
         request: v1::ExtendRequest,
-        by_panda: bool,
+        of_panda: Option<Vec<v1::StepChange>>,
     ) -> Result<v1::SubmitReply, Fault> {
         let bytes = request.encode_to_vec();
         let _admitted = self.admit(bytes.len())?;
@@ -36,7 +36,7 @@ impl JobsApi {
             let text = format!("user {} may not extend task {task_id}: it belongs to {}", who.user, view.owner);
             return Err(self.guard.forbid(who, "submission", text));
         }
-        if view.body_type == BODY_TYPE && !by_panda {
+        if view.body_type == BODY_TYPE && of_panda.is_none() {
             return Err(invalid(format!(
                 "PanDA's client has cut the input of task {task_id} into jobs: give it the same command again"
             )));
@@ -50,8 +50,12 @@ impl JobsApi {
         self.guard.may_submit_now(who, jobs)?;
         self.check_user_capacity(&meta, &view.owner, jobs.into())?;
         self.check_shard_capacity(ShardId(shard), &meta)?;
-        let files = self.new_files(who, &view, ShardId(shard), files, by_panda).await?;
-        let amend = files.is_some().then(|| Box::new(Amend { files, ..Amend::default() }));
+        let files = self.new_files(who, &view, ShardId(shard), files, of_panda.is_some()).await?;
+        let mut amend = Amend { files, ..Amend::default() };
+        for change in of_panda.unwrap_or_default() {
+            amend.steps.push(self.step_change(who, &view, change).await?);
+        }
+        let amend = (amend != Amend::default()).then(|| Box::new(amend));
         let extend = Extend { submission, content, task, from, jobs, body, amend, ..Extend::default() };
         let command = Command::Extend(Box::new(extend)).to_bytes();
         match unpack(&self.router.query_again(shard, &QueryCall::Extend(command)).await?)? {
