@@ -1,7 +1,7 @@
 //! Blobs: files that a shard keeps for their owners, such as code and lists of input files.
 //!
-//! A blob's chunks go through the log and are rows of the state. So blobs are replicated, moved and backed up with their
-//! shard, and take no memory. The leader reads a blob's row, and proposes the change together with what it has read.
+//! A blob's chunks go through the log and are rows of the state. So blobs are replicated, moved and backed up with
+//! their shard, and take no memory. The leader reads a blob's row, and proposes the change with what it has read.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -51,14 +51,14 @@ impl Blob {
 /// Replaces descriptions of blobs, stores a chunk, or both.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct BlobChange {
-    /// [`Machine::blob_rounds`](crate::Machine::blob_rounds) before the descriptions were read. If one of these blobs may
-    /// have changed since, the command changes nothing.
+    /// [`Machine::blob_rounds`](crate::Machine::blob_rounds) before the descriptions were read. If one of these blobs
+    /// may have changed since, the command changes nothing.
     pub rounds: Rounds,
     /// As they were read. Their chunks are deleted too, unless `add` has the same.
     pub remove: Vec<Blob>,
     pub add: Option<Blob>,
-    /// Content, number and bytes. Unless its blob is new, that must be in both `remove` and `add`, or a late chunk would
-    /// outlast it.
+    /// Content, number and bytes. Unless its blob is new, that must be in both `remove` and `add`, or a late chunk
+    /// would outlast it.
     pub chunk: Option<([u8; 16], u32, Bytes)>,
     /// Maximum size of all blobs of the new blob's owner in this shard.
     pub quota_bytes: u64,

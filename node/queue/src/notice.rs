@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of targets of one task.
 pub const TARGETS_MAX: usize = 5;
-/// How long the targets of a plain task are kept after its end, ms. If it runs again within this time, they are notified
-/// again.
+/// How long the targets of a plain task are kept after its end, ms. If it runs again within this time, they are
+/// notified again.
 pub(crate) const KEPT_MS: u64 = 24 * 3_600_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -1,5 +1,5 @@
-//! Rows: records with keys of the machine's own, sorted by key. `apply` only writes them; leaders read them, outside the
-//! log. So what has ended takes no memory, and unlike the archive it stays until a command deletes it.
+//! Rows: records with keys of the machine's own, sorted by key. `apply` only writes them; leaders read them, outside
+//! the log. So what has ended takes no memory, and unlike the archive it stays until a command deletes it.
 //!
 //! ```text
 //! in memory too   01 | seq                      live workflow

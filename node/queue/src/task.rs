@@ -1,4 +1,5 @@
-//! A task, or a step of a [workflow](crate::workflow): what its jobs have in common, its array jobs without a record, and the number of jobs in each state.
+//! A task, or a step of a [workflow](crate::workflow): what its jobs have in common, its array jobs without a
+//! record, and the number of jobs in each state.
 
 use crate::class::ClassId;
 use crate::codec::{Get, Put};

@@ -21,7 +21,7 @@ pub struct SubmitWorkflow {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WorkflowOptions {
     pub key: Box<str>,
-    /// If the key must be unique: [`Machine::next_seq`](crate::Machine::next_seq) before the leader found no task with it.
+    /// If the key must be unique: [`Machine::next_seq`](crate::Machine::next_seq) before the leader looked for it.
     pub unique_below: Option<u64>,
     pub note: Box<str>,
     pub files: Vec<Box<str>>,

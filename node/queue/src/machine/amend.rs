@@ -22,7 +22,7 @@ impl Amend {
 }
 
 impl Machine {
-    /// Adds a build job if the change asks for one. That comes first, so that the work of the same command waits for it.
+    /// Adds a build job if the change asks for one. That comes first, so that the work of the command waits for it.
     pub(super) fn build_again(&mut self, seq: u64, amend: &Amend, effects: &mut Effects) {
         let is_wanted = amend.steps.iter().any(|change| change.again && change.role() == Role::Build);
         let build = self.steps(seq).and_then(|steps| steps.build);

@@ -51,8 +51,8 @@ impl Machine {
             return Ok(());
         }
         let text = format!(
-            "user {} has {kept} bytes of files in this shard, and {more} more would exceed the maximum of {quota_bytes}: \
-             wait until old ones expire, or ask an operator to raise user_files_mib",
+            "user {} has {kept} bytes of files in this shard, and {more} more would exceed the maximum of \
+             {quota_bytes}: wait until old ones expire, or ask an operator to raise user_files_mib",
             new.owner
         );
         Err(Refusal::new(Code::TooLarge, text))

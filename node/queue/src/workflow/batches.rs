@@ -41,8 +41,8 @@ impl Batches {
         start.saturating_add((position - first).saturating_mul(self.size))
     }
 
-    /// Makes up to `spare` new batches of the `finished` jobs, for the jobs from `position` on, and returns their number.
-    /// A short one is made only if these are the `last` finished jobs.
+    /// Makes up to `spare` new batches of the `finished` jobs, for the jobs from `position` on, and returns their
+    /// number. A short one is made only if these are the `last` finished jobs.
     pub(crate) fn take(&mut self, position: u32, finished: u32, last: bool, spare: u32) -> u32 {
         let new = finished.saturating_sub(self.taken);
         let size = if self.size == 0 { u32::MAX } else { self.size };

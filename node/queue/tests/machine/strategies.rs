@@ -374,10 +374,11 @@ pub fn any_command() -> impl Strategy<Value = Command> {
 
 /// Mostly for workflows.
 pub fn workflow_op() -> impl Strategy<Value = Op> {
+    // The log does not check what a leader has read, so it is not told to forget what never was.
+    let nonsense = random_workflows::command().boxed().prop_filter("forgets", |command| !forgets(command));
     prop_oneof![
         2 => random_workflows::workflow().prop_map(|submit| Op::Plain(Command::SubmitWorkflow(Box::new(submit)))),
-        // The log does not check what a leader has read, so it is not told to forget what never was.
-        1 => random_workflows::command().boxed().prop_filter("forgets", |command| !forgets(command)).prop_map(Op::Plain),
+        1 => nonsense.prop_map(Op::Plain),
         40 => (any::<Index>(), random_workflows::on()).prop_map(|(index, on)| Op::On(index, on)),
         3 => any::<Index>().prop_map(Op::Late),
         2 => (any::<Index>(), step()).prop_map(|(index, step)| Op::Plan(index, step)),

@@ -61,8 +61,8 @@ impl Machine {
             kept => Err(Refusal::new(
                 Code::TooLarge,
                 format!(
-                    "user {owner} has {kept} live and recent tasks in this shard, the maximum is {quota}: wait until old \
-                     ones are forgotten, or ask an operator to raise user_tasks_max"
+                    "user {owner} has {kept} live and recent tasks in this shard, the maximum is {quota}: wait until \
+                     old ones are forgotten, or ask an operator to raise user_tasks_max"
                 ),
             )),
         }
