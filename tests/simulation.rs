@@ -56,6 +56,14 @@ fn fixed(part: u64) {
         ("members: replicas destroyed", 40),
         ("disks lost", 10),
         ("replicas found damaged", 10),
+        ("workflows: done", 20),
+        ("workflows: reopened", 20),
+        ("workflows: merges checked", 10),
+        ("workflows: followers checked", 4),
+        ("workflows: ends notified", 40),
+        ("workflows: forgotten", 10),
+        ("workflows: refused, version_mismatch", 20),
+        ("Blobs", 200),
     ];
     for (what, least) in least {
         let found = coverage.of(what);
@@ -87,7 +95,7 @@ fn seeds_that_once_found_a_bug() {
 
 #[test]
 fn a_seed_run_twice_gives_the_same_events() {
-    for seed in [14, 17, 24] {
+    for seed in [14, 16, 24] {
         let (first, second) = (sim::run(seed, false), sim::run(seed, false));
         assert!(first.events > 1_000, "seed {seed}: {} events", first.events);
         assert_eq!((first.events, first.hash), (second.events, second.hash), "seed {seed}");

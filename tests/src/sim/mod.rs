@@ -11,6 +11,7 @@
 //! node.rs local.rs group.rs group/         the reactor's loop, a node's replicas, a shard's turn, snapshots
 //! meta.rs planner.rs     the target members of the shards, and their changes
 //! calls.rs submitter.rs worker.rs operator.rs history.rs      clients, and what they were told
+//! workflows/             tasks with steps, effects and blobs: their clients and checks
 //! oracle.rs gates.rs rules.rs members_log.rs stored.rs watch.rs      the invariants
 //! trace.rs coverage.rs trim.rs      the record of a run, counts, and minimising a failing plan
 //! world.rs     the run: first faults, then a calm phase in which all work must get done
@@ -41,6 +42,7 @@ mod trace;
 mod trim;
 pub mod watch;
 mod worker;
+mod workflows;
 mod world;
 
 pub use coverage::Coverage;
@@ -74,6 +76,10 @@ impl Case {
     fn draw(&self) -> (Plan, SmallRng) {
         let mut rng = SmallRng::seed_from_u64(self.seed);
         let mut plan = Plan::draw(&mut rng);
+        // Not drawn, so that the other seeds run as they did when they found a bug.
+        if self.seed % 3 == 1 {
+            plan.add_workflows();
+        }
         for what in &self.trims {
             trim::apply(&mut plan, what);
         }

@@ -5,12 +5,16 @@ use super::env::Env;
 use super::gates::Gates;
 use super::members_log::MembersLog;
 use super::rules;
+use super::state::Keyed;
 use super::stored::Stored;
 use super::watch::{Check, Leaderships, Violation};
+use super::workflows::{Ledger, recount};
 use crate::ensure_that;
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId, TaskState};
-use moso_queue::command::{Command, EntryBuilder, Extend, JobResult, Outcome, Reply, ResultStatus, read_entry};
+use moso_queue::command::{
+    Command, EntryBuilder, Extend, JobResult, Outcome, Reply, Rerun, ResultStatus, Update, read_entry,
+};
 use moso_queue::job::EndedJob;
 use moso_queue::task::EndedTask;
 use moso_queue::{ArchivedTask, Effects, Machine};
@@ -56,6 +60,7 @@ pub struct Oracle {
     /// Archive records of ended tasks.
     ended_tasks: BTreeMap<u64, Vec<u8>>,
     gates: Gates,
+    pub ledger: Ledger,
     /// Bodies of all jobs and arrays.
     bodies: BTreeMap<u64, Bytes>,
     submissions: BTreeMap<[u8; 16], (u64, u32)>,
@@ -81,6 +86,7 @@ impl Oracle {
             ended: BTreeMap::new(),
             ended_tasks: BTreeMap::new(),
             gates: Gates::default(),
+            ledger: Ledger::default(),
             bodies: BTreeMap::new(),
             submissions: BTreeMap::new(),
             invoked: BTreeSet::new(),
@@ -91,6 +97,11 @@ impl Oracle {
     /// The state after the newest committed entry seen.
     pub fn machine(&self) -> &Machine {
         &self.machine
+    }
+
+    /// The rows after that entry.
+    pub fn rows(&self) -> &Keyed {
+        &self.stored.records.keyed
     }
 
     /// Index of the newest committed entry seen.
@@ -140,23 +151,30 @@ impl Oracle {
 
     /// The command that runs all jobs of a task again that have ended without success.
     pub fn rerun(&self, task: u64) -> Option<Command> {
-        let live = self.machine.task(task);
-        let ended = match live {
+        let ended = match self.machine.task(task) {
             Some(task) => self.machine.record_of(task),
             None => EndedTask::decode(task, self.ended_tasks.get(&task)?.clone().into()).ok()?,
         };
-        let first = ended.task.first();
-        let records = self.ended.range(first..first + u64::from(ended.task.jobs));
+        let (rerun, count) = self.rerun_of(ended, task)?;
+        (count > 0).then(|| Command::Rerun(Box::new(rerun)))
+    }
+
+    /// The same for a step of a task, or the plain task itself, even if it has no such jobs. Also returns their number.
+    pub fn rerun_of(&self, ended: EndedTask, step: u64) -> Option<(Rerun, usize)> {
+        let (first, count) =
+            ended.parts().find(|(part, _)| part.seq == step).map(|(part, _)| (part.first(), part.jobs))?;
+        let records = self.ended.range(first..first + u64::from(count));
         let jobs = records.filter_map(|(&seq, (_, _, record))| {
             Some(((seq - first) as u32, EndedJob::decode(seq, record.clone().into()).ok()?))
         });
         let known = |seq| self.ended.contains_key(&seq) || self.machine.job(seq).is_some();
-        let unmade = (0..ended.task.jobs).filter(|at| !known(first + u64::from(*at)));
-        let archived = ArchivedTask::new(self.machine.rounds(), (ended, task), live.is_some(), jobs.collect(), unmade);
+        let unmade = (0..count).filter(|at| !known(first + u64::from(*at)));
+        let lives = self.machine.task(step).is_some();
+        let archived = ArchivedTask::new(self.machine.rounds(), (ended, step), lives, jobs.collect(), unmade);
         let chosen = archived.choose(&BTreeSet::new(), |_| true);
         let body = |seq| Ok::<_, ()>(self.bodies.get(&seq).cloned());
         let (rerun, count, _) = archived.command(&chosen.jobs, 2, "operator", body).ok()?;
-        (count > 0).then(|| Command::Rerun(Box::new(rerun)))
+        Some((rerun, count))
     }
 
     /// Task and number of jobs of a committed submission.
@@ -217,6 +235,7 @@ impl Oracle {
             env.note(format!("shard {} entry {} of term {}: {text}; {reply:?}", self.shard, at.index, at.term));
             self.check(env, leaderships, at.term, &command, &reply, &effects)
                 .and_then(|()| self.stored.check(&self.machine, &mut effects))
+                .and_then(|()| if changes_usage(&command) { recount(self) } else { Ok(()) })
                 .map_err(|violation| violation.at(format_args!("{at:?}, {text}")))?;
         }
         Ok(())
@@ -235,6 +254,11 @@ impl Oracle {
             (Command::Submit(submit), Reply::Submitted { task, jobs, repeated }) => {
                 self.check_submitted((submit.submission, submit.content), (*task, *jobs), *repeated)?;
             }
+            (Command::SubmitWorkflow(_), Reply::Submitted { .. }) => {}
+            (Command::Extend(extend), Reply::Submitted { .. }) if self.ledger.has(extend.task) => {}
+            // A repeat is still recognised after its task was forgotten.
+            (Command::Extend(extend), Reply::Submitted { repeated: true, .. })
+                if !self.submissions.contains_key(&extend.submission) && env.plan.workflows => {}
             (Command::Extend(extend), Reply::Submitted { task, jobs, repeated }) => {
                 self.check_submitted((extend.submission, extend.content), (*task, *jobs), *repeated)?;
             }
@@ -266,6 +290,8 @@ impl Oracle {
             _ => ensure_that!("reply fits command", false, "{reply:?}"),
         }
         self.gates.applied(command, reply)?;
+        self.ledger.applied(env, (&self.machine, &self.stored.records.keyed), command, reply)?;
+        self.ledger.ended(env, effects)?;
         self.check_ends(env, command, effects)?;
         self.check_jobs(env, command, effects)
     }
@@ -385,7 +411,7 @@ impl Oracle {
             let before = self.jobs.get(seq);
             let same = job.attempt == before.map_or(0, |known| known.attempt);
             ensure_that!("I5 attempts rise by one", same, "job {seq} was {before:?} and ended as {job:?}");
-            step(env, command, *seq, before.map(|known| known.state), job.state)?;
+            self.check_change(env, command, *seq, before.map(|known| known.state), job.state)?;
             self.gates.ended(*seq, job.state).into_iter().for_each(|what| env.cover.count(what));
             self.alive.remove(seq);
             let (state, attempt) = (job.state, job.attempt);
@@ -410,19 +436,27 @@ impl Oracle {
             let once = matches!(command, Command::Rerun(_)) || !from.is_some_and(JobState::is_final);
             ensure_that!("I3 ended once", once, "job {seq} lives again");
             if from != Some(job.state) {
-                step(env, command, seq, from, job.state)?;
+                self.check_change(env, command, seq, from, job.state)?;
             }
             let (state, attempt, session, ttl_ms) = (job.state, job.attempt, job.session, job.ttl_ms);
             self.jobs.insert(seq, Known { state, attempt, session, ttl_ms });
         }
         Ok(())
     }
+
+    fn check_change(&self, env: &mut Env, command: &Command, seq: u64, from: Option<JobState>, to: JobState) -> Check {
+        env.cover.count(&format!("jobs: {} > {}", from.map_or("new", JobState::name), to.name()));
+        let allowed =
+            rules::allowed(command, from, to) || self.ledger.has(seq) && rules::allowed_in_step(command, from, to);
+        ensure_that!("transition allowed", allowed, "job {seq}: {from:?} to {to}");
+        Ok(())
+    }
 }
 
-fn step(env: &mut Env, command: &Command, seq: u64, from: Option<JobState>, to: JobState) -> Check {
-    env.cover.count(&format!("jobs: {} > {}", from.map_or("new", JobState::name), to.name()));
-    ensure_that!("transition allowed", rules::allowed(command, from, to), "job {seq}: {from:?} to {to}");
-    Ok(())
+/// Only these commands are worth a recount of all rows.
+fn changes_usage(command: &Command) -> bool {
+    let forgets = matches!(command, Command::Update(update) if matches!(**update, Update::Forget { .. }));
+    forgets || matches!(command, Command::SubmitWorkflow(_) | Command::Blobs(_))
 }
 
 /// A command in one line that begins with its name, without its long fields.
@@ -439,6 +473,10 @@ fn describe(command: &Command) -> String {
         Command::Rerun(rerun) => {
             let jobs: Vec<_> = rerun.jobs.iter().map(|(job, _)| job.job.seq).collect();
             format!("Rerun round {} task {} {jobs:?}, ended: {}", rerun.round, rerun.task, rerun.ended.is_some())
+        }
+        Command::SubmitWorkflow(submit) => {
+            let (jobs, build, merge) = (submit.work.array, submit.build.is_some(), submit.merge.is_some());
+            format!("SubmitWorkflow {jobs} jobs, build: {build}, merge: {merge}, {:?}", submit.options)
         }
         other => format!("{other:?}"),
     }

@@ -138,9 +138,17 @@ plan! { |rng|
     timeouts_s: Option<(u64, u64)> = rng.random_bool(0.3).then(|| (rng.random_range(5..=30), rng.random_range(20..=60))),
     /// The cluster's feature level.
     level: u32 = one_of(rng, [level::FIRST, level::LEVEL, level::LEVEL, level::LEVEL]),
+    /// Whether there are tasks with steps, and blobs.
+    workflows: bool = false,
 }
 
 impl Plan {
+    /// They replace some of the plain tasks, so that a run takes no longer.
+    pub fn add_workflows(&mut self) {
+        (self.workflows, self.level) = (true, level::LEVEL);
+        self.tasks_max /= 3;
+    }
+
     /// Minimum time without a leader before a replica campaigns.
     pub fn election_ms(&self) -> u64 {
         u64::from(self.election_ticks) * self.tick_ms

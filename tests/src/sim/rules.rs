@@ -11,13 +11,7 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
     }
     let leased = from.is_some_and(JobState::is_leased);
     let parked = matches!(from, Some(Waiting | Defined | Throttled | Activated));
-    // The end of a job may release, hold or close others of its task.
-    let consequence = matches!(
-        (from, to),
-        (Some(Waiting), Defined | Activated)
-            | (Some(Waiting | Defined | Activated), Throttled)
-            | (Some(Waiting | Defined | Throttled | Activated), Closed)
-    );
+    let consequence = is_consequence(from, to);
     match command {
         Command::Submit(_) => from.is_none() && matches!(to, Waiting | Defined | Activated),
         Command::Lease { .. } => matches!(from, None | Some(Activated)) && to == Sent,
@@ -42,6 +36,26 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
         }
         Command::Prune { .. } | Command::Level(_) | Command::Extend(_) => false,
         Command::SubmitWorkflow(_) | Command::Update(_) | Command::Blobs(_) => false,
+    }
+}
+
+/// The end of a job may release, hold or close others of its task.
+fn is_consequence(from: Option<JobState>, to: JobState) -> bool {
+    matches!(
+        (from, to),
+        (Some(Waiting), Defined | Activated)
+            | (Some(Waiting | Defined | Activated), Throttled)
+            | (Some(Waiting | Defined | Throttled | Activated), Closed)
+    )
+}
+
+/// What may happen to the job of a step besides, because any command can end or open a step: scouts get their records,
+/// and a job that runs again is closed at once if an earlier step has failed.
+pub fn allowed_in_step(command: &Command, from: Option<JobState>, to: JobState) -> bool {
+    match from {
+        None => matches!(to, Waiting | Defined | Throttled | Activated | Closed),
+        Some(Failed | Cancelled | Closed) => matches!(command, Command::Rerun(_)) && to == Closed,
+        _ => is_consequence(from, to),
     }
 }
 

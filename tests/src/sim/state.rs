@@ -8,6 +8,7 @@ use bytes::Bytes;
 use moso_proto::ShardId;
 use moso_queue::Machine;
 use moso_queue::machine::MetaRecord;
+use moso_queue::rows::{Row, loaded};
 use moso_queue::unwritten::{Changes, Record};
 use moso_shard::core::Write;
 use moso_shard::group::{Progress, Store};
@@ -30,9 +31,13 @@ pub enum Key {
     Meta,
 }
 
+/// The rows whose keys the machine chooses.
+pub type Keyed = BTreeMap<Vec<u8>, Bytes>;
+
 #[derive(Clone, Default)]
 pub struct Records {
     pub rows: BTreeMap<Key, Bytes>,
+    pub keyed: Keyed,
     /// Newest entry included in the records above.
     pub applied: Position,
     /// The group's members at that entry.
@@ -48,6 +53,16 @@ impl Records {
                 // Submissions are forgotten up to an id.
                 (Key::Known(below), None) => self.rows.retain(|key, _| !matches!(key, Key::Known(id) if *id < below)),
                 (key, None) => drop(self.rows.remove(&key)),
+            }
+        }
+    }
+
+    pub fn write_keyed(&mut self, rows: Vec<Row>) {
+        for row in rows {
+            match row {
+                Row::Put(key, value) => drop(self.keyed.insert(key, value)),
+                Row::Delete(key) => drop(self.keyed.remove(&key)),
+                Row::DeleteRange(keys) => self.keyed.retain(|key, _| !keys.contains(key)),
             }
         }
     }
@@ -68,12 +83,14 @@ impl Records {
                 Key::Body(_) | Key::EndedJob(_) | Key::Kept(_) | Key::Meta => {}
             }
         }
+        self.keyed.range(loaded()).try_for_each(|(key, value)| machine.load_row(key, value))?;
         Ok(machine)
     }
 }
 
 struct Batch {
     rows: Vec<(Key, Option<Bytes>)>,
+    keyed: Vec<Row>,
     applied: Position,
     members: Option<ConfState>,
 }
@@ -97,6 +114,7 @@ impl Folder {
     pub fn flush_oldest(&mut self, count: usize) {
         for batch in self.batches.drain(..count) {
             self.durable.write(batch.rows);
+            self.durable.write_keyed(batch.keyed);
             self.durable.applied = batch.applied;
             if let Some(members) = batch.members {
                 self.durable.members = members;
@@ -188,7 +206,8 @@ impl Store<Jobs> for Folders {
     fn progress(&mut self, wait: bool) -> Result<Progress, Error> {
         let ends = !self.full && (wait || !self.slow);
         if let Some(Write { changes, at, members, .. }) = self.write.take_if(|_| ends) {
-            self.store().batches.push_back(Batch { rows: rows(&changes), applied: at, members });
+            let (rows, keyed) = rows(&changes);
+            self.store().batches.push_back(Batch { rows, keyed, applied: at, members });
         }
         Ok(match self.write {
             None => Progress::Done,
@@ -209,7 +228,8 @@ impl Store<Jobs> for Folders {
 }
 
 /// The records that the node's reactor writes, without the status log and the archive of tasks.
-pub fn rows(changes: &Changes) -> Vec<(Key, Option<Bytes>)> {
+pub fn rows(changes: &Changes) -> (Vec<(Key, Option<Bytes>)>, Vec<Row>) {
+    let mut keyed = Vec::new();
     let mut rows = vec![(Key::Meta, Some(changes.meta.encode().into()))];
     let copy = Bytes::copy_from_slice;
     changes.records(|record| {
@@ -227,8 +247,9 @@ pub fn rows(changes: &Changes) -> Vec<(Key, Option<Bytes>)> {
             Record::Kept(seq, _) => (Key::Kept(seq), Some(Bytes::new())),
             Record::Submission(id, record) => (Key::Known(*id), Some(copy(record))),
             Record::SubmissionsBelow(id) => (Key::Known(*id), None),
-            Record::Change(..) | Record::EndedTask(..) | Record::Row(_) => return,
+            Record::Row(row) => return keyed.push(row.clone()),
+            Record::Change(..) | Record::EndedTask(..) => return,
         });
     });
-    rows
+    (rows, keyed)
 }

@@ -7,7 +7,7 @@ use moso_queue::{Effects, Machine, Unwritten, check};
 
 pub struct Stored {
     unwritten: Unwritten,
-    records: Records,
+    pub records: Records,
 }
 
 impl Stored {
@@ -18,7 +18,8 @@ impl Stored {
     /// I8: writes the effects of a command, after which the records must load as the machine is in memory.
     pub fn check(&mut self, machine: &Machine, effects: &mut Effects) -> Check {
         self.unwritten.take(effects);
-        let rows = rows(&self.unwritten.detach(machine));
+        let (rows, keyed) = rows(&self.unwritten.detach(machine));
+        self.records.write_keyed(keyed);
         // Loading does not read the archive, but would have to step over it.
         self.records.write(rows.into_iter().filter(|(key, _)| !matches!(key, Key::EndedJob(_) | Key::Kept(_))));
         let loaded = self.records.load(machine.shard().0);

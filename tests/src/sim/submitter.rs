@@ -258,14 +258,14 @@ impl Client for Submitter {
     }
 }
 
-fn draw_id(env: &mut Env) -> [u8; 16] {
+pub fn draw_id(env: &mut Env) -> [u8; 16] {
     let mut id: [u8; 16] = env.rng.random();
     id[..6].copy_from_slice(&env.client_wall_ms().to_be_bytes()[2..]);
     id
 }
 
 /// A random submission; with `bytes`, a single large job.
-fn draw_submit(env: &mut Env, bytes: usize) -> Submit {
+pub fn draw_submit(env: &mut Env, bytes: usize) -> Submit {
     let submission = draw_id(env);
     let jobs_max = env.plan.jobs_max;
     let wall_ms = env.client_wall_ms();
@@ -359,6 +359,6 @@ fn draw_class(env: &mut Env) -> ClassKey {
     }
 }
 
-fn pick<'a, T>(env: &mut Env, from: &'a [T]) -> &'a T {
+pub fn pick<'a, T>(env: &mut Env, from: &'a [T]) -> &'a T {
     &from[env.rng.random_range(0..from.len())]
 }

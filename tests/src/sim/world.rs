@@ -12,7 +12,7 @@ use super::state::Key;
 use super::submitter::Submitter;
 use super::watch::{Check, Violation, Watch};
 use super::worker::Worker;
-use super::{node_of, planner};
+use super::{node_of, planner, workflows};
 use crate::ensure_that;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -60,7 +60,10 @@ impl World {
                 client => Box::new(Operator::new(client)),
             }
         };
-        let clients = (0..workers + env.plan.operators).map(client).collect();
+        let mut clients: Vec<_> = (0..workers + env.plan.operators).map(client).collect();
+        if env.plan.workflows {
+            clients.extend(workflows::clients(clients.len()));
+        }
         World { env, watch, nodes, clients, acked_before_calm: 0, over: false }
     }
 
@@ -157,6 +160,12 @@ impl World {
                 let (first, task) = (machine.jobs().from(0).next(), machine.tasks_from(0).next());
                 return Err(format!("shard {shard}: {} jobs live, such as {first:?} of {task:?}", machine.live()));
             }
+            if let Some(steps) = machine.workflows_below("", u64::MAX).next().and_then(|task| machine.steps(task)) {
+                return Err(format!("shard {shard}: a workflow has not ended: {steps:?}"));
+            }
+            if let Some(notices) = machine.due_notices().next() {
+                return Err(format!("shard {shard}: a notification is due: {notices:?}"));
+            }
             self.settled_members(shard).map_err(|why| format!("shard {shard}: {why}"))?;
         }
         Ok(())
@@ -192,7 +201,10 @@ impl World {
 
     /// Checks that every replica has everything that was acknowledged.
     fn check_end(&mut self) -> Check {
+        workflows::check_followers(&self.watch)?;
         for shard in 1..=self.env.plan.shards {
+            self.watch.oracle(shard).ledger.check_told()?;
+            workflows::recount(self.watch.oracle(shard))?;
             for peer in self.env.meta.newest(shard).members.voters.clone() {
                 let at = node_of(peer);
                 self.check_replica(at, shard)
@@ -224,8 +236,9 @@ impl World {
         });
         let equal = ended.eq(oracle.ended.iter().map(|(seq, (_, _, record))| (seq, &record[..])));
         ensure_that!("I1 archive is complete", equal, "{} jobs have ended", oracle.ended.len());
+        ensure_that!("I8 equal rows", records.keyed == *oracle.rows(), "it has {} rows", records.keyed.len());
         let left = records.rows.keys().find(|key| match key {
-            Key::Body(seq) => !records.rows.contains_key(&Key::Kept(*seq)),
+            Key::Body(seq) => !records.rows.contains_key(&Key::Kept(*seq)) && !oracle.ledger.has(*seq),
             key => matches!(key, Key::Job(_) | Key::Task(_)),
         });
         ensure_that!("bodies end with their jobs", left.is_none(), "{left:?} is left");

@@ -1,0 +1,128 @@
+//! Users who submit tasks with steps, and steer, retry and extend them.
+
+use super::WORKFLOWS_MAX;
+use crate::sim::env::Env;
+use crate::sim::oracle::Oracle;
+use crate::sim::submitter::{draw_id, draw_submit, pick};
+use crate::sim::watch::Watch;
+use moso_proto::{JobState, ShardId};
+use moso_queue::command::{
+    Action, Amend, Command, EndedAs, Extend, Rerun, StepChange, Submit, SubmitWorkflow, Target, Update, WorkflowOptions,
+};
+use moso_queue::task::EndedTask;
+use moso_queue::workflow::{FINISH_CODE, Role, Steps};
+use moso_queue::{Machine, Task, rows};
+use rand::Rng;
+use rand::seq::IteratorRandom;
+
+pub fn decide(env: &mut Env, watch: &mut Watch, shard: u16) -> Vec<Command> {
+    let oracle = watch.oracle(shard);
+    if env.calm {
+        return release_all(oracle.machine());
+    }
+    let task = oracle.ledger.kept().choose(&mut env.rng).and_then(|task| oracle.workflow(task));
+    let Some(task) = task.filter(|_| !env.once_in(3)) else { return submit(env, watch, shard) };
+    let seq = task.task.seq;
+    match env.within((0, 9)) {
+        0..=3 => retry(env, oracle, &task),
+        4..=5 => Vec::from_iter(extend(env, oracle, task)),
+        6 => {
+            let ended = task.steps().filter(Steps::has_ended);
+            let ended = ended.map(|steps| EndedAs { state: steps.state(), is_workflow: true });
+            let (round, stored, stop) = (oracle.machine().rounds(), oracle.notices(seq), env.once_in(4));
+            vec![Command::Update(Box::new(Update::Notify { round, task: seq, stored, ended, stop, add: names(env) }))]
+        }
+        _ => {
+            let (hold, finish) = (Action::Hold("looked at".into()), Action::Finish(FINISH_CODE));
+            let others = [Action::Release, Action::Retry(1), Action::Priority(400), Action::Move(1)];
+            let action = if env.once_in(2) {
+                pick(env, &[Action::Kill(2), finish, hold]).clone()
+            } else {
+                pick(env, &others).clone()
+            };
+            vec![act(oracle.machine(), seq, action)]
+        }
+    }
+}
+
+/// Some names of files, or of targets of notifications.
+fn names(env: &mut Env) -> Vec<Box<str>> {
+    ["a", "b", "c"].into_iter().filter(|_| env.once_in(2)).map(Into::into).collect()
+}
+
+fn array(env: &mut Env) -> Submit {
+    Submit { array: env.rng.random_range(1..=6), jobs: Vec::new(), body: "step".into(), ..draw_submit(env, 0) }
+}
+
+/// A new task. One with a key is sometimes submitted by two users at once.
+fn submit(env: &mut Env, watch: &Watch, shard: u16) -> Vec<Command> {
+    let (oracle, other, work) = (watch.oracle(shard), env.shard(), array(env));
+    let parent = watch.oracle(other).ledger.kept().choose(&mut env.rng).filter(|_| env.once_in(2));
+    let key = *pick(env, &["", "", "k", "l", "m"]);
+    let same = rows::by_key(&work.class.owner, key, 0)..rows::by_key(&work.class.owner, key, u64::MAX);
+    if oracle.rows().range(same).next().is_some() {
+        return Vec::new();
+    }
+    let options = WorkflowOptions {
+        key: key.into(),
+        unique_below: (!key.is_empty()).then(|| oracle.machine().next_seq()),
+        note: "".into(),
+        files: names(env),
+        notify: names(env),
+        merge: (env.rng.random_range(0..=3), env.once_in(2)),
+        parent: parent.map(|parent| (ShardId(other).id(parent), env.rng.random_range(0..=2), env.once_in(2))),
+        registers: env.once_in(2),
+        quota: WORKFLOWS_MAX,
+    };
+    let mut step = || env.once_in(2).then(|| Submit { plan: None, max_failed: 0, ..work.clone() });
+    let first = SubmitWorkflow { build: step(), merge: step(), work, options };
+    let second = SubmitWorkflow { work: Submit { submission: draw_id(env), ..first.work.clone() }, ..first.clone() };
+    let both = std::iter::once(first).chain((!key.is_empty() && env.once_in(2)).then_some(second));
+    both.map(|submit| Command::SubmitWorkflow(Box::new(submit))).collect()
+}
+
+/// Runs the unsuccessful jobs of a step again, mostly of the first that has any, and perhaps changes the task.
+fn retry(env: &mut Env, oracle: &Oracle, task: &EndedTask) -> Vec<Command> {
+    let Some(steps) = task.steps() else { return Vec::new() };
+    let failed = steps.iter().find(|step| step.ended() > step.finished()).filter(|_| !env.once_in(4));
+    let step = failed.or(steps.iter().choose(&mut env.rng));
+    let Some((rerun, _)) = step.and_then(|step| oracle.rerun_of(task.clone(), step.seq)) else { return Vec::new() };
+    let change = StepChange {
+        role: Some(*pick(env, &Role::ALL)),
+        priority: env.once_in(3).then_some(300),
+        memory_mib: env.rng.random_range(0..2),
+        again: env.once_in(2),
+        ..StepChange::default()
+    };
+    let amend = Amend { steps: vec![change], files: env.once_in(2).then(|| names(env)), note: None };
+    vec![Command::Rerun(Box::new(Rerun { amend: env.once_in(2).then(|| Box::new(amend)), ..rerun }))]
+}
+
+fn extend(env: &mut Env, oracle: &Oracle, task: EndedTask) -> Option<Command> {
+    let steps = task.steps().filter(|steps| steps.workflow.parent.is_none())?;
+    let (seq, has_ended, round) = (steps.work.seq, steps.has_ended(), oracle.machine().rounds());
+    let (submission, jobs) = (draw_id(env), env.rng.random_range(1..=3));
+    let ended = has_ended.then(|| Box::new((task, Default::default())));
+    Some(Command::Extend(Box::new(Extend { submission, task: seq, jobs, round, ended, ..Extend::default() })))
+}
+
+/// An action on a task and all its live jobs.
+fn act(machine: &Machine, task: u64, action: Action) -> Command {
+    let end = machine.workflow_of(task).map_or(task, |workflow| workflow.end);
+    let jobs = machine.jobs().from(task).take_while(|job| job.seq < end).map(|job| Target::Job(job.seq));
+    let rests = machine.records_of(task).filter(|step| step.rest_len() > 0).map(|step| Target::Rest(step.seq));
+    let targets = std::iter::once(Target::Whole(task)).chain(jobs).chain(rests).collect();
+    Command::Act { action, targets, actor: "owner".into() }
+}
+
+/// Releases the tasks that wait for their owner: they are held or paused, or their parent has failed.
+fn release_all(machine: &Machine) -> Vec<Command> {
+    let waits = |steps: &Steps<'_>| {
+        let is_held = |step: &Task| step.counts[JobState::Throttled as usize] > 0;
+        let parent = steps.workflow.parent.as_ref().filter(|parent| parent.open);
+        let is_stalled = parent.is_some_and(|parent| parent.seen.succeeded == Some(false));
+        steps.workflow.held || steps.iter().any(is_held) || is_stalled
+    };
+    let live = machine.workflows_below("", u64::MAX).filter_map(|task| machine.steps(task));
+    live.filter(waits).map(|steps| act(machine, steps.work.seq, Action::Release)).collect()
+}
