@@ -285,6 +285,8 @@ async fn a_repeat_with_the_same_key_submits_nothing() {
 #[tokio::test]
 async fn a_merge_reads_what_older_workers_wrote_and_more_names_than_an_argument_holds() {
     let site = site(0).await;
+    // Without tags, because the session below offers none.
+    site.cluster.queue("Q").await;
     let long = "n".repeat(200);
     (0..700).for_each(|number| site.write(&format!("in/{long}{number:03}"), &format!("{number}\n")));
     let task =
