@@ -220,6 +220,10 @@ async fn a_task_is_changed_shown_and_killed_as_a_whole() {
     let line = "--task-key whole --input @/in --send @/note --output @/out --merged @/all --build true --merge true";
     let task = site.task(line, &[&["--"], &COPY[..]].concat()).await;
     let follower = site.task(&format!("--input task:{task}"), &["--", "true"]).await;
+    for line in [format!("explain {follower}"), format!("data stuck {follower}")] {
+        let said = site.run(&line, &[]).await;
+        assert!(said.stdout.contains(&format!("task {task}")), "{said:?}");
+    }
     site.run(&format!("task change {task} --memory 5M --output json"), &[]).await.json();
     site.run(&format!("task change {task} --wall-time 1h --step work --output json"), &[]).await.json();
     let mut needs = Vec::new();

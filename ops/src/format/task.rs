@@ -43,6 +43,13 @@ pub fn job_ids(task: &TaskView) -> String {
     task.jobs.checked_sub(1).map(range).unwrap_or_default()
 }
 
+/// Why a follower has not got all its inputs. `None`: the task is no follower, or has ended.
+pub fn awaited_outputs(task: &TaskView) -> Option<String> {
+    let coming = || format!("it gets jobs as task {} writes outputs", task.parent);
+    let why = Some(task.verdict.clone()).filter(|verdict| !verdict.is_empty()).unwrap_or_else(coming);
+    (task.parent > 0 && task.ended_ms == 0).then_some(why)
+}
+
 fn listed(counts: &[StateCount]) -> String {
     let counts = counts.iter().filter(|count| count.jobs > 0);
     let counts = counts.map(|count| format!("{} {}", count.jobs, count.state));

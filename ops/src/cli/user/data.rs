@@ -2,6 +2,7 @@
 
 use crate::cli::output::{Output, Table};
 use crate::cli::{input, last};
+use crate::format::task::awaited_outputs;
 use crate::format::text;
 use anyhow::Result;
 use clap::Subcommand;
@@ -83,11 +84,15 @@ impl Data {
                 }),
                 location => queues(client, &location, out).await,
             },
-            Data::Stuck { task } => out.show(&open(task).await?.stuck().await?, |reasons| {
-                let mut table = Table::new(["FILES", "JOB", "REASON"]);
-                reasons.iter().for_each(|stuck| table.row([&stuck.files, &stuck.job, &stuck.reason]));
-                table.render()
-            }),
+            Data::Stuck { task } => {
+                out.show(&open(task).await?.stuck().await?, |reasons| {
+                    let mut table = Table::new(["FILES", "JOB", "REASON"]);
+                    reasons.iter().for_each(|stuck| table.row([&stuck.files, &stuck.job, &stuck.reason]));
+                    table.render()
+                })?;
+                let awaited = awaited_outputs(&client.task(last::task(client, task)?).await?);
+                awaited.map_or(Ok(()), |why| out.cut(format!("… and any files that are still to come: {why}")))
+            }
         }
     }
 }

@@ -3,6 +3,7 @@
 use crate::cli::output::{Output, Table};
 use crate::cli::{input, last};
 use crate::format::job::{details, last_change, reason, to_json};
+use crate::format::task::awaited_outputs;
 use crate::format::text;
 use anyhow::Result;
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use clap::{ArgAction, Args};
 use futures::{StreamExt as _, TryStreamExt as _};
 use moso_client::{Client, Code};
 use moso_proto::JobState;
-use moso_proto::v1::{Explanation, JobView, ListRequest, Selector};
+use moso_proto::v1::{Explanation, JobView, ListRequest, Selector, TaskView};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -162,10 +163,15 @@ impl Explain {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let id = last::job(client, self.id)?;
         let explanation = match client.explain(id).await {
-            Err(error) if error.code() == Some(Code::NotFound) => match waiting_job(client, id).await {
-                Some(job) => client.explain(job).await?,
-                None => return Err(error.into()),
-            },
+            Err(error) if error.code() == Some(Code::NotFound) => {
+                let Ok(task) = client.task(last::task(client, self.id)?).await else { return Err(error.into()) };
+                if task.jobs == 0 && task.steps.iter().all(|step| step.jobs == 0) {
+                    let verdict = awaited_outputs(&task).unwrap_or(task.verdict);
+                    let text = format!("task {} is {}, and has no jobs: {verdict}", task.task_id, task.state);
+                    return out.show(&Explanation { state: task.state, verdict, ..Explanation::default() }, |_| text);
+                }
+                client.explain(waiting_job(client, &task).await?).await?
+            }
             explained => explained?,
         };
         out.show(&explanation, explain)
@@ -173,13 +179,12 @@ impl Explain {
 }
 
 /// The first job of a task that waits, or else its first one.
-async fn waiting_job(client: &Client, task: u64) -> Option<u64> {
-    let task = client.task(task).await.ok()?;
+async fn waiting_job(client: &Client, task: &TaskView) -> Result<u64> {
     let waits = JobState::ALL.into_iter().filter(|state| !state.is_leased() && !state.is_final());
     let states = waits.map(|state| state.to_string()).collect();
     let selector = Some(Selector { tasks: vec![task.task_id], states, ..Selector::default() });
-    let page = client.list_jobs(ListRequest { selector, limit: 1, ..ListRequest::default() }).await.ok()?;
-    Some(page.jobs.first().map_or(task.first_job_id, |job| job.job_id))
+    let page = client.list_jobs(ListRequest { selector, limit: 1, ..ListRequest::default() }).await?;
+    Ok(page.jobs.first().map_or(task.first_job_id, |job| job.job_id))
 }
 
 /// Why a job of a task has failed, and the end of its output. Empty: the cluster knows no failed job.
