@@ -143,7 +143,7 @@ async fn a_chain_with_build_and_merges_survives_a_lost_node_and_a_restore() {
 #[tokio::test]
 async fn a_retry_with_a_new_command_leads_to_a_whole_merge_and_so_does_an_extension() {
     let site = site(4).await;
-    site.write("in/it's $(x).txt", "odd\n");
+    site.write("in/it's a; b.txt", "odd\n");
     let _worker = site.worker();
     let line = "--max-attempts 1 --input @/in --output @/out --merged @/out/all";
     let task = site.task(line, &["--merge", CAT, "--", "sh", "-c", "[ {index} != 1 ] && cp {input} {output}"]).await;
