@@ -37,6 +37,7 @@ pub enum On {
     Registered(u32, bool),
     Notify(bool, Vec<Box<str>>),
     Notified(bool),
+    Stalled,
     Forget,
     /// Puts or deletes the blob with this name.
     Blob(Box<str>, Option<Blob>),
@@ -79,6 +80,7 @@ impl On {
                 let (address, state) = (notices.due().next()?.address.clone(), notices.state?);
                 update(Update::Notified { task, address, event: notices.events, state, is_final, error: "".into() })
             }
+            On::Stalled => update(Update::Stalled { task }),
             On::Forget => store.forget(machine, step.created_ms + 5_000),
             On::Blob(name, blob) => {
                 let blob = blob.map(|blob| Blob { name: name.clone(), ..blob });
@@ -206,6 +208,7 @@ pub fn command() -> impl Strategy<Value = Command> {
         1 => (vec(blob(), 0..3), option::of(blob()), chunk, any::<u64>()).prop_map(|(remove, add, chunk, quota_bytes)| {
             Command::Blobs(Box::new(BlobChange { remove, add, chunk, quota_bytes, ..BlobChange::default() }))
         }),
+        1 => task().prop_map(|task| update(Update::Stalled { task })),
         1 => (action(), task()).prop_map(|(action, task)| {
             Command::Act { action, targets: vec![Target::Whole(task)], actor: "ann".into() }
         }),
@@ -226,6 +229,7 @@ pub fn on() -> impl Strategy<Value = On> {
         3 => (0..2u32, prop::bool::weighted(0.2)).prop_map(|(less, fails)| On::Registered(less, fails)),
         1 => (prop::bool::weighted(0.2), names()).prop_map(|(stop, add)| On::Notify(stop, add)),
         2 => any::<bool>().prop_map(On::Notified),
+        1 => Just(On::Stalled),
         1 => Just(On::Forget),
         1 => (name(), option::of(blob())).prop_map(|(name, blob)| On::Blob(name, blob)),
     ]
