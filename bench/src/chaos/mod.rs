@@ -106,7 +106,7 @@ async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -
         skipped: skipped.into_iter().map(|(kind, reason)| (kind.name(), reason)).collect(),
         ..Report::default()
     };
-    let chains = Chains::open(&operator(args, &site).await?, load.clone(), hook).await?;
+    let chains = Chains::open(&operator(args, &site).await?, load.clone(), hook, args.bound).await?;
     let mut crowd = Crowd::start(args, &load, Arc::new(chains), common.seed);
     let began = Instant::now();
     disturb(args, &kinds, &mut site, &load, &mut rng, &mut report.calm).await?;

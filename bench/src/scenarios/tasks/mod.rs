@@ -6,7 +6,7 @@
 mod calls;
 
 use crate::args::{Common, Tasks};
-use crate::harness::cluster::{Target, until_interrupted};
+use crate::harness::cluster::{Target, await_steps, until_interrupted};
 use crate::harness::histogram::Times;
 use crate::harness::hook::Hook;
 use crate::harness::report::write_json;
@@ -46,6 +46,7 @@ pub async fn run(common: &Common, args: &Tasks) -> Result<bool> {
 async fn measure(common: &Common, args: &Tasks, target: &Target, hook: Hook) -> Result<bool> {
     let (client, addresses) = (target.client().await?, target.panda_addresses().await);
     client.put_object(kind::QUEUE, QUEUE, &Queue::default(), None).await.context("queue")?;
+    await_steps(&client, common.timeout).await?;
     let open = |address| Caller::open(client.clone(), address, &hook.server);
     let callers =
         try_join_all(addresses.iter().cycle().take(args.callers as usize).map(|address| open(address))).await?;
