@@ -225,7 +225,7 @@ async fn the_same_command_adds_new_files() {
     both_say(&cluster, &id, "done").await;
     // Another build comes first.
     let mut rebuilt = with_steps("grows", &inputs(30));
-    rebuilt["buildSpec"]["jobParameters"] = "-i ${IN} -o ${OUT} --fast".into();
+    rebuilt["buildSpec"]["jobParameters"] = "-i ${IN} -o ${OUT} -r .".into();
     assert_eq!(accepted(&cluster, &rebuilt).await, id);
     storage.run_some(&cluster, 1 + 2 + 1).await;
     both_say(&cluster, &id, "done").await;
