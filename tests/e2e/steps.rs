@@ -166,8 +166,15 @@ async fn a_retry_with_a_new_command_leads_to_a_whole_merge_and_so_does_an_extens
     assert_eq!((steps(&ended), ended.files.len()), (vec![("work", 6), ("merge", 2)], 1));
     assert_eq!(site.read("out/all"), site.all(""));
     let line = format!("--input task:{task} --output @/next --merged @/last");
-    site.ends(site.task(&line, &[&["--merge", CAT, "--"], &COPY[..]].concat()).await, "done").await;
+    let follower = site.task(&line, &[&["--merge", CAT, "--"], &COPY[..]].concat()).await;
+    let second = site.task(&format!("--input task:{follower} --output @/copy --"), &COPY).await;
+    site.ends(second, "done").await;
     assert_eq!(site.read("last"), site.all(""), "a follower reads the newest merge, once");
+
+    site.write("in/later.txt", "later\n");
+    site.run(&format!("task extend {task} --output json"), &[]).await.json();
+    assert_eq!(site.ends(second, "done").await.jobs, 2, "followers that had ended go on");
+    assert_eq!((site.read("last"), site.read("copy/last")), (site.all(""), site.all("")));
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ mod capacity;
 mod ended;
 mod extend;
 mod find;
+mod followers;
 mod inputs;
 mod live;
 mod newest;

@@ -95,7 +95,9 @@ pub(super) async fn run(
             return Err(Fault::new(Code::Invalid, "the jobs of the task differ, so they cannot get one new body"));
         }
         let is_forced = force != Force::Never && (archived.lives || archived.task.workflow.is_some());
-        let amend = amendment.map(|amendment| Box::new(amendment.amend));
+        // Without a change, the command is a retry, which also lets a live follower read on.
+        let is_change = |amend: &Amend| force != Force::Always || *amend != Amend::default();
+        let amend = amendment.map(|amendment| amendment.amend).filter(is_change).map(Box::new);
         Ok((
             reply,
             Some(Rerun { amend, ..rerun }).filter(|rerun| !call.dry_run && (is_forced || !rerun.jobs.is_empty())),

@@ -203,7 +203,9 @@ impl JobsApi {
             self.check_user_capacity(&self.meta(), &task.owner, 1)?;
             self.check_shard_capacity(ShardId(shard), &self.meta())?;
         }
-        let before = done.tally.changed;
+        // A task that was named by its jobs has not been read.
+        let whole = if call.jobs.is_empty() { Some(task.clone()) } else { self.task(task.task_id).await.ok() };
+        let (before, dry_run) = (done.tally.changed, call.dry_run);
         for step in steps {
             let force = if builds && is_build(&step) { Force::Always } else { Force::Never };
             let mut amendment = amend.clone().map(|amend| Amendment { amend, force });
@@ -221,6 +223,9 @@ impl JobsApi {
         }
         if *task.owner != *who.user {
             done.tally.foreign += done.tally.changed - before;
+        }
+        if let Some(whole) = whole.filter(|_| !dry_run && (goes_on || done.tally.changed > before)) {
+            self.resume_followers(who, &whole).await;
         }
         Ok(())
     }
