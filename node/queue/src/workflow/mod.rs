@@ -1,6 +1,6 @@
 //! A workflow: a task with steps, blobs, a key or a parent. Users know it as a task.
 //!
-//! Each step is an array with a [`Task`] record of its own. All are created by one command, take consecutive numbers,
+//! Each step is an array with a [`Task`](crate::Task) record of its own. All are created by one command, take consecutive numbers,
 //! stay in memory together and end together. The work step has the lowest number, which is the task's.
 //!
 //! ```text
