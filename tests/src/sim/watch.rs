@@ -61,6 +61,8 @@ pub struct Watch {
     pub leaderships: Leaderships,
     /// Leading replica by shard and term.
     leaders: BTreeMap<(u16, u64), u64>,
+    /// By shard and term, the index that was committed when its leader was elected.
+    committed_before: BTreeMap<(u16, u64), u64>,
     /// Replicas that were destroyed or lost.
     buried: BTreeSet<Key>,
     /// Replicas that were destroyed because they were not wanted.
@@ -76,6 +78,7 @@ impl Watch {
             oracles: (1..=env.plan.shards).map(oracle).collect(),
             leaderships: Leaderships { serving: BTreeMap::new(), paused_ms: vec![0; env.plan.nodes] },
             leaders: BTreeMap::new(),
+            committed_before: BTreeMap::new(),
             buried: BTreeSet::new(),
             destroyed: BTreeSet::new(),
             disturbed_ms: 0,
@@ -187,10 +190,13 @@ impl Watch {
         }
         env.cover.count("raft: leaders");
         env.note(format!("shard {shard} replica {peer:x} leads term {term}"));
+        // A vote can arrive after a later term has begun, and its leader may have committed entries of earlier terms.
+        self.committed_before.insert((shard, term), self.oracles[&shard].committed());
+        let known = self.committed_before.range((shard, term)..=(shard, u64::MAX)).map(|(_, index)| *index).min();
         for (index, entry_term) in self.oracles[&shard].newest_committed(50) {
             ensure_that!(
                 "I12 leader completeness",
-                entry_term > term || has(index, entry_term),
+                Some(index) > known || has(index, entry_term),
                 "the leader of term {term} lacks entry {index} of term {entry_term}"
             );
         }

@@ -31,6 +31,8 @@ struct Account {
     targets: BTreeSet<Box<str>>,
     /// The targets that have not heard of its end. `None`: it is live.
     untold: Option<BTreeSet<Box<str>>>,
+    /// Those that have. One that is removed and added again need not hear of it twice.
+    told: BTreeSet<Box<str>>,
     /// How many outputs it had at each of its ends.
     ends: Vec<u64>,
     /// When it succeeded, true time, and how many outputs of its parent it had read.
@@ -72,7 +74,9 @@ impl Ledger {
 
     /// A target has heard of a task's end.
     pub fn tell(&mut self, task: u64, address: &str) {
-        self.of(task).and_then(|account| account.untold.as_mut()).map(|untold| untold.remove(address));
+        let Some(account) = self.of(task) else { return };
+        account.untold.as_mut().map(|untold| untold.remove(address));
+        account.told.insert(address.into());
     }
 
     /// Records and checks a command. `rows` are those before it.
@@ -118,7 +122,8 @@ impl Ledger {
                     account.untold.iter_mut().for_each(BTreeSet::clear);
                 }
                 for address in add.iter().filter(|&address| account.targets.insert(address.clone())) {
-                    account.untold.as_mut().map(|untold| untold.insert(address.clone()));
+                    let untold = account.untold.as_mut().filter(|_| !account.told.contains(address));
+                    untold.map(|untold| untold.insert(address.clone()));
                 }
             }
             Update::Forget { ended, .. } => {
@@ -199,7 +204,7 @@ impl Account {
 
     fn ended(&mut self, env: &mut Env, ended: &EndedTask) -> Check {
         env.cover.count(&format!("workflows: {}", ended.state().name()));
-        self.untold = Some(self.targets.clone());
+        (self.untold, self.told) = (Some(self.targets.clone()), BTreeSet::new());
         let is_registered = self.closed && self.finished.iter().all(|jobs| jobs.is_subset(&self.registered));
         // Only a kill ends a task whose catalogue refuses.
         let may_end = !self.options.registers || is_registered || self.was_killed && !ended.has_succeeded();
