@@ -31,10 +31,11 @@ impl ShardQuery<'_> {
 
 fn ended_newest(archive: &Archive, filter: &Filter, kind: EndedKind, room: usize) -> Result<Vec<Vec<u8>>, Fault> {
     let (mut found, mut found_bytes, mut before) = (Vec::new(), 0, None);
-    for _ in 0..LOOK_BACK / ARCHIVE_STEP {
-        let rows = archive.store.newest_ended(kind, before, ARCHIVE_STEP).map_err(error::Error::into_fault)?;
+    // Without a filter, the first few records are enough.
+    for step in std::iter::once(room.min(ARCHIVE_STEP)).chain([ARCHIVE_STEP; LOOK_BACK / ARCHIVE_STEP]) {
+        let rows = archive.store.newest_ended(kind, before, step).map_err(error::Error::into_fault)?;
         before = rows.last().map(|(day, seq, _)| (*day, *seq));
-        let last = rows.len() < ARCHIVE_STEP;
+        let last = rows.len() < step;
         for (_, seq, bytes) in rows {
             let Some(item) = archive.view(kind, filter, seq, bytes)? else { continue };
             found_bytes += item.len();
