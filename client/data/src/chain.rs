@@ -26,7 +26,7 @@ pub(crate) fn parent(words: &[String], rule: SplitRule) -> Result<Option<u64>> {
     Err(Error::Invalid(format!("{TASK}{id}: {why}")))
 }
 
-/// What a step of a task writes, as far as that is known now.
+/// The outputs of a step, as far as they are known now.
 pub(crate) struct Written {
     pub folder: Location,
     names: Vec<String>,

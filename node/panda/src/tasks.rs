@@ -270,7 +270,7 @@ impl ClientTask {
             return Ok(Some(text.trim().to_owned()));
         }
         let Form::Whole(view) = &self.form else { return Ok(None) };
-        // What scouts have shown about a task that goes well is no complaint.
+        // A good verdict of the scouts is not an error.
         let is_news = view.steps.iter().all(|step| step.verdict != view.verdict) || view.state == "paused";
         let patience_ms = 1_000 * service.view().setting(&setting::TASK_WAIT_S).min(PATIENCE_S);
         match is_news && !view.verdict.is_empty() {

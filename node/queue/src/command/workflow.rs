@@ -85,7 +85,7 @@ impl StepChange {
     }
 }
 
-/// What a leader has read or done outside the log. `round` is as in [`Rerun`](super::Rerun).
+/// Records the result of work that a leader has done outside the log. `round` is as in [`Rerun`](super::Rerun).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Update {
     /// A workflow's parent has come this far. `None`: it [was set back](crate::workflow::Parent::is_set_back).
