@@ -45,7 +45,7 @@ use moso_proto::{Code, JobState, ShardId, v1};
 use moso_queue::command::{Command, Target};
 use moso_queue::meta::MetaView;
 use moso_queue::task::EndedTask;
-use moso_queue::{Fault, Machine};
+use moso_queue::{Fault, Machine, rows};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -344,7 +344,11 @@ impl ShardQuery<'_> {
             return Ok(view);
         }
         on_disk(move || {
-            let found = archive.store.ended(EndedKind::Task, seq, 0..=day_of(now_ms));
+            // A workflow's row takes one read, and the archive one for each day.
+            let found = match archive.store.keyed(&rows::ended_workflow(seq)) {
+                Ok(None) => archive.store.ended(EndedKind::Task, seq, 0..=day_of(now_ms)),
+                row => row.map(|row| row.map(|record| (0, record))),
+            };
             let (_, bytes) =
                 found.map_err(error::Error::into_fault)?.ok_or_else(|| not_found("task", archive.shard.id(seq)))?;
             let ended = EndedTask::decode(seq, bytes).map_err(damaged)?;

@@ -3,8 +3,8 @@
 use crate::model::error::Error;
 use crate::model::limits;
 use rocksdb::{
-    BlockBasedOptions, Cache, ChecksumType, ColumnFamilyDescriptor, DBCompressionType, Env, ErrorKind, LogLevel,
-    Options, WriteBufferManager, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, ColumnFamilyDescriptor, DBCompressionType, Env,
+    ErrorKind, LogLevel, Options, WriteBufferManager, WriteOptions,
 };
 use std::path::Path;
 
@@ -160,6 +160,9 @@ fn table_options(shared: &SharedOptions, cache: &Cache, point_reads: bool) -> Op
     table.set_checksum_type(ChecksumType::XXH3);
     if point_reads {
         table.set_bloom_filter(10.0, false);
+        // The filter of a whole table can be larger than a shard of the cache, and each read would then load it again.
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_partition_filters(true);
     }
     let mut options = Options::default();
     options.set_block_based_table_factory(&table);
