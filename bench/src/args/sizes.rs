@@ -42,19 +42,19 @@ impl Axis {
 
 #[derive(Clone, Debug, Args)]
 pub struct Tasks {
-    /// Tasks at the first measurement
+    /// Tasks of the small cluster
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(100..))]
     pub first: u64,
-    /// Tasks at the second
+    /// Tasks of the large cluster
     #[arg(long, default_value_t = 1_000_000)]
     pub tasks: u64,
     /// Owners of the tasks
     #[arg(long, default_value_t = 1_400, value_parser = clap::value_parser!(u64).range(1..))]
     pub users: u64,
-    /// Callers that submit at the same time, between the measurements
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    /// Callers that submit at the same time, before the measurement
+    #[arg(long, default_value_t = 48, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub callers: u32,
-    /// Calls of each kind in a measurement
+    /// Calls of each kind to each cluster
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
     pub samples: u32,
 }

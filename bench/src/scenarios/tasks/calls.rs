@@ -27,7 +27,8 @@ pub enum Call {
 }
 
 impl Call {
-    pub const ALL: [Call; 5] = [Call::SubmitToPanda, Call::SubmitOwn, Call::ListOfUser, Call::Status, Call::FirstPage];
+    /// Submissions come last, because they add tasks.
+    pub const ALL: [Call; 5] = [Call::ListOfUser, Call::Status, Call::FirstPage, Call::SubmitToPanda, Call::SubmitOwn];
 
     pub fn name(self) -> &'static str {
         match self {

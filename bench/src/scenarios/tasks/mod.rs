@@ -1,160 +1,102 @@
 //! `tasks`: whether a call costs more when the cluster knows a million tasks than when it knows a thousand.
 //!
-//! Half of the tasks come through PanDA's API. The others have a stored file and a web hook. Each is killed at once, so
-//! the cluster ends up with ended tasks, as it would after a month.
+//! Two clusters get the same calls in turns, so that whatever else the machine does slows both alike.
 
 mod calls;
+mod site;
 
 use crate::args::{Common, Tasks};
-use crate::harness::cluster::{Target, await_steps, until_interrupted};
+use crate::harness::cluster::{Target, until_interrupted};
 use crate::harness::histogram::Times;
 use crate::harness::hook::Hook;
 use crate::harness::report::write_json;
-use anyhow::{Context, Result, ensure};
-use calls::{Call, Caller, QUEUE};
-use futures::future::try_join_all;
-use moso_client::Client;
-use moso_proto::object::{Queue, kind};
+use anyhow::{Result, ensure};
+use calls::Call;
+use futures::future::join;
+use moso_proto::view::NodeView;
 use serde_json::{Value, json};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use site::Site;
+use std::time::Instant;
 
-/// Tasks of the user whose list is timed. The list is as long at the end as at the start.
-const LISTED: u64 = 20;
-
-struct Bench<'a> {
-    common: &'a Common,
-    args: &'a Tasks,
-    client: Client,
-    callers: Vec<tokio::sync::Mutex<Caller>>,
-    hook: Hook,
-    /// Tasks so far, and those of them with a web hook.
-    made: AtomicU64,
-    hooked: AtomicU64,
-}
-
-/// `true`: every task with a web hook was reported, and the meta group has not changed.
+/// `true`: every task with a web hook was reported, and the meta groups have not changed.
 pub async fn run(common: &Common, args: &Tasks) -> Result<bool> {
-    ensure!(common.connect.is_empty() && !common.tls, "`tasks` starts a cluster of its own, without certificates");
-    let hook = Hook::start().await?;
-    let target = Target::open_with(common, vec![("MOSO_NODE_NOTIFY".to_owned(), hook.server.clone())]).await?;
-    let done = until_interrupted(measure(common, args, &target, hook)).await;
-    let closed = target.close(common.keep && done.is_ok()).await;
-    done.and_then(|ok| closed.map(|()| ok))
+    ensure!(common.connect.is_empty() && !common.tls, "`tasks` starts clusters of its own, without certificates");
+    let (small, large) = (start(common, "small").await?, start(common, "large").await?);
+    let done = until_interrupted(measure(common, args, [&small, &large])).await;
+    let closed = join(small.0.close(false), large.0.close(common.keep && done.is_ok())).await;
+    done.and_then(|ok| closed.0.and(closed.1).map(|()| ok))
 }
 
-async fn measure(common: &Common, args: &Tasks, target: &Target, hook: Hook) -> Result<bool> {
-    let (client, addresses) = (target.client().await?, target.panda_addresses().await);
-    client.put_object(kind::QUEUE, QUEUE, &Queue::default(), None).await.context("queue")?;
-    await_steps(&client, common.timeout).await?;
-    let open = |address| Caller::open(client.clone(), address, &hook.server);
-    let callers =
-        try_join_all(addresses.iter().cycle().take(args.callers as usize).map(|address| open(address))).await?;
-    let callers = callers.into_iter().map(Into::into).collect();
-    let bench = Bench { common, args, client, callers, hook, made: 0.into(), hooked: 0.into() };
-    let mut listed = Vec::new();
-    for n in 0..LISTED {
-        listed.push(bench.callers[0].lock().await.submit_to_panda(calls::LISTED_USER, n).await?);
+async fn start(common: &Common, name: &str) -> Result<(Target, Hook)> {
+    let hook = Hook::start().await?;
+    let common = Common { data: common.data.as_ref().map(|data| data.join(name)), ..common.clone() };
+    Ok((Target::open_with(&common, vec![("MOSO_NODE_NOTIFY".to_owned(), hook.server.clone())]).await?, hook))
+}
+
+async fn measure(common: &Common, args: &Tasks, [small, large]: [&(Target, Hook); 2]) -> Result<bool> {
+    let sites =
+        [Site::open(common, args, &small.0, &small.1).await?, Site::open(common, args, &large.0, &large.1).await?];
+    sites[1].fill(args.tasks).await?;
+    sites[0].fill(args.first).await?;
+    let mut report = json!({"command": "tasks", "tasks": sites.each_ref().map(Site::tasks)});
+    let nodes = nodes_of(common, &sites).await?;
+    let sum = |of: fn(&NodeView) -> u64| nodes.each_ref().map(|nodes| nodes.iter().map(of).sum::<u64>());
+    let (records, resident) = (sum(|node| node.job_bytes), sum(|node| node.rss_bytes));
+    println!("memory of all nodes, bytes: {records:?} for jobs, tasks and recent submissions, {resident:?} resident");
+    (report["job_bytes"], report["rss_bytes"]) = (json!(records), json!(resident));
+    println!("{:14}{:>28}{:>22}{:>18}", "small, large", "CPU of all nodes, µs", "of the busiest one", "p50, ms");
+    for call in Call::ALL {
+        report[call.name()] = compare(common, args, &sites, call).await?;
     }
-    bench.callers[0].lock().await.kill(listed.clone()).await?;
-    let version = bench.meta_version().await?;
-    let mut rounds = Vec::new();
-    for tasks in [args.first, args.tasks] {
-        bench.fill(tasks).await?;
-        rounds.push(bench.round(listed[0]).await?);
+    let (mut told, mut hooked, mut meta_changes) = (0, 0, 0);
+    for site in &sites {
+        (told, hooked) = (told + site.told(), hooked + site.hooked());
+        meta_changes += site.meta_changes().await?;
     }
-    // Asking for the version is one change.
-    let meta_changes = bench.meta_version().await? - version - 1;
-    let (told, hooked) = (bench.hook.told(), bench.hooked.load(Ordering::Relaxed));
     let ok = told >= hooked && meta_changes == 0;
     println!("{told} of {hooked} ends were reported; the meta group has changed {meta_changes} times");
-    write_json(
-        common,
-        &json!({"command": "tasks", "rounds": rounds, "told": told, "meta_changes": meta_changes, "ok": ok}),
-    )?;
+    (report["told"], report["meta_changes"], report["ok"]) = (told.into(), meta_changes.into(), ok.into());
+    write_json(common, &report)?;
     Ok(ok)
 }
 
-impl Bench<'_> {
-    async fn meta_version(&self) -> Result<u64> {
-        let queue = Queue { reason: self.made.load(Ordering::Relaxed).to_string(), ..Queue::default() };
-        Ok(self.client.put_object(kind::QUEUE, QUEUE, &queue, None).await.context("queue")?.version)
-    }
+async fn nodes_of(common: &Common, [small, large]: &[Site<'_>; 2]) -> Result<[Vec<NodeView>; 2]> {
+    tokio::time::sleep(common.settle).await;
+    Ok([small.nodes().await?, large.nodes().await?])
+}
 
-    /// Submits one more task, and returns its id.
-    async fn submit(&self, caller: &mut Caller, to_panda: impl Fn(u64) -> bool) -> Result<u64> {
-        let n = self.made.fetch_add(1, Ordering::Relaxed);
-        let user = format!("user{}", n / 2 % self.args.users);
-        if to_panda(n) {
-            return caller.submit_to_panda(&user, n).await;
+/// Makes one kind of call, one after the other. The CPU time includes whatever else the nodes do meanwhile.
+async fn compare(common: &Common, args: &Tasks, sites: &[Site<'_>; 2], call: Call) -> Result<Value> {
+    let before = nodes_of(common, sites).await?;
+    let mut callers = [sites[0].caller(0).await?, sites[1].caller(0).await?];
+    let (times, mut live) = ([Times::default(), Times::default()], [Vec::new(), Vec::new()]);
+    for _ in 0..args.samples {
+        for at in 0..2 {
+            let since = Instant::now();
+            live[at].extend(sites[at].call(&mut callers[at], call).await?);
+            times[at].record(since.elapsed());
         }
-        self.hooked.fetch_add(1, Ordering::Relaxed);
-        caller.submit_own(&user, n).await
     }
-
-    /// Submits and kills tasks until there are this many, and waits for their notifications.
-    async fn fill(&self, tasks: u64) -> Result<()> {
-        let (since, before) = (Instant::now(), self.made.load(Ordering::Relaxed));
-        let fill = async |caller: &tokio::sync::Mutex<Caller>| {
-            let (mut caller, mut live) = (caller.lock().await, Vec::new());
-            while self.made.load(Ordering::Relaxed) < tasks {
-                live.push(self.submit(&mut caller, |n| n % 2 == 0).await?);
-                if live.len() == 100 {
-                    caller.kill(std::mem::take(&mut live)).await?;
-                }
-            }
-            caller.kill(live).await
-        };
-        try_join_all(self.callers.iter().map(fill)).await?;
-        let rate = (self.made.load(Ordering::Relaxed) - before) as f64 / since.elapsed().as_secs_f64();
-        println!("{} tasks, {rate:.0} submitted and killed each second", self.made.load(Ordering::Relaxed));
-        self.await_hook().await
+    let after = nodes_of(common, sites).await?;
+    let of_nodes = |at: usize| {
+        let used = after[at].iter().zip(&before[at]).map(|(after, before)| after.cpu_us.saturating_sub(before.cpu_us));
+        used.map(|us| us / u64::from(args.samples))
+    };
+    let (all, busiest) = ([0, 1].map(|at| of_nodes(at).sum::<u64>()), [0, 1].map(|at| of_nodes(at).max().unwrap_or(0)));
+    let (ratio, p50) = (all[1] as f64 / all[0].max(1) as f64, times.map(|times| times.spread().p50_ms));
+    println!(
+        "{:14}{:10}{:8} ({ratio:5.2} ×){:14}{:8}{:10.2}{:8.2}",
+        call.name(),
+        all[0],
+        all[1],
+        busiest[0],
+        busiest[1],
+        p50[0],
+        p50[1]
+    );
+    for ((site, mut caller), live) in sites.iter().zip(callers).zip(live) {
+        caller.kill(live).await?;
+        site.await_hook().await?;
     }
-
-    async fn await_hook(&self) -> Result<()> {
-        let (mut told, mut since) = (0, Instant::now());
-        while told < self.hooked.load(Ordering::Relaxed) {
-            ensure!(since.elapsed() < self.common.timeout, "only {told} ends were reported");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            if self.hook.told() > told {
-                (told, since) = (self.hook.told(), Instant::now());
-            }
-        }
-        Ok(())
-    }
-
-    /// The nodes' CPU time so far in µs, and the memory of their jobs and tasks.
-    async fn used(&self) -> Result<(u64, u64)> {
-        tokio::time::sleep(self.common.settle).await;
-        let nodes = self.client.cluster().await?.nodes;
-        Ok((nodes.iter().map(|node| node.cpu_us).sum(), nodes.iter().map(|node| node.job_bytes).sum()))
-    }
-
-    /// Times each kind of call, one call after the other.
-    async fn round(&self, known: u64) -> Result<Value> {
-        let (tasks, (_, task_bytes)) = (self.made.load(Ordering::Relaxed), self.used().await?);
-        let mut round = json!({"tasks": tasks, "task_bytes": task_bytes});
-        println!("  memory of jobs and tasks: {task_bytes} bytes on all nodes");
-        let mut caller = self.callers[0].lock().await;
-        for call in Call::ALL {
-            let (times, mut live, (before, _)) = (Times::default(), Vec::new(), self.used().await?);
-            for _ in 0..self.args.samples {
-                let since = Instant::now();
-                match call {
-                    Call::SubmitToPanda | Call::SubmitOwn => {
-                        live.push(self.submit(&mut caller, |_| call == Call::SubmitToPanda).await?)
-                    }
-                    _ => caller.read(call, known, LISTED).await?,
-                }
-                times.record(since.elapsed());
-            }
-            let cpu_us = self.used().await?.0.saturating_sub(before) as f64 / f64::from(self.args.samples);
-            let p50_ms = times.spread().p50_ms;
-            println!("  {:14} {cpu_us:7.0} µs of all nodes' CPU, p50 {p50_ms:.2} ms", call.name());
-            round[call.name()] = json!({"cpu_us": cpu_us, "p50_ms": p50_ms});
-            caller.kill(live).await?;
-            self.await_hook().await?;
-        }
-        Ok(round)
-    }
+    Ok(json!({"cpu_us": all, "ratio": ratio, "busiest_node_cpu_us": busiest, "p50_ms": p50}))
 }
