@@ -17,9 +17,16 @@ use moso_uploads::limits::FILE_BYTES_MAX;
 use moso_uploads::{Content, Naming, Rejected, StoredFile, Uploads, names};
 use std::pin::Pin;
 use std::sync::Arc;
-use tokio::time::Instant;
+use std::time::Duration;
+use tokio::sync::SemaphorePermit;
+use tokio::time::{Instant, timeout};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
+
+/// Maximum size of a file that needs no upload slot: about that of a job's body.
+const SMALL_BYTES: usize = 64 << 10;
+/// How long the end of such a file may follow its bytes.
+const SMALL_WAIT: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 pub struct FilesApi {
@@ -41,10 +48,7 @@ impl FilesApi {
             None if who.submitter || who.operator => {}
             None => return Err(Fault::new(Code::Forbidden, "only those who may submit tasks may send files")),
         }
-        let busy = || Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, "too many uploads at this node") };
-        let _permit = self.uploads.admit().ok_or_else(busy)?;
-        let content =
-            Content::File(self.uploads.receive(content, FILE_BYTES_MAX, Instant::now()).await.map_err(fault)?);
+        let (content, _permit) = self.receive(content).await?;
         let Some(attempt) = made_by else {
             return self.uploads.store(Naming::new(&names::random(), &who.user, ""), content).await;
         };
@@ -53,6 +57,26 @@ impl FilesApi {
         let (name, task) =
             if job.step == Role::Build.name() { (build_file(job.task_id), job.task_id) } else { (names::random(), 0) };
         self.uploads.store(Naming { task, replaces_foreign: true, ..Naming::new(&name, &job.owner, "") }, content).await
+    }
+
+    /// A small file stays in memory, so that a list of inputs does not wait for other users' large uploads.
+    async fn receive(
+        &self,
+        mut parts: impl Stream<Item = Result<Bytes, Status>> + Unpin,
+    ) -> Result<(Content, Option<SemaphorePermit<'_>>), Fault> {
+        let (began, first) = (Instant::now(), parts.next().await);
+        let mut rest = parts.peekable();
+        if let Some(Ok(bytes)) = &first
+            && bytes.len() <= SMALL_BYTES
+            && self.uploads.has_blobs()
+            && let Ok(None) = timeout(SMALL_WAIT, Pin::new(&mut rest).peek()).await
+        {
+            return Ok((Content::Bytes(bytes.clone()), None));
+        }
+        let busy = || Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, "too many uploads at this node") };
+        let permit = self.uploads.admit().ok_or_else(busy)?;
+        let file = self.uploads.receive(tokio_stream::iter(first).chain(rest), FILE_BYTES_MAX, began).await;
+        Ok((Content::File(file.map_err(fault)?), Some(permit)))
     }
 
     /// The job of a build or a watch, if this attempt has its lease.
