@@ -326,3 +326,38 @@ async fn a_task_of_which_a_step_is_refused_leaves_no_jobs() {
         http::get(&addresses[0], "/api/v1/task/get_tasks_modified_since?since=2020-01-01%2000:00:00&dn=ann").await;
     assert_eq!(tasks.json()["data"], json!([]));
 }
+
+#[tokio::test]
+async fn the_same_name_with_other_steps_runs_what_has_not_finished() {
+    let cluster = panda_cluster().await;
+    let addresses = cluster.nodes.panda_addrs();
+    let end = async |state: &str| {
+        let job = acquired(&addresses[1]).await;
+        update(&addresses[2], &job, json!({"job_status": state})).await;
+        job["jobPars"].as_str().unwrap().to_owned()
+    };
+    let is = async |id: &Value, status: &str| until(status, async || shown(&addresses[0], id).await.0 == status).await;
+    let plain = task("user.ann.steps/", json!({"nJobs": 2, "maxAttempt": 1}));
+    let mut built = plain.clone();
+    built["buildSpec"] = json!({"archiveName": "sources.x.tar.gz", "jobParameters": "-i ${IN} -o ${OUT}"});
+    let first = submit(&addresses[0], &plain).await["data"].clone();
+    assert_eq!([end("failed").await, end("failed").await], ["-p x", "-p x"]);
+    is(&first, "failed").await;
+
+    // Nothing has finished, so a task with a build takes over the name, once however often it is asked for.
+    let answers = join_all(addresses.iter().map(|address| submit(address, &built))).await;
+    let accepted: Vec<&Value> = answers.iter().filter(|reply| reply["success"] == true).collect();
+    assert!(accepted.len() == 1 && accepted[0]["data"] != first, "{answers:?}");
+    assert!(end("finished").await.starts_with("--build"));
+    assert_eq!([end("finished").await, end("failed").await], ["-p x", "-p x"]);
+    let id = &accepted[0]["data"];
+    is(id, "finished").await;
+
+    let mut merged = built.clone();
+    merged["mergeOutput"] = true.into();
+    let refused = submit(&addresses[1], &merged).await;
+    assert!(refused["message"].as_str().unwrap().contains("add or remove the merging"), "{refused}");
+    assert_eq!(&submit(&addresses[2], &plain).await["data"], id, "a build that has finished can be left out");
+    assert_eq!(end("finished").await, "-p x");
+    is(id, "done").await;
+}

@@ -288,6 +288,18 @@ impl ClientTask {
         is_pandas || call.caller.may_read(&self.user, &self.group)
     }
 
+    /// Whether it can go on with these parameters. It cannot gain a step, and only a build that has finished can be left out.
+    pub fn has_steps_for(&self, params: &Params) -> bool {
+        let Form::Whole(view) = &self.form else { return true };
+        let step = |role: Role| view.steps.iter().find(|step| step.step == role.name());
+        let is_asked = |role| steps::roles(params).any(|asked| asked == role);
+        let builds = match step(Role::Build) {
+            Some(build) => is_asked(Role::Build) || of_state(&build.counts, "finished") == build.jobs,
+            None => !is_asked(Role::Build),
+        };
+        builds && step(Role::Merge).is_some() == is_asked(Role::Merge)
+    }
+
     /// Whether its jobs read the outputs of its parent.
     pub fn follows(&self) -> bool {
         matches!(&self.form, Form::Whole(view) if view.parent > 0)

@@ -128,8 +128,8 @@ pub async fn changes(
     will_run: bool,
 ) -> Result<v1::AmendRequest, Refusal> {
     let (params, mut request) = (&new.params, v1::AmendRequest::default());
-    if !steps::roles(&old.params).eq(steps::roles(params)) {
-        return Err(reject("a retry cannot add or remove the build or the merging"));
+    if !task.has_steps_for(params) {
+        return Err(reject("a retry cannot add a build, leave out one that has failed, or add or remove the merging"));
     }
     // The task stays where it was moved, unless the retry names other sites.
     let queue = Some(queue_of(params)).filter(|queue| *queue != queue_of(&old.params));

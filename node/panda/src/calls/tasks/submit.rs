@@ -8,6 +8,7 @@ use crate::job::generate;
 use crate::job::merge;
 use crate::job::params::{self, Params, queue_of};
 use crate::job::plan;
+use crate::job::progress::Progress;
 use crate::job::spec::{self, Role};
 use crate::job::split::SplitRule;
 use crate::job::steps::{self, Prepared, accepted};
@@ -49,14 +50,33 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     // The shard checks the name in any case. This spares Rucio the listing of a task that is known.
     let asks_first = is_unique && (service.catalogue.is_some() || service.view().may_have(kind::PANDA_TASK));
     if asks_first && let Some(task) = ClientTask::named(service, &user, &name).await? {
-        return task.alone(service, known(service, call, &task, &params)).await;
+        return task.alone(service, again(service, call, &task, &params)).await;
     }
     let prepared = prepare(service, call, params.clone(), &user).await?;
     let reply = submit_new(service, call, prepared, is_unique).await?;
     match reply.repeated && is_unique {
-        true => known(service, call, &service.node.task(TaskId(reply.task_id)).await?.into(), &params).await,
+        true => again(service, call, &service.node.task(TaskId(reply.task_id)).await?.into(), &params).await,
         false => Ok(accepted(reply.task_id)),
     }
+}
+
+/// A submission under the name of `task`. If that has ended with nothing to keep and has other steps, a new task gets the name.
+async fn again(service: &PandaService, call: &Call, task: &ClientTask, params: &Params) -> Reply {
+    let is_in_vain = |progress: Progress| progress.ended_ms > 0 && progress.finished == 0;
+    if task.has_steps_for(params) || !is_in_vain(task.progress(service).await?) {
+        return known(service, call, task, params).await;
+    }
+    let replace = async {
+        match ClientTask::named(service, &task.user, &spec::text(params, "taskName")).await? {
+            Some(newer) if newer.id != task.id => known(service, call, &newer, params).await,
+            _ => {
+                let prepared = prepare(service, call, params.clone(), &task.user).await?;
+                Ok(accepted(submit_new(service, call, prepared, false).await?.task_id))
+            }
+        }
+    };
+    // The shard cannot keep this name unique, because the old task has it too.
+    Box::pin(claim::alone(service, &task.user, &task.name, replace)).await
 }
 
 async fn live_parent(service: &PandaService, call: &Call) -> Result<Option<ClientTask>, Refusal> {
