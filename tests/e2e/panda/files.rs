@@ -2,9 +2,10 @@
 
 use super::{QUEUE, panda_cluster, panda_cluster_with};
 use crate::common::http::{self, raw};
-use crate::common::{eventually, until};
+use crate::common::{Cluster, eventually, until};
 use moso_local::LocalOptions;
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt as _;
 
 /// Waits until a pilot gets a job.
 pub async fn acquired(address: &str) -> Value {
@@ -104,4 +105,24 @@ async fn slow_bodies_are_refused_and_old_uploads_deleted() {
     // The name can be used again.
     let again = http::upload(&addresses[0], "/api/v1/file_server/upload_cache_file", "jobO.x.tgz", b"new", "").await;
     assert_eq!(again.json()["success"], true, "{again:?}");
+}
+
+#[tokio::test]
+async fn slow_uploads_do_not_hold_up_a_small_file() {
+    let cluster = Cluster::start_with(LocalOptions { nodes: 1, ..LocalOptions::default() }).await;
+    cluster.has_steps().await;
+    let (address, path) = (&cluster.nodes.panda_addrs()[0], "/api/v1/file_server/upload_cache_file");
+    let part = "--b7f\r\nContent-Disposition: form-data; name=\"file\"; filename=\"sources.slow.tar.gz\"\r\n\r\n";
+    let head = http::head(address, "POST", path, &["Content-Type: multipart/form-data; boundary=b7f"], 64 << 20);
+    // Nodes allow two minutes for each of these beginnings.
+    let (beginning, mut slow) = ([head.as_bytes(), part.as_bytes(), &vec![b'x'; 4 << 20]].concat(), Vec::new());
+    until("all slots are taken", async || {
+        let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
+        slow.extend(stream.write_all(&beginning).await.ok().map(|()| stream));
+        http::upload(address, path, "jobO.x.tar.gz", b"x", "").await.body.contains("too many uploads")
+    })
+    .await;
+    let name = cluster.client.put_file("list".into()).await.unwrap().name;
+    assert_eq!(cluster.client.get_file(&name, 0, 0).await.unwrap(), "list");
+    assert!(http::upload(address, path, "jobO.x.tar.gz", b"x", "").await.body.contains("too many uploads"));
 }
