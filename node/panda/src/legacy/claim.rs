@@ -112,7 +112,8 @@ impl PandaService {
     /// Kills the jobs of the user's tasks of this name that no client's task lists.
     async fn end_unlisted(&self, user: &str, name: &str) -> Result<(), Fault> {
         let mut found = self.node.live_tasks(user).await?;
-        found.retain(|task| task.name == cut(name, NAME_BYTES) && task.body_type == BODY_TYPE);
+        // A task with steps was accepted whole.
+        found.retain(|task| task.name == cut(name, NAME_BYTES) && task.body_type == BODY_TYPE && task.steps.is_empty());
         if found.is_empty() {
             return Ok(());
         }
