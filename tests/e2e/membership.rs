@@ -162,7 +162,9 @@ async fn all_nodes_are_upgraded_one_by_one_and_no_request_fails() {
     let ended = eventually("the old version stops", async || cluster.nodes.take_ended(3).unwrap()).await;
     assert!(!ended.success(), "{ended}");
     let said = cluster.nodes.log_tail(3);
-    assert!(said.contains("features that this version does not support"), "{said}");
+    // A real release stops earlier, at the format of its state.
+    let reasons = ["features that this version does not support", "this version reads up to"];
+    assert!(reasons.iter().any(|reason| said.contains(reason)), "{said}");
     load.progress(JOBS).await;
     load.finish(&mut cluster).await;
 }

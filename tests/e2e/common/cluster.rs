@@ -9,6 +9,7 @@ use moso_client::v1::{
 use moso_client::{Client, ClientOptions, Session, SessionOptions, Submission};
 use moso_local::{LocalCluster, LocalOptions};
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Lines of each node's log that a failed test prints.
@@ -31,7 +32,9 @@ impl Cluster {
 
     /// Starts nodes of an older version: they know features up to this level.
     pub async fn start_older(level: u32) -> Self {
-        let mut nodes = LocalCluster::prepare(LocalOptions::default()).unwrap();
+        let env = vec![("MOSO_PRESENT".to_owned(), super::program("moso-node").display().to_string())];
+        let options = LocalOptions { binary: by_version(), env, ..LocalOptions::default() };
+        let mut nodes = LocalCluster::prepare(options).unwrap();
         (1..=nodes.nodes()).for_each(|node| set_level(&nodes, node, Some(level)));
         nodes.start_nodes().await.unwrap();
         Self::of(nodes).await
@@ -180,6 +183,11 @@ impl Cluster {
         let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         value.and_then(|value| value.trim().parse().ok()).unwrap_or(0.0)
     }
+}
+
+/// If `MOSO_RELEASED` names the `moso-node` of a release: a program that runs it for nodes whose level is limited.
+fn by_version() -> Option<PathBuf> {
+    std::env::var_os("MOSO_RELEASED").map(|_| Path::new(env!("CARGO_MANIFEST_DIR")).join("node-by-version"))
 }
 
 /// Lets a node that does not run know features up to this level only, as an older version does. `None`: all.
