@@ -85,7 +85,10 @@ impl JobsApi {
         match unpack(&self.router.query_again(shard, &QueryCall::Extend(command)).await?)? {
             Reply::Submitted { task: before, jobs, repeated } => {
                 self.count_submission(jobs, repeated);
-                self.resume_followers(&view).await;
+                // The node that took the first call may have failed before it came here.
+                if view.ended_ms > 0 || repeated {
+                    self.resume_followers(&view).await;
+                }
                 Ok(v1::SubmitReply { task_id, first_job_id: ShardId(shard).id(before + 1), jobs, repeated })
             }
             other => Err(Fault::new(Code::Internal, format!("unexpected answer to an extension: {other:?}"))),

@@ -9,13 +9,12 @@ use moso_queue::Fault;
 use moso_queue::command::Amend;
 
 impl JobsApi {
-    /// `before`: the task as it was before it got jobs again. A failure is only logged, because these jobs are accepted.
-    pub(super) async fn resume_followers(&self, before: &v1::TaskView) {
-        if before.ended_ms > 0
-            && !before.steps.is_empty()
-            && let Err(fault) = self.resume_chains(before.task_id).await
+    /// Harmless if the task had not ended. A failure is only logged, because the task's new jobs are accepted.
+    pub(super) async fn resume_followers(&self, task: &v1::TaskView) {
+        if !task.steps.is_empty()
+            && let Err(fault) = self.resume_chains(task.task_id).await
         {
-            tracing::warn!(task = before.task_id, reason = fault.message, "the task's followers need a retry by hand");
+            tracing::warn!(task = task.task_id, reason = fault.message, "the task's followers need a retry by hand");
         }
     }
 
