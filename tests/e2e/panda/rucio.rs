@@ -8,7 +8,6 @@ use crate::common::http::{get, post};
 use crate::common::{Cluster, Program, eventually, until};
 use crate::data::{server, stores};
 use moso_client::proto::object::Queue;
-use moso_client::v1::Selector;
 use moso_local::LocalOptions;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -124,10 +123,12 @@ async fn prun_reads_writes_and_merges_datasets() {
     for job in [task + 1, task + 2] {
         pilots[0].ends(&grid.cluster, job, &["finished"]).await;
     }
-    offered(&addresses, &["Q_CERN"], 1).await;
-    let ready = Selector { states: vec!["activated".into()], ..Selector::default() };
-    let merge =
-        eventually("the merge job is ready", async || grid.cluster.list(ready.clone(), 1).await.pop()).await.job_id;
+    // A pilot that has finished its job asks once more, and may get the merge job before the next pilot does.
+    let merge = eventually("the merge job exists", async || {
+        let steps = grid.cluster.task(task).await.steps;
+        steps.iter().find(|step| step.step == "merge" && step.jobs > 0).map(|step| step.first_job_id)
+    })
+    .await;
     let merger = start(arguments(), &grid.cluster).await;
     merger.ends(&grid.cluster, merge, &["finished"]).await;
     until("the task is done", async || task_status(&addresses[2], task).await["status"] == "done").await;
