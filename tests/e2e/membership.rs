@@ -163,8 +163,11 @@ async fn all_nodes_are_upgraded_one_by_one_and_no_request_fails() {
     assert!(!ended.success(), "{ended}");
     let said = cluster.nodes.log_tail(3);
     // A real release stops earlier, at the format of its state.
-    let reasons = ["features that this version does not support", "this version reads up to"];
-    assert!(reasons.iter().any(|reason| said.contains(reason)), "{said}");
+    let reason = match std::env::var_os("MOSO_RELEASED") {
+        Some(_) => "this version reads up to",
+        None => "features that this version does not support",
+    };
+    assert!(said.contains(reason), "{said}");
     load.progress(JOBS).await;
     load.finish(&mut cluster).await;
 }
