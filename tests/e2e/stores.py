@@ -1,6 +1,10 @@
 """Servers for the tests of data: Rucio with two sites, whose storages are folders, or S3. Prints its port.
 
 usage: stores.py rucio FOLDER [PORT] | stores.py s3     FOLDER may hold the data of an earlier server on PORT
+
+Two variables change Rucio, and must be the same at a restart:
+  STORES_DOOR=HOST:PORT   an XRootD (see servers/xrootd.py) for two more sites: DOOR has root and davs, ROOTONLY root
+  STORES_TLS=FOLDER       HTTPS with the certificates of that XRootD's folder, whose user may log in as root
 """
 
 import logging
@@ -12,9 +16,16 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from werkzeug.serving import make_server
+from werkzeug.serving import BaseWSGIServer, make_server
+
+sys.path.insert(0, str(Path(__file__).with_name("servers")))
+import certificates
 
 SITES = ("CERN", "BNL")
+# The schemes of the sites at an XRootD, best first.
+DOOR_SITES = {"DOOR": ("root", "davs"), "ROOTONLY": ("root",)}
+DOOR = os.environ.get("STORES_DOOR")
+TLS = os.environ.get("STORES_TLS")
 
 CONFIG = """
 [common]
@@ -31,11 +42,12 @@ lfn2pfn_algorithm_default = hash
 userpass_identity = root
 userpass_pwd = secret
 userpass_email = root@localhost
+x509_identity = {user}
 [monitor]
 enable_metrics = False
 [client]
-rucio_host = http://127.0.0.1:{port}
-auth_host = http://127.0.0.1:{port}
+rucio_host = {scheme}://127.0.0.1:{port}
+auth_host = {scheme}://127.0.0.1:{port}
 auth_type = userpass
 username = root
 password = secret
@@ -87,7 +99,10 @@ def one_at_a_time(application: Callable[..., Any]) -> Callable[..., Any]:
 def set_up(folder: Path, port: int) -> None:
     """Writes the configuration, and creates the database, the sites and scopes."""
     (folder / "etc").mkdir(parents=True)
-    (folder / "etc/rucio.cfg").write_text(CONFIG.format(folder=folder, port=port))
+    config = CONFIG.format(folder=folder, port=port, scheme="https" if TLS else "http", user=certificates.USER)
+    if TLS:
+        config += f"ca_cert = {Path(TLS).resolve()}/ca.pem\n"
+    (folder / "etc/rucio.cfg").write_text(config)
 
     import rucio.db.sqla
     from rucio.common.types import InternalAccount, InternalScope
@@ -107,9 +122,14 @@ def set_up(folder: Path, port: int) -> None:
         root = InternalAccount("root")
         for scope in ("user.me", "user.mock"):
             add_scope(InternalScope(scope), root, session)
-        for site in SITES:
+        sites = {site: [storage(folder / site)] for site in SITES}
+        if DOOR:
+            for site, schemes in DOOR_SITES.items():
+                sites[site] = [door(DOOR, site, scheme, rank) for rank, scheme in enumerate(schemes, 1)]
+        for site, protocols in sites.items():
             rse = add_rse(site, session=session)
-            add_protocol(rse, storage(folder / site), session=session)
+            for protocol in protocols:
+                add_protocol(rse, protocol, session=session)
             set_local_account_limit(root, rse, -1, session)
 
 
@@ -127,6 +147,36 @@ def storage(folder: Path) -> dict[str, object]:
     }
 
 
+def door(address: str, site: str, scheme: str, rank: int) -> dict[str, object]:
+    """One way to a site's folder at an XRootD."""
+    host, port = address.rsplit(":", 1)
+    domain = {"read": rank, "write": rank, "delete": rank}
+    return {
+        "scheme": scheme,
+        "hostname": host,
+        "port": int(port),
+        # After a single slash, a path in a root:// address is relative.
+        "prefix": f"//{site}/" if scheme == "root" else f"/{site}/",
+        "impl": f"rucio.rse.protocols.{'xrootd' if scheme == 'root' else 'webdav'}.Default",
+        "domains": {"lan": domain, "wan": domain},
+    }
+
+
+def add_tls(server: BaseWSGIServer, folder: Path) -> None:
+    """Does what Apache does in front of Rucio: verifies a client's certificate, and passes on its DN."""
+    application = server.app
+
+    def serve(environ: dict[str, Any], start_response: Callable[..., Any]) -> Any:
+        if pem := environ.get("SSL_CLIENT_CERT"):
+            environ["SSL_CLIENT_S_DN"] = certificates.subject(pem)
+        return application(environ, start_response)
+
+    server.app = serve
+    server.ssl_context = certificates.server_context(folder)
+    # The handshake is left to each connection's thread, or a silent client would hold up all others.
+    server.socket = server.ssl_context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
+
+
 def s3_server() -> Callable[..., Any]:
     from moto.server import DomainDispatcherApplication, create_backend_app
 
@@ -141,7 +191,11 @@ def main() -> None:
         port = listener.getsockname()[1]
         application = rucio_server(Path(sys.argv[2]).resolve(), port) if sys.argv[1] == "rucio" else s3_server()
         server = make_server("127.0.0.1", port, application, threaded=True, fd=listener.fileno())
+        if TLS and sys.argv[1] == "rucio":
+            add_tls(server, Path(TLS))
         print(port, flush=True)
+        # Rucio prints when it sorts replicas, and nobody reads that either.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
         server.serve_forever()
 
 
