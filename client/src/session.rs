@@ -428,7 +428,7 @@ impl Session {
             return Ok(());
         }
         let measures = heartbeat.as_ref().map(|_| std::mem::take(&mut self.measures));
-        let measures = measures.filter(|measures| !measures.jobs.is_empty());
+        let measures = measures.filter(|measures| *measures != Measures::default());
         self.wire.send(WorkerFrame { results, heartbeat, lease, measures, ..WorkerFrame::default() }).await
     }
 

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
+/// Maximum number of jobs whose waiting one heartbeat reports.
+const WAITS_MAX: usize = 256;
 /// Shortest heartbeat interval, whatever a lease asks for.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
 
@@ -90,6 +92,7 @@ impl Held {
             phase: AtomicU8::new(Phase::Running as u8),
             cpu_ms: AtomicU64::new(0),
             memory_peak_kib: AtomicU64::new(0),
+            waits: Default::default(),
         });
         let entry = Entry {
             attempt,
@@ -164,6 +167,9 @@ impl Held {
                 measures.cpu_ms.push(used[0]);
                 measures.memory_peak_kib.push(used[1]);
             }
+            let waits =
+                progress.waits.lock().ok().and_then(|text| text.clone()).filter(|_| measures.waits.len() < WAITS_MAX);
+            measures.waits.extend(waits.map(|text| moso_proto::v1::Wait { job_id: *id, attempt: *attempt, text }));
         }
         measures
     }
@@ -305,7 +311,13 @@ mod tests {
         rows.sort();
         assert_eq!(rows, [((&1, &1), &1), ((&2, &3), &2)]);
         assert_eq!(held.heartbeat_interval(), Some(Duration::from_secs(15)));
-        let measures = Measures { jobs: vec![1], attempts: vec![1], cpu_ms: vec![2_000], memory_peak_kib: vec![300] };
+        let measures = Measures {
+            jobs: vec![1],
+            attempts: vec![1],
+            cpu_ms: vec![2_000],
+            memory_peak_kib: vec![300],
+            waits: Vec::new(),
+        };
         assert_eq!(held.measures(), measures);
     }
 

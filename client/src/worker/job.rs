@@ -2,10 +2,13 @@
 
 use bytes::Bytes;
 use moso_proto::v1::{Lease, Resources};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
+
+/// Maximum length of what a job says about its waiting, bytes.
+const WAITS_BYTES_MAX: usize = 1_000;
 
 /// Why a job must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +41,7 @@ pub(crate) struct Progress {
     pub phase: AtomicU8,
     pub cpu_ms: AtomicU64,
     pub memory_peak_kib: AtomicU64,
+    pub waits: Mutex<Option<String>>,
 }
 
 /// A leased job.
@@ -111,6 +115,13 @@ impl Job {
     /// Reports the job's progress with the next heartbeat. Initially it is [`Phase::Running`].
     pub fn set_phase(&self, phase: Phase) {
         self.progress.phase.store(phase as u8, Ordering::Relaxed);
+    }
+
+    /// Reports with the next heartbeats what holds up the job, such as the outage of a storage, in up to 1,000 bytes.
+    /// `None`: it goes on.
+    pub fn set_waits(&self, text: Option<&str>) {
+        let text = text.map(|text| text[..text.floor_char_boundary(WAITS_BYTES_MAX)].to_owned());
+        *self.progress.waits.lock().unwrap_or_else(PoisonError::into_inner) = text;
     }
 
     /// Reports with the next heartbeat what the job has used so far. Users see it while the job runs.

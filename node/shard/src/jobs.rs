@@ -352,6 +352,18 @@ impl<T> Core<Jobs, T> {
         }
     }
 
+    /// Records what holds up the jobs of a heartbeat. Those that `waits` does not name go on.
+    pub fn waiting(&mut self, session: u64, beats: &[(u64, u32, u8)], waits: Vec<(u64, u32, String)>) {
+        let jobs = &mut self.machine.jobs;
+        let others =
+            beats.iter().filter(|_| jobs.jobs().has_waits()).map(|&(seq, attempt, _)| (seq, attempt, String::new()));
+        for (seq, attempt, text) in others.collect::<Vec<_>>().into_iter().chain(waits) {
+            if jobs.job(seq).is_some_and(|job| job.attempt == attempt && job.session == session) {
+                jobs.set_waits(seq, text);
+            }
+        }
+    }
+
     fn propose(&mut self, command: &Command, waiter: Option<T>) {
         self.gather(0, waiter, |entry| entry.push_command(command));
     }

@@ -123,17 +123,21 @@ pub struct HeartbeatCall {
     /// Resource usage of jobs in `beats`, as reported by their worker.
     #[serde(skip)]
     pub measured: Vec<(u64, u32, Used)>,
+    /// What holds up jobs in `beats`.
+    #[serde(skip)]
+    pub waits: Vec<(u64, u32, String)>,
 }
 
 impl HeartbeatCall {
-    /// The resource usage is encoded last, where older nodes ignore it.
+    /// The resource usage and the waits are encoded last, where older nodes ignore them.
     pub fn pack(&self) -> Bytes {
-        pack(&(self, &self.measured))
+        if self.waits.is_empty() { pack(&(self, &self.measured)) } else { pack(&(self, &self.measured, &self.waits)) }
     }
 
     pub fn unpack(bytes: &[u8]) -> Result<Self, Fault> {
-        let (call, measured) = unpack_with(bytes)?;
-        Ok(HeartbeatCall { measured, ..call })
+        let (call, rest) = postcard::take_from_bytes(bytes).map_err(unreadable)?;
+        let (measured, waits) = if rest.is_empty() { Default::default() } else { unpack_with(rest)? };
+        Ok(HeartbeatCall { measured, waits, ..call })
     }
 }
 

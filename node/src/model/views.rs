@@ -108,6 +108,7 @@ pub fn live_job(machine: &Machine, job: &Job, meta: &MetaView) -> v1::JobView {
     if job.state.is_leased() {
         view.worker = machine.worker(job.session).to_owned();
         Used { cpu_ms: view.cpu_ms, memory_peak_kib: view.memory_peak_kib } = machine.jobs().used(job);
+        view.waits = machine.jobs().waits(job).to_owned();
     }
     if let Some(task) = machine.task(job.task) {
         view.created_ms = task.created_ms;

@@ -211,7 +211,13 @@ impl Node for ThisNode {
 
     async fn heartbeat(&self, job: JobId, attempt: u32, phase: u8, used: Used) -> Option<Heartbeat> {
         let measured = Vec::from_iter((used != Used::default()).then_some((job.seq(), attempt, used)));
-        let call = HeartbeatCall { session: 0, beats: vec![(job.seq(), attempt, phase)], settled: None, measured };
+        let call = HeartbeatCall {
+            session: 0,
+            beats: vec![(job.seq(), attempt, phase)],
+            settled: None,
+            measured,
+            waits: Vec::new(),
+        };
         let (lost, kill, _) = self.router.heartbeat(job.shard()?.0, call).await?;
         Some(match (lost.is_empty(), kill.is_empty()) {
             (true, true) => Heartbeat::Held,

@@ -30,6 +30,7 @@ pub fn reason(job: &JobView) -> String {
     let failed = job.state == JobState::Failed.name();
     match job.errors.first().filter(|error| (failed || job.reason.is_empty()) && !error.text.is_empty()) {
         Some(error) => error.text.clone(),
+        None if job.reason.is_empty() => job.waits.clone(),
         None => job.reason.clone(),
     }
 }
@@ -42,6 +43,7 @@ pub fn details(job: &JobView) -> String {
         ("step", &if job.step.is_empty() { String::new() } else { format!("{}, index {}", job.step, job.index) }),
         ("state", &job.state),
         ("reason", &job.reason),
+        ("held up", &job.waits),
         ("attempt", &format!("{} of {}", job.attempt, job.max_attempts)),
         ("queue", &job.queue),
         ("failed at", &job.avoids),

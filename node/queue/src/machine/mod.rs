@@ -195,6 +195,10 @@ impl Machine {
     pub fn set_used(&mut self, seq: u64, used: Used) {
         self.jobs.set_used(seq, used);
     }
+    /// Records what holds up a job's current attempt. Empty: nothing. That is volatile too.
+    pub fn set_waits(&mut self, seq: u64, text: String) {
+        self.jobs.set_waits(seq, text);
+    }
     pub fn job(&self, seq: u64) -> Option<&Job> {
         self.jobs.get(seq)
     }

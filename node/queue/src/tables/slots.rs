@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 const PAGE: usize = 128;
 const CHUNK: usize = 1_024;
 const NONE: u32 = u32::MAX;
+/// Maximum number of jobs of which a shard knows what holds them up. An outage may concern all that run.
+const WAITS_MAX: usize = 10_000;
 
 /// Live jobs of a shard.
 #[derive(Default)]
@@ -19,6 +21,8 @@ pub struct Slots {
     pages: BTreeMap<u64, Box<Page>>,
     /// Volatile: attempts, and what they have used.
     used: BTreeMap<u64, (u32, Used)>,
+    /// Volatile: attempts, and what holds them up.
+    waits: BTreeMap<u64, (u32, String)>,
     marks: Marks<u64>,
 }
 
@@ -167,6 +171,7 @@ impl Slots {
         }
         self.free.push(slot);
         self.used.remove(&seq);
+        self.waits.remove(&seq);
         self.marks.add(seq);
         Some(self.jobs[slot as usize].clone())
     }
@@ -182,6 +187,24 @@ impl Slots {
     pub fn used(&self, job: &Job) -> Used {
         let said = self.used.get(&job.seq).filter(|(attempt, _)| job.state.is_leased() && *attempt == job.attempt);
         said.map(|(_, used)| *used).unwrap_or_default()
+    }
+
+    pub(crate) fn set_waits(&mut self, seq: u64, text: String) {
+        self.waits.remove(&seq);
+        let attempt = self.get(seq).filter(|job| job.state.is_leased()).map(|job| job.attempt);
+        if let Some(attempt) = attempt.filter(|_| !text.is_empty() && self.waits.len() < WAITS_MAX) {
+            self.waits.insert(seq, (attempt, text));
+        }
+    }
+
+    /// What holds up a running job, as far as this replica knows.
+    pub fn waits(&self, job: &Job) -> &str {
+        let said = self.waits.get(&job.seq).filter(|(attempt, _)| job.state.is_leased() && *attempt == job.attempt);
+        said.map_or("", |(_, text)| text)
+    }
+
+    pub fn has_waits(&self) -> bool {
+        !self.waits.is_empty()
     }
 
     pub fn len(&self) -> usize {
@@ -216,6 +239,7 @@ impl Slots {
             + self.free.capacity() * 4
             + self.pages.len() * (size_of::<Page>() + 32)
             + self.used.len() * 48
+            + self.waits.len() * crate::limits::TEXT_BYTES_MAX
     }
 
     /// Frees memory if most of it is unused.

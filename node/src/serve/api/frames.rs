@@ -73,12 +73,15 @@ pub fn settle(
     }
 }
 
-/// Resource usage of running jobs, by shard.
-pub type Measured = BTreeMap<u16, Vec<(u64, u32, Used)>>;
+/// Maximum number of waiting jobs of which one heartbeat tells.
+const WAITS_MAX: usize = 256;
 
-/// Reads the resource usage that a worker reports for its running jobs.
+/// What a worker says about its running jobs, by shard.
+pub type Measured = BTreeMap<u16, (Vec<(u64, u32, Used)>, Vec<(u64, u32, String)>)>;
+
+/// Reads the resource usage that a worker reports for its running jobs, and what they wait for.
 pub fn measured(measures: Option<v1::Measures>) -> Result<Measured, Fault> {
-    let v1::Measures { jobs, attempts, cpu_ms, memory_peak_kib } = measures.unwrap_or_default();
+    let v1::Measures { jobs, attempts, cpu_ms, memory_peak_kib, waits } = measures.unwrap_or_default();
     if [attempts.len(), cpu_ms.len(), memory_peak_kib.len()] != [jobs.len(); 3] {
         return Err(invalid("the lists of measures differ in length"));
     }
@@ -86,7 +89,13 @@ pub fn measured(measures: Option<v1::Measures>) -> Result<Measured, Fault> {
     for (at, &job) in jobs.iter().enumerate() {
         if let Some(shard) = JobId(job).shard() {
             let used = Used { cpu_ms: cpu_ms[at], memory_peak_kib: memory_peak_kib[at] };
-            by_shard.entry(shard.0).or_default().push((JobId(job).seq(), attempts[at], used));
+            by_shard.entry(shard.0).or_default().0.push((JobId(job).seq(), attempts[at], used));
+        }
+    }
+    for v1::Wait { job_id, attempt, text } in waits.into_iter().take(WAITS_MAX) {
+        if let Some(shard) = JobId(job_id).shard() {
+            let text = moso_queue::codec::cut(&text, moso_queue::limits::TEXT_BYTES_MAX).to_owned();
+            by_shard.entry(shard.0).or_default().1.push((JobId(job_id).seq(), attempt, text));
         }
     }
     Ok(by_shard)

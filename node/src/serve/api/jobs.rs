@@ -378,6 +378,7 @@ fn hide(job: &mut v1::JobView) {
     job.output = Bytes::new();
     job.details = Bytes::new();
     job.body = Bytes::new();
+    job.waits.clear();
     job.errors.iter_mut().for_each(|error| error.text.clear());
 }
 

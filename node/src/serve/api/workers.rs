@@ -364,10 +364,14 @@ impl Session {
         Ok(async move {
             reply.settled = settled.is_some();
             let asked = by_shard.into_iter().map(|(shard, beats)| {
-                let (router, measured) = (&router, measured.remove(&shard).unwrap_or_default());
+                let (router, (measured, waits)) = (&router, measured.remove(&shard).unwrap_or_default());
                 async move {
                     let jobs: Vec<u64> = beats.iter().map(|b| b.0).collect();
-                    (shard, jobs, router.heartbeat(shard, HeartbeatCall { session, beats, settled, measured }).await)
+                    (
+                        shard,
+                        jobs,
+                        router.heartbeat(shard, HeartbeatCall { session, beats, settled, measured, waits }).await,
+                    )
                 }
             });
             let mut commands = Vec::new();

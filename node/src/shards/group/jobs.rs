@@ -238,10 +238,11 @@ impl Group<JobShard> {
                 let _ = reply.send(self.core().sure(now_ms).then(|| self.collect(&call, now_ms)).flatten());
             }
             Request::Own(JobRequest::Heartbeat { call, reply }) => {
-                let HeartbeatCall { session, beats, settled, measured } = call;
+                let HeartbeatCall { session, beats, settled, measured, waits } = call;
                 let answer = self.raft.core().heartbeat(session, &beats, settled, cx.clock.mono_ms());
                 if answer.is_some() {
                     self.raft.core().measured(session, &measured);
+                    self.raft.core().waiting(session, &beats, waits);
                 }
                 let _ = reply.send(answer);
             }
