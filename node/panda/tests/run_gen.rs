@@ -9,7 +9,7 @@ use std::process::Command;
 const WRAPPER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/job/run_gen.py");
 
 /// Arguments, exit code, and what it leaves: files in the job's folder, or the last line that it writes.
-const CASES: [(&str, i32, &str); 18] = [
+const CASES: [(&str, i32, &str); 22] = [
     (r#"-o "{'out': 'u.out'}" -p "echo%20a%3Eout""#, 0, "u.out"),
     (r#"-o "{'out': 'u.out'}" -p true"#, 102, "did not write out"),
     (r#"-o "{'out': 'u.out'}" -p true --allowNoOutput=u.out"#, 0, ""),
@@ -27,6 +27,10 @@ const CASES: [(&str, i32, &str); 18] = [
     (r#"-p "kill%20-9%20%24%24""#, 137, "ended with 137"),
     (r#"--merge "{'m': ['in1', 'in2'], 'n': ['in1']}""#, 0, "m n"),
     (r#"--merge "{'m': ['in1', 'in2']}" -j "exit 8; cat %IN > %OUT""#, 8, "ended with 8"),
+    (r#"--merge "{'m': ['in1', 'in2']}" -j true"#, 102, "did not write m"),
+    (r#"-p "echo%20x%20%3EuserJobMetadata.json""#, 102, "is not JSON"),
+    (r#"-p "echo%20{}%20%3EuserJobMetadata.json""#, 0, "jobReport.json"),
+    (r#"-i "['a;touch RAN']" --givenPFN -p "cat%20%25IN""#, 41, "would run"),
     (r"--no-such-option", 2, "wrong arguments"),
 ];
 
@@ -57,4 +61,40 @@ fn options_do_what_pandas_wrapper_does() {
             _ => assert!(said.trim_end().lines().last().unwrap_or_default().contains(left), "{arguments}: {said}"),
         }
     }
+}
+
+/// What a script prints in a job's folder, in which `wrap` runs the wrapper.
+fn printed(script: &str) -> String {
+    let (folder, script) =
+        (tempfile::tempdir().unwrap(), format!("wrap() {{ python3 {WRAPPER} \"$@\" >&2; }}; {script}"));
+    let output = Command::new("bash").args(["-ec", &script]).current_dir(folder.path()).output().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn a_merge_understands_the_format_or_makes_an_archive() {
+    for (ending, write, read, merged) in [
+        ("txt", "printf $n", "cat", "1\n2"),
+        ("csv", r"printf 'x,y\n%s,0\n' $n", "cat", "x,y\n1,0\n2,0\n"),
+        ("csv", "echo 7,0", "cat", "7,0\n7,0\n"),
+        ("txt.gz", "echo $n | gzip", "zcat", "1\n2\n"),
+        ("json", "echo [$n]", "tar -xOf", "[1]\n[2]\n"),
+        ("npz", r"printf '\0%s' $n", "tar -tf", "1.npz\n2.npz\n"),
+    ] {
+        let merge = format!("wrap --merge \"{{'m.{ending}': ['1.{ending}', '2.{ending}']}}\"");
+        assert_eq!(
+            printed(&format!("for n in 1 2; do {write} > $n.{ending}; done; {merge}; {read} m.{ending}")),
+            merged
+        );
+    }
+    let script = r#"echo 1 > a; echo 2 > b; wrap --merge "{'m': ['a', 'b']}" -j "sh -c 'cat \$2 \$3 > \$1'"; cat m"#;
+    assert_eq!(printed(script), "1\n2\n");
+}
+
+#[test]
+fn an_output_is_whole_and_leads_nowhere_else() {
+    let late = r#"wrap -o "{'out': 'u'}" -p 'exec 3> out; (sleep 0.5; echo late >&3) &'; cat u"#;
+    assert_eq!(printed(late), "late\n");
+    assert_eq!(printed(r#"wrap -o "{'x': 'v', 'out': 'u'}" -p 'echo real > x; ln -s x out'; cat u v"#), "real\nreal\n");
 }

@@ -4,8 +4,10 @@ merges their outputs."""
 
 import ast
 import base64
+import fnmatch
 import getopt
 import glob
+import gzip
 import json
 import os
 import re
@@ -31,6 +33,14 @@ LAST_CHARACTERS = 180
 # Where pilots put the secrets of a job's owner, and what marks those that are files.
 SECRETS = "panda_secrets.json"
 SECRET_FILE = "___file___:"
+# What a job says about its result, and the file in which pilots send that on.
+METADATA = "userJobMetadata.json"
+REPORT = "jobReport.json"
+# Text that is no longer valid if several files are put one after the other.
+STRUCTURED = re.compile(r"\.(json|xml|html?|svg|ya?ml|toml|ipynb|pdf|e?ps|lhe|hepmc\d?|yoda|vcf|sam|tex)(\.gz)?(\.\d+)*$", re.IGNORECASE)
+TABLE = re.compile(r"\.[ct]sv(\.\d+)*$", re.IGNORECASE)
+# Seconds for which a process may hold a file open for writing, after the command has ended, without the file growing.
+WRITER_IDLE = 60
 
 SHORT = "i:o:r:j:l:p:a:m:n:f:u:"
 LONG = ["build", "bexec=", "key=", "merge=", "mergeSingleFile", "sourceURL=", "libTgz=", "inMap=", "givenPFN", "directIn", "writeInputToTxt=", "allowNoOutput=",
@@ -77,8 +87,9 @@ def transfer(url, name, key=None):
 def unpack(name, folder):
     try:
         with tarfile.open(name) as archive:
-            if hasattr(tarfile, "data_filter"):
-                archive.extractall(folder, filter="data")
+            # The filter `data` would refuse the links to the site's software that a build leaves.
+            if hasattr(tarfile, "tar_filter"):
+                archive.extractall(folder, filter="tar")
             else:
                 archive.extractall(folder)
     except Exception as error:  # noqa: BLE001 - each compression has its own errors
@@ -136,24 +147,85 @@ def place_secrets(top, run):
     return variables
 
 
+def move_output(source: str, target: str) -> None:
+    """A link would lead nowhere from its new place, and pilots store only files."""
+    if os.path.isdir(source):
+        with tarfile.open(target, "w:gz") as archive:
+            archive.add(os.path.realpath(source), os.path.basename(source))
+    elif os.path.islink(source):
+        shutil.copyfile(source, target)
+    else:
+        os.replace(source, target)
+
+
+def keep_report(run: str, top: str) -> None:
+    """Puts the job's own report and metadata where the pilot looks for them."""
+    found = {}
+    for name in (REPORT, METADATA):
+        if os.path.exists(os.path.join(run, name)):
+            try:
+                with open(os.path.join(run, name), "rb") as file:
+                    found[name] = json.load(file)
+            except ValueError as error:
+                if name == METADATA:
+                    end(EXIT_OUTPUT, f"{name} is not JSON: {error}")
+    if METADATA in found:
+        report = found[REPORT] if isinstance(found.get(REPORT), dict) else {"reportVersion": "1.0.0"}
+        with open(os.path.join(top, REPORT), "w") as text:
+            json.dump({**report, "user_job_metadata": found[METADATA]}, text)
+
+
+def open_for_writing(folder: str) -> "dict[str, int]":
+    """The files below a folder that processes are writing, with their sizes."""
+    found = {}
+    for link in glob.glob("/proc/[0-9]*/fd/*"):
+        try:
+            path = os.readlink(link)
+            if path.startswith(folder + "/") and os.lstat(link).st_mode & 0o200:
+                found[path] = os.path.getsize(path)
+        except OSError:
+            continue
+    return found
+
+
+def await_writers(outputs: "list[str]", run: str) -> None:
+    """Waits for processes that outlive the command and still write its outputs, as the one behind `>(gzip > out)` does."""
+    def is_output(path: str) -> bool:
+        name = os.path.relpath(path, run)
+        return any(re.search(one[len("regex|"):], name) if one.startswith("regex|") else fnmatch.fnmatch(name, one) for one in outputs)
+
+    before: dict[str, int] = {}
+    run, since = os.path.realpath(run), time.monotonic()
+    while True:
+        now = {path: size for path, size in open_for_writing(run).items() if is_output(path)}
+        if not now:
+            return
+        if now != before:
+            before, since = now, time.monotonic()
+        elif time.monotonic() - since > WRITER_IDLE:
+            end(EXIT_OUTPUT, f"the command has ended, but a process keeps {os.path.basename(min(now))} open for writing")
+        time.sleep(0.2)
+
+
 def keep_outputs(outputs, optional, run, top):
     """Moves the outputs to where the pilot looks for them. Returns the names of those that are missing."""
     missing = []
-    for name, target in outputs.items():
+    # Links come first, because they may lead to another output.
+    for name, target in sorted(outputs.items(), key=lambda output: not os.path.islink(os.path.join(run, output[0]))):
         if name.startswith("regex|"):
             made = [file for file in os.listdir(run) if re.search(name[len("regex|"):], file)]
             for file in made:
-                os.replace(os.path.join(run, file), os.path.join(top, file))
+                move_output(os.path.join(run, file), os.path.join(top, file))
         elif "*" in name:
             made = sorted(glob.glob(os.path.join(run, name)))
             if made:
-                with tarfile.open(os.path.join(top, target), "w:gz") as archive:
+                with tarfile.open(os.path.join(top, target), "w:gz", dereference=True) as archive:
                     for path in made:
                         archive.add(path, os.path.relpath(path, run))
         else:
             made = [name] if os.path.exists(os.path.join(run, name)) else []
             if made:
-                os.replace(os.path.join(run, name), os.path.join(top, target))
+                move_output(os.path.join(run, name), os.path.join(top, target))
         if not made and target not in optional:
             missing.append(name)
     return missing
@@ -184,26 +256,77 @@ def build(given, work, run):
     """Makes the library that the task's jobs unpack: the sandbox, and what the user's command builds in it."""
     if given.get("--bexec"):
         run_command(urllib.parse.unquote(given["--bexec"]), run, {})
+
+    def movable(member: tarfile.TarInfo) -> tarfile.TarInfo:
+        """Jobs unpack the library in other folders."""
+        if member.issym() and member.linkname.startswith(work + "/"):
+            member.linkname = os.path.relpath(member.linkname, os.path.dirname(os.path.join(work, member.name)))
+        return member
+
     with tarfile.open("library", "w:gz") as archive:
-        archive.add(work, ".")
+        archive.add(work, ".", filter=movable)
     transfer(given["-o"], "library", given["--key"])
 
 
+def start_of(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read(1 << 16)
+
+
+def is_lines(path: str) -> bool:
+    """Whether a file has text, or compressed text, that can go on in another file."""
+    start = start_of(path)
+    if start.startswith(b"\x1f\x8b"):
+        with gzip.open(path) as file:
+            start = file.read(1 << 16)
+    return not re.search(rb"[\x00-\x06\x0e-\x1a]", start) and not STRUCTURED.search(path)
+
+
+def join_lines(sources: "list[str]", target: str) -> None:
+    """Puts files one after the other. The heading that tables have in common is written once."""
+    firsts = {start_of(source).split(b"\n")[0] for source in sources if os.path.getsize(source)}
+    has_heading = TABLE.search(target) and len(firsts) == 1 and not re.search(rb"(^|[,;\t])\s*[-+.\d]+\s*([,;\t]|$)", min(firsts))
+    with open(target, "wb") as merged:
+        for source in [source for source in sources if os.path.getsize(source)]:
+            with open(source, "rb") as part:
+                if has_heading and merged.tell():
+                    part.readline()
+                shutil.copyfileobj(part, merged)
+                part.seek(-1, os.SEEK_END)
+                if part.read() != b"\n" and source != sources[-1] and not start_of(source).startswith(b"\x1f\x8b"):
+                    merged.write(b"\n")
+
+
+def merge_by_format(sources: "list[str]", target: str, run: str) -> None:
+    """Uses `hadd` for ROOT's files, joins lines of text, and makes an archive of anything else."""
+    if len(sources) == 1:
+        shutil.copyfile(sources[0], target)
+    elif re.search(r"\.root(\.\d+)*$", target):
+        run_command(shlex.join(["hadd", target, *sources]), run, {})
+    elif all(is_lines(source) for source in sources):
+        join_lines(sources, target)
+    else:
+        with tarfile.open(target, "w:gz", dereference=True) as archive:
+            for source in sources:
+                archive.add(source, os.path.basename(source))
+
+
 def merge(given, top, run):
-    """Makes one file of many: with the user's script, ROOT's `hadd`, or by putting them one after the other."""
+    """Makes one file of many, with the user's script or by their format."""
     script = given.get("-j", "")
     for name, sources in ast.literal_eval(given["--merge"]).items():
         target = os.path.join(top, name)
         sources = [os.path.join(top, source) for source in sources]
-        if script and (len(sources) > 1 or "--mergeSingleFile" in given):
+        if not sources:
+            continue
+        if not script or len(sources) == 1 and "--mergeSingleFile" not in given:
+            merge_by_format(sources, target, run)
+        elif "%IN" in script or "%OUT" in script:
             run_command(script.replace("%IN", ",".join(sources)).replace("%OUT", target), run, {})
-        elif ".root" in name and len(sources) > 1:
-            run_command(shlex.join(["hadd", target, *sources]), run, {})
-        elif sources:
-            with open(target, "wb") as merged:
-                for source in sources:
-                    with open(source, "rb") as part:
-                        shutil.copyfileobj(part, merged)
+        else:
+            run_command(f"{script} {shlex.join(['-o', target, *sources])}", run, {})
+        if not os.path.exists(target):
+            end(EXIT_OUTPUT, f"the merge script did not write {name}")
 
 
 def main():
@@ -234,6 +357,8 @@ def main():
     listings = dict(pair.split(":") for pair in given.get("--writeInputToTxt", "").split(",") if pair)
     for stream, names in streams.items():
         inputs = ",".join(find_inputs(names, given, top, run))
+        if re.search(rf"%{stream}\b", command) and re.search(r"[$`;|<>'\"\\\n]", inputs):
+            end(EXIT_INPUT, f"a name in %{stream} would run as a part of the command: rename it, or use --writeInputToTxt: {inputs}")
         command = re.sub(rf"%{stream}\b", literal(inputs), command)
         if stream in listings:
             with open(os.path.join(run, listings[stream]), "w") as listing:
@@ -246,6 +371,8 @@ def main():
             outputs[real if count else name] = real
 
     run_command(command, run, place_secrets(top, run))
+    await_writers(list(outputs), run)
+    keep_report(run, top)
     missing = keep_outputs(outputs, as_list(given.get("--allowNoOutput", "")), run, top)
     if missing:
         end(EXIT_OUTPUT, f"the command did not write {', '.join(missing)}")
