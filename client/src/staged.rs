@@ -53,6 +53,16 @@ pub struct StagedCommand {
     /// The task is split by events: all of them, and the maximum for a job. With 0 for all, the manifest has each job's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub events: Option<(u64, u64)>,
+    /// The worker fills in placeholders even without files, and heeds escapes and the braces of other languages.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub fills: bool,
+    /// Stands for the command and the inputs with which the task was submitted. An output replaces only a file that a
+    /// task with the same digest has written. `None`: it replaces any file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<u64>,
+    /// Outputs replace other files too, except the task's inputs.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub overwrites: bool,
 }
 
 /// A job's body is not a command. Its submitter must correct it.
@@ -63,15 +73,15 @@ pub struct BadBody(String);
 impl StagedCommand {
     /// The body type of commands with files.
     pub const BODY_TYPE: &'static str = "command with files";
-    /// The body type of commands that depend on another step or task, write several outputs, or get events or seeds.
-    /// Older workers would run them without these, and refuse this type.
+    /// The body type of commands that depend on another step or task, write several outputs, or get events, seeds or
+    /// escapes. Older workers would run them without these, and refuse this type.
     pub const STEP_BODY_TYPE: &'static str = "command in steps";
 
     /// The type with which this body must be submitted.
     pub fn body_type(&self) -> &'static str {
         let is_step = self.builds || self.uses_build || self.reads_outputs || self.merges_to.is_some();
         let is_step = is_step || self.watches.is_some() || !self.also_closes.is_empty();
-        let is_numbered = self.seed.is_some() || self.events.is_some();
+        let is_numbered = self.seed.is_some() || self.events.is_some() || self.fills;
         if is_step || is_numbered || self.has_extra_outputs { Self::STEP_BODY_TYPE } else { Self::BODY_TYPE }
     }
 

@@ -6,6 +6,7 @@ mod format;
 mod web;
 
 use std::ffi::OsString;
+use std::io::IsTerminal as _;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -22,7 +23,14 @@ fn main() -> ExitCode {
     let args = cli::Args::read();
     let log = tracing_subscriber::EnvFilter::try_from_env("MOSO_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn"));
-    tracing_subscriber::fmt().with_env_filter(log).with_writer(std::io::stderr).init();
+    let log = tracing_subscriber::fmt().with_env_filter(log).with_writer(std::io::stderr);
+    let log = log.with_ansi(std::io::stderr().is_terminal());
+    // A command that ends at once tells its user, who needs neither the time nor a module's name.
+    if args.keeps_running() {
+        log.init()
+    } else {
+        log.without_time().with_target(false).init()
+    }
     // For the login provider; connections to nodes name their own. This fails only if it was done before.
     let _ = rustls::crypto::ring::default_provider().install_default();
     match cli::run(args) {

@@ -148,6 +148,7 @@ impl Amendment {
             Some(manifest) => Jobs { count: task.jobs, ..manifest.jobs().await? },
             None => Jobs::default(),
         };
+        let has_inputs = work.reads_outputs || manifest.as_ref().is_some_and(Manifest::has_inputs);
         let targets = manifest.map(|manifest| manifest.targets().clone()).unwrap_or_default();
         let mut bodies = BTreeMap::new();
         for (&role, argv) in &self.commands {
@@ -155,10 +156,15 @@ impl Amendment {
             let body = match (role, targets.output.as_ref().zip(targets.merged.as_ref())) {
                 (Role::Build, _) => steps::build_body(&work, &command),
                 (Role::Work, _) => {
-                    placeholders::check(argv, &jobs, 0, &targets)?;
                     let mut body = work.clone();
                     body.command.argv = command.argv;
-                    body
+                    body.fills |= placeholders::check_words(&body, has_inputs, &targets)?;
+                    if body.fills && task.body_type == Command::BODY_TYPE {
+                        refuse!(
+                            "task {id} was submitted without placeholders: use $MOSO_ARRAY_INDEX, or submit a new task"
+                        );
+                    }
+                    placeholders::check(&body, &jobs, 0, &targets).map(|()| body)?
                 }
                 (Role::Watch | Role::Close, _) => refuse!("the {} step runs no command", role.name()),
                 (_, Some((target, merged))) => {

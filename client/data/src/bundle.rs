@@ -1,13 +1,15 @@
 //! The files that a task sends along, such as the user's scripts: an archive that each job gets in its own folder.
 
 use crate::error::{IoContext as _, Result, refuse};
+use crate::links;
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use flate2::{Compression, GzBuilder};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 /// Maximum size of an archive, bytes. Workers fetch it from the nodes, which are not meant to carry data.
@@ -17,19 +19,16 @@ pub const STAMP_BYTES: u64 = 64;
 
 type Archive = tar::Builder<GzEncoder<Vec<u8>>>;
 
-/// Packs files and folders, each under its own name. A path without a name, such as `.`, stands for the folder's
-/// content without hidden files.
+/// Packs files and folders, each under its own name. One in a subfolder is also found under the path by which it is
+/// given, and only there if its name is taken. A path without a name, such as `.`, stands for the folder's content
+/// without hidden files.
 ///
 /// # Errors
-/// If a file cannot be read, or if the archive exceeds 256 MiB.
+/// If a file cannot be read, if two files would have the same place, or if the archive exceeds 256 MiB.
 pub fn pack(paths: &[PathBuf]) -> Result<Bytes> {
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
-    for path in paths {
-        let added = match path.file_name() {
-            Some(name) => add(&mut archive, path, Path::new(name)),
-            None => add_content(&mut archive, path),
-        };
-        added.context(|| format!("cannot send {}", path.display()))?;
+    for (place, entry) in layout(paths)? {
+        add(&mut archive, &place, &entry).context(|| format!("cannot send {}", entry.path.display()))?;
         if archive.get_ref().get_ref().len() > BYTES_MAX {
             break;
         }
@@ -42,21 +41,90 @@ pub fn pack(paths: &[PathBuf]) -> Result<Bytes> {
     Ok(packed.into())
 }
 
-fn add(archive: &mut Archive, path: &Path, name: &Path) -> io::Result<()> {
-    match fs::metadata(path)?.is_dir() {
-        true => archive.append_dir_all(name, path),
-        false => archive.append_path_with_name(path, name),
-    }
+/// What the job's folder has at some place.
+struct Entry {
+    path: PathBuf,
+    /// It is a link to the same file under its own name.
+    is_link: bool,
 }
 
-fn add_content(archive: &mut Archive, folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        if !entry.file_name().as_encoded_bytes().starts_with(b".") {
-            add(archive, &entry.path(), Path::new(&entry.file_name()))?;
+/// The entries by their places in the job's folder.
+fn layout(paths: &[PathBuf]) -> Result<BTreeMap<PathBuf, Entry>> {
+    let (mut named, mut places) = (Vec::new(), BTreeMap::<PathBuf, Entry>::new());
+    for path in paths {
+        let failed = || format!("cannot send {}", path.display());
+        let real = path.canonicalize().context(failed)?;
+        match path.file_name() {
+            Some(name) => named.push((PathBuf::from(name), inside(path), path.clone(), real)),
+            None => named.extend(content(path).context(failed)?.into_iter().map(|name| {
+                (
+                    name.clone(),
+                    Some(name.clone()),
+                    path.join(&name),
+                    real.join(&name).canonicalize().unwrap_or_default(),
+                )
+            })),
         }
     }
-    Ok(())
+    // A folder comes before what is in it.
+    named.sort_by_key(|(_, given, ..)| given.as_ref().map_or(0, |given| given.components().count()));
+    for (name, given, path, real) in &named {
+        let has_name = named.iter().all(|(other, _, _, file)| other != name || file == real);
+        for (place, is_link) in [(has_name.then_some(name), false), (given.as_ref(), has_name)] {
+            let Some(place) = place else { continue };
+            let above = places.iter().find_map(|(above, entry)| Some((entry, place.strip_prefix(above).ok()?)));
+            match above.map(|(entry, rest)| {
+                (entry, entry.path.join(rest).components().collect::<PathBuf>().canonicalize().ok())
+            }) {
+                None => drop(places.insert(place.clone(), Entry { path: path.clone(), is_link })),
+                Some((_, file)) if file.as_ref() == Some(real) || is_link => {}
+                Some((other, _)) => {
+                    refuse!("{} and {} would both be sent as {}", other.path.display(), path.display(), place.display())
+                }
+            }
+        }
+        if !has_name && given.is_none() {
+            refuse!("{} has the same name as another file that is sent: send their folders instead", path.display());
+        }
+    }
+    Ok(places)
+}
+
+/// A path that stays within the working folder, without `./`.
+fn inside(path: &Path) -> Option<PathBuf> {
+    let parts = path.components().filter(|part| *part != Component::CurDir);
+    parts.map(|part| matches!(part, Component::Normal(_)).then_some(part)).collect()
+}
+
+/// The names in a folder that are not hidden.
+fn content(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let names =
+        fs::read_dir(folder)?.map(|entry| Ok(PathBuf::from(entry?.file_name()))).collect::<io::Result<Vec<_>>>()?;
+    let (hidden, names): (Vec<_>, _) = names.into_iter().partition(|name| name.to_string_lossy().starts_with('.'));
+    let hidden: Vec<_> = hidden
+        .iter()
+        .map(|name| name.to_string_lossy())
+        .filter(|name| !name.starts_with(".git") && !name.starts_with(".moso"))
+        .collect();
+    if !hidden.is_empty() {
+        tracing::warn!("hidden files are sent only if they are named: {}", hidden.join(", "));
+    }
+    Ok(names)
+}
+
+fn add(archive: &mut Archive, place: &Path, Entry { path, is_link }: &Entry) -> io::Result<()> {
+    if *is_link {
+        let up = "../".repeat(place.components().count() - 1);
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::Symlink);
+        header.set_size(0);
+        header.set_mode(0o777);
+        return archive.append_link(&mut header, place, Path::new(&up).join(place.file_name().unwrap_or_default()));
+    }
+    match fs::metadata(path)?.is_dir() {
+        true => archive.append_dir_all(place, path),
+        false => archive.append_path_with_name(path, place),
+    }
 }
 
 /// Packs all that a build has left in its folder, also hidden files. Links stay links.
@@ -68,7 +136,11 @@ pub fn pack_build(folder: &Path, attempt: u32) -> Result<Bytes> {
     let packed = GzBuilder::new().comment(stamp).write(Bounded(Vec::new()), Compression::default());
     let mut archive = tar::Builder::new(packed);
     archive.follow_symlinks(false);
-    match archive.append_dir_all(".", folder).and_then(|()| archive.into_inner()?.finish()) {
+    // Each job unpacks the folder somewhere else.
+    match links::make_movable(folder, None)
+        .and_then(|()| archive.append_dir_all(".", folder))
+        .and_then(|()| archive.into_inner()?.finish())
+    {
         Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
             let most = BYTES_MAX >> 20;
             refuse!("the build has left more than {most} MiB, packed: let it delete what the jobs do not need")
@@ -136,6 +208,8 @@ mod tests {
             assert!(to.path().join(found).exists(), "{path:?}");
             assert!(!to.path().join(".git").exists());
         }
+        fs::write(at("fit.py"), "other").unwrap();
+        assert!(pack(&[at("fit.py"), at("src/fit.py")]).unwrap_err().to_string().contains("the same name"));
         assert!(pack(&[at("none")]).unwrap_err().to_string().contains("none"));
     }
 }

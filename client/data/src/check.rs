@@ -2,10 +2,11 @@
 
 use crate::error::{Result, refuse};
 use crate::location::{Input, Location};
+use crate::overwrite::Writer;
 use crate::split::Jobs;
 use crate::target::{Merged, Target, Targets};
 use crate::{overwrite, placeholders};
-use moso_client::Command;
+use moso_client::{Command, StagedCommand};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -13,10 +14,11 @@ use std::sync::Arc;
 const TRIED_MAX: usize = 200_000;
 
 /// Checks the jobs from `first` on.
-pub(crate) async fn work(command: &Command, jobs: &Arc<Jobs>, first: u32, targets: &Targets) -> Result<()> {
+pub(crate) async fn work(body: &StagedCommand, jobs: &Arc<Jobs>, first: u32, targets: &Targets) -> Result<()> {
+    let writer = Writer::of(body);
     for (number, target) in targets.of_work().enumerate() {
         target.check_names(jobs)?;
-        overwrite::check_outputs(target, jobs, first).await?;
+        overwrite::check_outputs(target, jobs, first, writer).await?;
         for other in targets.of_work().take(number) {
             check_apart(&other.folder, other.names(jobs, 0), target, jobs, "two outputs")?;
         }
@@ -26,9 +28,10 @@ pub(crate) async fn work(command: &Command, jobs: &Arc<Jobs>, first: u32, target
         }
     }
     if let Some(merged) = &targets.merged {
-        overwrite::check_merged(merged, jobs, first == 0).await?;
+        let known = if first == 0 { 0 } else { merged.names(first).len() };
+        overwrite::check_names(&merged.target.folder, merged.names(jobs.count), known, jobs, writer).await?;
     }
-    placeholders::check(&command.argv, jobs, first, targets)
+    placeholders::check(body, jobs, first, targets)
 }
 
 /// Refuses names in a folder that the jobs also give to their outputs in a target.
@@ -51,6 +54,8 @@ fn check_apart(
 
 /// Tries a merge command with the outputs of these jobs, so that it does not fail only once they have all run.
 pub(crate) fn merge(command: &Command, jobs: &Jobs, target: &Target, merged: &Merged) -> Result<()> {
+    let own = Targets { output: Some(merged.target.clone()), ..Targets::default() };
+    placeholders::check_words(&command.clone().into(), true, &own).map_err(|error| error.during("cannot merge"))?;
     let names = target.names(jobs, 0).take(TRIED_MAX);
     let outputs: Vec<Input> = names.map(|name| Input::new(target.folder.join(&name), 0)).collect();
     let each = if merged.jobs_per_job == 0 { TRIED_MAX } else { merged.jobs_per_job as usize };

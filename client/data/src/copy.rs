@@ -1,18 +1,25 @@
 //! Copies outputs to a folder of this machine.
 
 use crate::error::{IoContext as _, Result, blocking, refuse};
-use crate::location::Location;
+use crate::location::{Input, Location};
 use crate::outputs::Output;
-use crate::{overwrite, storage};
+use crate::overwrite::{self, Writer};
+use crate::split::Jobs;
+use crate::storage::{self, Patience};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use std::collections::HashMap;
-use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::io::BufRead as _;
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 use std::{fs, io};
 
 /// Maximum number of outputs that are copied at the same time.
 const COPIES_MAX: usize = 8;
+/// Maximum time for which a server's outage is waited out.
+const OUTAGE_MAX: Duration = Duration::from_secs(6 * 3_600);
 
 /// Outputs that were copied.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -33,55 +40,100 @@ impl Fetched {
 /// What jobs have reported about their outputs, by location.
 pub(crate) type Reported = HashMap<String, Output>;
 
-pub(crate) async fn copy_all(
-    from: &Location,
-    names: Vec<String>,
-    folder: &Path,
-    reported: &Reported,
-) -> Result<Fetched> {
-    fs::create_dir_all(folder).context(|| format!("cannot create {}", folder.display()))?;
-    let copies = stream::iter(names).map(|name| copy(from, name, folder, reported));
-    let sizes: Vec<u64> = copies.buffer_unordered(COPIES_MAX).try_collect().await?;
-    Ok(Fetched { files: sizes.len() as u64, bytes: sizes.iter().sum() })
+/// The outputs with one label, and where they are copied to.
+pub(crate) struct Copies<'a> {
+    pub from: &'a Location,
+    pub names: Vec<String>,
+    pub label: &'a str,
+    pub to: PathBuf,
 }
 
-/// Copies an output to a folder, where it appears once it is complete. Returns its size.
-async fn copy(from: &Location, name: String, folder: &Path, reported: &Reported) -> Result<u64> {
-    let (file, partial) = (from.join(&name), folder.join(format!(".{name}.part")));
-    let here = storage::with_retry(|| storage::fetch(&file, &partial)).await?;
-    if reported.get(&file.to_string()).is_some_and(|written| written.differs(&file, &here)) {
-        let _ = fs::remove_file(&partial);
+/// Copies outputs, and what their jobs have written beside them. None replaces an input of these jobs.
+pub(crate) async fn copy_all(
+    mut all: Vec<Copies<'_>>,
+    jobs: &Arc<Jobs>,
+    reported: &Reported,
+    overwrites: bool,
+) -> Result<Fetched> {
+    for Copies { names, label, to, .. } in &mut all {
+        let beside = reported.values().filter(|file| file.is_beside && file.label.as_deref() == Some(label));
+        names.extend(
+            beside.map(|file| file.to_input().name().to_owned()).filter(|name| !matches!(&**name, "" | "." | "..")),
+        );
+        overwrite::check_names(&Location::Path(to.clone()), names.clone(), 0, jobs, Writer::ANYBODY).await?;
+    }
+    let (mut fetched, mut writer) = (Fetched::default(), Writer::COPIER);
+    writer.overwrites = overwrites;
+    for Copies { from, names, to, .. } in all {
+        let failed = || format!("cannot write to {}", to.display());
+        fs::create_dir_all(&to).context(failed)?;
+        let partial = tempfile::Builder::new().prefix(".moso-copy-").tempdir_in(&to).context(failed)?;
+        let copies = stream::iter(names)
+            .map(|name| copy(from.join(&name), partial.path().join(&name), to.join(name), reported, writer));
+        let sizes: Vec<u64> = copies.buffer_unordered(COPIES_MAX).try_collect().await?;
+        fetched = Fetched { files: sizes.len() as u64, bytes: sizes.iter().sum() }.and(fetched);
+    }
+    Ok(fetched)
+}
+
+/// Copies an output to its destination, where it appears once it is complete. Returns its size.
+async fn copy(
+    file: Location,
+    partial: PathBuf,
+    destination: PathBuf,
+    reported: &Reported,
+    writer: Writer,
+) -> Result<u64> {
+    let written = reported.get(&file.to_string());
+    let known = written.map_or_else(|| Input::new(file.clone(), 0), Output::to_input);
+    let here = storage::fetch(&known, &partial, None, &Patience::new(OUTAGE_MAX)).await?;
+    if written.is_some_and(|written| written.differs(&file, &here)) {
         refuse!(
             "{file} was replaced or changed after this task wrote it: run the task again, or copy the file yourself"
         );
     }
-    let destination = folder.join(&name);
-    let what = format!("cannot copy {file} to {}", folder.display());
-    blocking(move || finish_copy(&here, &partial, &destination).context(|| what)).await
+    blocking(move || {
+        let failed = || format!("cannot copy {file} to {}", destination.display());
+        if let Some(bytes) = equal(&here, &destination).context(failed)? {
+            return Ok(bytes);
+        }
+        let copied =
+            || if here == partial { Ok(partial.metadata()?.len()) } else { copy_tree(&here.canonicalize()?, &partial) };
+        let bytes = copied().context(failed)?;
+        overwrite::publish(&partial, &destination, writer).map(|()| bytes)
+    })
+    .await
 }
 
-fn finish_copy(from: &Path, partial: &Path, destination: &Path) -> io::Result<u64> {
-    let bytes = if from == partial { partial.metadata()?.len() } else { copy_tree(&from.canonicalize()?, partial)? };
-    if partial.is_dir() {
-        // Without the mark, the next copy is refused; this one is still right.
-        let _ = overwrite::mark_published(partial);
+/// The size of a file if its copy is there already.
+fn equal(file: &Path, copy: &Path) -> io::Result<Option<u64>> {
+    let (own, Ok(other)) = (file.metadata()?, copy.metadata()) else { return Ok(None) };
+    if (own.dev(), own.ino()) == (other.dev(), other.ino()) && !copy.is_symlink() {
+        return Ok(Some(own.len()));
     }
-    // The caller has checked that such a folder is moso's own.
-    if destination.is_dir() {
-        fs::remove_dir_all(destination)?;
+    if !own.is_file() || !other.is_file() || own.len() != other.len() {
+        return Ok(None);
     }
-    fs::rename(partial, destination).map(|()| bytes)
+    let [mut one, mut two] =
+        [fs::File::open(file)?, fs::File::open(copy)?].map(|file| io::BufReader::with_capacity(1 << 20, file));
+    loop {
+        let (left, right) = (one.fill_buf()?, two.fill_buf()?);
+        match left.len().min(right.len()) {
+            0 => return Ok((left.len() == right.len()).then_some(own.len())),
+            both if left[..both] != right[..both] => return Ok(None),
+            both => [&mut one, &mut two].into_iter().for_each(|file| file.consume(both)),
+        }
+    }
 }
 
-/// Copies a file, a link or a folder, over what an interrupted copy has left. Returns the size of the files.
+/// Copies a file, a link or a folder. Returns the size of the files.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<u64> {
-    let _ = fs::remove_file(to).or_else(|_| fs::remove_dir_all(to));
-    if from.is_symlink() {
-        return symlink(from.read_link()?, to).map(|()| 0);
+    match from.symlink_metadata()?.file_type() {
+        kind if kind.is_symlink() => return symlink(from.read_link()?, to).map(|()| 0),
+        kind if kind.is_file() => return fs::copy(from, to),
+        // A pipe or a socket has no content, and would never end.
+        kind if !kind.is_dir() => return Ok(0),
+        _ => fs::create_dir(to)?,
     }
-    if !from.is_dir() {
-        return fs::copy(from, to);
-    }
-    fs::create_dir(to)?;
     fs::read_dir(from)?.map(|entry| entry.and_then(|entry| copy_tree(&entry.path(), &to.join(entry.file_name())))).sum()
 }

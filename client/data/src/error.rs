@@ -34,6 +34,9 @@ pub enum Error {
         /// Whether the same call may succeed later.
         is_temporary: bool,
     },
+    /// A copy has another size or checksum than its file.
+    #[error("{0}")]
+    Corrupt(String),
     /// A file that the cluster keeps for the task cannot be decoded.
     #[error("{0}")]
     Damaged(String),
@@ -58,6 +61,7 @@ impl Error {
         match &mut self {
             Error::Invalid(text)
             | Error::Refused(text)
+            | Error::Corrupt(text)
             | Error::Damaged(text)
             | Error::Storage { text, .. }
             | Error::Io { what: text, .. } => *text = format!("{what}: {text}"),
@@ -75,6 +79,12 @@ impl Error {
             }
         }
         Error::Storage { text, is_temporary }
+    }
+
+    /// A request to a server that has failed. Its address is left out, because a redirect may have put a token there.
+    pub(crate) fn http(server: &str, error: reqwest::Error) -> Error {
+        let is_temporary = moso_rucio::is_outage(&error);
+        Error::storage(&error.without_url(), is_temporary).during(server)
     }
 }
 

@@ -170,7 +170,7 @@ impl Extension {
         let (first, files, bytes) = (jobs.count, new.len() as u64, new.iter().map(|input| input.bytes).sum());
         jobs.add(new, source.rule)?;
         let jobs = Arc::new(jobs);
-        check::work(&staged.command, &jobs, first, manifest.targets()).await?;
+        check::work(&staged, &jobs, first, manifest.targets()).await?;
         let longer = manifest::write(&jobs, manifest.targets().clone(), Some(source.clone()));
         let stored = match self.watch {
             Some((job, attempt)) => self.client.put_job_file(job, attempt, longer).await?,

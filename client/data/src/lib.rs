@@ -68,9 +68,9 @@
 //! # }
 //! ```
 //!
-//! Credentials come from the environment: `AWS_ACCESS_KEY_ID`, `AWS_ENDPOINT_URL` and so on for S3, and `RUCIO_CONFIG`
-//! or `RUCIO_HOST`, `RUCIO_ACCOUNT` and so on for Rucio. With `MOSO_` before their names, jobs do not see them. The
-//! crate prints nothing: warnings go to `tracing`.
+//! Settings and credentials are found where the tools of AWS and Rucio keep them, such as in `AWS_ACCESS_KEY_ID`,
+//! `~/.aws`, `RUCIO_CONFIG`, `X509_USER_PROXY` and `BEARER_TOKEN_FILE`. With `MOSO_` before their names, jobs do not
+//! see the variables. The crate prints nothing: warnings go to `tracing`.
 
 #![warn(missing_docs)]
 
@@ -82,6 +82,7 @@ mod copy;
 mod error;
 mod extend;
 mod find;
+pub mod links;
 pub mod locality;
 mod location;
 mod logs;

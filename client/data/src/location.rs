@@ -1,7 +1,7 @@
 //! Where files are: in folders that submitters and workers see, in buckets of an S3 server, or in datasets of Rucio.
 
 use crate::error::{Error, IoContext as _, Result, refuse};
-use crate::stamp::Stamp;
+use crate::stamp::{self, Stamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::fs::Metadata;
@@ -82,7 +82,11 @@ impl FromStr for Location {
         if path.is_empty() || text.starts_with("file:") && !path.starts_with('/') {
             refuse!("{text}: expected an absolute path, such as file:/data/run7");
         }
-        match absolute(path).context(|| format!("cannot make {path} absolute"))? {
+        // Quotes around a pattern keep the shell from doing this.
+        let home = path.strip_prefix("~/").zip(std::env::home_dir()).filter(|_| !std::path::Path::new("~").exists());
+        match absolute(home.map_or_else(|| path.into(), |(rest, home)| home.join(rest)))
+            .context(|| format!("cannot make {path} absolute"))?
+        {
             path if path.to_str().is_none() => refuse!("the path {path:?} is not UTF-8: rename it"),
             path => Ok(Location::Path(path)),
         }
@@ -126,12 +130,19 @@ pub struct Input {
     /// Its events, if a list has named them. They are not stored.
     pub(crate) events: Option<u64>,
     pub(crate) stamp: Stamp,
+    /// No job gets files of two samples. The number is not stored.
+    pub(crate) sample: u32,
 }
 
 impl Input {
     /// A file with this absolute path, or at this location in its text form.
     pub fn new(path: impl Into<String>, bytes: u64) -> Input {
-        Input { path: path.into(), bytes, events: None, stamp: Stamp::default() }
+        Input { path: path.into(), bytes, events: None, stamp: Stamp::default(), sample: 0 }
+    }
+
+    /// An object in a bucket, as it is in this version.
+    pub(crate) fn of_version(path: impl Into<String>, bytes: u64, version: u64) -> Input {
+        Input { stamp: Stamp { identity: version, ..Stamp::default() }, ..Input::new(path, bytes) }
     }
 
     /// The file as it is now.
@@ -144,9 +155,10 @@ impl Input {
         self.stamp.differs_from(Stamp::of(now))
     }
 
-    /// Whether size or time differ from those of another look at the file.
+    /// Whether size, time or version differ from those of another look at the file.
     pub(crate) fn differs_from(&self, other: &Input) -> bool {
-        self.bytes != other.bytes || self.stamp.differs_from(other.stamp)
+        let is_replaced = !self.is_path() && stamp::are_other_versions(self.stamp.identity, other.stamp.identity);
+        self.bytes != other.bytes || self.stamp.differs_from(other.stamp) || is_replaced
     }
 
     /// Whether the file is in a folder, and not at a server.

@@ -1,11 +1,12 @@
 //! Whole logs of jobs. The tag `logs:LOCATION` of a queue says where its workers keep them: in a folder or a bucket.
 
 use crate::error::{IoContext as _, Result, refuse};
-use crate::location::Location;
-use crate::storage;
+use crate::location::{Input, Location};
+use crate::storage::{self, Patience};
 use moso_client::Client;
 use moso_client::v1::JobView;
 use moso_proto::object::{Queue, kind::QUEUE};
+use moso_proto::pool::is_pool;
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::io::Errno;
 use std::fs::File;
@@ -14,7 +15,7 @@ use std::path::Path;
 const TAG: &str = "logs:";
 
 /// The folder or bucket in which a queue's workers keep the whole output of their jobs.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogStore {
     root: Location,
 }
@@ -28,13 +29,36 @@ impl LogStore {
         }
     }
 
-    /// The store with a job's logs. `None`: its queue has none, or the job has not run.
+    /// The stores that may have the logs of a job: that of its queue first, and then those of all others, because
+    /// earlier attempts may have run elsewhere. Empty: there are none, or the job has not run.
     ///
     /// # Errors
-    /// If the queue cannot be read.
-    pub async fn of_job(client: &Client, job: &JobView) -> Result<Option<LogStore>> {
-        let queue = client.find_object::<Queue>(QUEUE, &job.queue).await?;
-        Ok(queue.and_then(|(queue, _)| LogStore::of_queue(&queue)).filter(|_| job.attempt > 0))
+    /// If the queues cannot be read.
+    pub async fn of_job(client: &Client, job: &JobView) -> Result<Vec<LogStore>> {
+        let mut queues = client.find_objects::<Queue>(QUEUE).await?;
+        queues.sort_by_key(|(name, _)| *name != job.queue);
+        let own = queues.first().is_some_and(|(name, queue)| *name == job.queue && LogStore::of_queue(queue).is_some());
+        let has_one_place = job.attempt == 1 && job.leased_ms >= job.ready_ms && !is_pool(&job.queue);
+        let mut stores: Vec<LogStore> = Vec::new();
+        for store in queues.iter().filter_map(|(_, queue)| LogStore::of_queue(queue)) {
+            stores.extend((!stores.contains(&store) && job.attempt > 0 && (own || !has_one_place)).then_some(store));
+        }
+        Ok(stores)
+    }
+
+    /// Opens the log of an attempt in the first of these stores that has it. `None`: there are no stores.
+    ///
+    /// # Errors
+    /// That of the first store, if none has the log.
+    pub async fn open_any(stores: &[LogStore], job: &JobView, attempt: u32) -> Result<Option<File>> {
+        let mut first = None;
+        for store in stores {
+            match store.open(job, attempt).await {
+                Ok(log) => return Ok(Some(log)),
+                Err(error) => drop(first.get_or_insert(error)),
+            }
+        }
+        first.map_or(Ok(None), Err)
     }
 
     /// The folder of a task's logs, and the name of an attempt's log in it.
@@ -51,7 +75,7 @@ impl LogStore {
         let log = folder.join(&name);
         let Location::Path(root) = &self.root else {
             let copy = tempfile::NamedTempFile::new().context(|| "cannot create a temporary file")?;
-            storage::fetch(&log, copy.path()).await?;
+            storage::fetch(&Input::new(log.clone(), 0), copy.path(), None, &Patience::brief()).await?;
             return copy.reopen().context(|| format!("cannot read the copy of {log}"));
         };
         match open_without_links(root, &job.task_id.to_string(), &name) {

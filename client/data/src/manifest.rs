@@ -78,7 +78,7 @@ fn pack(value: &impl Serialize, out: &mut Vec<u8>) {
 /// Encodes the manifest of these jobs.
 pub(crate) fn write(jobs: &Jobs, targets: Targets, source: Option<Source>) -> Bytes {
     let (mut parts, mut stamps, mut body) = (Vec::new(), Vec::new(), Vec::new());
-    let has_stamps = jobs.inputs.iter().any(|input| input.stamp.modified_ms > 0);
+    let has_stamps = jobs.inputs.iter().any(|input| input.stamp.modified_ms > 0 || input.stamp.identity > 0);
     let is_watched = source.as_ref().is_some_and(|source| source.is_watched);
     let mut first = 0;
     while let rest @ [start, ..] = &jobs.ranges[first..] {
@@ -92,7 +92,9 @@ pub(crate) fn write(jobs: &Jobs, targets: Targets, source: Option<Source>) -> By
         }
         parts.push((first as u32, at, body.len() as u64));
         if has_stamps {
-            let stored = |input: &Input| (input.stamp.modified_ms, if is_watched { input.stamp.identity } else { 0 });
+            let stored = |input: &Input| {
+                (input.stamp.modified_ms, if is_watched || !input.is_path() { input.stamp.identity } else { 0 })
+            };
             pack(&files.iter().copied().flatten().map(stored).collect::<Vec<_>>(), &mut body);
             stamps.push(body.len() as u64);
         }

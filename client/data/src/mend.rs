@@ -2,14 +2,19 @@
 
 use crate::error::{Result, blocking};
 use crate::find::in_parallel;
+use crate::location::{Input, Location};
 use crate::manifest::{self, Manifest};
+use crate::storage::s3::Bucket;
 use bytes::Bytes;
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_client::v1::{Selector, TaskView};
 use moso_client::{Client, StagedCommand};
 use moso_proto::JobState;
 use moso_proto::step::Role;
 use std::collections::BTreeSet;
+
+/// Maximum number of objects that are looked at at a time.
+const CALLS_MAX: usize = 16;
 
 /// A manifest in which the files of unsuccessful jobs are as they are now. `None`: none of them has changed.
 pub(crate) async fn manifest(client: &Client, task: &TaskView) -> Result<Option<Bytes>> {
@@ -35,17 +40,26 @@ pub(crate) async fn manifest(client: &Client, task: &TaskView) -> Result<Option<
         }
     }
     let (targets, source) = (manifest.targets().clone(), manifest.source().cloned());
-    blocking(move || {
-        let free: Vec<usize> = (0..is_free.len()).filter(|&at| is_free[at] && jobs.inputs[at].is_path()).collect();
-        let changed = in_parallel(&free, |&at| {
-            let now = std::fs::metadata(&jobs.inputs[at].path).ok().map(|now| jobs.inputs[at].renewed(&now));
-            Ok(now.filter(|now| now.differs_from(&jobs.inputs[at])).map(|now| (at, now)))
-        })?;
-        if changed.is_empty() {
-            return Ok(None);
-        }
-        changed.into_iter().for_each(|(at, now)| jobs.inputs[at] = now);
-        Ok(Some(manifest::write(&jobs, targets, source)))
-    })
-    .await
+    let free: Vec<(usize, Input)> = jobs.inputs.iter().cloned().enumerate().filter(|(at, _)| is_free[*at]).collect();
+    let (local, remote): (Vec<_>, Vec<_>) = free.into_iter().partition(|(_, input)| input.is_path());
+    let renew =
+        |(at, input): &(usize, Input)| Ok(std::fs::metadata(&input.path).ok().map(|now| (*at, input.renewed(&now))));
+    let mut now = blocking(move || in_parallel(&local, renew)).await?;
+    let mut objects = stream::iter(remote).map(|(at, input)| object(at, input)).buffered(CALLS_MAX);
+    // A retry needs no credentials for S3, so without them the objects stay as they are.
+    while let Some(Ok(found)) = objects.next().await {
+        now.extend(found);
+    }
+    now.retain(|(at, now)| now.differs_from(&jobs.inputs[*at]));
+    if now.is_empty() {
+        return Ok(None);
+    }
+    now.into_iter().for_each(|(at, now)| jobs.inputs[at] = now);
+    blocking(move || Ok(Some(manifest::write(&jobs, targets, source)))).await
+}
+
+/// An object as it is now. The files of Rucio never change.
+async fn object(at: usize, input: Input) -> Result<Option<(usize, Input)>> {
+    let Location::S3 { bucket, key } = input.path.parse()? else { return Ok(None) };
+    Ok(Bucket::open(&bucket)?.input(&key).await?.map(|now| (at, now)))
 }

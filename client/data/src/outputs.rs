@@ -28,12 +28,22 @@ pub struct Output {
     /// When a file in a folder was last changed, ns since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     modified_ns: Option<u64>,
+    /// Stands for the ETag of an object in a bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    version: Option<u64>,
+    /// The job wrote it beside the output with this label, which is empty for the first one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_beside: bool,
 }
 
 impl Output {
     /// An output at this location.
     pub fn new(location: &Location, bytes: Option<u64>) -> Output {
-        Output { path: location.to_string(), bytes, label: None, modified_ns: None }
+        Output { path: location.to_string(), bytes, label: None, modified_ns: None, version: None, is_beside: false }
+    }
+
+    pub(crate) fn of_version(location: &Location, bytes: u64, version: u64) -> Output {
+        Output { version: Some(version).filter(|version| *version != 0), ..Output::new(location, Some(bytes)) }
     }
 
     /// Like [`new`](Self::new), for an output that this machine has just put there.
@@ -43,7 +53,7 @@ impl Output {
 
     /// The output as the input of another job, which can then tell whether it was written again.
     pub fn to_input(&self) -> Input {
-        let mut input = Input::new(&self.path, 0);
+        let mut input = Input::of_version(&self.path, 0, self.version.unwrap_or(0));
         input.stamp.modified_ms = self.modified_ns.unwrap_or(0) / 1_000_000;
         input
     }
@@ -72,6 +82,9 @@ pub struct Outputs {
     /// Where they stem from.
     #[serde(flatten)]
     pub source: Source,
+    /// What the job's owner should know although it has succeeded, such as which of its files were not kept.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 /// What outputs inherit along a chain of tasks.
@@ -91,7 +104,12 @@ pub struct Source {
 impl Outputs {
     /// What a job has written. `source`: that of the outputs that it has read, or the default.
     pub fn new(files: Vec<Output>, source: Source) -> Outputs {
-        Outputs { files, source }
+        Outputs { files, source, notes: Vec::new() }
+    }
+
+    /// What the details of a job's result say. Older workers report nothing.
+    pub fn decode(details: &[u8]) -> Outputs {
+        serde_json::from_slice(details).unwrap_or_default()
     }
 
     /// The details of the job's result.
@@ -151,7 +169,7 @@ fn join(mut written: Vec<(u64, Outputs)>) -> Result<Outputs> {
         written.retain(|(_, outputs)| outputs.source.version == newest);
         // A version that is not among these may have replaced the file already.
         for file in written.iter_mut().flat_map(|(_, outputs)| &mut outputs.files) {
-            (file.bytes, file.modified_ns) = (None, None);
+            (file.bytes, file.modified_ns, file.version) = (None, None, None);
         }
     }
     written.sort_by_key(|(_, outputs)| outputs.source.origin);
@@ -169,7 +187,7 @@ fn join(mut written: Vec<(u64, Outputs)>) -> Result<Outputs> {
     let Some(source) = written.first().map(|(_, outputs)| outputs.source) else {
         refuse!("the cluster names no job whose output is to be read");
     };
-    Ok(Outputs { files: written.into_iter().flat_map(|(_, outputs)| outputs.files).collect(), source })
+    Ok(Outputs::new(written.into_iter().flat_map(|(_, outputs)| outputs.files).collect(), source))
 }
 
 #[cfg(test)]

@@ -77,9 +77,11 @@ impl SplitRule {
         SplitRule { events: per_job, events_per_file: per_file, ..SplitRule::files(JOB_FILES_MAX) }
     }
 
-    /// The files of each job, as ranges of the list: as many as fit, in their order.
+    /// The files of each job, as ranges of the list: as many as fit, in their order. No job gets files that
+    /// [`find`](crate::find) has found in different folders, patterns, datasets or lists.
     pub fn split(self, inputs: &[Input]) -> Vec<Range<usize>> {
-        self.portions(inputs).map(|job| job.files).collect()
+        let jobs = |(start, files)| self.portions(files).map(move |job| start + job.files.start..start + job.files.end);
+        samples(inputs).flat_map(jobs).collect()
     }
 
     fn portions(self, inputs: &[Input]) -> impl Iterator<Item = Portion> {
@@ -113,6 +115,12 @@ impl SplitRule {
     }
 }
 
+/// The files of each sample, with the position of the first.
+fn samples(inputs: &[Input]) -> impl Iterator<Item = (usize, &[Input])> {
+    let samples = inputs.chunk_by(|one, next| one.sample == next.sample);
+    samples.scan(0, |end, files| Some((std::mem::replace(end, *end + files.len()), files)))
+}
+
 /// The jobs of a task with their input files.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
@@ -132,14 +140,16 @@ impl Jobs {
     /// Adds jobs for further files.
     pub fn add(&mut self, mut inputs: Vec<Input>, rule: SplitRule) -> Result<()> {
         rule.check_events(&inputs)?;
-        let start = self.inputs.len();
-        let before = self.events.last().map_or(0, |last| last.first.saturating_add(last.count) - 1);
-        for job in rule.portions(&inputs) {
-            if self.ranges.len() == JOBS_MAX {
-                refuse!("the task has more than {JOBS_MAX} jobs: give each job more to do");
+        for (start, files) in samples(&inputs) {
+            let start = self.inputs.len() + start;
+            let before = self.events.last().map_or(0, |last| last.first.saturating_add(last.count) - 1);
+            for job in rule.portions(files) {
+                if self.ranges.len() == JOBS_MAX {
+                    refuse!("the task has more than {JOBS_MAX} jobs: give each job more to do");
+                }
+                self.ranges.push(start + job.files.start..start + job.files.end);
+                self.events.extend((rule.events > 0).then(|| Events::of(&job, before)));
             }
-            self.ranges.push(start + job.files.start..start + job.files.end);
-            self.events.extend((rule.events > 0).then(|| Events::of(&job, before)));
         }
         self.inputs.append(&mut inputs);
         self.count = self.ranges.len() as u32;

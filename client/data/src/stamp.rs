@@ -1,15 +1,16 @@
-//! What tells a file in a folder from another one of the same name, and from what it was before.
+//! What tells a file from another one of the same name, and from what it was before.
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// 0 stands for what is unknown, as with all files at a server.
+/// 0 stands for what is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Stamp {
     /// Unix ms.
     pub modified_ms: u64,
-    /// Stays when the file is renamed, and is the same on all machines that tell when it was created.
+    /// Stays when the file is renamed, and is the same on all machines that tell when it was created. For an object in
+    /// a bucket, it stands for the version.
     pub identity: u64,
     /// Device and inode. They only mean something here and now, and are not stored.
     pub place: (u64, u64),
@@ -31,4 +32,20 @@ impl Stamp {
         let unit = if times.iter().any(|ms| ms % 1_000 == 0) { 1_000 } else { 1 };
         !times.contains(&0) && times[0] / unit != times[1] / unit
     }
+}
+
+/// The version of an object with this ETag.
+pub(crate) fn of_tag(tag: &str) -> u64 {
+    digest(&[tag.trim_start_matches("W/").trim_matches('"')])
+}
+
+pub(crate) fn are_other_versions(one: u64, other: u64) -> bool {
+    one != 0 && other != 0 && one != other
+}
+
+/// A number that stands for these texts, in every version of moso.
+pub(crate) fn digest(texts: &[impl AsRef<str>]) -> u64 {
+    let mut sum = ring::digest::Context::new(&ring::digest::SHA256);
+    texts.iter().flat_map(|text| [text.as_ref().as_bytes(), b"\0"]).for_each(|bytes| sum.update(bytes));
+    sum.finish().as_ref()[..8].iter().fold(0, |number, &byte| number << 8 | u64::from(byte))
 }

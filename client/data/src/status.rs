@@ -1,13 +1,13 @@
 //! How far a task is with its files, and its outputs.
 
-use crate::copy::{Fetched, Reported, copy_all};
-use crate::error::{Error, Result, blocking, refuse};
+use crate::copy::{Copies, Fetched, Reported, copy_all};
+use crate::error::{Error, Result, refuse};
 use crate::location::{Input, Location};
 use crate::manifest::Manifest;
 use crate::outputs::Outputs;
 use crate::split::{Events, Jobs};
+use crate::steps;
 use crate::target::{Target, Targets};
-use crate::{overwrite, steps};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_client::v1::{JobView, Selector, TaskView};
 use moso_client::{Client, StagedCommand};
@@ -167,6 +167,7 @@ pub struct TaskFiles {
     records: HashMap<u32, JobView>,
     /// The ids of the merge jobs that have finished, by their positions.
     merges: BTreeMap<u32, u64>,
+    overwrites: bool,
 }
 
 impl TaskFiles {
@@ -199,7 +200,14 @@ impl TaskFiles {
                 "{counted} jobs of task {id} have finished, but the cluster remembers only {known}: see its outputs"
             );
         }
-        Ok(TaskFiles { client: client.clone(), task, manifest, records, merges })
+        Ok(TaskFiles { client: client.clone(), task, manifest, records, merges, overwrites: false })
+    }
+
+    /// Lets [`fetch_outputs`](Self::fetch_outputs) replace files that are not its own earlier copies.
+    #[must_use]
+    pub fn overwrite(mut self, overwrites: bool) -> TaskFiles {
+        self.overwrites = overwrites;
+        self
     }
 
     /// Each input file with its state. A follower has those files that the cluster has given to its jobs so far.
@@ -218,17 +226,21 @@ impl TaskFiles {
         Ok(jobs.into_iter().flatten().zip(inputs).map(status).collect())
     }
 
-    /// Why files that are neither done nor running have no result.
+    /// Why files have no result, unless their jobs are at work.
     ///
     /// # Errors
     /// If the manifest cannot be read, or a call of the cluster fails.
     pub async fn stuck(&self) -> Result<Vec<Stuck>> {
         let mut reasons: BTreeMap<String, (u64, u64, usize)> = BTreeMap::new();
-        let mut waiting: Option<String> = None;
+        let (mut waiting, mut asked) = (None::<String>, 0);
         for (index, files) in (0..).zip(self.jobs().await?.ranges) {
             let id = self.id(index);
             let reason = match (self.state(index), self.records.get(&index), &waiting) {
+                (FileState::Running, Some(job), _) if !job.waits.is_empty() => job.waits.clone(),
                 (FileState::Done | FileState::Running, ..) => continue,
+                (FileState::Waiting | FileState::Missing, Some(job), _) if job.ended_ms == 0 && job.attempt > 0 => {
+                    self.last_failure(job, &mut asked).await?
+                }
                 (FileState::Waiting, _, Some(reason)) => reason.clone(),
                 (FileState::Waiting, _, None) => waiting.insert(self.why_waiting(id).await?).clone(),
                 (_, Some(job), _) => job.errors.first().map_or(&job.reason, |error| &error.text).clone(),
@@ -267,7 +279,7 @@ impl TaskFiles {
     ///
     /// # Errors
     /// [`Error::Refused`] if the jobs write no files, if nothing is merged yet, if an output was changed since, or if a
-    /// copy would replace one of the task's inputs.
+    /// copy would replace one of the task's inputs, or another file with other content.
     pub async fn fetch_outputs(&self, folder: &Path) -> Result<Fetched> {
         if !steps::has(&self.task, Role::Merge) {
             return self.fetch_unmerged(folder).await;
@@ -276,13 +288,12 @@ impl TaskFiles {
             refuse!("task {} has merged nothing yet: wait, or ask for the unmerged outputs", self.task.task_id)
         };
         let names: BTreeSet<String> = self.merges.keys().map(|&index| merged.target.name(index, &[])).collect();
-        let copies: Vec<_> = names.iter().map(|name| folder.join(name)).collect();
         let jobs = Arc::new(Jobs { count: self.task.jobs, ..self.jobs().await? });
-        let checked = jobs.clone();
-        blocking(move || overwrite::check_paths(&copies, &checked.inputs)).await?;
         let extra = self.fetch_work(None, &jobs, folder).await?;
         let reported = self.reported(self.merges.values().copied().collect()).await?;
-        Ok(copy_all(&merged.target.folder, names.into_iter().collect(), folder, &reported).await?.and(extra))
+        let copies =
+            Copies { from: &merged.target.folder, names: names.into_iter().collect(), label: "", to: folder.into() };
+        Ok(copy_all(vec![copies], &jobs, &reported, self.overwrites).await?.and(extra))
     }
 
     /// Like [`fetch_outputs`](Self::fetch_outputs), but copies the outputs of the finished work jobs in any case.
@@ -299,20 +310,15 @@ impl TaskFiles {
 
     /// Copies the extra outputs of the finished jobs, and these too.
     async fn fetch_work(&self, output: Option<&Target>, jobs: &Arc<Jobs>, folder: &Path) -> Result<Fetched> {
-        let extra = self.manifest.extra_outputs().map(|(label, target)| (target, folder.join(label)));
-        let all: Vec<_> = output.map(|target| (target, folder.to_owned())).into_iter().chain(extra).collect();
-        for (target, to) in &all {
-            let copies = Target { folder: Location::Path(to.clone()), name: target.name.clone() };
-            overwrite::check_outputs(&copies, jobs, 0).await?;
-        }
-        let done = (0..jobs.count).filter(|&index| !all.is_empty() && self.state(index) == FileState::Done);
-        let (mut fetched, reported) =
-            (Fetched::default(), self.reported(done.map(|index| self.id(index)).collect()).await?);
-        for (target, to) in &all {
-            let done = (0..).zip(target.names(jobs, 0)).filter(|(index, _)| self.state(*index) == FileState::Done);
-            fetched = copy_all(&target.folder, done.map(|(_, name)| name).collect(), to, &reported).await?.and(fetched);
-        }
-        Ok(fetched)
+        let done = || (0..jobs.count).filter(|&index| self.state(index) == FileState::Done);
+        let all = output.map(|target| ("", target)).into_iter().chain(self.manifest.extra_outputs());
+        let all = all.map(|(label, target)| {
+            let names = done().map(|index| target.name(index, jobs.files(index))).collect();
+            Copies { from: &target.folder, names, label, to: folder.join(label).components().collect() }
+        });
+        let all: Vec<Copies<'_>> = all.collect();
+        let reported = self.reported(done().filter(|_| !all.is_empty()).map(|index| self.id(index)).collect()).await?;
+        copy_all(all, jobs, &reported, self.overwrites).await
     }
 
     /// What these jobs have written. Of several that wrote one file, the last counts.
@@ -320,9 +326,7 @@ impl TaskFiles {
         let (mut jobs, mut all) =
             (stream::iter(jobs).map(|id| self.client.job(id)).buffered(CALLS_MAX), Reported::new());
         while let Some(job) = jobs.try_next().await? {
-            // Older workers report nothing.
-            let written = serde_json::from_slice::<Outputs>(&job.details).unwrap_or_default();
-            all.extend(written.files.into_iter().map(|file| (file.path.clone(), file)));
+            all.extend(Outputs::decode(&job.details).files.into_iter().map(|file| (file.path.clone(), file)));
         }
         Ok(all)
     }
@@ -360,6 +364,14 @@ impl TaskFiles {
             Ok(state) if state.is_final() => FileState::Failed,
             _ => FileState::Waiting,
         }
+    }
+
+    /// Why a job that will run again has failed. Each answer takes a call, so only the first ones are exact.
+    async fn last_failure(&self, job: &JobView, asked: &mut usize) -> Result<String> {
+        *asked += 1;
+        let log = if *asked <= CALLS_MAX { self.client.job(job.job_id).await?.log } else { Vec::new() };
+        let last = log.iter().rfind(|entry| entry.state == JobState::Failed.name());
+        Ok(last.map_or_else(|| "will be tried again".into(), |entry| format!("will be tried again: {}", entry.reason)))
     }
 
     /// Why a job waits. If it waits for a single job, such as one that brings its files, adds how far that job is.

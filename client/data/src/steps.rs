@@ -110,5 +110,6 @@ fn beside(work: &StagedCommand, command: &Command) -> StagedCommand {
     let cwd = command.cwd.clone().or_else(|| work.command.cwd.clone());
     let mut body = StagedCommand::from(Command { argv: command.argv.clone(), env, cwd });
     body.bundle.clone_from(&work.bundle);
+    (body.digest, body.overwrites) = (work.digest, work.overwrites);
     body
 }

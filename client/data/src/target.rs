@@ -85,6 +85,35 @@ impl Target {
         (first..jobs.count).map(|index| self.name(index, jobs.files(index)))
     }
 
+    /// Refuses a word in braces that has no value, such as a mistyped one.
+    pub(crate) fn check_words(&self, has_inputs: bool) -> Result<()> {
+        let mut unknown = None;
+        expand(&self.name, |word, _| {
+            let is_word = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphabetic());
+            if is_word && word != "index" && !(has_inputs && ["name", "stem"].contains(&word)) {
+                unknown.get_or_insert_with(|| word.to_owned());
+            }
+            None
+        });
+        let Some(word) = unknown else { return Ok(()) };
+        let known = if has_inputs { "{name}, {stem} or {index}" } else { "{index}, as there are no input files" };
+        Err(Error::Invalid(format!(
+            "{{{word}}} has no value in {}: name the outputs by {known}",
+            self.folder.join(&self.name)
+        )))
+    }
+
+    /// Warns if a new folder has a name such as `all.txt`, by which its owner may mean a file.
+    pub(crate) fn warn_if_like_a_file(&self) {
+        let has_ending = |folder: &&Path| {
+            folder.extension().is_some_and(|ending| ending.as_encoded_bytes().iter().all(u8::is_ascii_alphabetic))
+        };
+        if let Some(folder) = self.local_folder().filter(has_ending).filter(|folder| !folder.exists()) {
+            let file = self.folder.join(&self.name);
+            tracing::warn!("{} is a folder, in which each job writes {file}; a merge makes one file", folder.display());
+        }
+    }
+
     /// Refuses a name that two jobs would use, or that names no file.
     pub(crate) fn check_names(&self, jobs: &Jobs) -> Result<()> {
         let mut taken = HashMap::new();

@@ -8,7 +8,7 @@ use crate::manifest::{self, Source};
 use crate::split::{Jobs, SplitRule};
 use crate::steps::{self, Merge};
 use crate::target::{Target, Targets};
-use crate::{bundle, check, locality, storage, submission, watch};
+use crate::{bundle, check, locality, placeholders, stamp, storage, submission, watch};
 use moso_client::v1::{self, Needs, Plan, RetryPolicy, StepSpec, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission};
 use moso_client::{Client, Command, StagedCommand, Submission};
 use moso_proto::object::LIMIT;
@@ -30,6 +30,7 @@ const ARRIVAL_CHECKS_MAX: u32 = 100;
 ///
 /// In the command, `{inputs}` stands for the files of a job, `{input}` for the first, `{name}` and `{stem}` for its
 /// name with and without the extension, `{output}` for the file to write, and `{index}` for the job's number.
+/// `{{index}}` stands for the text `{index}`.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until the task is submitted"]
 pub struct FileTask {
@@ -50,6 +51,7 @@ pub struct FileTask {
     merge: Option<Merge>,
     key: Option<String>,
     notify: Vec<String>,
+    overwrites: bool,
 }
 
 /// The files of a task, found and checked.
@@ -104,6 +106,7 @@ impl FileTask {
             merge: None,
             key: None,
             notify: Vec::new(),
+            overwrites: false,
         }
     }
 
@@ -183,6 +186,13 @@ impl FileTask {
         self
     }
 
+    /// Lets outputs replace any file but an input. Otherwise they replace only what a task with the same command, inputs
+    /// and seed has written, and a name that is taken is refused.
+    pub fn overwrite(mut self, overwrites: bool) -> Self {
+        self.overwrites = overwrites;
+        self
+    }
+
     /// Gives each job a copy of a file or folder. The job then runs in a folder of its own.
     pub fn send(mut self, path: impl Into<PathBuf>) -> Self {
         self.sent.push(path.into());
@@ -224,7 +234,7 @@ impl FileTask {
     ///
     /// # Errors
     /// [`Error::Refused`] if there are no input files, if no queue sees them, if an awaited task is still writing them,
-    /// if two jobs would write the same file, if an output would replace an input or a folder, or if a file's name
+    /// if two jobs would write the same file, if an output would replace what it may not, or if a file's name
     /// could run as a part of the command. A build, a merge, a key and following need a cluster without older nodes.
     pub async fn submit(mut self, client: &Client) -> Result<Submitted> {
         self.check_settings()?;
@@ -246,10 +256,8 @@ impl FileTask {
         }
         let (mut task, mut files) = (TaskSubmission::default(), Files::default());
         let mut array = self.array.unwrap_or(1);
-        let is_numbered = self.events.is_some() || self.seed.is_some();
-        if self.has_manifest() || !self.sent.is_empty() || self.build.is_some() || is_numbered {
-            let body;
-            (body, files) = self.store(client, parent).await?;
+        if let Some(mut body) = self.staged(parent)? {
+            files = self.store(client, &mut body, parent).await?;
             task = self.with_steps(&body, &files);
             array = if self.has_manifest() { files.jobs.count } else { array };
             (self.spec.body_type, self.spec.body) = (body.body_type().into(), body.encode());
@@ -306,15 +314,35 @@ impl FileTask {
         Err(Error::Invalid(why.into()))
     }
 
-    /// Stores the manifest and the bundle in the cluster. Returns the body of the work, which names them.
-    async fn store(&mut self, client: &Client, parent: Option<u64>) -> Result<(StagedCommand, Files)> {
-        let command = Command::decode(&self.spec.body).map_err(|error| Error::Invalid(error.to_string()))?;
-        let (mut body, mut files) = (StagedCommand::from(command), Files::default());
+    /// The body of the work, without the names of its stored files. `None`: the body stays as it was given.
+    fn staged(&self, parent: Option<u64>) -> Result<Option<StagedCommand>> {
+        let is_numbered = self.events.is_some() || self.seed.is_some();
+        let is_staged = self.has_manifest() || !self.sent.is_empty() || self.build.is_some() || is_numbered;
+        let mut body = match Command::decode(&self.spec.body) {
+            Ok(command) if is_staged || self.spec.body_type == Command::BODY_TYPE => StagedCommand::from(command),
+            Err(error) if is_staged => return Err(Error::Invalid(error.to_string())),
+            _ => return Ok(None),
+        };
         (body.uses_build, body.reads_outputs) = (self.build.is_some(), parent.is_some());
-        body.has_extra_outputs = !self.extra_outputs.is_empty();
+        (body.has_extra_outputs, body.overwrites) = (!self.extra_outputs.is_empty(), self.overwrites);
         (body.seed, body.events) =
             (self.seed, (self.rule.events > 0).then_some((self.events.unwrap_or(0), self.rule.events)));
-        let paths = std::mem::take(&mut self.sent);
+        body.fills = placeholders::check_words(&body, !self.inputs.is_empty(), &self.targets()?)?;
+        Ok((is_staged || body.fills).then_some(body))
+    }
+
+    /// Stands for what the jobs make, whenever the task is submitted. `inputs`: where they read.
+    fn digest(&self, body: &StagedCommand, inputs: &[String]) -> u64 {
+        let sent: Vec<_> = self.sent.iter().map(|path| std::path::absolute(path).unwrap_or_default()).collect();
+        let sent: Vec<_> = sent.iter().map(|path| path.to_string_lossy()).collect();
+        let Command { argv, env, cwd } = &body.command;
+        stamp::digest(&[serde_json::json!([argv, env, cwd, inputs, sent, body.seed, body.events]).to_string()])
+    }
+
+    /// Stores the manifest and the bundle in the cluster, and names them in the body.
+    async fn store(&mut self, client: &Client, body: &mut StagedCommand, parent: Option<u64>) -> Result<Files> {
+        let mut files = Files::default();
+        let paths = self.sent.clone();
         let bundle = blocking(move || (!paths.is_empty()).then(|| bundle::pack(&paths)).transpose()).await?;
         if self.has_manifest() {
             let words = self.inputs.iter().filter(|_| parent.is_none()).map(|word| absolute(word));
@@ -323,7 +351,7 @@ impl FileTask {
             if self.watch.is_some() && !source.fits() {
                 return Err(Error::Invalid("too many places to watch: name them in a list, as @FILE".into()));
             }
-            files = self.prepare(client, &body.command, parent, &source.words).await?;
+            files = self.prepare(client, body, parent, &source.words).await?;
             let source = Some(source).filter(|source| !source.words.is_empty());
             let manifest = manifest::write(&files.jobs, files.targets.clone(), source);
             body.manifest = Some(client.put_file(manifest).await?.name);
@@ -331,21 +359,24 @@ impl FileTask {
         if let Some(bundle) = bundle {
             body.bundle = Some(client.put_file(bundle).await?.name);
         }
-        Ok((body, files))
+        Ok(files)
     }
 
     /// Finds and checks the files, sends the task to the queues that reach them, and creates the folders for outputs.
     async fn prepare(
         &mut self,
         client: &Client,
-        command: &Command,
+        body: &mut StagedCommand,
         parent: Option<u64>,
         words: &[String],
     ) -> Result<Files> {
         let targets = self.targets()?;
         let mut jobs = Jobs::without_inputs(self.array.unwrap_or(1));
+        body.digest = targets.output.as_ref().map(|_| self.digest(body, words));
         if let Some(parent) = parent {
-            jobs = Written::by(client, parent).await?.jobs(self.rule, &targets)?;
+            let written = Written::by(client, parent).await?;
+            body.digest = body.digest.map(|_| self.digest(body, &[written.folder.to_string()]));
+            jobs = written.jobs(self.rule, &targets)?;
         } else if let Some(every) = self.watch {
             watch::check_apart(words, &targets)?;
             watch::check_lists(words).await?;
@@ -355,7 +386,7 @@ impl FileTask {
             jobs.add(search(&self.inputs, self.rule, false).await?, self.rule)?;
         }
         let jobs = Arc::new(jobs);
-        check::work(command, &jobs, 0, &targets).await?;
+        check::work(body, &jobs, 0, &targets).await?;
         let queues = client.find_objects(QUEUE).await?;
         let mut files = Files { tags: locality::tags(&queues, &jobs.inputs, targets.of_work())?, ..Files::default() };
         if self.watch.is_some() {
@@ -376,6 +407,7 @@ impl FileTask {
             }
         }
         files.targets = targets;
+        files.targets.of_work().for_each(Target::warn_if_like_a_file);
         for folder in files.targets.folders() {
             storage::prepare(folder).await?;
         }
@@ -393,6 +425,7 @@ impl FileTask {
     fn targets(&self) -> Result<Targets> {
         let parse = |text: &String| {
             let mut target = Target::parse(text, !self.inputs.is_empty())?;
+            target.check_words(!self.inputs.is_empty())?;
             if self.may_share_names() && target.name == "{name}" && !text.contains('{') {
                 target.name = "{index}.{name}".into();
             }

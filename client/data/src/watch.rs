@@ -48,7 +48,8 @@ pub(crate) async fn await_rest(mut files: Vec<Input>, rest: Duration) -> Result<
 pub(crate) fn new_among(mut found: Vec<Input>, known: &[Input]) -> (Vec<Input>, Option<String>) {
     let by_path: HashMap<&str, &Input> = known.iter().map(|input| (input.path.as_str(), input)).collect();
     let key = |input: &Input| (input.stamp.identity, input.stamp.modified_ms, input.bytes);
-    let by_identity: HashSet<_> = known.iter().filter(|input| input.stamp.identity != 0).map(key).collect();
+    let by_identity: HashSet<_> =
+        known.iter().filter(|input| input.is_path() && input.stamp.identity != 0).map(key).collect();
     let changed = found.iter().find(|now| by_path.get(now.path.as_str()).is_some_and(|then| then.differs_from(now)));
     let changed = changed.map(|input| input.path.clone());
     found.retain(|input| !by_path.contains_key(input.path.as_str()) && !by_identity.contains(&key(input)));

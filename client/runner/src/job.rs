@@ -3,10 +3,11 @@
 use crate::cache::TaskCache;
 use crate::log::Log;
 use crate::process::{Cause, Ended, Process};
-use crate::stage::Stage;
+use crate::stage::{Stage, patience};
 use moso_client::v1::Outcome;
 use moso_client::{Client, Code, Command, Job, JobOutcome, Phase, StagedCommand, Stop};
-use moso_data::storage::{rucio, with_retry};
+use moso_data::outputs::Outputs;
+use moso_data::storage::rucio;
 use moso_data::{Error, Extension, Location, LogStore};
 use moso_proto::object::Queue;
 use moso_proto::pilot::error::{NOT_RUN, STAGE_IN, STAGE_OUT, WALL_TIME};
@@ -56,7 +57,7 @@ pub(crate) struct Host {
 pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
     let ended = match StagedCommand::decode(&job.body_type, &job.body) {
         Ok(StagedCommand { closes: Some(dataset), also_closes, .. }) => {
-            close([vec![dataset], also_closes].concat()).await
+            Box::pin(close(&job, [vec![dataset], also_closes].concat())).await
         }
         Ok(StagedCommand { watches: Some(rest_s), .. }) => Box::pin(look(&job, &host.cache.client, rest_s)).await,
         Ok(StagedCommand { brings: Some((dataset, site)), .. }) => bring(&dataset, &site).await,
@@ -73,9 +74,13 @@ pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
 /// An outcome, or as `Err` a failure that is not the command's own.
 type Attempt = Result<JobOutcome, JobOutcome>;
 
-async fn close(datasets: Vec<String>) -> Attempt {
+async fn close(job: &Job, datasets: Vec<String>) -> Attempt {
+    let patience = patience(job, Duration::MAX);
     for dataset in datasets {
-        let closed = with_retry(|| async { rucio::close(&dataset.parse::<Location>()?).await }).await;
+        let closed = tokio::select! {
+            closed = patience.retry(|| async { rucio::close(&dataset.parse::<Location>()?).await }) => closed,
+            _ = job.stopped() => return Ok(JobOutcome::cancelled()),
+        };
         closed.map_err(|error| JobOutcome::failed("worker", STAGE_OUT, format!("cannot close {dataset}: {error}")))?;
     }
     Ok(JobOutcome::finished())
@@ -109,11 +114,11 @@ impl Host {
     async fn run_command(&self, job: &Job, staged: StagedCommand) -> Attempt {
         job.set_phase(Phase::Starting);
         let stage = tokio::select! {
-            stage = Box::pin(Stage::new(job, staged, &self.cache)) => stage?,
+            stage = Box::pin(Stage::new(job, staged, &self.cache, self.queues.get(&job.queue).and_then(Queue::rse))) => stage?,
             _ = job.stopped() => return Ok(JobOutcome::cancelled()),
         };
         job.set_phase(Phase::Running);
-        let ended = self.run_process(job, &stage.command).await.map_err(|error| {
+        let ended = self.run_process(job, &stage).await.map_err(|error| {
             let Command { argv, cwd, .. } = &stage.command;
             let folder = cwd.as_ref().map(|folder| format!(" in {folder}")).unwrap_or_default();
             JobOutcome::failed("worker", NOT_RUN, format!("cannot start {}{folder}: {error}", argv[0]))
@@ -128,16 +133,21 @@ impl Host {
         }
         tokio::select! {
             published = Box::pin(stage.publish(job)) => match published {
-                Ok(Some(outputs)) => Ok(outcome.details(outputs.encode())),
-                Ok(None) => Ok(outcome),
+                Ok(mut outputs) => {
+                    outputs.notes.extend(ended.left.iter().map(|left| format!("{left} was idle after the command had ended, and was killed")));
+                    Ok(if outputs == Outputs::default() { outcome } else { outcome.details(outputs.encode()) })
+                }
                 Err(failure) => Err(with_usage(failure, &ended)),
             },
             _ = job.stopped_at_once() => Ok(JobOutcome::cancelled()),
         }
     }
 
-    async fn run_process(&self, job: &Job, command: &Command) -> io::Result<Ended> {
-        let mut process = Process::new(command)
+    async fn run_process(&self, job: &Job, stage: &Stage<'_>) -> io::Result<Ended> {
+        let mut process = stage
+            .output_folders()
+            .fold(Process::new(&stage.command), Process::writes_to)
+            .on_wait(|why| job.set_waits(why))
             .env("MOSO_JOB_ID", job.id)
             .env("MOSO_TASK_ID", job.task)
             .env("MOSO_ARRAY_INDEX", job.index)
@@ -181,6 +191,12 @@ async fn ended_with_worker(ended: &Ended, mut stopping: watch::Receiver<bool>) -
 
 fn outcome(ended: &Ended) -> JobOutcome {
     let outcome = match ended.cause {
+        Cause::Exited | Cause::Stopped(Stop::SoftKilled) if ended.is_cut => {
+            let left = ended.left.as_deref().unwrap_or_default();
+            let text =
+                format!("{left} still had an output open when it was killed: let the command wait for it, or end it");
+            JobOutcome::failed("worker", STAGE_OUT, text)
+        }
         // A job that was asked to end, and did so successfully, has done its work.
         Cause::Exited | Cause::Stopped(Stop::SoftKilled) if ended.exit_code == 0 => JobOutcome::finished(),
         Cause::Exited => JobOutcome::failed("exe", ended.exit_code, why(ended)),
@@ -217,6 +233,8 @@ mod tests {
             output: "printed\nno table\n\n".into(),
             cpu: Duration::from_millis(1_500),
             memory_peak_kib: 2_048,
+            left: None,
+            is_cut: false,
         }
     }
 

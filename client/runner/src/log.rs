@@ -2,7 +2,9 @@
 
 use crate::cache::TaskCache;
 use moso_client::Job;
-use moso_data::{Error, Location, LogStore, Result, storage};
+use moso_data::overwrite::Writer;
+use moso_data::storage::{self, Attempt, Patience, Upload};
+use moso_data::{Error, Location, LogStore, Result};
 use std::fs::{self, File};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -33,8 +35,9 @@ impl Log {
     /// Puts the log in its place. A job does not fail if that is impossible.
     pub async fn finish(self, job: &Job) {
         let Some((folder, name)) = self.upload else { return };
-        match tokio::time::timeout(UPLOAD_TIMEOUT, storage::put(&self.path, &folder, &name, job.id)).await {
-            Ok(Ok(())) => {}
+        let log = [Upload::new(self.path.clone(), folder.clone(), name, Writer::ANYBODY)];
+        match tokio::time::timeout(UPLOAD_TIMEOUT, storage::put(&log, &Attempt::default(), &Patience::brief())).await {
+            Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::warn!("the log of job {} is lost: {error}", job.id),
             Err(_) => {
                 tracing::warn!("the log of job {} is lost: {folder} did not take it in {UPLOAD_TIMEOUT:?}", job.id)

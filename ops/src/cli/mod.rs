@@ -145,6 +145,13 @@ fn definition(is_empty: impl Fn(&OsStr) -> bool) -> clap::Command {
     })
 }
 
+impl Args {
+    /// Whether the command runs until it is stopped.
+    pub fn keeps_running(&self) -> bool {
+        matches!(self.command, Command::Up(_) | Command::Worker(_) | Command::Web(_))
+    }
+}
+
 pub fn run(args: Args) -> Result<()> {
     if let Command::GuardJobs = args.command {
         return Ok(moso_runner::guard_jobs()?);

@@ -105,7 +105,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<JobPage, PageError> {
     let (job, explanation) = tokio::try_join!(visit.job(id), visit.explain(id))?;
     let files = visit.files(&job).await?;
     let (attempts, logs) =
-        (attempts(&job.log), LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?.is_some());
+        (attempts(&job.log), !LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?.is_empty());
     Ok(JobPage { job, explanation, attempts, logs, files })
 }
 
@@ -114,10 +114,10 @@ pub async fn log(visit: &Visit<'_>, ask: &PageRequest, id: u64) -> Result<Respon
     // Those who may read a job's body may read its output.
     let job = visit.client.job_with_body(id).await?;
     let missing = |text: String| PageError::new(StatusCode::NOT_FOUND, text);
-    let store = LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?;
-    let store = store.ok_or_else(|| missing(format!("the queue of job {id} keeps no logs")))?;
+    let stores = LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?;
     let attempt = ask.field("attempt").parse().unwrap_or(job.attempt);
-    let log = store.open(&job, attempt).await.map_err(|error| missing(error.to_string()))?;
+    let log = LogStore::open_any(&stores, &job, attempt).await.map_err(|error| missing(error.to_string()))?;
+    let log = log.ok_or_else(|| missing(format!("the queue of job {id} keeps no logs")))?;
     let parts = futures::stream::try_unfold(File::from_std(log), async |mut log| {
         let mut part = BytesMut::with_capacity(LOG_PART);
         Ok::<_, io::Error>((log.read_buf(&mut part).await? > 0).then(|| (part.freeze(), log)))
@@ -168,6 +168,10 @@ pub struct Span<'a> {
 }
 
 impl JobPage {
+    fn notes(&self) -> Vec<String> {
+        moso_data::outputs::Outputs::decode(&self.job.details).notes
+    }
+
     /// The time from the job's creation until its end or now.
     fn life_ms(&self) -> u64 {
         let end = if self.job.ended_ms > 0 { self.job.ended_ms } else { text::now_ms() };

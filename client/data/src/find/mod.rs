@@ -1,74 +1,159 @@
 //! Finds the files that a task reads.
 
-use crate::error::{Error, IoContext as _, Result, blocking, refuse};
+mod left_out;
+mod pattern;
+mod walk;
+
+pub(crate) use left_out::LeftOut;
+pub(crate) use pattern::{is_pattern, pattern};
+
+use crate::error::{IoContext as _, Result, blocking, refuse};
 use crate::location::{Input, Location};
 use crate::split::SplitRule;
-use crate::storage;
+use crate::storage::{self, rucio};
 use crate::text::decode_text;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, Metadata};
-use std::io::ErrorKind;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Maximum number of input files of a task. Their manifest takes about 10 bytes a file.
 const INPUTS_MAX: usize = 10_000_000;
 /// Maximum number of threads that look at files. A shared file system takes a millisecond to answer, but answers many
 /// requests at a time.
 const THREADS_MAX: usize = 32;
+/// Maximum number of locations that a server is asked for at a time.
+const CALLS_MAX: usize = 16;
 
-/// All files that these words name, each once, sorted by name. A word is the [`Location`] of a file, of a folder
-/// without its subfolders, of a pattern or of a dataset, or `@FILE` for a list with such a location on each line.
+/// All files that these words name, each once. A word is the [`Location`] of a file, of a folder without its
+/// subfolders, of a pattern or of a dataset, or `@FILE` for a list with such a location on each line. Words and lines
+/// keep their order, and the files of one location are sorted by path. What is left out is named in a warning.
 ///
 /// # Errors
-/// If a location cannot be read or has no files, or if there are more than ten million files.
+/// If a location has no files, if it or a link in it cannot be read, or if there are more than ten million files.
 pub async fn find(words: &[impl AsRef<str>]) -> Result<Vec<Input>> {
     search(words, SplitRule::default(), false).await
+}
+
+/// What a location stands for.
+enum Found {
+    File(Input),
+    /// The files of a folder, pattern or dataset, and the positions of those that get a job of their own.
+    Sample(Vec<Input>, Vec<usize>),
 }
 
 /// Like [`find`]. If the rule counts events, a location may end with `^EVENTS`. `may_be_empty`: a folder, pattern or
 /// dataset may have no files for now.
 pub(crate) async fn search(words: &[impl AsRef<str>], rule: SplitRule, may_be_empty: bool) -> Result<Vec<Input>> {
     let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
-    let mut found = Vec::new();
-    for word in &words {
-        found.extend(match word.strip_prefix('@') {
+    let (mut found, left) = (Vec::new(), Arc::new(LeftOut::default()));
+    for part in words.chunk_by(|one, next| !one.starts_with('@') && !next.starts_with('@')) {
+        match part[0].strip_prefix('@') {
             Some(list) => {
                 let lines = lines(list).await.map_err(|error| error.during(format!("cannot read the list {list}")))?;
-                find_counted(&lines, rule, may_be_empty)
-                    .await
-                    .map_err(|error| error.during(format!("in the list {list}")))?
+                if lines.is_empty() && !may_be_empty {
+                    refuse!("the list {list} has no files");
+                }
+                let added = add_all(&lines, rule, may_be_empty, &left, &mut found).await;
+                added.map_err(|error| error.during(format!("in the list {list}")))?;
             }
-            None => find_counted(&[(*word).to_owned()], rule, may_be_empty).await?,
-        });
+            None => add_all(part, rule, may_be_empty, &left, &mut found).await?,
+        }
     }
-    found.sort();
-    if let Some(pair) = found.windows(2).find(|pair| pair[0].path == pair[1].path && pair[0].events != pair[1].events) {
-        refuse!("{} is named twice, with different numbers of events", pair[0].path);
-    }
-    found.dedup_by(|one, other| one.path == other.path);
-    drop_other_names(&mut found);
+    drop_other_names(&mut found, &left)?;
+    left.warn();
     match found.len() {
-        0 if !may_be_empty => refuse!("{} has no files; `DIR/**/*` also finds those in subfolders", words.join(" ")),
+        0 if !may_be_empty => refuse!("no input files are named"),
         files if files > INPUTS_MAX => refuse!("{files} input files are too many: the maximum is {INPUTS_MAX}"),
         _ => Ok(found),
     }
 }
 
-/// Keeps one name of each file, if links or `..` lead to it in several ways: the first that is not a link.
-fn drop_other_names(found: &mut Vec<Input>) {
-    let key = |at: &usize| (found[*at].stamp.place, found[*at].bytes, found[*at].stamp.modified_ms);
-    let mut order: Vec<usize> = (0..found.len()).filter(|&at| found[at].stamp.place.1 != 0).collect();
-    order.sort_by_key(key);
-    let mut others = BTreeSet::new();
-    for names in order.chunk_by(|one, other| key(one) == key(other)).filter(|names| names.len() > 1) {
-        let kept = *names.iter().find(|&&at| !Path::new(&found[at].path).is_symlink()).unwrap_or(&names[0]);
-        for &at in names.iter().filter(|&&at| at != kept) {
-            tracing::warn!("{} is the same file as {}, and is read once", found[at].path, found[kept].path);
-            others.insert(at);
+/// Adds the files of these locations in their order. Single files that follow each other are one sample.
+async fn add_all(
+    texts: &[impl AsRef<str>],
+    rule: SplitRule,
+    may_be_empty: bool,
+    left: &Arc<LeftOut>,
+    all: &mut Vec<Input>,
+) -> Result<()> {
+    let (mut paths, mut remote, mut order) = (Vec::new(), Vec::new(), Vec::new());
+    for text in texts.iter().map(AsRef::as_ref) {
+        let counted =
+            text.rsplit_once('^').and_then(|(file, events)| Some((file.trim_end(), events.trim().parse().ok()?)));
+        let (text, events) =
+            counted.filter(|_| rule.events > 0).map_or((text, None), |(file, events)| (file, Some(events)));
+        let location = text.parse()?;
+        order.push((matches!(location, Location::Path(_)), events));
+        match location {
+            Location::Path(path) => paths.push(path),
+            location => remote.push(location),
         }
     }
+    let remote = stream::iter(remote).map(|location| at_server(location, may_be_empty, left.clone()));
+    let mut remote = remote.buffered(CALLS_MAX).try_collect::<Vec<_>>().await?.into_iter();
+    let left = left.clone();
+    let look = move |path: &PathBuf| walk::find(path, may_be_empty, &left).map(Some);
+    let mut local = blocking(move || in_parallel(&paths, look)).await?.into_iter();
+    let mut follows_file = false;
+    for (is_local, events) in order {
+        let sample = all.last().map_or(0, |last| last.sample + 1);
+        match if is_local { local.next() } else { remote.next() } {
+            Some(Found::File(file)) => {
+                let sample = sample - u32::from(std::mem::replace(&mut follows_file, true));
+                all.push(Input { events, sample, ..file });
+            }
+            Some(Found::Sample(files, alone)) => {
+                follows_file = false;
+                all.extend(files.into_iter().enumerate().map(|(at, file)| {
+                    let passed = alone.partition_point(|&one| one < at) + alone.partition_point(|&one| one <= at);
+                    Input { events, sample: sample + passed as u32, ..file }
+                }));
+            }
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+async fn at_server(location: Location, may_be_empty: bool, left: Arc<LeftOut>) -> Result<Found> {
+    let mut files = storage::list(&location).await?;
+    match &files[..] {
+        [] if !may_be_empty => refuse!("{location} has no files"),
+        [file] if file.path == location.to_string() => Ok(Found::File(files.remove(0))),
+        _ if may_be_empty || !matches!(location, Location::Rucio { .. }) => Ok(Found::Sample(files, Vec::new())),
+        _ => {
+            // They must not take other files with them when their jobs fail.
+            let lost = rucio::lost(&location, &files).await?;
+            lost.iter().for_each(|&at| left.lost(&files[at].path));
+            Ok(Found::Sample(files, lost))
+        }
+    }
+}
+
+/// Keeps one name of each file, if it is named again, or links or `..` lead to it: the first that is not a link.
+fn drop_other_names(found: &mut Vec<Input>, left: &LeftOut) -> Result<()> {
+    // Some file systems give several files the same inode.
+    let key = |at: &usize| match &found[*at] {
+        Input { stamp, bytes, .. } if stamp.place.1 != 0 => (stamp.place, *bytes, stamp.modified_ms, ""),
+        Input { path, .. } => ((0, 0), 0, 0, path.as_str()),
+    };
+    let mut order: Vec<usize> = (0..found.len()).collect();
+    order.sort_by_key(key);
+    let mut others = HashMap::new();
+    for names in order.chunk_by(|one, other| key(one) == key(other)).filter(|names| names.len() > 1) {
+        let kept = *names.iter().find(|&&at| !Path::new(&found[at].path).is_symlink()).unwrap_or(&names[0]);
+        others.extend(names.iter().filter(|&&at| at != kept).map(|&at| (at, kept)));
+    }
+    for (other, kept) in (0..found.len()).filter_map(|at| Some((&found[at], &found[*others.get(&at)?]))) {
+        if other.events != kept.events {
+            refuse!("{} is named twice, with different numbers of events", kept.path);
+        }
+        left.again(&other.path, &kept.path);
+    }
     let mut positions = 0..;
-    found.retain(|_| positions.next().is_some_and(|at| !others.contains(&at)));
+    found.retain(|_| positions.next().is_some_and(|at| !others.contains_key(&at)));
+    Ok(())
 }
 
 /// A word for [`find`] that means the same in every working directory.
@@ -79,83 +164,20 @@ pub(crate) fn absolute(word: &str) -> Result<String> {
     }
 }
 
-/// The lines of a list that are not empty.
+/// The locations in a list, without empty lines and comments, and without the spaces and quotes around them, unless a
+/// file has these in its name.
 pub(crate) async fn lines(list: &str) -> Result<Vec<String>> {
     let text = decode_text(&tokio::fs::read(list).await.context(|| "the file cannot be opened")?)?;
-    Ok(text.split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect())
-}
-
-/// Gives the files the numbers of events that follow their locations.
-async fn find_counted(locations: &[String], rule: SplitRule, may_be_empty: bool) -> Result<Vec<Input>> {
-    if rule.events == 0 {
-        return find_all(locations, may_be_empty).await;
-    }
-    let mut by_events: BTreeMap<Option<u64>, Vec<String>> = BTreeMap::new();
-    for text in locations {
-        let counted =
-            text.rsplit_once('^').and_then(|(file, events)| Some((file.trim_end(), events.trim().parse().ok()?)));
-        let (file, events) = counted.map_or((&**text, None), |(file, events)| (file, Some(events)));
-        by_events.entry(events).or_default().push(file.to_owned());
-    }
-    let mut found = Vec::new();
-    for (events, locations) in by_events {
-        found.extend(find_all(&locations, may_be_empty).await?.into_iter().map(|input| Input { events, ..input }));
-    }
-    Ok(found)
-}
-
-async fn find_all(locations: &[String], may_be_empty: bool) -> Result<Vec<Input>> {
-    let (mut paths, mut found) = (Vec::new(), Vec::new());
-    for text in locations {
-        match text.parse()? {
-            Location::Path(path) => paths.push(path),
-            remote => match storage::list(&remote).await? {
-                files if files.is_empty() && !may_be_empty => refuse!("{remote} has no files"),
-                files => found.extend(files),
-            },
-        }
-    }
-    blocking(move || paths.iter().try_for_each(|path| add(path, may_be_empty, &mut found)).map(|()| found)).await
-}
-
-fn add(path: &Path, may_be_empty: bool, found: &mut Vec<Input>) -> Result<()> {
-    let name = text(path)?;
-    match fs::metadata(path) {
-        Ok(metadata) if metadata.is_dir() => {
-            let entries = fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-            add_files(entries.context(|| format!("cannot list {name}"))?, found)
-        }
-        Ok(metadata) => input(path, &metadata).map(|input| found.push(input)),
-        Err(error) if !name.contains(['*', '?', '[']) => Err(Error::io(format!("cannot read {name}"), error)),
-        Err(_) => {
-            // A pattern in a folder that is away would just match nothing.
-            let is_fixed = |folder: &&Path| !folder.to_string_lossy().contains(['*', '?', '[']);
-            if let Some(folder) = path.ancestors().find(is_fixed).filter(|_| may_be_empty) {
-                fs::read_dir(folder).context(|| format!("cannot list {}", folder.display()))?;
-            }
-            let before = found.len();
-            let paths =
-                glob::glob(name).map_err(|error| Error::Refused(format!("{name} is not a pattern: {error}")))?;
-            let unreadable =
-                |error: glob::GlobError| Error::io(format!("cannot list {}", error.path().display()), error.into());
-            add_files(paths.map(|path| path.map_err(unreadable)).collect::<Result<_>>()?, found)?;
-            if found.len() == before && !may_be_empty { refuse!("no file matches {name}") } else { Ok(()) }
-        }
-    }
-}
-
-/// Adds the entries of a folder or a pattern, without folders, hidden files and files that have gone meanwhile.
-fn add_files(paths: Vec<PathBuf>, found: &mut Vec<Input>) -> Result<()> {
-    let look = |path: &PathBuf| {
-        let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-        match fs::metadata(path) {
-            Ok(metadata) => (metadata.is_file() && !is_hidden).then(|| input(path, &metadata)).transpose(),
-            Err(error) if is_hidden || error.kind() == ErrorKind::NotFound || path.is_symlink() => Ok(None),
-            Err(error) => Err(Error::io(format!("cannot read {}", path.display()), error)),
+    let location = |line: &str| {
+        let name = line.trim();
+        let name = ['"', '\''].iter().find_map(|&quote| name.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(name);
+        let is_comment = line.trim_start().starts_with('#');
+        match (name != line || is_comment) && Path::new(line).symlink_metadata().is_ok() {
+            true => Some(line.to_owned()),
+            false => (!name.is_empty() && !is_comment).then(|| name.to_owned()),
         }
     };
-    found.extend(in_parallel(&paths, look)?);
-    Ok(())
+    blocking(move || Ok(text.split(['\n', '\r']).filter_map(location).collect())).await
 }
 
 /// Looks at many files at a time. Returns what `look` has found, in the order of the files.
@@ -178,56 +200,5 @@ pub(crate) fn in_parallel<T: Sync, R: Send>(
     })
 }
 
-fn input(path: &Path, metadata: &Metadata) -> Result<Input> {
-    Ok(Input::new(text(path)?, 0).renewed(metadata))
-}
-
-fn text(path: &Path) -> Result<&str> {
-    match path.to_str() {
-        Some(text) if !text.contains(['\n', '\0']) => Ok(text),
-        _ => refuse!("the name {path:?} is not UTF-8, or has a line break: rename the file"),
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    async fn names(words: &[String]) -> Vec<String> {
-        let found = find(words).await.unwrap();
-        found.iter().map(|input| input.path.rsplit('/').next().unwrap().to_owned()).collect()
-    }
-
-    #[tokio::test]
-    async fn folders_patterns_and_lists_are_found() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
-        for name in ["b.root", "a.root", "notes [1].txt", ".hidden"] {
-            fs::write(at(name), name).unwrap();
-        }
-        fs::create_dir(at("sub")).unwrap();
-        fs::write(at("sub/c.root"), "").unwrap();
-        assert_eq!(names(&[at("")]).await, ["a.root", "b.root", "notes [1].txt"]);
-        assert_eq!(names(&[format!("file:{}", at("*.root"))]).await, ["a.root", "b.root"]);
-        assert_eq!(names(&[format!("file://{}", at("**/*.root")), at("a.root")]).await, ["a.root", "b.root", "c.root"]);
-        assert_eq!(names(&[at("notes [1].txt")]).await, ["notes [1].txt"]);
-
-        std::os::unix::fs::symlink(at("b.root"), at("sub/a link")).unwrap();
-        assert_eq!(names(&[at("sub/a link"), at("b.root"), at("sub/../b.root")]).await, ["b.root"]);
-
-        let list = format!("{}\r\n\r\n  {}\r\n", at("b.root"), at("a.root"));
-        let wide: Vec<u8> = "\u{feff}".encode_utf16().chain(list.encode_utf16()).flat_map(u16::to_le_bytes).collect();
-        for text in [list.clone().into_bytes(), format!("\u{feff}{list}").into_bytes(), wide] {
-            fs::write(at("list"), text).unwrap();
-            assert_eq!(names(&[format!("@{}", at("list"))]).await, ["a.root", "b.root"]);
-        }
-        assert_eq!(search(&[at("*.txt2")], SplitRule::default(), true).await.unwrap(), []);
-        assert!(search(&[at("away/*.root")], SplitRule::default(), true).await.is_err());
-        for (word, why) in
-            [(at("c.root"), "cannot read"), (at("*.txt2"), "no file matches"), ("gsiftp://x".into(), "not in gsiftp:")]
-        {
-            let error = find(&[&word]).await.unwrap_err().to_string();
-            assert!(error.contains(why), "{word}: {error}");
-        }
-    }
-}
+mod tests;

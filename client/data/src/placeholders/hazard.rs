@@ -17,6 +17,8 @@ pub enum Hazard {
     Character(char),
     /// The shell or `xargs` would split it at this character, or take that for a pattern.
     Split(char),
+    /// It has the comma by which it is joined with other names.
+    Comma,
     /// It holds a command, and something may evaluate it.
     Command,
     /// It would be taken for an option.
@@ -36,6 +38,10 @@ impl Hazard {
             Hazard::Split(character) => (
                 format!("has the character {character:?}, by which the script would turn {{{word}}} into other names"),
                 "write \"$x\" and \"$(…)\" with their quotes, and use `xargs -0`".to_owned(),
+            ),
+            Hazard::Comma => (
+                format!("has a comma, and commas separate the names of {{{word}}} here"),
+                format!("make {{{word}}} an argument of its own, read the list in the file $MOSO_INPUTS"),
             ),
             Hazard::Command => (
                 "holds a command, which a shell runs if it takes the name for a number or a variable".to_owned(),

@@ -15,12 +15,18 @@ const POINTER_BYTES: usize = 8;
 /// output of `cat {inputs} | sort` would be empty.
 pub(crate) fn check_length(argv: &[String]) -> Result<()> {
     let bytes: usize = argv.iter().map(|text| text.len() + POINTER_BYTES * text.split(' ').count()).sum();
-    if bytes > COMMAND_BYTES_MAX {
-        refuse!(
-            "with the names in {{inputs}}, the command has {bytes} bytes or more, and the maximum is \
-             {COMMAND_BYTES_MAX}: read them from the file $MOSO_INPUTS, as in `xargs -d '\\n' cat < \"$MOSO_INPUTS\"`, \
-             or give each job fewer files"
-        );
+    // A long script is moved to a file.
+    let scripts = shell::scripts(argv);
+    let longest = (0..argv.len()).filter(|at| !scripts.contains(at)).map(|at| argv[at].len()).max().unwrap_or(0);
+    for (what, bytes, most) in
+        [("the command", bytes, COMMAND_BYTES_MAX), ("an argument", longest, ARGUMENT_BYTES_MAX - 1)]
+    {
+        if bytes > most {
+            refuse!(
+                "with the names in {{inputs}}, {what} has {bytes} bytes or more, and the maximum is {most}: read them \
+                 from the file $MOSO_INPUTS, as in `xargs -d '\\n' cat < \"$MOSO_INPUTS\"`, or give each job fewer files"
+            );
+        }
     }
     Ok(())
 }
@@ -32,8 +38,11 @@ pub(crate) fn check_length(argv: &[String]) -> Result<()> {
 /// if the file cannot be written.
 pub fn move_long_scripts(argv: &mut [String], folder: &Path) -> Result<()> {
     for at in shell::scripts(argv) {
-        let Some(script) = argv.get_mut(at).filter(|script| script.len() >= ARGUMENT_BYTES_MAX) else { continue };
-        check_length(std::slice::from_ref(script))?;
+        if argv.get(at).is_none_or(|script| script.len() < ARGUMENT_BYTES_MAX) {
+            continue;
+        }
+        check_length(&argv[..=at])?;
+        let script = &mut argv[at];
         let file = folder.join(format!("script.{at}"));
         std::fs::write(&file, &*script).context(|| format!("cannot write {}", file.display()))?;
         *script = format!(". '{}'", file.to_string_lossy().replace('\'', r"'\''"));

@@ -8,26 +8,35 @@
 //! - In text that another program may run, such as that of `python -c`, `su -c` or `ssh`, moso cannot quote. A name
 //!   that could start a command there, or become other names, is refused.
 //!
+//! `{{input}}` stands for the text `{input}`. Braces that belong to the shell or an interpreter stay: see `braces`.
+//!
 //! Some names are refused although they are quoted: see `evaluation` and `hazard`.
 
+mod braces;
 mod evaluation;
 mod hazard;
 mod language;
 mod length;
 mod shell;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::location::Input;
 use crate::split::Jobs;
 use crate::target::{Target, Targets};
-use crate::text::expand;
+use braces::{Brace, Owner};
 use hazard::Hazard;
 use language::is_plain;
+use moso_client::StagedCommand;
 use shell::{Position, Quote};
 use std::collections::BTreeMap;
 
 pub(crate) use length::check_length;
 pub use length::move_long_scripts;
+
+/// The placeholders of every command.
+const WORDS: [&str; 9] = ["inputs", "input", "output", "index", "stem", "seed", "events", "skip", "first"];
+/// The names of so many files fit into any command.
+const SHORT_FILES_MAX: usize = 25;
 
 /// The command of a job, with `{inputs}`, `{input}`, `{output}`, `{index}`, `{name}` and `{stem}` filled in. An
 /// argument `{inputs}` becomes one argument for each file. In the script of a shell, names are separated by spaces, and
@@ -43,19 +52,9 @@ pub use length::move_long_scripts;
 /// ```
 ///
 /// # Errors
-/// [`Error::Refused`](crate::Error::Refused) if a name could run as a part of the command.
+/// [`Error::Refused`] if a name could run as a part of the command.
 pub fn fill(argv: &[String], inputs: &[Input], output: Option<&str>, index: u32) -> Result<Vec<String>> {
-    fill_with_extra(argv, inputs, output, &[], index)
-}
-
-/// Replaces these words by their numbers, which are safe in any place. `${word}` is left to the shell.
-pub fn fill_numbers(argv: &mut [String], numbers: &[(&str, u64)]) {
-    for argument in argv {
-        *argument = expand(argument, |word, at| {
-            let number = numbers.iter().find(|(known, _)| *known == word && !argument[..at].ends_with('$'));
-            number.map(|(_, number)| number.to_string())
-        });
-    }
+    Values { inputs, output, index, ..Values::default() }.fill(argv)
 }
 
 /// The variable that has the path of `{output.LABEL}`.
@@ -63,70 +62,128 @@ pub fn extra_variable(label: &str) -> String {
     format!("MOSO_OUTPUT_{}", label.to_ascii_uppercase())
 }
 
-/// Like [`fill`], and also fills in `{output.LABEL}` for each label and path in `extra`.
-///
-/// # Errors
-/// The same as [`fill`].
-pub fn fill_with_extra(
-    argv: &[String],
-    inputs: &[Input],
-    output: Option<&str>,
-    extra: &[(&str, String)],
-    index: u32,
-) -> Result<Vec<String>> {
-    let (values, scripts) = (Values { inputs, output, extra, index }, shell::scripts(argv));
-    let words: Vec<&str> = argv.iter().map(String::as_str).collect();
-    let mut filled = Vec::with_capacity(argv.len());
-    for (at, argument) in argv.iter().enumerate() {
-        let follows_c = at > 0 && matches!(argv[at - 1].rsplit(' ').next(), Some("-c" | "-lc" | "--command"));
-        let place = Argument {
-            text: argument,
-            command: &words,
-            number: at,
-            is_script: scripts.contains(&at),
-            is_remote: shell::is_remote(&argv[..at]),
-            follows_c,
-        };
-        if argument == "{inputs}" && !inputs.is_empty() && !place.is_script {
-            for input in inputs {
-                filled.push(
-                    Argument { text: "{input}", ..place }
-                        .fill(Values { inputs: std::slice::from_ref(input), ..values })?,
-                );
+/// Refuses a placeholder that will have no value. Returns whether the command needs a worker that knows
+/// [`fills`](StagedCommand::fills). `has_inputs`, `targets`: those of the task's jobs.
+pub(crate) fn check_words(body: &StagedCommand, has_inputs: bool, targets: &Targets) -> Result<bool> {
+    let (input, argv) = ([Input::new("x", 0)], &body.command.argv);
+    let extra: Vec<_> = targets.extra.keys().map(|label| (label.as_str(), String::new())).collect();
+    let numbers = [
+        ("seed", body.seed.is_some()),
+        ("events", body.events.is_some()),
+        ("skip", body.events.is_some()),
+        ("first", body.events.is_some()),
+    ];
+    let numbers: Vec<_> = numbers.into_iter().filter(|(_, is_given)| *is_given).map(|(word, _)| (word, 0)).collect();
+    let inputs = if has_inputs { &input[..] } else { &[] };
+    let values =
+        Values { inputs, output: targets.output.as_ref().map(|_| "x"), extra: &extra, numbers: &numbers, index: 0 };
+    let (words, has_files) =
+        (argv.iter().map(String::as_str).collect::<Vec<_>>(), has_inputs || values.output.is_some());
+    let mut needs_rules = false;
+    for (number, text) in words.iter().enumerate() {
+        for Brace { word, at, is_escaped } in braces::find(text).filter(|brace| values.knows(brace.word)) {
+            match (braces::owner(&words[..number], text, at, word), values.of(word).is_empty()) {
+                _ if is_escaped => needs_rules = true,
+                (Owner::Language, is_empty) => needs_rules |= has_files && !is_empty,
+                (Owner::Unsure, true) => {}
+                (Owner::Moso, true) => return Err(without_value(word)),
+                (_, false) => needs_rules |= !has_files,
             }
-        } else {
-            filled.push(place.fill(values)?);
         }
     }
-    Ok(filled)
+    Ok(needs_rules)
+}
+
+fn without_value(word: &str) -> Error {
+    let option = match word {
+        "output" => "--output",
+        "seed" => "--seed",
+        "events" | "skip" | "first" => "--events-per-job",
+        _ if word.starts_with("output.") => "--extra-output with this label",
+        _ => "--input",
+    };
+    Error::Invalid(format!(
+        "the command has {{{word}}}, which has no value without {option}: add that, or write {{{{{word}}}}} for the text itself"
+    ))
 }
 
 /// Refuses the jobs from `first` on if a name of one of them could run.
-pub(crate) fn check(argv: &[String], jobs: &Jobs, first: u32, targets: &Targets) -> Result<()> {
+pub(crate) fn check(body: &StagedCommand, jobs: &Jobs, first: u32, targets: &Targets) -> Result<()> {
     // Without inputs, the names of the jobs differ only by their numbers.
     let end = if jobs.inputs.is_empty() { jobs.count.min(1) } else { jobs.count };
     let is_output_inert = targets.of_work().all(|target| is_inert(&target.file(0, &[Input::new("x", 0)]).to_string()));
     for index in first..end {
         let inputs = jobs.files(index);
-        if !is_output_inert || !inputs.iter().all(|input| is_inert(&input.path) && is_inert(input.name())) {
+        if !is_output_inert
+            || inputs.len() > SHORT_FILES_MAX
+            || !inputs.iter().all(|input| is_inert(&input.path) && is_inert(input.name()))
+        {
             let file = |target: &Target| target.file(index, inputs).to_string();
             let extra: Vec<_> = targets.extra.iter().map(|(label, target)| (label.as_str(), file(target))).collect();
-            fill_with_extra(argv, inputs, targets.output.as_ref().map(file).as_deref(), &extra, index)?;
+            let output = targets.output.as_ref().map(file);
+            check_length(
+                &Values { inputs, output: output.as_deref(), extra: &extra, numbers: &[], index }
+                    .fill(&body.command.argv)?,
+            )?;
         }
     }
     Ok(())
 }
 
 /// What the placeholders of a job stand for.
-#[derive(Clone, Copy)]
-struct Values<'a> {
-    inputs: &'a [Input],
-    output: Option<&'a str>,
-    extra: &'a [(&'a str, String)],
-    index: u32,
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Values<'a> {
+    /// For `{inputs}`, `{input}`, `{name}` and `{stem}`.
+    pub inputs: &'a [Input],
+    /// For `{output}`.
+    pub output: Option<&'a str>,
+    /// The label and the path for each `{output.LABEL}`.
+    pub extra: &'a [(&'a str, String)],
+    /// Further words with their numbers, such as `seed`.
+    pub numbers: &'a [(&'a str, u64)],
+    /// For `{index}`.
+    pub index: u32,
 }
 
 impl Values<'_> {
+    /// Like the function [`fill`], for all placeholders.
+    ///
+    /// # Errors
+    /// The same as [`fill`].
+    pub fn fill(self, argv: &[String]) -> Result<Vec<String>> {
+        let (words, scripts) = (argv.iter().map(String::as_str).collect::<Vec<_>>(), shell::scripts(argv));
+        let mut filled = Vec::with_capacity(argv.len());
+        for (at, argument) in argv.iter().enumerate() {
+            let place = Argument {
+                text: argument,
+                command: &words,
+                number: at,
+                is_script: scripts.contains(&at),
+                is_remote: shell::is_remote(&argv[..at]),
+                follows_c: at > 0 && matches!(argv[at - 1].rsplit(' ').next(), Some("-c" | "-lc" | "--command")),
+            };
+            if argument == "{inputs}" && !self.inputs.is_empty() && !place.is_script {
+                for input in self.inputs {
+                    filled.push(
+                        Argument { text: "{input}", ..place }
+                            .fill(Values { inputs: std::slice::from_ref(input), ..self })?,
+                    );
+                }
+            } else {
+                filled.push(place.fill(self)?);
+            }
+        }
+        Ok(filled)
+    }
+
+    /// Whether a word in braces is a placeholder. `{name}` is so common in other programs' templates that a job without
+    /// files keeps it.
+    fn knows(&self, word: &str) -> bool {
+        let has_files = !self.inputs.is_empty() || self.output.is_some();
+        WORDS.contains(&word) || word == "name" && has_files || word.starts_with("output.") && self.output.is_some()
+    }
+
     /// The names that a placeholder stands for, each with the variable that can hold it. Empty: it has no value.
     fn of(&self, word: &str) -> Vec<(String, String)> {
         let one =
@@ -140,10 +197,12 @@ impl Values<'_> {
             "output" => one("MOSO_OUTPUT", self.output),
             "index" => one("MOSO_ARRAY_INDEX", Some(&self.index.to_string())),
             "name" => one("MOSO_NAME", first.map(Input::name)),
-            "stem" => one("MOSO_STEM", first.map(Input::stem).filter(|stem| !stem.is_empty())),
+            "stem" => one("MOSO_STEM", first.map(Input::stem)),
             _ => {
                 let extra = self.extra.iter().filter(|(label, _)| word.strip_prefix("output.") == Some(label));
-                extra.map(|(label, path)| (extra_variable(label), path.clone())).collect()
+                let numbers = self.numbers.iter().filter(|(known, _)| *known == word);
+                let numbers = numbers.map(|(_, number)| (String::new(), number.to_string()));
+                extra.map(|(label, path)| (extra_variable(label), path.clone())).chain(numbers).collect()
             }
         }
     }
@@ -167,11 +226,18 @@ struct Argument<'a> {
 impl Argument<'_> {
     fn fill(self, values: Values<'_>) -> Result<String> {
         let (mut variables, mut refusal) = (BTreeMap::new(), None);
-        let filled = expand(self.text, |word, at| {
+        let filled = braces::replace(self.text, |Brace { word, at, is_escaped }| {
+            if is_escaped {
+                return values.knows(word).then(|| format!("{{{word}}}"));
+            }
             let names = values.of(word);
-            // `${name}` is the shell's own variable.
-            if names.is_empty() || self.is_script && self.text[..at].ends_with('$') {
+            if names.is_empty() || braces::owner(&self.command[..self.number], self.text, at, word) == Owner::Language {
                 return None;
+            }
+            if let Some((_, name)) =
+                names.iter().find(|(_, name)| names.len() > 1 && !self.is_script && name.contains(','))
+            {
+                refusal.get_or_insert_with(|| Hazard::Comma.refusal(word, name));
             }
             let mut doubtful = names.iter().filter(|(_, name)| !is_inert(name));
             let found = doubtful.find_map(|(_, name)| Some(self.hazard(at, name)?.refusal(word, name)));

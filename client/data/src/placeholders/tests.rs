@@ -1,6 +1,7 @@
 //! Some of these tests run real shells.
 
 use super::*;
+use crate::text::expand;
 use proptest::test_runner::{Config, RngSeed};
 use std::process::Command;
 
@@ -282,5 +283,59 @@ proptest::proptest! {
     fn any_script_can_be_read(before in "[a ü\n'\"`$()<#\\\\;|]{0,24}", after in "[a ü'\"|]{0,6}") {
         let result = filled(&["sh", "-c", &format!("{before} {{input}}{after}")], &["/$(id)"]);
         assert!(result.is_err() || result.unwrap()[2].starts_with("export MOSO_INPUT_0='/$(id)'; "));
+    }
+}
+
+#[test]
+fn the_braces_of_other_languages_stay_and_there_is_an_escape() {
+    for (argv, last) in [
+        (&["echo", "{{input}} {{x}} {\"a\":{index}}"][..], "{input} {{x}} {\"a\":3}"),
+        (&["ssh", "h", "echo ${name} {name}"], "echo ${name} a.x"),
+        (&["awk", "{ print ${index} }"], "{ print $3 }"),
+        (
+            &["python3", "-c", "for name in 'ab': print(f'{name} {stem}', '{name}')"],
+            "for name in 'ab': print(f'{name} a', 'a.x')",
+        ),
+        (
+            &["python3", "-c", "input = f'{input}'; run(x, name=1); f'{name}'"],
+            "input = f'/d/a.x'; run(x, name=1); f'a.x'",
+        ),
+        (&["python3", "-c", "print('{name}{stem}'.format(name=1))"], "print('{name}a'.format(name=1))"),
+        (
+            &["sh", "-c", r#"python -c "index=1; print(f\"{index}\")" {index}"#],
+            r#"python -c "index=1; print(f\"{index}\")" 3"#,
+        ),
+        (
+            &["sh", "-c", "python3 - <<'E'\nname = '{name}'\nf'{name}'\nE"],
+            "python3 - <<'E'\nname = 'a.x'\nf'{name}'\nE",
+        ),
+        (&["sh", "-c", "jq '.[] | {name}' {name}"], "jq '.[] | {name}' a.x"),
+        (&["perl", "-e", "print $h{name}, '{name}'"], "print $h{name}, 'a.x'"),
+        (&["ruby", "-e", "puts \"#{name} {name}\""], "puts \"#{name} a.x\""),
+    ] {
+        assert_eq!(filled(argv, &["/d/a.x"]).unwrap().last().unwrap(), last);
+    }
+    assert!(filled(&["x", "--in={inputs}"], &["/a,b", "/c"]).unwrap_err().to_string().contains("has a comma"));
+}
+
+#[test]
+fn a_placeholder_without_a_value_is_refused() {
+    let checked = |argv: &[&str], has_inputs| {
+        let body = StagedCommand::from(moso_client::Command::new(argv.iter().copied()));
+        check_words(&body, has_inputs, &Targets::default()).ok()
+    };
+    for (argv, has_inputs, needs_rules) in [
+        (&["cp", "{input}", "{output}"][..], true, None),
+        (&["cat", "{input}"], false, None),
+        (&["sim", "--seed={seed}"], false, None),
+        (&["python3", "-c", "open('{output}', 'w')"], false, None),
+        (&["cat", "{input}", "{index}"], true, Some(false)),
+        (&["sh", "-c", "echo ${name}"], true, Some(true)),
+        (&["touch", "part{index}"], false, Some(true)),
+        (&["echo", "{{output}}"], false, Some(true)),
+        (&["ansible", "{{name}}", "{name}", "{x}", "${index}"], false, Some(false)),
+        (&["python3", "-c", "for index in x: print(f'{index}', '{first}')"], false, Some(false)),
+    ] {
+        assert_eq!(checked(argv, has_inputs), needs_rules, "{argv:?}");
     }
 }

@@ -1,77 +1,123 @@
-//! Lists and copies files wherever they are.
+//! Lists and copies files wherever they are. Each copy is checked, and an outage is waited out as long as the caller's
+//! [`Patience`] lasts.
 
+mod body;
 mod download;
+mod patience;
 pub mod rucio;
 pub mod s3;
+mod sums;
 mod webdav;
+mod xroot;
 
-use crate::error::{IoContext as _, Result, refuse};
+pub use patience::Patience;
+
+use crate::error::{Error, IoContext as _, Result, refuse};
 use crate::location::{Input, Location};
+use crate::outputs::Output;
+use crate::overwrite::Writer;
 use s3::Bucket;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-/// Maximum time for which a server's outage is waited out.
-const OUTAGE_MAX: Duration = Duration::from_secs(6 * 3_600);
-/// The first and the maximum wait between two attempts.
-const WAIT_FIRST: Duration = Duration::from_secs(1);
-const WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// Copies a file to `to`, unless this machine sees it. Returns the path at which it can be read.
-///
-/// # Errors
-/// If the file is missing, or its server fails. [`with_retry`] waits out an outage.
-pub async fn fetch(file: &Location, to: &Path) -> Result<PathBuf> {
-    let fetched = match file {
-        Location::Path(path) => return Ok(path.clone()),
-        Location::S3 { bucket, key } => async { Bucket::open(bucket)?.fetch(key, to).await }.await.map(|()| to.into()),
-        Location::Rucio { scope, name } => rucio::fetch(scope, name, to).await,
-    };
-    fetched.map_err(|error| error.during(format!("cannot copy {file} to {}", to.display())))
+/// A file of this machine that goes to a bucket or a dataset.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Upload {
+    /// Where it is.
+    pub from: PathBuf,
+    /// The folder in a bucket, or the dataset.
+    pub folder: Location,
+    /// Its name there.
+    pub name: String,
+    /// Decides what it may replace.
+    pub writer: Writer,
 }
 
-/// Copies a file of this machine to a folder in a bucket or to a dataset, where it appears once it is complete. `job`
-/// is the id of the job that has written it, by which Rucio's record of an earlier attempt is recognised.
-///
-/// # Errors
-/// If the server fails, or if Rucio knows another file by this name. [`with_retry`] waits out an outage.
-pub async fn put(from: &Path, folder: &Location, name: &str, job: u64) -> Result<()> {
-    let file = folder.join(name);
-    let put = match (&file, folder) {
-        (Location::S3 { bucket, key }, _) => async { Bucket::open(bucket)?.put(from, key).await }.await,
-        (_, Location::Rucio { scope, name: dataset }) => rucio::put(from, scope, dataset, name, job).await,
-        _ => refuse!("{folder} is neither a bucket nor a dataset"),
-    };
-    put.map_err(|error| error.during(format!("cannot copy {} to {file}", from.display())))
-}
+impl Upload {
+    /// See the fields.
+    pub fn new(from: PathBuf, folder: Location, name: String, writer: Writer) -> Upload {
+        Upload { from, folder, name, writer }
+    }
 
-/// Repeats work that fails because a server is down, for up to six hours, so that an outage delays jobs and does not
-/// fail them.
-///
-/// # Errors
-/// The first error that is not [temporary](crate::Error::is_temporary), or the last one.
-pub async fn with_retry<T, F: Future<Output = Result<T>>>(work: impl Fn() -> F) -> Result<T> {
-    let (started, mut wait) = (Instant::now(), WAIT_FIRST);
-    loop {
-        match work().await {
-            Err(error) if error.is_temporary() && started.elapsed() < OUTAGE_MAX => {
-                tracing::warn!("trying again in {} s: {error}", wait.as_secs());
-                tokio::time::sleep(wait).await;
-                wait = (wait * 2).min(WAIT_MAX);
-            }
-            done => return done,
-        }
+    fn file(&self) -> Location {
+        self.folder.join(&self.name)
+    }
+
+    fn failed(&self, error: Error) -> Error {
+        error.during(format!("cannot write {}", self.file()))
     }
 }
 
-/// The files at a server that a location stands for.
-pub(crate) async fn list(location: &Location) -> Result<Vec<Input>> {
-    let listed = match location {
-        Location::Path(_) => refuse!("{location} is neither a bucket nor a dataset"),
-        Location::S3 { bucket, key } => async { Bucket::open(bucket)?.matching(key).await }.await,
-        Location::Rucio { scope, name } => rucio::files(scope, name).await,
+/// The attempt that copies files. By it, Rucio's record of an earlier attempt is recognised.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Attempt {
+    /// The id of its task.
+    pub task: u64,
+    /// The id of its job.
+    pub job: u64,
+    /// Its number, from 1.
+    pub number: u32,
+    /// The storage of its queue in Rucio, which counts unless Rucio's settings name one.
+    pub site: Option<String>,
+}
+
+/// Copies a file to `to`, unless this machine sees it. Returns the path at which it can be read. `site`: as in
+/// [`Attempt`].
+///
+/// # Errors
+/// If the file is missing or damaged, if it has changed since it was listed, or if its server refuses or stays away.
+pub async fn fetch(file: &Input, to: &Path, site: Option<&str>, patience: &Patience) -> Result<PathBuf> {
+    let patience = &patience.during(format!("cannot read {}", file.path));
+    let fetched = match file.path.parse()? {
+        Location::Path(path) => return Ok(path),
+        Location::S3 { bucket, key } => {
+            async { Bucket::open(&bucket)?.download(&key, file.stamp.identity, to, patience).await.map(|()| to.into()) }
+                .await
+        }
+        Location::Rucio { scope, name } => rucio::fetch(&scope, &name, to, site, patience).await,
     };
-    listed.map_err(|error| error.during(format!("cannot list {location}")))
+    fetched.map_err(|error| error.during(format!("cannot read {}", file.path)))
+}
+
+/// Copies files to buckets and datasets, where each appears once it is complete: first those for Rucio, all in one
+/// step, and then the others, the first one last. Returns them in their order.
+///
+/// # Errors
+/// If a name is taken, or if a server refuses, damages a file or stays away.
+pub async fn put(files: &[Upload], attempt: &Attempt, patience: &Patience) -> Result<Vec<Output>> {
+    let of_rucio: Vec<&Upload> = files.iter().filter(|file| must_be_closed(&file.folder)).collect();
+    let mut sizes = rucio::put(&of_rucio, attempt, patience).await?;
+    let mut written = Vec::new();
+    for file in files.iter().rev() {
+        written.push(match file.file() {
+            Location::S3 { bucket, key } => {
+                let patience = &patience.during(format!("cannot write {}", file.file()));
+                let put = async { Bucket::open(&bucket)?.upload(&file.from, &key, file.writer, patience).await }.await;
+                let (bytes, version) = put.map_err(|error| file.failed(error))?;
+                Output::of_version(&file.file(), bytes, version)
+            }
+            location @ Location::Rucio { .. } => Output::new(&location, sizes.pop()),
+            Location::Path(_) => refuse!("{} is neither a bucket nor a dataset", file.folder),
+        });
+    }
+    written.reverse();
+    Ok(written)
+}
+
+/// The files at a server that a location stands for, sorted by name.
+pub(crate) async fn list(location: &Location) -> Result<Vec<Input>> {
+    let patience = Patience::brief();
+    let listed = patience.retry(|| async {
+        match location {
+            Location::Path(_) => refuse!("{location} is neither a bucket nor a dataset"),
+            Location::S3 { bucket, key } => Bucket::open(bucket)?.matching(key).await,
+            Location::Rucio { scope, name } => rucio::files(scope, name).await,
+        }
+    });
+    let mut files = listed.await.map_err(|error| error.during(format!("cannot list {location}")))?;
+    files.sort();
+    Ok(files)
 }
 
 /// Creates the folder or dataset for outputs. The submitter does so, because a worker that misses the folder may lack

@@ -78,7 +78,7 @@ impl Family {
     }
 }
 
-fn stat(pid: i32) -> Option<procfs::process::Stat> {
+pub fn stat(pid: i32) -> Option<procfs::process::Stat> {
     Process::new(pid).and_then(|process| process.stat()).ok()
 }
 
@@ -93,7 +93,7 @@ pub fn children(pid: i32) -> Vec<i32> {
     threads.flat_map(|thread| thread.children().unwrap_or_default()).map(|child| child as i32).collect()
 }
 
-fn with_descendants(mut pids: Vec<i32>) -> BTreeSet<i32> {
+pub fn with_descendants(mut pids: Vec<i32>) -> BTreeSet<i32> {
     let mut found = BTreeSet::new();
     while let Some(pid) = pids.pop() {
         if found.insert(pid) {

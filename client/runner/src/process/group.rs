@@ -7,6 +7,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
+use std::collections::BTreeSet;
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -69,6 +70,26 @@ impl<'a> Group<'a> {
             family::kill_all(|| self.family.search());
         }
         let _ = self.signal(Signal::SIGKILL);
+    }
+
+    /// The processes that still run once the first one has ended. `prints`: the pipe for their output is open.
+    pub fn others(&self, prints: bool) -> Vec<i32> {
+        let roots = || match orphans::are_adopted() {
+            true => orphans::of_job(self.pid.as_raw(), &self.family, false),
+            false if prints || self.started.elapsed() >= SEARCH_AFTER => self.family.search(),
+            false => Vec::new(),
+        };
+        // A process whose first thread has ended looks like a zombie.
+        let runs = |pid: &i32| family::stat(*pid).is_some_and(|stat| stat.state != 'Z' || stat.num_threads > 1);
+        let mut seen = BTreeSet::new();
+        // One that ends while it is examined may leave children.
+        loop {
+            let new: Vec<i32> = roots().into_iter().filter(|pid| seen.insert(*pid)).collect();
+            let running: Vec<i32> = family::with_descendants(new.clone()).into_iter().filter(runs).collect();
+            if new.is_empty() || !running.is_empty() {
+                return running;
+            }
+        }
     }
 
     /// The processes from which all others descend.

@@ -5,6 +5,7 @@ mod family;
 mod group;
 pub mod guard;
 pub mod orphans;
+mod rest;
 mod usage;
 
 use bytes::Bytes;
@@ -14,11 +15,13 @@ use guard::Guard;
 use moso_client::limits::OUTPUT_BYTES_MAX;
 use moso_client::{Command, Stop};
 use nix::sys::signal::Signal;
+use rest::Rest;
 use std::ffi::OsString;
 use std::fs::File;
 use std::future::Future;
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -38,6 +41,8 @@ const SAMPLE_FIRST: Duration = Duration::from_millis(10);
 const DRAIN: Duration = Duration::from_secs(1);
 /// Maximum size of a whole log, bytes. A job that prints more is out of control, and would fill everybody's disk.
 const LOG_BYTES_MAX: usize = 1 << 30;
+/// How long processes that are left after the first one has ended may do nothing.
+const REST_IDLE: Duration = Duration::from_secs(60);
 /// Stands for "never" in timers that are not armed.
 const IDLE: Duration = Duration::from_secs(86_400);
 
@@ -74,6 +79,10 @@ pub struct Ended {
     pub cpu: Duration,
     /// Largest sample of the resident memory of all its processes together. 0: it ended too soon to be measured.
     pub memory_peak_kib: u64,
+    /// Names the processes that were still there after the first had succeeded, and that were killed.
+    pub left: Option<String>,
+    /// One of these was writing an output.
+    pub is_cut: bool,
 }
 
 impl Ended {
@@ -119,6 +128,9 @@ impl Tail {
 /// Gets the CPU time and the peak memory in KiB.
 type UsageListener<'a> = Box<dyn Fn(Duration, u64) + Send + Sync + 'a>;
 
+/// Gets what is waited for.
+type WaitListener<'a> = Box<dyn Fn(Option<&str>) + Send + Sync + 'a>;
+
 /// A command that runs as a process group of its own, without standard input. See the [crate's example](crate).
 #[must_use = "nothing happens until the process is run"]
 pub struct Process<'a> {
@@ -127,13 +139,26 @@ pub struct Process<'a> {
     wall_time: Option<Duration>,
     guard: Option<&'a Guard>,
     on_usage: UsageListener<'a>,
+    on_wait: WaitListener<'a>,
     log: Option<File>,
+    outputs: Vec<&'a Path>,
+    idle_max: Duration,
 }
 
 impl<'a> Process<'a> {
     /// A process without a time limit or a log.
     pub fn new(command: &'a Command) -> Self {
-        Process { command, env: Vec::new(), wall_time: None, guard: None, on_usage: Box::new(|_, _| {}), log: None }
+        Process {
+            command,
+            env: Vec::new(),
+            wall_time: None,
+            guard: None,
+            on_usage: Box::new(|_, _| {}),
+            on_wait: Box::new(|_| {}),
+            log: None,
+            outputs: Vec::new(),
+            idle_max: REST_IDLE,
+        }
     }
 
     /// Sets an environment variable, which takes precedence over those of the command.
@@ -160,15 +185,34 @@ impl<'a> Process<'a> {
         self
     }
 
+    /// Calls a function with the processes that are waited for once the first one has ended, and with `None` at the end.
+    pub fn on_wait(mut self, listener: impl Fn(Option<&str>) + Send + Sync + 'a) -> Self {
+        self.on_wait = Box::new(listener);
+        self
+    }
+
+    /// Names a folder with outputs: see [`Ended::is_cut`].
+    pub fn writes_to(mut self, folder: &'a Path) -> Self {
+        self.outputs.push(folder);
+        self
+    }
+
+    /// Sets how long the processes that the first one leaves may do nothing before they are killed. Default: a minute.
+    pub fn idle_max(mut self, time: Duration) -> Self {
+        self.idle_max = time;
+        self
+    }
+
     /// Writes the whole output to a file, up to 1 GiB.
     pub fn log(mut self, file: File) -> Self {
         self.log = Some(file);
         self
     }
 
-    /// Runs the command until it exits, its wall time is over or `stop` is ready. In the last two cases all of its
-    /// processes get SIGTERM and, after a grace period, SIGKILL. Those that are left are killed when this returns or is
-    /// dropped, also in other groups and sessions: see [`adopt_orphans`](crate::adopt_orphans).
+    /// Runs the command until it fails, all its processes have ended or are [idle](Self::idle_max), its wall time is over
+    /// or `stop` is ready. In the last two cases all of its processes get SIGTERM and, after a grace period, SIGKILL.
+    /// Those that are left are killed when this returns or is dropped, also in other groups and sessions: see
+    /// [`adopt_orphans`](crate::adopt_orphans).
     ///
     /// # Errors
     /// If the command cannot be started.
@@ -178,62 +222,96 @@ impl<'a> Process<'a> {
 }
 
 async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Result<Ended> {
-    let Process { command, env, wall_time, guard, on_usage, log } = process;
+    let Process { command, env, wall_time, guard, on_usage, on_wait, log, outputs, idle_max } = process;
     let started = Instant::now();
-    let (mut group, mut printed) = spawn(command, &env, guard)?;
-    let mut exit = Exit::of(&group.child)?;
+    let (mut group, pipe) = spawn(command, &env, guard)?;
+    let mut printed =
+        Printed { pipe, is_open: true, buffer: vec![0; 16 * 1024], tail: Tail { bytes: Vec::new(), log, logged: 0 } };
+    let (mut exit, mut rest) = (Exit::of(&group.child)?, Rest::new(&outputs, idle_max, &on_wait));
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
-    let mut cause = Cause::Exited;
-    let mut kill_at = None;
-    let mut tail = Tail { bytes: Vec::new(), log, logged: 0 };
-    let mut is_open = true;
-    let mut buffer = vec![0; 16 * 1024];
-    let mut memory_peak_kib = 0;
+    let (mut cause, mut kill_at, mut memory_peak_kib) = (Cause::Exited, None, 0);
     let mut sample = tokio::time::interval_at(started + SAMPLE_FIRST, SAMPLE);
     tokio::pin!(stop);
     let (exit_code, signal) = loop {
-        if let Some(ended) = group.ended()? {
+        let first = group.ended()?;
+        if let Some(ended) =
+            first.filter(|(code, _)| *code != 0 || rest.is_over(|| group.others(printed.has_writers())))
+        {
             break ended;
         }
         tokio::select! {
-            possible = exit.possible() => possible?,
+            possible = exit.possible(), if first.is_none() => possible?,
+            () = rest.next_look(), if first.is_some() => {}
             _ = sample.tick() => {
-                let (cpu, memory_kib) = usage::of_tree(group.pid.as_raw());
+                let (cpu, memory_kib) = usage::of_tree(group.pid.as_raw(), &rest.others);
                 memory_peak_kib = memory_peak_kib.max(memory_kib);
                 on_usage(cpu, memory_peak_kib);
             }
-            read = printed.read(&mut buffer), if is_open => match read {
-                Ok(0) | Err(_) => is_open = false,
-                Ok(count) => tail.push(&buffer[..count]),
-            },
+            () = printed.read(), if printed.is_open => {}
             why = &mut stop, if kill_at.is_none() => {
-                cause = Cause::Stopped(why);
-                kill_at = Some(Instant::now() + grace(why));
+                (cause, kill_at) = (Cause::Stopped(why), Some(Instant::now() + grace(why)));
+                rest.give_up();
                 group.terminate()?;
             }
             () = sleep_until(wall_time_at), if wall_time.is_some() && kill_at.is_none() => {
-                cause = Cause::WallTime;
+                // The command is done, and only waits for what it has left lying about.
+                cause = if first.is_some() && rest.is_idle() { Cause::Exited } else { Cause::WallTime };
                 kill_at = Some(Instant::now() + GRACE);
+                rest.give_up();
                 group.terminate()?;
             }
             () = sleep_until(kill_at.unwrap_or(started + IDLE)), if kill_at.is_some() => {
                 kill_at = Some(Instant::now() + IDLE);
+                rest.give_up();
                 group.kill()?;
             }
         }
     };
-    let cpu = if started.elapsed() < SAMPLE_FIRST { Duration::ZERO } else { usage::cpu_of(group.pid.as_raw()) };
-    if is_open {
+    let cpu =
+        if started.elapsed() < SAMPLE_FIRST { Duration::ZERO } else { usage::cpu_of(group.pid.as_raw()) + rest.cpu() };
+    if printed.has_writers() {
         group.kill_rest();
-        let rest = async {
-            while let Ok(count @ 1..) = printed.read(&mut buffer).await {
-                tail.push(&buffer[..count]);
-            }
-        };
         // A process that was not found may keep the pipe open. Dropping the group then searches for it.
-        let _ = tokio::time::timeout(DRAIN, rest).await;
+        let _ = tokio::time::timeout(DRAIN, printed.drain()).await;
     }
-    Ok(Ended { cause, exit_code, signal, output: tail.take(), cpu, memory_peak_kib })
+    let (left, is_cut) = rest.end();
+    Ok(Ended { cause, exit_code, signal, output: printed.tail.take(), cpu, memory_peak_kib, left, is_cut })
+}
+
+/// The pipe with the command's output.
+struct Printed {
+    pipe: pipe::Receiver,
+    is_open: bool,
+    buffer: Vec<u8>,
+    tail: Tail,
+}
+
+impl Printed {
+    async fn read(&mut self) {
+        match self.pipe.read(&mut self.buffer).await {
+            Ok(0) | Err(_) => self.is_open = false,
+            Ok(count) => self.tail.push(&self.buffer[..count]),
+        }
+    }
+
+    /// Whether the pipe's end has not been seen yet. It is asked directly, since the runtime may not have heard of it.
+    fn has_writers(&mut self) -> bool {
+        // The first call may bring the last words.
+        for _ in 0..2 {
+            match self.is_open.then(|| rustix::io::read(&self.pipe, &mut self.buffer[..])) {
+                Some(Ok(0)) => self.is_open = false,
+                Some(Ok(count)) => self.tail.push(&self.buffer[..count]),
+                _ => break,
+            }
+        }
+        self.is_open
+    }
+
+    async fn drain(&mut self) {
+        while self.is_open {
+            self.read().await;
+        }
+    }
 }
 
 fn grace(stop: Stop) -> Duration {

@@ -98,7 +98,7 @@ pub fn of_job(job: i32, family: &Family, is_ending: bool) -> Vec<i32> {
         let mut new = Vec::new();
         for (&pid, jobs) in adoption.notice().orphans.iter_mut().filter(|(pid, _)| seen.insert(**pid)) {
             let may_be = if is_ending { jobs.remove(&job) } else { jobs.contains(&job) };
-            let is_last = is_ending && jobs.is_empty() && adoption.is_exclusive;
+            let is_last = adoption.is_exclusive && if is_ending { jobs.is_empty() } else { may_be && jobs.len() == 1 };
             new.extend((may_be || is_last).then_some((pid, is_last)));
         }
         if new.is_empty() {

@@ -15,7 +15,9 @@ async fn run(
     wall_time: Option<Duration>,
     stop: impl Future<Output = Stop>,
 ) -> io::Result<Ended> {
-    Process { env: env.to_vec(), wall_time, ..Process::new(command) }.run(stop).await
+    Process { env: env.to_vec(), wall_time, idle_max: Duration::from_millis(200), ..Process::new(command) }
+        .run(stop)
+        .await
 }
 
 async fn run_shell(script: &str) -> Ended {
@@ -130,6 +132,24 @@ async fn a_killed_job_can_save_its_work() {
     assert_eq!(ended.exit_code, 0);
     // The shell may also report that its `sleep` was terminated.
     assert!(text(&ended).ends_with("saved\n"));
+}
+
+#[tokio::test]
+async fn a_job_has_ended_when_all_its_processes_have() {
+    let command = shell("(sleep 0.3; setsid sh -c 'sleep 0.3; echo last' &) & echo first");
+    let ended = within(Process::new(&command).run(pending())).await.unwrap();
+    assert_eq!((text(&ended), &ended.left), ("first\nlast\n", &None));
+}
+
+#[tokio::test]
+async fn an_idle_process_that_has_an_output_open_cuts_it() {
+    let folder = tempfile::tempdir().unwrap();
+    for (script, is_cut) in [("exec 3> out; sleep 600 &", true), ("exec 3< out; sleep 600 &", false)] {
+        let command = Command { cwd: folder.path().to_str().map(Into::into), ..shell(script) };
+        let process = Process::new(&command).writes_to(folder.path()).idle_max(Duration::from_millis(200));
+        let ended = within(process.run(pending())).await.unwrap();
+        assert_eq!((ended.exit_code, ended.left.is_some(), ended.is_cut), (0, true, is_cut), "{script}");
+    }
 }
 
 #[tokio::test]

@@ -5,10 +5,10 @@ use procfs::process::Process;
 use std::time::Duration;
 
 /// The CPU time of a process and its descendants, and their resident memory in KiB, or the largest peak that the kernel
-/// has recorded for one of them. The memory is 0 once the first process has ended.
-pub fn of_tree(first: i32) -> (Duration, u64) {
+/// has recorded for one of them. `others`: all that are left once the first process has ended.
+pub fn of_tree(first: i32, others: &[i32]) -> (Duration, u64) {
     let (mut sum, mut peak, mut time) = (0, 0, Duration::ZERO);
-    let mut pids = vec![first];
+    let mut pids = [&[first], others].concat();
     while let Some(pid) = pids.pop() {
         // Any process may end while it is read.
         let Ok(process) = Process::new(pid) else { continue };
@@ -17,7 +17,7 @@ pub fn of_tree(first: i32) -> (Duration, u64) {
             sum += status.vmrss.unwrap_or(0);
             peak = peak.max(status.vmhwm.unwrap_or(0));
         }
-        pids.extend(children(pid));
+        pids.extend(if others.is_empty() { children(pid) } else { Vec::new() });
     }
     (time, sum.max(peak))
 }

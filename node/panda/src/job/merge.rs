@@ -15,7 +15,7 @@ const JOBS: u64 = 50;
 /// Prefix of the names of unmerged files, as in PanDA.
 const UNMERGED: &str = "panda.um.";
 /// Suffix of the names of datasets with unmerged files. A prefix would move them out of the user's scope in Rucio.
-const APART: &str = ".unmerged";
+pub const APART: &str = ".unmerged";
 
 pub fn is_asked(params: &Params) -> bool {
     params.get("mergeOutput").is_some_and(|merge| *merge == true)

@@ -92,6 +92,14 @@ pub fn files<'a>(spec: &'a Spec, kinds: &'a [&str]) -> impl Iterator<Item = &'a 
     files.filter_map(Value::as_object).filter(|file| kinds.contains(&&*text(file, "type")))
 }
 
+/// The output or log that a pilot reports under this name.
+pub fn file_named<'a>(spec: &'a Spec, lfn: &str) -> Option<&'a Spec> {
+    let written = || files(spec, &["output", "log"]);
+    written()
+        .find(|file| text(file, "lfn") == lfn)
+        .or_else(|| written().find(|file| text(file, "lfn").starts_with("regex|")))
+}
+
 /// The label by which pilots find a job or the jobs of a task. HammerCloud's tests have one of their own, because they
 /// also run at queues in state `test`.
 pub fn label(spec: &Spec) -> String {

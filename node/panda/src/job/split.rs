@@ -11,6 +11,8 @@ use std::ops::Range;
 
 /// Maximum number of files for a job whose size is limited, if the task does not say: PanDA's default.
 const FILES_BY_SIZE: u64 = 200;
+/// The key that marks an input file which no site had at the submission.
+pub const LOST: &str = "lost";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SplitRule {
@@ -24,7 +26,7 @@ pub struct SplitRule {
     /// Maximum total size of a job's files, unless the job has only one. 0: no limit.
     #[serde(default, skip_serializing_if = "is_any")]
     bytes: u64,
-    /// Where the files begin that were added later. A job begins there too, so that earlier jobs keep their files.
+    /// Where a job must begin: at files that were added later, so that earlier jobs keep theirs, and at each sample.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added: Vec<usize>,
 }
@@ -134,6 +136,17 @@ impl SplitRule {
         };
         let files = usize::try_from(whole.min(max.unwrap_or(u64::MAX))).unwrap_or(usize::MAX);
         Ok(SplitRule { files, events_in, bytes, ..SplitRule::default() })
+    }
+
+    /// Lets no job get files of two datasets, unless the task allows that, and gives each file that no site has a job of
+    /// its own. The files before `from` have their jobs already.
+    pub fn keep_apart(&mut self, params: &Params, files: &[&Value], from: usize) {
+        let expands = primary(params).and_then(|item| item.get("expand")).is_some_and(|expands| *expands == true);
+        let is_apart = |&at: &usize| {
+            let (one, next) = (files[at - 1], files[at]);
+            expands && one.get("dataset") != next.get("dataset") || one.get(LOST).or(next.get(LOST)).is_some()
+        };
+        self.added.extend((from + 1..files.len()).filter(|_| self.files > 1).filter(is_apart).collect::<Vec<_>>());
     }
 
     fn rule(&self) -> Rule {
@@ -264,6 +277,20 @@ mod tests {
             let expected: Vec<_> = expected.into_iter().map(|(names, a, b, c)| (names.to_owned(), a, b, c)).collect();
             assert_eq!(found, expected, "{params}");
             assert!(split_rule.job_input(&files, u32::MAX).files.is_empty(), "{params}");
+        }
+    }
+
+    #[test]
+    fn samples_and_lost_files_get_jobs_of_their_own() {
+        let file = |set: &str| json!({"lfn": "f", "dataset": set});
+        let files =
+            [file("a"), file("a"), file("b"), json!({"lfn": "f", "dataset": "b", LOST: true}), file("b"), file("b")];
+        for (expand, jobs) in [(true, &[0..2, 2..3, 3..4, 4..6][..]), (false, &[0..3, 3..4, 4..6])] {
+            let params = json!({"nFilesPerJob": 9, "jobParameters": [{"param_type": "input", "expand": expand, "files": files}]});
+            let (params, files) = (params.as_object().unwrap(), files.iter().collect::<Vec<_>>());
+            let mut rule = SplitRule::of(params, &files).unwrap();
+            rule.keep_apart(params, &files, 0);
+            assert_eq!(rule.files_of_jobs(&files, 9), jobs);
         }
     }
 

@@ -100,6 +100,8 @@ pub struct Prepared {
     pub parent: Option<u64>,
     /// The tasks that must end first.
     pub after: Vec<u64>,
+    /// What its owner must be told about its inputs.
+    pub notes: Vec<String>,
 }
 
 /// Prefix of objects that find a user's file by size and checksum, or keep the name of a task. No file may have such a

@@ -3,6 +3,7 @@
 use crate::http::reply::Refusal;
 use crate::job::params::{Params, is_input, items, scope_and_name};
 use crate::job::spec;
+use crate::job::split::LOST;
 use crate::rucio::outputs::Catalogue;
 use moso_rucio::{File, Rucio};
 use serde_json::{Value, json};
@@ -10,6 +11,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of input files that each site has.
 pub type Files = BTreeMap<String, u64>;
+
+/// Maximum number of input files that no site has, and of the names in a note.
+const LOST_MAX: usize = 1_000;
+const NAMES_MAX: usize = 10;
+
+/// What was learnt while the inputs of a task were listed.
+#[derive(Default)]
+pub struct Listed {
+    pub at_sites: Files,
+    pub notes: Vec<String>,
+}
 
 impl From<moso_rucio::Error> for Refusal {
     fn from(error: moso_rucio::Error) -> Self {
@@ -51,64 +63,107 @@ fn entry(file: File, set: &str) -> Value {
     entry
 }
 
-/// The datasets that a user names: separated by commas, some by a pattern.
+/// The datasets that a user names, each once: separated by commas, some by a pattern or by their container.
 async fn sets(rucio: &Rucio, names: &str) -> Result<Vec<(String, String)>, Refusal> {
     let mut sets = Vec::new();
     for named in names.split(',').filter(|name| !name.trim().is_empty()) {
         let (scope, name) = scope_and_name(named);
-        if !name.contains('*') {
-            sets.push((scope, name.to_owned()));
-            continue;
-        }
-        let mut found = rucio.find(&scope, name).await?;
+        let mut found = if name.contains('*') { rucio.find(&scope, name).await? } else { vec![name.to_owned()] };
         found.sort();
-        sets.extend(found.into_iter().map(|name| (scope.clone(), name)));
+        for name in found {
+            sets.extend(rucio.sets_in(&scope, &name).await?);
+        }
     }
+    let mut seen = BTreeSet::new();
+    sets.retain(|set| seen.insert(set.clone()));
     Ok(sets)
 }
 
-/// How many files of a dataset, or of those in a container, each site has.
-async fn count_files(rucio: &Rucio, scope: &str, name: &str, counts: &mut Files) -> Result<(), Refusal> {
-    let mut sites = rucio.sites(scope, name).await?;
-    if sites.is_empty() {
-        for (scope, name) in rucio.sets_in(scope, name).await? {
-            sites.extend(rucio.sites(&scope, &name).await?);
-        }
-    }
-    for site in sites {
-        *counts.entry(site.rse.clone()).or_default() += site.files().0;
-    }
-    Ok(())
+/// The name of a file without the number of the attempt that has written it, and that number.
+fn attempt_of(name: &str) -> Option<(&str, u32)> {
+    let (base, attempt) = name.rsplit_once('.')?;
+    Some((base, attempt.parse().ok().filter(|_| attempt.len() <= 3)?))
+}
+
+/// Takes out the files that a later attempt of their job has written again, as PanDA does. Returns their names. Other
+/// names with numbers, such as `part.1` and `part.2`, are different files.
+fn take_earlier_attempts(files: &mut Vec<File>) -> Vec<String> {
+    let names: BTreeSet<String> = files.iter().map(|file| file.name.clone()).collect();
+    let of = |name: &str| {
+        let numbered = attempt_of(name).filter(|(base, _)| base.ends_with(".root") || names.contains(*base));
+        numbered.map_or((name.to_owned(), 0), |(base, attempt)| (base.to_owned(), attempt))
+    };
+    // The names come in order of their numbers for each file, so the last one stays.
+    let last: BTreeMap<String, u32> = names.iter().map(|name| of(name)).collect::<BTreeSet<_>>().into_iter().collect();
+    let is_earlier = |file: &mut File| Some(of(&file.name)).is_some_and(|(base, attempt)| attempt < last[&base]);
+    files.extract_if(.., is_earlier).map(|file| file.name).collect()
+}
+
+fn note(what: &str, names: &[String]) -> Option<String> {
+    let more =
+        Some(names.len().saturating_sub(NAMES_MAX)).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
+    (!names.is_empty())
+        .then(|| format!("{what}: {}{}", names[..names.len().min(NAMES_MAX)].join(", "), more.unwrap_or_default()))
 }
 
 impl Catalogue {
-    /// Lists the files of the datasets that the task names. Returns how many of them each site has.
-    /// `follows`: the first input comes from the task's parent.
-    pub async fn list_inputs(&self, params: &mut Params, follows: bool) -> Result<Files, Refusal> {
-        let mut counts = Files::new();
+    /// Lists the files of the datasets that the task names. `follows`: the first input comes from the task's parent.
+    pub async fn list_inputs(&self, params: &mut Params, follows: bool) -> Result<Listed, Refusal> {
+        let (mut listed, mut earlier, mut lost) = (Listed::default(), Vec::new(), Vec::new());
         for item in unlisted(params).skip(follows.into()) {
             let names = spec::text(item, "dataset");
             let (mut files, mut seen) = (Vec::new(), BTreeSet::new());
             for (scope, name) in sets(&self.rucio, &names).await? {
                 let mut found = self.rucio.files(&scope, &name).await?;
                 found.sort_by(|one, other| one.name.cmp(&other.name));
-                // Datasets can share files, and a pattern can match a container and its datasets.
+                earlier.extend(take_earlier_attempts(&mut found));
+                // Datasets can share files.
                 found.retain(|file| seen.insert((file.scope.clone(), file.name.clone())));
-                files.extend(found.into_iter().map(|file| entry(file, &name)));
-                count_files(&self.rucio, &scope, &name, &mut counts).await?;
+                let sites = self.rucio.sites(&scope, &name).await?;
+                sites.iter().for_each(|site| *listed.at_sites.entry(site.rse.clone()).or_default() += site.files().0);
+                let is_whole = found.is_empty() || sites.iter().any(|site| site.files().0 == site.files().1);
+                let stored = if is_whole { None } else { Some(self.rucio.stored(&scope, &name).await?) };
+                for file in found {
+                    let is_lost =
+                        stored.as_ref().is_some_and(|all| !all.contains(&(file.scope.clone(), file.name.clone())));
+                    lost.extend(is_lost.then(|| file.name.clone()));
+                    let mut entry = entry(file, &name);
+                    if is_lost {
+                        entry[LOST] = true.into();
+                    }
+                    files.push(entry);
+                }
             }
             if files.is_empty() {
                 return Err(Refusal::new(format!("Rucio knows no files of {names}")));
             }
             item.insert("files".into(), files.into());
         }
-        Ok(counts)
+        if let Some(text) = note("no site has", &lost).filter(|_| lost.len() > LOST_MAX) {
+            return Err(Refusal::new(format!("{text}. At most {LOST_MAX} input files may be missing")));
+        }
+        listed
+            .notes
+            .extend(note("these inputs are left out, because later attempts have written them again", &earlier));
+        listed.notes.extend(note("no site has these inputs, so their jobs fail; retry the task once one has", &lost));
+        Ok(listed)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_last_attempt_at_a_file_is_read() {
+        let names = ["a.root.10", "a.root.2", "b.txt", "b.txt.2", "part.1", "part.2"];
+        let mut files: Vec<File> =
+            serde_json::from_value(names.map(|name| json!({"scope": "s", "name": name})).into()).unwrap();
+        assert_eq!(
+            (take_earlier_attempts(&mut files), files.len()),
+            (vec!["a.root.2".to_owned(), "b.txt".to_owned()], 4)
+        );
+    }
 
     #[test]
     fn a_task_that_is_submitted_again_has_the_same_files() {

@@ -4,6 +4,7 @@
 //! attempts and outputs of other jobs only wait in the memory of the node that heard of them, and are lost with it.
 
 use crate::http::reply::Refusal;
+use crate::job::merge;
 use crate::job::params::{self, Params, scope_and_name};
 use crate::job::spec::{self, Spec};
 use moso_rucio::{Attachment, Error, Replica, Rucio};
@@ -52,6 +53,11 @@ impl Dataset {
         }
     }
 
+    /// Whether it has outputs that a merge reads.
+    pub fn is_unmerged(&self) -> bool {
+        self.container.as_ref().unwrap_or(&self.name).ends_with(merge::APART)
+    }
+
     async fn make(&self, rucio: &Rucio) -> Result<(), Error> {
         let Dataset { scope, name, container } = self;
         rucio.create(scope, name, false).await?;
@@ -65,7 +71,15 @@ impl Dataset {
     /// Adds files of a retry, or late ones. A dataset that was closed is closed again, because nobody else would do so.
     async fn attach(&self, rucio: &Rucio, files: Attachment) -> Result<(), Error> {
         let was_closed = rucio.set_open(&self.scope, &self.name, true).await?;
-        let attached = rucio.attach(&[files]).await;
+        if was_closed && self.is_unmerged() {
+            rucio.set_lifetime(&self.scope, &self.name, None).await?;
+        }
+        // Without a rule the files are still better registered than unknown.
+        let kept = rucio.keep(&self.scope, &self.name, &files.rse).await;
+        let attached = match kept {
+            Err(error) if !error.is_final() => Err(error),
+            kept => rucio.attach(&[files]).await.and(kept),
+        };
         if was_closed {
             rucio.set_open(&self.scope, &self.name, false).await?;
         }
@@ -85,9 +99,9 @@ pub struct Written {
 pub struct Catalogue {
     pub rucio: Rucio,
     waiting: Mutex<Vec<Written>>,
-    /// Datasets that are known to be in their containers. A dataset can exist outside its container, if Rucio failed
-    /// between the two steps.
-    made: Mutex<BTreeSet<Dataset>>,
+    /// Datasets that are known to be in their containers, each with a site at which a rule keeps its files. A dataset
+    /// can exist without these, if Rucio failed between the steps.
+    made: Mutex<BTreeSet<(Dataset, String)>>,
 }
 
 impl Catalogue {
@@ -112,7 +126,7 @@ impl Catalogue {
         for Written { set, rse, file, .. } in written {
             groups.entry((set, rse)).or_default().push(file.clone());
         }
-        let sets: Vec<&Dataset> = groups.keys().map(|(set, _)| *set).collect();
+        let sets: Vec<(Dataset, String)> = groups.keys().map(|&(set, rse)| (set.clone(), rse.to_owned())).collect();
         let attachment = |((set, rse), files): ((&Dataset, &str), Vec<Replica>)| Attachment {
             scope: set.scope.clone(),
             name: set.name.clone(),
@@ -130,7 +144,7 @@ impl Catalogue {
         }
         let mut last = Ok(());
         // A dataset that Rucio refuses does not hold up the others.
-        for (set, files) in sets.into_iter().zip(all) {
+        for ((set, rse), files) in sets.into_iter().zip(all) {
             let done = match set.make(&self.rucio).await {
                 Ok(()) => set.attach(&self.rucio, files).await,
                 failed => failed,
@@ -140,11 +154,29 @@ impl Catalogue {
                 if made.len() >= MADE_MAX {
                     made.clear();
                 }
-                made.insert(set.clone());
+                made.insert((set, rse));
             }
             last = done.and(last);
         }
         last
+    }
+
+    /// Refuses a storage for outputs that Rucio does not know, or that takes no files.
+    pub async fn check_storages(&self, params: &Params) -> Result<(), Refusal> {
+        let items = params::outputs(params).chain(params.get("log").and_then(Value::as_object)).chain([params]);
+        let named = items.flat_map(|item| ["destination", "destinationSE"].map(|key| spec::text(item, key)));
+        for rse in named.filter(|rse| !rse.is_empty()).collect::<BTreeSet<_>>() {
+            match self.rucio.protocols_for_writing(&rse).await {
+                Ok(protocols) if !protocols.is_empty() => {}
+                Err(error) if !error.is_missing() => return Err(error.into()),
+                _ => {
+                    return Err(Refusal::new(format!(
+                        "Rucio knows no storage {rse} that takes outputs: see `rucio rse list`"
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Makes the containers for a new task's outputs, so that a user who may not write there learns it at once.

@@ -6,15 +6,16 @@
 
 use crate::http::reply::Refusal;
 use crate::job::body::Body;
+use crate::job::progress::of_state;
 use crate::job::report;
-use crate::job::spec::{self, Spec};
+use crate::job::spec::{self, Role, Spec};
 use crate::node::Unregistered;
 use crate::rucio::outputs::{BATCH, Catalogue, Dataset, PAUSE, Written};
 use crate::service::PandaService;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use moso_proto::v1::Inputs;
-use moso_proto::{Code, TaskId};
+use moso_proto::{Code, TaskId, setting};
 use moso_queue::Fault;
 use moso_queue::codec::cut;
 use moso_queue::limits::TEXT_BYTES_MAX;
@@ -29,6 +30,8 @@ use tokio::time::Instant;
 const EVERY: Duration = Duration::from_millis(500);
 /// Maximum number of tasks whose outputs a node registers at a time.
 const TASKS_AT_ONCE: usize = 16;
+/// Days that a retry on a task's last day may take until it writes to the task's datasets again.
+const RETRY_DAYS: u64 = 7;
 
 /// `Some`: Rucio has refused the call for good. `Err`: it may succeed later.
 fn is_refused(result: Result<(), moso_rucio::Error>) -> Result<Option<Refusal>, Refusal> {
@@ -127,9 +130,25 @@ impl PandaService {
         }
         for set in sets {
             note(done, is_refused(set.close(&catalogue.rucio).await)?);
+            if set.is_unmerged() {
+                let expires =
+                    catalogue.rucio.set_lifetime(&set.scope, &set.name, self.life_of_unmerged(due.task).await?).await;
+                note(done, is_refused(expires.or_else(|error| if error.is_missing() { Ok(()) } else { Err(error) }))?);
+            }
         }
         done.closed = true;
         Ok(())
+    }
+
+    /// How long the unmerged outputs of a task stay: until it can no longer be retried. `None`: some of them are not
+    /// merged, and are all that its owner has.
+    async fn life_of_unmerged(&self, task: TaskId) -> Result<Option<Duration>, Fault> {
+        let view = self.node.task(task).await?;
+        let merge = view.steps.iter().find(|step| step.step == Role::Merge.name());
+        let is_merged = view.stopped_by.is_empty()
+            && merge.is_some_and(|step| step.jobs > 0 && of_state(&step.counts, "finished") == step.jobs);
+        let days = self.view().setting(&setting::TASK_DAYS) + RETRY_DAYS;
+        Ok(is_merged.then(|| Duration::from_secs(days * 86_400)))
     }
 
     async fn body_of(&self, inputs: &Inputs) -> Result<Body, Fault> {

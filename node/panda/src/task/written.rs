@@ -16,10 +16,8 @@ impl PandaService {
     /// What a job at a queue has written, by its pilot's report.
     pub fn written(&self, spec: &Spec, task: u64, queue: &str, report: &Map<String, Value>) -> Vec<Written> {
         let storage = self.endpoint(queue);
-        let files: Vec<&Spec> = spec::files(spec, &["output", "log"]).collect();
         let written = |(lfn, found): (&String, &Spec)| {
-            let named = files.iter().find(|file| spec::text(file, "lfn") == *lfn);
-            let file = named.or_else(|| files.iter().find(|file| spec::text(file, "lfn").starts_with("regex|")))?;
+            let file = spec::file_named(spec, lfn)?;
             let set = Dataset::of(file, task);
             let replica = Replica {
                 scope: set.scope.clone(),

@@ -32,6 +32,9 @@ pub enum Data {
         /// Copy the outputs that the merge reads instead.
         #[arg(long)]
         unmerged: bool,
+        /// Replace files of the folder that are not earlier copies.
+        #[arg(long)]
+        overwrite: bool,
     },
     /// Show which queues see a folder.
     Where {
@@ -68,8 +71,8 @@ impl Data {
                 let wanted = files.filter(|file| states.is_empty() || states.contains(&file.state));
                 list(wanted.map(|FileStatus { input, state, job, .. }| Row::new(input, state.name(), Some(job))), out)
             }
-            Data::Get { task, folder, unmerged } => {
-                let task = open(task).await?;
+            Data::Get { task, folder, unmerged, overwrite } => {
+                let task = open(task).await?.overwrite(overwrite);
                 let fetched =
                     if unmerged { task.fetch_unmerged(&folder).await } else { task.fetch_outputs(&folder).await };
                 out.show(&fetched?, |fetched| {

@@ -5,6 +5,8 @@ use crate::format::text;
 use anyhow::Result;
 use clap::Args;
 use moso_client::Client;
+use moso_client::v1::TaskView;
+use moso_data::outputs::Outputs;
 use moso_data::{FileTask, JOB_FILES_MAX, SplitRule, Submitted, TaskFiles};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -54,6 +56,10 @@ pub struct FileArgs {
     /// stands for a file there. May be repeated.
     #[arg(long, value_name = "LABEL=LOCATION", value_parser = input::assignment)]
     extra_output: Vec<(String, String)>,
+    /// Let outputs replace any file but an input. Otherwise they replace only those of a task with the same command and
+    /// inputs.
+    #[arg(long)]
+    overwrite: bool,
     /// Where the jobs write: `{output}` in the command stands for a file in this folder, or for its name if that has
     /// braces.
     #[arg(skip)]
@@ -77,7 +83,7 @@ impl FileArgs {
         let task = self.seed.into_iter().fold(task, FileTask::seed);
         let task = self.send.into_iter().fold(task, FileTask::send);
         let task = self.extra_output.into_iter().fold(task, |task, (label, to)| task.extra_output(label, to));
-        Ok(self.output.into_iter().fold(task, FileTask::output))
+        Ok(self.output.into_iter().fold(task, FileTask::output).overwrite(self.overwrite))
     }
 
     /// Warns of numbers that the command seems to ignore. Its script may still read their variables.
@@ -122,5 +128,12 @@ pub fn report(task: &Submitted) {
     }
     for (dataset, site) in &task.transfers {
         eprintln!("moso: {dataset} is not complete at {site}: the jobs wait until Rucio has copied it");
+    }
+}
+
+/// Prints what the worker of a task's first job has noted. The other jobs run the same command.
+pub async fn show_notes(client: &Client, task: &TaskView) {
+    if let Ok(job) = client.job(task.first_job_id).await {
+        Outputs::decode(&job.details).notes.iter().for_each(|note| eprintln!("moso: job {}: {note}", job.job_id));
     }
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use clap::{ArgAction, Args};
 use futures::{StreamExt as _, TryStreamExt as _};
 use moso_client::{Client, Code};
+use moso_data::outputs::Outputs;
 use moso_proto::JobState;
 use moso_proto::v1::{Explanation, JobView, ListRequest, Selector, TaskView};
 use serde_json::{Value, json};
@@ -214,6 +215,9 @@ fn show(job: &JobView) -> String {
     let mut shown = details(job);
     for error in &job.errors {
         shown += &format!("error      {} {}: {}\n", error.source, error.code, error.text);
+    }
+    for note in Outputs::decode(&job.details).notes {
+        shown += &format!("note       {note}\n");
     }
     if !job.log.is_empty() {
         let mut table = Table::new(["TIME", "STATE", "TRY", "BY", "REASON"]);

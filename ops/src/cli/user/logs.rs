@@ -23,9 +23,18 @@ impl Logs {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let job = client.job(last::job(client, self.job)?).await?;
         let attempt = self.attempt.unwrap_or(job.attempt);
-        match LogStore::of_job(client, &job).await? {
-            Some(store) => {
-                io::copy(&mut store.open(&job, attempt).await?, &mut io::stdout().lock())?;
+        let stores = LogStore::of_job(client, &job).await?;
+        let log = match LogStore::open_any(&stores, &job, attempt).await {
+            // The job may have run at a queue that keeps no logs.
+            Err(error) if attempt == job.attempt && !job.output.is_empty() => {
+                eprintln!("moso: this is only the end of the output: {error}");
+                return out.raw(&job.output);
+            }
+            log => log?,
+        };
+        match log {
+            Some(mut log) => {
+                io::copy(&mut log, &mut io::stdout().lock())?;
                 Ok(())
             }
             None if attempt == job.attempt => {

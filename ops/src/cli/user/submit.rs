@@ -157,7 +157,10 @@ impl Submit {
         out.show(&task, |task| format!("{}: {}", task.state, progress(task)))?;
         // Nodes of older versions do not set `succeeded`.
         match task.succeeded || task.state == TaskState::Done.name() {
-            true => Ok(()),
+            true => {
+                files::show_notes(client, &task).await;
+                Ok(())
+            }
             false => {
                 let plan = if task.verdict.is_empty() { String::new() } else { format!(" ({})", task.verdict) };
                 let failure = jobs::failure(client, task.task_id).await;

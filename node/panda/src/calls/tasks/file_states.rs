@@ -1,16 +1,19 @@
-//! `task/get_datasets_and_files`: a task's input files, and what has become of each.
+//! `task/get_datasets_and_files`: a task's input files with what has become of each, and its outputs.
 
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
 use crate::job::generate;
 use crate::job::params::{self, primary};
+use crate::job::report;
 use crate::job::secondary::Stream;
-use crate::job::spec::Role;
+use crate::job::spec::{self, Role};
 use crate::job::split;
 use crate::limits::BULK_MAX;
 use crate::service::{Call, PandaService};
 use crate::task::{ClientTask, JOBS_MAX, known};
+use moso_proto::{TaskId, step};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 /// PanDA's state of a file that jobs in these states read. `None`: the jobs are not known.
 fn status(jobs: &[&str]) -> Option<&'static str> {
@@ -66,12 +69,53 @@ async fn with_states(service: &PandaService, task: &ClientTask, body: &TaskBody)
 pub async fn get_datasets_and_files(service: &PandaService, call: &Call) -> Reply {
     let task = known(service, call).await?;
     let types = if call.args.get("dataset_types").is_some() { call.args.list("dataset_types")? } else { Vec::new() };
-    if !types.is_empty() && !types.contains(&"input".into()) {
-        return Ok(Done::with(Vec::<Value>::new()));
+    let mut sets =
+        if types.is_empty() || types.contains(&"input".into()) { inputs(service, &task).await? } else { Vec::new() };
+    for kind in ["output", "log"].into_iter().filter(|kind| types.iter().any(|asked| asked == kind)) {
+        sets.extend(written(service, &task, kind).await?);
     }
     let only = call.args.flag("dataset_only")?;
+    let row = |file: &Value| json!({"lfn": file["lfn"], "dataset": file["dataset"], "status": file["status"]});
+    let list = sets.into_iter().zip(1..).filter_map(|(files, id)| {
+        let rows: Vec<Value> = files.iter().filter(|_| !only).map(row).collect();
+        Some(json!({"dataset": {"name": files.first()?["dataset"], "id": id}, "files": rows}))
+    });
+    Ok(Done::with(list.collect::<Vec<_>>()))
+}
+
+/// The files of a kind that the finished jobs have written, by dataset. Of a task that merges, the merged outputs.
+async fn written(service: &PandaService, task: &ClientTask, kind: &str) -> Result<Vec<Vec<Value>>, Refusal> {
+    if task.body(service).await?.is_none() {
+        return Err(Refusal::new("only Rucio knows the outputs of a task from before the upgrade"));
+    }
+    let merges = kind == "output" && task.body_of(service, step::Role::Merge).await?.is_some();
+    let (role, mut sets, mut done) =
+        (if merges { step::Role::Merge } else { step::Role::Work }, BTreeMap::<String, Vec<Value>>::new(), 0);
+    loop {
+        let jobs = service.node.finished(TaskId(task.id), role, done..done + BULK_MAX as u32).await?;
+        done += jobs.jobs.len() as u32;
+        if done as usize > JOBS_MAX {
+            return Err(Refusal::new(format!("outputs are listed for at most {JOBS_MAX} jobs: ask Rucio")));
+        } else if jobs.jobs.is_empty() {
+            return Ok(sets.into_values().collect());
+        }
+        for (job, details) in service.specs_of(&jobs).await? {
+            for (lfn, _) in report::outputs(&details) {
+                let file = spec::file_named(&job, lfn).filter(|file| spec::text(file, "type") == kind);
+                if let Some(set) = file.map(|file| spec::text(file, "dataset")) {
+                    sets.entry(set.clone())
+                        .or_default()
+                        .push(json!({"lfn": lfn, "dataset": set, "status": "finished"}));
+                }
+            }
+        }
+    }
+}
+
+/// The files of each input.
+async fn inputs(service: &PandaService, task: &ClientTask) -> Result<Vec<Vec<Value>>, Refusal> {
     let (first, params) = match task.body(service).await? {
-        Some(body) => (with_states(service, &task, &body).await?, body.params),
+        Some(body) => (with_states(service, task, &body).await?, body.params),
         None => {
             let params = task.params(service).await?;
             (generate::fetched(primary(&params), &split::chosen(&params)?), params)
@@ -79,12 +123,7 @@ pub async fn get_datasets_and_files(service: &PandaService, call: &Call) -> Repl
     };
     let streams = Stream::all(&params)?;
     let others = streams.iter().map(|stream| generate::fetched(Some(stream.item), &stream.all));
-    let row = |file: &Value| json!({"lfn": file["lfn"], "dataset": file["dataset"], "status": file["status"]});
-    let list = std::iter::once(first).chain(others).zip(1..).filter_map(|(files, id)| {
-        let rows: Vec<Value> = files.iter().filter(|_| !only).map(row).collect();
-        Some(json!({"dataset": {"name": files.first()?["dataset"], "id": id}, "files": rows}))
-    });
-    Ok(Done::with(list.collect::<Vec<_>>()))
+    Ok(std::iter::once(first).chain(others).collect())
 }
 
 #[cfg(test)]

@@ -88,6 +88,7 @@ pub async fn add_files(
     }
     generate::split_task(&body.params)?;
     rule.added.push(before);
+    rule.keep_apart(&body.params, &files, before);
     let jobs = u32::try_from(rule.jobs(&files)).unwrap_or(u32::MAX);
     for stream in Stream::all(&body.params)? {
         stream.check(&body.params, jobs - 1, &rule.job_input(&files, jobs - 1))?;

@@ -9,8 +9,9 @@ pub mod submit;
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::http::time;
 use crate::job::body::Body;
+use crate::job::params::{self, Params};
 use crate::job::report;
-use crate::job::spec::Role;
+use crate::job::spec::{self, Role};
 use crate::legacy::LegacyTask;
 use crate::limits::BULK_MAX;
 use crate::service::{Call, PandaService};
@@ -211,15 +212,17 @@ pub async fn get_details(service: &PandaService, call: &Call) -> Reply {
     let with_params = call.args.flag("include_parameters")?;
     let task = known(service, call).await?;
     let mut row = full_row(service, &task).await?;
+    let params = row["taskParams"].as_object().cloned().unwrap_or_default();
     if !with_params {
         row["taskParams"] = Value::Null;
     }
     row["PandaID"] = job_ids(&task, false).into();
     row["mergePandaID"] = job_ids(&task, true).into();
     row["statistics"] = format!("finished:{},failed:{}", row["nFilesFinished"], row["nFilesFailed"]).into();
-    for name in ["inDS", "outDS"] {
-        row[name] = "".into();
-    }
+    let names =
+        |items: Vec<&Params>| items.iter().map(|item| spec::text(item, "dataset")).collect::<Vec<_>>().join(",");
+    row["inDS"] = names(params::items(&params).filter(|item| params::is_input(item)).collect()).into();
+    row["outDS"] = names(params::outputs(&params).collect()).into();
     Ok(Done::with(row))
 }
 

@@ -1,7 +1,7 @@
 //! `task/submit`, and how a task gets its queue.
 
 use crate::calls::tasks::repeat::known;
-use crate::http::reply::{Refusal, Reply};
+use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
 use crate::job::check::{self, check_placeholders};
 use crate::job::generate;
@@ -53,10 +53,11 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
         return task.alone(service, again(service, call, &task, &params)).await;
     }
     let prepared = prepare(service, call, params.clone(), &user).await?;
+    let notes = prepared.notes.clone();
     let reply = submit_new(service, call, prepared, is_unique).await?;
     match reply.repeated && is_unique {
         true => again(service, call, &service.node.task(TaskId(reply.task_id)).await?.into(), &params).await,
-        false => Ok(accepted(reply.task_id)),
+        false => Ok(with_notes(accepted(reply.task_id), &notes)),
     }
 }
 
@@ -71,12 +72,18 @@ async fn again(service: &PandaService, call: &Call, task: &ClientTask, params: &
             Some(newer) if newer.id != task.id => known(service, call, &newer, params).await,
             _ => {
                 let prepared = prepare(service, call, params.clone(), &task.user).await?;
-                Ok(accepted(submit_new(service, call, prepared, false).await?.task_id))
+                let notes = prepared.notes.clone();
+                Ok(with_notes(accepted(submit_new(service, call, prepared, false).await?.task_id), &notes))
             }
         }
     };
     // The shard cannot keep this name unique, because the old task has it too.
     Box::pin(claim::alone(service, &task.user, &task.name, replace)).await
+}
+
+fn with_notes(mut done: Done, notes: &[String]) -> Done {
+    done.message.extend(notes.iter().map(|note| format!("\n{note}")));
+    done
 }
 
 async fn live_parent(service: &PandaService, call: &Call) -> Result<Option<ClientTask>, Refusal> {
@@ -95,19 +102,24 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
     if follows && parent.as_ref().is_some_and(|parent| parent.legacy().is_some()) {
         return Err(Refusal::new("the parent task is from before the upgrade: submit this task once that has ended"));
     }
-    let mut site = queue_of(&params);
+    let (mut site, mut notes) = (queue_of(&params), Vec::new());
     if let Some(catalogue) = &service.catalogue {
-        site = service.near(site, &catalogue.list_inputs(&mut params, follows).await?);
+        let listed = catalogue.list_inputs(&mut params, follows).await?;
+        (site, notes) = (service.near(site, &listed.at_sites), listed.notes);
+        catalogue.check_storages(&params).await?;
         catalogue.make_containers(&params).await?;
     }
-    let (split_rule, jobs) = if follows { (SplitRule::by_files(&params), 0) } else { generate::split_task(&params)? };
+    let (split_rule, jobs) = match follows {
+        true => (SplitRule::by_files(&params), 0),
+        false => generate::split_with(&params, service.node.has_steps().await)?,
+    };
     let host = |url: &str| url.split("://").nth(1).unwrap_or_default().trim_end_matches('/').to_owned();
     let here = host(&spec::text(&params, "sourceURL")) == host(&call.base);
     let (user, split_rule) = (user.to_owned(), Some(split_rule));
     let body = TaskBody { params, user, site, here, split_rule, follows, ..TaskBody::default() };
     let waits = body.params.get("noWaitParent").is_none_or(|value| *value != true);
     let after = parent.iter().filter(|_| waits).flat_map(ClientTask::selected).collect();
-    Ok(Prepared { body, jobs, parent: parent.map(|parent| parent.id), after })
+    Ok(Prepared { body, jobs, parent: parent.map(|parent| parent.id), after, notes })
 }
 
 async fn submit_new(

@@ -1,0 +1,67 @@
+//! Marks the outputs in a folder as moso's own.
+//!
+//! A mark names the writer, and has a digest of the sizes and times of what it wrote, so it counts only as long as
+//! nobody has changed that. It is an extended attribute. Where a file cannot have one, it is a file in a hidden folder.
+
+use super::Writer;
+use crate::stamp;
+use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+const ATTRIBUTE: &str = "user.moso.output";
+const FOLDER: &str = ".moso-marks";
+/// More than any mark has.
+const BYTES_MAX: usize = 64;
+
+/// Marks an output that is about to be moved to its destination.
+pub fn write(output: &Path, destination: &Path, writer: Writer) -> io::Result<()> {
+    let (found, state) = (output.symlink_metadata()?, state(output)?);
+    // An attribute would also mark the other names of the file, of which one may be an input.
+    let is_alone = found.is_dir() || found.nlink() == 1;
+    if is_alone && lsetxattr(output, ATTRIBUTE, format!("{writer} {state:x}").as_bytes(), XattrFlags::empty()).is_ok() {
+        return Ok(());
+    }
+    let file = file(destination, state);
+    fs::create_dir_all(file.parent().unwrap_or(&file))?;
+    fs::write(file, writer.to_string())
+}
+
+/// Who has written an output. `None`: not moso, or it has been changed since.
+pub fn read(output: &Path) -> Option<Writer> {
+    let (mut bytes, state) = ([0; BYTES_MAX], state(output).ok()?);
+    let attribute =
+        lgetxattr(output, ATTRIBUTE, &mut bytes[..]).ok().and_then(|length| str::from_utf8(&bytes[..length]).ok());
+    let apart = fs::read_to_string(file(output, state)).ok();
+    Writer::parse(apart.as_deref().or(attribute.and_then(|mark| mark.strip_suffix(&format!(" {state:x}"))))?)
+}
+
+/// The file with an output's mark, if it has one. It is of no use once the output is replaced.
+pub fn apart(output: &Path) -> Option<PathBuf> {
+    Some(file(output, state(output).ok()?)).filter(|file| file.exists())
+}
+
+fn file(output: &Path, state: u64) -> PathBuf {
+    let name = stamp::digest(&[output.file_name().unwrap_or_default().to_string_lossy()]);
+    output.with_file_name(FOLDER).join(format!("{name:016x}{state:016x}"))
+}
+
+/// A digest of the size and time of a file, or of the names, sizes and times of all that a folder has.
+fn state(output: &Path) -> io::Result<u64> {
+    let version = |file: &Metadata| format!("{} {} {}", file.len(), file.mtime(), file.mtime_nsec());
+    let own = output.symlink_metadata()?;
+    let (mut folders, mut all) =
+        if own.is_dir() { (vec![PathBuf::new()], Vec::new()) } else { (Vec::new(), vec![version(&own)]) };
+    while let Some(inner) = folders.pop() {
+        for entry in fs::read_dir(output.join(&inner))? {
+            let entry = entry?;
+            let (path, found) = (inner.join(entry.file_name()), entry.metadata()?);
+            all.push(format!("{path:?} {}", if found.is_dir() { String::new() } else { version(&found) }));
+            folders.extend(found.is_dir().then_some(path));
+        }
+    }
+    all.sort();
+    Ok(stamp::digest(&all))
+}

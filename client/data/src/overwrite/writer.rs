@@ -1,0 +1,77 @@
+//! Who writes an output, and whose files it may replace.
+
+use crate::error::{Result, refuse};
+use crate::stamp;
+use moso_client::StagedCommand;
+use std::fmt;
+
+/// The author of an output. It is known by what its task does, and not by an id, so it stays the same when a job runs
+/// again, when the cluster is restored, and when the same task is submitted once more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Writer {
+    task: u64,
+    /// 0: any job of the task.
+    job: u64,
+    /// Its owner lets it replace the files of others.
+    pub(crate) overwrites: bool,
+}
+
+impl Writer {
+    /// One that may replace any file.
+    pub const ANYBODY: Writer = Writer { task: 0, job: 0, overwrites: true };
+    /// One that fetches outputs for a user.
+    pub(crate) const COPIER: Writer = Writer { task: 1, job: 0, overwrites: false };
+
+    /// The task with this body. Tasks of version 0.2 replace files, as they always have.
+    pub fn of(body: &StagedCommand) -> Writer {
+        body.digest.map_or(Writer::ANYBODY, |task| Writer { task, job: 0, overwrites: body.overwrites })
+    }
+
+    /// That job of the task which these words tell from the others.
+    #[must_use]
+    pub fn job(self, words: &[&str]) -> Writer {
+        Writer { job: stamp::digest(words), ..self }
+    }
+
+    /// The same for the files that a job writes beside its output. Version 0.2 did not keep those, so the owners of its
+    /// tasks have not agreed that they replace any.
+    #[must_use]
+    pub fn beside(self) -> Writer {
+        Writer { overwrites: self.overwrites && self.task != 0, ..self }
+    }
+
+    /// As it is stored with an output.
+    pub(crate) fn mark(self) -> Writer {
+        Writer { overwrites: false, ..self }
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Writer> {
+        let ((task, job), number) = (text.split_once('.')?, |text| u64::from_str_radix(text, 16).ok());
+        Some(Writer { task: number(task)?, job: number(job)?, overwrites: false })
+    }
+
+    /// Refuses to replace a file of this author. `None`: it is not known to be moso's.
+    pub(crate) fn check(self, author: Option<Writer>, file: &dyn fmt::Display) -> Result<()> {
+        let advice = "move it away, choose another name, or allow that with --overwrite";
+        match author {
+            Some(other) if other.task == self.task && (self.job == 0 || other.job == self.job) => Ok(()),
+            Some(other) if other.task == self.task && (self.task != 0 || !self.overwrites) => refuse!(
+                "another job of this task has written {file}: give each job's files names of their own, as with \
+                 {{name}} or {{index}}, or let each write a folder"
+            ),
+            _ if self.overwrites => Ok(()),
+            Some(_) => refuse!(
+                "this would replace {file}, which stems from a task with another command or other inputs: {advice}"
+            ),
+            None => {
+                refuse!("this would replace {file}, which moso has not written, or which was changed since: {advice}")
+            }
+        }
+    }
+}
+
+impl fmt::Display for Writer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}.{:x}", self.task, self.job)
+    }
+}

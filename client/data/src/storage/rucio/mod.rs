@@ -1,0 +1,189 @@
+//! Datasets in Rucio, which knows the sites that have a file.
+
+mod fetch;
+mod put;
+
+pub(crate) use fetch::fetch;
+pub(crate) use put::put;
+
+use super::webdav::Doors;
+use crate::error::{Error, Result, refuse};
+use crate::location::{Input, Location};
+use moso_rucio::{Rucio, Settings};
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+use tokio::sync::OnceCell;
+
+/// How long Rucio keeps what it has copied for a task.
+const KEPT: Duration = Duration::from_secs(30 * 86_400);
+/// Maximum number of names in one question to Rucio, as its own client asks.
+const NAMES_MAX: usize = 1_000;
+
+/// How much of a dataset a site has.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct SiteFiles {
+    /// The name of the site's storage.
+    pub site: String,
+    /// Number of files that are there.
+    pub files: u64,
+    /// Number of files in the dataset.
+    pub of: u64,
+}
+
+/// The sites that have files of a dataset.
+///
+/// # Errors
+/// If the location is not a dataset, or Rucio fails.
+pub async fn sites(dataset: &Location) -> Result<Vec<SiteFiles>> {
+    let (scope, name) = parts(dataset)?;
+    let count = |site: moso_rucio::Site| {
+        let (files, of) = site.files();
+        SiteFiles { site: site.rse, files, of }
+    };
+    Ok(server().await?.sites_of_all(scope, name).await.map_err(failure)?.into_iter().map(count).collect())
+}
+
+/// Has Rucio copy a dataset to a site.
+///
+/// # Errors
+/// Until all files are there, an error that says how far the copy is.
+pub async fn bring(dataset: &Location, site: &str) -> Result<()> {
+    let ((scope, name), server) = (parts(dataset)?, server().await?);
+    server.bring(scope, name, site, KEPT).await.map_err(failure)?;
+    let rules = server.rules(scope, name).await.map_err(failure)?;
+    let Some(rule) = rules.into_iter().find(|rule| rule.rse_expression == site) else {
+        refuse!("Rucio has no rule for the copy of {name} to {site}");
+    };
+    if rule.state == "OK" {
+        return Ok(());
+    }
+    let all = rule.files_there + rule.files_on_their_way + rule.files_stuck;
+    let why = rule.error.map(|error| format!(": {error}")).unwrap_or_default();
+    refuse!("{} of {all} files of {name} are at {site}, {} are stuck{why}", rule.files_there, rule.files_stuck)
+}
+
+/// Closes a dataset, which says that it is complete.
+///
+/// # Errors
+/// If the location is not a dataset, or Rucio fails.
+pub async fn close(dataset: &Location) -> Result<()> {
+    let (scope, name) = parts(dataset)?;
+    server().await?.set_open(scope, name, false).await.map(drop).map_err(failure)
+}
+
+fn parts(dataset: &Location) -> Result<(&str, &str)> {
+    match dataset {
+        Location::Rucio { scope, name } => Ok((scope, name)),
+        other => refuse!("{other}: expected rucio:SCOPE:NAME"),
+    }
+}
+
+fn failure(error: moso_rucio::Error) -> Error {
+    match error.is_invalid() {
+        true => Error::Refused(error.to_string()),
+        false => Error::storage(&error, error.is_temporary()),
+    }
+}
+
+async fn server() -> Result<&'static Rucio> {
+    static SERVER: OnceCell<Rucio> = OnceCell::const_new();
+    SERVER.get_or_try_init(|| async { Rucio::new(Settings::of_environment()?) }).await.map_err(failure)
+}
+
+async fn doors() -> Result<&'static Doors> {
+    static DOORS: OnceCell<Doors> = OnceCell::const_new();
+    let make = || async {
+        let server = server().await?;
+        let certificate = Box::new(|| server.settings().storage_certificate());
+        Ok(Doors {
+            http: server.storage_client().map_err(failure)?,
+            token: moso_rucio::credentials::bearer_token,
+            certificate,
+        })
+    };
+    DOORS.get_or_try_init(make).await
+}
+
+/// The files of a dataset.
+pub(crate) async fn files(scope: &str, dataset: &str) -> Result<Vec<Input>> {
+    let input = |file: moso_rucio::File| {
+        Input::new(Location::Rucio { scope: file.scope, name: file.name }, file.bytes.unwrap_or(0))
+    };
+    Ok(server().await?.files(scope, dataset).await.map_err(failure)?.into_iter().map(input).collect())
+}
+
+/// Those of a dataset's files that no site has.
+pub(crate) async fn lost(dataset: &Location, files: &[Input]) -> Result<Vec<usize>> {
+    if sites(dataset).await?.iter().any(|site| site.files == site.of) {
+        return Ok(Vec::new());
+    }
+    let (scope, name) = parts(dataset)?;
+    let stored = server().await?.stored(scope, name).await.map_err(failure)?;
+    let is_stored = |at: &usize| match files[*at].path.parse() {
+        Ok(Location::Rucio { scope, name }) => stored.contains(&(scope, name)),
+        _ => true,
+    };
+    Ok((0..files.len()).filter(|at| !is_stored(at)).collect())
+}
+
+/// The path of an address such as `file://localhost:0/data/x`.
+fn path_of(address: &str) -> Option<&Path> {
+    let rest = address.strip_prefix("file://")?;
+    Some(Path::new(&rest[rest.find('/')?..]))
+}
+
+/// Creates a dataset for outputs, unless it exists.
+pub(crate) async fn create(scope: &str, dataset: &str) -> Result<()> {
+    server().await?.create(scope, dataset, false).await.map_err(failure)
+}
+
+/// Refuses names for outputs that the dataset's scope has already, because Rucio never gives a name twice. The dataset
+/// of a new task must also be empty.
+pub(crate) async fn check_unused(
+    dataset: &Location,
+    mut names: impl Iterator<Item = String>,
+    is_new: bool,
+) -> Result<()> {
+    let ((scope, set), server) = (parts(dataset)?, server().await?);
+    if is_new
+        && !server.known(scope, &[set.to_owned()]).await.map_err(failure)?.is_empty()
+        && let Some(file) = files(scope, set).await?.first()
+    {
+        refuse!("{dataset} has files already, such as {}: choose another name", file.path);
+    }
+    let mut tried = BTreeSet::new();
+    loop {
+        let batch: Vec<String> = names.by_ref().take(NAMES_MAX).collect();
+        if batch.is_empty() {
+            return Ok(());
+        }
+        for name in batch.iter().filter(|name| has_untried(name, &mut tried)).collect::<Vec<_>>() {
+            let forbidden =
+                |error| failure(error).during(format!("Rucio does not allow the name {name:?} for an output"));
+            server.check_name(scope, name).await.map_err(forbidden)?;
+        }
+        if let Some(taken) = server.known(scope, &batch).await.map_err(failure)?.first() {
+            return Err(name_taken(scope, &taken.name));
+        }
+    }
+}
+
+/// Whether a name has anything that Rucio may forbid, and that no earlier name had: a first character, a later one, or
+/// its length.
+fn has_untried(name: &str, tried: &mut BTreeSet<(bool, u32)>) -> bool {
+    let doubtful = name.char_indices().filter(|&(at, c)| !c.is_ascii_alphanumeric() && (at == 0 || !"._-".contains(c)));
+    let signs = doubtful
+        .map(|(at, c)| (at == 0, c as u32))
+        .chain((name.len() > 200).then(|| (false, u32::MAX - name.len() as u32)));
+    signs.filter(|sign| tried.insert(*sign)).count() > 0
+}
+
+fn name_taken(scope: &str, name: &str) -> Error {
+    Error::Refused(format!(
+        "Rucio has another file named {scope}:{name}, and names are unique in a scope: choose other names for the \
+         outputs, such as with the dataset's name in them"
+    ))
+}

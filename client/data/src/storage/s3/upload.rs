@@ -1,0 +1,234 @@
+//! Writes an object. The server checks each part by its MD5, and an upload goes on after an outage with the parts that
+//! are missing.
+
+use super::request::{Failure, Request, read};
+use super::{ADLER32, Bucket, Head, WRITER};
+use crate::error::{Error, IoContext as _, Result, refuse};
+use crate::overwrite::Writer;
+use crate::storage::Patience;
+use crate::storage::download::Download;
+use crate::storage::sums::Sums;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use reqwest::Method;
+use serde::Deserialize;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// Size of a part, unless a file would then have more than S3 allows.
+const PART_BYTES: u64 = 16 << 20;
+const PARTS_MAX: u64 = 10_000;
+/// Maximum number of parts that are sent at a time.
+const AT_ONCE: usize = 4;
+/// Maximum number of uploads of a file that arrives damaged, or whose parts the server has forgotten.
+const UPLOADS_MAX: u32 = 3;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Reply {
+    upload_id: String,
+    e_tag: Option<String>,
+}
+
+struct Upload<'a> {
+    bucket: &'a Bucket,
+    key: &'a str,
+    from: &'a Path,
+    bytes: u64,
+    sums: Sums,
+    writer: Writer,
+    patience: &'a Patience,
+    /// The object must not exist yet. Not every server knows this condition.
+    is_new: AtomicBool,
+    /// A server has named another MD5 than it was sent. Some do so for every object.
+    is_doubtful: AtomicBool,
+}
+
+impl Bucket {
+    /// Returns the size and the version of the object.
+    pub(crate) async fn upload(
+        &self,
+        from: &Path,
+        key: &str,
+        writer: Writer,
+        patience: &Patience,
+    ) -> Result<(u64, u64)> {
+        let bytes = from.metadata().context(|| format!("cannot read {}", from.display()))?.len();
+        let sums = Sums::of(from, 0..bytes, bytes <= PART_BYTES).await?;
+        let (is_new, is_doubtful) = Default::default();
+        let upload = Upload { bucket: self, key, from, bytes, sums, writer, patience, is_new, is_doubtful };
+        let mut uploads = 1;
+        loop {
+            match upload.run().await {
+                Err(Error::Corrupt(_)) if uploads < UPLOADS_MAX => uploads += 1,
+                uploaded => return uploaded.map(|version| (bytes, version)),
+            }
+        }
+    }
+}
+
+impl Upload<'_> {
+    async fn run(&self) -> Result<u64> {
+        let there = self.patience.retry(|| self.look()).await?;
+        there.iter().try_for_each(|head| self.writer.check(head.writer, &self.bucket.location(self.key)))?;
+        self.is_new.store(there.is_none() && !self.writer.overwrites, Relaxed);
+        let e_tag = match self.sums.md5 {
+            Some(_) => self.in_one().await?,
+            None => self.in_parts().await?,
+        };
+        let head = self.patience.retry(|| self.look()).await?;
+        let checked = self.verify(head.as_ref()).await;
+        if let Err(Error::Corrupt(_)) = checked {
+            let _ = self.bucket.0.send(&self.request(Method::DELETE, Vec::new()), self.patience).await;
+        }
+        checked.map(|()| head.and_then(|head| head.e_tag).or(e_tag).as_deref().map_or(0, crate::stamp::of_tag))
+    }
+
+    /// The object at the key. `None` also if the caller may write, but not look.
+    async fn look(&self) -> Result<Option<Head>> {
+        self.bucket.head(self.key, self.patience).await.or_else(|error| match error {
+            Error::Storage { is_temporary: false, .. } => Ok(None),
+            error => Err(error),
+        })
+    }
+
+    async fn verify(&self, head: Option<&Head>) -> Result<()> {
+        if head.is_some_and(|head| head.writer != Some(self.writer.mark()) && head.writer.is_some()) {
+            refuse!("another task has written an object of this name in the same moment: choose other names");
+        }
+        let size = Sums { bytes: head.and_then(|head| head.sums.bytes), ..Sums::default() };
+        self.sums.check(&size, "the object")?;
+        if !self.is_doubtful.swap(false, Relaxed) {
+            return Ok(());
+        }
+        let mut copy = Download::new(None);
+        let read = self.bucket.read(self.key, 0, &mut copy, self.patience).await;
+        read.map_err(|error| error.during("the server names another MD5, and the object cannot be read back"))?;
+        self.sums.check(&copy.sums(), "the object")
+    }
+
+    fn request<'a>(&'a self, method: Method, query: Vec<(&'a str, String)>) -> Request<'a> {
+        Request { method, key: self.key, query, ..Request::default() }
+    }
+
+    /// The headers that describe a new object.
+    fn description(&self) -> Vec<(String, String)> {
+        let own = [
+            (ADLER32.into(), format!("{:08x}", self.sums.adler32.unwrap_or(1))),
+            (WRITER.into(), self.writer.to_string()),
+        ];
+        own.into_iter().chain(self.bucket.0.encryption()).collect()
+    }
+
+    /// A request with a part of the file.
+    fn with_part<'a>(&'a self, mut request: Request<'a>, part: Range<u64>, sums: &Sums) -> Request<'a> {
+        request.headers.push(("content-md5".into(), BASE64_STANDARD.encode(sums.md5.unwrap_or_default())));
+        Request { file: Some((self.from, part)), ..request }
+    }
+
+    /// The tag that the server has given to a part with these sums.
+    fn tag(&self, reply: &reqwest::Response, sums: &Sums) -> Option<String> {
+        let head = Head::of(reply);
+        self.is_doubtful.fetch_or(head.sums.md5.is_some_and(|md5| Some(md5) != sums.md5), Relaxed);
+        head.e_tag
+    }
+
+    async fn in_one(&self) -> Result<Option<String>> {
+        let request = Request { headers: self.description(), ..self.request(Method::PUT, Vec::new()) };
+        let reply = self.publish(self.with_part(request, 0..self.bytes, &self.sums)).await?;
+        Ok(self.tag(&reply, &self.sums))
+    }
+
+    async fn in_parts(&self) -> Result<Option<String>> {
+        let begin =
+            Request { headers: self.description(), ..self.request(Method::POST, vec![("uploads", String::new())]) };
+        let begun = self.patience.retry(|| async {
+            Ok(read::<Reply>(self.bucket.0.send(&begin, self.patience).await??, self.patience).await??)
+        });
+        let id = begun.await?.upload_id;
+        let mut unfinished = Unfinished(Some((self.bucket.clone(), self.key.to_owned(), id.clone())));
+        let size = PART_BYTES.max(self.bytes.div_ceil(PARTS_MAX));
+        let parts = stream::iter(0..self.bytes.div_ceil(size))
+            .map(|at| self.part(&id, at + 1, at * size..self.bytes.min((at + 1) * size)));
+        let published = async {
+            let parts: Vec<String> = parts.buffered(AT_ONCE).try_collect().await?;
+            let text = format!("<CompleteMultipartUpload>{}</CompleteMultipartUpload>", parts.concat());
+            let request = Request { text, ..self.request(Method::POST, vec![("uploadId", id.clone())]) };
+            loop {
+                let reply = self.publish(request.clone()).await?;
+                match read::<Reply>(reply, self.patience).await.and_then(|read| read.map_err(forgotten)) {
+                    Ok(reply) => return Ok(reply.e_tag),
+                    Err(error) => self.patience.wait(error).await?,
+                }
+            }
+        };
+        let published = published.await;
+        if let Some(upload) = unfinished.0.take().filter(|_| published.is_err()) {
+            abort(upload).await;
+        }
+        published
+    }
+
+    /// Sends a part. Returns how the list of all parts names it.
+    async fn part(&self, id: &str, number: u64, part: Range<u64>) -> Result<String> {
+        let sums = Sums::of(self.from, part.clone(), true).await?;
+        let query = vec![("partNumber", number.to_string()), ("uploadId", id.to_owned())];
+        let request = self.with_part(self.request(Method::PUT, query), part, &sums);
+        let sent =
+            self.patience.retry(|| async { self.bucket.0.send(&request, self.patience).await?.map_err(forgotten) });
+        let tag = self.tag(&sent.await?, &sums).unwrap_or_default();
+        Ok(format!("<Part><PartNumber>{number}</PartNumber><ETag>{}</ETag></Part>", quick_xml::escape::escape(tag)))
+    }
+
+    /// Sends the request that makes the object appear.
+    async fn publish(&self, request: Request<'_>) -> Result<reqwest::Response> {
+        let mut has_tried = false;
+        loop {
+            let (mut request, is_new) = (request.clone(), self.is_new.load(Relaxed));
+            request.headers.extend(is_new.then(|| ("if-none-match".into(), "*".into())));
+            let error = match self.bucket.0.send(&request, self.patience).await {
+                Ok(Ok(reply)) => return Ok(reply),
+                Ok(Err(failure)) if is_new && matches!(failure.status.as_u16(), 412 | 501) => {
+                    // The object may be this job's own, from a try whose answer was lost.
+                    let there = self.patience.retry(|| self.look()).await?;
+                    if failure.status == 412 && (there.is_some() || !has_tried) {
+                        self.writer.check(there.and_then(|head| head.writer), &self.bucket.location(self.key))?;
+                    }
+                    self.is_new.store(false, Relaxed);
+                    continue;
+                }
+                Ok(Err(failure)) => forgotten(failure),
+                Err(error) => error,
+            };
+            has_tried = true;
+            self.patience.wait(error).await?;
+        }
+    }
+}
+
+/// A server may forget the parts of an upload while it is down. The upload then begins anew, as after damage.
+fn forgotten(failure: Failure) -> Error {
+    match ["NoSuchUpload", "InvalidPart"].contains(&&*failure.code) {
+        true => Error::Corrupt(Error::from(failure).to_string()),
+        false => failure.into(),
+    }
+}
+
+/// An upload whose parts are deleted if its job is stopped. They would cost money, and no list shows them.
+struct Unfinished(Option<(Bucket, String, String)>);
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        if let Some((upload, runtime)) = self.0.take().zip(tokio::runtime::Handle::try_current().ok()) {
+            runtime.spawn(abort(upload));
+        }
+    }
+}
+
+async fn abort((bucket, key, id): (Bucket, String, String)) {
+    let request = Request { method: Method::DELETE, key: &key, query: vec![("uploadId", id)], ..Request::default() };
+    if let Err(error) = bucket.0.send(&request, &Patience::brief()).await {
+        tracing::warn!("the parts of an upload to {} stay at the server: {error}", bucket.location(&key));
+    }
+}

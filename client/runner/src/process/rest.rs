@@ -1,0 +1,153 @@
+//! Waits for the processes that a job's first one leaves when it succeeds, such as the writer behind `>(gzip > out)`.
+//!
+//! Some never end, such as a server that the job has started for itself. So they are waited for as long as they work.
+
+use super::family::stat;
+use super::usage;
+use procfs::process::{FDPermissions, FDTarget, Process};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The first and the maximum time between two looks at the processes.
+const LOOK_FIRST: Duration = Duration::from_millis(5);
+const LOOK_MAX: Duration = Duration::from_millis(250);
+/// Processes work if they use this part of a core, are ready to run in half of the looks, or write this many bytes a
+/// second. A loop that logs the machine's load does none of these.
+const BUSY_PART: u32 = 10;
+const BUSY_BYTES_PER_S: f64 = 16_384.0;
+/// Maximum number of processes that are named.
+const NAMES_MAX: usize = 5;
+
+pub struct Rest<'a> {
+    outputs: &'a [&'a Path],
+    idle_max: Duration,
+    on_wait: &'a (dyn Fn(Option<&str>) + Send + Sync),
+    /// The processes at the last look.
+    pub others: Vec<i32>,
+    /// When to look next, and the pause before that. `None`: the first process still runs.
+    next: Option<(Instant, Duration)>,
+    /// CPU time and written bytes of each process that was seen.
+    used: BTreeMap<i32, (Duration, u64)>,
+    span: Span,
+    /// The names of the processes that were killed, and whether one was writing an output.
+    killed: Option<(String, bool)>,
+}
+
+/// What the processes have done since they were last found to work.
+struct Span {
+    began: Instant,
+    cpu: Duration,
+    bytes: u64,
+    looks: u32,
+    /// Those at which a process was ready to run, or waited for a disk.
+    busy_looks: u32,
+}
+
+impl Span {
+    fn new() -> Span {
+        Span { began: Instant::now(), cpu: Duration::ZERO, bytes: 0, looks: 0, busy_looks: 0 }
+    }
+}
+
+impl<'a> Rest<'a> {
+    pub fn new(outputs: &'a [&'a Path], idle_max: Duration, on_wait: &'a (dyn Fn(Option<&str>) + Send + Sync)) -> Self {
+        Rest {
+            outputs,
+            idle_max,
+            on_wait,
+            others: Vec::new(),
+            next: None,
+            used: BTreeMap::new(),
+            span: Span::new(),
+            killed: None,
+        }
+    }
+
+    pub async fn next_look(&self) {
+        tokio::time::sleep_until(self.next.map_or_else(Instant::now, |(at, _)| at)).await;
+    }
+
+    /// Whether all processes have ended or are idle. `find` lists them, if it is time for a look.
+    pub fn is_over(&mut self, find: impl FnOnce() -> Vec<i32>) -> bool {
+        let now = Instant::now();
+        match self.next {
+            Some((at, _)) if now < at => return false,
+            Some(_) => {}
+            None => self.span = Span::new(),
+        }
+        self.others = find();
+        if self.others.is_empty() {
+            return true;
+        }
+        let pause = self.next.map_or(LOOK_FIRST, |(_, pause)| LOOK_MAX.min(pause * 2));
+        self.next = Some((now + pause, pause));
+        self.measure();
+        (self.on_wait)(Some(&format!("the command has ended, and the job waits for {}", self.names())));
+        if self.span.began.elapsed() < self.idle_max {
+            return false;
+        }
+        let is_idle = self.is_idle();
+        self.span = Span::new();
+        if is_idle {
+            self.give_up();
+        }
+        is_idle
+    }
+
+    fn measure(&mut self) {
+        for &pid in &self.others {
+            let bytes = Process::new(pid).and_then(|process| process.io()).map_or(0, |io| io.wchar);
+            let (cpu, first) = (usage::cpu_of(pid), self.span.looks == 0);
+            let before =
+                self.used.insert(pid, (cpu, bytes)).unwrap_or(if first { (cpu, bytes) } else { Default::default() });
+            self.span.cpu += cpu.saturating_sub(before.0);
+            self.span.bytes += bytes.saturating_sub(before.1);
+        }
+        let is_busy = self.others.iter().filter_map(|&pid| stat(pid)).any(|stat| matches!(stat.state, 'R' | 'D'));
+        (self.span.looks, self.span.busy_looks) = (self.span.looks + 1, self.span.busy_looks + u32::from(is_busy));
+    }
+
+    pub fn is_idle(&self) -> bool {
+        let Span { began, cpu, bytes, looks, busy_looks } = self.span;
+        let time = began.elapsed();
+        cpu * BUSY_PART < time && (bytes as f64) < BUSY_BYTES_PER_S * time.as_secs_f64() && busy_looks * 2 <= looks
+    }
+
+    /// Notes that the processes are about to be killed.
+    pub fn give_up(&mut self) {
+        if !self.others.is_empty() && self.killed.is_none() {
+            self.killed = Some((self.names(), self.others.iter().any(|&pid| self.writes_output(pid))));
+        }
+    }
+
+    fn writes_output(&self, pid: i32) -> bool {
+        let folders: Vec<_> = self.outputs.iter().filter_map(|folder| folder.canonicalize().ok()).collect();
+        let mut open = Process::new(pid).and_then(|process| process.fd()).into_iter().flatten().flatten();
+        open.any(|file| match &file.target {
+            FDTarget::Path(path) => {
+                file.mode().contains(FDPermissions::WRITE) && folders.iter().any(|folder| path.starts_with(folder))
+            }
+            _ => false,
+        })
+    }
+
+    fn names(&self) -> String {
+        let names = self.others.iter().filter_map(|&pid| stat(pid)).take(NAMES_MAX);
+        names.map(|stat| format!("{} (process {})", stat.comm.escape_debug(), stat.pid)).collect::<Vec<_>>().join(", ")
+    }
+
+    /// The CPU time of the processes, as far as it was seen.
+    pub fn cpu(&self) -> Duration {
+        self.used.values().map(|(cpu, _)| *cpu).sum()
+    }
+
+    /// The names of the processes that were killed, and whether one of them was writing an output.
+    pub fn end(self) -> (Option<String>, bool) {
+        if self.next.is_some() {
+            (self.on_wait)(None);
+        }
+        self.killed.map_or((None, false), |(names, is_cut)| (Some(names), is_cut))
+    }
+}

@@ -1,0 +1,331 @@
+//! Gives a job its files, and publishes its outputs.
+//!
+//! A job writes beside its output's destination, in a hidden folder of its own attempt. Only a job that has succeeded,
+//! and still holds its lease, moves what it wrote there, each file in one step: none is half written, and no late
+//! attempt replaces one.
+
+mod inputs;
+mod outputs;
+
+use crate::cache::TaskCache;
+use inputs::Inputs;
+use moso_client::{Command, Job, JobOutcome, StagedCommand};
+use moso_data::outputs::Outputs;
+use moso_data::overwrite::Writer;
+use moso_data::placeholders::{self, Values};
+use moso_data::storage::Patience;
+use moso_data::{Error, Events, Result, Target, bundle};
+use moso_proto::pilot::error::{NO_OUTPUT, NOT_RUN, STAGE_IN, STAGE_OUT};
+use outputs::Output;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+/// Where jobs write, in the folder of their outputs.
+const HIDDEN: &str = ".moso";
+/// Maximum number of attempts to create a folder while other jobs delete the empty folder above it.
+const CREATIONS_MAX: usize = 100;
+/// Maximum number of names in a note.
+const NAMES_MAX: usize = 10;
+
+/// A job's files on this machine. They are deleted when this is dropped, except for the outputs that were published.
+pub struct Stage<'a> {
+    pub command: Command,
+    cache: &'a TaskCache,
+    /// The storage of the job's queue in Rucio.
+    site: Option<&'a str>,
+    /// The first is the job's own.
+    folders: Vec<PathBuf>,
+    inputs: Inputs,
+    outputs: Vec<Output>,
+    /// The folder of a build, which is its result.
+    built: Option<PathBuf>,
+    /// The folder in which the job runs, if that is deleted with it, and what it had at first.
+    sent: Option<(PathBuf, BTreeSet<PathBuf>)>,
+}
+
+impl<'a> Stage<'a> {
+    /// Prepares a job. `Err`: its outcome, as it cannot run.
+    pub async fn new(
+        job: &Job,
+        mut staged: StagedCommand,
+        cache: &'a TaskCache,
+        site: Option<&'a str>,
+    ) -> std::result::Result<Self, JobOutcome> {
+        let command = std::mem::take(&mut staged.command);
+        let (folders, inputs, outputs, built, sent) = Default::default();
+        let mut stage = Stage { command, cache, site, folders, inputs, outputs, built, sent };
+        if staged == StagedCommand::default() {
+            return Ok(stage);
+        }
+        let failed = |error: Error| JobOutcome::failed("worker", STAGE_IN, reason(&error));
+        let refused = |error: Error| match error {
+            Error::Refused(text) => JobOutcome::failed("worker", NOT_RUN, text).no_retry(),
+            error => failed(error),
+        };
+        let has_files = staged.manifest.is_some() || staged.reads_outputs;
+        if has_files || staged.bundle.is_some() || staged.builds || staged.uses_build {
+            stage.stage_in(job, &staged).await.map_err(failed)?;
+        }
+        // Checked again later. A job whose result could not be kept need not run.
+        outputs::check_before(&stage.outputs, &stage.inputs.files).await.map_err(refused)?;
+        let numbers = stage.numbers(job, &staged).await.map_err(failed)?;
+        if has_files || staged.fills || !numbers.is_empty() {
+            stage.fill(job, &numbers).map_err(refused)?;
+        }
+        Ok(stage)
+    }
+
+    /// The folders in which the job writes its outputs.
+    pub fn output_folders(&self) -> impl Iterator<Item = &Path> {
+        self.outputs.iter().filter_map(|output| output.written.parent())
+    }
+
+    /// Puts the job's seed and events into its environment, and returns them by their placeholders.
+    async fn numbers(&mut self, job: &Job, staged: &StagedCommand) -> Result<Vec<(&'static str, u64)>> {
+        let mut numbers =
+            Vec::from_iter(staged.seed.map(|seed| ("seed", "MOSO_SEED", seed.wrapping_add(job.index.into()))));
+        if let Some((total, per_job)) = staged.events {
+            let events = match staged.manifest.as_ref().filter(|_| total == 0) {
+                Some(name) => self.cache.manifest(name).await?.events(job.index).await?,
+                None => Events::of_job(total, per_job, job.index),
+            };
+            let events =
+                events.ok_or_else(|| Error::Damaged(format!("the task has no events for job {}", job.index)))?;
+            numbers.push(("events", "MOSO_EVENTS", events.count));
+            numbers.push(("skip", "MOSO_SKIP_EVENTS", events.skip));
+            numbers.push(("first", "MOSO_FIRST_EVENT", events.first));
+        }
+        self.command.env.extend(numbers.iter().map(|(_, variable, number)| ((*variable).into(), number.to_string())));
+        Ok(numbers.into_iter().map(|(word, _, number)| (word, number)).collect())
+    }
+
+    /// Puts the numbers and the names of the files into the command and its environment.
+    fn fill(&mut self, job: &Job, numbers: &[(&str, u64)]) -> Result<()> {
+        let (mut output, mut extra) = (None, Vec::new());
+        for Output { label, written, .. } in &self.outputs {
+            let variable = label.as_deref().map_or_else(|| "MOSO_OUTPUT".into(), placeholders::extra_variable);
+            self.command.env.insert(variable, text(written)?);
+            match label {
+                Some(label) => extra.push((label.as_str(), text(written)?)),
+                None => output = Some(text(written)?),
+            }
+        }
+        let mut values = Values::default();
+        (values.inputs, values.output, values.extra) = (&self.inputs.files, output.as_deref(), &extra);
+        (values.numbers, values.index) = (numbers, job.index);
+        self.command.argv = values.fill(&self.command.argv)?;
+        self.folders.first().map_or(Ok(()), |own| placeholders::move_long_scripts(&mut self.command.argv, own))
+    }
+
+    async fn stage_in(&mut self, job: &Job, staged: &StagedCommand) -> Result<()> {
+        let own = self.cache.folder().await?.join(format!("{}.{}", job.id, job.attempt));
+        self.create_temporary(&own)?;
+        self.unpack(job, staged, &own).await?;
+        let mut targets: Vec<_> = Target::of_merge(staged)?.into_iter().map(|target| (None, target)).collect();
+        let mut inputs = Vec::new();
+        if let Some(name) = &staged.manifest {
+            let manifest = self.cache.manifest(name).await?;
+            targets.extend(manifest.output().map(|target| (None, target.clone())));
+            targets.extend(manifest.extra_outputs().map(|(label, target)| (Some(label.to_owned()), target.clone())));
+            inputs = manifest.job(job.index).await?;
+        }
+        self.inputs = Inputs::listed(inputs, staged.digest.is_some());
+        if staged.reads_outputs {
+            self.inputs = Inputs::written(Outputs::read_by(&self.cache.client, job.id).await?);
+        }
+        for (label, target) in targets {
+            let name = target.name(job.index, &self.inputs.files);
+            // The inputs of a follower are not all known at its submission, when the names of outputs are checked.
+            let may_collide = staged.reads_outputs && staged.merges_to.is_none() && !target.tells_inputs_apart();
+            let input = self.inputs.files.first().filter(|_| may_collide).map_or("", |input| &input.path);
+            let writer = Writer::of(staged).job(&[&name, input]);
+            let written = self.prepare_output(job, &target, &own)?.join(&name);
+            self.outputs.push(Output { label, written, folder: target.folder, name, writer, is_beside: false });
+        }
+        if !self.inputs.files.is_empty() {
+            let list = self.inputs.fetch(&own, self.site, &patience(job, inputs::OUTAGE_MAX)).await?;
+            self.command.env.insert("MOSO_INPUTS".into(), text(&list)?);
+        }
+        Ok(())
+    }
+
+    /// Lets the job run in a copy of the files that were sent along, or of what the build has made of them.
+    async fn unpack(&mut self, job: &Job, staged: &StagedCommand, own: &Path) -> Result<()> {
+        let archive = match &staged.bundle {
+            _ if staged.uses_build => Some(self.cache.build(job.task).await?),
+            Some(name) => Some(self.cache.bundle(name).await?),
+            None if staged.builds => None,
+            None => return Ok(()),
+        };
+        let files = create(own.join("files"))?;
+        self.command.cwd = Some(text(&files)?);
+        self.built = staged.builds.then(|| files.clone());
+        let is_build = staged.builds;
+        self.sent = blocking(move || {
+            archive.map_or(Ok(()), |archive| bundle::unpack(&archive, &files))?;
+            Ok((!is_build).then(|| (files.clone(), all_in(&files, &BTreeSet::new(), true))))
+        })
+        .await?;
+        Ok(())
+    }
+
+    /// Returns the folder in which the job writes.
+    fn prepare_output(&mut self, job: &Job, target: &Target, own: &Path) -> Result<PathBuf> {
+        match target.local_folder() {
+            // Outputs for different servers may have the same name.
+            None => create(own.join(format!("out/{}", self.outputs.len()))),
+            Some(folder) if !folder.is_dir() => {
+                let text = format!("the folder {} for outputs is not there", target.folder);
+                Err(Error::Refused(text + ": this machine may lack a file system"))
+            }
+            Some(folder) => {
+                let hidden = folder.join(HIDDEN);
+                if job.attempt > 1 {
+                    remove_older(&hidden, job);
+                }
+                let folder = hidden.join(format!("{}.{}", job.id, job.attempt));
+                self.create_temporary(&folder).map(|()| folder)
+            }
+        }
+    }
+
+    /// Creates a folder that is deleted with the stage, or by the guard if the worker is killed.
+    fn create_temporary(&mut self, folder: &Path) -> Result<()> {
+        let is_missing =
+            |made: &io::Result<()>| made.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        let made = (1..CREATIONS_MAX).map(|_| fs::create_dir_all(folder)).find(|made| !is_missing(made));
+        made.unwrap_or_else(|| fs::create_dir_all(folder)).map_err(|error| cannot("create", folder, error))?;
+        self.cache.guard.add_folder(folder);
+        self.folders.push(folder.to_owned());
+        Ok(())
+    }
+
+    /// Moves the outputs of a job that has succeeded to their destinations, or stores the folder of a build. Returns
+    /// what was published. `Err`: the job's outcome, as that is impossible.
+    pub async fn publish(&self, job: &Job) -> std::result::Result<Outputs, JobOutcome> {
+        if self.folders.is_empty() {
+            return Ok(Outputs::default());
+        }
+        outputs::check_written(&self.outputs).map_err(|text| JobOutcome::failed("worker", NO_OUTPUT, text))?;
+        if !self.outputs.is_empty() {
+            self.inputs
+                .check_unchanged()
+                .await
+                .map_err(|error| JobOutcome::failed("worker", STAGE_IN, reason(&error)))?;
+        }
+        let published = async {
+            if let Some(folder) = &self.built {
+                self.store_build(folder.clone(), job).await?;
+            }
+            let (files, dropped) =
+                outputs::publish(&self.outputs, &self.inputs.files, &self.folders[0], job, self.site).await?;
+            let mut published = Outputs::new(files, self.inputs.source);
+            published.notes.extend(note("hidden and special files beside the output were not kept", dropped));
+            if let Some((folder, sent)) = self.sent.clone() {
+                let made = blocking(move || Ok(all_in(&folder, &sent, false))).await?;
+                published.notes.extend(note("these files in the job's folder are no outputs, and were not kept", made));
+            }
+            Ok(published)
+        };
+        published.await.map_err(|error: Error| {
+            let failure = JobOutcome::failed("worker", STAGE_OUT, reason(&error));
+            // Another attempt would be refused for the same reason.
+            if matches!(error, Error::Refused(_)) { failure.no_retry() } else { failure }
+        })
+    }
+
+    async fn store_build(&self, folder: PathBuf, job: &Job) -> Result<()> {
+        let attempt = job.attempt;
+        let archive = blocking(move || bundle::pack_build(&folder, attempt)).await?;
+        self.cache.client.put_job_file(job.id, attempt, archive).await?;
+        Ok(())
+    }
+}
+
+impl Drop for Stage<'_> {
+    fn drop(&mut self) {
+        for folder in &self.folders {
+            if let Err(error) = fs::remove_dir_all(folder)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                tracing::warn!("cannot delete {}: {error}", folder.display());
+            }
+            self.cache.guard.remove_folder(folder);
+            if let Some(hidden) = folder.parent().filter(|parent| parent.ends_with(HIDDEN)) {
+                // This fails as long as other jobs write there.
+                let _ = fs::remove_dir(hidden);
+            }
+        }
+    }
+}
+
+/// Waits out outages, and shows them to the job's owner.
+pub fn patience(job: &Job, limit: Duration) -> Patience {
+    let job = job.clone();
+    Patience::new(limit).on_wait(move |why| job.set_waits(why))
+}
+
+/// Says whether a server has refused, so that waiting would not have helped.
+fn reason(error: &Error) -> String {
+    match error {
+        Error::Storage { .. } if !error.is_temporary() => format!("refused: {error}"),
+        error => error.to_string(),
+    }
+}
+
+/// The paths below a folder that are not `known`. `enters_new`: also those in folders that are not known.
+fn all_in(folder: &Path, known: &BTreeSet<PathBuf>, enters_new: bool) -> BTreeSet<PathBuf> {
+    let (mut next, mut found) = (vec![PathBuf::new()], BTreeSet::new());
+    while let Some(inner) = next.pop() {
+        for entry in fs::read_dir(folder.join(&inner))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|entry| entry.file_name() != "__pycache__")
+        {
+            let path = inner.join(entry.file_name());
+            let is_new = !known.contains(&path);
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) && (enters_new || !is_new) {
+                next.push(path.clone());
+            }
+            found.extend(is_new.then_some(path));
+        }
+    }
+    found
+}
+
+fn note(what: &str, paths: impl IntoIterator<Item = PathBuf>) -> Option<String> {
+    let mut paths = paths.into_iter();
+    let names: Vec<String> = paths.by_ref().take(NAMES_MAX).map(|path| format!("{path:?}")).collect();
+    let more = Some(paths.count()).filter(|more| *more > 0).map(|more| format!(" and {more} more")).unwrap_or_default();
+    (!names.is_empty()).then(|| format!("{what}: {}{more}", names.join(", ")))
+}
+
+/// Deletes what earlier attempts have left, whose workers are lost.
+fn remove_older(hidden: &Path, job: &Job) {
+    let prefix = format!("{}.", job.id);
+    for entry in fs::read_dir(hidden).into_iter().flatten().flatten() {
+        let attempt = entry.file_name().to_str().and_then(|name| name.strip_prefix(&prefix)?.parse::<u32>().ok());
+        if attempt.is_some_and(|attempt| attempt < job.attempt) {
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+}
+
+fn create(folder: PathBuf) -> Result<PathBuf> {
+    fs::create_dir_all(&folder).map_err(|error| cannot("create", &folder, error)).map(|()| folder)
+}
+
+fn text(path: &Path) -> Result<String> {
+    path.to_str().map(str::to_owned).ok_or_else(|| Error::Refused(format!("the path {path:?} is not UTF-8")))
+}
+
+fn cannot(verb: &str, path: &Path, error: io::Error) -> Error {
+    Error::io(format!("cannot {verb} {}", path.display()), error)
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Error::io("work on files was cut off", error.into()))?
+}
