@@ -1,6 +1,9 @@
 //! Files of tasks: what `moso submit` sends along and lists, and what workers read and write.
 
+mod random;
+mod rules;
 mod safety;
+mod servers;
 
 use crate::common::{Cluster, Program, ReservedPort, Run, eventually, http, program, run, until};
 use crate::web;
@@ -37,7 +40,7 @@ impl Site {
     pub async fn on(cluster: Cluster, inputs: usize) -> Site {
         let folder = tempfile::tempdir().unwrap();
         let tags = vec![format!("file:{}", folder.path().display()), "rse:CERN".to_owned()];
-        let queue = Queue { lease_ttl_ms: 15_000, heartbeat_ms: 5_000, tags, ..Queue::default() };
+        let queue = Queue { lease_ttl_ms: 15_000, heartbeat_ms: 1_000, tags, ..Queue::default() };
         cluster.queue_with("Q", queue).await;
         fs::create_dir(folder.path().join("in")).unwrap();
         for number in 0..inputs {
@@ -100,6 +103,12 @@ impl Site {
         numbers.sort();
         numbers
     }
+}
+
+/// Ends a worker in good order. One that is killed may still be given a job, which is then lost.
+async fn stop(worker: Program) {
+    worker.signal(Signal::SIGTERM);
+    worker.end().await;
 }
 
 /// Everything in a folder, also hidden files.

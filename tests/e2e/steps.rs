@@ -246,7 +246,7 @@ async fn a_merge_that_cannot_work_or_would_destroy_a_file_is_refused() {
     site.write("mine", "precious");
     for (line, why) in [
         ("--input @/in --merged @/all", "say where they write"),
-        ("--input @/in --output @/out --merged @/mine", "cannot tell to be its own"),
+        ("--input @/in --output @/out --merged @/mine", "moso has not written"),
         ("--input @/in --output @/out --merged @/in/00.txt", "write over the input"),
         ("--input @/in --output @/out --merged @/out/01.txt", "would both write"),
         ("--count 100000 --output @/out --merged @/all", "$MOSO_INPUTS"),

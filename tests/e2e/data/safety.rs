@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 
 impl Site {
     /// Waits for a task of one job, and returns the job's first error. Empty: it has finished.
-    async fn error_of(&self, task: u64) -> String {
+    pub(super) async fn error_of(&self, task: u64) -> String {
         let job = self.cluster.job(self.cluster.ended_task(task).await.first_job_id).await;
         assert_eq!(job.errors.is_empty(), job.state == "finished", "{job:?}");
         job.errors.first().map(|error| error.text.clone()).unwrap_or_default()

@@ -137,6 +137,17 @@ async fn prun_reads_writes_and_merges_datasets() {
     // The merging begins anew, under another name, if a node is slow to prepare it.
     assert!(names.len() == 1 && names[0].starts_with(&name) && open == json!([false]), "{names:?} {open}");
     assert_eq!(read(&grid.folder.path().join("rucio/CERN"), &names[0]).unwrap(), "0\n1\n0\n2\n3\n1\n");
+    let code = format!(
+        "out = [[c.get_metadata('user.mock', name)['expired_at'] is not None, [r['rse_expression'] for r in c.list_did_rules('user.mock', name)]] \
+         for name in ('user.mock.sums_out.txt.{task}', 'user.mock.sums_out.txt.unmerged.{task}')]"
+    );
+    assert_eq!(
+        grid.python(&code).await,
+        json!([[false, ["CERN"]], [true, ["CERN"]]]),
+        "only the unmerged files expire"
+    );
+    let path = format!("/api/v1/task/get_datasets_and_files?task_id={task}&dataset_types=output");
+    assert_eq!(get(&addresses[0], &path).await.json()["data"][0]["files"][0]["lfn"], names[0]);
 }
 
 fn parameters(name: &str, input: &str) -> Value {
@@ -157,6 +168,10 @@ async fn an_outage_of_rucio_delays_the_end_of_a_task() {
         let refused = submit("user.mock.x", input).await;
         assert!(refused["success"] == false && refused["message"].as_str().unwrap().contains(word), "{refused}");
     }
+    let mut nowhere = parameters("user.mock.x", "user.mock.in");
+    nowhere["task_parameters"]["destination"] = "NOWHERE".into();
+    let refused = post(&addresses[0], "/api/v1/task/submit", &nowhere).await.json();
+    assert!(refused["message"].as_str().unwrap().contains("no storage NOWHERE"), "{refused}");
     let report = json!({"x": {"guid": "g", "fsize": 1}}).to_string();
     let unknown =
         json!({"job_id": 1_u64 << 40, "attempt_nr": 1, "job_status": "finished", "job_output_report": report});
@@ -208,7 +223,10 @@ async fn an_output_that_rucio_refuses_holds_up_no_other() {
 
     let protocol = "{'scheme': 'mock', 'hostname': 'localhost', 'port': 0, 'prefix': '/', 'impl': 'rucio.rse.protocols.mock.Default', \
                     'domains': {d: {'read': 1, 'write': 1, 'delete': 1} for d in ('lan', 'wan')}}";
-    grid.python(&format!("c.add_rse('NEW')\nout = c.add_protocol('NEW', {protocol})")).await;
+    grid.python(&format!(
+        "c.add_rse('NEW')\nc.set_local_account_limit('root', 'NEW', -1)\nout = c.add_protocol('NEW', {protocol})"
+    ))
+    .await;
     assert_eq!(post(address, "/api/v1/task/retry", &json!({ "task_id": task })).await.json()["success"], true);
     assert_eq!(grid.cluster.ended_task(task).await.state, "done");
     assert_eq!(grid.content("user.mock.part_x").await.0, ["000001.txt", "000002.txt"]);

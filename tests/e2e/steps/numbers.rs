@@ -31,7 +31,7 @@ async fn each_event_of_each_file_is_read_once() {
 }
 
 #[tokio::test]
-async fn a_simulation_gets_its_events_and_seeds_and_other_commands_keep_their_braces() {
+async fn a_simulation_gets_its_events_and_seeds_and_none_runs_without_them() {
     let site = site(0).await;
     let _worker = site.worker();
     let script = "seed=own; echo {seed} $MOSO_SEED ${seed} {first} {events} > {output}";
@@ -41,8 +41,8 @@ async fn a_simulation_gets_its_events_and_seeds_and_other_commands_keep_their_br
     assert_eq!(site.read("all"), "70 70 own 1 4\n71 71 own 5 4\n72 72 own 9 2\n");
     site.run(&format!("task extend {task} --count 1"), &[]).await.refused(&["share its events"]);
 
-    let seeded = site.task("--count 2 --seed 0", &["--", "sh", "-c", "echo {seed} {events} > @/seed{index}"]).await;
+    let seeded = site.task("--count 2 --seed 0", &["--", "sh", "-c", "echo {seed} {{events}} > @/seed{index}"]).await;
     site.ends(seeded, "done").await;
-    site.ends(site.task("--output @/plain", &["--", "sh", "-c", "echo {seed} > {output}"]).await, "done").await;
-    assert_eq!([site.read("seed1"), site.read("plain/0")], ["1 {events}\n", "{seed}\n"]);
+    assert_eq!(site.read("seed1"), "1 {events}\n");
+    site.moso(&["submit", "--queue", "Q", "--", "sim", "-s", "{seed}"]).await.refused(&["no value without --seed"]);
 }
