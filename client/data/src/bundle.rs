@@ -122,7 +122,12 @@ fn add(archive: &mut Archive, place: &Path, Entry { path, is_link }: &Entry) -> 
         return archive.append_link(&mut header, place, Path::new(&up).join(place.file_name().unwrap_or_default()));
     }
     match fs::metadata(path)?.is_dir() {
-        true => archive.append_dir_all(place, path),
+        true => archive.append_dir_all(place, path).map_err(|error| match error.raw_os_error() {
+            Some(code) if code == rustix::io::Errno::LOOP.raw_os_error() => {
+                io::Error::other("a link in it leads to a folder above itself: delete the link")
+            }
+            _ => error,
+        }),
         false => archive.append_path_with_name(path, place),
     }
 }
@@ -137,7 +142,7 @@ pub fn pack_build(folder: &Path, attempt: u32) -> Result<Bytes> {
     let mut archive = tar::Builder::new(packed);
     archive.follow_symlinks(false);
     // Each job unpacks the folder somewhere else.
-    match links::make_movable(folder, None)
+    match links::make_movable(folder, &[])
         .and_then(|()| archive.append_dir_all(".", folder))
         .and_then(|()| archive.into_inner()?.finish())
     {

@@ -38,7 +38,8 @@ impl Fetched {
 }
 
 /// What jobs have reported about their outputs, by location.
-pub(crate) type Reported = HashMap<String, Output>;
+/// Each has the names of the files that its job has written beside its outputs.
+pub(crate) type Reported = HashMap<String, (Output, Arc<[String]>)>;
 
 /// The outputs with one label, and where they are copied to.
 pub(crate) struct Copies<'a> {
@@ -56,7 +57,10 @@ pub(crate) async fn copy_all(
     overwrites: bool,
 ) -> Result<Fetched> {
     for Copies { names, label, to, .. } in &mut all {
-        let beside = reported.values().filter(|file| file.is_beside && file.label.as_deref() == Some(label));
+        let beside = reported
+            .values()
+            .map(|(file, _)| file)
+            .filter(|file| file.is_beside && file.label.as_deref() == Some(label));
         names.extend(
             beside.map(|file| file.to_input().name().to_owned()).filter(|name| !matches!(&**name, "" | "." | "..")),
         );
@@ -68,9 +72,15 @@ pub(crate) async fn copy_all(
         let failed = || format!("cannot write to {}", to.display());
         fs::create_dir_all(&to).context(failed)?;
         let partial = tempfile::Builder::new().prefix(".moso-copy-").tempdir_in(&to).context(failed)?;
-        let copies = stream::iter(names)
-            .map(|name| copy(from.join(&name), partial.path().join(&name), to.join(name), reported, writer));
-        let sizes: Vec<u64> = copies.buffer_unordered(COPIES_MAX).try_collect().await?;
+        // The files beside an output come last, because replacing it deletes those of the earlier copy.
+        let is_beside =
+            |name: &String| reported.get(&from.join(name).to_string()).is_some_and(|(file, _)| file.is_beside);
+        let ((beside, outputs), mut sizes) = (names.into_iter().partition::<Vec<_>, _>(is_beside), Vec::new());
+        for names in [outputs, beside] {
+            let copies = stream::iter(names)
+                .map(|name| copy(from.join(&name), partial.path().join(&name), to.join(name), reported, writer));
+            sizes.extend(copies.buffer_unordered(COPIES_MAX).try_collect::<Vec<u64>>().await?);
+        }
         fetched = Fetched { files: sizes.len() as u64, bytes: sizes.iter().sum() }.and(fetched);
     }
     Ok(fetched)
@@ -84,7 +94,8 @@ async fn copy(
     reported: &Reported,
     writer: Writer,
 ) -> Result<u64> {
-    let written = reported.get(&file.to_string());
+    let (written, beside) = reported.get(&file.to_string()).map(|(file, beside)| (file, beside.clone())).unzip();
+    let beside = beside.filter(|_| written.is_some_and(|file| !file.is_beside)).unwrap_or_default();
     let known = written.map_or_else(|| Input::new(file.clone(), 0), Output::to_input);
     let here = storage::fetch(&known, &partial, None, &Patience::new(OUTAGE_MAX)).await?;
     if written.is_some_and(|written| written.differs(&file, &here)) {
@@ -100,7 +111,7 @@ async fn copy(
         let copied =
             || if here == partial { Ok(partial.metadata()?.len()) } else { copy_tree(&here.canonicalize()?, &partial) };
         let bytes = copied().context(failed)?;
-        overwrite::publish(&partial, &destination, writer).map(|()| bytes)
+        overwrite::publish(&partial, &destination, writer, &beside).map(|()| bytes)
     })
     .await
 }

@@ -4,12 +4,12 @@ use std::os::unix::fs::symlink;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
-/// Makes links that stay within a folder relative, and those that leave it absolute. A link to a file in `temporary`,
-/// which is about to be deleted, becomes a copy.
+/// Makes links that stay within a folder relative, and those that leave it absolute. A link to a file in one of the
+/// `temporary` folders, which are about to be deleted, becomes a copy.
 ///
 /// # Errors
-/// If a link leads to a folder in `temporary`, or the folder cannot be changed.
-pub fn make_movable(folder: &Path, temporary: Option<&Path>) -> io::Result<()> {
+/// If a link leads to a folder in these, or the folder cannot be changed.
+pub fn make_movable(folder: &Path, temporary: &[PathBuf]) -> io::Result<()> {
     let mut next = vec![folder.to_owned()];
     while let Some(inner) = next.pop() {
         for entry in fs::read_dir(inner)?.collect::<io::Result<Vec<_>>>()? {
@@ -23,7 +23,7 @@ pub fn make_movable(folder: &Path, temporary: Option<&Path>) -> io::Result<()> {
     Ok(())
 }
 
-fn mend(link: &Path, folder: &Path, temporary: Option<&Path>) -> io::Result<()> {
+fn mend(link: &Path, folder: &Path, temporary: &[PathBuf]) -> io::Result<()> {
     let (old, above) = (link.read_link()?, link.parent().unwrap_or(link).canonicalize()?);
     // The last name is not followed: Python finds its environment by the link to it.
     let named = above.join(&old);
@@ -38,7 +38,7 @@ fn mend(link: &Path, folder: &Path, temporary: Option<&Path>) -> io::Result<()> 
     };
     let is_lost = |path: &Path| {
         !path.starts_with(folder)
-            && temporary.and_then(|own| own.canonicalize().ok()).is_some_and(|own| path.starts_with(own))
+            && temporary.iter().filter_map(|own| own.canonicalize().ok()).any(|own| path.starts_with(own))
     };
     let new = match target.strip_prefix(folder) {
         Ok(inner) => {
@@ -82,13 +82,13 @@ mod tests {
         ];
         links.iter().enumerate().for_each(|(number, (to, _))| symlink(to, at(&format!("a/b/sub/{number}"))).unwrap());
         symlink(".", at("a/b/loop")).unwrap();
-        make_movable(&at("a/b"), Some(&at("own"))).unwrap();
+        make_movable(&at("a/b"), &[at("own")]).unwrap();
         fs::rename(at("a/b"), at("moved")).unwrap();
         fs::remove_file(at("own/copy")).unwrap();
         for (number, (_, content)) in links.iter().enumerate() {
             assert_eq!(fs::read_to_string(at(&format!("moved/sub/{number}"))).unwrap(), *content);
         }
         symlink(at("own"), at("moved/folder")).unwrap();
-        assert!(make_movable(&at("moved"), Some(&at("own"))).is_err());
+        assert!(make_movable(&at("moved"), &[at("own")]).is_err());
     }
 }

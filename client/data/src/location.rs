@@ -79,7 +79,10 @@ impl FromStr for Location {
             }
             _ => text,
         };
-        if path.is_empty() || text.starts_with("file:") && !path.starts_with('/') {
+        if text.is_empty() {
+            refuse!("the path of an input or output is empty: is a variable not set?");
+        }
+        if text.starts_with("file:") && !path.starts_with('/') {
             refuse!("{text}: expected an absolute path, such as file:/data/run7");
         }
         // Quotes around a pattern keep the shell from doing this.

@@ -326,7 +326,10 @@ impl TaskFiles {
         let (mut jobs, mut all) =
             (stream::iter(jobs).map(|id| self.client.job(id)).buffered(CALLS_MAX), Reported::new());
         while let Some(job) = jobs.try_next().await? {
-            all.extend(Outputs::decode(&job.details).files.into_iter().map(|file| (file.path.clone(), file)));
+            let files = Outputs::decode(&job.details).files;
+            let beside: Arc<[String]> =
+                files.iter().filter(|file| file.is_beside).map(|file| file.to_input().name().into()).collect();
+            all.extend(files.into_iter().map(|file| (file.path.clone(), (file, beside.clone()))));
         }
         Ok(all)
     }

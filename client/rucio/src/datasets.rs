@@ -20,6 +20,7 @@ pub struct File {
     /// `FILE`, `DATASET` or `CONTAINER`, if the call tells it.
     #[serde(default, rename = "did_type", alias = "type")]
     kind: String,
+    is_open: Option<bool>,
 }
 
 /// How much of a dataset a site has.
@@ -140,6 +141,11 @@ impl Rucio {
     /// Adds a registered file to a dataset, or a dataset to a container.
     pub async fn add(&self, scope: &str, to: &str, name: &str) -> Result<()> {
         self.make(&["dids", scope, to, "dids"], &json!({ "dids": [{ "scope": scope, "name": name }] })).await
+    }
+
+    /// Whether a dataset takes further files.
+    pub async fn is_open(&self, scope: &str, name: &str) -> Result<bool> {
+        Ok(self.known(scope, &[name.to_owned()]).await?.pop().and_then(|set| set.is_open).unwrap_or(true))
     }
 
     /// Opens a dataset, or closes it: then it is complete. Returns whether that changed it.

@@ -50,7 +50,9 @@ impl Error {
             Error::Refused { class, text, .. } if class == "DatabaseException" => !text.contains("deleted DID"),
             Error::Refused { class, .. } if FINAL_CLASSES.split(' ').any(|part| class.contains(part)) => false,
             Error::Refused { status, class, .. } => {
-                status.is_server_error() || matches!(status.as_u16(), 408 | 429) || class.contains("Blocked")
+                status.is_server_error()
+                    || matches!(status.as_u16(), 408 | 429)
+                    || ["Blocked", "Temporary"].iter().any(|part| class.contains(part))
             }
             Error::Silent(error) => is_outage(error),
             Error::Settings(_) | Error::Odd(..) => false,
@@ -155,6 +157,7 @@ mod tests {
             (500, "RSENotFound", "", false, true),
             (500, "OperationalError", "", true, false),
             (409, "RSEWriteBlocked", "", true, false),
+            (409, "ReplicationRuleCreationTemporaryFailed", "", true, false),
             (401, "AccessDenied", "", false, true),
             (401, "CannotAuthenticate", "", false, false),
         ] {

@@ -83,9 +83,10 @@ impl Rucio {
     pub async fn protocols_for_writing(&self, rse: &str) -> Result<Vec<Protocol>> {
         let url = self.address(&["rses", rse, "protocols"], &[])?;
         let mut all: Vec<Protocol> = read(self.call(Method::GET, url, None).await?.text().await?)?;
-        let rank = |protocol: &Protocol| protocol.domains["wan"]["write"].as_u64().unwrap_or(0);
-        all.retain(|protocol| rank(protocol) > 0);
-        all.sort_by_key(rank);
+        let rank = |protocol: &Protocol| protocol.domains["wan"]["write"].as_u64();
+        all.retain(|protocol| rank(protocol).is_some());
+        // 0 is the best rank, but meant "never" in older versions of Rucio.
+        all.sort_by_key(|protocol| (rank(protocol) == Some(0), rank(protocol)));
         Ok(all)
     }
 

@@ -19,11 +19,13 @@ const GRID_AUTHORITIES: &str = "/etc/grid-security/certificates";
 
 /// Makes a client that shows the certificate which `find` names.
 pub(crate) fn client(settings: &Settings, find: fn(&Settings) -> Option<Identity>) -> Result<reqwest::ClientBuilder> {
-    let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::Settings(error.to_string()))?
         .with_root_certificates(authorities(settings)?)
         .with_client_cert_resolver(Arc::new(Renewed(settings.clone(), find)));
+    // A resumed session shows no certificate, so the server would keep an expired proxy or lose its chain.
+    tls.resumption = rustls::client::Resumption::disabled();
     Ok(reqwest::Client::builder().connect_timeout(SILENCE).tls_backend_preconfigured(tls))
 }
 

@@ -79,6 +79,8 @@ fn a_merge_understands_the_format_or_makes_an_archive() {
         ("csv", r"printf 'x,y\n%s,0\n' $n", "cat", "x,y\n1,0\n2,0\n"),
         ("csv", "echo 7,0", "cat", "7,0\n7,0\n"),
         ("txt.gz", "echo $n | gzip", "zcat", "1\n2\n"),
+        ("csv", "echo x$n,y", "tar -tf", "1.csv\n2.csv\n"),
+        ("csv.gz", "echo x,y | gzip", "tar -tf", "1.csv.gz\n2.csv.gz\n"),
         ("json", "echo [$n]", "tar -xOf", "[1]\n[2]\n"),
         ("npz", r"printf '\0%s' $n", "tar -tf", "1.npz\n2.npz\n"),
     ] {
@@ -96,5 +98,6 @@ fn a_merge_understands_the_format_or_makes_an_archive() {
 fn an_output_is_whole_and_leads_nowhere_else() {
     let late = r#"wrap -o "{'out': 'u'}" -p 'exec 3> out; (sleep 0.5; echo late >&3) &'; cat u"#;
     assert_eq!(printed(late), "late\n");
+    assert_eq!(printed(r#"echo > i.x; wrap -i i.x -o "{'*.x': 'u'}" -p 'touch own.x'; tar -tf u"#), "own.x\n");
     assert_eq!(printed(r#"wrap -o "{'x': 'v', 'out': 'u'}" -p 'echo real > x; ln -s x out'; cat u v"#), "real\nreal\n");
 }

@@ -32,7 +32,7 @@ pub struct Args {
     identity: connect::Identity,
     /// How results are printed: text or json. With `submit`, also the folder for what the jobs write, such as
     /// file:/data/out.
-    #[arg(long, short, global = true, value_name = "FORMAT", default_value = "text")]
+    #[arg(long, short, global = true, value_name = "FORMAT|LOCATION", default_value = "text")]
     output: Vec<Wanted>,
     #[command(subcommand)]
     command: Command,

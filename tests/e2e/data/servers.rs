@@ -133,6 +133,16 @@ async fn s3_takes_any_key_and_size_and_keeps_what_is_not_mosos() {
     assert!(site.contents("back") == site.contents("in"), "{:?}", names(&site.path("back")));
     assert_eq!(site.moso(&["data", "ls", "s3://bucket/in/run[1]", "--output", "json"]).await.json()[0]["bytes"], 6);
 
+    assert_eq!(
+        site.moso(&["data", "ls", "s3://bucket/**", "--output", "json"]).await.json().as_array().unwrap().len(),
+        16
+    );
+    let indexed = ["sh", "-c", "echo > {output}; [ -e @/again ] || echo > {output}.idx; touch @/again"];
+    for listed in ["0\n0.idx\n", "0\n"] {
+        assert_eq!(site.stuck("--output s3://bucket/twice", &indexed).await, "");
+        assert_eq!(site.rclone(&s3, &["lsf", "@/twice"]).await, listed);
+    }
+
     let other =
         ["submit", "--queue", "Q", "--input", "s3://bucket/out/run1", "--output", "s3://bucket/in", "--", "true"];
     site.moso(&other).await.refused(&["s3://bucket/in/run1, which moso has not written"]);

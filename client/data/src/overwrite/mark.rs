@@ -3,7 +3,7 @@
 //! A mark names the writer, and has a digest of the sizes and times of what it wrote, so it counts only as long as
 //! nobody has changed that. It is an extended attribute. Where a file cannot have one, it is a file in a hidden folder.
 
-use super::Writer;
+use super::{Writer, beside};
 use crate::stamp;
 use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
 use std::fs::{self, Metadata};
@@ -14,28 +14,30 @@ use std::path::{Path, PathBuf};
 const ATTRIBUTE: &str = "user.moso.output";
 const FOLDER: &str = ".moso-marks";
 /// More than any mark has.
-const BYTES_MAX: usize = 64;
+const BYTES_MAX: usize = 64 + beside::BYTES_MAX;
 
-/// Marks an output that is about to be moved to its destination.
-pub fn write(output: &Path, destination: &Path, writer: Writer) -> io::Result<()> {
+/// Marks an output that is about to be moved to its destination, with the names of the files beside it.
+pub fn write(output: &Path, destination: &Path, writer: Writer, names: &[String]) -> io::Result<()> {
     let (found, state) = (output.symlink_metadata()?, state(output)?);
+    let text = format!("{state:x} {writer} {}", beside::encode(names));
     // An attribute would also mark the other names of the file, of which one may be an input.
     let is_alone = found.is_dir() || found.nlink() == 1;
-    if is_alone && lsetxattr(output, ATTRIBUTE, format!("{writer} {state:x}").as_bytes(), XattrFlags::empty()).is_ok() {
+    if is_alone && lsetxattr(output, ATTRIBUTE, text.as_bytes(), XattrFlags::empty()).is_ok() {
         return Ok(());
     }
     let file = file(destination, state);
     fs::create_dir_all(file.parent().unwrap_or(&file))?;
-    fs::write(file, writer.to_string())
+    fs::write(file, text)
 }
 
-/// Who has written an output. `None`: not moso, or it has been changed since.
-pub fn read(output: &Path) -> Option<Writer> {
+/// Who has written an output, and which files beside it. `None`: not moso, or it has been changed since.
+pub fn read(output: &Path) -> Option<(Writer, Vec<String>)> {
     let (mut bytes, state) = ([0; BYTES_MAX], state(output).ok()?);
-    let attribute =
-        lgetxattr(output, ATTRIBUTE, &mut bytes[..]).ok().and_then(|length| str::from_utf8(&bytes[..length]).ok());
     let apart = fs::read_to_string(file(output, state)).ok();
-    Writer::parse(apart.as_deref().or(attribute.and_then(|mark| mark.strip_suffix(&format!(" {state:x}"))))?)
+    let length = lgetxattr(output, ATTRIBUTE, &mut bytes[..]).unwrap_or(0);
+    let text = apart.as_deref().or(str::from_utf8(&bytes[..length]).ok())?;
+    let (writer, names) = text.strip_prefix(&format!("{state:x} "))?.split_once(' ')?;
+    Some((Writer::parse(writer)?, beside::decode(names)))
 }
 
 /// The file with an output's mark, if it has one. It is of no use once the output is replaced.

@@ -3,6 +3,7 @@
 //!
 //! Files are compared by device and inode, so that no other spelling of a path, link or second mount hides an input.
 
+pub(crate) mod beside;
 mod mark;
 mod writer;
 
@@ -58,16 +59,18 @@ pub async fn check_object(output: &Location, writer: Writer) -> Result<()> {
 }
 
 /// Marks an output and moves it to its destination in the same file system, unless something is there that the writer
-/// may not replace. What it replaces may be left in the output's old folder.
+/// may not replace. What it replaces may be left in the output's old folder. `beside`: the names of the files that its
+/// job has written beside it. Those of the replaced output are deleted, unless they are among these or were changed.
 ///
 /// # Errors
 /// [`Error::Refused`] if the name is taken, or an error if the move fails.
-pub fn publish(output: &Path, destination: &Path, writer: Writer) -> Result<()> {
+pub fn publish(output: &Path, destination: &Path, writer: Writer, beside: &[String]) -> Result<()> {
     let failed = || format!("cannot write {}", destination.display());
     let rename = |flags| renameat_with(CWD, output, CWD, destination, flags);
     let is_taken = check_own(destination, writer)?;
     let replaced = mark::apart(destination);
-    mark::write(output, destination, writer).context(failed)?;
+    remove_stale(destination, beside).context(failed)?;
+    mark::write(output, destination, writer, beside).context(failed)?;
     let has_folder = [output, destination].iter().any(|path| path.symlink_metadata().is_ok_and(|found| found.is_dir()));
     let moved = match is_taken {
         true if has_folder => rename(RenameFlags::EXCHANGE).or_else(|_| {
@@ -85,7 +88,7 @@ pub fn publish(output: &Path, destination: &Path, writer: Writer) -> Result<()> 
         },
     };
     if !is_taken && moved.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
-        return publish(output, destination, writer);
+        return publish(output, destination, writer, beside);
     }
     moved.context(failed)?;
     if let Some(file) = replaced.filter(|file| Some(file) != mark::apart(destination).as_ref()) {
@@ -95,13 +98,24 @@ pub fn publish(output: &Path, destination: &Path, writer: Writer) -> Result<()> 
     File::open(destination.parent().unwrap_or(destination)).map_or(Ok(()), |folder| folder.sync_all()).context(failed)
 }
 
+fn remove_stale(output: &Path, kept: &[String]) -> io::Result<()> {
+    let Some((author, names)) = mark::read(output) else { return Ok(()) };
+    for file in names.iter().filter(|name| !kept.contains(name)).map(|name| output.with_file_name(name)) {
+        if mark::read(&file).is_some_and(|(writer, _)| writer == author) {
+            mark::apart(&file).into_iter().try_for_each(fs::remove_file)?;
+            fs::remove_file(&file).or_else(|_| fs::remove_dir_all(&file))?;
+        }
+    }
+    Ok(())
+}
+
 /// Refuses to replace what is at a path. Returns whether anything is there.
 fn check_own(path: &Path, writer: Writer) -> Result<bool> {
     if path.symlink_metadata().is_err() {
         return Ok(false);
     }
     let is_empty = !path.is_symlink() && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
-    match mark::read(path) {
+    match mark::read(path).map(|(author, _)| author) {
         _ if is_empty => Ok(true),
         None if path.is_dir() => refuse!(
             "the output {} would replace a folder with files that moso cannot tell to be its own: move the folder \

@@ -91,7 +91,7 @@ fn an_output_replaces_only_what_the_same_job_has_left() {
             let output = tree.at("new/output");
             let _ = fs::remove_file(&output).or_else(|_| fs::remove_dir_all(&output));
             make(&output);
-            publish(&output, &tree.at("out"), writer).err().map(|error| error.to_string()).unwrap_or_default()
+            publish(&output, &tree.at("out"), writer, &[]).err().map(|error| error.to_string()).unwrap_or_default()
         };
         assert_eq!(put(first, writer(7, "a", false)) + &put(second, writer(7, "a", false)), "");
         assert!(put(first, writer(7, "b", true)).contains("another job of this task"));
@@ -109,7 +109,7 @@ fn what_somebody_has_changed_is_theirs() {
         checked.err().map(|error| error.to_string()).unwrap_or_default()
     };
     for name in ["file", "folder"] {
-        publish(&tree.at("new").join(name), &tree.at(name), writer(7, "a", false)).unwrap();
+        publish(&tree.at("new").join(name), &tree.at(name), writer(7, "a", false), &[]).unwrap();
         assert_eq!(refusal(name, false), "");
     }
     fs::write(tree.at("file"), "edited").unwrap();
@@ -128,4 +128,16 @@ async fn an_object_is_not_replaced_under_another_spelling_of_its_key() {
     let checked =
         check_outputs(&Target::parse("s3://b//in/", true).unwrap(), &Arc::new(jobs), 0, Writer::ANYBODY).await;
     assert!(checked.unwrap_err().to_string().contains("write over the input"));
+}
+
+#[test]
+fn what_was_written_beside_an_output_goes_with_it() {
+    let (tree, own) =
+        (Tree::new(&["new/a", "new/a b.idx", "new/a.log", "new/a.edited", "next/a"]), writer(7, "a", false));
+    let beside = ["a b.idx", "a.log", "a.edited"].map(String::from);
+    beside.iter().for_each(|name| publish(&tree.at("new").join(name), &tree.at(name), own, &[]).unwrap());
+    publish(&tree.at("new/a"), &tree.at("a"), own, &beside).unwrap();
+    fs::write(tree.at("a.edited"), "precious").unwrap();
+    publish(&tree.at("next/a"), &tree.at("a"), own, &beside[1..2]).unwrap();
+    assert_eq!(beside.map(|name| tree.at(&name).exists()), [false, true, true]);
 }

@@ -33,11 +33,11 @@ impl Writer {
         Writer { job: stamp::digest(words), ..self }
     }
 
-    /// The same for the files that a job writes beside its output. Version 0.2 did not keep those, so the owners of its
-    /// tasks have not agreed that they replace any.
+    /// The same for the files that a job writes beside its output, whose names nobody has checked at the submission.
+    /// They replace no other file in a folder that `has_inputs`, and none if the task is of version 0.2.
     #[must_use]
-    pub fn beside(self) -> Writer {
-        Writer { overwrites: self.overwrites && self.task != 0, ..self }
+    pub fn beside(self, has_inputs: bool) -> Writer {
+        Writer { overwrites: self.overwrites && self.task != 0 && !has_inputs, ..self }
     }
 
     /// As it is stored with an output.

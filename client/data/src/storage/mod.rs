@@ -31,12 +31,14 @@ pub struct Upload {
     pub name: String,
     /// Decides what it may replace.
     pub writer: Writer,
+    /// The names of the files that its job has written beside it. Those of an object that it replaces are deleted.
+    pub beside: Vec<String>,
 }
 
 impl Upload {
     /// See the fields.
     pub fn new(from: PathBuf, folder: Location, name: String, writer: Writer) -> Upload {
-        Upload { from, folder, name, writer }
+        Upload { from, folder, name, writer, beside: Vec::new() }
     }
 
     fn file(&self) -> Location {
@@ -93,7 +95,10 @@ pub async fn put(files: &[Upload], attempt: &Attempt, patience: &Patience) -> Re
         written.push(match file.file() {
             Location::S3 { bucket, key } => {
                 let patience = &patience.during(format!("cannot write {}", file.file()));
-                let put = async { Bucket::open(&bucket)?.upload(&file.from, &key, file.writer, patience).await }.await;
+                let put = async {
+                    Bucket::open(&bucket)?.upload(&file.from, &key, file.writer, &file.beside, patience).await
+                }
+                .await;
                 let (bytes, version) = put.map_err(|error| file.failed(error))?;
                 Output::of_version(&file.file(), bytes, version)
             }

@@ -49,10 +49,10 @@ impl Sums {
         let text = match (self.bytes.zip(copy.bytes), self.adler32.zip(copy.adler32), self.md5.zip(copy.md5)) {
             (Some((all, has)), ..) if all != has => format!("{place} has {has} of the file's {all} bytes"),
             (_, Some((own, has)), _) if own != has => {
-                format!("{place} has the checksum {has:08x}, and the file {own:08x}")
+                format!("{place} has the checksum {has:08x} instead of {own:08x}")
             }
             (.., Some((own, has))) if own != has => {
-                format!("{place} has the MD5 {}, and the file {}", hex(has), hex(own))
+                format!("{place} has the MD5 {} instead of {}", hex(has), hex(own))
             }
             _ => return Ok(()),
         };

@@ -32,6 +32,16 @@ pub async fn fetch(address: &str, to: &Path) -> Result<()> {
     run(Command::new(PROGRAM).args(["--nopbar", "--force", address]).arg(to), address).await
 }
 
+/// Whether the server shows a file at this address.
+pub async fn exists(address: &str) -> Result<bool> {
+    let at = address.match_indices('/').nth(2).map_or(address.len(), |(at, _)| at);
+    let path = format!("/{}", address[at..].trim_start_matches('/'));
+    match run(Command::new("xrdfs").args([&address[..at], "stat", &path]), address).await {
+        Err(error) if error.is_temporary() => Err(error),
+        found => Ok(found.is_ok()),
+    }
+}
+
 /// Uploads a file, and has the server confirm its checksum. Returns `false` if another file is there, unless that may
 /// be replaced.
 pub async fn put(from: &Path, file: &Sums, address: &str, replace: bool) -> Result<bool> {
@@ -63,13 +73,14 @@ async fn run(command: &mut Command, address: &str) -> Result<()> {
     let (status, said) = blocking(move || { copy }().context(|| format!("cannot run {PROGRAM}"))).await?;
     let said = String::from_utf8_lossy(&said);
     let last = said.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or_default();
-    let text = format!("{PROGRAM} with {}: {last}", address.split('?').next().unwrap_or_default());
+    let text = format!("{}: {last}", address.split('?').next().unwrap_or_default());
+    let is_distrusted = last.contains("TLS error") && last.contains("error_ssl") || last.contains("certificate");
     match status.code() {
         Some(0) => Ok(()),
         _ if last.contains("CheckSum") => Err(Error::Corrupt(text)),
         code => Err(Error::Storage {
             text,
-            is_temporary: code == Some(NO_CONNECTION) || last.contains("Operation expired"),
+            is_temporary: code == Some(NO_CONNECTION) && !is_distrusted || last.contains("Operation expired"),
         }),
     }
 }

@@ -142,7 +142,15 @@ impl<'a> Stage<'a> {
             let input = self.inputs.files.first().filter(|_| may_collide).map_or("", |input| &input.path);
             let writer = Writer::of(staged).job(&[&name, input]);
             let written = self.prepare_output(job, &target, &own)?.join(&name);
-            self.outputs.push(Output { label, written, folder: target.folder, name, writer, is_beside: false });
+            self.outputs.push(Output {
+                label,
+                written,
+                folder: target.folder,
+                name,
+                writer,
+                is_beside: false,
+                beside: Vec::new(),
+            });
         }
         if !self.inputs.files.is_empty() {
             let list = self.inputs.fetch(&own, self.site, &patience(job, inputs::OUTAGE_MAX)).await?;
@@ -220,7 +228,7 @@ impl<'a> Stage<'a> {
                 self.store_build(folder.clone(), job).await?;
             }
             let (files, dropped) =
-                outputs::publish(&self.outputs, &self.inputs.files, &self.folders[0], job, self.site).await?;
+                outputs::publish(&self.outputs, &self.inputs.files, &self.folders, job, self.site).await?;
             let mut published = Outputs::new(files, self.inputs.source);
             published.notes.extend(note("hidden and special files beside the output were not kept", dropped));
             if let Some((folder, sent)) = self.sent.clone() {

@@ -5,6 +5,7 @@ use moso_client::{Job, Stop};
 use moso_data::overwrite::{self, Writer};
 use moso_data::storage::{self, Attempt, Upload};
 use moso_data::{Error, Input, Location, Result, links, outputs};
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
@@ -27,6 +28,8 @@ pub struct Output {
     pub writer: Writer,
     /// The job has written it unasked, beside the output with this label.
     pub is_beside: bool,
+    /// The names of the files that the job has written beside it.
+    pub beside: Vec<String>,
 }
 
 impl Output {
@@ -78,11 +81,11 @@ pub fn check_written(outputs: &[Output]) -> std::result::Result<(), String> {
     Err(format!("the command succeeded, but did not write {{output{label}}}, {}{instead}", written.display()))
 }
 
-/// Returns what was published, and the names of what was not. `own`: the job's folder, which is deleted with it.
+/// Returns what was published, and the names of what was not. `own`: the folders that are deleted with the job.
 pub async fn publish(
     outputs: &[Output],
     inputs: &[Input],
-    own: &Path,
+    own: &[PathBuf],
     job: &Job,
     site: Option<&str>,
 ) -> Result<(Vec<outputs::Output>, Vec<PathBuf>)> {
@@ -91,7 +94,7 @@ pub async fn publish(
     }
     let (asked, inputs, own) = (outputs.to_vec(), inputs.to_vec(), own.to_owned());
     let (all, dropped) = blocking(move || {
-        let (all, dropped) = with_those_beside(asked, &own)?;
+        let (all, dropped) = with_those_beside(asked, &inputs, &own)?;
         all.iter().try_for_each(seal)?;
         check_paths(&all, &inputs).map(|()| (all, dropped))
     })
@@ -101,7 +104,9 @@ pub async fn publish(
         overwrite::check_object(&output.file(), output.writer).await?;
     }
     let upload = |output: &Output| {
-        Upload::new(output.written.clone(), output.folder.clone(), output.name.clone(), output.writer)
+        let mut upload = Upload::new(output.written.clone(), output.folder.clone(), output.name.clone(), output.writer);
+        upload.beside.clone_from(&output.beside);
+        upload
     };
     let mut attempt = Attempt::default();
     (attempt.task, attempt.job, attempt.number, attempt.site) =
@@ -120,16 +125,15 @@ pub async fn publish(
 }
 
 /// Adds what else the job has written in the folders of its outputs. Also returns the names that are not kept.
-fn with_those_beside(asked: Vec<Output>, own: &Path) -> Result<(Vec<Output>, Vec<PathBuf>)> {
+fn with_those_beside(asked: Vec<Output>, inputs: &[Input], own: &[PathBuf]) -> Result<(Vec<Output>, Vec<PathBuf>)> {
     let real =
         |output: &Output| output.written.parent().and_then(|folder| folder.canonicalize().ok()).unwrap_or_default();
     let (mut all, mut dropped, mut seen) = (asked.clone(), Vec::new(), BTreeSet::new());
-    for (output, folder) in
-        asked.iter().map(|output| (output, real(output))).filter(|(_, folder)| seen.insert(folder.clone()))
-    {
+    for (at, output) in asked.iter().enumerate().filter(|(_, output)| seen.insert(real(output))) {
+        let (folder, has_inputs) = (real(output), LazyCell::new(|| has_inputs(output, inputs)));
         let failed = |error| cannot("publish what is in", &folder, error);
         if output.path().is_some() {
-            links::make_movable(&folder, Some(own)).map_err(failed)?;
+            links::make_movable(&folder, own).map_err(failed)?;
         }
         for entry in fs::read_dir(&folder).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(failed)? {
             let name = super::text(entry.file_name().as_ref())?;
@@ -142,7 +146,8 @@ fn with_those_beside(asked: Vec<Output>, own: &Path) -> Result<(Vec<Output>, Vec
                 continue;
             }
             if has_content && (!name.starts_with('.') || is_needed()) {
-                let (written, writer) = (entry.path(), output.writer.beside());
+                let (written, writer) = (entry.path(), output.writer.beside(*has_inputs));
+                all[at].beside.push(name.clone());
                 all.push(Output { written, name, writer, is_beside: true, ..output.clone() });
             } else {
                 dropped.push(name.into());
@@ -158,6 +163,13 @@ fn with_those_beside(asked: Vec<Output>, own: &Path) -> Result<(Vec<Output>, Vec
         )));
     }
     Ok((all, dropped))
+}
+
+/// Whether an output goes to the folder of an input, where other jobs may have theirs.
+fn has_inputs(output: &Output, inputs: &[Input]) -> bool {
+    let folder = |file: &Path| file.parent()?.canonicalize().ok();
+    let own = output.path().and_then(|path| folder(&path));
+    own.is_some() && inputs.iter().any(|input| folder(input.path.as_ref()) == own)
 }
 
 /// Syncs an output that stays on this machine, and refuses one that a server cannot take.
@@ -191,7 +203,7 @@ fn move_out(output: &Output, job: &Job) -> Result<outputs::Output> {
             io::Error::other("the job was stopped before its output was published"),
         ));
     }
-    overwrite::publish(&output.written, &destination, output.writer)?;
+    overwrite::publish(&output.written, &destination, output.writer, &output.beside)?;
     let bytes = destination.metadata().ok().filter(|found| found.is_file()).map(|found| found.len());
     Ok(output.reported(outputs::Output::published(&output.file(), bytes)))
 }

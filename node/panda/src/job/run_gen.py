@@ -38,7 +38,7 @@ METADATA = "userJobMetadata.json"
 REPORT = "jobReport.json"
 # Text that is no longer valid if several files are put one after the other.
 STRUCTURED = re.compile(r"\.(json|xml|html?|svg|ya?ml|toml|ipynb|pdf|e?ps|lhe|hepmc\d?|yoda|vcf|sam|tex)(\.gz)?(\.\d+)*$", re.IGNORECASE)
-TABLE = re.compile(r"\.[ct]sv(\.\d+)*$", re.IGNORECASE)
+TABLE = re.compile(r"\.[ct]sv(\.gz)?(\.\d+)*$", re.IGNORECASE)
 # Seconds for which a process may hold a file open for writing, after the command has ended, without the file growing.
 WRITER_IDLE = 60
 
@@ -169,10 +169,12 @@ def keep_report(run: str, top: str) -> None:
             except ValueError as error:
                 if name == METADATA:
                     end(EXIT_OUTPUT, f"{name} is not JSON: {error}")
+    report = found.get(REPORT)
     if METADATA in found:
-        report = found[REPORT] if isinstance(found.get(REPORT), dict) else {"reportVersion": "1.0.0"}
+        report = {**(report if isinstance(report, dict) else {"reportVersion": "1.0.0"}), "user_job_metadata": found[METADATA]}
+    if report is not None:
         with open(os.path.join(top, REPORT), "w") as text:
-            json.dump({**report, "user_job_metadata": found[METADATA]}, text)
+            json.dump(report, text)
 
 
 def open_for_writing(folder: str) -> "dict[str, int]":
@@ -209,15 +211,19 @@ def await_writers(outputs: "list[str]", run: str) -> None:
 
 def keep_outputs(outputs, optional, run, top):
     """Moves the outputs to where the pilot looks for them. Returns the names of those that are missing."""
+    def is_own(path: str) -> bool:
+        """The links to the job's inputs lead to files of the same names beside the work folder."""
+        return os.path.realpath(path) != os.path.realpath(os.path.join(top, os.path.basename(path)))
+
     missing = []
     # Links come first, because they may lead to another output.
     for name, target in sorted(outputs.items(), key=lambda output: not os.path.islink(os.path.join(run, output[0]))):
         if name.startswith("regex|"):
-            made = [file for file in os.listdir(run) if re.search(name[len("regex|"):], file)]
+            made = [file for file in os.listdir(run) if re.search(name[len("regex|"):], file) and is_own(os.path.join(run, file))]
             for file in made:
                 move_output(os.path.join(run, file), os.path.join(top, file))
         elif "*" in name:
-            made = sorted(glob.glob(os.path.join(run, name)))
+            made = sorted(filter(is_own, glob.glob(os.path.join(run, name))))
             if made:
                 with tarfile.open(os.path.join(top, target), "w:gz", dereference=True) as archive:
                     for path in made:
@@ -268,32 +274,37 @@ def build(given, work, run):
     transfer(given["-o"], "library", given["--key"])
 
 
-def start_of(path: str) -> bytes:
-    with open(path, "rb") as file:
+def start_of(path: str, unpacked: bool = False) -> bytes:
+    with gzip.open(path) if unpacked and is_packed(path) else open(path, "rb") as file:
         return file.read(1 << 16)
+
+
+def is_packed(path: str) -> bool:
+    return start_of(path).startswith(b"\x1f\x8b")
 
 
 def is_lines(path: str) -> bool:
     """Whether a file has text, or compressed text, that can go on in another file."""
-    start = start_of(path)
-    if start.startswith(b"\x1f\x8b"):
-        with gzip.open(path) as file:
-            start = file.read(1 << 16)
-    return not re.search(rb"[\x00-\x06\x0e-\x1a]", start) and not STRUCTURED.search(path)
+    return not re.search(rb"[\x00-\x06\x0e-\x1a]", start_of(path, unpacked=True)) and not STRUCTURED.search(path)
+
+
+def headings(sources: "list[str]") -> "set[bytes]":
+    """The first lines of tables, unless they have numbers."""
+    firsts = {start_of(source, unpacked=True).split(b"\n")[0] for source in sources if TABLE.search(source)}
+    return {line for line in firsts if line and not re.search(rb"(^|[,;\t])\s*[-+.\d]+\s*([,;\t]|$)", line)}
 
 
 def join_lines(sources: "list[str]", target: str) -> None:
     """Puts files one after the other. The heading that tables have in common is written once."""
-    firsts = {start_of(source).split(b"\n")[0] for source in sources if os.path.getsize(source)}
-    has_heading = TABLE.search(target) and len(firsts) == 1 and not re.search(rb"(^|[,;\t])\s*[-+.\d]+\s*([,;\t]|$)", min(firsts))
+    has_heading = bool(headings(sources))
     with open(target, "wb") as merged:
         for source in [source for source in sources if os.path.getsize(source)]:
             with open(source, "rb") as part:
-                if has_heading and merged.tell():
+                if has_heading and merged.tell() and headings([source]):
                     part.readline()
                 shutil.copyfileobj(part, merged)
                 part.seek(-1, os.SEEK_END)
-                if part.read() != b"\n" and source != sources[-1] and not start_of(source).startswith(b"\x1f\x8b"):
+                if part.read() != b"\n" and source != sources[-1] and not is_packed(source):
                     merged.write(b"\n")
 
 
@@ -303,7 +314,7 @@ def merge_by_format(sources: "list[str]", target: str, run: str) -> None:
         shutil.copyfile(sources[0], target)
     elif re.search(r"\.root(\.\d+)*$", target):
         run_command(shlex.join(["hadd", target, *sources]), run, {})
-    elif all(is_lines(source) for source in sources):
+    elif all(map(is_lines, sources)) and len(headings(sources)) <= (0 if any(map(is_packed, sources)) else 1):
         join_lines(sources, target)
     else:
         with tarfile.open(target, "w:gz", dereference=True) as archive:

@@ -70,7 +70,9 @@ impl Dataset {
 
     /// Adds files of a retry, or late ones. A dataset that was closed is closed again, because nobody else would do so.
     async fn attach(&self, rucio: &Rucio, files: Attachment) -> Result<(), Error> {
-        let was_closed = rucio.set_open(&self.scope, &self.name, true).await?;
+        // Only administrators may ask for a dataset to be opened, even if it is open.
+        let was_closed =
+            !rucio.is_open(&self.scope, &self.name).await? && rucio.set_open(&self.scope, &self.name, true).await?;
         if was_closed && self.is_unmerged() {
             rucio.set_lifetime(&self.scope, &self.name, None).await?;
         }

@@ -72,11 +72,16 @@ impl Data {
                 list(wanted.map(|FileStatus { input, state, job, .. }| Row::new(input, state.name(), Some(job))), out)
             }
             Data::Get { task, folder, unmerged, overwrite } => {
-                let task = open(task).await?.overwrite(overwrite);
+                let (id, task) = (last::task(client, task)?, open(task).await?.overwrite(overwrite));
                 let fetched =
                     if unmerged { task.fetch_unmerged(&folder).await } else { task.fetch_outputs(&folder).await };
                 out.show(&fetched?, |fetched| {
-                    format!("{} files ({}) in {}", fetched.files, text::bytes(fetched.bytes), folder.display())
+                    format!(
+                        "{} files ({}) of task {id} in {}",
+                        fetched.files,
+                        text::bytes(fetched.bytes),
+                        folder.display()
+                    )
                 })
             }
             Data::Where { location } => match location.parse()? {

@@ -14,7 +14,7 @@ use std::time::Duration;
 #[derive(Debug, Default, Args)]
 pub struct FileArgs {
     /// Files that the jobs read, of which each gets its part: a folder such as file:/data/run7 or s3://BUCKET/run7, a
-    /// pattern, a file, or @FILE for a list. Workers must see folders under the same path. `{inputs}` in the command
+    /// dataset such as rucio:SCOPE:NAME, a pattern, a file, or @FILE for a list. Workers must see folders under the same path. `{inputs}` in the command
     /// stands for the files of a job. May be repeated. Or task:17, also task:last, for the outputs of that task as they
     /// come.
     #[arg(long, value_name = "FILES", conflicts_with_all = ["array", "body_file"])]

@@ -100,7 +100,11 @@ impl<'a> Outgoing<'a> {
         let ((scope, dataset), name) = (parts(&self.upload.folder)?, &self.upload.name);
         let protocols = prepare(self.server, scope, dataset, self.rse).await?;
         if self.registered().await?.is_some() && self.server.is_stored(scope, name).await.map_err(failure)? {
-            return self.server.add(scope, dataset, name).await.map_err(failure).map(|()| Some(true));
+            // After a restore, the dataset may be closed, and has the file then.
+            if self.server.is_open(scope, dataset).await.map_err(failure)? {
+                self.server.add(scope, dataset, name).await.map_err(failure)?;
+            }
+            return Ok(Some(true));
         }
         let mut outage = None;
         for protocol in usable(&protocols, self.rse)? {
@@ -121,6 +125,9 @@ impl<'a> Outgoing<'a> {
             return blocking(move || copy(&from, &sums, &to, replace)).await;
         }
         let Some(address) = webdav::address(address, &self.upload.name) else {
+            if !replace && xroot::exists(address).await? {
+                return Ok(false);
+            }
             self.has_begun = true;
             let put = xroot::put(from, &sums, address, replace).await;
             self.has_begun = replace || !matches!(put, Ok(false));

@@ -127,8 +127,15 @@ impl Bucket {
 
     async fn of_pattern(&self, key: &str) -> Result<Vec<Input>> {
         let fixed = key.split(['*', '?', '[', '{']).next().unwrap_or_default();
-        let more: &[_] = if key[fixed.len()..].contains('/') { &[] } else { &[("delimiter", "/")] };
-        self.select(self.list(fixed, more, usize::MAX).await?.0, key, LeftOut::default())
+        let more: &[_] =
+            if key[fixed.len()..].contains('/') || key.ends_with("**") { &[] } else { &[("delimiter", "/")] };
+        let ((objects, folders), left, own) =
+            (self.list(fixed, more, usize::MAX).await?, LeftOut::default(), pattern(key)?);
+        folders
+            .iter()
+            .filter(|folder| own.matches(folder.trim_end_matches('/')))
+            .for_each(|folder| left.folder(self.location(folder)));
+        self.select(objects, &if key.ends_with("**") { format!("{key}/*") } else { key.to_owned() }, left)
     }
 
     fn select(&self, objects: Vec<Object>, key: &str, left: LeftOut) -> Result<Vec<Input>> {

@@ -11,7 +11,7 @@ use super::sums::Sums;
 use super::webdav::header;
 use crate::error::{Error, Result, refuse};
 use crate::location::{Input, Location};
-use crate::overwrite::Writer;
+use crate::overwrite::{Writer, beside};
 use crate::stamp;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use request::{Request, Server};
@@ -20,9 +20,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The metadata in which moso keeps an object's checksum, and who has written it.
+/// The metadata in which moso keeps an object's checksum, who has written it, and which files beside it.
 const ADLER32: &str = "x-amz-meta-adler32";
 const WRITER: &str = "x-amz-meta-moso";
+const BESIDE: &str = "x-amz-meta-moso-beside";
 /// Maximum number of buckets whose connections are kept.
 const OPEN_MAX: usize = 64;
 
@@ -50,6 +51,7 @@ struct Head {
     sums: Sums,
     e_tag: Option<String>,
     writer: Option<Writer>,
+    beside: Vec<String>,
 }
 
 impl Head {
@@ -65,7 +67,12 @@ impl Head {
         let noted =
             header(reply, "x-amz-meta-md5chksum").and_then(|sum| BASE64_STANDARD.decode(sum).ok()?.try_into().ok());
         sums.md5 = sums.md5.or(noted);
-        Head { sums, e_tag: e_tag.map(str::to_owned), writer: header(reply, WRITER).and_then(Writer::parse) }
+        Head {
+            sums,
+            e_tag: e_tag.map(str::to_owned),
+            writer: header(reply, WRITER).and_then(Writer::parse),
+            beside: beside::decode(header(reply, BESIDE).unwrap_or_default()),
+        }
     }
 
     fn version(&self) -> u64 {
@@ -108,7 +115,7 @@ impl Bucket {
     /// # Errors
     /// If the file cannot be read, or the server fails.
     pub async fn put(&self, from: &Path, key: &str) -> Result<()> {
-        let put = self.upload(from, key, Writer::ANYBODY, &Patience::brief()).await;
+        let put = self.upload(from, key, Writer::ANYBODY, &[], &Patience::brief()).await;
         put.map(drop).map_err(|error| error.during(self.location(key)))
     }
 
@@ -120,7 +127,10 @@ impl Bucket {
             file if file.check(&copy.sums(), "").is_err() => copy.restart(),
             _ => return Ok(()),
         }
-        self.read(key, version, &mut copy, patience).await?.check(&copy.sums(), "the copy")
+        let file = self.read(key, version, &mut copy, patience).await?;
+        let advice =
+            if file.needs_md5() { "; if this server's ETags are no MD5, set MOSO_AWS_ETAG_IS_MD5=false" } else { "" };
+        file.check(&copy.sums(), "the copy").map_err(|error| Error::Corrupt(format!("{error}{advice}")))
     }
 
     /// Gets all of an object, in as many requests as it takes. Returns what its server says about it.
@@ -152,7 +162,8 @@ impl Bucket {
         let range = copy.range(first.as_ref().and_then(|head| head.sums.bytes));
         let headers = range.iter().map(|(name, value)| (name.to_string(), value.to_str().unwrap_or_default().into()));
         let reply = self.0.send(&Request { key, headers: headers.collect(), ..Request::default() }, patience).await??;
-        let (now, is_whole) = (Head::of(&reply), reply.status() == reqwest::StatusCode::OK);
+        let (mut now, is_whole) = (Head::of(&reply), reply.status() == reqwest::StatusCode::OK);
+        now.sums.md5 = now.sums.md5.filter(|_| self.0.has_md5_tags());
         if stamp::are_other_versions(version, now.version()) {
             refuse!(
                 "the object was replaced after it had been listed or written: `moso retry` reads an input as it is"

@@ -99,6 +99,13 @@ impl Server {
         Ok(Server { bucket: bucket.to_owned(), settings, source, http, region })
     }
 
+    /// Whether an ETag of the right form is the object's MD5. In Amazon's directory buckets it is not.
+    pub fn has_md5_tags(&self) -> bool {
+        self.settings
+            .find("etag_is_md5")
+            .map_or(!self.bucket.ends_with("--x-s3"), |_| self.settings.is_on("etag_is_md5"))
+    }
+
     /// The headers that ask for the encryption of a new object.
     pub fn encryption(&self) -> Vec<(String, String)> {
         let kind = self.settings.find("server_side_encryption").filter(|kind| *kind != "sse-c");

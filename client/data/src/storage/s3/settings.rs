@@ -7,6 +7,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCr
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 /// How long credentials from a file or a program are used if they do not say when they expire.
@@ -15,6 +16,10 @@ const KEPT: Duration = Duration::from_secs(60);
 const MARGIN: Duration = Duration::from_secs(300);
 /// The settings that belong to a key. Those of a variable are never mixed with those of a profile.
 const OF_KEY: [&str; 4] = ["access_key_id", "secret_access_key", "session_token", "credential_process"];
+/// The settings by which a profile gets its key in a way that only AWS's tools know.
+const BORROWED: [&str; 4] = ["source_profile", "credential_source", "sso_account_id", "login_session"];
+/// Maximum time for a `credential_process`.
+const PROGRAM_TIME: Duration = Duration::from_secs(60);
 
 /// Settings by their names in lower case, without `aws_`.
 #[derive(Clone, Default)]
@@ -50,6 +55,7 @@ impl Settings {
         for nested in [found.0.remove("s3"), services.and_then(|mut all| all.0.remove("s3"))].into_iter().flatten() {
             found = Settings::of(nested.lines().filter_map(|line| line.split_once('='))).over(found);
         }
+        found.0.retain(|name, _| !settings.has("access_key_id") || !BORROWED.contains(&&**name));
         Ok(settings.over(found))
     }
 
@@ -70,7 +76,7 @@ impl Settings {
     /// These settings, and those of `lower` that they leave open.
     fn over(mut self, mut lower: Settings) -> Settings {
         if self.has("access_key_id") && self.has("secret_access_key") {
-            lower.0.retain(|name, _| !OF_KEY.contains(&&**name) && name != "role_arn");
+            lower.0.retain(|name, _| !OF_KEY.contains(&&**name));
         }
         if let Some(region) = self.0.remove("default_region") {
             self.0.entry("region".into()).or_insert(region);
@@ -107,16 +113,15 @@ impl Settings {
 
     /// Where credentials come from.
     pub fn source(&self, bucket: &str) -> Result<Source> {
-        let is_borrowed = self.has("source_profile") || self.has("sso_account_id") || self.has("login_session");
         if self.is_on("skip_signature") {
             return Ok(Source::Anonymous);
-        } else if self.has("access_key_id") || self.has("credential_process") {
-            return Ok(Source::Own(tokio::sync::Mutex::default()));
-        } else if is_borrowed {
+        } else if BORROWED.iter().any(|name| self.has(name)) {
             refuse!(
                 "the AWS profile gets its key from another profile or a login, which moso cannot follow: use a profile \
                  with `credential_process = aws configure export-credentials --profile NAME --format process`"
             );
+        } else if self.has("access_key_id") || self.has("credential_process") {
+            return Ok(Source::Own(tokio::sync::Mutex::default()));
         } else if !self.has_role() {
             let text = "there are no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put them \
                         into ~/.aws/credentials. For a public bucket, set AWS_SKIP_SIGNATURE=true";
@@ -127,7 +132,7 @@ impl Settings {
         let known = known.chain(self.metadata_endpoint().map(|address| (AmazonS3ConfigKey::MetadataEndpoint, address)));
         let builder = known.fold(AmazonS3Builder::new(), |builder, (name, value)| builder.with_config(name, value));
         let built = builder.with_bucket_name(bucket).build().map_err(|error| Error::storage(&error, false))?;
-        Ok(Source::Cloud(built.credentials().clone()))
+        Ok(Source::Cloud(built.credentials().clone(), AtomicBool::default()))
     }
 
     /// The key that the settings hold or that their program prints, and until when it can be used.
@@ -190,22 +195,36 @@ pub enum Source {
     Anonymous,
     /// The last key, and until when it is used.
     Own(tokio::sync::Mutex<Option<(Arc<AwsCredential>, SystemTime)>>),
-    Cloud(AwsCredentialProvider),
+    /// With whether it has ever given a key.
+    Cloud(AwsCredentialProvider, AtomicBool),
 }
 
 impl Source {
-    /// The key for the next request. It may have been renewed during a long transfer.
+    /// The key for the next request. It may have been renewed during a long transfer. A source that has worked
+    /// before and fails now has an outage.
     pub async fn key(&self) -> Result<Option<Arc<AwsCredential>>> {
         match self {
             Source::Anonymous => Ok(None),
-            Source::Cloud(cloud) => cloud.get_credential().await.map(Some).map_err(|error| {
-                Error::storage(&error, false).during("the cloud gives this machine no credentials for S3")
-            }),
+            Source::Cloud(cloud, has_worked) => {
+                let key = cloud.get_credential().await.inspect(|_| has_worked.store(true, Relaxed));
+                let failed = |error| Error::storage(&error, has_worked.load(Relaxed));
+                key.map(Some)
+                    .map_err(|error| failed(error).during("the cloud gives this machine no credentials for S3"))
+            }
             Source::Own(last) => {
                 let mut last = last.lock().await;
                 if last.as_ref().is_none_or(|(_, end)| *end < SystemTime::now()) {
-                    let (key, end) = blocking(|| Settings::of_environment()?.key()).await?;
-                    *last = Some((Arc::new(key), end));
+                    let renewed =
+                        tokio::time::timeout(PROGRAM_TIME, blocking(|| Settings::of_environment()?.key())).await;
+                    let late = || Error::Storage {
+                        text: "the credential_process of the AWS profile does not end".into(),
+                        is_temporary: true,
+                    };
+                    match renewed.unwrap_or_else(|_| Err(late())) {
+                        Ok((key, end)) => *last = Some((Arc::new(key), end)),
+                        Err(error) if last.is_none() => return Err(error),
+                        Err(error) => return Err(Error::Storage { text: error.to_string(), is_temporary: true }),
+                    }
                 }
                 Ok(last.as_ref().map(|(key, _)| key.clone()))
             }

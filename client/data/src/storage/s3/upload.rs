@@ -2,9 +2,10 @@
 //! are missing.
 
 use super::request::{Failure, Request, read};
-use super::{ADLER32, Bucket, Head, WRITER};
+use super::{ADLER32, BESIDE, Bucket, Head, WRITER};
 use crate::error::{Error, IoContext as _, Result, refuse};
-use crate::overwrite::Writer;
+use crate::overwrite::{Writer, beside};
+use crate::stamp;
 use crate::storage::Patience;
 use crate::storage::download::Download;
 use crate::storage::sums::Sums;
@@ -38,6 +39,7 @@ struct Upload<'a> {
     bytes: u64,
     sums: Sums,
     writer: Writer,
+    beside: &'a [String],
     patience: &'a Patience,
     /// The object must not exist yet. Not every server knows this condition.
     is_new: AtomicBool,
@@ -52,12 +54,13 @@ impl Bucket {
         from: &Path,
         key: &str,
         writer: Writer,
+        beside: &[String],
         patience: &Patience,
     ) -> Result<(u64, u64)> {
         let bytes = from.metadata().context(|| format!("cannot read {}", from.display()))?.len();
         let sums = Sums::of(from, 0..bytes, bytes <= PART_BYTES).await?;
         let (is_new, is_doubtful) = Default::default();
-        let upload = Upload { bucket: self, key, from, bytes, sums, writer, patience, is_new, is_doubtful };
+        let upload = Upload { bucket: self, key, from, bytes, sums, writer, beside, patience, is_new, is_doubtful };
         let mut uploads = 1;
         loop {
             match upload.run().await {
@@ -72,17 +75,20 @@ impl Upload<'_> {
     async fn run(&self) -> Result<u64> {
         let there = self.patience.retry(|| self.look()).await?;
         there.iter().try_for_each(|head| self.writer.check(head.writer, &self.bucket.location(self.key)))?;
+        if let Some(there) = &there {
+            self.patience.retry(|| self.remove_stale(there)).await?;
+        }
         self.is_new.store(there.is_none() && !self.writer.overwrites, Relaxed);
         let e_tag = match self.sums.md5 {
             Some(_) => self.in_one().await?,
             None => self.in_parts().await?,
         };
         let head = self.patience.retry(|| self.look()).await?;
-        let checked = self.verify(head.as_ref()).await;
+        let checked = self.verify(head.as_ref(), e_tag.as_deref()).await;
         if let Err(Error::Corrupt(_)) = checked {
             let _ = self.bucket.0.send(&self.request(Method::DELETE, Vec::new()), self.patience).await;
         }
-        checked.map(|()| head.and_then(|head| head.e_tag).or(e_tag).as_deref().map_or(0, crate::stamp::of_tag))
+        checked.map(|()| head.and_then(|head| head.e_tag).or(e_tag).as_deref().map_or(0, stamp::of_tag))
     }
 
     /// The object at the key. `None` also if the caller may write, but not look.
@@ -93,9 +99,33 @@ impl Upload<'_> {
         })
     }
 
-    async fn verify(&self, head: Option<&Head>) -> Result<()> {
-        if head.is_some_and(|head| head.writer != Some(self.writer.mark()) && head.writer.is_some()) {
-            refuse!("another task has written an object of this name in the same moment: choose other names");
+    /// Deletes the files that were written beside the object which is replaced, and that are not written again.
+    async fn remove_stale(&self, replaced: &Head) -> Result<()> {
+        let folder = &self.key[..self.key.rfind('/').map_or(0, |at| at + 1)];
+        for key in
+            replaced.beside.iter().filter(|name| !self.beside.contains(name)).map(|name| format!("{folder}{name}"))
+        {
+            let head = self.bucket.head(&key, self.patience).await?;
+            if head.is_some_and(|head| head.writer.is_some() && head.writer == replaced.writer) {
+                let request = Request { method: Method::DELETE, key: &key, ..Request::default() };
+                let deleted = self.bucket.0.send(&request, self.patience).await?;
+                deleted.map_err(|failure| {
+                    Error::from(failure).during(format!("cannot delete {key}, which is out of date"))
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `e_tag`: that which the server has given to the upload.
+    async fn verify(&self, head: Option<&Head>, e_tag: Option<&str>) -> Result<()> {
+        let is_other = |head: &Head| match head.writer {
+            Some(writer) => writer != self.writer.mark(),
+            // Not every server keeps metadata.
+            None => stamp::are_other_versions(head.version(), e_tag.map_or(0, stamp::of_tag)),
+        };
+        if head.is_some_and(is_other) {
+            refuse!("somebody else has written an object of this name in the same moment: choose other names");
         }
         let size = Sums { bytes: head.and_then(|head| head.sums.bytes), ..Sums::default() };
         self.sums.check(&size, "the object")?;
@@ -117,8 +147,9 @@ impl Upload<'_> {
         let own = [
             (ADLER32.into(), format!("{:08x}", self.sums.adler32.unwrap_or(1))),
             (WRITER.into(), self.writer.to_string()),
+            (BESIDE.into(), beside::encode(self.beside)),
         ];
-        own.into_iter().chain(self.bucket.0.encryption()).collect()
+        own.into_iter().filter(|(_, value)| !value.is_empty()).chain(self.bucket.0.encryption()).collect()
     }
 
     /// A request with a part of the file.
@@ -183,16 +214,15 @@ impl Upload<'_> {
 
     /// Sends the request that makes the object appear.
     async fn publish(&self, request: Request<'_>) -> Result<reqwest::Response> {
-        let mut has_tried = false;
         loop {
             let (mut request, is_new) = (request.clone(), self.is_new.load(Relaxed));
             request.headers.extend(is_new.then(|| ("if-none-match".into(), "*".into())));
             let error = match self.bucket.0.send(&request, self.patience).await {
                 Ok(Ok(reply)) => return Ok(reply),
-                Ok(Err(failure)) if is_new && matches!(failure.status.as_u16(), 412 | 501) => {
+                Ok(Err(failure)) if is_new && (failure.status == 412 || is_unknown_header(&failure)) => {
                     // The object may be this job's own, from a try whose answer was lost.
                     let there = self.patience.retry(|| self.look()).await?;
-                    if failure.status == 412 && (there.is_some() || !has_tried) {
+                    if failure.status == 412 || there.is_some() {
                         self.writer.check(there.and_then(|head| head.writer), &self.bucket.location(self.key))?;
                     }
                     self.is_new.store(false, Relaxed);
@@ -201,10 +231,14 @@ impl Upload<'_> {
                 Ok(Err(failure)) => forgotten(failure),
                 Err(error) => error,
             };
-            has_tried = true;
             self.patience.wait(error).await?;
         }
     }
+}
+
+fn is_unknown_header(failure: &Failure) -> bool {
+    failure.status == 501
+        || failure.status == 400 && ["NotImplemented", "InvalidArgument", "InvalidRequest"].contains(&&*failure.code)
 }
 
 /// A server may forget the parts of an upload while it is down. The upload then begins anew, as after damage.

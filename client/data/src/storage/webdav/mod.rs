@@ -80,7 +80,11 @@ impl Doors {
                     reply => reply?,
                 };
             match reply.status().as_u16() {
-                412 => return Ok(false),
+                412 if hold == HOLDS[0] => return Ok(false),
+                412 => {
+                    let text = format!("{} has kept what is left of an upload that broke off", shown(reply.url()));
+                    return Err(Error::Storage { text, is_temporary: true });
+                }
                 417 if headers.remove(EXPECT).is_some() => {}
                 // RFC 4918 asks for 409 if the folder is missing. Apache answers 403, and others 404.
                 403 | 404 | 409 if !std::mem::replace(&mut has_folder, true) => {
