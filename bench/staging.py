@@ -53,7 +53,7 @@ class Site:
         return int(printed.readline())
 
     def ask(self, *line: str) -> Any:
-        return json.loads(subprocess.check_output([self.moso, "--output", "json", *line], env=self.env, stderr=subprocess.DEVNULL))
+        return json.loads(subprocess.check_output([self.moso, line[0], "--output", "json", *line[1:]], env=self.env, stderr=subprocess.DEVNULL))
 
     def job(self, *line: str) -> float:
         os.sync()

@@ -248,3 +248,30 @@ async fn every_storage_gives_the_same_bytes_although_its_servers_stop() {
     let lines: Vec<u8> = site.contents("out").into_iter().flat_map(|(_, bytes)| bytes).collect();
     assert_eq!(lines.iter().filter(|byte| **byte == b'\n').count(), 220);
 }
+
+#[tokio::test]
+async fn after_a_restore_jobs_know_their_own_outputs_in_every_storage() {
+    let mut site = Site::with(2).await;
+    let _servers = (site.s3().await, site.grid().await);
+    site.cluster.is_of_one_version().await;
+    let (script, mut tasks) = (["sh", "-c", "cp @/run {output}; cp @/run {output}.idx"], Vec::new());
+    for output in ["@/out", "s3://bucket/out", "rucio:user.me:out"] {
+        tasks.push(site.submit(&format!("--queue Q --input @/in --output {output}/x{{index}}"), &script).await);
+    }
+    assert_eq!(site.moso(&["backup", "create", "@/backup"]).await.code, Some(0));
+    // Rucio cannot replace a file.
+    for (run, kept) in [("1", ["1", "1", "1"]), ("2", ["2", "2", "1"])] {
+        if run == "2" {
+            site.cluster = crate::backup::restored(&site.path("backup"), "restored", 1).await;
+        }
+        site.write("run", run);
+        let worker = site.worker();
+        for (&task, kept) in tasks.iter().zip(kept) {
+            assert_eq!(site.cluster.ended_task(task).await.state, "done", "{}", site.why(task).await);
+            assert_eq!(site.moso(&["data", "get", &task.to_string(), &format!("@/{task}")]).await.code, Some(0));
+            let expected = ["x0", "x0.idx", "x1", "x1.idx"].map(|name| (name.to_owned(), kept.into()));
+            assert_eq!(site.contents(&task.to_string()), expected);
+        }
+        stop(worker).await;
+    }
+}

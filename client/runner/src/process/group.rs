@@ -26,6 +26,8 @@ pub struct Group<'a> {
     family: Family,
     guard: Option<&'a Guard>,
     started: Instant,
+    /// The first process has ended, and is known to have left nothing.
+    is_empty: bool,
 }
 
 impl<'a> Group<'a> {
@@ -37,7 +39,7 @@ impl<'a> Group<'a> {
         guard.inspect(|guard| guard.add_group(pid));
         let pipe = Some((pipe.dev(), pipe.ino()));
         let family = Family { mark: Some(mark), ids: [pid.as_raw()].into(), pipe, ..Family::default() };
-        Ok(Group { child, pid, family, guard, started: Instant::now() })
+        Ok(Group { child, pid, family, guard, started: Instant::now(), is_empty: false })
     }
 
     /// How the first process ended, if it has. It is not reaped, so its id cannot be reused.
@@ -64,7 +66,9 @@ impl<'a> Group<'a> {
 
     /// Kills what is left once the first process has ended. A short job that has left nothing costs no search.
     pub fn kill_rest(&self) {
-        if orphans::are_adopted() {
+        if self.is_empty {
+            return;
+        } else if orphans::are_adopted() {
             family::kill_all(|| orphans::of_job(self.pid.as_raw(), &self.family, true));
         } else if self.started.elapsed() >= SEARCH_AFTER || !self.family.seen.is_empty() {
             family::kill_all(|| self.family.search());
@@ -73,7 +77,11 @@ impl<'a> Group<'a> {
     }
 
     /// The processes that still run once the first one has ended. `prints`: the pipe for their output is open.
-    pub fn others(&self, prints: bool) -> Vec<i32> {
+    pub fn others(&mut self, prints: bool) -> Vec<i32> {
+        self.is_empty = orphans::are_none();
+        if self.is_empty {
+            return Vec::new();
+        }
         let roots = || match orphans::are_adopted() {
             true => orphans::of_job(self.pid.as_raw(), &self.family, false),
             false if prints || self.started.elapsed() >= SEARCH_AFTER => self.family.search(),

@@ -69,6 +69,11 @@ pub fn are_adopted() -> bool {
     ADOPTION.get().is_some()
 }
 
+/// Whether orphans are adopted, and no job has left any.
+pub fn are_none() -> bool {
+    ADOPTION.get().is_some_and(|adoption| adoption.notice().orphans.is_empty())
+}
+
 /// Starts the first process of a job.
 pub fn start_job(command: &mut Command) -> io::Result<Child> {
     let _starting = STARTS.read().unwrap_or_else(PoisonError::into_inner);

@@ -66,10 +66,10 @@ impl<'a> Stage<'a> {
         };
         let has_files = staged.manifest.is_some() || staged.reads_outputs;
         if has_files || staged.bundle.is_some() || staged.builds || staged.uses_build {
-            stage.stage_in(job, &staged).await.map_err(failed)?;
+            Box::pin(stage.stage_in(job, &staged)).await.map_err(failed)?;
         }
         // Checked again later. A job whose result could not be kept need not run.
-        outputs::check_before(&stage.outputs, &stage.inputs.files).await.map_err(refused)?;
+        Box::pin(outputs::check_before(&stage.outputs, &stage.inputs.files)).await.map_err(refused)?;
         let numbers = stage.numbers(job, &staged).await.map_err(failed)?;
         if has_files || staged.fills || !numbers.is_empty() {
             stage.fill(job, &numbers).map_err(refused)?;
@@ -237,7 +237,7 @@ impl<'a> Stage<'a> {
             }
             Ok(published)
         };
-        published.await.map_err(|error: Error| {
+        Box::pin(published).await.map_err(|error: Error| {
             let failure = JobOutcome::failed("worker", STAGE_OUT, reason(&error));
             // Another attempt would be refused for the same reason.
             if matches!(error, Error::Refused(_)) { failure.no_retry() } else { failure }
