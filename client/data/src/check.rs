@@ -1,6 +1,6 @@
 //! Refuses jobs that would destroy data, run a file's name, or be unable to start.
 
-use crate::error::{Result, refuse};
+use crate::error::{Result, blocking, refuse};
 use crate::location::{Input, Location};
 use crate::overwrite::Writer;
 use crate::split::Jobs;
@@ -8,6 +8,7 @@ use crate::target::{Merged, Target, Targets};
 use crate::{overwrite, placeholders};
 use moso_client::{Command, StagedCommand};
 use std::collections::HashSet;
+use std::path::Path;
 use std::sync::Arc;
 
 /// Maximum number of outputs with which a merge command is tried. No command can have the names of so many.
@@ -32,6 +33,24 @@ pub(crate) async fn work(body: &StagedCommand, jobs: &Arc<Jobs>, first: u32, tar
         overwrite::check_names(&merged.target.folder, merged.names(jobs.count), known, jobs, writer).await?;
     }
     placeholders::check(body, jobs, first, targets)
+}
+
+/// Warns if the folder for outputs has some of earlier tasks that will stay. Whoever reads it would take them for this
+/// task's.
+pub(crate) async fn warn_of_others(jobs: &Arc<Jobs>, targets: &Targets) -> Result<()> {
+    let Some(folder) = targets.output.as_ref().and_then(Target::local_folder).map(Path::to_owned) else {
+        return Ok(());
+    };
+    let (jobs, targets) = (jobs.clone(), targets.clone());
+    blocking(move || {
+        let merged = targets.merged.iter().flat_map(|merged| merged.names(jobs.count));
+        let own = targets.of_work().flat_map(|target| target.names(&jobs, 0)).chain(merged);
+        if let Some(other) = overwrite::other_output(&folder, own) {
+            tracing::warn!("outputs of earlier tasks, such as {}, will stay beside those of this one", other.display());
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Refuses names in a folder that the jobs also give to their outputs in a target.

@@ -14,7 +14,7 @@ use moso_client::{Client, Command, StagedCommand, Submission};
 use moso_proto::object::LIMIT;
 use moso_proto::object::kind::QUEUE;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -332,7 +332,16 @@ impl FileTask {
     }
 
     /// Stands for what the jobs make, whenever the task is submitted. `inputs`: where they read.
-    fn digest(&self, body: &StagedCommand, inputs: &[String]) -> u64 {
+    fn digest(&self, body: &StagedCommand, inputs: &[String], jobs: &Jobs) -> u64 {
+        // A list may name other files next time, and one more file changes the groups of all that follow.
+        let counts_files = self.rule.files > 1 || inputs.iter().any(|word| word.starts_with('@'));
+        let files: Vec<&str> = jobs.inputs.iter().filter(|_| counts_files).map(|input| &*input.path).collect();
+        // A link such as `current` may lead to another sample.
+        let real = |word: &String| {
+            Path::new(word).ancestors().filter(|_| word.starts_with('/')).find_map(|path| path.canonicalize().ok())
+        };
+        let places: Vec<_> = inputs.iter().filter_map(real).map(|path| path.to_string_lossy().into_owned()).collect();
+        let inputs = (inputs, places, stamp::digest(&files), self.rule.files, self.rule.bytes);
         let sent: Vec<_> = self.sent.iter().map(|path| std::path::absolute(path).unwrap_or_default()).collect();
         let sent: Vec<_> = sent.iter().map(|path| path.to_string_lossy()).collect();
         let Command { argv, env, cwd } = &body.command;
@@ -372,10 +381,10 @@ impl FileTask {
     ) -> Result<Files> {
         let targets = self.targets()?;
         let mut jobs = Jobs::without_inputs(self.array.unwrap_or(1));
-        body.digest = targets.output.as_ref().map(|_| self.digest(body, words));
+        let mut places = words.to_vec();
         if let Some(parent) = parent {
             let written = Written::by(client, parent).await?;
-            body.digest = body.digest.map(|_| self.digest(body, &[written.folder.to_string()]));
+            places.push(written.folder.to_string());
             jobs = written.jobs(self.rule, &targets)?;
         } else if let Some(every) = self.watch {
             watch::check_apart(words, &targets)?;
@@ -385,8 +394,10 @@ impl FileTask {
             chain::check_awaited(client, &self.plan, &self.inputs).await?;
             jobs.add(search(&self.inputs, self.rule, false).await?, self.rule)?;
         }
+        body.digest = targets.output.as_ref().map(|_| self.digest(body, &places, &jobs));
         let jobs = Arc::new(jobs);
         check::work(body, &jobs, 0, &targets).await?;
+        check::warn_of_others(&jobs, &targets).await?;
         let queues = client.find_objects(QUEUE).await?;
         let mut files = Files { tags: locality::tags(&queues, &jobs.inputs, targets.of_work())?, ..Files::default() };
         if self.watch.is_some() {

@@ -118,7 +118,17 @@ impl Host {
             _ = job.stopped() => return Ok(JobOutcome::cancelled()),
         };
         job.set_phase(Phase::Running);
-        let ended = self.run_process(job, &stage).await.map_err(|error| {
+        let attempt = self.run_staged(job, &stage).await;
+        let has_succeeded = attempt.as_ref().is_ok_and(|outcome| outcome.outcome() == Outcome::Finished);
+        let Some(kept) = (!has_succeeded).then(|| stage.rescue()).flatten() else { return attempt };
+        tracing::warn!("job {}: {kept}", job.id);
+        // Another attempt would miss the input, and its error would hide this one.
+        let told = |outcome: JobOutcome| outcome.error("worker", STAGE_OUT, &*kept).no_retry();
+        attempt.map(told).map_err(told)
+    }
+
+    async fn run_staged(&self, job: &Job, stage: &Stage<'_>) -> Attempt {
+        let ended = self.run_process(job, stage).await.map_err(|error| {
             let Command { argv, cwd, .. } = &stage.command;
             let folder = cwd.as_ref().map(|folder| format!(" in {folder}")).unwrap_or_default();
             JobOutcome::failed("worker", NOT_RUN, format!("cannot start {}{folder}: {error}", argv[0]))
@@ -134,7 +144,7 @@ impl Host {
         tokio::select! {
             published = Box::pin(stage.publish(job)) => match published {
                 Ok(mut outputs) => {
-                    outputs.notes.extend(ended.left.iter().map(|left| format!("{left} was idle after the command had ended, and was killed")));
+                    outputs.notes.extend(ended.left.clone());
                     Ok(if outputs == Outputs::default() { outcome } else { outcome.details(outputs.encode()) })
                 }
                 Err(failure) => Err(with_usage(failure, &ended)),
@@ -193,9 +203,7 @@ fn outcome(ended: &Ended) -> JobOutcome {
     let outcome = match ended.cause {
         Cause::Exited | Cause::Stopped(Stop::SoftKilled) if ended.is_cut => {
             let left = ended.left.as_deref().unwrap_or_default();
-            let text =
-                format!("{left} still had an output open when it was killed: let the command wait for it, or end it");
-            JobOutcome::failed("worker", STAGE_OUT, text)
+            JobOutcome::failed("worker", STAGE_OUT, format!("an output may be cut short: {left}"))
         }
         // A job that was asked to end, and did so successfully, has done its work.
         Cause::Exited | Cause::Stopped(Stop::SoftKilled) if ended.exit_code == 0 => JobOutcome::finished(),

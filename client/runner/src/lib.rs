@@ -46,6 +46,7 @@ mod cache;
 mod job;
 mod log;
 mod process;
+mod rescue;
 mod runner;
 mod stage;
 

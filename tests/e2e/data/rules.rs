@@ -37,6 +37,13 @@ async fn an_output_is_whole_and_has_all_that_was_written_beside_it() {
     for folder in ["maps", "copy"] {
         assert_eq!(["00.shp", "00.dbf"].map(|name| site.read(&format!("{folder}/{name}"))), ["real\n", "table\n"]);
     }
+    let dies = "cat {input} > >(while [ -e /proc/$$/exe ]; do sleep 0.05; done; exec > {output}; \
+                until [ -e @/fail ]; do sleep 0.05; done; exit 42)";
+    let task = site.submit(&format!("{ONCE} --output @/dies"), &["bash", "-c", dies]).await;
+    let job = site.cluster.task(task).await.first_job_id;
+    until("the job waits for the writer", async || !site.cluster.job(job).await.waits.is_empty()).await;
+    site.write("fail", "");
+    assert!(site.error_of(task).await.contains("failed with the code 42"));
     assert!(site.script("--output @/zipped", "cp {input} {output}; gzip {output}").await.contains("00.txt.gz"));
     assert!(site.script("--output @/pipe", "mkfifo {output}").await.contains("it is a pipe"));
     let changes = "cp {input} {output}; echo more >> {input}";
@@ -54,6 +61,9 @@ async fn a_name_that_is_taken_is_refused() {
     assert_eq!(site.script("--output @/out", first).await, "", "the same task may run again");
     assert_ne!(site.read("out/00.txt"), before);
     site.refuses("--output @/out", "echo other > {output}", &["another command", "--overwrite"]).await;
+    site.refuses("--output @/out --files-per-job 2", first, &["another command or other inputs"]).await;
+    let line = ["submit", "--queue", "Q", "--wait", "--output", "@/out", "--", "touch", "{output}"];
+    assert!(site.moso(&line).await.stderr.contains("outputs of earlier tasks, such as"));
     site.write("out/01.txt", "edited");
     site.refuses("--output @/out", first, &["01.txt, which moso has not written"]).await;
     let task = site.submit(&format!("{ONCE} --output @/out --overwrite"), &["sh", "-c", "echo other > {output}"]).await;
@@ -90,4 +100,23 @@ async fn placeholders_and_sent_files_work_without_inputs() {
     let task =
         site.submit(line, &["sh", "-c", "cat signal/cuts noise/cuts lib/fit fit > {output}; [ ! -e cuts ]"]).await;
     assert_eq!(site.error_of(task).await + &site.read("out/0"), "signal/cuts noise/cuts lib/fit lib/fit ");
+}
+
+#[tokio::test]
+async fn an_input_that_a_job_has_moved_is_not_deleted_with_it() {
+    let site = Site::with(1).await;
+    let worker = site.worker();
+    let task = site.submit("--queue Q --input @/in --output @/out", &["sh", "-c", "mv {input} {output}; exit 1"]).await;
+    let job = site.cluster.job(site.cluster.ended_task(task).await.first_job_id).await;
+    let kept = format!("out/.moso-kept-{}.1", job.job_id);
+    assert!(job.errors[1].text.contains(&kept), "{job:?}");
+    assert_eq!(site.read(&format!("{kept}/00.txt")), "0\n");
+
+    site.write("in/00.txt", "second");
+    let task =
+        site.submit("--queue Q --input @/in --output @/out", &["sh", "-c", "mv {input} {output}; sleep 600"]).await;
+    until("the input is moved", async || !site.path("in/00.txt").exists()).await;
+    drop(worker);
+    let kept = format!("out/.moso-kept-{}.1/00.txt", site.cluster.task(task).await.first_job_id);
+    until("the killed worker's guard has kept it", async || site.path(&kept).exists()).await;
 }

@@ -19,7 +19,7 @@ use crate::target::Target;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -33,6 +33,8 @@ const LINKS_MAX: usize = 41;
 const NAME_BYTES_MAX: usize = 255;
 /// Maximum number of objects that are looked at at a time.
 const CALLS_MAX: usize = 16;
+/// Maximum number of entries of a folder among which earlier outputs are looked for.
+const OTHERS_MAX: usize = 1_000;
 /// So many objects are listed in the time in which one is looked at.
 const LISTED_PER_LOOK: usize = 100;
 
@@ -226,6 +228,19 @@ pub(crate) async fn check_names(
         }
         Location::Rucio { .. } => rucio::check_unused(folder, names.into_iter().skip(first), first == 0).await,
     }
+}
+
+/// An output in a folder that has none of these names. Only the first entries are looked at.
+pub(crate) fn other_output(folder: &Path, names: impl Iterator<Item = String>) -> Option<PathBuf> {
+    let entries = fs::read_dir(folder).ok()?.flatten().take(OTHERS_MAX);
+    let mut others: BTreeSet<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    if !others.is_empty() {
+        names.for_each(|name| _ = others.remove(&name));
+    }
+    // What was written beside an output has the writer of that one.
+    let is_output =
+        |name: &&String| mark::read(&folder.join(name)).is_some_and(|(writer, _)| writer == writer.job(&[name, ""]));
+    others.iter().find(is_output).map(|name| folder.join(name))
 }
 
 /// Refuses names that are taken in a bucket. Only workers need credentials for it, so without any this is left to them.

@@ -176,6 +176,7 @@ fn watch(input: impl BufRead) {
     for group in jobs.ids {
         let _ = killpg(Pid::from_raw(group), Signal::SIGKILL);
     }
+    crate::rescue::keep(&folders);
     for folder in folders {
         delete(Path::new(folder));
     }

@@ -79,9 +79,9 @@ pub struct Ended {
     pub cpu: Duration,
     /// Largest sample of the resident memory of all its processes together. 0: it ended too soon to be measured.
     pub memory_peak_kib: u64,
-    /// Names the processes that were still there after the first had succeeded, and that were killed.
+    /// Says which of the processes that were left when the first had succeeded have failed, or were killed.
     pub left: Option<String>,
-    /// One of these was writing an output.
+    /// One of these may have been writing an output.
     pub is_cut: bool,
 }
 

@@ -4,7 +4,7 @@
 use super::family::{Family, children};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::Pid;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::process::{Child, Command};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
@@ -12,6 +12,9 @@ use std::time::Duration;
 
 /// How often new orphans are noticed, and ended ones reaped.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// Maximum number of orphans whose exit codes are kept. Their jobs ask within a second.
+const REAPED_MAX: usize = 1_024;
 
 /// Gets the id of each new orphan, and its negative before it is reaped.
 pub type Listener = Box<dyn Fn(i32) + Send>;
@@ -23,6 +26,8 @@ struct Children {
     guards: BTreeMap<i32, Listener>,
     /// Each orphan, with the jobs that it may be of.
     orphans: BTreeMap<i32, BTreeSet<i32>>,
+    /// The last orphans that were reaped, with their exit codes.
+    reaped: VecDeque<(i32, i32)>,
 }
 
 struct Adoption {
@@ -37,8 +42,12 @@ static ADOPTION: OnceLock<Adoption> = OnceLock::new();
 static STARTS: RwLock<()> = RwLock::new(());
 
 fn known() -> MutexGuard<'static, Children> {
-    static KNOWN: Mutex<Children> =
-        Mutex::new(Children { jobs: BTreeSet::new(), guards: BTreeMap::new(), orphans: BTreeMap::new() });
+    static KNOWN: Mutex<Children> = Mutex::new(Children {
+        jobs: BTreeSet::new(),
+        guards: BTreeMap::new(),
+        orphans: BTreeMap::new(),
+        reaped: VecDeque::new(),
+    });
     KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -72,6 +81,23 @@ pub fn are_adopted() -> bool {
 /// Whether orphans are adopted, and no job has left any.
 pub fn are_none() -> bool {
     ADOPTION.get().is_some_and(|adoption| adoption.notice().orphans.is_empty())
+}
+
+/// The exit code of an orphan that has ended lately. `None`: its own parent has reaped it.
+pub fn exit_code(pid: i32) -> Option<i32> {
+    let mut known = ADOPTION.get()?.notice();
+    known.reap();
+    let at = known.reaped.iter().rposition(|(reaped, _)| *reaped == pid)?;
+    known.reaped.remove(at).map(|(_, code)| code)
+}
+
+/// As a shell reports it.
+fn code(status: WaitStatus) -> Option<i32> {
+    match status {
+        WaitStatus::Exited(_, code) => Some(code),
+        WaitStatus::Signaled(_, signal, _) => Some(128 + signal as i32),
+        _ => None,
+    }
 }
 
 /// Starts the first process of a job.
@@ -149,7 +175,9 @@ impl Children {
         let has_ended = |pid: &i32| waitid(Id::Pid(Pid::from_raw(*pid)), flags) != Ok(WaitStatus::StillAlive);
         for (pid, _) in self.orphans.extract_if(.., |pid, _| has_ended(pid)) {
             self.guards.values().for_each(|tell| tell(-pid));
-            let _ = waitpid(Pid::from_raw(pid), Some(WaitPidFlag::WNOHANG));
+            let code = waitpid(Pid::from_raw(pid), Some(WaitPidFlag::WNOHANG)).ok().and_then(code);
+            self.reaped.extend(code.map(|code| (pid, code)));
+            self.reaped.drain(..self.reaped.len().saturating_sub(REAPED_MAX));
         }
     }
 }

@@ -3,11 +3,11 @@
 //! Some never end, such as a server that the job has started for itself. So they are waited for as long as they work.
 
 use super::family::stat;
-use super::usage;
+use super::{orphans, usage};
 use procfs::process::{FDPermissions, FDTarget, Process};
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 /// The first and the maximum time between two looks at the processes.
@@ -19,6 +19,8 @@ const BUSY_PART: u32 = 10;
 const BUSY_BYTES_PER_S: f64 = 16_384.0;
 /// Maximum number of processes that are named.
 const NAMES_MAX: usize = 5;
+/// The exit codes of a process that has succeeded, or that its job has told to end: by SIGHUP, SIGINT, SIGPIPE or SIGTERM.
+const HARMLESS: [i32; 5] = [0, 129, 130, 141, 143];
 
 pub struct Rest<'a> {
     outputs: &'a [&'a Path],
@@ -31,9 +33,17 @@ pub struct Rest<'a> {
     /// CPU time and written bytes of each process that was seen.
     used: BTreeMap<i32, (Duration, u64)>,
     span: Span,
-    /// The names of the processes that were killed, and whether one was writing an output.
-    killed: Option<(String, bool)>,
+    /// The names of the processes at the last look, by their ids.
+    names: BTreeMap<i32, String>,
+    /// The files in the outputs' folders at the first look.
+    files: Files,
+    /// A process has had one of them open for writing.
+    has_written: bool,
+    /// How the first of the processes that did not end well has ended, and whether it may have cut an output short.
+    trouble: Option<(String, bool)>,
 }
+
+type Files = BTreeMap<PathBuf, (u64, Option<SystemTime>)>;
 
 /// What the processes have done since they were last found to work.
 struct Span {
@@ -61,7 +71,10 @@ impl<'a> Rest<'a> {
             next: None,
             used: BTreeMap::new(),
             span: Span::new(),
-            killed: None,
+            names: BTreeMap::new(),
+            files: Files::new(),
+            has_written: false,
+            trouble: None,
         }
     }
 
@@ -78,9 +91,13 @@ impl<'a> Rest<'a> {
             None => self.span = Span::new(),
         }
         self.others = find();
+        self.note_failures();
         if self.others.is_empty() {
             return true;
+        } else if self.next.is_none() {
+            self.files = self.list_files();
         }
+        self.has_written = self.has_written || self.writes_output();
         let pause = self.next.map_or(LOOK_FIRST, |(_, pause)| LOOK_MAX.min(pause * 2));
         self.next = Some((now + pause, pause));
         self.measure();
@@ -94,6 +111,35 @@ impl<'a> Rest<'a> {
             self.give_up();
         }
         is_idle
+    }
+
+    /// The command cannot have noticed a failure after its own end.
+    fn note_failures(&mut self) {
+        let name = |&pid: &i32| Some((pid, format!("{} (process {pid})", stat(pid)?.comm.escape_debug())));
+        let before = std::mem::replace(&mut self.names, self.others.iter().filter_map(name).collect());
+        for (pid, name) in before.into_iter().filter(|(pid, _)| !self.others.contains(pid)) {
+            if let Some(code) = orphans::exit_code(pid).filter(|code| !HARMLESS.contains(code) && !self.is_cut()) {
+                let is_cut = self.has_written || self.list_files() != self.files;
+                self.trouble =
+                    Some((format!("{name} failed with the code {code} after the command had ended"), is_cut));
+            }
+        }
+    }
+
+    fn list_files(&self) -> Files {
+        let (mut next, mut files) = (self.outputs.iter().map(PathBuf::from).collect::<Vec<_>>(), Files::new());
+        while let Some(folder) = next.pop() {
+            for (path, found) in std::fs::read_dir(folder)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)))
+            {
+                next.extend(found.is_dir().then(|| path.clone()));
+                files.insert(path, (found.len(), found.modified().ok()));
+            }
+        }
+        files
     }
 
     fn measure(&mut self) {
@@ -117,14 +163,23 @@ impl<'a> Rest<'a> {
 
     /// Notes that the processes are about to be killed.
     pub fn give_up(&mut self) {
-        if !self.others.is_empty() && self.killed.is_none() {
-            self.killed = Some((self.names(), self.others.iter().any(|&pid| self.writes_output(pid))));
+        if !self.others.is_empty() && !self.is_cut() {
+            let advice = "let the command wait for what it starts, or end it";
+            self.trouble = Some((
+                format!("{} outlived the command, and was killed: {advice}", self.names()),
+                self.writes_output(),
+            ));
         }
     }
 
-    fn writes_output(&self, pid: i32) -> bool {
+    fn is_cut(&self) -> bool {
+        self.trouble.as_ref().is_some_and(|(_, is_cut)| *is_cut)
+    }
+
+    fn writes_output(&self) -> bool {
         let folders: Vec<_> = self.outputs.iter().filter_map(|folder| folder.canonicalize().ok()).collect();
-        let mut open = Process::new(pid).and_then(|process| process.fd()).into_iter().flatten().flatten();
+        let processes = self.others.iter().filter(|_| !folders.is_empty());
+        let mut open = processes.filter_map(|&pid| Process::new(pid).ok()?.fd().ok()).flatten().flatten();
         open.any(|file| match &file.target {
             FDTarget::Path(path) => {
                 file.mode().contains(FDPermissions::WRITE) && folders.iter().any(|folder| path.starts_with(folder))
@@ -134,8 +189,7 @@ impl<'a> Rest<'a> {
     }
 
     fn names(&self) -> String {
-        let names = self.others.iter().filter_map(|&pid| stat(pid)).take(NAMES_MAX);
-        names.map(|stat| format!("{} (process {})", stat.comm.escape_debug(), stat.pid)).collect::<Vec<_>>().join(", ")
+        self.names.values().take(NAMES_MAX).cloned().collect::<Vec<_>>().join(", ")
     }
 
     /// The CPU time of the processes, as far as it was seen.
@@ -143,11 +197,11 @@ impl<'a> Rest<'a> {
         self.used.values().map(|(cpu, _)| *cpu).sum()
     }
 
-    /// The names of the processes that were killed, and whether one of them was writing an output.
+    /// How processes have ended that did not end well, and whether that may have cut an output short.
     pub fn end(self) -> (Option<String>, bool) {
         if self.next.is_some() {
             (self.on_wait)(None);
         }
-        self.killed.map_or((None, false), |(names, is_cut)| (Some(names), is_cut))
+        self.trouble.map_or((None, false), |(text, is_cut)| (Some(text), is_cut))
     }
 }

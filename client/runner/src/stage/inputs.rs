@@ -63,7 +63,13 @@ impl Inputs {
             copies.push((number, input.clone(), create(own.join(format!("in/{number}")))?.join(input.name())));
         }
         let copy = |(number, input, to): (usize, Input, PathBuf)| async move {
-            Ok::<_, Error>((number, text(&storage::fetch(&input, &to, site, patience).await?)?))
+            let found = storage::fetch(&input, &to, site, patience).await?;
+            // A job that moves or deletes its input must not reach the storage's own copy.
+            if found != to {
+                let _ = fs::remove_file(&to);
+                std::os::unix::fs::symlink(found, &to).map_err(|error| cannot("create", &to, error))?;
+            }
+            Ok::<_, Error>((number, text(&to)?))
         };
         let copied: Vec<_> = stream::iter(copies).map(copy).buffer_unordered(COPIES_MAX).try_collect().await?;
         let listed = self.files.clone();
@@ -79,7 +85,7 @@ impl Inputs {
             Ok(shared)
         })
         .await?;
-        let (list, lines) = (own.join("inputs.txt"), self.files.iter().map(|input| format!("{}\n", input.path)));
+        let (list, lines) = (own.join(crate::rescue::LIST), self.files.iter().map(|input| format!("{}\n", input.path)));
         fs::write(&list, lines.collect::<String>()).map_err(|error| cannot("write", &list, error)).map(|()| list)
     }
 

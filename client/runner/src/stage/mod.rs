@@ -8,6 +8,7 @@ mod inputs;
 mod outputs;
 
 use crate::cache::TaskCache;
+use crate::rescue;
 use inputs::Inputs;
 use moso_client::{Command, Job, JobOutcome, StagedCommand};
 use moso_data::outputs::Outputs;
@@ -156,7 +157,17 @@ impl<'a> Stage<'a> {
             let list = self.inputs.fetch(&own, self.site, &patience(job, inputs::OUTAGE_MAX)).await?;
             self.command.env.insert("MOSO_INPUTS".into(), text(&list)?);
         }
+        // Only now is it known that no earlier attempt has moved an input there.
+        for hidden in self.folders.iter().skip(1).filter_map(|folder| folder.parent()).filter(|_| job.attempt > 1) {
+            remove_older(hidden, job);
+        }
         Ok(())
+    }
+
+    /// Call this if the job's process has run, but has not succeeded. Says which folders are kept, and why.
+    pub fn rescue(&self) -> Option<String> {
+        let (gone, kept) = rescue::keep(&self.folders).pop()?;
+        note(&format!("the input {} is gone, so what the job wrote is kept", gone.display()), kept)
     }
 
     /// Lets the job run in a copy of the files that were sent along, or of what the build has made of them.
@@ -189,11 +200,7 @@ impl<'a> Stage<'a> {
                 Err(Error::Refused(text + ": this machine may lack a file system"))
             }
             Some(folder) => {
-                let hidden = folder.join(HIDDEN);
-                if job.attempt > 1 {
-                    remove_older(&hidden, job);
-                }
-                let folder = hidden.join(format!("{}.{}", job.id, job.attempt));
+                let folder = folder.join(HIDDEN).join(format!("{}.{}", job.id, job.attempt));
                 self.create_temporary(&folder).map(|()| folder)
             }
         }

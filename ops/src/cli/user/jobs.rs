@@ -199,7 +199,14 @@ pub async fn failure(client: &Client, task: u64) -> String {
     let output = String::from_utf8_lossy(&job.output);
     let lines: Vec<&str> = output.lines().collect();
     let end = lines[lines.len().saturating_sub(FAILURE_LINES)..].join("\n");
-    format!("job {} failed: {}\n{end}", job.job_id, reason(&job)).trim_end().to_owned()
+    let more: String = job
+        .errors
+        .iter()
+        .skip(1)
+        .filter(|error| error.source == "worker")
+        .map(|error| format!("; {}", error.text))
+        .collect();
+    format!("job {} failed: {}{more}\n{end}", job.job_id, reason(&job)).trim_end().to_owned()
 }
 
 fn explain(explanation: &Explanation) -> String {

@@ -231,7 +231,7 @@ pub async fn read<T: DeserializeOwned>(
     if text.contains("<Error>") {
         return Ok(Err(Failure { status, ..quick_xml::de::from_str(&text).unwrap_or_default() }));
     }
-    quick_xml::de::from_str(&text)
-        .map(Ok)
-        .map_err(|error| Error::storage(&error, false).during("the answer is not that of an S3 server"))
+    quick_xml::de::from_str(&text).map(Ok).map_err(|error| {
+        Error::storage(&error, text.starts_with("<?xml")).during("the answer is cut short, or not that of an S3 server")
+    })
 }

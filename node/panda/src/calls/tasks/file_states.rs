@@ -4,6 +4,7 @@ use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
 use crate::job::generate;
 use crate::job::params::{self, primary};
+use crate::job::progress::of_state;
 use crate::job::report;
 use crate::job::secondary::Stream;
 use crate::job::spec::{self, Role};
@@ -88,17 +89,23 @@ async fn written(service: &PandaService, task: &ClientTask, kind: &str) -> Resul
     if task.body(service).await?.is_none() {
         return Err(Refusal::new("only Rucio knows the outputs of a task from before the upgrade"));
     }
-    let merges = kind == "output" && task.body_of(service, step::Role::Merge).await?.is_some();
-    let (role, mut sets, mut done) =
-        (if merges { step::Role::Merge } else { step::Role::Work }, BTreeMap::<String, Vec<Value>>::new(), 0);
-    loop {
-        let jobs = service.node.finished(TaskId(task.id), role, done..done + BULK_MAX as u32).await?;
-        done += jobs.jobs.len() as u32;
-        if done as usize > JOBS_MAX {
-            return Err(Refusal::new(format!("outputs are listed for at most {JOBS_MAX} jobs: ask Rucio")));
-        } else if jobs.jobs.is_empty() {
-            return Ok(sets.into_values().collect());
-        }
+    let steps = service.node.task(TaskId(task.id)).await?.steps;
+    let finished = |role: step::Role| {
+        Some((role, of_state(&steps.iter().find(|step| step.step == role.name())?.counts, "finished")))
+    };
+    let Some((role, all)) = finished(step::Role::Merge).filter(|_| kind == "output").or(finished(step::Role::Work))
+    else {
+        return Ok(Vec::new());
+    };
+    if all as usize > JOBS_MAX {
+        return Err(Refusal::new(format!(
+            "{all} jobs have finished, and outputs are listed for at most {JOBS_MAX}: ask Rucio"
+        )));
+    }
+    let (mut sets, mut done) = (BTreeMap::<String, Vec<Value>>::new(), 0);
+    while done < all {
+        let jobs = service.node.finished(TaskId(task.id), role, done..all).await?;
+        done += jobs.jobs.len().max(1) as u32;
         for (job, details) in service.specs_of(&jobs).await? {
             for (lfn, _) in report::outputs(&details) {
                 let file = spec::file_named(&job, lfn).filter(|file| spec::text(file, "type") == kind);
@@ -110,6 +117,7 @@ async fn written(service: &PandaService, task: &ClientTask, kind: &str) -> Resul
             }
         }
     }
+    Ok(sets.into_values().collect())
 }
 
 /// The files of each input.
