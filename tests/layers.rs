@@ -15,7 +15,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("bench/src", &["args", "harness", "chaos", "scenarios", "compare"]),
     ("ops/src", &["error", "format", "web", "cli"]),
     ("client/data/src", &[]),
-    ("client/runner/src", &["process", "cache", "log", "stage", "job", "runner"]),
+    ("client/runner/src", &["rescue", "process", "cache", "log", "stage", "job", "runner"]),
     ("client/history/src", &["error", "time", "files", "column", "query", "export", "mirror", "source"]),
 ];
 
