@@ -1,0 +1,187 @@
+//! Finds and checks the files of a new task, and stores their list.
+
+use super::FileTask;
+use crate::chain::{self, Written};
+use crate::error::{Error, Result, blocking};
+use crate::find::{absolute, search};
+use crate::location::Location;
+use crate::manifest::{self, Source};
+use crate::split::Jobs;
+use crate::steps::Merge;
+use crate::target::{Target, Targets};
+use crate::{bundle, check, locality, placeholders, stamp, storage, watch};
+use moso_client::{Client, Command, StagedCommand};
+use moso_proto::object::kind::QUEUE;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+/// Maximum number of extra outputs of a job, and of characters in their labels. They are in the manifest's first line.
+const EXTRA_OUTPUTS_MAX: usize = 16;
+const LABEL_CHARS_MAX: usize = 32;
+
+/// The files of a task, found and checked.
+#[derive(Default)]
+pub(super) struct Files {
+    /// None for a follower, to which the cluster adds them.
+    pub jobs: Arc<Jobs>,
+    pub targets: Targets,
+    /// The tags of the workers that see the files of the work, and those of the merge.
+    pub tags: BTreeSet<String>,
+    pub merge_tags: BTreeSet<String>,
+    pub transfers: Vec<(Location, String)>,
+}
+
+impl FileTask {
+    /// The body of the work, without the names of its stored files. `None`: the body stays as it was given.
+    pub(super) fn staged(&self, parent: Option<u64>) -> Result<Option<StagedCommand>> {
+        let is_numbered = self.events.is_some() || self.seed.is_some();
+        let is_staged = self.has_manifest() || !self.sent.is_empty() || self.build.is_some() || is_numbered;
+        let mut body = match Command::decode(&self.spec.body) {
+            Ok(command) if is_staged || self.spec.body_type == Command::BODY_TYPE => StagedCommand::from(command),
+            Err(error) if is_staged => return Err(Error::Invalid(error.to_string())),
+            _ => return Ok(None),
+        };
+        (body.uses_build, body.reads_outputs) = (self.build.is_some(), parent.is_some());
+        (body.has_extra_outputs, body.overwrites) = (!self.extra_outputs.is_empty(), self.overwrites);
+        (body.seed, body.events) =
+            (self.seed, (self.rule.events > 0).then_some((self.events.unwrap_or(0), self.rule.events)));
+        body.fills = placeholders::check_words(&body, !self.inputs.is_empty(), &self.targets()?)?;
+        Ok((is_staged || body.fills).then_some(body))
+    }
+
+    /// Stands for what the jobs make, whenever the task is submitted. `inputs`: where they read.
+    fn digest(&self, body: &StagedCommand, inputs: &[String], jobs: &Jobs) -> u64 {
+        // A list may name other files next time, and one more file changes the groups of all that follow.
+        let counts_files = self.rule.files > 1 || inputs.iter().any(|word| word.starts_with('@'));
+        let files: Vec<&str> = jobs.inputs.iter().filter(|_| counts_files).map(|input| &*input.path).collect();
+        // A link such as `current` may lead to another sample.
+        let real = |word: &String| {
+            Path::new(word).ancestors().filter(|_| word.starts_with('/')).find_map(|path| path.canonicalize().ok())
+        };
+        let places: Vec<_> = inputs.iter().filter_map(real).map(|path| path.to_string_lossy().into_owned()).collect();
+        let inputs = (inputs, places, stamp::digest(&files), self.rule.files, self.rule.bytes);
+        let sent: Vec<_> = self.sent.iter().map(|path| std::path::absolute(path).unwrap_or_default()).collect();
+        let sent: Vec<_> = sent.iter().map(|path| path.to_string_lossy()).collect();
+        let Command { argv, env, cwd } = &body.command;
+        stamp::digest(&[serde_json::json!([argv, env, cwd, inputs, sent, body.seed, body.events]).to_string()])
+    }
+
+    /// Stores the manifest and the bundle in the cluster, and names them in the body.
+    pub(super) async fn store(
+        &mut self,
+        client: &Client,
+        body: &mut StagedCommand,
+        parent: Option<u64>,
+    ) -> Result<Files> {
+        let mut files = Files::default();
+        let paths = self.sent.clone();
+        let bundle = blocking(move || (!paths.is_empty()).then(|| bundle::pack(&paths)).transpose()).await?;
+        if self.has_manifest() {
+            let words = self.inputs.iter().filter(|_| parent.is_none()).map(|word| absolute(word));
+            let source =
+                Source { words: words.collect::<Result<_>>()?, rule: self.rule, is_watched: self.watch.is_some() };
+            if self.watch.is_some() && !source.fits() {
+                return Err(Error::Invalid("too many places to watch: name them in a list, as @FILE".into()));
+            }
+            files = self.prepare(client, body, parent, &source.words).await?;
+            let source = Some(source).filter(|source| !source.words.is_empty());
+            let manifest = manifest::write(&files.jobs, files.targets.clone(), source);
+            body.manifest = Some(client.put_file(manifest).await?.name);
+        }
+        if let Some(bundle) = bundle {
+            body.bundle = Some(client.put_file(bundle).await?.name);
+        }
+        Ok(files)
+    }
+
+    /// Finds and checks the files, sends the task to the queues that reach them, and creates the folders for outputs.
+    async fn prepare(
+        &mut self,
+        client: &Client,
+        body: &mut StagedCommand,
+        parent: Option<u64>,
+        words: &[String],
+    ) -> Result<Files> {
+        let targets = self.targets()?;
+        let mut jobs = Jobs::without_inputs(self.array.unwrap_or(1));
+        let mut places = words.to_vec();
+        if let Some(parent) = parent {
+            let written = Written::by(client, parent).await?;
+            places.push(written.folder.to_string());
+            jobs = written.jobs(self.rule, &targets)?;
+        } else if let Some(every) = self.watch {
+            watch::check_apart(words, &targets)?;
+            watch::check_lists(words).await?;
+            jobs.add(watch::settled(search(&self.inputs, self.rule, true).await?, every).await?, self.rule)?;
+        } else if !self.inputs.is_empty() {
+            chain::check_awaited(client, &self.plan, &self.inputs).await?;
+            jobs.add(search(&self.inputs, self.rule, false).await?, self.rule)?;
+        }
+        body.digest = targets.output.as_ref().map(|_| self.digest(body, &places, &jobs));
+        let jobs = Arc::new(jobs);
+        check::work(body, &jobs, 0, &targets).await?;
+        check::warn_of_others(&jobs, &targets).await?;
+        let queues = client.find_objects(QUEUE).await?;
+        let mut files = Files { tags: locality::tags(&queues, &jobs.inputs, targets.of_work())?, ..Files::default() };
+        if self.watch.is_some() {
+            files.tags.extend(locality::tags(&queues, &watch::examples(words), [])?);
+        }
+        if let (Some(merge), Some(target), Some(merged)) = (&self.merge, &targets.output, &targets.merged) {
+            check::merge(&merge.command, &jobs, target, merged)?;
+            files.merge_tags = locality::tags(&queues, &[], [target, &merged.target])?;
+        }
+        if parent.is_none() {
+            files.jobs = jobs;
+            for word in self.inputs.iter().filter(|word| !word.starts_with('@') && self.watch.is_none()) {
+                if let dataset @ Location::Rucio { .. } = word.parse()?
+                    && let Some(site) = locality::restrict_to_sites(&mut self.spec.queue, &queues, &dataset).await?
+                {
+                    files.transfers.push((dataset, site));
+                }
+            }
+        }
+        files.targets = targets;
+        files.targets.of_work().for_each(Target::warn_if_like_a_file);
+        for folder in files.targets.folders() {
+            storage::prepare(folder).await?;
+        }
+        Ok(files)
+    }
+
+    /// Whether the inputs of two jobs may have the same name, without that being known at the submission.
+    fn may_share_names(&self) -> bool {
+        let has_folders = |word: &String| {
+            word.starts_with('@') || word.rsplit_once('/').is_some_and(|(above, _)| above.contains(['*', '?', '[']))
+        };
+        self.rule.events > 0 || self.watch.is_some() && (self.inputs.len() > 1 || self.inputs.iter().any(has_folders))
+    }
+
+    fn targets(&self) -> Result<Targets> {
+        let parse = |text: &String| {
+            let mut target = Target::parse(text, !self.inputs.is_empty())?;
+            target.check_words(!self.inputs.is_empty())?;
+            if self.may_share_names() && target.name == "{name}" && !text.contains('{') {
+                target.name = "{index}.{name}".into();
+            }
+            Ok::<_, Error>(target)
+        };
+        let merged = self.merge.as_ref().map(Merge::merged).transpose()?;
+        let mut targets =
+            Targets { output: self.output.as_ref().map(parse).transpose()?, merged, ..Targets::default() };
+        for (label, location) in &self.extra_outputs {
+            let is_word = label.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+            let why = if !is_word || !(1..=LABEL_CHARS_MAX).contains(&label.len()) {
+                format!("a label has 1 to {LABEL_CHARS_MAX} small letters, digits or _")
+            } else if targets.extra.insert(label.clone(), parse(location)?).is_some() {
+                "another one has this label".to_owned()
+            } else if targets.extra.len() > EXTRA_OUTPUTS_MAX {
+                format!("the maximum is {EXTRA_OUTPUTS_MAX}, so let a job write a folder instead")
+            } else {
+                continue;
+            };
+            return Err(Error::Invalid(format!("cannot add the extra output {label:?}: {why}")));
+        }
+        Ok(targets)
+    }
+}
