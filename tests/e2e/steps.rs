@@ -286,7 +286,7 @@ async fn an_input_that_was_rewritten_fails_its_job_and_a_retry_reads_it_as_it_is
     fs::File::open(site.path("in/01.txt")).unwrap().set_modified(earlier).unwrap();
     let _worker = site.worker();
     site.ends(task, "finished").await;
-    assert!(site.run(&format!("task {task}"), &[]).await.stdout.contains("01.txt has another time of change"));
+    assert!(site.run(&format!("task {task}"), &[]).await.stdout.contains("01.txt has another time of modification"));
     site.run(&format!("retry {task} --output json"), &[]).await.json();
     site.ends(task, "done").await;
     assert_eq!(site.read("all"), "0\n9\n");

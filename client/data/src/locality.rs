@@ -4,7 +4,7 @@
 
 use crate::error::{Result, refuse};
 use crate::location::{Input, Location};
-use crate::storage::rucio;
+use crate::storage::{Patience, rucio};
 use crate::target::Target;
 use moso_proto::object::Queue;
 use moso_proto::pool::{is_pool, near};
@@ -68,7 +68,7 @@ pub(crate) async fn restrict_to_sites(
     dataset: &Location,
 ) -> Result<Option<String>> {
     let sites = || queues.iter().filter_map(|(name, queue)| Some((name.as_str(), queue.rse()?)));
-    let known = rucio::sites(dataset).await?;
+    let known = Patience::brief().retry(|| rucio::sites(dataset)).await?;
     let complete: Vec<&str> = known.iter().filter(|site| site.files == site.of).map(|site| &*site.site).collect();
     let (mut found, mut lacking) = (near(sites(), pool, &complete), None);
     if found.as_ref().is_some_and(Vec::is_empty) {

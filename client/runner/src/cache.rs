@@ -61,7 +61,12 @@ impl TaskCache {
     pub async fn folder(&self) -> Result<&PathBuf> {
         let make = || async {
             let folder = tempfile::Builder::new().prefix(".moso-worker-").tempdir_in(&self.parent);
-            let cannot = |error| Error::io(format!("cannot create a folder in {}", self.parent.display()), error);
+            let cannot = |error| {
+                Error::io(
+                    format!("cannot create a folder in the worker's working folder {}", self.parent.display()),
+                    error,
+                )
+            };
             let folder = folder.map_err(cannot)?.keep();
             self.guard.add_folder(&folder);
             Ok(folder)

@@ -10,7 +10,7 @@ pub(crate) use pattern::{is_pattern, pattern};
 use crate::error::{IoContext as _, Result, blocking, refuse};
 use crate::location::{Input, Location};
 use crate::split::SplitRule;
-use crate::storage::{self, rucio};
+use crate::storage::{self, Patience, rucio};
 use crate::text::decode_text;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::HashMap;
@@ -124,7 +124,7 @@ async fn at_server(location: Location, may_be_empty: bool, left: Arc<LeftOut>) -
         _ if may_be_empty || !matches!(location, Location::Rucio { .. }) => Ok(Found::Sample(files, Vec::new())),
         _ => {
             // They must not take other files with them when their jobs fail.
-            let lost = rucio::lost(&location, &files).await?;
+            let lost = Patience::brief().retry(|| rucio::lost(&location, &files)).await?;
             lost.iter().for_each(|&at| left.lost(&files[at].path));
             Ok(Found::Sample(files, lost))
         }

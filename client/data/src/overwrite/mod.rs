@@ -13,17 +13,17 @@ use crate::error::{Error, IoContext as _, Result, blocking, refuse};
 use crate::find::in_parallel;
 use crate::location::{Input, Location};
 use crate::split::Jobs;
-use crate::storage::rucio;
 use crate::storage::s3::Bucket;
+use crate::storage::{Patience, rucio};
 use crate::target::Target;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::OsStr;
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File, Metadata, Permissions};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
@@ -67,6 +67,44 @@ pub async fn check_object(output: &Location, writer: Writer) -> Result<()> {
 /// # Errors
 /// [`Error::Refused`] if the name is taken, or an error if the move fails.
 pub fn publish(output: &Path, destination: &Path, writer: Writer, beside: &[String]) -> Result<()> {
+    // Only root can mark a read-only file, or move a read-only folder.
+    let locked = unlock(output);
+    move_marked(output, destination, writer, beside)?;
+    locked
+        .map_or(Ok(()), |mode| fs::set_permissions(destination, mode))
+        .context(|| format!("cannot protect {}", destination.display()))
+}
+
+/// Lets the owner write a folder, or a file with one name. Returns its former permissions if that has changed them.
+fn unlock(path: &Path) -> Option<Permissions> {
+    let found = path
+        .symlink_metadata()
+        .ok()
+        .filter(|found| found.mode() & 0o200 == 0 && (found.is_dir() || found.nlink() == 1))?;
+    fs::set_permissions(path, Permissions::from_mode(found.mode() | 0o200)).ok().map(|()| found.permissions())
+}
+
+/// Deletes a folder of moso's own, also if a job has made folders in it read-only.
+///
+/// # Errors
+/// As for [`fs::remove_dir_all`].
+pub fn remove_folder(folder: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+        removed => return removed,
+    }
+    let mut next = vec![folder.to_owned()];
+    while let Some(inner) = next.pop() {
+        fs::set_permissions(&inner, Permissions::from_mode(0o700))?;
+        let entries = fs::read_dir(inner)?.flatten();
+        next.extend(
+            entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path()),
+        );
+    }
+    fs::remove_dir_all(folder)
+}
+
+fn move_marked(output: &Path, destination: &Path, writer: Writer, beside: &[String]) -> Result<()> {
     let failed = || format!("cannot write {}", destination.display());
     let rename = |flags| renameat_with(CWD, output, CWD, destination, flags);
     let is_taken = check_own(destination, writer)?;
@@ -74,6 +112,9 @@ pub fn publish(output: &Path, destination: &Path, writer: Writer, beside: &[Stri
     remove_stale(destination, beside).context(failed)?;
     mark::write(output, destination, writer, beside).context(failed)?;
     let has_folder = [output, destination].iter().any(|path| path.symlink_metadata().is_ok_and(|found| found.is_dir()));
+    if has_folder {
+        unlock(destination);
+    }
     let moved = match is_taken {
         true if has_folder => rename(RenameFlags::EXCHANGE).or_else(|_| {
             let aside = tempfile::Builder::new().prefix(".replaced").tempdir_in(output.parent().unwrap_or(output))?;
@@ -90,7 +131,7 @@ pub fn publish(output: &Path, destination: &Path, writer: Writer, beside: &[Stri
         },
     };
     if !is_taken && moved.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
-        return publish(output, destination, writer, beside);
+        return move_marked(output, destination, writer, beside);
     }
     moved.context(failed)?;
     if let Some(file) = replaced.filter(|file| Some(file) != mark::apart(destination).as_ref()) {
@@ -105,7 +146,7 @@ fn remove_stale(output: &Path, kept: &[String]) -> io::Result<()> {
     for file in names.iter().filter(|name| !kept.contains(name)).map(|name| output.with_file_name(name)) {
         if mark::read(&file).is_some_and(|(writer, _)| writer == author) {
             mark::apart(&file).into_iter().try_for_each(fs::remove_file)?;
-            fs::remove_file(&file).or_else(|_| fs::remove_dir_all(&file))?;
+            fs::remove_file(&file).or_else(|_| remove_folder(&file))?;
         }
     }
     Ok(())
@@ -226,7 +267,9 @@ pub(crate) async fn check_names(
             }
             check_objects(folder, &names[first..], writer).await
         }
-        Location::Rucio { .. } => rucio::check_unused(folder, names.into_iter().skip(first), first == 0).await,
+        Location::Rucio { .. } => {
+            Patience::brief().retry(|| rucio::check_unused(folder, &names[first..], first == 0)).await
+        }
     }
 }
 

@@ -141,3 +141,24 @@ fn what_was_written_beside_an_output_goes_with_it() {
     publish(&tree.at("next/a"), &tree.at("a"), own, &beside[1..2]).unwrap();
     assert_eq!(beside.map(|name| tree.at(&name).exists()), [false, true, true]);
 }
+
+#[test]
+fn a_read_only_folder_is_published_replaced_and_deleted() {
+    let tree = Tree::new(&["1/out/sub/a", "2/out/sub/b"]);
+    // Root may do anything. This changes the user of the test's own thread only.
+    if rustix::process::geteuid().is_root() {
+        let nobody = rustix::process::Uid::from_raw(65_534);
+        assert!(std::process::Command::new("chown").args(["-R", "65534"]).arg(tree.at("")).status().unwrap().success());
+        rustix::thread::set_thread_res_uid(nobody, nobody, rustix::process::Uid::ROOT).unwrap();
+    }
+    for attempt in ["1", "2"] {
+        let output = tree.at(attempt).join("out");
+        [output.join("sub"), output.clone()]
+            .iter()
+            .for_each(|folder| fs::set_permissions(folder, Permissions::from_mode(0o555)).unwrap());
+        publish(&output, &tree.at("out"), writer(7, "a", false), &[]).unwrap();
+        remove_folder(&tree.at(attempt)).unwrap();
+    }
+    assert!(tree.at("out/sub/b").exists() && tree.at("out").metadata().unwrap().permissions().readonly());
+    remove_folder(&tree.at("out")).unwrap();
+}

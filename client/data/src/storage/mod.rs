@@ -131,7 +131,7 @@ pub(crate) async fn prepare(folder: &Location) -> Result<()> {
     match folder {
         Location::Path(path) => tokio::fs::create_dir_all(path).await.context(|| format!("cannot create {folder}")),
         Location::S3 { .. } => Ok(()),
-        Location::Rucio { scope, name } => rucio::create(scope, name).await,
+        Location::Rucio { scope, name } => Patience::brief().retry(|| rucio::create(scope, name)).await,
     }
 }
 

@@ -155,7 +155,8 @@ impl FileTask {
         self
     }
 
-    /// Sets where the jobs write, as [`Target::parse`] reads it. An output appears there once its job has succeeded.
+    /// Sets where the jobs write, as [`Target::parse`](crate::Target::parse) reads it. An output appears there once its
+    /// job has succeeded.
     pub fn output(mut self, location: impl Into<String>) -> Self {
         self.output = Some(location.into());
         self

@@ -185,7 +185,7 @@ fn watch(input: impl BufRead) {
 /// Deletes a folder, in which processes that were just killed may still create files.
 fn delete(folder: &Path) {
     for _ in 0..DELETIONS_MAX {
-        match std::fs::remove_dir_all(folder) {
+        match moso_data::overwrite::remove_folder(folder) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => std::thread::sleep(DELETION_WAIT),
             _ => return,
         }

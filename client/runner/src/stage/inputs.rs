@@ -6,6 +6,7 @@ use moso_data::outputs::{Outputs, Source};
 use moso_data::storage::{self, Patience};
 use moso_data::{Error, Input, Result};
 use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -29,10 +30,11 @@ pub struct Inputs {
     shared: Vec<(String, Version)>,
 }
 
-type Version = (u64, Option<SystemTime>);
+/// Size, time and inode. The time of the last change of status is left out: a job that makes a hard link changes it.
+type Version = (u64, Option<SystemTime>, u64);
 
 fn version(file: &Metadata) -> Version {
-    (file.len(), file.modified().ok())
+    (file.len(), file.modified().ok(), file.ino())
 }
 
 impl Inputs {
@@ -110,7 +112,7 @@ fn check(file: &Input, name: &str, bytes: Option<u64>, since: &str) -> Result<Me
             Err(Error::Refused(format!("the input {name} had {bytes} bytes {since}, and has {}", now.len())))
         }
         None if file.was_written(&now) => {
-            Err(Error::Refused(format!("the input {name} has another time of change than it had {since}")))
+            Err(Error::Refused(format!("the input {name} has another time of modification than it had {since}")))
         }
         // A command such as `cat a b | sort` would succeed without it.
         None => fs::File::open(&file.path)

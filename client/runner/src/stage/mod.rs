@@ -12,7 +12,7 @@ use crate::rescue;
 use inputs::Inputs;
 use moso_client::{Command, Job, JobOutcome, StagedCommand};
 use moso_data::outputs::Outputs;
-use moso_data::overwrite::Writer;
+use moso_data::overwrite::{Writer, remove_folder};
 use moso_data::placeholders::{self, Values};
 use moso_data::storage::Patience;
 use moso_data::{Error, Events, Result, Target, bundle};
@@ -262,7 +262,7 @@ impl<'a> Stage<'a> {
 impl Drop for Stage<'_> {
     fn drop(&mut self) {
         for folder in &self.folders {
-            if let Err(error) = fs::remove_dir_all(folder)
+            if let Err(error) = remove_folder(folder)
                 && error.kind() != io::ErrorKind::NotFound
             {
                 tracing::warn!("cannot delete {}: {error}", folder.display());
@@ -324,7 +324,7 @@ fn remove_older(hidden: &Path, job: &Job) {
     for entry in fs::read_dir(hidden).into_iter().flatten().flatten() {
         let attempt = entry.file_name().to_str().and_then(|name| name.strip_prefix(&prefix)?.parse::<u32>().ok());
         if attempt.is_some_and(|attempt| attempt < job.attempt) {
-            let _ = fs::remove_dir_all(entry.path());
+            let _ = remove_folder(&entry.path());
         }
     }
 }

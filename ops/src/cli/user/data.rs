@@ -9,6 +9,7 @@ use clap::Subcommand;
 use moso_client::Client;
 use moso_data::storage::rucio;
 use moso_data::{FileState, FileStatus, Input, Location, TaskFiles, find, locality};
+use moso_proto::TaskState;
 use moso_proto::object::kind::QUEUE;
 use serde::Serialize;
 use std::path::PathBuf;
@@ -75,7 +76,14 @@ impl Data {
                 let (id, task) = (last::task(client, task)?, open(task).await?.overwrite(overwrite));
                 let fetched =
                     if unmerged { task.fetch_unmerged(&folder).await } else { task.fetch_outputs(&folder).await };
-                out.show(&fetched?, |fetched| {
+                let (fetched, view) = (fetched?, client.task(id).await?);
+                if !view.succeeded && view.state != TaskState::Done.name() {
+                    eprintln!(
+                        "moso: task {id} is {}, so outputs are missing: `moso data stuck {id}` says why",
+                        view.state
+                    );
+                }
+                out.show(&fetched, |fetched| {
                     format!(
                         "{} files ({}) of task {id} in {}",
                         fetched.files,

@@ -142,11 +142,7 @@ pub(crate) async fn create(scope: &str, dataset: &str) -> Result<()> {
 
 /// Refuses names for outputs that the dataset's scope has already, because Rucio never gives a name twice. The dataset
 /// of a new task must also be empty.
-pub(crate) async fn check_unused(
-    dataset: &Location,
-    mut names: impl Iterator<Item = String>,
-    is_new: bool,
-) -> Result<()> {
+pub(crate) async fn check_unused(dataset: &Location, names: &[String], is_new: bool) -> Result<()> {
     let ((scope, set), server) = (parts(dataset)?, server().await?);
     if is_new
         && !server.known(scope, &[set.to_owned()]).await.map_err(failure)?.is_empty()
@@ -155,20 +151,17 @@ pub(crate) async fn check_unused(
         refuse!("{dataset} has files already, such as {}: choose another name", file.path);
     }
     let mut tried = BTreeSet::new();
-    loop {
-        let batch: Vec<String> = names.by_ref().take(NAMES_MAX).collect();
-        if batch.is_empty() {
-            return Ok(());
-        }
+    for batch in names.chunks(NAMES_MAX) {
         for name in batch.iter().filter(|name| has_untried(name, &mut tried)).collect::<Vec<_>>() {
             let forbidden =
                 |error| failure(error).during(format!("Rucio does not allow the name {name:?} for an output"));
             server.check_name(scope, name).await.map_err(forbidden)?;
         }
-        if let Some(taken) = server.known(scope, &batch).await.map_err(failure)?.first() {
+        if let Some(taken) = server.known(scope, batch).await.map_err(failure)?.first() {
             return Err(name_taken(scope, &taken.name));
         }
     }
+    Ok(())
 }
 
 /// Whether a name has anything that Rucio may forbid, and that no earlier name had: a first character, a later one, or
