@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
 fn operation() -> String {
-    read_to_string(Path::new(ROOT).join("ops/README.md")).unwrap()
+    read_to_string(Path::new(ROOT).join("ops/reference.md")).unwrap()
 }
 
 /// All files under `folder` but hidden ones and those that Cargo makes.
@@ -35,7 +35,7 @@ fn row(title: &str, key: &str) -> Vec<String> {
     let (_, table) = manual.split_once(&format!("\n| {title} |")).unwrap();
     let mut rows = table.lines().take_while(|line| !line.is_empty());
     let row = rows.find(|row| row.starts_with(&format!("| `{key}` |")));
-    let row = row.unwrap_or_else(|| panic!("ops/README.md lacks the {title} {key}"));
+    let row = row.unwrap_or_else(|| panic!("ops/reference.md lacks the {title} {key}"));
     row.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()
 }
 
@@ -102,7 +102,7 @@ fn every_metric_is_listed() {
             if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_') {
                 count += 1;
                 let listed = manual.contains(&format!("`moso_{name}`")) || manual.contains(&format!("`moso_{name}{{"));
-                assert!(listed, "ops/README.md lacks the metric moso_{name} of {}", file.display());
+                assert!(listed, "ops/reference.md lacks the metric moso_{name} of {}", file.display());
             }
         }
     }
