@@ -80,6 +80,7 @@ mod query;
 mod retry;
 mod session;
 mod staged;
+mod status;
 mod submissions;
 mod submit;
 mod tasks;

@@ -114,6 +114,7 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
         data: config.data.clone(),
         history: config.history.clone(),
         rejections: guard.rejections().clone(),
+        tls: tls.clone(),
         clock,
     });
     let history = local.clone();
@@ -140,8 +141,9 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     let threads = start_threads(&config, built, &loops, &outbound, &peers, clock, &failed)?;
 
     let hints_info = info.clone();
-    let hints =
-        loops.peers().spawn(crate::cluster::hints::run(node_state.clone(), peers.clone(), move || hints_info.own()));
+    let hints = loops
+        .peers()
+        .spawn(crate::cluster::hints::run(node_state.clone(), peers.clone(), move || hints_info.figures()));
     background.spawn(crate::cluster::hints::tell_rejected(
         node_state.clone(),
         peers.clone(),

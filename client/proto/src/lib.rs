@@ -1,17 +1,20 @@
 //! moso's public API: identifiers, job states, error codes, the operator's objects, and the gRPC messages.
 //!
 //! Without features this crate has only plain types. The feature `messages` adds the protobuf messages, `client` and
-//! `server` the tonic stubs, and `tokens` functions that create and verify tokens.
+//! `server` the tonic stubs, and `tokens` functions that create and verify tokens and read certificates.
 
 #![warn(missing_docs)]
 
 pub mod backup;
+#[cfg(feature = "tokens")]
+pub mod certificate;
 pub mod code;
 #[cfg(any(feature = "client", feature = "server"))]
 pub mod codec;
 #[cfg(any(feature = "client", feature = "server"))]
 pub mod corked;
 pub mod grant;
+pub mod health;
 pub mod history;
 pub mod id;
 pub mod level;

@@ -2,12 +2,11 @@
 //! be late or lost without harm. A node sends all of them every 100 ms, or twice a second if nothing changes, and
 //! changes to a queue's work at once.
 
-use crate::model::hints::{HintFrame, NodeHints, QueueHint, ShardHint, ShardStatus, Turn, Usage, rank_of};
+use crate::model::hints::{Figures, HintFrame, NodeHints, QueueHint, ShardHint, ShardStatus, Turn, Usage, rank_of};
 use crate::net::peer::{PeerCounts, Peers};
 use crate::node_state::NodeState;
 use crate::node_state::rejections::Rejections;
 use crate::node_state::turns::size;
-use moso_proto::view::NodeView;
 use moso_queue::ReadyIndex;
 use moso_queue::meta::{SHARE_UNDEFINED, ShareEntry};
 use moso_queue::share::{ShareOrder, ShareUse};
@@ -259,7 +258,7 @@ impl Reports {
         &mut self,
         node_state: &NodeState,
         peers: &Peers,
-        node: impl Fn() -> NodeView,
+        node: impl Fn() -> Figures,
         mut new: bool,
     ) -> Option<Box<NodeHints>> {
         total(node_state, peers);
@@ -289,7 +288,7 @@ impl Reports {
 }
 
 /// Sends hints until the node stops.
-pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() -> NodeView) {
+pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() -> Figures) {
     let (mut all_at, mut reports) = (Instant::now(), Reports::default());
     loop {
         let (now, changed) = (Instant::now(), node_state.updates.take());

@@ -2,12 +2,14 @@
 
 use crate::cluster::hints::waiting;
 use crate::model::clock::Clock;
-use crate::model::hints::ShardStatus;
+use crate::model::hints::{Figures, ShardStatus};
 use crate::model::process;
 use crate::net::peer::Peers;
+use crate::net::tls::{Tls, validity};
 use crate::node_state::NodeState;
 use crate::node_state::rejections::Rejections;
 use crate::node_state::sessions::Sessions;
+use moso_proto::health::{NodeHealth, Status};
 use moso_proto::object::LIMIT;
 use moso_proto::view::{Cluster, LimitView, NodeView, QueueView, Rejected, ShardView};
 use moso_queue::meta::MetaView;
@@ -25,6 +27,7 @@ pub struct ClusterInfo {
     /// Folder of the history; empty: none.
     pub history: PathBuf,
     pub rejections: Arc<Rejections>,
+    pub tls: Option<Arc<Tls>>,
     pub clock: Clock,
 }
 
@@ -69,7 +72,33 @@ impl ClusterInfo {
         }
     }
 
-    pub fn view(&self) -> Cluster {
+    pub fn own_health(&self) -> NodeHealth {
+        let validity = self.tls.as_ref().map(|tls| tls.validity());
+        let mut health = NodeHealth::default();
+        health.certificate_end_ms = validity.map(|validity| validity.end_ms);
+        health.authority_end_ms = validity.map(|validity| validity.authority_end_ms);
+        health.clock_off_ms = Some(self.clock.system_base_ms() - self.clock.base_of_ms(self.clock.wall_ms()));
+        health
+    }
+
+    pub fn figures(&self) -> Figures {
+        Figures { view: self.own(), health: self.own_health() }
+    }
+
+    pub fn status(&self) -> Status {
+        let (meta, hints) = (self.node_state.meta.load(), self.node_state.hints.load());
+        let health = meta.nodes().iter().map(|(&id, node)| {
+            let mut health = match id == self.node_state.node {
+                true => self.own_health(),
+                false => hints.get(&id).and_then(|hints| hints.load().node_health()).unwrap_or_default(),
+            };
+            (health.node, health.draining) = (id, node.drain);
+            health
+        });
+        Status::new(self.view(), self.clock.wall_ms(), health.collect())
+    }
+
+    fn view(&self) -> Cluster {
         let node_state = &self.node_state;
         let meta = node_state.meta.load();
         let mut statuses: BTreeMap<u16, ShardStatus> = BTreeMap::new();
@@ -162,8 +191,12 @@ impl ClusterInfo {
         std::iter::once(meta_group).chain(shards).collect()
     }
 
-    /// Whether the node can serve: it knows the cluster's objects, and every shard has a leader.
+    /// Whether the node can serve: its certificate is valid, it knows the cluster's objects, and every shard has a
+    /// leader.
     pub fn ready(&self) -> Result<(), String> {
+        if let Some(refusal) = self.tls.as_ref().and_then(|tls| tls.validity().refusal(validity::now_ms())) {
+            return Err(refusal);
+        }
         if self.node_state.meta.load().version() == 0 {
             return Err("the meta group has not been formed yet".into());
         }

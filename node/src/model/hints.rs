@@ -1,6 +1,7 @@
 //! Unsolicited messages between nodes: which shards have work, how much is running, and who is connected.
 
 use bytes::Bytes;
+use moso_proto::health::NodeHealth;
 use moso_proto::view::{NodeView, Rejected};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -63,7 +64,7 @@ pub struct NodeHints {
     pub shards: Vec<ShardHint>,
     /// Usage in the shards led by the sender.
     pub usage: Option<Usage>,
-    /// The sender's own figures: a [`NodeView`] in JSON, so that versions can add fields. Absent in most reports.
+    /// The sender's own figures: [`Figures`] in JSON, so that versions can add fields. Absent in most reports.
     pub node: Option<String>,
     /// The sender should lead nothing: it is stopping, or its disk is full or hangs.
     pub draining: bool,
@@ -71,7 +72,23 @@ pub struct NodeHints {
     pub system_ms: u64,
 }
 
+/// What a node reports of itself. Older nodes send and read only the view.
+#[derive(Serialize)]
+pub struct Figures {
+    #[serde(flatten)]
+    pub view: NodeView,
+    pub health: NodeHealth,
+}
+
 impl NodeHints {
+    pub fn node_health(&self) -> Option<NodeHealth> {
+        #[derive(Deserialize)]
+        struct Reported {
+            health: NodeHealth,
+        }
+        serde_json::from_str::<Reported>(self.node.as_deref()?).ok().map(|reported| reported.health)
+    }
+
     pub fn node_view(&self) -> Option<NodeView> {
         serde_json::from_str(self.node.as_deref()?).ok()
     }

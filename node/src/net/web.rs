@@ -109,7 +109,7 @@ pub async fn load_roots(key: &'static str, ca: Option<PathBuf>) -> Result<Box<Ro
         match ca {
             Some(path) => {
                 let invalid = |error: &dyn Error| format!("{key} = {}: {error}", path.display());
-                for root in CertificateDer::pem_slice_iter(&super::tls::read_file(key, &path)?) {
+                for root in CertificateDer::pem_slice_iter(&super::tls::read_pem(key, &path)?) {
                     let root = root.map_err(|error| invalid(&error))?;
                     store.add(root.clone()).map_err(|error| invalid(&error))?;
                     roots.push(root);

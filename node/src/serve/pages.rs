@@ -3,7 +3,7 @@
 use crate::cluster::info::ClusterInfo;
 use crate::model::hints::{ShardStatus, Usage};
 use crate::model::limits::{PAGE_FRESH, QUEUE_LABELS_MAX};
-use crate::net::tls::Caller;
+use crate::net::tls::{Caller, Tls, validity};
 use crate::node_state::NodeState;
 use crate::serve::gate::Gate;
 use crate::serve::gate::incoming::Counts;
@@ -119,7 +119,7 @@ async fn ready(State(state): State<HttpState>) -> Response {
 
 async fn cluster(State(state): State<HttpState>) -> Response {
     let page = fresh(&state.fresh.cluster, || {
-        serde_json::to_vec(&state.info.view()).expect("numbers and texts are JSON").into()
+        serde_json::to_vec(&state.info.status()).expect("numbers and texts are JSON").into()
     });
     ([(header::CONTENT_TYPE, "application/json")], page).into_response()
 }
@@ -155,6 +155,7 @@ fn render(state: &HttpState) -> String {
         ("moso_written_bytes", own.written_bytes),
         ("moso_disk_free_bytes", own.disk_free_bytes),
         ("moso_sessions", own.sessions),
+        ("moso_shards", node_state.shards.len() as u64),
         ("moso_shards_led", u64::from(own.leaders)),
         ("moso_job_bytes", own.job_bytes),
         ("moso_disk_low", u64::from(own.disk_low)),
@@ -187,7 +188,15 @@ fn render(state: &HttpState) -> String {
     of_shards("moso_shard_applied_index", "entries applied by the leader", |status| status.applied);
     of_shards("moso_shard_lag_entries", "entries missing at the slowest replica", |status| status.lag);
     of_queues(&mut page, &state.info.node_state);
+    state.info.tls.iter().for_each(|tls| of_certificates(&mut page, tls));
     page
+}
+
+fn of_certificates(page: &mut String, tls: &Tls) {
+    let (validity, now_ms) = (tls.validity(), validity::now_ms());
+    let rows = [("node", validity.end_ms), ("authority", validity.authority_end_ms)]
+        .map(|(which, end_ms)| (format!("{{certificate=\"{which}\"}}"), (end_ms as f64 - now_ms as f64) / 1e3));
+    add(page, "moso_certificate_expiry_seconds", "time until the certificate ends", rows);
 }
 
 /// Adds the waiting and running jobs of the shards led here, by queue and share.

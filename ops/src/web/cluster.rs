@@ -3,12 +3,13 @@
 use super::chart::Chart;
 use super::errors::{Failure, by_error};
 use super::{PageError, PageRequest, Visit, show};
-use crate::format::task as tasks;
+use crate::format::{health, task as tasks};
 use askama::Template;
 use moso_history::DAY;
+use moso_proto::health::Status;
 use moso_proto::pool::is_pool;
 use moso_proto::v1::{AuditEntry, AuditRequest, Selector, TaskView, WorkersRequest};
-use moso_proto::view::{Cluster, QueueView};
+use moso_proto::view::QueueView;
 use serde::Serialize;
 use std::cmp::Reverse;
 
@@ -44,9 +45,9 @@ pub struct Problem {
 
 pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
     let all = Selector::default();
-    let (cluster, (tasks, _)) = tokio::try_join!(visit.cluster(), visit.newest_tasks(all.clone(), TASKS))?;
+    let (status, (tasks, _)) = tokio::try_join!(visit.status(), visit.newest_tasks(all.clone(), TASKS))?;
     let (failed, _) = visit.failed(&all, DAY).await?;
-    let mut problems = problems(&cluster);
+    let mut problems = problems(&status);
     // Older nodes do not know their workers.
     let workers = visit.workers(WorkersRequest { limit: 1, ..WorkersRequest::default() }).await;
     let silent = workers.map_or(0, |workers| workers.silent);
@@ -54,7 +55,7 @@ pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
         let text = format!("{silent} {} silent.", if silent == 1 { "worker fell" } else { "workers fell" });
         problems.push(Problem { text, page: "/workers".into() });
     }
-    let mut counts = cluster.queues;
+    let mut counts = status.cluster.queues;
     counts.sort_by_key(|queue| Reverse(queue.ready + queue.leased));
     let (pools, mut queues): (Vec<_>, Vec<_>) = counts.into_iter().partition(|queue| is_pool(&queue.queue));
     let more_queues = queues.len().saturating_sub(QUEUES);
@@ -63,25 +64,11 @@ pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
     Ok(Now { problems, day, queues, more_queues, pools, failures: by_error(&*failed, &all, ERRORS), tasks })
 }
 
-fn problems(cluster: &Cluster) -> Vec<Problem> {
+fn problems(status: &Status) -> Vec<Problem> {
     let mut found = Vec::new();
     let mut add = |text: String, page: String| found.push(Problem { text, page });
-    for node in &cluster.nodes {
-        let faults = [
-            (!node.up, "does not answer"),
-            (node.disk_low, "has a disk that is nearly full"),
-            (node.disk_stuck, "has a disk that hangs"),
-            (!node.damaged_replicas.is_empty(), "has damaged replicas"),
-        ];
-        let faults = faults.iter().filter(|(is, _)| *is);
-        faults.for_each(|(_, what)| add(format!("Node {} {what}.", node.id), "/cluster".into()));
-    }
-    let lost = cluster.shards.iter().filter(|shard| shard.leader == 0).count();
-    if lost > 0 {
-        let text = format!("{lost} of {} shards have no leader: their jobs wait.", cluster.shards.len());
-        add(text, "/cluster".into());
-    }
-    let queues = cluster.queues.iter().filter(|queue| !is_pool(&queue.queue));
+    health::problems(status).into_iter().for_each(|problem| add(problem.text, "/cluster".into()));
+    let queues = status.cluster.queues.iter().filter(|queue| !is_pool(&queue.queue));
     let idle: Vec<_> = queues.filter(|queue| queue.ready > 0 && queue.leased + queue.waiting_workers == 0).collect();
     let mut waits = |jobs: u64, place: &str, page| {
         add(format!("{} jobs wait in {place}, but no worker asks for them.", show::count(jobs)), page);
@@ -96,11 +83,14 @@ fn problems(cluster: &Cluster) -> Vec<Problem> {
 #[derive(Template, Serialize)]
 #[template(path = "cluster.html")]
 pub struct ClusterPage {
-    cluster: Cluster,
+    #[serde(rename = "cluster")]
+    status: Status,
+    problems: Vec<health::Problem>,
 }
 
 pub async fn page(visit: &Visit<'_>) -> Result<ClusterPage, PageError> {
-    Ok(ClusterPage { cluster: visit.cluster().await? })
+    let status = visit.status().await?;
+    Ok(ClusterPage { problems: health::problems(&status), status })
 }
 
 #[derive(Template, Serialize)]

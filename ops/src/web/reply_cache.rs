@@ -3,6 +3,7 @@
 use super::Visit;
 use moso_client::{Client, Error};
 use moso_data::JobFiles;
+use moso_proto::health::Status;
 use moso_proto::v1::{
     CountRequest, Explanation, JobList, JobView, ListRequest, LiveCount, Selector, TaskView, WorkerList, WorkersRequest,
 };
@@ -83,7 +84,11 @@ impl ReplyCache {
 /// Data that every user may read.
 impl Visit<'_> {
     pub async fn cluster(&self) -> Result<Cluster, Error> {
-        self.replies.get("cluster", self.replies.client.cluster()).await
+        Ok(self.status().await?.cluster)
+    }
+
+    pub async fn status(&self) -> Result<Status, Error> {
+        self.replies.get("cluster", self.replies.client.status()).await
     }
 
     pub async fn newest_tasks(&self, selector: Selector, limit: u32) -> Result<(Vec<TaskView>, bool), Error> {

@@ -1,6 +1,7 @@
 //! Makes `rustls` configurations from files.
 
 use super::Files;
+use super::validity::Validity;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
@@ -26,14 +27,17 @@ pub(super) struct Loaded {
     pub dial: Arc<ClientConfig>,
     /// This node's certificate, followed by those that lead to the CA.
     pub chain: Vec<CertificateDer<'static>>,
+    pub validity: Validity,
 }
 
 /// Reads the files. An error names the configuration key and the file.
 pub(super) fn load(files: &Files) -> Result<Loaded, String> {
     let provider = Arc::new(ring::default_provider());
-    let roots = Arc::new(roots(&files.ca)?);
+    let trusted = certificates("tls_ca", &files.ca)?;
+    let roots = Arc::new(roots(&files.ca, &trusted)?);
     let chain = certificates("tls_cert", &files.cert)?;
-    let bytes = read("tls_key", &files.key)?;
+    let validity = Validity::of(&chain, &trusted).map_err(|error| wrong("tls_cert", &files.cert, error))?;
+    let bytes = read_pem("tls_key", &files.key)?;
     let key = PrivateKeyDer::from_pem_slice(&bytes).map_err(|error| wrong("tls_key", &files.key, error))?;
     let server = |must: bool| -> Result<ServerConfig, String> {
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
@@ -60,6 +64,7 @@ pub(super) fn load(files: &Files) -> Result<Loaded, String> {
         peer: Arc::new(peer),
         dial: Arc::new(dial),
         chain,
+        validity,
     })
 }
 
@@ -138,16 +143,16 @@ impl ServerCertVerifier for AnyNode {
     }
 }
 
-fn roots(path: &Path) -> Result<RootCertStore, String> {
+fn roots(path: &Path, trusted: &[CertificateDer<'static>]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates("tls_ca", path)? {
-        roots.add(certificate).map_err(|error| wrong("tls_ca", path, error))?;
+    for certificate in trusted {
+        roots.add(certificate.clone()).map_err(|error| wrong("tls_ca", path, error))?;
     }
     Ok(roots)
 }
 
 fn certificates(key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let bytes = read(key, path)?;
+    let bytes = read_pem(key, path)?;
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     match read.map_err(|error| wrong(key, path, error))? {
         none if none.is_empty() => Err(wrong(key, path, "it contains no certificate")),
@@ -155,8 +160,18 @@ fn certificates(key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-/// Reads a file, unless it is too large.
+/// Reads a text file, and returns it in UTF-8.
 pub(crate) fn read(key: &str, path: &Path) -> Result<Vec<u8>, String> {
+    let text = moso_proto::text::decode(&read_bytes(key, path)?);
+    text.map(String::into_bytes).map_err(|error| wrong(key, path, error))
+}
+
+pub(crate) fn read_pem(key: &str, path: &Path) -> Result<Vec<u8>, String> {
+    Ok(moso_proto::text::pem(&read_bytes(key, path)?))
+}
+
+/// Reads a file, unless it is too large.
+fn read_bytes(key: &str, path: &Path) -> Result<Vec<u8>, String> {
     let length = std::fs::metadata(path).map_err(|error| wrong(key, path, error))?.len();
     if length > FILE_BYTES_MAX {
         return Err(wrong(key, path, format!("it has {length} bytes, at most {FILE_BYTES_MAX} are allowed")));

@@ -6,6 +6,7 @@
 pub mod certificate;
 mod load;
 mod stream;
+pub mod validity;
 mod watch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +19,7 @@ pub enum Port {
 #[cfg(test)]
 mod tests;
 
-pub(crate) use load::read as read_file;
+pub(crate) use load::{read as read_file, read_pem};
 pub use stream::{Caller, MaybeTlsStream, ReadSide, WriteSide};
 pub use watch::{LOOK_EVERY, Watched};
 
@@ -31,6 +32,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use validity::{Announcer, Validity};
 
 /// PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +50,7 @@ pub struct Tls {
     loaded: ArcSwap<Loaded>,
     watched: Watched,
     files: Files,
+    announcer: Announcer,
 }
 
 impl Tls {
@@ -57,15 +60,37 @@ impl Tls {
         let watched = Watched::new([&files.ca, &files.cert, &files.key]);
         let loaded = load::load(&files).and_then(|loaded| own(loaded, cluster, node));
         let loaded = loaded.map_err(|reason| Error::Config(vec![reason]))?;
-        Ok(Tls { cluster: cluster.to_owned(), node, loaded: ArcSwap::from_pointee(loaded), watched, files })
+        let (loaded, announcer) = (ArcSwap::from_pointee(loaded), Announcer::default());
+        Ok(Tls { cluster: cluster.to_owned(), node, loaded, watched, files, announcer })
     }
 
-    /// Reads changed files again. If one is invalid, everything stays as it is.
+    /// The validity of the certificates in use.
+    pub fn validity(&self) -> Validity {
+        self.loaded.load().validity
+    }
+
+    /// Reads changed files again, and logs it if a certificate ends soon.
     pub fn refresh(&self) {
-        if !self.watched.changed() {
-            return;
+        if self.watched.changed() {
+            self.reload();
         }
-        match load::load(&self.files).and_then(|loaded| own(loaded, &self.cluster, self.node)) {
+        self.announcer.announce(self.validity());
+    }
+
+    /// Reads the files again. If one is invalid, everything stays as it is.
+    fn reload(&self) {
+        let now_ms = validity::now_ms();
+        let no_worse = |loaded: Loaded| match (loaded.validity.refusal(now_ms), self.validity().refusal(now_ms)) {
+            (Some(refusal), None) => {
+                // It may only be early, so it is tried again.
+                if now_ms < loaded.validity.start_ms {
+                    self.watched.forget();
+                }
+                Err(refusal)
+            }
+            _ => Ok(loaded),
+        };
+        match load::load(&self.files).and_then(|loaded| own(loaded, &self.cluster, self.node)).and_then(no_worse) {
             Ok(loaded) => {
                 self.loaded.store(Arc::new(loaded));
                 tracing::info!(cert = %self.files.cert.display(), "loaded new certificates");
@@ -87,7 +112,8 @@ impl Tls {
     /// Accepts a connection from another node. Returns the node's number, from its certificate.
     pub(crate) async fn accept_peer(&self, stream: TcpStream) -> std::result::Result<(u32, MaybeTlsStream), String> {
         let stream = self.acceptor(Port::Peer).accept(stream).await;
-        let stream = stream.map_err(|error| format!("a connection failed to authenticate as a node: {error}"))?;
+        let stream =
+            stream.map_err(|error| format!("a connection failed to authenticate as a node: {}", explain(&error)))?;
         let node = self.node_of(stream.get_ref().1.peer_certificates())?;
         Ok((node, MaybeTlsStream::tls(TlsStream::Server(stream))))
     }
@@ -98,7 +124,7 @@ impl Tls {
         // Nodes are identified by number, not by address, so this name is not checked.
         let name = ServerName::IpAddress(IpAddr::V4(Ipv4Addr::from([0, 0, 0, 0])));
         let stream = TlsConnector::from(config).connect(name, stream).await;
-        let stream = stream.map_err(|error| format!("it failed to authenticate as a node: {error}"))?;
+        let stream = stream.map_err(|error| format!("it failed to authenticate as a node: {}", explain(&error)))?;
         let node = self.node_of(stream.get_ref().1.peer_certificates())?;
         Ok((node, MaybeTlsStream::tls(TlsStream::Client(stream))))
     }
@@ -120,6 +146,20 @@ impl Tls {
     pub(crate) fn cluster(&self) -> &str {
         &self.cluster
     }
+}
+
+/// A wrong clock looks like a wrong certificate.
+fn explain(error: &std::io::Error) -> String {
+    use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
+    let (what, at) = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(ExpiredContext { not_after, .. })) => ("expired at", not_after),
+        Some(rustls::Error::InvalidCertificate(NotValidYetContext { not_before, .. })) => {
+            ("is not valid before", not_before)
+        }
+        _ => return error.to_string(),
+    };
+    let [at, now] = [at.as_secs() * 1_000, validity::now_ms()].map(validity::time);
+    format!("its certificate {what} {at}, and this machine's clock says {now}")
 }
 
 /// Fails if the certificate belongs to another node.

@@ -6,8 +6,9 @@ use std::time::{Duration, SystemTime};
 
 pub const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// Identifies a file's content by modification time, length and inode.
-type Stamp = Option<(SystemTime, u64, u64)>;
+/// Identifies a file's content by modification time, length and inode, and by the time of any other change, such as
+/// of a mode that made it unreadable.
+type Stamp = Option<(SystemTime, u64, u64, (i64, i64))>;
 
 /// Files, and their stamps when they were last read.
 #[derive(Debug)]
@@ -32,13 +33,18 @@ impl Watched {
         *seen = now;
         changed
     }
+
+    /// Makes the files count as changed.
+    pub fn forget(&self) {
+        self.seen.lock().clear();
+    }
 }
 
 fn stamps(files: &[PathBuf]) -> Vec<Stamp> {
     use std::os::unix::fs::MetadataExt;
     let stamp = |path: &Path| {
         let meta = std::fs::metadata(path).ok()?;
-        Some((meta.modified().ok()?, meta.len(), meta.ino()))
+        Some((meta.modified().ok()?, meta.len(), meta.ino(), (meta.ctime(), meta.ctime_nsec())))
     };
     files.iter().map(|path| stamp(path)).collect()
 }

@@ -217,7 +217,7 @@ impl Admin for AdminApi {
     }
 
     async fn cluster(&self, _: Request<v1::ClusterRequest>) -> Result<Response<v1::ClusterReply>, Status> {
-        let view = self.info.view();
+        let view = self.info.status();
         let json = serde_json::to_string(&view).map_err(|e| Status::internal(e.to_string()))?;
         Ok(Response::new(v1::ClusterReply { json }))
     }

@@ -17,7 +17,7 @@ pub fn folder(path: &Path) -> Result<()> {
 }
 
 pub fn read(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path).map_err(io(path))
+    moso_proto::text::read(path).map_err(io(path))
 }
 
 /// Writes a file that everybody may read.

@@ -1,30 +1,34 @@
 //! `moso cluster`.
 
 use crate::cli::output::{Output, Table};
-use crate::format::text;
+use crate::format::{health, text};
 use anyhow::Result;
 use moso_client::Client;
+use moso_proto::health::Status;
 use moso_proto::view::Cluster;
 
 pub async fn run(client: &Client, out: &Output) -> Result<()> {
-    let cluster = client.cluster().await?;
-    out.show(&cluster, show)
+    out.show(&client.status().await?, show)
 }
 
-fn show(cluster: &Cluster) -> String {
+fn show(status: &Status) -> String {
+    let cluster = &status.cluster;
+    // Last, where the many rows of shards do not push them out of sight.
+    let problems = health::problems(status).into_iter().map(|problem| format!("\n{} {}", problem.text, problem.advice));
     format!(
-        "cluster {}, feature level {}, as node {} sees it\n\n{}\n{}\n{}{}",
+        "cluster {}, feature level {}, as node {} sees it\n\n{}\n{}\n{}{}{}",
         cluster.cluster,
         cluster.feature_level,
         cluster.node,
-        nodes(cluster),
+        nodes(status),
         shards(cluster),
         queues(cluster),
-        rejected(cluster)
+        rejected(cluster),
+        problems.collect::<String>()
     )
 }
 
-fn nodes(cluster: &Cluster) -> String {
+fn nodes(status: &Status) -> String {
     let mut table = Table::new([
         "NODE",
         "UP",
@@ -37,8 +41,11 @@ fn nodes(cluster: &Cluster) -> String {
         "MEMORY",
         "DISK FREE",
         "UPTIME",
+        "CERTIFICATE",
+        "CLOCK",
+        "NOTE",
     ]);
-    for node in &cluster.nodes {
+    for node in &status.cluster.nodes {
         table.row([
             &node.id,
             &if node.up { "yes" } else { "NO" },
@@ -51,9 +58,12 @@ fn nodes(cluster: &Cluster) -> String {
             &text::bytes(node.rss_bytes),
             &text::bytes(node.disk_free_bytes),
             &text::span_ms(node.uptime_s.saturating_mul(1_000)),
+            &health::certificate(status, node),
+            &health::clock_of(status, node),
+            &if status.of(node.id).draining { "draining" } else { "" },
         ]);
     }
-    table.render()
+    table.without_empty("CERTIFICATE").without_empty("CLOCK").without_empty("NOTE").render()
 }
 
 fn shards(cluster: &Cluster) -> String {
@@ -121,7 +131,7 @@ mod tests {
             rejected: vec![Rejected { node: 2, reason: "expired".into(), user: "anna".into(), count: 9 }],
             ..Cluster::default()
         };
-        let text = show(&cluster);
+        let text = show(&Status::new(cluster, 1, Vec::new()));
         let row = |start: &str| text.lines().find(|line| line.trim_start().starts_with(start));
         assert!(row("2 ").unwrap().contains("NO"));
         assert!(row("3 ").unwrap().contains("none") && row("3 ").unwrap().contains("17"));

@@ -1,0 +1,65 @@
+//! What an operator must know of the nodes before it causes harm: the ends of certificates, and wrong clocks.
+
+use crate::view::Cluster;
+use serde::{Deserialize, Serialize};
+
+/// A certificate's end is announced from this long before, ms.
+pub const CERTIFICATE_WARNING_MS: u64 = 30 * 24 * 3_600_000;
+
+/// The state of one node. Older nodes report none of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NodeHealth {
+    /// Number of the node.
+    pub node: u32,
+    /// End of its certificate, Unix time in ms; `None` without TLS.
+    pub certificate_end_ms: Option<u64>,
+    /// End of the certificate of the authority that signed it.
+    pub authority_end_ms: Option<u64>,
+    /// How far its machine's clock is ahead of the cluster's time, ms.
+    pub clock_off_ms: Option<i64>,
+    /// Whether an operator has ordered its replicas to other nodes.
+    pub draining: bool,
+}
+
+/// The cluster with the health of its nodes. As JSON, it is a [`Cluster`] with further keys.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Status {
+    /// Nodes, shards and queues.
+    #[serde(flatten)]
+    pub cluster: Cluster,
+    /// The cluster's time when the node answered, Unix time in ms; `None` from an older node.
+    pub time_ms: Option<u64>,
+    /// An entry for each node; none from an older node.
+    pub health: Vec<NodeHealth>,
+}
+
+impl Status {
+    /// Puts the parts together.
+    pub fn new(cluster: Cluster, time_ms: u64, health: Vec<NodeHealth>) -> Self {
+        Status { cluster, time_ms: Some(time_ms), health }
+    }
+
+    /// Reads a node's answer.
+    ///
+    /// # Errors
+    /// If it is not the JSON of a cluster.
+    pub fn from_json(json: &str) -> serde_json::Result<Self> {
+        // In two passes, because serde cannot read maps with numbers as keys through `flatten`.
+        #[derive(Deserialize)]
+        struct Further {
+            time_ms: Option<u64>,
+            #[serde(default)]
+            health: Vec<NodeHealth>,
+        }
+        let Further { time_ms, health } = serde_json::from_str(json)?;
+        Ok(Status { cluster: serde_json::from_str(json)?, time_ms, health })
+    }
+
+    /// The health of a node, with nothing set if it has not reported any.
+    pub fn of(&self, node: u32) -> NodeHealth {
+        self.health.iter().find(|health| health.node == node).cloned().unwrap_or_default()
+    }
+}

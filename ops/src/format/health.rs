@@ -1,0 +1,131 @@
+//! What is wrong with a cluster, in words.
+
+use super::text;
+use moso_proto::health::{CERTIFICATE_WARNING_MS, NodeHealth, Status};
+use moso_proto::view::NodeView;
+use serde::Serialize;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+/// A clock that is further off is named, ms.
+pub const CLOCK_OFF_MS: u64 = 2_000;
+const RENEW: &str = "Run `moso cluster renew` where the cluster's folder is.";
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Problem {
+    /// What is wrong.
+    pub text: String,
+    /// What to do.
+    pub advice: String,
+    /// Whether it does harm already.
+    pub urgent: bool,
+}
+
+/// The problems of nodes and shards.
+pub fn problems(status: &Status) -> Vec<Problem> {
+    let cluster = &status.cluster;
+    let now_ms = now_ms(status);
+    let mut found: Vec<_> = cluster.nodes.iter().flat_map(|node| of_node(node, &status.of(node.id), now_ms)).collect();
+    let authority = status.health.iter().filter_map(|health| health.authority_end_ms).min();
+    found.extend(authority.and_then(|end_ms| ending("The authority's certificate", end_ms, now_ms, RENEW)));
+    let lost = cluster.shards.iter().filter(|shard| shard.leader == 0).count();
+    if lost > 0 {
+        found.push(Problem {
+            text: format!("{lost} of {} shards have no leader: their jobs wait.", cluster.shards.len()),
+            advice: "Start the nodes that are down: a shard needs most of its replicas.".into(),
+            urgent: true,
+        });
+    }
+    found
+}
+
+pub fn now_ms(status: &Status) -> u64 {
+    status.time_ms.unwrap_or_else(text::now_ms)
+}
+
+fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
+    let id = node.id;
+    let faults = [
+        (!node.up, "does not answer", "Run `moso doctor` on its machine."),
+        (node.disk_low, "has a disk that is nearly full", "Make room on it."),
+        (node.disk_stuck, "has a disk that hangs", "See its machine's kernel log."),
+        (!node.damaged_replicas.is_empty(), "has damaged replicas", "They are replaced; check its disk."),
+    ];
+    let problem = |what: &str, advice: &str, urgent| Problem {
+        text: format!("Node {id} {what}."),
+        advice: advice.to_owned(),
+        urgent,
+    };
+    let mut found: Vec<_> =
+        faults.iter().filter(|(is, ..)| *is).map(|(_, what, advice)| problem(what, advice, true)).collect();
+    let certificate = format!("The certificate of node {id}");
+    found.extend(health.certificate_end_ms.and_then(|end_ms| ending(&certificate, end_ms, now_ms, RENEW)));
+    if let Some(off) = clock(health).filter(|_| node.up) {
+        found.push(problem(&format!("has a clock that is {off}"), "Check the time service of its machine.", false));
+    }
+    found
+}
+
+/// The problem of something that ends within the time of warning.
+pub fn ending(what: &str, end_ms: u64, now_ms: u64, advice: &str) -> Option<Problem> {
+    let urgent = end_ms < now_ms;
+    let text = match urgent {
+        true => format!("{what} expired at {}.", text::time(end_ms)),
+        false => format!("{what} expires in {}, at {}.", left(end_ms, now_ms), text::time(end_ms)),
+    };
+    (end_ms < now_ms.saturating_add(CERTIFICATE_WARNING_MS)).then(|| Problem { text, advice: advice.into(), urgent })
+}
+
+/// The time until an end.
+pub fn left(end_ms: u64, now_ms: u64) -> String {
+    match end_ms.checked_sub(now_ms) {
+        None => "expired".into(),
+        Some(ms) if ms >= 2 * DAY_MS => format!("{} days", ms / DAY_MS),
+        Some(ms) => text::span_ms(ms.div_ceil(1_000).max(1) * 1_000),
+    }
+}
+
+/// How long a node's certificate lasts; empty if that is not known.
+pub fn certificate(status: &Status, node: &NodeView) -> String {
+    status.of(node.id).certificate_end_ms.map(|end_ms| left(end_ms, now_ms(status))).unwrap_or_default()
+}
+
+/// The state of a node's clock; empty if it is not known.
+pub fn clock_of(status: &Status, node: &NodeView) -> String {
+    let health = status.of(node.id);
+    health.clock_off_ms.filter(|_| node.up).map(|_| clock(&health).unwrap_or("right".into())).unwrap_or_default()
+}
+
+fn clock(health: &NodeHealth) -> Option<String> {
+    health.clock_off_ms.filter(|off_ms| off_ms.unsigned_abs() > CLOCK_OFF_MS).map(offset)
+}
+
+/// How far a clock is off, to the second.
+pub fn offset(off_ms: i64) -> String {
+    let span = text::span_ms((off_ms.unsigned_abs() + 500) / 1_000 * 1_000);
+    format!("{span} {}", if off_ms > 0 { "ahead" } else { "behind" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use moso_proto::view::Cluster;
+
+    #[test]
+    fn ends_and_clocks_name_their_node() {
+        let nodes = (1..=4).map(|id| NodeView { id, up: true, ..NodeView::default() }).collect();
+        let health = [(1, 131, 40), (2, 110, 0), (3, 99, -3_600_000)].map(|(node, day, off_ms)| {
+            let mut health = NodeHealth::default();
+            (health.node, health.certificate_end_ms, health.clock_off_ms) = (node, Some(day * DAY_MS), Some(off_ms));
+            health
+        });
+        let status = Status::new(Cluster { nodes, ..Cluster::default() }, 100 * DAY_MS, health.to_vec());
+        let found: Vec<_> = problems(&status).into_iter().map(|problem| (problem.text, problem.urgent)).collect();
+        let wanted = [
+            ("The certificate of node 2 expires in 10 days, at 1970-04-21T00:00:00Z.", false),
+            ("The certificate of node 3 expired at 1970-04-10T00:00:00Z.", true),
+            ("Node 3 has a clock that is 1h behind.", false),
+        ];
+        assert_eq!(found, wanted.map(|(text, urgent)| (text.to_owned(), urgent)));
+        assert_eq!(certificate(&status, &status.cluster.nodes[3]), "", "an older node");
+    }
+}
