@@ -6,10 +6,11 @@ mod connect;
 pub mod exit;
 mod input;
 mod last;
+mod manual;
 mod output;
 mod user;
 
-use admin::{audit, backup, ca, members, policy, queue, rules, settings, shares, up, users};
+use admin::{audit, backup, ca, doctor, members, policy, queue, rules, settings, shares, up, users};
 use anyhow::{Context, Result};
 use clap::builder::Resettable;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -95,11 +96,13 @@ enum Command {
     Watch(watch::Watch),
     #[command(flatten)]
     Act(act::Act),
-    /// Show nodes, shards and queues; add, drain and remove nodes.
+    /// Show nodes, shards and queues; set a cluster up; add, drain and remove nodes.
     Cluster {
         #[command(subcommand)]
         command: Option<members::Cluster>,
     },
+    /// Say what is wrong with this machine or the cluster, and what to do.
+    Doctor(doctor::Doctor),
     #[command(visible_alias = "usage")]
     History(history::History),
     /// Show and fetch the files of tasks.
@@ -123,6 +126,9 @@ enum Command {
         /// Shell to generate it for.
         shell: clap_complete::Shell,
     },
+    /// Write the man pages of all commands to a folder, for packages.
+    #[command(hide = true)]
+    Manual { folder: std::path::PathBuf },
     /// Kill a worker's jobs when it has ended. Workers start this themselves.
     #[command(name = worker::GUARD, hide = true)]
     GuardJobs,
@@ -182,6 +188,9 @@ async fn run_async(mut args: Args) -> Result<()> {
             clap_complete::generate(shell, &mut Args::command(), "moso", &mut script);
             out.raw(&script)
         }
+        Command::Manual { folder } => manual::write(Args::command(), &folder),
+        Command::Doctor(doctor) => doctor.run(&cluster, &out).await,
+        Command::Cluster { command: Some(members::Cluster::Setup(setup)) } => setup.run(&cluster, &out).await,
         Command::Backup(backup) if !backup.needs_cluster() => backup.run(&out),
         Command::History(history) => history.run(&cluster, &out).await,
         // `main` runs the node if nothing precedes this command.
@@ -228,6 +237,8 @@ impl Command {
             | Command::Ca(_)
             | Command::History(_)
             | Command::Token(_)
+            | Command::Doctor(_)
+            | Command::Manual { .. }
             | Command::GuardJobs
             | Command::Completion { .. } => {
                 unreachable!("`run` and `run_async` handle the commands that need no cluster")

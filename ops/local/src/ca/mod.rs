@@ -13,8 +13,9 @@
 //! ```
 
 mod files;
+mod renew;
 
-pub use files::private;
+pub use files::{folder as private_folder, private};
 use files::{public, read};
 use moso_proto::grant::{Grants, Named, Role, Subject, is_name};
 use moso_proto::token::{Claims, SigningKey, ed25519_jwk};
@@ -22,6 +23,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ED25519, SanType,
 };
+pub use renew::{Renewed, certificates_in, days_of};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

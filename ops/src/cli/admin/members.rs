@@ -1,6 +1,6 @@
 //! `moso cluster add-node`, `drain`, `remove-node`, `move`, `rebalance`: the nodes of a cluster and their replicas.
 
-use super::cluster;
+use super::{cluster, setup};
 use crate::cli::input;
 use crate::cli::output::Output;
 use anyhow::{Result, bail};
@@ -20,8 +20,10 @@ const TRIES: u32 = 20;
 pub enum Cluster {
     /// Show nodes, shards and queues.
     Show,
-    /// Admit a new node. Its configuration must have `join = true` and list some nodes of the cluster. Replicas move to
-    /// it automatically.
+    #[command(flatten)]
+    Setup(setup::Setup),
+    /// Admit a new node whose files you write yourself; `add-host` does both. Its configuration must have `join = true`
+    /// and list some nodes of the cluster. Replicas move to it automatically.
     AddNode {
         /// Number of the node; must never have been used before.
         node: u32,
@@ -84,6 +86,7 @@ impl Cluster {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         match self {
             Cluster::Show => cluster::run(client, out).await,
+            Cluster::Setup(_) => unreachable!("these commands find their cluster themselves"),
             Cluster::AddNode { node, api, peer, http, zone } => {
                 let object = Node { api, peer, http, zone, drain: false };
                 client.put_object(kind::NODE, &node.to_string(), &object, Some(0)).await?;

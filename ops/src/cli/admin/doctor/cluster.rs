@@ -1,0 +1,101 @@
+//! Checks of a cluster, as this machine sees it.
+
+use super::reach;
+use super::report::Report;
+use crate::cli::exit;
+use crate::format::{health, text};
+use base64::Engine as _;
+use moso_client::{Client, ClientOptions, ConnectError, Discovery, Token};
+use moso_proto::health::Status;
+use moso_proto::pool::is_pool;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum number of queues that are named.
+const QUEUES_MAX: usize = 5;
+
+pub async fn connect(cluster: &Discovery) -> Result<Client, ConnectError> {
+    cluster.connect(ClientOptions { retry_budget: PATIENCE, ..ClientOptions::default() }).await
+}
+
+/// Says why `who` cannot use the cluster.
+pub async fn refused(who: &str, cluster: &Discovery, error: ConnectError, report: &mut Report) {
+    let error = anyhow::Error::new(error);
+    report.problem(format!("{who} cannot use the cluster: {}.", exit::explain(&error)), "");
+    reach::faults(&cluster.addresses).await.into_iter().for_each(|(text, advice)| report.problem(text, advice));
+}
+
+/// Warns if the client's token or certificate ends soon.
+pub fn credentials(whose: &str, client: &Client, report: &mut Report) {
+    let (options, now_ms) = (client.options(), text::now_ms());
+    let token = match &options.token {
+        Some(Token::File(path)) => moso_proto::text::read(path).ok(),
+        Some(Token::Text(token)) => Some(token.reveal().to_owned()),
+        None => None,
+    };
+    // Short tokens are renewed by programs, or meant to end.
+    let long =
+        token.as_deref().and_then(lifetime_ms).filter(|(start, end)| end.saturating_sub(*start) >= 7 * 86_400_000);
+    if let Some((_, end_ms)) = long.filter(|(start, end)| now_ms > end - (end - start) / 4) {
+        let advice = "`moso cluster renew` or `moso token create` makes a new one.";
+        report.extend(health::ending(&format!("{whose} token"), end_ms, now_ms, advice));
+    }
+    let pem = options.tls.as_ref().and_then(|tls| moso_proto::text::read(&tls.identity.as_ref()?.0).ok());
+    if let Some(own) = pem.and_then(|pem| moso_local::ca::certificates_in(&pem).ok()?.into_iter().next()) {
+        let advice = "`moso ca user` makes a new one.";
+        report.extend(health::ending(&format!("{whose} certificate"), own.end_ms, now_ms, advice));
+    }
+}
+
+/// When a token was issued and when it ends.
+fn lifetime_ms(token: &str) -> Option<(u64, u64)> {
+    let json = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let claims: serde_json::Value = serde_json::from_slice(&json).ok()?;
+    let ms = |claim: &str| claims[claim].as_u64()?.checked_mul(1_000);
+    ms("iat").zip(ms("exp"))
+}
+
+pub async fn check(client: &Client, report: &mut Report) {
+    let asked = Instant::now();
+    let status = match client.status().await {
+        Ok(status) => status,
+        Err(error) => return report.problem(format!("The cluster does not say how it is: {error}."), ""),
+    };
+    own_clock(&status, asked.elapsed(), report);
+    let cluster = &status.cluster;
+    let up: Vec<_> = cluster.nodes.iter().filter(|node| node.up).collect();
+    report.ok(format!(
+        "The cluster {} answers: {} of {} nodes are up.",
+        cluster.cluster,
+        up.len(),
+        cluster.nodes.len()
+    ));
+    report.extend(health::problems(&status));
+    for (text, advice) in reach::faults(up.iter().map(|node| &node.api)).await {
+        report.problem(format!("{text} The cluster says that this node is up, and clients call every node."), advice);
+    }
+    let versions: BTreeSet<_> = up.iter().map(|node| node.version.as_str()).filter(|name| !name.is_empty()).collect();
+    if versions.len() > 1 {
+        let versions = versions.into_iter().collect::<Vec<_>>().join(", ");
+        report.warning(format!("The nodes run the versions {versions}."), "New features come once all are upgraded.");
+    }
+    let single = cluster.shards.iter().filter(|shard| shard.shard != 0 && shard.replicas.len() == 1).count();
+    if single > 0 && cluster.nodes.len() >= 3 {
+        report.warning(format!("{single} shards are on one disk only."), "Run `moso settings set replicas 3`.");
+    }
+    let queues = cluster.queues.iter().filter(|queue| !is_pool(&queue.queue));
+    for queue in queues.filter(|queue| queue.ready > 0 && queue.leased + queue.waiting_workers == 0).take(QUEUES_MAX) {
+        let text = format!("{} jobs wait in the queue {}, and none runs.", queue.ready, queue.queue);
+        report.warning(text, "`moso explain JOB` says why.");
+    }
+}
+
+fn own_clock(status: &Status, took: Duration, report: &mut Report) {
+    let Some(time_ms) = status.time_ms else { return };
+    let off_ms = text::now_ms() as i64 - time_ms as i64;
+    if off_ms.unsigned_abs() > health::CLOCK_OFF_MS + took.as_millis() as u64 {
+        let text = format!("This machine's clock is {}, compared with the cluster's.", health::offset(off_ms));
+        report.warning(text, "Check the time services here and on the nodes.");
+    }
+}

@@ -1,0 +1,111 @@
+//! Checks of the node, the worker and the pages that are installed on this machine.
+
+use super::reach;
+use super::report::{Report, Verdict};
+use crate::cli::admin::setup::{ETC, Service, check_as_node, host};
+use anyhow::{Context, Result, bail};
+use moso_client::Discovery;
+use moso_node::config::{Cli, Config};
+use nix::unistd::User;
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(5);
+
+pub fn read(file: &Path) -> Result<Config> {
+    Ok(Config::read(&Cli { config: Some(file.to_owned()), ..Cli::default() }, std::env::vars())?)
+}
+
+/// Asks the node's `/readyz`.
+pub async fn ready(config: &Config) -> Result<()> {
+    let mut address: SocketAddr = config.http.parse()?;
+    if address.ip().is_unspecified() {
+        address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+    }
+    // Nothing secret is sent, and a node with an expired certificate must be able to say so.
+    let client = reqwest::Client::builder().danger_accept_invalid_certs(true).no_proxy().timeout(PATIENCE).build()?;
+    let scheme = if config.insecure { "http" } else { "https" };
+    let reply = client.get(format!("{scheme}://{address}/readyz")).send().await;
+    let reply = reply.ok().with_context(|| format!("it does not answer at {address}"))?;
+    match reply.status().is_success() {
+        true => Ok(()),
+        false => bail!("{}", reply.text().await?.trim()),
+    }
+}
+
+pub async fn node(file: &Path, report: &mut Report) {
+    let path = file.display();
+    if std::fs::File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+        return report.warning(format!("The node was not checked: you may not read {path}."), "Run this with sudo.");
+    }
+    files(file, report);
+    let Ok(config) = read(file) else { return };
+    let node = config.node;
+    match ready(&config).await {
+        Ok(()) => report.ok(format!("Node {node} on this machine is ready.")),
+        Err(why) => report.problem(
+            format!("Node {node} on this machine is not ready: {why}."),
+            "See `systemctl status moso-node` and `journalctl -u moso-node`.",
+        ),
+    }
+    let others = config.members.iter().filter(|member| member.node != node);
+    for (text, advice) in reach::faults(others.map(|member| &member.peer)).await {
+        report.warning(format!("{text} {path} has it as another node's."), advice);
+    }
+    if let Some(own) = config.own_member().filter(|_| config.members.len() > 1) {
+        own_name(&own.peer, &config.peer, report);
+    }
+}
+
+/// As root, this looks at the installed files with the rights of the node.
+fn files(file: &Path, report: &mut Report) {
+    let is_installed = nix::unistd::geteuid().is_root() && file.starts_with(ETC);
+    let account = User::from_name(Service::Node.account().0).ok().flatten().filter(|_| is_installed);
+    let checked = match account {
+        Some(account) => check_as_node(file, &account),
+        None => {
+            std::process::Command::new("/proc/self/exe").args(["node", "--check-config", "--config"]).arg(file).output()
+        }
+    };
+    match checked {
+        Err(error) => report.problem(format!("Cannot check {}: {error}.", file.display()), ""),
+        Ok(checked) => {
+            let said = String::from_utf8_lossy(&checked.stderr);
+            let (warnings, mistakes): (Vec<_>, Vec<_>) = said.lines().partition(|line| line.contains("warning: "));
+            for line in warnings {
+                report.add(Verdict::Warning, line.split_once("warning: ").map_or(line, |(_, text)| text), "");
+            }
+            match checked.status.success() {
+                true => report.ok(format!("{} and the files that it names are valid.", file.display())),
+                false => report.problem(mistakes.join("\n").trim_start_matches("moso-node: "), ""),
+            }
+        }
+    }
+}
+
+/// A node that listens on loopback is reached by no other machine, although it seems fine from its own.
+fn own_name(member: &str, listens: &str, report: &mut Report) {
+    let on_loopback = listens.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+    if on_loopback && !moso_client::is_loopback(member) {
+        let port = host::split(listens).map_or(0, |(_, port)| port);
+        let advice = format!("Set peer = \"0.0.0.0:{port}\", and likewise api and http.");
+        report.warning(format!("Other nodes call {member}, but this one listens only at {listens}."), advice);
+    }
+}
+
+/// The settings with which an installed worker or the pages connect; `None` if there are none that may be read.
+pub fn settings_of(service: Service) -> Option<Discovery> {
+    let text = moso_proto::text::read(Path::new(ETC).join(service.config())).ok()?;
+    let value = |name: &str| {
+        let values = text.lines().filter_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
+        values.map(|value| value.trim().trim_matches(['"', '\''])).rfind(|value| !value.is_empty())
+    };
+    let mut cluster = Discovery::default();
+    cluster.addresses = value("MOSO_CONNECT")?.split(',').map(str::to_owned).collect();
+    [cluster.ca, cluster.token_file, cluster.cert, cluster.key] =
+        ["MOSO_CA", "MOSO_TOKEN_FILE", "MOSO_CERT", "MOSO_KEY"].map(|name| value(name).map(Into::into));
+    cluster.token = value("MOSO_TOKEN").map(|token| moso_client::Secret::new(token.to_owned()));
+    Some(cluster)
+}

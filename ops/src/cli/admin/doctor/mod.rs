@@ -1,0 +1,70 @@
+//! `moso doctor`.
+
+mod cluster;
+mod machine;
+mod reach;
+mod report;
+
+use super::setup::{ETC, Service};
+use crate::cli::output::Output;
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use moso_client::{ConnectError, Discovery};
+use report::{Report, Verdict};
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Args)]
+pub struct Doctor {
+    /// Configuration file of the node on this machine. Default: /etc/moso/node.toml, if it exists.
+    #[arg(long, env = "MOSO_NODE_CONFIG", value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Only ask whether that node is ready; for health checks.
+    #[arg(long)]
+    ready: bool,
+}
+
+impl Doctor {
+    pub async fn run(self, own: &Discovery, out: &Output) -> Result<()> {
+        let installed = Path::new(ETC).join(Service::Node.config());
+        if self.ready {
+            let config = machine::read(self.config.as_ref().unwrap_or(&installed))?;
+            machine::ready(&config).await.context("the node is not ready")?;
+            return out.show(&serde_json::json!({ "ready": true }), |_| "ready".to_owned());
+        }
+        let mut report = Report::default();
+        let node = self.config.or(installed.exists().then_some(installed));
+        if let Some(file) = &node {
+            machine::node(file, &mut report).await;
+        }
+        clusters(own, node.is_some(), &mut report).await;
+        out.show(&report, Report::render)?;
+        match report.count(Verdict::Problem) {
+            0 => Ok(()),
+            1 => bail!("1 problem"),
+            count => bail!("{count} problems"),
+        }
+    }
+}
+
+/// Connects as the user and as each installed service, and checks the cluster through the first that can.
+async fn clusters(own: &Discovery, has_node: bool, report: &mut Report) {
+    let services = [(Service::Worker, "The worker", "The worker's"), (Service::Web, "moso-web", "moso-web's")];
+    let services = services.map(|(service, who, whose)| Some((machine::settings_of(service)?, who, whose)));
+    let is_server = has_node || services.iter().any(Option::is_some);
+    let mut first = None;
+    for (settings, who, whose) in [(own.clone(), "You", "Your")].into_iter().chain(services.into_iter().flatten()) {
+        match cluster::connect(&settings).await {
+            Ok(client) => {
+                report.ok(format!("{who} can use the cluster at {}.", client.addresses().join(", ")));
+                cluster::credentials(whose, &client, report);
+                first.get_or_insert(client);
+            }
+            // Root is seldom logged in.
+            Err(ConnectError::NoCluster(_)) if is_server => {}
+            Err(error) => cluster::refused(who, &settings, error, report).await,
+        }
+    }
+    if let Some(client) = first {
+        cluster::check(&client, report).await;
+    }
+}

@@ -1,0 +1,157 @@
+//! `moso cluster deploy`: runs `moso cluster install` on other machines.
+
+use super::files::{Files, Service};
+use super::folder::Folder;
+use super::host;
+use crate::cli::output::Output;
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use serde::Serialize;
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+/// Lists the hosts to which a folder was deployed, so that renewed files reach them too.
+const DEPLOYED: &str = ".hosts";
+/// ssh's exit code for its own errors, and a shell's for a command that it does not find.
+const SSH_FAILED: i32 = 255;
+const NOT_FOUND: i32 = 127;
+
+#[derive(Debug, Args)]
+pub struct Deploy {
+    /// Folder that `moso cluster init` has written.
+    folder: PathBuf,
+    /// The hosts of nodes. If no host is named: all, and those that got the files of workers or pages before.
+    #[arg(value_delimiter = ',', value_parser = host::parse, value_name = "HOST")]
+    hosts: Vec<String>,
+    /// Machines that get the files of workers. Start them there with `systemctl enable --now moso-worker@QUEUE`.
+    #[arg(long, value_delimiter = ',', value_parser = host::parse, value_name = "HOST,…")]
+    workers: Vec<String>,
+    /// Machine on which the pages are started.
+    #[arg(long, value_parser = host::parse, value_name = "HOST")]
+    web: Option<String>,
+    /// Replace files that were changed on a host, and those of another cluster.
+    #[arg(long)]
+    overwrite: bool,
+    #[command(flatten)]
+    ssh: Ssh,
+}
+
+#[derive(Debug, Args)]
+pub struct Ssh {
+    /// Command that runs a command on a host, such as 'ssh -l root -p 2222'. That account must be root, or may use sudo
+    /// without a password.
+    #[arg(long, default_value = "ssh", value_name = "COMMAND")]
+    ssh: String,
+}
+
+/// A folder, and the host that gets it.
+#[derive(Debug, Serialize)]
+pub struct Target {
+    host: String,
+    folder: PathBuf,
+}
+
+impl Deploy {
+    pub fn run(self, out: &Output) -> Result<()> {
+        let targets = self.targets(&Folder::open(&self.folder)?)?;
+        let options: &[&str] = if self.overwrite { &["--start", "--overwrite"] } else { &["--start"] };
+        self.ssh.send_all(&targets, options)?;
+        out.show(&targets, |_| "All files are installed. `moso doctor` checks the cluster.".to_owned())
+    }
+
+    fn targets(&self, folder: &Folder) -> Result<Vec<Target>> {
+        if self.hosts.is_empty() && self.workers.is_empty() && self.web.is_none() {
+            return everywhere(folder);
+        }
+        let nodes = folder.nodes()?;
+        if let Some(host) = self.hosts.iter().find(|host| nodes.iter().all(|(known, _)| known != *host)) {
+            bail!(
+                "{host} has no folder in {}: `moso cluster add-host` writes one",
+                folder.path.join("hosts").display()
+            );
+        }
+        if let Some(host) = &self.web {
+            let pem = moso_proto::text::read(folder.of_web().join("web.pem")).unwrap_or_default();
+            let names = moso_local::ca::certificates_in(&pem).unwrap_or_default().into_iter().flat_map(|one| one.hosts);
+            let names: Vec<_> = names.collect();
+            if !names.contains(host) {
+                eprintln!(
+                    "moso: browsers must reach {host} as {}, which the pages' certificate names",
+                    names.join(" or ")
+                );
+            }
+        }
+        let target = |host: &String, folder| Target { host: host.clone(), folder };
+        let nodes = self.hosts.iter().map(|host| target(host, folder.of_host(host)));
+        let workers = self.workers.iter().map(|host| target(host, folder.of_workers()));
+        Ok(nodes.chain(workers).chain(self.web.iter().map(|host| target(host, folder.of_web()))).collect())
+    }
+}
+
+/// All nodes, and the hosts that got the files of workers or pages.
+pub fn everywhere(folder: &Folder) -> Result<Vec<Target>> {
+    let nodes = folder.nodes()?.into_iter();
+    let mut targets: Vec<_> = nodes.map(|(host, _)| Target { folder: folder.of_host(&host), host }).collect();
+    for folder in [folder.of_workers(), folder.of_web()] {
+        targets.extend(deployed(&folder).into_iter().map(|host| Target { host, folder: folder.clone() }));
+    }
+    match targets.iter().find_map(|target| Some((target, host::parse(&target.host).err()?))) {
+        Some((Target { host, folder }, why)) => bail!("{host:?} of {}: {why}", folder.display()),
+        None => Ok(targets),
+    }
+}
+
+fn deployed(folder: &std::path::Path) -> Vec<String> {
+    moso_proto::text::read(folder.join(DEPLOYED)).unwrap_or_default().split_whitespace().map(str::to_owned).collect()
+}
+
+impl Ssh {
+    /// Goes on after a failure, because a host that is down must not keep new certificates from the others.
+    pub fn send_all(&self, targets: &[Target], options: &[&str]) -> Result<()> {
+        let mut failed = Vec::new();
+        for target in targets {
+            eprintln!("{}:", target.host);
+            if let Err(error) = self.send(target, options) {
+                eprintln!("moso: {}: {error:#}", target.host);
+                failed.push(target.host.as_str());
+            }
+        }
+        match failed[..] {
+            [] => Ok(()),
+            _ => bail!(
+                "not done on {}: mend that, and run `moso cluster deploy`; a repeat does no harm",
+                failed.join(", ")
+            ),
+        }
+    }
+
+    /// The files travel on standard input, so that no key is left in a home folder or seen among the arguments.
+    fn send(&self, Target { host, folder }: &Target, options: &[&str]) -> Result<()> {
+        let files = Files::read(folder)?;
+        // sudo has a PATH of its own, which lacks /usr/local/bin on RHEL.
+        let remote = format!(
+            "sh -c 'm=$(command -v moso) || exit {NOT_FOUND}; s=; [ \"$(id -u)\" = 0 ] || s=\"sudo -n\"; \
+             exec $s \"$m\" cluster install - {}'",
+            options.join(" ")
+        );
+        let mut command = Command::new("sh");
+        command.args(["-c", &format!("exec {} \"$@\"", self.ssh), "sh", host, &remote]);
+        let mut child = command.stdin(Stdio::piped()).stdout(std::io::stderr()).spawn().context("cannot run sh")?;
+        // If the command does not read them, its exit code says why.
+        let _ =
+            child.stdin.take().map(|mut stdin| stdin.write_all(serde_json::json!(files.texts).to_string().as_bytes()));
+        match child.wait()?.code() {
+            Some(0) => {}
+            Some(SSH_FAILED) => bail!("`{} {host}` does not work; see --ssh", self.ssh),
+            Some(NOT_FOUND) => bail!("moso is not installed there, or `{}` is not installed here", self.ssh),
+            _ => bail!("the installation failed, as it says above"),
+        }
+        let mut hosts = deployed(folder);
+        if files.service != Service::Node && !hosts.contains(host) {
+            hosts.push(host.clone());
+            moso_local::ca::private(&folder.join(DEPLOYED), &(hosts.join("\n") + "\n"))?;
+        }
+        Ok(())
+    }
+}

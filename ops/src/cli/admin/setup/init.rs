@@ -1,0 +1,132 @@
+//! `moso cluster init`.
+
+use super::folder::{self, Folder, Founding};
+use super::host;
+use crate::cli::exit::Usage;
+use crate::cli::output::Output;
+use crate::format::text;
+use anyhow::Result;
+use clap::{Args, value_parser};
+use moso_node::config::{Config, Member};
+use serde_json::json;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+#[derive(Debug, Args)]
+pub struct Init {
+    /// Name of the cluster.
+    name: String,
+    /// Names or IP addresses of the nodes' machines, at which users, workers and the other nodes reach them. Three
+    /// survive the loss of one.
+    #[arg(long, required = true, value_delimiter = ',', value_parser = host::parse, value_name = "HOST,…")]
+    hosts: Vec<String>,
+    /// A zone for each host. Machines of one zone fail together, so replicas go to different ones.
+    #[arg(long, value_delimiter = ',', value_parser = folder::plain, value_name = "ZONE,…")]
+    zones: Vec<String>,
+    /// Number of shards, which can never be changed.
+    #[arg(long, default_value_t = Config::default().shards, value_parser = value_parser!(u16).range(1..=4_095))]
+    shards: u16,
+    /// Folder for the history of ended jobs, which all hosts share. Without it none is kept.
+    #[arg(long, value_parser = shared_folder, value_name = "DIR")]
+    history: Option<String>,
+    /// Port for users and workers. The next two are for other nodes and for monitoring.
+    #[arg(long, default_value_t = 7400, value_parser = value_parser!(u16).range(1..=65_533))]
+    port: u16,
+    /// Address at which the nodes listen, such as :: for IPv6 too. Default: all IPv4 addresses, for hosts with names.
+    #[arg(long, value_name = "IP")]
+    listen: Option<IpAddr>,
+    /// A further name of all nodes, such as that of a load balancer; may be repeated.
+    #[arg(long, value_delimiter = ',', value_parser = host::parse, value_name = "HOST")]
+    alias: Vec<String>,
+    /// Host that will serve the pages for browsers. Default: the first.
+    #[arg(long, value_parser = host::parse, value_name = "HOST")]
+    web: Option<String>,
+    /// Days until certificates and tokens expire.
+    #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=3_650))]
+    days: u32,
+    /// Folder to write. Default: the cluster's name.
+    #[arg(long, value_name = "DIR")]
+    folder: Option<PathBuf>,
+}
+
+fn shared_folder(text: &str) -> Result<String, String> {
+    let hidden =
+        ["/home", "/root", "/tmp", "/var/tmp"].into_iter().find(|top| std::path::Path::new(text).starts_with(top));
+    match hidden {
+        Some(top) => Err(format!("the node's systemd unit hides {top} from it: choose a folder elsewhere")),
+        None if text.starts_with('/') => folder::plain(text),
+        None => Err("expected a path that begins with /".into()),
+    }
+}
+
+pub fn member(node: u32, host: &str, [api, peer, http]: [u16; 3], zone: &str) -> Member {
+    let [api, peer, http] = [api, peer, http].map(|port| host::address(host, port));
+    Member { node, api, peer, http, zone: zone.to_owned() }
+}
+
+impl Init {
+    pub fn run(self, out: &Output) -> Result<()> {
+        let members = self.members()?;
+        let folder = Folder::create(self.folder.as_deref().unwrap_or(self.name.as_ref()), &self.name)?;
+        if let Err(error) = self.write(&folder, &members) {
+            // It was empty, and half a folder would stand in the way of the next try.
+            for entry in std::fs::read_dir(&folder.path)?.flatten() {
+                let _ = std::fs::remove_dir_all(entry.path()).or_else(|_| std::fs::remove_file(entry.path()));
+            }
+            return Err(error);
+        }
+        let hosts = self.hosts.iter().zip(&members);
+        let hosts =
+            hosts.map(|(host, member)| json!({ "node": member.node, "host": host, "folder": folder.of_host(host) }));
+        let result = json!({
+            "cluster": self.name, "folder": folder.path, "ca": folder.authority.ca(), "token": folder.operator_token(),
+            "hosts": hosts.collect::<Vec<_>>(), "worker": folder.of_workers(), "web": folder.of_web(),
+        });
+        out.show(&result, |_| self.advice(&folder, &members))
+    }
+
+    fn members(&self) -> Result<Vec<Member>> {
+        let (hosts, zones) = (&self.hosts, &self.zones);
+        if let Some((_, host)) = hosts.iter().enumerate().find(|(index, host)| hosts[..*index].contains(host)) {
+            return Err(Usage(format!("--hosts names {host} twice: each node needs a machine of its own")).into());
+        }
+        if !zones.is_empty() && zones.len() != hosts.len() {
+            let counts = format!("--zones has {} entries and --hosts {}", zones.len(), hosts.len());
+            return Err(Usage(format!("{counts}: give a zone for each host, in the same order")).into());
+        }
+        let ports = [self.port, self.port + 1, self.port + 2];
+        let zone = |index: usize| zones.get(index).map_or("", String::as_str);
+        Ok(hosts.iter().enumerate().map(|(index, host)| member(index as u32 + 1, host, ports, zone(index))).collect())
+    }
+
+    fn write(&self, folder: &Folder, members: &[Member]) -> Result<()> {
+        let (replicas, history) = (if members.len() < 3 { 1 } else { 3 }, self.history.as_deref());
+        let founding = Founding { members, shards: self.shards, replicas, history };
+        for (host, member) in self.hosts.iter().zip(members) {
+            let listen = self.listen.map_or_else(|| host::listen(host), |address| address.to_string());
+            let config = folder::node_file(&self.name, member, &listen, &founding);
+            folder.write_node(host, member.node, &config, &self.alias, self.days)?;
+        }
+        folder.write_workers(members)?;
+        folder.write_web(self.web.as_ref().unwrap_or(&self.hosts[0]), members, history, self.days)?;
+        folder.distribute(self.days)
+    }
+
+    fn advice(&self, folder: &Folder, members: &[Member]) -> String {
+        let word = |path: &std::path::Path| text::shell_word(&path.to_string_lossy());
+        let (path, ca, token) = (word(&folder.path), word(&folder.authority.ca()), word(&folder.operator_token()));
+        let alone = match members.len() {
+            1 | 2 => "With fewer than three hosts, each job is on one disk only.\n",
+            _ => "",
+        };
+        format!(
+            "created the cluster {} in {path}. Keep this folder safe: whoever has it controls the cluster.\n{alone}\n\
+             Install moso on each host, then start the nodes and log in:\n\n    moso cluster deploy {path}\n    \
+             moso login {} --ca {ca} --token-file {token}\n\n\
+             Without ssh, copy {path}/hosts/HOST to each host, and run `moso cluster install FOLDER --start` there as root.\n\
+             Likewise {path}/worker is for the machines of workers, and {path}/web for that of the pages.",
+            self.name,
+            text::shell_word(&members[0].api)
+        )
+    }
+}

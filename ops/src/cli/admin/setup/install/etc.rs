@@ -1,0 +1,177 @@
+//! Changes `/etc/moso` as a whole or not at all, and keeps what the operator has changed there.
+
+use crate::cli::admin::setup::files::{Files, Service};
+use anyhow::{Context, Result, bail};
+use std::fs::{DirBuilder, File, Permissions};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+/// Has the files as they were installed last, to tell who has changed one since.
+const INSTALLED: &str = ".installed";
+const CA: &str = "ca.pem";
+const OVERWRITE: &str = "Nothing was changed; --overwrite replaces it";
+
+pub struct Plan {
+    folder: PathBuf,
+    changes: Vec<Change>,
+    is_update: bool,
+}
+
+struct Change {
+    name: String,
+    before: Option<String>,
+    text: String,
+}
+
+impl Plan {
+    pub fn new(folder: &Path, files: &Files, overwrite: bool) -> Result<Plan> {
+        let mut changes = Vec::new();
+        for (name, text) in files.texts.iter().filter(|(name, _)| *name != files.service.unit().0) {
+            let path = folder.join(name);
+            let (before, installed) = (read(&path)?, read(&folder.join(INSTALLED).join(name))?);
+            match &before {
+                Some(before) if name == CA && !overwrite => same_authority(&path, before, text)?,
+                Some(before) if name == Service::Node.config() => same_node(&path, before, text)?,
+                _ => {}
+            }
+            let is_edited = before.as_ref().is_some_and(|before| before != text) && before != installed;
+            if is_edited && !overwrite && !is_credential(name) {
+                if installed.as_ref() == Some(text) {
+                    continue;
+                }
+                let path = path.display();
+                bail!("{path} was changed on this machine, and differs from the new one: merge the two. {OVERWRITE}");
+            }
+            changes.push(Change { name: name.clone(), before, text: text.clone() });
+        }
+        let is_update = folder.join(files.service.config()).exists();
+        Ok(Plan { folder: folder.to_owned(), changes, is_update })
+    }
+
+    pub fn is_update(&self) -> bool {
+        self.is_update
+    }
+
+    pub fn changed(&self) -> Vec<&str> {
+        let changed = self.changes.iter().filter(|change| change.before.as_ref() != Some(&change.text));
+        changed.map(|change| change.name.as_str()).collect()
+    }
+
+    pub fn replaces(&self, name: &str) -> bool {
+        self.is_update && self.changed().contains(&name)
+    }
+
+    /// Writes the files for a group to read. If that or `check` fails, the old ones are put back.
+    pub fn apply(&self, group: u32, check: impl FnOnce() -> Result<()>) -> Result<()> {
+        let installed = self.folder.join(INSTALLED);
+        if !self.folder.exists() {
+            std::fs::create_dir_all(&self.folder)?;
+            // Several accounts read in it, whatever root's umask is.
+            std::fs::set_permissions(&self.folder, Permissions::from_mode(0o755))?;
+        }
+        DirBuilder::new().recursive(true).mode(0o700).create(&installed)?;
+        let put = |name: &str, text: &str| match name {
+            CA => write(&self.folder.join(name), text, 0o644, None),
+            _ => write(&self.folder.join(name), text, 0o640, Some(group)),
+        };
+        let written = self.changes.iter().try_for_each(|change| put(&change.name, &change.text));
+        if let Err(error) = written.and_then(|()| check()) {
+            for Change { name, before, .. } in &self.changes {
+                match before {
+                    Some(text) => put(name, text)?,
+                    None => drop(std::fs::remove_file(self.folder.join(name))),
+                }
+            }
+            return Err(error.context(format!("{} stays as it was", self.folder.display())));
+        }
+        let mut settings = self.changes.iter().filter(|change| !is_credential(&change.name));
+        settings.try_for_each(|change| write(&installed.join(&change.name), &change.text, 0o600, None))
+    }
+}
+
+/// Whether the authority writes this file, so that the newest always counts.
+fn is_credential(name: &str) -> bool {
+    let pairs = ["node.pem", "node.key", "web.pem", "web.key", "worker.token", "web.token"];
+    pairs.contains(&name) || [CA, "token-keys.json", "session-keys.json"].contains(&name)
+}
+
+/// Otherwise a second `moso cluster init` would cut a running node off from the others.
+fn same_authority(path: &Path, before: &str, text: &str) -> Result<()> {
+    let [before, new] = [before, text].map(|pem| moso_local::ca::certificates_in(pem).unwrap_or_default());
+    if before.is_empty() || before.iter().any(|old| new.iter().any(|new| new.key == old.key)) {
+        return Ok(());
+    }
+    bail!("{} is of another cluster, or of another `moso cluster init`. {OVERWRITE}", path.display())
+}
+
+/// A node cannot start on the data of another.
+fn same_node(path: &Path, before: &str, text: &str) -> Result<()> {
+    let (Ok(before), Ok(new)) = (before.parse::<toml::Table>(), text.parse::<toml::Table>()) else { return Ok(()) };
+    let data = before.get("data").and_then(|data| data.as_str()).unwrap_or_default();
+    let entries = std::fs::read_dir(data).into_iter().flatten().flatten();
+    let has_data = entries.map(|entry| entry.file_name()).any(|name| name != "lost+found");
+    let [was, is] = [&before, &new].map(|table| {
+        let [node, cluster] =
+            ["node", "cluster"].map(|key| table.get(key).map(ToString::to_string).unwrap_or_default());
+        format!("node {node} of {cluster}")
+    });
+    if was != is && has_data && before.get("data") == new.get("data") {
+        let path = path.display();
+        bail!(
+            "{path} is for {was}, and these files are for {is}. If that node has left its cluster, stop it and empty {data}"
+        );
+    }
+    Ok(())
+}
+
+fn read(path: &Path) -> Result<Option<String>> {
+    match moso_proto::text::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
+/// Replaces a file at once, so that a running program reads the old one or the new one.
+pub fn write(path: &Path, text: &str, mode: u32, group: Option<u32>) -> Result<()> {
+    let new = path.with_added_extension("new");
+    let write = || {
+        let _ = std::fs::remove_file(&new);
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
+        file.write_all(text.as_bytes())?;
+        fchown(&file, None, group)?;
+        file.set_permissions(Permissions::from_mode(mode))?;
+        file.sync_all()?;
+        std::fs::rename(&new, path)
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn install(folder: &Path, env: &str, token: &str, check: Result<()>) -> Result<[String; 2]> {
+        let texts = [("worker.env", env), ("worker.token", token)].map(|(name, text)| (name.into(), text.into()));
+        Plan::new(folder, &Files::new(texts.into())?, false)?.apply(nix::unistd::getegid().as_raw(), || check)?;
+        Ok(now(folder))
+    }
+
+    fn now(folder: &Path) -> [String; 2] {
+        ["worker.env", "worker.token"].map(|name| std::fs::read_to_string(folder.join(name)).unwrap())
+    }
+
+    #[test]
+    fn changes_on_the_machine_are_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let folder = folder.path();
+        assert_eq!(install(folder, "a", "1", Ok(())).unwrap(), ["a", "1"]);
+        assert_eq!(install(folder, "b", "2", Ok(())).unwrap(), ["b", "2"]);
+        assert!(install(folder, "c", "3", Err(anyhow::anyhow!("invalid"))).is_err());
+        assert_eq!(now(folder), ["b", "2"]);
+        std::fs::write(folder.join("worker.env"), "edited").unwrap();
+        assert_eq!(install(folder, "b", "4", Ok(())).unwrap(), ["edited", "4"]);
+        assert!(install(folder, "c", "5", Ok(())).unwrap_err().to_string().contains("merge the two"));
+        assert_eq!(now(folder), ["edited", "4"]);
+    }
+}

@@ -1,0 +1,70 @@
+//! `moso cluster install`: puts the files of a node, a worker or the pages in place on this machine.
+
+mod etc;
+mod system;
+
+pub use system::check_as_node;
+
+use super::files::{ETC, Files, Service};
+use crate::cli::output::Output;
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Args)]
+pub struct Install {
+    /// One of the folders hosts/HOST, worker and web that `moso cluster init` has written. Delete it afterwards.
+    folder: PathBuf,
+    /// Also start the node or the pages, now and at each boot.
+    #[arg(long)]
+    start: bool,
+    /// Replace files that were changed on this machine, and those of another cluster.
+    #[arg(long)]
+    overwrite: bool,
+}
+
+impl Install {
+    pub fn run(self, out: &Output) -> Result<()> {
+        let files = match self.folder.to_str() {
+            // From `moso cluster deploy`.
+            Some("-") => Files::new(serde_json::from_reader(std::io::stdin()).context("expected files in JSON")?)?,
+            _ => Files::read(&self.folder)?,
+        };
+        if !nix::unistd::geteuid().is_root() {
+            bail!("only root can write to {ETC} and create accounts: run this with sudo");
+        }
+        let service = files.service;
+        let plan = etc::Plan::new(Path::new(ETC), &files, self.overwrite)?;
+        let unit = system::unit(&files)?;
+        let account = system::account(service)?;
+        plan.apply(account.gid.as_raw(), || match service {
+            Service::Node => system::check_node(&account),
+            _ => Ok(()),
+        })?;
+        let new_unit = unit.map(system::write_unit).transpose()?.unwrap_or(false);
+        let name = service.unit().0.trim_end_matches(".service");
+        let start = self.start && service != Service::Worker;
+        if start {
+            system::start(name)?;
+        }
+        let changed = plan.changed();
+        let result = json!({ "folder": ETC, "changed": changed, "started": start });
+        out.show(&result, |_| {
+            let done = match changed[..] {
+                [] => format!("{ETC} is up to date"),
+                _ => format!("installed in {ETC}: {}", changed.join(", ")),
+            };
+            let next = match service {
+                _ if plan.replaces(service.config()) || new_unit && plan.is_update() => {
+                    format!("its settings have changed: restart {name} if it was running, one machine at a time")
+                }
+                _ if start => format!("{name} runs"),
+                _ if plan.is_update() => return done,
+                Service::Worker => format!("start a worker with `systemctl enable --now {name}QUEUE`"),
+                _ => format!("start it with `systemctl enable --now {name}`"),
+            };
+            format!("{done}\n{next}")
+        })
+    }
+}

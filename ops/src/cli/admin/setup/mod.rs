@@ -1,0 +1,44 @@
+//! `moso cluster init`, `add-host`, `deploy`, `install` and `renew`: the files of a cluster's machines.
+
+mod add_host;
+mod deploy;
+mod files;
+mod folder;
+pub mod host;
+mod init;
+mod install;
+mod renew;
+
+pub use files::{ETC, Service};
+pub use install::check_as_node;
+
+use crate::cli::output::Output;
+use anyhow::Result;
+use clap::Subcommand;
+use moso_client::Discovery;
+
+#[derive(Debug, Subcommand)]
+pub enum Setup {
+    /// Write the files of a new cluster: certificates, configuration and a systemd unit for each host, and tokens.
+    Init(init::Init),
+    /// Copy a cluster's files to its hosts by ssh, and start its nodes.
+    Deploy(deploy::Deploy),
+    /// Install the files of a node, a worker or the pages on this machine, as root. `deploy` does this on each host.
+    Install(install::Install),
+    /// Write the files of a further node, and admit it to the cluster.
+    AddHost(add_host::AddHost),
+    /// Renew the certificates of all nodes and of the pages, and the tokens in the cluster's folder.
+    Renew(renew::Renew),
+}
+
+impl Setup {
+    pub async fn run(self, cluster: &Discovery, out: &Output) -> Result<()> {
+        match self {
+            Setup::Init(init) => init.run(out),
+            Setup::Deploy(deploy) => deploy.run(out),
+            Setup::Install(install) => install.run(out),
+            Setup::AddHost(add) => add.run(cluster, out).await,
+            Setup::Renew(renew) => renew.run(out),
+        }
+    }
+}

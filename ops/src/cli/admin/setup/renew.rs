@@ -1,0 +1,57 @@
+//! `moso cluster renew`.
+
+use super::folder::Folder;
+use crate::cli::output::{Output, Table};
+use crate::format::text;
+use anyhow::Result;
+use clap::{Args, value_parser};
+use moso_local::ca::Authority;
+use std::path::PathBuf;
+
+#[derive(Debug, Args)]
+pub struct Renew {
+    /// Folder that `moso cluster init` or `moso ca init` has written.
+    folder: PathBuf,
+    /// Days until they expire. From 90 on, the nodes' certificates end a week apart, up to four weeks earlier.
+    #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=3_650))]
+    days: u32,
+    /// Also copy the files to the hosts, as `moso cluster deploy` does, but start nothing.
+    #[arg(long)]
+    deploy: bool,
+    #[command(flatten)]
+    ssh: super::deploy::Ssh,
+}
+
+impl Renew {
+    pub fn run(self, out: &Output) -> Result<()> {
+        let path = text::shell_word(&self.folder.to_string_lossy());
+        let only_authority = self.folder.join("ca.key").exists() && !self.deploy;
+        let folder = if only_authority { None } else { Some(Folder::open(&self.folder)?) };
+        let (renewed, next) = match &folder {
+            None => {
+                let next = "Copy each node-N.pem and node-N.key to its node, which loads them by itself.";
+                (Authority::open(&self.folder)?.renew(self.days)?, next.to_owned())
+            }
+            Some(folder) => {
+                // A mistake in a configuration file must not stop the renewal half-way.
+                folder.nodes()?;
+                let renewed = folder.authority.renew(self.days)?;
+                folder.distribute(self.days)?;
+                let copy =
+                    format!(" `moso cluster deploy {path}` copies all to the hosts, where nothing needs a restart.");
+                let token = folder.operator_token();
+                let copy = if self.deploy { "" } else { &copy };
+                (renewed, format!("The tokens are renewed too: log in again with {}.{copy}", token.display()))
+            }
+        };
+        out.show(&renewed, |renewed| {
+            let mut table = Table::new(["CERTIFICATE", "EXPIRES"]);
+            renewed.iter().for_each(|one| table.row([&one.file.display(), &text::time(one.end_ms)]));
+            format!("{}\n{next}", table.render())
+        })?;
+        match folder.filter(|_| self.deploy) {
+            Some(folder) => self.ssh.send_all(&super::deploy::everywhere(&folder)?, &[]),
+            None => Ok(()),
+        }
+    }
+}

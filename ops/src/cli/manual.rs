@@ -1,0 +1,15 @@
+//! Man pages, from the texts of `--help`.
+
+use anyhow::{Context, Result};
+use clap::{Command, CommandFactory};
+use std::path::Path;
+
+pub fn write(moso: Command, folder: &Path) -> Result<()> {
+    let write = || {
+        std::fs::create_dir_all(folder)?;
+        clap_mangen::generate_to(moso, folder)?;
+        // Last, so that it replaces the short page of `moso node`.
+        clap_mangen::generate_to(moso_node::cli::MosoNode::command(), folder)
+    };
+    write().with_context(|| format!("cannot write to {}", folder.display()))
+}
