@@ -25,6 +25,7 @@ mod panda;
 mod plans;
 mod pools;
 mod security;
+mod setup;
 mod steps;
 mod web;
 mod wishes;

@@ -1,0 +1,85 @@
+//! Setting a cluster up, and the end of its certificates.
+
+use crate::common::{Cluster, Program, Run, eventually, program, run, until};
+use moso_local::LocalOptions;
+use serde_json::Value;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+use tokio::process::Command;
+
+async fn moso(folder: &Path, line: &str) -> Run {
+    let mut command = Command::new(program("moso"));
+    let command = command.current_dir(folder).env("XDG_RUNTIME_DIR", folder).env("XDG_CONFIG_HOME", folder);
+    run(command.args(line.split(' '))).await
+}
+
+#[tokio::test]
+async fn three_machines_are_set_up_by_the_guide() {
+    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/guide/run"));
+    let run = Program::start(script.arg(program("moso"))).end_within(Duration::from_secs(900)).await;
+    assert!(run.code == Some(0) && run.stdout.ends_with("the guide works\n"), "{}{}", run.stdout, run.stderr);
+}
+
+#[tokio::test]
+async fn a_cluster_s_folder_is_private_and_written_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    for (options, reason) in
+        [("a,b,A", "twice"), ("a,root@b", "--ssh"), ("a:7400", "--port"), ("a,b --zones x", "each host")]
+    {
+        moso(folder, &format!("cluster init grid --hosts {options}")).await.refused(&[reason]);
+        assert!(!folder.join("grid").exists(), "{options}");
+    }
+    let made = moso(folder, "cluster init grid --hosts a,10.0.0.2,fd00::3 --zones x,y,z --output json").await.json();
+    assert_eq!(made["hosts"][2]["folder"], "grid/hosts/fd00::3");
+    assert_eq!(folder.join("grid").metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    moso(folder, "cluster init grid --hosts b").await.refused(&["not empty"]);
+    moso(folder, "cluster install grid/ca").await.refused(&["must not reach other machines"]);
+
+    moso(folder, "cluster add-host grid d --offline").await.refused(&["--zone"]);
+    moso(folder, "cluster add-host grid a --zone x --offline").await.refused(&["is node 1 already"]);
+    moso(folder, "cluster add-host grid a --zone x --offline --replace --output json").await.json();
+    let config = moso(folder, "node --config grid/hosts/a/node.toml --print-config").await;
+    let config: toml::Table = config.stdout.parse().unwrap();
+    let members = config["members"].as_array().unwrap();
+    assert_eq!(members.iter().map(|member| member["node"].as_integer().unwrap()).collect::<Vec<_>>(), [2, 3, 4]);
+    assert_eq!((config["node"].as_integer(), config["join"].as_bool()), (Some(4), Some(true)));
+}
+
+#[tokio::test]
+async fn an_expired_certificate_is_announced_and_renewed() {
+    let mut cluster = Cluster::start_with(LocalOptions { secure: true, ..LocalOptions::default() }).await;
+    let credentials = cluster.nodes.credentials().unwrap().clone();
+    let folder = cluster.nodes.folder().to_owned();
+    let doctor = format!("doctor --config {}", cluster.nodes.config(2).display());
+    let (ca, token) = (credentials.ca.display(), credentials.token.display());
+    let connect = format!("--connect {} --ca {ca} --token-file {token}", cluster.nodes.addrs()[0]);
+    assert_eq!(
+        moso(&folder, &format!("{doctor} {connect} --output json")).await.json()["findings"][0]["verdict"],
+        "ok"
+    );
+
+    // It ends at once. A running node would keep its valid one.
+    cluster.nodes.stop_node(2).await.unwrap();
+    credentials.authority().unwrap().node(2, &["127.0.0.1".into()], 0).unwrap();
+    cluster.nodes.start_node(2).unwrap();
+    let log = cluster.nodes.log(2);
+    until("the log says so", async || std::fs::read_to_string(&log).unwrap().contains("certificate expired at")).await;
+    moso(&folder, &format!("{doctor} --ready")).await.refused(&["certificate expired at", "moso cluster renew"]);
+    let found = moso(&folder, &format!("{doctor} {connect}")).await;
+    assert!(found.code == Some(1) && found.stdout.contains("certificate expired at"), "{found:?}");
+
+    moso(&folder, "cluster renew ca --days 10 --output json").await.json();
+    until("the node is ready again", async || cluster.nodes.is_ready(2).await).await;
+    let status: Value = eventually("all have the new ones", async || {
+        let status = moso(&folder, &format!("cluster {connect} --output json")).await.json();
+        let left_ms = |node: &Value| Some(node["certificate_end_ms"].as_i64()? - status["time_ms"].as_i64()?);
+        let days: Vec<_> = status["health"].as_array()?.iter().map(|node| Some(left_ms(node)? / 86_400_000)).collect();
+        (days == [Some(9); 3]).then_some(status)
+    })
+    .await;
+    assert_eq!(status["nodes"].as_array().unwrap().len(), 3);
+    let shown = moso(&folder, &format!("cluster {connect}")).await.stdout;
+    assert!(shown.contains("The certificate of node 2 expires in 9 days"), "{shown}");
+}
