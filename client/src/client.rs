@@ -62,11 +62,7 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn cluster(&self) -> Result<Cluster> {
-        let request = ClusterRequest { local: false };
-        let reply = self.call(None, request, |node, call| async move { admin(&node).cluster(call).await }).await?;
-        let cluster = parse(&reply)?;
-        self.pool().adopt(&cluster, Instant::now());
-        Ok(cluster)
+        Ok(self.status().await?.cluster)
     }
 
     /// The options with which the client was created.

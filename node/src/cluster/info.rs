@@ -198,7 +198,8 @@ impl ClusterInfo {
             return Err(refusal);
         }
         if self.node_state.meta.load().version() == 0 {
-            return Err("the meta group has not been formed yet".into());
+            let refusal = self.peers.refusal().map(|reason| format!(": {reason}")).unwrap_or_default();
+            return Err(format!("the meta group has not been formed yet{refusal}"));
         }
         match self.node_state.shards.iter().find(|s| s.leader() == 0) {
             Some(slot) => Err(format!("shard {} has no leader", slot.shard)),

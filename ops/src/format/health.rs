@@ -8,7 +8,7 @@ use serde::Serialize;
 const DAY_MS: u64 = 24 * 3_600_000;
 /// A clock that is further off is named, ms.
 pub const CLOCK_OFF_MS: u64 = 2_000;
-const RENEW: &str = "Run `moso cluster renew` where the cluster's folder is.";
+pub const RENEW: &str = "Run `moso cluster renew FOLDER --deploy` where the cluster's folder is.";
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Problem {

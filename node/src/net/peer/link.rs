@@ -245,7 +245,7 @@ impl Link {
                 Ok((reader, writer))
             }
             Ok(Frame::Ack(handshake)) => Err(Some(format!("{at} is node {}, not {}", handshake.node, self.node))),
-            Ok(Frame::Refused(text)) => Err(Some(format!("{at} refuses this node: {text:?}"))),
+            Ok(Frame::Refused(text)) => Err(Some(format!("{at} {}: {text:?}", super::shared::REFUSES))),
             Ok(_) => Err(Some(format!("{at} does not answer as a node"))),
             Err(ReadError::Malformed(reason)) => {
                 self.shared.counts.malformed();

@@ -202,6 +202,11 @@ impl Peers {
         self.links.load().get(&node).is_some_and(|link| link.is_connected()) || self.shared.heard_recently(node)
     }
 
+    /// Why another node has refused this one since its start, if one has.
+    pub fn refusal(&self) -> Option<String> {
+        self.shared.refusal()
+    }
+
     /// Whether messages to the node can be sent at once.
     pub fn is_connected(&self, node: u32) -> bool {
         self.links.load().get(&node).is_some_and(|link| link.is_connected())

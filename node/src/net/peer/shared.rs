@@ -30,6 +30,9 @@ pub(super) struct Shared {
     logged: Mutex<BTreeSet<String>>,
 }
 
+/// Part of the reasons that come from other nodes.
+pub(super) const REFUSES: &str = "refuses this node";
+
 impl Shared {
     pub(super) fn new(own: PeerConfig, handler: Arc<dyn PeerHandler>) -> Shared {
         Shared {
@@ -137,6 +140,11 @@ impl Shared {
             tracing::warn!(%reason, "peer refused");
             logged.insert(reason);
         }
+    }
+
+    /// Why another node has refused this one, if one has.
+    pub(super) fn refusal(&self) -> Option<String> {
+        self.logged.lock().iter().find(|reason| reason.contains(REFUSES)).cloned()
     }
 
     /// Call this when something arrives from `node`.

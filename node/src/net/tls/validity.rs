@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 /// How often the log repeats that a certificate will end, and that one cannot be used.
 const WARN_EVERY: Duration = Duration::from_secs(24 * 3600);
 const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
-const RENEW: &str = "renew it with `moso cluster renew`";
+const RENEW: &str = "renew it with `moso cluster renew FOLDER --deploy`";
 
 /// Unix times, ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -41,13 +41,17 @@ impl Authority {
     /// Renews the certificates of all nodes and of the pages for the hosts that they have, and the authority's own if
     /// it would end about as soon. Nothing is changed unless all can be read.
     pub fn renew(&self, days: u32) -> Result<Vec<Renewed>> {
-        let nodes = self.nodes()?.into_iter().map(|node| Ok((node, first(&self.node_pair(node).cert)?.hosts)));
+        let nodes = self.nodes()?.into_iter().map(|node| Ok((node, self.hosts_of(node)?)));
         let nodes = nodes.collect::<Result<Vec<_>>>()?;
         let web = self.pair("web").cert;
         let web = web.exists().then(|| first(&web)).transpose()?;
+        if nodes.is_empty() && web.is_none() {
+            let folder = self.folder.display();
+            return Err(CaError::new(format!("{folder} has no certificates to renew: `moso ca node` creates one")));
+        }
         let mut files = Vec::new();
         let needed_ms = (now() + DAY * days).as_millis() as u64 + CERTIFICATE_WARNING_MS;
-        if first(&self.ca())?.end_ms < needed_ms {
+        if self.own()?.end_ms < needed_ms {
             self.renew_own()?;
             files.push(self.ca());
         }
@@ -58,6 +62,20 @@ impl Authority {
             files.push(self.web(&web.hosts, days)?.cert);
         }
         files.into_iter().map(|file| Ok(Renewed { end_ms: first(&file)?.end_ms, file })).collect()
+    }
+
+    /// The certificate of the key that signs. The file may also have others, while the authority is being replaced.
+    fn own(&self) -> Result<Certificate> {
+        use rcgen::PublicKeyData as _;
+        let key = KeyPair::from_pem(&read(&self.folder.join("ca.key"))?).map_err(failed)?.subject_public_key_info();
+        let trusted = certificates_in(&read(&self.ca())?).map_err(CaError::new)?;
+        let missing = || CaError::new(format!("{} lacks the certificate of ca.key: add it", self.ca().display()));
+        trusted.into_iter().filter(|one| one.key == key).max_by_key(|one| one.end_ms).ok_or_else(missing)
+    }
+
+    /// The hosts in a node's certificate.
+    pub fn hosts_of(&self, node: u32) -> Result<Vec<String>> {
+        Ok(first(&self.node_pair(node).cert)?.hosts)
     }
 
     /// The nodes that have a certificate in the folder, in the order of their numbers.

@@ -22,6 +22,12 @@ pub async fn connect(cluster: &Discovery) -> Result<Client, ConnectError> {
 /// Says why `who` cannot use the cluster.
 pub async fn refused(who: &str, cluster: &Discovery, error: ConnectError, report: &mut Report) {
     let error = anyhow::Error::new(error);
+    if format!("{error:#}").contains("certificate expired") {
+        let text = format!(
+            "{who} cannot use the cluster: a node's certificate has expired, or this machine's clock is ahead."
+        );
+        return report.problem(text, health::RENEW);
+    }
     report.problem(format!("{who} cannot use the cluster: {}.", exit::explain(&error)), "");
     reach::faults(&cluster.addresses).await.into_iter().for_each(|(text, advice)| report.problem(text, advice));
 }
@@ -36,7 +42,7 @@ pub fn credentials(whose: &str, client: &Client, report: &mut Report) {
     };
     // Short tokens are renewed by programs, or meant to end.
     let long =
-        token.as_deref().and_then(lifetime_ms).filter(|(start, end)| end.saturating_sub(*start) >= 7 * 86_400_000);
+        token.as_deref().and_then(lifetime_ms).filter(|(start, end)| end.saturating_sub(*start) >= 2 * 86_400_000);
     if let Some((_, end_ms)) = long.filter(|(start, end)| now_ms > end - (end - start) / 4) {
         let advice = "`moso cluster renew` or `moso token create` makes a new one.";
         report.extend(health::ending(&format!("{whose} token"), end_ms, now_ms, advice));
@@ -65,12 +71,13 @@ pub async fn check(client: &Client, report: &mut Report) {
     own_clock(&status, asked.elapsed(), report);
     let cluster = &status.cluster;
     let up: Vec<_> = cluster.nodes.iter().filter(|node| node.up).collect();
-    report.ok(format!(
-        "The cluster {} answers: {} of {} nodes are up.",
-        cluster.cluster,
-        up.len(),
-        cluster.nodes.len()
-    ));
+    let nodes = format!("{} of {} nodes of the cluster {} are up", up.len(), cluster.nodes.len(), cluster.cluster);
+    if 2 * up.len() <= cluster.nodes.len() {
+        let text = format!("{nodes}, as node {} sees it. It may be the one that is cut off.", cluster.node);
+        report.problem(text, "Run `moso doctor` on its machine.");
+    } else if up.len() == cluster.nodes.len() {
+        report.ok(format!("{nodes}."));
+    }
     report.extend(health::problems(&status));
     for (text, advice) in reach::faults(up.iter().map(|node| &node.api)).await {
         report.problem(format!("{text} The cluster says that this node is up, and clients call every node."), advice);

@@ -45,6 +45,10 @@ pub async fn node(file: &Path, report: &mut Report) {
     let node = config.node;
     match ready(&config).await {
         Ok(()) => report.ok(format!("Node {node} on this machine is ready.")),
+        Err(_) if let Some(address) = taken(&config) => report.problem(
+            format!("Node {node} on this machine does not answer, and something listens at {address}."),
+            "If the node is not just starting, stop that program (`ss -ltp` names it), or choose another port.",
+        ),
         Err(why) => report.problem(
             format!("Node {node} on this machine is not ready: {why}."),
             "See `systemctl status moso-node` and `journalctl -u moso-node`.",
@@ -57,6 +61,13 @@ pub async fn node(file: &Path, report: &mut Report) {
     if let Some(own) = config.own_member().filter(|_| config.members.len() > 1) {
         own_name(&own.peer, &config.peer, report);
     }
+}
+
+/// One of the node's ports that is in use, although another is free: a running node has all.
+fn taken(config: &Config) -> Option<&String> {
+    let is_taken = |address: &&String| std::net::TcpStream::connect(address.as_str()).is_ok();
+    let (taken, free): (Vec<_>, Vec<_>) = [&config.api, &config.peer, &config.http].into_iter().partition(is_taken);
+    free.first().and(taken.first().copied())
 }
 
 /// As root, this looks at the installed files with the rights of the node.

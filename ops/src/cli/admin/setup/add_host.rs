@@ -1,8 +1,8 @@
 //! `moso cluster add-host`.
 
 use super::files::{Files, Service};
-use super::folder::{self, Folder};
-use super::{host, init};
+use super::folder::Folder;
+use super::{host, init, node_file};
 use crate::cli::connect;
 use crate::cli::output::Output;
 use crate::format::text;
@@ -23,7 +23,7 @@ pub struct AddHost {
     #[arg(value_parser = host::parse)]
     host: String,
     /// Its zone: machines that fail together.
-    #[arg(long, default_value = "", value_parser = folder::plain)]
+    #[arg(long, default_value = "", value_parser = node_file::plain)]
     zone: String,
     /// Days until its certificate expires.
     #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=3_650))]
@@ -61,8 +61,9 @@ impl AddHost {
         }
         members.retain(|member| member.peer != own.peer);
         members.push(own.clone());
-        let file = folder::joining_file(&model.texts[Service::Node.config()], &own, &members)?;
+        let file = node_file::joining(&model.texts[Service::Node.config()], &own, &members)?;
         folder.write_node(&self.host, own.node, &file, &aliases(&folder, &nodes), self.days)?;
+        folder.forget_start(&self.host)?;
         // Such as the issuers of tokens, which the configuration names.
         for (name, text) in &model.texts {
             let path = folder.of_host(&self.host).join(name);
@@ -105,9 +106,7 @@ async fn admit(client: &Client, own: &mut Member, written: &[(String, Config)]) 
         let (node, peer) = (members[index].node, &own.peer);
         let has_run = client.cluster().await?.nodes.iter().any(|view| view.id == node && !view.version.is_empty());
         if has_run || written.iter().any(|(_, config)| config.node == node) {
-            bail!(
-                "{peer} is node {node} already. If it has lost its disk, run `moso cluster remove-node {node}` first"
-            );
+            bail!("{peer} is node {node} already: `moso cluster deploy` starts it. To replace it, remove it first");
         }
         // An earlier run has admitted it, and could not write the files.
         *own = members.remove(index);
@@ -127,8 +126,7 @@ async fn admit(client: &Client, own: &mut Member, written: &[(String, Config)]) 
 /// The further names that the certificates of all nodes have.
 fn aliases(folder: &Folder, nodes: &[(String, Config)]) -> Vec<String> {
     let further = |(host, config): &(String, Config)| {
-        let pem = moso_proto::text::read(folder.authority.node_pair(config.node).cert).ok()?;
-        let hosts = ca::certificates_in(&pem).ok()?.into_iter().next()?.hosts;
+        let hosts = folder.authority.hosts_of(config.node).ok()?;
         Some(hosts.into_iter().filter(|name| name != host).collect::<Vec<_>>())
     };
     let shared = |all: Vec<String>, one: Vec<String>| all.into_iter().filter(|name| one.contains(name)).collect();

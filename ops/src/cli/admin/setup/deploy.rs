@@ -1,7 +1,7 @@
 //! `moso cluster deploy`: runs `moso cluster install` on other machines.
 
 use super::files::{Files, Service};
-use super::folder::Folder;
+use super::folder::{self, Folder, STARTED};
 use super::host;
 use crate::cli::output::Output;
 use anyhow::{Context, Result, bail};
@@ -9,13 +9,18 @@ use clap::Args;
 use serde::Serialize;
 use std::io::Write;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 /// Lists the hosts to which a folder was deployed, so that renewed files reach them too.
 const DEPLOYED: &str = ".hosts";
 /// ssh's exit code for its own errors, and a shell's for a command that it does not find.
 const SSH_FAILED: i32 = 255;
 const NOT_FOUND: i32 = 127;
+/// Without these, ssh waits for ever for a host that hangs. The operator's own options come first, and so count.
+const SSH_OPTIONS: &str = "-o ConnectTimeout=20 -o ServerAliveInterval=10 -o ServerAliveCountMax=3";
+/// Time limit for a host, with room for typing a password.
+const PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
 pub struct Deploy {
@@ -30,7 +35,7 @@ pub struct Deploy {
     /// Machine on which the pages are started.
     #[arg(long, value_parser = host::parse, value_name = "HOST")]
     web: Option<String>,
-    /// Replace files that were changed on a host, and those of another cluster.
+    /// Replace files that were changed on the host, newer ones, and those of another cluster; accept any data folder.
     #[arg(long)]
     overwrite: bool,
     #[command(flatten)]
@@ -54,7 +59,16 @@ pub struct Target {
 
 impl Deploy {
     pub fn run(self, out: &Output) -> Result<()> {
-        let targets = self.targets(&Folder::open(&self.folder)?)?;
+        let folder = Folder::open(&self.folder)?;
+        let targets = self.targets(&folder)?;
+        for (host, config) in folder.nodes()? {
+            let pem = moso_proto::text::read(folder.of_host(&host).join("node.pem")).unwrap_or_default();
+            let own = moso_local::ca::certificates_in(&pem).unwrap_or_default().into_iter().next();
+            let missing = config.own_member().zip(own).map(|(member, own)| folder::missing_hosts(member, &own.hosts));
+            if let Some(name) = missing.unwrap_or_default().first() {
+                bail!("the certificate of node {} does not name {name}: run `moso cluster renew` first", config.node);
+            }
+        }
         let options: &[&str] = if self.overwrite { &["--start", "--overwrite"] } else { &["--start"] };
         self.ssh.send_all(&targets, options)?;
         out.show(&targets, |_| "All files are installed. `moso doctor` checks the cluster.".to_owned())
@@ -129,23 +143,34 @@ impl Ssh {
     /// The files travel on standard input, so that no key is left in a home folder or seen among the arguments.
     fn send(&self, Target { host, folder }: &Target, options: &[&str]) -> Result<()> {
         let files = Files::read(folder)?;
+        let has_run = if folder.join(STARTED).exists() { " --has-run" } else { "" };
         // sudo has a PATH of its own, which lacks /usr/local/bin on RHEL.
         let remote = format!(
             "sh -c 'm=$(command -v moso) || exit {NOT_FOUND}; s=; [ \"$(id -u)\" = 0 ] || s=\"sudo -n\"; \
-             exec $s \"$m\" cluster install - {}'",
+             exec $s \"$m\" cluster install - {}{has_run}'",
             options.join(" ")
         );
+        let is_ssh = self.ssh.split_whitespace().next().is_some_and(|word| word.rsplit('/').next() == Some("ssh"));
         let mut command = Command::new("sh");
-        command.args(["-c", &format!("exec {} \"$@\"", self.ssh), "sh", host, &remote]);
+        command.args([
+            "-c",
+            &format!("exec {} {} \"$@\"", self.ssh, if is_ssh { SSH_OPTIONS } else { "" }),
+            "sh",
+            host,
+            &remote,
+        ]);
         let mut child = command.stdin(Stdio::piped()).stdout(std::io::stderr()).spawn().context("cannot run sh")?;
+        let (stdin, json) = (child.stdin.take(), serde_json::json!(files.texts).to_string());
         // If the command does not read them, its exit code says why.
-        let _ =
-            child.stdin.take().map(|mut stdin| stdin.write_all(serde_json::json!(files.texts).to_string().as_bytes()));
-        match child.wait()?.code() {
+        std::thread::spawn(move || stdin.map(|mut stdin| stdin.write_all(json.as_bytes())));
+        match wait(&mut child)? {
             Some(0) => {}
             Some(SSH_FAILED) => bail!("`{} {host}` does not work; see --ssh", self.ssh),
             Some(NOT_FOUND) => bail!("moso is not installed there, or `{}` is not installed here", self.ssh),
             _ => bail!("the installation failed, as it says above"),
+        }
+        if files.service == Service::Node && options.contains(&"--start") {
+            moso_local::ca::private(&folder.join(STARTED), "")?;
         }
         let mut hosts = deployed(folder);
         if files.service != Service::Node && !hosts.contains(host) {
@@ -154,4 +179,18 @@ impl Ssh {
         }
         Ok(())
     }
+}
+
+/// The exit code.
+fn wait(child: &mut Child) -> Result<Option<i32>> {
+    let started = Instant::now();
+    while started.elapsed() < PATIENCE {
+        if let Some(status) = child.try_wait()? {
+            return Ok(status.code());
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    child.kill()?;
+    child.wait()?;
+    bail!("it has not finished within {} s", PATIENCE.as_secs())
 }

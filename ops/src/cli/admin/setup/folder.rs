@@ -21,19 +21,15 @@ use std::time::Duration;
 
 /// The operator's name if the account has none that a token can carry.
 const OPERATOR: &str = "operator";
+/// In a host's folder: its node has been started.
+pub const STARTED: &str = ".started";
+/// In the authority's folder: `ca.pem` as it was copied last.
+const COPIED: &str = ".copied.pem";
 const WEB_PORT: u16 = 7480;
 
 pub struct Folder {
     pub path: PathBuf,
     pub authority: Authority,
-}
-
-/// What the first nodes of a cluster have in common.
-pub struct Founding<'a> {
-    pub members: &'a [Member],
-    pub shards: u16,
-    pub replicas: u32,
-    pub history: Option<&'a str>,
 }
 
 impl Folder {
@@ -118,11 +114,61 @@ impl Folder {
         write_environment(&self.of_web(), Service::Web, members, &more)
     }
 
+    pub fn forget_start(&self, host: &str) -> Result<()> {
+        match std::fs::remove_file(self.of_host(host).join(STARTED)) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses to go on if the next copy of `ca.pem` would drop an authority that the operator has added to a copy.
+    pub fn check_authorities(&self) -> Result<()> {
+        let keys = |path: &Path| {
+            let found = ca::certificates_in(&moso_proto::text::read(path).unwrap_or_default()).unwrap_or_default();
+            found.into_iter().map(|authority| authority.key).collect::<Vec<_>>()
+        };
+        let (own, copied) = (self.authority.ca(), self.path.join("ca").join(COPIED));
+        let known = [keys(&own), keys(&copied)].concat();
+        let hosts = self.nodes()?.into_iter().map(|(host, _)| self.of_host(&host));
+        let mut copies = hosts.chain([self.of_workers(), self.of_web()]).map(|folder| folder.join("ca.pem"));
+        match copies.find(|copy| copied.exists() && keys(copy).iter().any(|key| !known.contains(key))) {
+            Some(copy) => {
+                bail!("{} has an authority that {} lacks: add it there, or remove it", copy.display(), own.display())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Adds the nodes' present addresses to their certificates, and to the settings of workers and pages.
+    pub fn follow_addresses(&self, days: u32) -> Result<()> {
+        let members: Vec<_> = self.nodes()?.iter().filter_map(|(_, config)| config.own_member().cloned()).collect();
+        for member in &members {
+            let hosts = self.authority.hosts_of(member.node).unwrap_or_default();
+            let missing = missing_hosts(member, &hosts);
+            if !missing.is_empty() {
+                self.authority.node(member.node, &[missing, hosts].concat(), days)?;
+            }
+        }
+        for file in [self.of_workers().join(Service::Worker.config()), self.of_web().join(Service::Web.config())] {
+            let Ok(before) = moso_proto::text::read(&file) else { continue };
+            let line = |line: &str| match line.strip_prefix("MOSO_CONNECT=") {
+                // A list without any member is the operator's own, such as a load balancer.
+                Some(list) if members.iter().any(|member| list.split(',').any(|one| one == member.api)) => {
+                    format!("MOSO_CONNECT={}\n", addresses(&members))
+                }
+                _ => format!("{line}\n"),
+            };
+            ca::private(&file, &before.lines().map(line).collect::<String>())?;
+        }
+        Ok(())
+    }
+
     /// Writes new tokens, and copies the authority's current files to the folders that need them.
     pub fn distribute(&self, days: u32) -> Result<()> {
         for (host, config) in self.nodes()? {
             self.copy_to_node(&self.of_host(&host), config.node)?;
         }
+        copy(&self.authority.ca(), &self.path.join("ca").join(COPIED))?;
         let lifetime = Duration::from_secs(24 * 3600) * days;
         let token = |path: PathBuf, first: Grants| -> Result<()> {
             // The operator may have put a token with other rights there.
@@ -172,6 +218,18 @@ fn grants_of(token: &str) -> Option<Grants> {
     Some(Grants { user: claims.sub, groups: claims.groups, roles: claims.roles })
 }
 
+fn addresses(members: &[Member]) -> String {
+    members.iter().map(|member| member.api.as_str()).collect::<Vec<_>>().join(",")
+}
+
+/// The hosts at which clients and monitoring call a node, and which are not among `named`.
+pub fn missing_hosts(member: &Member, named: &[String]) -> Vec<String> {
+    let hosts = [&member.api, &member.http].map(|address| host::parse(host::split(address)?.0).ok());
+    let mut missing: Vec<_> = hosts.into_iter().flatten().filter(|host| !named.contains(host)).collect();
+    missing.dedup();
+    missing
+}
+
 fn write_unit(folder: &Path, service: Service) -> Result<()> {
     let (name, text) = service.unit();
     Ok(ca::private(&folder.join(name), text)?)
@@ -179,57 +237,8 @@ fn write_unit(folder: &Path, service: Service) -> Result<()> {
 
 fn write_environment(folder: &Path, service: Service, members: &[Member], more: &str) -> Result<()> {
     ca::private_folder(folder)?;
-    let addresses: Vec<_> = members.iter().map(|member| member.api.as_str()).collect();
-    let (addresses, token) = (addresses.join(","), service.config().replace(".env", ".token"));
+    let (addresses, token) = (addresses(members), service.config().replace(".env", ".token"));
     let text = format!("MOSO_CONNECT={addresses}\nMOSO_CA={ETC}/ca.pem\nMOSO_TOKEN_FILE={ETC}/{token}\n{more}");
     ca::private(&folder.join(service.config()), &text)?;
     write_unit(folder, service)
-}
-
-/// The configuration file of one of a cluster's first nodes.
-pub fn node_file(cluster: &str, own: &Member, listen: &str, founding: &Founding<'_>) -> String {
-    let Founding { members, shards, replicas, history } = founding;
-    let listen = |address: &str| host::address(listen, host::split(address).map_or(0, |(_, port)| port));
-    let history = history.map(|folder| format!("history = \"{folder}\"\n")).unwrap_or_default();
-    format!(
-        "# The reference lists all keys, and `moso doctor` checks this file.\n\
-         cluster = \"{cluster}\"\nnode = {}\ndata = \"{}\"\n{history}shards = {shards}\nreplicas = {replicas}\n\
-         api = \"{}\"\npeer = \"{}\"\nhttp = \"{}\"\n\
-         tls_ca = \"{ETC}/ca.pem\"\ntls_cert = \"{ETC}/node.pem\"\ntls_key = \"{ETC}/node.key\"\n\
-         token_keys = \"{ETC}/token-keys.json\"\nsession_keys = \"{ETC}/session-keys.json\"\n{}",
-        own.node,
-        Service::Node.account().1,
-        listen(&own.api),
-        listen(&own.peer),
-        listen(&own.http),
-        members.iter().map(member_table).collect::<String>()
-    )
-}
-
-fn member_table(Member { node, api, peer, http, zone }: &Member) -> String {
-    let zone = if zone.is_empty() { String::new() } else { format!("zone = \"{zone}\"\n") };
-    format!("\n[[members]]\nnode = {node}\napi = \"{api}\"\npeer = \"{peer}\"\nhttp = \"{http}\"\n{zone}")
-}
-
-/// The configuration file of a further node: that of another node, with all the keys that the operator has added.
-pub fn joining_file(other: &str, own: &Member, members: &[Member]) -> Result<String> {
-    let mut table: toml::Table = other.parse()?;
-    table.insert("node".into(), i64::from(own.node).into());
-    table.insert("join".into(), true.into());
-    table.insert("members".into(), toml::Value::try_from(members)?);
-    let host = host::split(&own.api).map_or("", |(host, _)| host);
-    for key in ["api", "peer", "http", "panda"] {
-        let Some((listen, port)) = table.get(key).and_then(|address| host::split(address.as_str()?)) else { continue };
-        let listen = if listen == "::" { listen.to_owned() } else { host::listen(host) };
-        table.insert(key.into(), host::address(&listen, port).into());
-    }
-    Ok(toml::to_string(&table)?)
-}
-
-/// A text that can stand between quotes in `node.toml` and in systemd's files.
-pub fn plain(text: &str) -> Result<String, String> {
-    match text.chars().find(|c| c.is_control() || "\"\\$`".contains(*c)) {
-        Some(c) => Err(format!("{c:?} is not allowed here")),
-        None => Ok(text.trim().to_owned()),
-    }
 }

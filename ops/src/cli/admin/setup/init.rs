@@ -1,7 +1,8 @@
 //! `moso cluster init`.
 
-use super::folder::{self, Folder, Founding};
+use super::folder::Folder;
 use super::host;
+use super::node_file::{self, Founding};
 use crate::cli::exit::Usage;
 use crate::cli::output::Output;
 use crate::format::text;
@@ -9,6 +10,7 @@ use anyhow::Result;
 use clap::{Args, value_parser};
 use moso_node::config::{Config, Member};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -21,8 +23,11 @@ pub struct Init {
     #[arg(long, required = true, value_delimiter = ',', value_parser = host::parse, value_name = "HOST,…")]
     hosts: Vec<String>,
     /// A zone for each host. Machines of one zone fail together, so replicas go to different ones.
-    #[arg(long, value_delimiter = ',', value_parser = folder::plain, value_name = "ZONE,…")]
+    #[arg(long, value_delimiter = ',', value_parser = node_file::plain, value_name = "ZONE,…")]
     zones: Vec<String>,
+    /// A node's number for each host, to replace the lost folder of a running cluster. Default: 1, 2, 3 and so on.
+    #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..=65_535), value_name = "N,…")]
+    numbers: Vec<u32>,
     /// Number of shards, which can never be changed.
     #[arg(long, default_value_t = Config::default().shards, value_parser = value_parser!(u16).range(1..=4_095))]
     shards: u16,
@@ -50,11 +55,9 @@ pub struct Init {
 }
 
 fn shared_folder(text: &str) -> Result<String, String> {
-    let hidden =
-        ["/home", "/root", "/tmp", "/var/tmp"].into_iter().find(|top| std::path::Path::new(text).starts_with(top));
-    match hidden {
-        Some(top) => Err(format!("the node's systemd unit hides {top} from it: choose a folder elsewhere")),
-        None if text.starts_with('/') => folder::plain(text),
+    match node_file::unwritable(text) {
+        Some(why) => Err(why),
+        None if text.starts_with('/') => node_file::plain(text),
         None => Err("expected a path that begins with /".into()),
     }
 }
@@ -94,9 +97,13 @@ impl Init {
             let counts = format!("--zones has {} entries and --hosts {}", zones.len(), hosts.len());
             return Err(Usage(format!("{counts}: give a zone for each host, in the same order")).into());
         }
+        let numbers = if self.numbers.is_empty() { (1..=hosts.len() as u32).collect() } else { self.numbers.clone() };
+        if numbers.len() != hosts.len() || numbers.iter().collect::<BTreeSet<_>>().len() != hosts.len() {
+            return Err(Usage(format!("--numbers needs {} different numbers, one for each host", hosts.len())).into());
+        }
         let ports = [self.port, self.port + 1, self.port + 2];
         let zone = |index: usize| zones.get(index).map_or("", String::as_str);
-        Ok(hosts.iter().enumerate().map(|(index, host)| member(index as u32 + 1, host, ports, zone(index))).collect())
+        Ok(hosts.iter().enumerate().map(|(index, host)| member(numbers[index], host, ports, zone(index))).collect())
     }
 
     fn write(&self, folder: &Folder, members: &[Member]) -> Result<()> {
@@ -104,7 +111,7 @@ impl Init {
         let founding = Founding { members, shards: self.shards, replicas, history };
         for (host, member) in self.hosts.iter().zip(members) {
             let listen = self.listen.map_or_else(|| host::listen(host), |address| address.to_string());
-            let config = folder::node_file(&self.name, member, &listen, &founding);
+            let config = node_file::founding(&self.name, member, &listen, &founding);
             folder.write_node(host, member.node, &config, &self.alias, self.days)?;
         }
         folder.write_workers(members)?;

@@ -7,6 +7,7 @@ mod folder;
 pub mod host;
 mod init;
 mod install;
+mod node_file;
 mod renew;
 
 pub use files::{ETC, Service};

@@ -33,8 +33,8 @@ impl Renew {
                 (Authority::open(&self.folder)?.renew(self.days)?, next.to_owned())
             }
             Some(folder) => {
-                // A mistake in a configuration file must not stop the renewal half-way.
-                folder.nodes()?;
+                folder.check_authorities()?;
+                folder.follow_addresses(self.days)?;
                 let renewed = folder.authority.renew(self.days)?;
                 folder.distribute(self.days)?;
                 let copy =

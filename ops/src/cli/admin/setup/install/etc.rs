@@ -1,6 +1,6 @@
 //! Changes `/etc/moso` as a whole or not at all, and keeps what the operator has changed there.
 
-use crate::cli::admin::setup::files::{Files, Service};
+use crate::cli::admin::setup::files::Files;
 use anyhow::{Context, Result, bail};
 use std::fs::{DirBuilder, File, Permissions};
 use std::io::{ErrorKind, Write};
@@ -32,7 +32,7 @@ impl Plan {
             let (before, installed) = (read(&path)?, read(&folder.join(INSTALLED).join(name))?);
             match &before {
                 Some(before) if name == CA && !overwrite => same_authority(&path, before, text)?,
-                Some(before) if name == Service::Node.config() => same_node(&path, before, text)?,
+                Some(before) if name.ends_with(".pem") && !overwrite => not_older(&path, before, text)?,
                 _ => {}
             }
             let is_edited = before.as_ref().is_some_and(|before| before != text) && before != installed;
@@ -93,7 +93,7 @@ impl Plan {
 /// Whether the authority writes this file, so that the newest always counts.
 fn is_credential(name: &str) -> bool {
     let pairs = ["node.pem", "node.key", "web.pem", "web.key", "worker.token", "web.token"];
-    pairs.contains(&name) || [CA, "token-keys.json", "session-keys.json"].contains(&name)
+    pairs.contains(&name) || ["token-keys.json", "session-keys.json"].contains(&name)
 }
 
 /// Otherwise a second `moso cluster init` would cut a running node off from the others.
@@ -105,24 +105,15 @@ fn same_authority(path: &Path, before: &str, text: &str) -> Result<()> {
     bail!("{} is of another cluster, or of another `moso cluster init`. {OVERWRITE}", path.display())
 }
 
-/// A node cannot start on the data of another.
-fn same_node(path: &Path, before: &str, text: &str) -> Result<()> {
-    let (Ok(before), Ok(new)) = (before.parse::<toml::Table>(), text.parse::<toml::Table>()) else { return Ok(()) };
-    let data = before.get("data").and_then(|data| data.as_str()).unwrap_or_default();
-    let entries = std::fs::read_dir(data).into_iter().flatten().flatten();
-    let has_data = entries.map(|entry| entry.file_name()).any(|name| name != "lost+found");
-    let [was, is] = [&before, &new].map(|table| {
-        let [node, cluster] =
-            ["node", "cluster"].map(|key| table.get(key).map(ToString::to_string).unwrap_or_default());
-        format!("node {node} of {cluster}")
-    });
-    if was != is && has_data && before.get("data") == new.get("data") {
-        let path = path.display();
-        bail!(
-            "{path} is for {was}, and these files are for {is}. If that node has left its cluster, stop it and empty {data}"
-        );
+/// Otherwise an old copy of the cluster's folder would bring back certificates that are about to end.
+fn not_older(path: &Path, before: &str, text: &str) -> Result<()> {
+    let issued = |pem| Some(moso_local::ca::certificates_in(pem).ok()?.first()?.start_ms);
+    match issued(before).zip(issued(text)) {
+        Some((before, new)) if new < before => {
+            bail!("{} is newer than this one: is this an old copy of the folder? {OVERWRITE}", path.display())
+        }
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 fn read(path: &Path) -> Result<Option<String>> {

@@ -1,6 +1,7 @@
 //! `moso cluster install`: puts the files of a node, a worker or the pages in place on this machine.
 
 mod etc;
+mod node;
 mod system;
 
 pub use system::check_as_node;
@@ -19,9 +20,12 @@ pub struct Install {
     /// Also start the node or the pages, now and at each boot.
     #[arg(long)]
     start: bool,
-    /// Replace files that were changed on this machine, and those of another cluster.
+    /// Replace files that were changed on the host, newer ones, and those of another cluster; accept any data folder.
     #[arg(long)]
     overwrite: bool,
+    /// This node has been started before, so its data must be there.
+    #[arg(long, hide = true)]
+    has_run: bool,
 }
 
 impl Install {
@@ -35,6 +39,9 @@ impl Install {
             bail!("only root can write to {ETC} and create accounts: run this with sudo");
         }
         let service = files.service;
+        if service == Service::Node {
+            node::check(&files.texts[service.config()], self.has_run, self.overwrite)?;
+        }
         let plan = etc::Plan::new(Path::new(ETC), &files, self.overwrite)?;
         let unit = system::unit(&files)?;
         let account = system::account(service)?;

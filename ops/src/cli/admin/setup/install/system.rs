@@ -12,8 +12,7 @@ use std::time::Duration;
 
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
 const UNITS: &str = "/etc/systemd/system";
-/// Marks the units that may be replaced.
-const MARK: &str = "# Written by `moso cluster install`.\n";
+
 /// A program that cannot open its ports or its folder ends within this time.
 const SETTLE: Duration = Duration::from_secs(2);
 
@@ -42,7 +41,7 @@ pub fn account(service: Service) -> Result<User> {
 pub fn unit(files: &Files) -> Result<Option<(PathBuf, String)>> {
     let (name, standard) = files.service.unit();
     let path = Path::new(UNITS).join(name);
-    let is_own = |text: String| text.starts_with(MARK);
+    let is_own = |text: String| text.split_once('\n').is_some_and(|(_, rest)| marked(rest) == text);
     let is_packaged = PACKAGED_UNITS.iter().any(|folder| Path::new(folder).join(name).exists());
     if std::fs::read_to_string(&path).map_or(is_packaged, |text| !is_own(text)) {
         return Ok(None);
@@ -55,7 +54,15 @@ pub fn unit(files: &Files) -> Result<Option<(PathBuf, String)>> {
     };
     let text = files.texts.get(name).map_or(standard, String::as_str);
     let text = text.replace("=/usr/bin/moso ", &format!("={program} "));
-    Ok(Some((path, MARK.to_owned() + &text.replace("=/usr/bin/moso-node ", &format!("={program} node ")))))
+    Ok(Some((path, marked(&text.replace("=/usr/bin/moso-node ", &format!("={program} node "))))))
+}
+
+/// The checksum tells whether the operator has edited the unit.
+fn marked(unit: &str) -> String {
+    format!(
+        "# `moso cluster install` updates this file unless you edit it ({:08x}).\n{unit}",
+        crc32c::crc32c(unit.as_bytes())
+    )
 }
 
 /// Returns whether the unit has changed.

@@ -1,0 +1,49 @@
+//! Whether a node's configuration fits this machine's data. A node on the wrong data, or without its own, is refused by
+//! the others, and only the logs would say so.
+
+use crate::cli::admin::setup::files::{ETC, Service};
+use crate::cli::admin::setup::node_file;
+use anyhow::{Result, bail};
+use std::path::Path;
+use toml::Table;
+
+pub fn check(config: &str, has_run: bool, overwrite: bool) -> Result<()> {
+    // The node's own check reports a file that cannot be parsed.
+    let Ok(new) = config.parse::<Table>() else { return Ok(()) };
+    let path = Path::new(ETC).join(Service::Node.config());
+    let before = moso_proto::text::read(&path).ok().and_then(|text| text.parse::<Table>().ok());
+    let folder =
+        |table: &Table, key: &str| table.get(key).and_then(|value| value.as_str()).unwrap_or_default().to_owned();
+    let has_own_rules = Path::new("/etc/systemd/system/moso-node.service.d").exists();
+    for key in ["data", "history"] {
+        if let Some(why) = node_file::unwritable(&folder(&new, key)).filter(|_| !has_own_rules) {
+            bail!("{key} = {:?}: {why}", folder(&new, key));
+        }
+    }
+    let has_data =
+        |data: &str| std::fs::read_dir(data).into_iter().flatten().flatten().any(|one| one.file_name() != "lost+found");
+    let (data, is) = (folder(&new, "data"), name(&new));
+    // The operator may have chosen another folder on this machine.
+    let has_any = has_data(&data) || before.as_ref().is_some_and(|before| has_data(&folder(before, "data")));
+    match before {
+        Some(before) if name(&before) != is && has_data(&data) && folder(&before, "data") == data => bail!(
+            "this machine is {} already, and these files are for {is}. Do two host names lead to it? Only if that node has \
+             been removed from its cluster, stop it and empty {data}",
+            name(&before)
+        ),
+        None if has_any && !has_run && !overwrite => bail!(
+            "{data} has the data of an earlier node: empty it. If they are those of {is}, such as after a restore, give \
+             --overwrite"
+        ),
+        _ if has_run && !has_any && !overwrite => bail!(
+            "{is} has run before, but {data} is empty, and the others would refuse it. Mount its disk, or replace it by \
+             `moso cluster remove-node` and `add-host`. If no node has data any more, give --overwrite"
+        ),
+        _ => Ok(()),
+    }
+}
+
+fn name(config: &Table) -> String {
+    let [node, cluster] = ["node", "cluster"].map(|key| config.get(key).map(ToString::to_string).unwrap_or_default());
+    format!("node {node} of {cluster}")
+}
