@@ -1,16 +1,33 @@
-# Prometheus alert rules. The scrape job is expected to be named "moso".
+# Prometheus alert rules. The scrape job is expected to be named "moso", and to have the nodes of one cluster.
 groups:
   - name: moso
     rules:
+      - alert: MosoNotScraped
+        expr: absent(up{job="moso"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus has no targets in a job named moso, so none of the other alerts can fire."
       - alert: MosoNodeDown
         expr: up{job="moso"} == 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer. The cluster works on as long as a majority of the nodes does."
+      - alert: MosoClusterDown
+        expr: max(up{job="moso"}) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node answers. If `moso cluster` works, see whether Prometheus' token has expired."
       - alert: MosoShardWithoutLeader
-        # Only leaders show their shards.
-        expr: count(moso_shard_applied_index{job="moso"}) < max_over_time(count(moso_shard_applied_index{job="moso"})[1d:1m])
+        # Only leaders show their shards, and around a change of leader two may show the same one. Nodes of older
+        # versions do not say how many shards there are.
+        expr: |
+          (count(count by (shard) (moso_shard_applied_index{job="moso"})) or vector(0))
+            < (max(moso_shards{job="moso"})
+                or max_over_time(count(count by (shard) (moso_shard_applied_index{job="moso"}))[1d:1m]))
+            and on () max(up{job="moso"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -43,6 +60,34 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} is off by {{ $value }} ms."
+      - alert: MosoCertificateExpiresIn30Days
+        expr: moso_certificate_expiry_seconds{job="moso"} <= 30 * 86400 > 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          description: &renew >-
+            {{ if eq $labels.certificate "authority" }}Replace the authority.{{ else }}Run `moso cluster renew`.{{ end }}
+      - alert: MosoCertificateExpiresIn7Days
+        expr: moso_certificate_expiry_seconds{job="moso"} <= 7 * 86400 > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          description: *renew
+      - alert: MosoCertificateExpired
+        # Prometheus refuses an expired certificate too, so the last value that it got may be just above zero.
+        expr: |
+          moso_certificate_expiry_seconds{job="moso"} <= 0
+            or (last_over_time(moso_certificate_expiry_seconds{job="moso"}[7d]) < 300 and on (instance) up{job="moso"} == 0)
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} has expired: new connections to it fail."
+          description: *renew
+      - alert: MosoOpenFilesHigh
+        expr: moso_open_files{job="moso"} / (moso_open_files_limit{job="moso"} > 0) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the files that it may open: raise its limit."
       - alert: MosoJobsFail
         expr: |
           sum by (queue) (rate(moso_jobs_ended_total{job="moso",state="failed"}[30m]))
@@ -52,10 +97,22 @@ groups:
         annotations:
           summary: "More than half of the jobs at {{ $labels.queue }} fail."
       - alert: MosoQueueStarved
+        # Only names of pools have one of *?,! in them. Short jobs may begin and end between two scrapes.
         expr: |
-          (sum by (queue) (moso_queue_ready_jobs{job="moso"}) > 0)
-            unless (sum by (queue) (moso_queue_leased_jobs{job="moso"}) > 0)
+          sum by (queue) (moso_queue_ready_jobs{job="moso",queue!~".*[*?,!].*"}) > 0
+            unless sum by (queue) (moso_queue_leased_jobs{job="moso"}) > 0
+            unless sum by (queue) (rate(moso_jobs_ended_total{job="moso",state=~"finished|failed"}[10m])) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "Jobs wait at {{ $labels.queue }}, but none runs there: `moso explain` says why."
+      - alert: MosoPoolStarved
+        # A pool's job counts for its worker's queue once it runs, so all that can be known is that nothing runs at all.
+        expr: |
+          sum by (queue) (moso_queue_ready_jobs{job="moso",queue=~".*[*?,!].*"}) > 0
+            unless on () sum(moso_queue_leased_jobs{job="moso"}) > 0
+            unless on () sum(rate(moso_jobs_ended_total{job="moso",state=~"finished|failed"}[10m])) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs wait for the pool {{ $labels.queue }}, and none runs at any queue: `moso explain` says why."
