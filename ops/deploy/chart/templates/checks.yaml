@@ -1,0 +1,44 @@
+{{- /* Refuses what would leave pods that never become ready, or cost the cluster its majority. */}}
+{{- $name := .Release.Name }}
+{{- $count := int .Values.node.count }}
+
+{{- /* A pod's label holds the name and 11 more characters. Cutting the name would break those in the certificates. */}}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$" $name) }}
+{{- fail (printf "the release's name %q is part of host names: use up to 52 small letters, digits and '-', beginning with a letter" $name) }}
+{{- end }}
+
+{{- range $key, $value := .Values.node.config }}
+{{- if has $key (list "cluster" "node" "members" "join" "shards" "replicas" "config" "data" "insecure" "tls_cert" "tls_key") }}
+{{- fail (printf "node.config.%s cannot be set: it comes from the chart or from `moso cluster init`" $key) }}
+{{- end }}
+{{- with get (dict "api" "7400" "peer" "7401" "http" "7402") $key }}
+{{- if not (hasSuffix (print ":" .) (toString $value)) }}
+{{- fail (printf "node.config.%s is %v, but its port must stay %s, as in the nodes' addresses" $key $value .) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* The rest needs the API server, so `helm template` leaves it out. */}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if and $running (lt $count (int (dig "spec" "replicas" 0 $running))) (ne $count (int .Values.node.shrinkTo)) }}
+{{- fail (printf "node.count is %d, but there are %d pods, whose nodes may hold replicas: remove the last ones with `moso cluster remove-node`, then also set node.shrinkTo=%d" $count (int $running.spec.replicas) $count) }}
+{{- end }}
+
+{{- with (lookup "v1" "Secret" .Release.Namespace (print $name "-nodes")).data }}
+{{- $files := . }}
+{{- range $number := untilStep 1 (add1 $count | int) 1 }}
+{{- $pod := printf "%s-%d" $name $number }}
+{{- $host := get $files (print $pod ".host") | b64dec }}
+{{- $expected := printf "%s.%s.%s.svc" $pod $name $.Release.Namespace }}
+{{- if not $host }}
+{{- fail (printf "node.count is %d, but the Secret %s-nodes has no host for the pod %s: add %s to the cluster's folder and apply the Secrets again" $count $name $pod $expected) }}
+{{- end }}
+{{- if not (or $.Values.node.loadBalancers.enabled (hasPrefix (print $expected ".") (print $host "."))) }}
+{{- fail (printf "the host of the pod %s is %s, but Kubernetes calls it %s: give `moso cluster init` such names, or set node.loadBalancers.enabled" $pod $host $expected) }}
+{{- end }}
+{{- end }}
+{{- $next := printf "%s-%d" $name (add1 $count) }}
+{{- if and $.Release.IsInstall (hasKey $files (print $next ".host")) (ne $count (int $.Values.node.shrinkTo)) }}
+{{- fail (printf "node.count is %d, but the Secret %s-nodes also has a host for the pod %s: raise node.count, or if that node was removed, set node.shrinkTo=%d" $count $name $next $count) }}
+{{- end }}
+{{- end }}
