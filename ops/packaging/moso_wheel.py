@@ -1,0 +1,133 @@
+"""Makes the wheel: as pip's build backend from the source, and for `ops/package` from a program that is built.
+
+usage: moso_wheel.py TREE FOLDER PLATFORM LEVEL
+
+maturin puts either a program or an extension module into a wheel, and only one that it has compiled itself. It would
+also leave RocksDB to cargo, which takes half an hour longer than `ops/rocksdb`.
+"""
+
+import base64
+import hashlib
+import io
+import json
+import os
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tarfile
+import tempfile
+import time
+import zipfile
+from collections.abc import Iterator
+from pathlib import Path
+
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib
+
+ROOT = Path(__file__).resolve().parents[2]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+CARGO = tomllib.loads((ROOT / "Cargo.toml").read_text("utf-8"))["workspace"]["package"]
+# Cargo's 1.0.0-rc.1 is Python's 1.0.0rc1.
+_release, _, _candidate = CARGO["version"].partition("-")
+VERSION = _release + _candidate.replace(".", "")
+NAME = f"{PROJECT['name']}-{VERSION}"
+# A wheel cannot hold a link. pipx links to this file from another folder.
+NODE = b'#!/bin/sh\nexec "$(dirname "$(readlink -f "$0")")/moso" node "$@"\n'
+NEEDS = (
+    f"Building moso needs Linux, Rust {CARGO['rust-version']} (https://rustup.rs), a C++ compiler, make and libclang; "
+    "`ops/setup --build-only` installs the last three. A wheel of moso needs none of them."
+)
+# 1980, where the time of zip files begins.
+ZIP_EPOCH = 315_532_800
+
+
+def metadata() -> bytes:
+    fields = [
+        ("Metadata-Version", "2.1"),
+        ("Name", PROJECT["name"]),
+        ("Version", VERSION),
+        ("Summary", PROJECT["description"]),
+        ("License", CARGO["license"]),
+        *(("Classifier", classifier) for classifier in PROJECT["classifiers"]),
+        ("Description-Content-Type", "text/markdown"),
+    ]
+    head = "".join(f"{name}: {value}\n" for name, value in fields)
+    return head.encode() + b"\n" + (ROOT / PROJECT["readme"]).read_bytes()
+
+
+def contents(tree: Path, tag: str) -> Iterator[tuple[str, bytes]]:
+    yield f"{NAME}.data/scripts/moso", (tree / "bin/moso").read_bytes()
+    yield f"{NAME}.data/scripts/moso-node", NODE
+    for file in sorted((tree / "share").rglob("*")):
+        if file.is_file():
+            yield f"{NAME}.data/data/{file.relative_to(tree)}", file.read_bytes()
+    yield f"{NAME}.dist-info/LICENSE", (ROOT / "LICENSE").read_bytes()
+    yield f"{NAME}.dist-info/METADATA", metadata()
+    yield f"{NAME}.dist-info/WHEEL", f"Wheel-Version: 1.0\nGenerator: moso\nRoot-Is-Purelib: false\nTag: {tag}\n".encode()
+
+
+def write_wheel(tree: Path, folder: Path, platform: str, level: int) -> str:
+    """Packs what `ops/packaging/tree` has collected, and returns the name of the file."""
+    tag = f"py3-none-{platform}"
+    name = f"{NAME}-{tag}.whl"
+    when = time.gmtime(max(ZIP_EPOCH, int(os.environ.get("SOURCE_DATE_EPOCH") or time.time())))[:6]
+    with zipfile.ZipFile(folder / name, "w") as wheel:
+
+        def add(path: str, data: bytes) -> None:
+            entry = zipfile.ZipInfo(path, when)
+            entry.external_attr = (0o100755 if path.startswith(f"{NAME}.data/scripts/") else 0o100644) << 16
+            wheel.writestr(entry, data, zipfile.ZIP_DEFLATED, level)
+
+        record = ""
+        for path, data in contents(tree, tag):
+            add(path, data)
+            digest = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).rstrip(b"=").decode()
+            record += f"{path},sha256={digest},{len(data)}\n"
+        add(f"{NAME}.dist-info/RECORD", f"{record}{NAME}.dist-info/RECORD,,\n".encode())
+    return name
+
+
+def compile_program() -> str:
+    if sys.platform != "linux" or not shutil.which("cargo"):
+        sys.exit(NEEDS)
+    build = ["cargo", "build", "--release", "--locked", "-p", "moso", "--message-format", "json-render-diagnostics"]
+    try:
+        subprocess.run([ROOT / "ops/rocksdb"], check=True)
+        lines = subprocess.check_output(build, cwd=ROOT).splitlines()
+    except subprocess.CalledProcessError as error:
+        sys.exit(f"{error.cmd[0]} failed. {NEEDS}")
+    return [message["executable"] for message in map(json.loads, lines) if message.get("executable")][-1]
+
+
+def build_wheel(wheel_directory, config_settings=None, metadata_directory=None) -> str:
+    if config_settings:
+        sys.exit(f"moso's build has no settings, but got {', '.join(config_settings)}. Cargo's variables apply.")
+    with tempfile.TemporaryDirectory() as tree:
+        subprocess.run([ROOT / "ops/packaging/tree", compile_program(), tree, "--strip-debug"], check=True)
+        return write_wheel(Path(tree), Path(wheel_directory), sysconfig.get_platform().replace("-", "_"), 1)
+
+
+def prepare_metadata_for_build_wheel(metadata_directory, config_settings=None) -> str:
+    """Lets pip learn the version without compiling."""
+    folder = Path(metadata_directory, f"{NAME}.dist-info")
+    folder.mkdir()
+    (folder / "METADATA").write_bytes(metadata())
+    return folder.name
+
+
+def build_sdist(sdist_directory, config_settings=None) -> str:
+    files = subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT, encoding="utf-8").split("\0")[:-1]
+    with tarfile.open(Path(sdist_directory, f"{NAME}.tar.gz"), "w:gz") as archive:
+        for file in files:
+            archive.add(ROOT / file, f"{NAME}/{file}")
+        info = tarfile.TarInfo(f"{NAME}/PKG-INFO")
+        info.size = len(metadata())
+        archive.addfile(info, io.BytesIO(metadata()))
+    return f"{NAME}.tar.gz"
+
+
+if __name__ == "__main__":
+    write_wheel(Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3], int(sys.argv[4]))
