@@ -21,7 +21,6 @@ x-node: &node
   command: [node, --config, /etc/moso/node.toml]
   restart: unless-stopped
   stop_grace_period: 1m
-  ulimits: {nofile: 65536}
   # Not on each other: no node is ready before a majority runs.
   depends_on: {setup: {condition: service_completed_successfully}}
   healthcheck:

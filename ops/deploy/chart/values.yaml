@@ -1,5 +1,8 @@
 # See "Kubernetes" in ops/README.md. The cluster's name, shards and members come from `moso cluster init`, by the Secrets.
 
+# Stands for the release's name in those of all objects and hosts, for example within another chart.
+fullnameOverride: ""
+
 image:
   # Required: where you have pushed the image, such as registry.example.org/moso.
   repository: ""
@@ -52,6 +55,7 @@ node:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
+  serviceAccountName: ""
 
 worker:
   count: 0
@@ -76,6 +80,7 @@ worker:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
+  serviceAccountName: ""
 
 pages:
   enabled: false
@@ -96,3 +101,4 @@ pages:
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
+  serviceAccountName: ""

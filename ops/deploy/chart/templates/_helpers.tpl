@@ -1,7 +1,11 @@
+{{- define "moso.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
 {{/* The labels that select a component. Takes (list $ COMPONENT). No versions: selectors can never change. */}}
 {{- define "moso.selector" -}}
 app.kubernetes.io/name: moso
-app.kubernetes.io/instance: {{ (index . 0).Release.Name | quote }}
+app.kubernetes.io/instance: {{ include "moso.name" (index . 0) | quote }}
 app.kubernetes.io/component: {{ index . 1 }}
 {{- end }}
 
@@ -58,7 +62,7 @@ imagePullSecrets:
   - name: {{ quote . }}
   {{- end }}
 {{- end }}
-{{- range $key := list "nodeSelector" "tolerations" "priorityClassName" }}
+{{- range $key := list "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
 {{- with get $own $key }}
 {{ $key }}: {{ toJson . }}
 {{- end }}
@@ -84,7 +88,7 @@ resources: {{ toJson . }}
 {{/* Variables by which workers and pages find the cluster. */}}
 {{- define "moso.clientEnv" -}}
 - name: MOSO_CONNECT
-  valueFrom: {secretKeyRef: {name: {{ .Release.Name }}-nodes, key: connect}}
+  valueFrom: {secretKeyRef: {name: {{ include "moso.name" $ }}-nodes, key: connect}}
 - {name: MOSO_CA, value: /etc/moso/ca.pem}
 - {name: MOSO_TOKEN_FILE, value: /etc/moso/token}
 {{- end }}
@@ -109,7 +113,7 @@ env:
   {{- end }}
   # For commands by `kubectl exec`.
   - name: MOSO_CONNECT
-    valueFrom: {secretKeyRef: {name: {{ .Release.Name }}-nodes, key: connect}}
+    valueFrom: {secretKeyRef: {name: {{ include "moso.name" $ }}-nodes, key: connect}}
   - {name: MOSO_CA, value: /etc/moso/ca.pem}
   - {name: HOME, value: /tmp}
   {{- with .Values.node.env }}{{ toYaml . | nindent 2 }}{{ end }}

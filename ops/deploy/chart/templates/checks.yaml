@@ -1,10 +1,10 @@
 {{- /* Refuses what would leave pods that never become ready, or cost the cluster its majority. */}}
-{{- $name := .Release.Name }}
+{{- $name := include "moso.name" $ }}
 {{- $count := int .Values.node.count }}
 
 {{- /* A pod's label holds the name and 11 more characters. Cutting the name would break those in the certificates. */}}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]{0,50}[a-z0-9])?$" $name) }}
-{{- fail (printf "the release's name %q is part of host names: use up to 52 small letters, digits and '-', beginning with a letter" $name) }}
+{{- fail (printf "the name %q is part of host names: give the release, or fullnameOverride, up to 52 small letters, digits and '-', beginning with a letter" $name) }}
 {{- end }}
 
 {{- range $key, $value := .Values.node.config }}

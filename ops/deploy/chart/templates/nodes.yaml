@@ -2,9 +2,9 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "moso.metadata" (list . "node" .Release.Name) | nindent 2 }}
+  {{- include "moso.metadata" (list . "node" (include "moso.name" $)) | nindent 2 }}
 spec:
-  serviceName: {{ quote .Release.Name }}
+  serviceName: {{ quote (include "moso.name" $) }}
   replicas: {{ int .Values.node.count }}
   ordinals: {start: 1}
   # No node is ready before a majority runs, so none may wait for another. Upgrades still go one by one.
@@ -79,7 +79,7 @@ spec:
             failureThreshold: 3
       volumes:
         - name: keys
-          secret: {secretName: {{ .Release.Name }}-nodes, defaultMode: 0440}
+          secret: {secretName: {{ include "moso.name" $ }}-nodes, defaultMode: 0440}
         - {name: tmp, emptyDir: {}}
         {{- with .Values.sharedClaim }}
         - {name: shared, persistentVolumeClaim: {claimName: {{ quote . }}}}
@@ -100,7 +100,7 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  {{- include "moso.metadata" (list . "node" .Release.Name) | nindent 2 }}
+  {{- include "moso.metadata" (list . "node" (include "moso.name" $)) | nindent 2 }}
 spec:
   # However many nodes there are, any two may hold the majority of a shard.
   maxUnavailable: 1

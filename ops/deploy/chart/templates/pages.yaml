@@ -1,6 +1,6 @@
 {{- if .Values.pages.enabled }}
 {{- $pages := list . "pages" }}
-{{- $name := print .Release.Name "-pages" }}
+{{- $name := print (include "moso.name" $) "-pages" }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:

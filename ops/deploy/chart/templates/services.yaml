@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "moso.metadata" (list . "node" .Release.Name) | nindent 2 }}
+  {{- include "moso.metadata" (list . "node" (include "moso.name" $)) | nindent 2 }}
 spec:
   clusterIP: None
   # Nodes become ready by finding each other, so their names must resolve before.
@@ -14,7 +14,7 @@ spec:
 {{- if .enabled }}
 {{- $balancers := . }}
 {{- range $number := untilStep 1 (add1 $.Values.node.count | int) 1 }}
-{{- $pod := printf "%s-%d" $.Release.Name $number }}
+{{- $pod := printf "%s-%d" (include "moso.name" $) $number }}
 ---
 apiVersion: v1
 kind: Service

@@ -3,7 +3,7 @@
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  {{- include "moso.metadata" (list . "worker" (print .Release.Name "-worker")) | nindent 2 }}
+  {{- include "moso.metadata" (list . "worker" (print (include "moso.name" $) "-worker")) | nindent 2 }}
 spec:
   replicas: {{ int .Values.worker.count }}
   # On full machines, a new worker only fits once an old one has drained.
@@ -54,7 +54,7 @@ spec:
             {{- with .Values.worker.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: keys
-          secret: {secretName: {{ .Release.Name }}-worker, defaultMode: 0440}
+          secret: {secretName: {{ include "moso.name" $ }}-worker, defaultMode: 0440}
         # No sizeLimit: one job that exceeds it would have the pod evicted with all the others.
         - {name: scratch, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
