@@ -33,6 +33,7 @@ CHART = FOLDER / "chart"
 HOME = FOLDER / "home"
 NODES = ["atlas-1", "atlas-2", "atlas-3"]
 VALUES = "image.repository=moso,worker.count=1,pages.enabled=true,sharedClaim=shared"
+WITH_TOKEN = 'MOSO_TOKEN=$(cat) exec moso "$@"'
 
 image = prepare(lambda name: kubelet.names.get(name))
 laptop = Sandbox("laptop", network=False)
@@ -53,7 +54,7 @@ def at_home(*arguments: str) -> str:
 
 def moso(*arguments: str, pod: str = "atlas-1") -> str:
     """What the shell function of the chart's notes does."""
-    command = ["sh", "-c", 'MOSO_TOKEN=$(cat) exec moso "$@"', "-", *arguments]
+    command = ["sh", "-c", WITH_TOKEN, "-", *arguments]
     done = running()[pod].execute(command, (HOME / "atlas/operator.token").read_text())
     assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}"
     return done.stdout
@@ -134,6 +135,8 @@ def the_api_server_accepts_all_values_and_the_longest_name() -> None:
     create("/apis/scheduling.k8s.io/v1/priorityclasses", "high", value=1)
     helm("install", name, str(CHART), f"--values={REPOSITORY}/tests/deploy/all-values.yaml")
     until("its 6 pods exist", lambda: len(api("GET", f"{HERE}/pods")["items"]) == 6)
+    notes = run("helm", "--namespace", NAMESPACE, "get", "notes", name)
+    assert f"--hosts {name}-1.{name}.moso.svc,{name}-2." in notes and f"sh -c '{WITH_TOKEN}' - " in notes, notes
     helm("uninstall", name)
     until("its pods are gone", lambda: not api("GET", f"{HERE}/pods")["items"])
     kubectl("delete", "pvc", "--selector", f"app.kubernetes.io/instance={name}")

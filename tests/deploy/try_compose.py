@@ -51,7 +51,7 @@ class Service:
     def __init__(self, name: str) -> None:
         self.spec = spec = services[name]
         assert spec["init"] and spec["read_only"] and spec["cap_drop"] == ["ALL"]
-        self.sandbox = Sandbox(name, network=spec.get("network_mode") != "none")
+        self.sandbox: Sandbox = Sandbox(name, network=spec.get("network_mode") != "none")
         mounts = [(str(volume(v["source"], v["target"])), v["target"], "read_only" in v) for v in spec["volumes"]]
         mounts += [(str(volume(self.sandbox.folder.name, "/tmp")), path.split(":")[0], False) for path in spec["tmpfs"]]
         user, group = map(int, spec.get("user", image["User"]).split(":"))
