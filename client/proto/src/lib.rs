@@ -29,6 +29,7 @@ pub mod shards;
 pub mod split;
 pub mod state;
 pub mod step;
+pub mod text;
 #[cfg(feature = "tokens")]
 pub mod token;
 pub mod view;
