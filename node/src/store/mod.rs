@@ -1,7 +1,7 @@
 //! The node's data on disk.
 //!
 //! ```text
-//! DATA/
+//! DATA/          only its owner can enter it                       private.rs
 //!   LOCK         locked while the node runs
 //!   IDENTITY     cluster and node that own the folder              identity.rs
 //!   SEEN         ids of the other nodes' data folders              identity.rs
@@ -26,6 +26,8 @@ pub mod history;
 pub mod identity;
 pub mod keys;
 pub mod log;
+pub mod presence;
+pub mod private;
 pub mod rocks;
 pub mod state;
 #[doc(hidden)]

@@ -64,6 +64,10 @@ fn verify_file(file: &Surveyed, report: &mut Report<'_>) -> bool {
         let remedy = if copy { Remedy::CheckDisk } else { Remedy::ReplaceNode };
         report.finding(format_args!("{name} at byte {at}"), what, remedy);
     }
+    if let Some(at) = file.restored {
+        let what = "the last block is damaged; the node restores it from its copy when it starts";
+        report.finding(format_args!("{name} at byte {at}"), what, Remedy::CheckDisk);
+    }
     if file.torn {
         report.note(format_args!(
             "{name} at byte {}: an incomplete write, as a crash leaves it; it was never acknowledged",

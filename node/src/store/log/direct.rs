@@ -1,7 +1,8 @@
 //! Direct I/O, which saves the work of the page cache. Writes consist of whole blocks of 4 KiB, as disks write them:
-//! for a smaller write, a disk would read a block, change it and write it back, and a power failure could destroy
-//! acknowledged data in that block.
+//! for a smaller write, a disk would read a block, change it and write it back. So a write repeats the batches in its
+//! first block, which `last_block.rs` protects.
 
+use super::format::BLOCK;
 use super::space::Space;
 use crate::model::error::Result;
 use nix::libc::O_DIRECT;
@@ -9,8 +10,6 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-/// Block size of direct writes.
-const BLOCK: usize = 4_096;
 /// A new file is filled with zeros in steps of this size, because a sync that makes a file longer costs more writes.
 const FILL_BYTES: u64 = 256 << 10;
 /// Filling writes everything twice, so it is done only while the average write is smaller than this.
@@ -88,6 +87,20 @@ impl Direct {
         written.map(|()| true)
     }
 
+    /// Writes one block, filled up with zeros, at a multiple of [`BLOCK`]. `false`: direct I/O is not possible.
+    pub fn write_block(&mut self, space: &Space, bytes: &[u8], at: u64) -> Result<bool> {
+        let Some(file) = self.file.as_ref().filter(|_| !space.is_limited()) else { return Ok(false) };
+        let block = aligned(&mut self.buffer, BLOCK);
+        block[..bytes.len()].copy_from_slice(bytes);
+        block[bytes.len()..].fill(0);
+        space.write_at(file, block, at).map(|()| true)
+    }
+
+    /// The content so far of the block in which the next write begins.
+    pub fn tail(&self) -> &[u8] {
+        &self.tail
+    }
+
     /// Records that these bytes now end the file's data, at `end`, whether they were written directly or not.
     pub fn wrote(&mut self, bytes: &[u8], end: u64) {
         let tail = end as usize % BLOCK;
@@ -108,12 +121,13 @@ fn aligned(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
     &mut buffer[skipped..skipped + bytes]
 }
 
-/// The content of a log file, without its padding of zeros.
+/// The content of a log file, without its padding of zeros and the copies of its last block.
 #[cfg(test)]
 pub fn written(path: &Path) -> Vec<u8> {
     let mut bytes = std::fs::read(path).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     bytes.truncate(end.next_multiple_of(super::format::BATCH_HEAD_BYTES));
+    super::last_block::erase(&mut bytes);
     bytes
 }
 

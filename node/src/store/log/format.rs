@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! head    two copies, in different pages: magic 8 | number u64 | salt u64 | crc32c u32
+//!         | a copy of the last block (last_block.rs)
 //! batch   marker u32 | length u32 | crc32c u32 of the items | crc32c u32 of the length | items
 //!         | zeros up to a multiple of 16
 //!
@@ -13,7 +14,8 @@
 //!         5 removed      drops the shard
 //!         6 moved        as 3, but copied from an older segment, and replaces nothing
 //!         7 shard        index u64: the last entry. Only in a segment's first batch: other shards were dropped
-//!         8 segment      number u64 | end u64, shard 0: an older segment with entries that are still needed
+//!         8 segment      number u64 | end u64, shard 0: an older segment with entries that are still needed.
+//!                        With the segment's own number it means nothing, and pads a batch
 //! ```
 //!
 //! A batch is one write with one sync, so either all of it is there or it was never acknowledged. Its checksums include
@@ -25,10 +27,12 @@ use crate::store::value;
 use bytes::BufMut;
 use raft::eraftpb::Entry;
 
+/// Disks and the page cache write in blocks of this size.
+pub const BLOCK: usize = 4_096;
 /// Size of the head. The first batch follows it.
 pub const HEAD_BYTES: u64 = 8_192;
 /// Position of the head's second copy.
-const HEAD_COPY_AT: usize = 4_096;
+const HEAD_COPY_AT: usize = BLOCK;
 /// Size of a batch's head. Batches are aligned to it.
 pub const BATCH_HEAD_BYTES: usize = 16;
 
@@ -38,7 +42,8 @@ pub const FORMAT: u8 = 1;
 /// Ends with the version.
 const MAGIC: [u8; 8] = *b"mosolog\x01";
 const MARKER: u32 = 0x9d0c_a7e5;
-const HEAD_USED: usize = 28;
+/// Bytes of one copy of the head.
+pub const HEAD_USED: usize = 28;
 
 const _: () = assert!(MAGIC[7] == FORMAT);
 
@@ -51,12 +56,18 @@ pub struct Head {
 }
 
 impl Head {
-    pub fn encode(&self) -> Vec<u8> {
+    /// One of the two copies.
+    pub fn encode_once(&self) -> Vec<u8> {
         let mut head = Vec::with_capacity(HEAD_USED);
         head.put_slice(&MAGIC);
         head.put_u64(self.number);
         head.put_u64(self.salt);
         head.put_u32(crc32c::crc32c(&head));
+        head
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let head = self.encode_once();
         let mut block = vec![0; HEAD_BYTES as usize];
         block[..HEAD_USED].copy_from_slice(&head);
         block[HEAD_COPY_AT..][..HEAD_USED].copy_from_slice(&head);

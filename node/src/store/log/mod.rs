@@ -3,7 +3,7 @@
 //! ```text
 //! segments.rs  writes, reads and reuses files           format.rs   format of a file
 //! index.rs     position of each entry, in memory        recover.rs  loads the files at the start
-//! direct.rs    writes past the page cache
+//! direct.rs    writes past the page cache               last_block.rs  copies of the block that is rewritten
 //! space.rs     writes to a disk that may be full        tail.rs     was the last batch damaged, or never completed?
 //! survey.rs    examines every file of a stopped node's log
 //! ```
@@ -12,6 +12,7 @@ mod direct;
 #[doc(hidden)]
 pub mod format;
 mod index;
+mod last_block;
 mod recover;
 mod segments;
 mod space;

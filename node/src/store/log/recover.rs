@@ -1,11 +1,12 @@
 //! Loads the log from its files.
 
 use super::INDEX_MAX;
-use super::format::{BATCH_HEAD_BYTES, FORMAT, HEAD_BYTES, Head, Item};
+use super::format::{BATCH_HEAD_BYTES, BLOCK, FORMAT, HEAD_BYTES, Head, Item};
 use super::index::{Index, Location, Segment};
-use super::tail;
+use super::{last_block, tail};
 use crate::model::error::{Error, Result};
 use crate::store::value;
+use nix::sys::memfd::{MFdFlags, memfd_create};
 use raft::eraftpb::HardState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
@@ -41,9 +42,29 @@ struct Found {
 }
 
 impl Found {
-    fn bytes(&self, dir: &Path) -> Result<Vec<u8>> {
+    /// The file's content. If its last block is damaged, that is restored: in the file, or else in a copy in memory.
+    fn bytes(&mut self, dir: &Path, access: Access) -> Result<Vec<u8>> {
         let path = super::segments::slot_path(dir, self.slot);
-        std::fs::read(&path).map_err(|error| Error::io(format!("reading {}", path.display()), error))
+        let io = |error| Error::io(format!("reading {}", path.display()), error);
+        let mut bytes = std::fs::read(&path).map_err(io)?;
+        for place in last_block::restore(&self.head, &mut bytes) {
+            let at = place.start as u64;
+            if access == Access::Read {
+                let copy = File::from(memfd_create(c"segment", MFdFlags::MFD_CLOEXEC).map_err(|e| io(e.into()))?);
+                copy.write_all_at(&bytes, 0).map_err(io)?;
+                self.file = Arc::new(copy);
+                break;
+            }
+            let written = self.file.write_all_at(&bytes[place], at).and_then(|()| self.file.sync_all());
+            written.map_err(|error| Error::fatal("restoring the last block of the Raft log", error))?;
+            tracing::warn!(
+                file = %path.display(),
+                at,
+                "the last block of the Raft log was damaged, and is restored from its copy; unless the power failed, \
+                 check the disk"
+            );
+        }
+        Ok(bytes)
     }
 }
 
@@ -66,11 +87,12 @@ pub fn recover(dir: &Path, access: Access) -> Result<Recovered> {
     drop(bytes);
     let mut shards = BTreeMap::new();
     for (&number, &end) in &ends {
-        let Some(segment) = found.remove(&number) else {
+        let Some(mut segment) = found.remove(&number) else {
             let reason = format!("segment {number} of the Raft log is missing: {WHAT_TO_DO}");
             return Err(Error::Folder { path: dir.to_owned(), reason });
         };
-        replay(dir, &segment, end, &mut shards)?;
+        let bytes = segment.bytes(dir, access)?;
+        replay(dir, &segment, &bytes, end, &mut shards)?;
         let Found { slot, file, .. } = segment;
         recovered.index.segments.insert(number, Segment { file, slot, end, live: 0 });
     }
@@ -111,8 +133,8 @@ fn newest(
     found: &mut BTreeMap<u64, Found>,
     recovered: &mut Recovered,
 ) -> Result<Option<(u64, u64, Vec<u8>)>> {
-    while let Some(newest) = found.last_entry() {
-        let bytes = newest.get().bytes(dir)?;
+    while let Some(mut newest) = found.last_entry() {
+        let bytes = newest.get_mut().bytes(dir, access)?;
         let (last, end) = end_of(&newest.get().head, &bytes);
         if let Some(later) = batch_behind(&newest.get().head, &bytes, end) {
             tracing::error!(end, later, "a batch of the Raft log is damaged: a valid one follows");
@@ -136,11 +158,22 @@ fn newest(
 
 /// Writes and syncs the last batch again. It may not be on disk, if the process was killed before the sync or the sync
 /// failed. In the latter case the system considers the cached pages written, so syncing alone would do nothing.
+///
+/// Each block has a sync of its own, so that the last block, its copies and the heads are never at stake together.
 fn make_durable(newest: &Found, bytes: &[u8], last: u64, end: u64) -> Result<()> {
+    let Found { file, head, .. } = newest;
     let write = || {
-        newest.file.write_all_at(&newest.head.encode(), 0)?;
-        newest.file.write_all_at(&bytes[last as usize..(end as usize).min(bytes.len())], last)?;
-        newest.file.sync_all()
+        file.write_all_at(&bytes[last as usize..(end as usize).min(bytes.len())], last)?;
+        file.sync_all()?;
+        let copied = bytes.get(end as usize / BLOCK * BLOCK..end as usize).filter(|_| last_block::fits(end));
+        let mut block = copied.map_or_else(|| head.encode_once(), |copied| last_block::encode(head, end, copied));
+        block.resize(BLOCK, 0);
+        let mut places = last_block::PLACES;
+        // If one head is damaged, that comes first.
+        if Head::decode(&bytes[..BLOCK]).is_some() {
+            places.reverse();
+        }
+        places.into_iter().try_for_each(|at| file.write_all_at(&block, at).and_then(|()| file.sync_all()))
     };
     write().map_err(|error| Error::fatal("writing the end of the Raft log again", error))
 }
@@ -205,9 +238,8 @@ pub fn needed(newest: &Head, bytes: &[u8]) -> Option<BTreeMap<u64, u64>> {
 }
 
 /// Replays the batches of a segment up to `end`.
-fn replay(dir: &Path, segment: &Found, end: u64, shards: &mut BTreeMap<u16, Shard>) -> Result<()> {
-    let (bytes, number) = (segment.bytes(dir)?, segment.head.number);
-    let bytes = bytes.as_slice();
+fn replay(dir: &Path, segment: &Found, bytes: &[u8], end: u64, shards: &mut BTreeMap<u16, Shard>) -> Result<()> {
+    let number = segment.head.number;
     let location = |value: &[u8]| Location {
         segment: number,
         at: offset(bytes, value),

@@ -8,6 +8,7 @@
 use super::direct::{DIRECT_BYTES_MAX, Direct};
 use super::format::{BATCH_HEAD_BYTES, HEAD_BYTES, Head, Item};
 use super::index::{Index, Location, Segment};
+use super::last_block;
 use super::recover::{Access, Recovered, recover};
 use super::space::{Space, SpaceReclaimer};
 use super::spares::Spares;
@@ -15,6 +16,7 @@ use super::{INDEX_MAX, LogOptions, LogState, ShardAppend};
 use crate::model::error::{Error, Result};
 use crate::model::limits::LOG_WRITE_BYTES_MAX;
 use crate::store::identity::make_folder;
+use crate::store::presence::Present;
 use crate::store::value;
 use parking_lot::Mutex;
 use raft::eraftpb::Entry;
@@ -37,8 +39,9 @@ const MOVED_PART: u64 = 4;
 /// progress, so do not make them where waiting does harm. After [`Error::Fatal`] the process must end.
 ///
 /// Damage is detected by looking beyond the last valid batch: after an incomplete batch there is never a complete one,
-/// and an incomplete batch is never just one bit off. Only if the very last batch before a crash is damaged in several
-/// places, it looks as if it was never completed. Then the state is ahead of the log, or another replica reports it.
+/// and an incomplete batch is never just one bit off. The last block is restored from its copy. Only if the very last
+/// batch before a crash is damaged in several places before that block, it looks as if it was never completed. Then the
+/// state is ahead of the log, or another replica reports it.
 pub struct SegmentLog {
     dir: PathBuf,
     segment_bytes: u64,
@@ -54,7 +57,10 @@ pub struct SegmentLog {
 struct Writer {
     head: Head,
     file: Option<Arc<File>>,
+    present: Option<Present>,
     direct: Direct,
+    /// Which block of the head gets the next copy of the last block: 0 or 1.
+    turn: usize,
     /// Position of the next batch.
     at: u64,
     spares: Spares,
@@ -79,6 +85,29 @@ impl Writer {
     /// Position in the segment at which the batch ends so far.
     fn end(&self) -> u64 {
         self.at + (self.batch.len() - self.from) as u64
+    }
+
+    /// Writes the batch and the copy of its last block, and syncs both. If the disk is full, the same bytes are written
+    /// to the same place again.
+    fn write(&mut self, space: &Space) -> Result<()> {
+        while !last_block::fits(self.end()) {
+            Item::Segment(self.head.number, 0).encode(0, &mut self.batch);
+        }
+        let Writer { head, file, present, direct, turn, at, batch, from, .. } = self;
+        head.seal_from(*at, batch, *from);
+        let file = file.as_ref().expect("a segment is begun before a batch is gathered");
+        if batch.len() > DIRECT_BYTES_MAX || !direct.write(space, batch, *from, *at)? {
+            space.write_at(file, &batch[*from..], *at)?;
+        }
+        *at += (batch.len() - *from) as u64;
+        direct.wrote(&batch[*from..], *at);
+        let (copy, place) = (last_block::encode(head, *at, direct.tail()), last_block::PLACES[*turn]);
+        if !direct.write_block(space, &copy, place)? {
+            space.write_at(file, &copy, place)?;
+        }
+        *turn = 1 - *turn;
+        file.sync_data().map_err(|error| Error::fatal("syncing the Raft log", error))?;
+        present.iter().try_for_each(Present::check)
     }
 }
 
@@ -128,7 +157,9 @@ impl SegmentLog {
             head: Head { number: found.highest, salt: 0 },
             // The first batch begins a new segment, so nothing overwrites an incomplete batch.
             file: None,
+            present: None,
             direct: Direct::none(),
+            turn: 0,
             at: 0,
             spares: Spares::new(found.spare),
             retired: Vec::new(),
@@ -209,7 +240,10 @@ impl SegmentLog {
         writer.head = Head { number: writer.head.number + 1, salt: rand::random() };
         writer.at = HEAD_BYTES;
         self.space.write_at(&file, &writer.head.encode(), 0)?;
-        writer.direct = Direct::open(&slot_path(&self.dir, slot), self.segment_bytes);
+        let path = slot_path(&self.dir, slot);
+        writer.direct = Direct::open(&path, self.segment_bytes);
+        let present = file.try_clone().and_then(|file| Present::new(path, file));
+        writer.present = Some(present.map_err(|error| Error::fatal("opening a file of the Raft log", error))?);
         let mut index = self.index.lock();
         let segment = Segment { file: file.clone(), slot, end: HEAD_BYTES, live: 0 };
         index.segments.insert(writer.head.number, segment);
@@ -260,16 +294,8 @@ impl SegmentLog {
 
     /// Writes and syncs the batch, then updates the index.
     fn commit(&self, writer: &mut Writer, done: Vec<Done<'_>>) -> Result<()> {
-        let Writer { head, file, direct, at, batch, from, spares, retired, .. } = &mut *writer;
-        head.seal_from(*at, batch, *from);
-        let file = file.as_ref().expect("a segment is begun before a batch is gathered");
-        // If the disk was full, this writes the same bytes to the same place again.
-        if batch.len() > DIRECT_BYTES_MAX || !direct.write(&self.space, batch, *from, *at)? {
-            self.space.write_at(file, &batch[*from..], *at)?;
-        }
-        file.sync_data().map_err(|error| Error::fatal("syncing the Raft log", error))?;
-        *at += (batch.len() - *from) as u64;
-        direct.wrote(&batch[*from..], *at);
+        writer.write(&self.space)?;
+        let Writer { head, at, batch, spares, retired, .. } = &mut *writer;
         if batch.capacity() as u64 > self.segment_bytes {
             *batch = Vec::new();
         }
@@ -385,7 +411,7 @@ impl SegmentLog {
     ///
     /// # Errors
     /// `Contract` for gaps between entries, truncated indexes, or an unexpected context. Nothing was written then.
-    /// `Fatal` if the write or the sync failed.
+    /// `Fatal` if the write or the sync failed, or the file is no longer in its folder.
     pub fn append(&self, batch: &[ShardAppend<'_>]) -> Result<()> {
         let mut writer = self.writer.lock();
         let writer = &mut *writer;

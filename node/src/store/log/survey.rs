@@ -4,7 +4,7 @@
 use super::format::{HEAD_BYTES, Head};
 use super::recover::{batch_behind, needed, slots};
 use super::segments::slot_path;
-use super::tail;
+use super::{last_block, tail};
 use crate::model::error::{Error, Result};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -31,6 +31,8 @@ pub struct Surveyed {
     pub end: u64,
     /// Whether an incomplete batch follows, as a crash leaves it. It was never acknowledged.
     pub torn: bool,
+    /// Position of a last block that is damaged, but that the node restores from its copy.
+    pub restored: Option<u64>,
     /// Damage: position, and what is wrong.
     pub damage: Vec<(u64, String)>,
 }
@@ -41,8 +43,9 @@ pub fn survey(dir: &Path) -> Result<(Vec<Surveyed>, Vec<u64>)> {
     let mut newest: Option<(u64, BTreeMap<u64, u64>)> = None;
     for slot in slots(dir)? {
         let path = slot_path(dir, slot);
-        let bytes = std::fs::read(&path).map_err(|error| Error::io(format!("reading {}", path.display()), error))?;
-        let (file, head) = look(path, &bytes);
+        let mut bytes =
+            std::fs::read(&path).map_err(|error| Error::io(format!("reading {}", path.display()), error))?;
+        let (file, head) = look(path, &mut bytes);
         if head.is_none() && Head::newer_format(&bytes).is_some() {
             return Err(super::recover::no_head(dir, slot, &bytes));
         }
@@ -60,8 +63,9 @@ pub fn survey(dir: &Path) -> Result<(Vec<Surveyed>, Vec<u64>)> {
 }
 
 /// Examines one file by itself.
-fn look(path: PathBuf, bytes: &[u8]) -> (Surveyed, Option<Head>) {
-    let mut file = Surveyed { path, part: Use::Free, batches: 0, end: 0, torn: false, damage: Vec::new() };
+fn look(path: PathBuf, bytes: &mut Vec<u8>) -> (Surveyed, Option<Head>) {
+    let mut file =
+        Surveyed { path, part: Use::Free, batches: 0, end: 0, torn: false, restored: None, damage: Vec::new() };
     let Some(head) = Head::decode(bytes) else {
         if !Head::is_blank(bytes) {
             file.part = Use::Unknown;
@@ -72,6 +76,7 @@ fn look(path: PathBuf, bytes: &[u8]) -> (Surveyed, Option<Head>) {
     if !Head::is_twice(bytes) {
         file.damage.push((0, "one of the two copies of the head is damaged".into()));
     }
+    file.restored = last_block::restore(&head, bytes).first().map(|place| place.start as u64);
     file.end = HEAD_BYTES;
     while let Some((_, next)) = head.batch(bytes, file.end) {
         (file.end, file.batches) = (next, file.batches + 1);
@@ -103,6 +108,7 @@ fn placed(mut file: Surveyed, head: Option<Head>, newest: u64, needed: &mut BTre
         None if head.number > newest => {}
         None => {
             file.damage.clear();
+            file.restored = None;
             file.torn = false;
         }
     }

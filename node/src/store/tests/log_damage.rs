@@ -34,9 +34,6 @@ fn write_some(log: &SegmentLog) {
     append(log, 1, &entries(4..8, 1)).unwrap();
 }
 
-/// The zeros after a batch do not matter: without them it is complete, although it was never acknowledged.
-const PADDING: u64 = 16;
-
 #[test]
 fn a_write_that_finds_the_disk_full_at_any_byte_is_no_acknowledged_one() {
     let (mut left, mut whole) = (0, 0);
@@ -64,7 +61,7 @@ fn a_write_that_finds_the_disk_full_at_any_byte_is_no_acknowledged_one() {
         assert_eq!(terms(&open(dir.path()), 1).last(), Some(&(9, 3)));
         left += 1;
     }
-    assert!(left > 64 && whole < PADDING, "{left}, {whole}: a batch is larger");
+    assert!(left - whole > 64 && whole > 0, "{left}, {whole}: a batch is larger, and its copy follows it");
 }
 
 #[test]
@@ -141,7 +138,10 @@ fn free_files_are_kept_unless_the_disk_is_low() {
 /// have everything that was acknowledged.
 fn flip_every_bit(dir: &Path) {
     let file = files(dir).into_iter().find(|file| file.extension().is_some_and(|e| e == "seg")).unwrap();
-    let good = fs::read(&file).unwrap();
+    // The copy of the last block would repair every bit.
+    let mut good = written(&file);
+    good.resize(fs::metadata(&file).unwrap().len() as usize, 0);
+    fs::write(&file, &good).unwrap();
     let mut refused = 0;
     let batches = 8 * HEAD_BYTES as usize;
     let end = 8 * written(&file).len();

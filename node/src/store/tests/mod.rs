@@ -1,5 +1,6 @@
 mod full_disk;
 mod identity;
+mod last_block;
 mod log;
 mod log_damage;
 mod packs;
