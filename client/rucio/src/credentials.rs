@@ -68,7 +68,7 @@ fn own(file: PathBuf) -> Option<PathBuf> {
 }
 
 fn read_token(file: &Path) -> Option<String> {
-    trimmed(&std::fs::read_to_string(file).ok()?)
+    trimmed(&moso_proto::text::read(file).ok()?)
 }
 
 fn trimmed(token: &str) -> Option<String> {

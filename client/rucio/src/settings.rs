@@ -26,7 +26,7 @@ impl Settings {
     }
 
     pub fn of_file(file: &Path) -> Result<Settings> {
-        let text = std::fs::read_to_string(file);
+        let text = moso_proto::text::read(file);
         Ok(Settings::read(&text.map_err(|error| Error::Settings(format!("cannot read {}: {error}", file.display())))?))
     }
 

@@ -4,6 +4,7 @@ use crate::SILENCE;
 use crate::credentials::{self, Identity, variable};
 use crate::error::{Error, Result};
 use crate::settings::Settings;
+use moso_proto::text::pem;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
@@ -50,7 +51,7 @@ fn authorities(settings: &Settings) -> Result<RootCertStore> {
 /// The certificates in a file, or in the files of a folder.
 fn certificates(path: &Path) -> std::io::Result<Vec<CertificateDer<'static>>> {
     if !path.is_dir() {
-        return Ok(CertificateDer::pem_slice_iter(&std::fs::read(path)?).flatten().collect());
+        return Ok(CertificateDer::pem_slice_iter(&pem(&std::fs::read(path)?)).flatten().collect());
     }
     // Lists of revoked certificates, such as `1a2b.r0`, are large.
     let is_certificate = |file: &PathBuf| {
@@ -72,7 +73,9 @@ pub(crate) fn load((certificate, key): &Identity) -> std::result::Result<Certifi
     if chain.iter().filter_map(|link| valid_until(link)).any(|end| end < &now.as_bytes()[2..]) {
         return Err(format!("the certificate {shown} has expired: renew it"));
     }
-    let key = PrivateKeyDer::from_pem_file(key)
+    let key = std::fs::read(key)
+        .map_err(rustls::pki_types::pem::Error::Io)
+        .and_then(|bytes| PrivateKeyDer::from_pem_slice(&pem(&bytes)))
         .map_err(|error| format!("cannot read a key without a password from {key_file}: {error}"))?;
     let key = ring::sign::any_supported_type(&key)
         .map_err(|_| format!("the key in {key_file} is neither RSA with 2,048 bits or more, nor ECDSA, nor Ed25519"))?;

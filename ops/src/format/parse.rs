@@ -7,9 +7,76 @@ const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// `10m`, `2h`, `1h30m`, `90s`.
 pub fn duration(text: &str) -> Result<Duration, String> {
+    // humantime would read `1 5m` as 15 minutes.
+    for number in text.split(|c: char| !c.is_ascii_digit() && !"., ".contains(c)) {
+        unambiguous(number.trim())?;
+    }
     match humantime::parse_duration(text) {
         Ok(time) if time > DURATION_MAX => Err("must be at most 100 years".into()),
         Ok(time) => Ok(time),
         Err(error) => Err(format!("{error}; expected a duration such as 90s, 10m, 2h or 1d")),
+    }
+}
+
+/// A number that may have a fraction, such as `12.5`.
+pub fn number(text: &str) -> Result<f64, String> {
+    unambiguous(text)?;
+    text.parse().ok().filter(|number: &f64| number.is_finite()).ok_or_else(|| format!("{text:?} is not a number"))
+}
+
+/// A share's target: `40`, `12.5` or `33.333%`.
+pub fn target(text: &str) -> Result<f64, String> {
+    let target = match text.trim_end_matches('%') {
+        // Nobody means thousands of per cent.
+        percent if percent != text && !percent.contains(',') => percent.trim().parse().or_else(|_| number(percent))?,
+        plain => number(plain.trim())?,
+    };
+    Some(target)
+        .filter(|target| target.is_finite() && *target >= 0.0)
+        .ok_or_else(|| format!("{text:?} is not a number from 0 upward"))
+}
+
+/// Refuses a number that people in different countries read differently.
+fn unambiguous(text: &str) -> Result<(), String> {
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    let parts: Vec<&str> = text.trim_start_matches(['+', '-']).split(['.', ',', ' ']).collect();
+    match parts[..] {
+        _ if parts.len() == 1 || !parts.iter().all(|part| is_digits(part)) => Ok(()),
+        [whole, rest] if rest.len() == 3 && whole.len() <= 3 && !whole.starts_with('0') && !text.contains(' ') => {
+            let fraction = match rest.trim_end_matches('0') {
+                "" => String::new(),
+                digits if digits == rest => format!(".{rest}0"),
+                digits => format!(".{digits}"),
+            };
+            Err(format!("{text} could mean two numbers: write {whole}{rest} or {whole}{fraction}"))
+        }
+        [_, _] if text.contains('.') => Ok(()),
+        _ => Err(format!(
+            "{text} could mean two things: write a fraction with a point, and thousands without a separator"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_that_could_mean_two_things_is_refused() {
+        for (text, value) in [("1000", 1e3), ("1.5", 1.5), ("0.125", 0.125), ("1234.567", 1234.567), ("1.1250", 1.125)]
+        {
+            assert_eq!(number(text), Ok(value));
+        }
+        for text in ["1,000", "1.000", "1,5", "33.333", "1 000", "1.000,5", "1,000.5", "1.000.000", "-1.000"] {
+            assert!(number(text).unwrap_err().contains("could mean two"), "{text}");
+            assert!(target(text).is_err() && duration(&format!("{text}s")).is_err(), "{text}");
+        }
+        assert!(number("1.500").unwrap_err().ends_with("write 1500 or 1.5"));
+        assert!(number("1.125").unwrap_err().ends_with("write 1125 or 1.1250"));
+        assert!(["", "NaN", "inf", "much"].iter().all(|text| number(text).is_err()));
+        assert_eq!((target("33.333%"), target("40 %")), (Ok(33.333), Ok(40.0)));
+        assert!(["-1", "inf%", "1,5%"].iter().all(|text| target(text).is_err()));
+        assert_eq!((duration("1.5h"), duration("1h 30m")), (duration("90m"), Ok(Duration::from_secs(5_400))));
+        assert!(duration("1 5m").is_err());
     }
 }

@@ -45,7 +45,7 @@ fn parse(fields: &Map<String, Value>, key: &str, text: &str) -> Result<Value, St
             Ok(items.map(Value::from).collect())
         }
         Some(Value::Number(number)) if number.is_f64() => {
-            text.parse::<f64>().map(Value::from).map_err(|_| bad("expected a number"))
+            crate::format::parse::number(text).map(Value::from).map_err(|why| bad(&why))
         }
         Some(_) => {
             let number = match (text.parse::<u64>(), duration(text)) {

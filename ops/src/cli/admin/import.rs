@@ -1,10 +1,10 @@
 //! `moso share import`: shares from PanDA's table GLOBAL_SHARES, saved as CSV.
 
 use crate::cli::output::{Output, Table};
-use anyhow::{Context, Result, bail};
+use crate::format::parse;
+use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use moso_client::Client;
-use moso_data::decode_text;
 use moso_proto::object::{Share, User, kind};
 use serde::Serialize;
 use std::collections::HashMap;
@@ -46,7 +46,7 @@ struct Row {
 impl Import {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let cannot = || format!("cannot read {}", self.file.display());
-        let rows = read(&decode_text(&std::fs::read(&self.file).with_context(cannot)?)?).with_context(cannot)?;
+        let rows = read(&moso_proto::text::read(&self.file).with_context(cannot)?).with_context(cannot)?;
         for row in rows.iter().filter(|_| !self.dry_run) {
             client.put_object(kind::SHARE, &row.share, &Share { target: row.target }, None).await?;
             for name in &row.takes {
@@ -91,6 +91,13 @@ fn read(text: &str) -> Result<Vec<Row>> {
     let mut found: Vec<HashMap<&str, String>> = Vec::new();
     for line in lines.records() {
         let line = line?;
+        // An unquoted 12,5 or 1,000 would move the cells after it into other columns.
+        if separator == b',' && is_split_number(&columns, &line) {
+            let text = line.iter().collect::<Vec<_>>().join(&char::from(separator).to_string());
+            bail!(
+                "the line {text:?} has more cells than the header: write numbers such as 12.5 and 1000 without a comma"
+            );
+        }
         let cells = columns.iter().map(String::as_str).zip(line.iter().map(str::to_owned));
         found.extend(
             Some(cells.collect::<HashMap<_, _>>()).filter(|row| row.get("name").is_some_and(|n| !n.is_empty())),
@@ -113,14 +120,25 @@ fn read(text: &str) -> Result<Vec<Row>> {
             );
         }
     }
-    found.iter().map(|row| share(row, &known)).collect()
+    found.iter().map(|row| share(row, &known, separator)).collect()
 }
 
-fn share(row: &HashMap<&str, String>, known: &HashMap<String, &HashMap<&str, String>>) -> Result<Row> {
+/// Whether a line is longer than the header, and has digits in the cell after its value.
+fn is_split_number(columns: &[String], line: &csv::StringRecord) -> bool {
+    let after = columns.iter().position(|column| column == "value").and_then(|at| line.get(at + 1));
+    line.len() > columns.len() && after.is_some_and(|cell| cell.trim_end_matches('%').parse::<u64>().is_ok())
+}
+
+/// Spreadsheets that write 12,5 separate their cells with something else than commas.
+fn target(value: &str, separator: u8) -> Result<f64, String> {
+    let with_point = (separator != b',').then(|| parse::target(&value.replace(',', ".")).ok()).flatten();
+    with_point.map_or_else(|| parse::target(value), Ok)
+}
+
+fn share(row: &HashMap<&str, String>, known: &HashMap<String, &HashMap<&str, String>>, separator: u8) -> Result<Row> {
     let name = &*row["name"];
-    let value = row.get("value").map_or("", |value| value).trim_end_matches('%').trim().replace(',', ".");
-    let target = value.parse::<f64>().ok().filter(|value| value.is_finite() && *value >= 0.0);
-    let target = target.with_context(|| format!("{name}: the value {value:?} is not a number from 0 upward"))?;
+    let value = row.get("value").map_or("", |value| value);
+    let target = target(value, separator).map_err(|why| anyhow!("{name}: the value {why}"))?;
     let above = std::iter::successors(Some(row), |row| known.get(&row.get("parent")?.to_lowercase()).copied());
     let mut path: Vec<String> = above.take(DEPTH_MAX + 1).map(|row| row["name"].replace('/', "-")).collect();
     if path.len() > DEPTH_MAX {
@@ -170,6 +188,12 @@ mod tests {
         for (text, why) in [
             ("a,b\n1,2\n", "NAME"),
             ("name,value,parent\nx,much,\n", "x: the value"),
+            ("name,value,parent\nx,\"1,000\",\n", "write 1000 or 1"),
+            ("name;value;parent\nx;1,000;\n", "write 1000 or 1"),
+            ("name;value;parent\nx;1.000;\n", "write 1000 or 1"),
+            ("name,value,parent\nx,\"1,5\",\n", "could mean two"),
+            ("name,value,parent\nx,1,5,\n", "more cells"),
+            ("name,parent,value\nx,,1,000\n", "more cells"),
             ("name,value,parent\nx,1,y\ny,1,x\n", "circle"),
             ("name,value,parent\nx,1,root\ny,1,X\nz,1,x.\n", "z: no line has its parent \"x.\""),
             ("name,value,parent\n\n", "no shares"),

@@ -62,8 +62,8 @@ async fn in_force(client: &Client) -> Result<types::Rules> {
 }
 
 fn read(file: &Path) -> Result<types::Rules> {
-    let json = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-    serde_json::from_slice(&json).map_err(|error| Usage(format!("{}: {error}", file.display())).into())
+    let json = moso_proto::text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    serde_json::from_str(&json).map_err(|error| Usage(format!("{}: {error}", file.display())).into())
 }
 
 /// How many failures a rule matches, and the job of one.

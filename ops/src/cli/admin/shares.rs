@@ -16,7 +16,7 @@ pub enum Share {
     /// Set a share's target, relative to those of the shares beside it. `Production/MC` is a part of `Production`.
     Set {
         name: String,
-        #[arg(value_parser = target)]
+        #[arg(value_parser = crate::format::parse::target)]
         target: f64,
         /// Change nothing, but show how many cores each share would get, as long as the same jobs run and wait.
         #[arg(long)]
@@ -45,15 +45,6 @@ impl Share {
         }
         list(client, out).await
     }
-}
-
-/// `40` or `40%`.
-fn target(text: &str) -> Result<f64, String> {
-    let number = text.trim_end_matches('%').parse::<f64>();
-    number
-        .ok()
-        .filter(|target| target.is_finite() && *target >= 0.0)
-        .ok_or_else(|| "expected a number from 0 upward".into())
 }
 
 async fn list(client: &Client, out: &Output) -> Result<()> {

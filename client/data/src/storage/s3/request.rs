@@ -85,7 +85,7 @@ impl Server {
         http = http.tls_danger_accept_invalid_certs(settings.is_on("allow_invalid_certificates"));
         if let Some(file) = settings.find("ca_bundle") {
             let bundle = std::fs::read(file).context(|| format!("cannot read the AWS_CA_BUNDLE {file}"))?;
-            http = http.tls_certs_merge(Certificate::from_pem_bundle(&bundle).map_err(wrong)?);
+            http = http.tls_certs_merge(Certificate::from_pem_bundle(&moso_proto::text::pem(&bundle)).map_err(wrong)?);
         }
         if let Some(proxy) = settings.find("proxy_url") {
             let except = settings.find("proxy_excludes").and_then(reqwest::NoProxy::from_string);
