@@ -45,7 +45,7 @@ pub struct Cli {
     /// Address for PanDA's pilots, clients and Harvester (HTTP).
     #[arg(long, value_name = "IP:PORT")]
     pub panda: Option<String>,
-    /// Check the configuration, report all mistakes, and exit.
+    /// Check the configuration and all files and folders that it names, report all mistakes, and exit.
     #[arg(long)]
     pub check_config: bool,
     /// Print the effective configuration and exit.
@@ -238,47 +238,64 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Loads the configuration of this process. If the command line only asks to check or print it, the process ends
-    /// here.
+    /// Loads the configuration with which this process is to run a node.
     ///
     /// # Errors
     /// `Config` with all mistakes; `Io` if the file cannot be read.
     pub fn load(cli: &Cli) -> Result<Config> {
         let config = Config::read(cli, std::env::vars())?;
-        check::check_secured(&config).map_err(Error::Config)?;
+        config.check_secured()?;
         config.catalogue()?;
-        if cli.print_config {
-            print!("{}", config.to_toml());
-        }
-        if cli.check_config {
-            println!("ok");
-        }
-        if cli.print_config || cli.check_config {
-            std::process::exit(0);
-        }
         Ok(config)
     }
 
     /// The effective configuration: the file, overridden by `env`, overridden by `cli`.
     pub fn read(cli: &Cli, env: impl IntoIterator<Item = (String, String)>) -> Result<Config> {
-        let missing = || Error::Config(vec!["--config FILE is required".to_owned()]);
-        let file = cli.config.as_deref().ok_or_else(missing)?;
-        let path = file.display();
-        let text = std::fs::read_to_string(file).map_err(|error| Error::io(format!("{path}"), error))?;
-        let mut table: Table =
-            text.parse().map_err(|error: toml::de::Error| Error::Config(vec![format!("{path}: {error}")]))?;
-        let mut errors = Vec::new();
-        override_by_env(&mut table, env, &mut errors);
-        override_by_flags(&mut table, cli);
-        keys::check(&table, &mut errors);
+        let (table, errors) = read_table(cli, env)?;
         if !errors.is_empty() {
             return Err(Error::Config(errors));
         }
-        let mut config: Config =
-            table.try_into().map_err(|error: toml::de::Error| Error::Config(vec![format!("{path}: {error}")]))?;
-        config.listen_as_own_member();
+        let config = Config::of_table(table)?;
         check::check(&config).map_err(Error::Config)?;
         Ok(config)
+    }
+
+    /// As much of the effective configuration as can be understood, and all its mistakes.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or is not TOML.
+    pub fn read_leniently(cli: &Cli, env: impl IntoIterator<Item = (String, String)>) -> Result<(Config, Vec<String>)> {
+        let (mut table, mut errors) = read_table(cli, env)?;
+        let invalid = keys::remove_invalid(&mut table);
+        let config = Config::of_table(table)?;
+        let further =
+            [check::check(&config), check::check_secured(&config)].into_iter().filter_map(|found| found.err());
+        // What follows from the default of a removed key is no mistake of the file.
+        let follows = |error: &String| {
+            let names = |key: &&str| if *key == "node" { error.starts_with(key) } else { error.contains(key) };
+            invalid.iter().any(names)
+        };
+        errors.extend(further.flatten().filter(|error| !follows(error)));
+        Ok((config, errors))
+    }
+
+    fn of_table(table: Table) -> Result<Config> {
+        let mut config: Config =
+            table.try_into().map_err(|error: toml::de::Error| Error::Config(vec![error.to_string()]))?;
+        config.listen_as_own_member();
+        Ok(config)
+    }
+
+    /// # Errors
+    /// `Config` if a file for TLS or authentication is not named, or is named although the node is `insecure`.
+    pub fn check_secured(&self) -> Result<()> {
+        check::check_secured(self).map_err(Error::Config)
+    }
+
+    /// The keys that have another value in `other`.
+    pub fn differences(&self, other: &Config) -> Vec<&'static str> {
+        let [own, other] = [self, other].map(|config| Table::try_from(config).expect("it was read from TOML"));
+        keys::known().filter(|key| own.get(*key) != other.get(*key)).collect()
     }
 
     /// The Rucio client, if the key `rucio` names its configuration file.
@@ -313,6 +330,21 @@ impl Config {
     }
 }
 
+/// The file with its overrides, and the mistakes in single keys.
+fn read_table(cli: &Cli, env: impl IntoIterator<Item = (String, String)>) -> Result<(Table, Vec<String>)> {
+    let missing = || Error::Config(vec!["--config FILE is required".to_owned()]);
+    let file = cli.config.as_deref().ok_or_else(missing)?;
+    let path = file.display();
+    let text = moso_proto::text::read(file).map_err(|error| Error::io(format!("{path}"), error))?;
+    let mut table: Table =
+        text.parse().map_err(|error: toml::de::Error| Error::Config(vec![format!("{path}: {error}")]))?;
+    let mut errors = Vec::new();
+    override_by_env(&mut table, env, &mut errors);
+    override_by_flags(&mut table, cli);
+    keys::check(&table, &mut errors);
+    Ok((table, errors))
+}
+
 fn is_empty(path: &std::path::Path) -> bool {
     path.as_os_str().is_empty()
 }
@@ -328,7 +360,7 @@ fn override_by_env(table: &mut Table, env: impl IntoIterator<Item = (String, Str
             _ if keys::is_known(&key) => {
                 // If this is not a number or boolean, the check of the keys refuses it.
                 let parsed = format!("value = {text}").parse::<Table>().ok();
-                let value = parsed.and_then(|mut table| table.remove("value"));
+                let value = parsed.and_then(|mut table| table.remove("value")).filter(|value| !value.is_float());
                 table.insert(key, value.unwrap_or(Value::String(text)));
             }
             _ if is_of_service(&key, &text) => {}

@@ -15,16 +15,20 @@
 //! model/       data that calls and hints carry; errors, limits, clock
 //! ```
 //!
-//! On top, `node.rs` puts a node together, `cli.rs` reads the command line, and `program.rs` runs it.
+//! On top, `node.rs` puts a node together, `cli.rs` reads the command line, and `program.rs` runs it. `check/`
+//! finds what would keep a node from working, `open_files.rs` watches its limit, and `hangup.rs` takes care of SIGHUP.
 
+pub mod check;
 pub mod cli;
 pub mod cluster;
 pub mod config;
+pub mod hangup;
 pub mod model;
 pub mod net;
 pub mod node;
 pub mod node_state;
 pub mod offline;
+mod open_files;
 pub mod program;
 pub mod serve;
 pub mod shards;

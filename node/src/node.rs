@@ -1,6 +1,9 @@
 //! Starts and stops a node with all its parts: data folder, stores, reactors, log writer, connections and services.
 
+mod reload;
 mod threads;
+
+pub use self::reload::Reloads;
 
 use self::threads::Threads;
 use crate::cluster::caps::Collector;
@@ -61,7 +64,12 @@ const DRAIN: Duration = Duration::from_secs(3);
 /// # Errors
 /// If the configuration, the data folder or the ports do not allow it, or after an error with which the node must not
 /// continue.
-pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Output = ()>) -> Result<(), Error> {
+pub async fn run(
+    config: Config,
+    metrics: PrometheusHandle,
+    reloads: Reloads,
+    stop: impl Future<Output = ()>,
+) -> Result<(), Error> {
     let clock = Clock::default();
     let security = Security::open(&config)?.map(Arc::new);
     let rucio = config.catalogue()?;
@@ -135,7 +143,7 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     };
 
     let (disk, log) = (node_state.disk.clone(), built.log.clone());
-    let _watch = Watch::start(disk.clone(), clock).map_err(threads)?;
+    let _watch = Watch::start(disk.clone(), folder.lasting_parts()?, clock).map_err(threads)?;
     let (failed, mut failure) = watch::channel(false);
     let threads = start_threads(&config, built, &loops, &outbound, &peers, clock, &failed)?;
 
@@ -153,6 +161,7 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     background.spawn(crate::cluster::workflows::follow_parents(router.clone()));
     background.spawn(crate::cluster::workflows::clean_up(router.clone(), Duration::from_secs(config.panda_upload_s)));
     background.spawn(crate::cluster::usage::run(router.clone()));
+    background.spawn(reloads.run(config.clone(), node_state.clone(), security.clone()));
     background.spawn(refresh(security));
     if !config.history.as_os_str().is_empty() {
         background.spawn(crate::cluster::history::run(config.history.clone(), history));

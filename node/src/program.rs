@@ -1,8 +1,11 @@
 //! The program of a node, which `moso-node` and `moso node` both run.
 
+use crate::check::{self, Severity};
 use crate::cli::{Command, MosoNode};
-use crate::config::Config;
+use crate::config::{Cli, Config};
 use crate::model::error::Error;
+use crate::node::Reloads;
+use crate::open_files::{self, Need};
 use clap::Parser;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use std::ffi::OsString;
@@ -21,12 +24,17 @@ const EXIT_CONFIG: u8 = 2;
 /// Runs a command line, whose first word is the name of the program.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let filter = tracing_subscriber::EnvFilter::try_from_env("MOSO_LOG").unwrap_or_else(|_| "info".into());
-    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_writer(std::io::stderr).init();
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_writer(std::io::stderr);
+    // Otherwise a closed terminal would make every line of the log panic.
+    log.log_internal_errors(false).init();
     let MosoNode { node, command } = MosoNode::parse_from(args);
     match command {
         Some(Command::Restore(restore)) => return ended(restore.run()),
         Some(Command::Offline(offline)) => return offline.run(),
         None => {}
+    }
+    if node.check_config && !report_problems(&node) {
+        return EXIT_CONFIG.into();
     }
     let config = match Config::load(&node) {
         Ok(config) => config,
@@ -35,7 +43,23 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return EXIT_CONFIG.into();
         }
     };
-    ended(start(config).inspect_err(|error| tracing::error!(%error, "the node ends")))
+    if node.print_config {
+        print!("{}", config.to_toml());
+    }
+    if node.check_config {
+        println!("ok");
+    }
+    if node.print_config || node.check_config {
+        return ExitCode::SUCCESS;
+    }
+    ended(start(config, node).inspect_err(|error| tracing::error!(%error, "the node ends")))
+}
+
+/// Prints all problems. Returns whether they are only warnings.
+fn report_problems(cli: &Cli) -> bool {
+    let problems = check::problems_with(cli);
+    problems.iter().for_each(|problem| eprintln!("moso-node: {problem}"));
+    problems.iter().all(|problem| problem.severity != Severity::Mistake)
 }
 
 fn ended(result: Result<(), Error>) -> ExitCode {
@@ -48,19 +72,19 @@ fn ended(result: Result<(), Error>) -> ExitCode {
     }
 }
 
-/// Raises the limit of open files as far as the system allows, because every connection, table and log file needs one.
-fn raise_descriptor_limit() {
-    use nix::sys::resource::{Resource, getrlimit, setrlimit};
-    if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE)
-        && soft < hard
-        && let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard)
-    {
-        tracing::warn!(%error, soft, hard, "cannot raise the limit of open files");
+fn check_open_files(config: &Config) -> Result<(), Error> {
+    let (need, limit) = (Need::of(config), open_files::raise_limit());
+    if let Some(why) = need.refusal(limit) {
+        return Err(Error::Config(vec![why]));
     }
+    need.warning(limit).into_iter().for_each(|why| tracing::warn!("{why}"));
+    Ok(())
 }
 
-fn start(config: Config) -> Result<(), Error> {
-    raise_descriptor_limit();
+fn start(config: Config, cli: Cli) -> Result<(), Error> {
+    let signals = |source| Error::Io { what: "listening for signals".into(), source };
+    crate::hangup::survive().map_err(signals)?;
+    check_open_files(&config)?;
     let metrics = metrics()?;
     let runtime =
         runtime(config.api_threads).map_err(|source| Error::Io { what: "starting the threads".into(), source })?;
@@ -72,15 +96,16 @@ fn start(config: Config) -> Result<(), Error> {
                 maintenance.run_upkeep();
             }
         });
-        let mut terminate = signal(SignalKind::terminate())
-            .map_err(|source| Error::Io { what: "listening for signals".into(), source })?;
+        tokio::spawn(open_files::watch());
+        let mut terminate = signal(SignalKind::terminate()).map_err(signals)?;
+        let reloads = Reloads { signal: signal(SignalKind::hangup()).map_err(signals)?, cli };
         let stop = async move {
             tokio::select! {
                 _ = terminate.recv() => {}
                 _ = tokio::signal::ctrl_c() => {}
             }
         };
-        crate::node::run(config, metrics, stop).await
+        crate::node::run(config, metrics, reloads, stop).await
     })
 }
 

@@ -77,7 +77,9 @@ pub(super) fn check(table: &Table, errors: &mut Vec<String>) {
         if let Some(number) = NUMBERS.iter().find(|number| number.key == key) {
             let Number { min, max, unit, .. } = number;
             if !value.as_integer().is_some_and(|value| (*min..=*max).contains(&value)) {
-                errors.push(format!("{key} = {value}: must be a whole number from {min} to {max} ({unit})"));
+                // TOML reads 1.000 as 1.0.
+                let digits = if value.is_float() { ", without a point" } else { "" };
+                errors.push(format!("{key} = {value}: must be a whole number from {min} to {max} ({unit}){digits}"));
             }
         } else if is_text(key) {
             if !value.is_str() {
@@ -95,6 +97,18 @@ pub(super) fn check(table: &Table, errors: &mut Vec<String>) {
             errors.push("members: must be [[members]] tables".to_owned());
         }
     }
+}
+
+/// Removes the keys that [`check`] refuses. Returns the known ones among them.
+pub(super) fn remove_invalid(table: &mut Table) -> Vec<&'static str> {
+    let mut removed = Vec::new();
+    table.retain(|key, value| {
+        let mut errors = Vec::new();
+        check(&Table::from_iter([(key.to_owned(), value.clone())]), &mut errors);
+        removed.extend(known().find(|known| *known == key && !errors.is_empty()));
+        errors.is_empty()
+    });
+    removed
 }
 
 fn check_member(position: usize, member: &Value, errors: &mut Vec<String>) {

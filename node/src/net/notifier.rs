@@ -4,6 +4,7 @@
 use super::mail::{Server, domain};
 use super::web::{Address, Roots, load_roots};
 use crate::config::Config;
+use arc_swap::ArcSwap;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, StatusCode};
 use std::time::Duration;
@@ -32,7 +33,10 @@ pub enum Undelivered {
 }
 
 #[derive(Default)]
-pub struct Notifier {
+pub struct Notifier(ArcSwap<Targets>);
+
+#[derive(Default)]
+struct Targets {
     /// The allowed servers, as [`Address::site`] names them, and the allowed mail domains, with their `@`.
     allowed: Vec<String>,
     mail: Option<Server>,
@@ -50,15 +54,33 @@ impl Notifier {
             Err(why) => Err(format!("notify: {item}: {why}, or be a mail domain such as @example.org")),
         };
         let allowed: Vec<String> = items.map(site).collect::<Result<_, _>>()?;
-        if !allowed.iter().any(|site| site.starts_with('@')) {
-            return Ok(Notifier { allowed, mail: None });
-        }
-        Ok(Notifier { mail: Some(Server::new(&config.mail_server, &config.mail_from)?), allowed })
+        let has_mail = allowed.iter().any(|site| site.starts_with('@'));
+        let mail = has_mail.then(|| Server::new(&config.mail_server, &config.mail_from)).transpose()?;
+        Ok(Notifier(ArcSwap::from_pointee(Targets { allowed, mail })))
+    }
+
+    /// Takes over other settings. Notifications that are being sent keep the old ones.
+    pub fn replace(&self, other: Notifier) {
+        self.0.store(other.0.into_inner());
     }
 
     /// # Errors
     /// Why nothing may be sent to this target.
     pub fn check(&self, target: &str) -> Result<(), String> {
+        self.0.load().check(target)
+    }
+
+    /// Sends a notification once.
+    ///
+    /// # Errors
+    /// [`Undelivered`].
+    pub async fn send(&self, target: &str, notification: &Notification) -> Result<(), Undelivered> {
+        self.0.load_full().send(target, notification).await
+    }
+}
+
+impl Targets {
+    fn check(&self, target: &str) -> Result<(), String> {
         let site = match domain(target) {
             Some(domain) => format!("@{}", domain.to_ascii_lowercase()),
             None => Address::new(target).map_err(|why| format!("{target:.100}: {why}, or be a mail address"))?.site(),
@@ -73,11 +95,7 @@ impl Notifier {
         Err(format!("{text}: operators choose where with `notify` in the nodes' configuration files"))
     }
 
-    /// Sends a notification once.
-    ///
-    /// # Errors
-    /// [`Undelivered`].
-    pub async fn send(&self, target: &str, notification: &Notification) -> Result<(), Undelivered> {
+    async fn send(&self, target: &str, notification: &Notification) -> Result<(), Undelivered> {
         self.check(target).map_err(Undelivered::Temporary)?;
         match &self.mail {
             Some(mail) if is_mail(target) => mail.send(target, notification, &roots(mail.is_verified()).await?).await,

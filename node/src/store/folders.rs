@@ -10,14 +10,19 @@ pub fn log_dir(data: &Path) -> PathBuf {
     data.join("log")
 }
 
+/// The folder of all replicas' states in a data folder.
+pub fn shards_dir(data: &Path) -> PathBuf {
+    data.join("shards")
+}
+
 /// The folder of a replica's state in a data folder.
 pub fn replica_dir(data: &Path, shard: u16, peer: u64) -> PathBuf {
-    data.join("shards").join(format!("{shard}-{peer}"))
+    shards_dir(data).join(format!("{shard}-{peer}"))
 }
 
 /// The folder of a snapshot of a replica's state, up to the entry at `index`.
 pub fn snapshot_dir(data: &Path, shard: u16, peer: u64, index: u64) -> PathBuf {
-    data.join("shards").join(format!("{shard}-{peer}.{index}"))
+    shards_dir(data).join(format!("{shard}-{peer}.{index}"))
 }
 
 /// The folder of the files of PanDA's clients.
@@ -32,7 +37,7 @@ pub fn outgoing_dir(data: &Path) -> PathBuf {
 
 /// The folders of states on disk, by shard and replica. Removes the remains of incomplete snapshots.
 pub fn replicas_on_disk(data: &Path) -> Result<BTreeMap<(u16, u64), Vec<PathBuf>>, Error> {
-    let dir = data.join("shards");
+    let dir = shards_dir(data);
     let io = |error| Error::io(format!("reading {}", dir.display()), error);
     let mut found: BTreeMap<(u16, u64), Vec<PathBuf>> = BTreeMap::new();
     let entries = match std::fs::read_dir(&dir) {

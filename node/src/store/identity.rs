@@ -1,5 +1,7 @@
 //! Identifies a data folder, and remembers those of the other nodes, so that no identity is ever used twice.
 
+use super::presence::Present;
+use super::{folders, private};
 use crate::model::error::{Error, Result};
 use moso_proto::shards::FOUNDING_INCARNATION;
 use serde::de::DeserializeOwned;
@@ -83,19 +85,33 @@ impl DataFolder {
     /// `Folder` if it belongs to another node, or is in use, incomplete, damaged or not writable; `NewerFormat`.
     pub fn open(path: &Path, cluster: &str, node: u32) -> Result<DataFolder> {
         let lock = lock(path)?;
-        let expected = |identity: &Identity| identity.cluster == cluster && identity.node == node;
-        let identity = match read_sealed::<Identity>(path, IDENTITY)? {
-            Some(identity) if expected(&identity) => identity,
+        let identity = match DataFolder::examine(path, cluster, node)? {
+            Some(identity) => identity,
+            None => assign(path, cluster, node)?,
+        };
+        make_private(path)?;
+        Ok(DataFolder { path: path.to_owned(), identity, _lock: lock })
+    }
+
+    /// Checks that a node could start on an existing folder, which may be in use. `None`: it is empty.
+    ///
+    /// # Errors
+    /// `Folder` if it belongs to another node, or is incomplete or damaged; `NewerFormat`.
+    pub fn examine(path: &Path, cluster: &str, node: u32) -> Result<Option<Identity>> {
+        match read_sealed::<Identity>(path, IDENTITY)? {
+            Some(identity) if identity.cluster == cluster && identity.node == node => Ok(Some(identity)),
             Some(identity) => {
                 let owner = format!("node {} of cluster {:?}", identity.node, identity.cluster);
-                return Err(refuse(path, format!("belongs to {owner}, not to node {node} of cluster {cluster:?}")));
+                Err(refuse(path, format!("belongs to {owner}, not to node {node} of cluster {cluster:?}")))
             }
-            None => {
-                check_empty(path)?;
-                assign(path, cluster, node)?
-            }
-        };
-        Ok(DataFolder { path: path.to_owned(), identity, _lock: lock })
+            None => check_empty(path).map(|()| None),
+        }
+    }
+
+    /// The parts that stay as long as the node runs.
+    pub fn lasting_parts(&self) -> Result<Vec<Present>> {
+        let parts = [self.path.join(IDENTITY), folders::log_dir(&self.path), folders::shards_dir(&self.path)];
+        parts.iter().map(|path| Present::open(path)).collect()
     }
 
     /// Reads the identity of a stopped node's folder, without changing anything. No node can start on the folder until
@@ -137,6 +153,7 @@ impl DataFolder {
         let io = |error| Error::io(format!("writing {RESTORING} in {}", path.display()), error);
         File::create(path.join(RESTORING)).and_then(|file| file.sync_all()).map_err(io)?;
         sync_folder(path).map_err(io)?;
+        make_private(path)?;
         fill(path)?;
         sync_folder(path).map_err(io)?;
         let identity = assign(path, cluster, node)?;
@@ -254,6 +271,25 @@ fn assign(path: &Path, cluster: &str, node: u32) -> Result<Identity> {
     Ok(identity)
 }
 
+/// Closes a node's folder to other accounts. Its parts are closed too, because the folder itself may be a volume that
+/// belongs to somebody else.
+fn make_private(path: &Path) -> Result<()> {
+    let parts = [folders::log_dir(path), folders::shards_dir(path), folders::sandboxes_dir(path)];
+    for part in &parts {
+        make_folder(part).map_err(|error| Error::io(format!("making {}", part.display()), error))?;
+    }
+    let closed = private::close(path);
+    if let Ok(true) = closed {
+        tracing::info!(folder = %path.display(), "other accounts could enter the data folder; now only its owner can");
+    }
+    for part in &parts {
+        if let (Err(error), Err(_)) = (private::close(part), &closed) {
+            tracing::warn!(%error, folder = %part.display(), "other accounts may read jobs: run `chmod 700` on this folder");
+        }
+    }
+    Ok(())
+}
+
 /// Locks a folder, after creating it if needed.
 fn lock(path: &Path) -> Result<File> {
     make_folder(path).map_err(|error| refuse(path, format!("cannot be created: {error}")))?;
@@ -354,14 +390,19 @@ fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Creates a folder and its missing parents, so that a crash does not undo it.
+/// Creates a private folder and its missing parents, so that a crash does not undo it.
 pub(super) fn make_folder(path: &Path) -> io::Result<()> {
+    make_with(path, private::create)
+}
+
+fn make_with(path: &Path, create: fn(&Path) -> io::Result<()>) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    make_folder(parent)?;
-    match fs::create_dir(path) {
+    // Parents may hold what others need, such as the history.
+    make_with(parent, |parent| fs::create_dir(parent))?;
+    match create(path) {
         // Another process may have created it at the same time.
         Err(error) if !path.is_dir() => Err(error),
         _ => sync_folder(parent),

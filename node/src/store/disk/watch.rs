@@ -2,13 +2,14 @@
 
 use super::Disk;
 use crate::model::clock::Clock;
+use crate::store::presence::Present;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use std::io;
 use std::sync::Arc;
 use std::thread::Builder;
 use std::time::Duration;
 
-/// How often to check free space.
+/// How often to check free space, and that the data folder is still there.
 const SPACE_EVERY: Duration = Duration::from_secs(1);
 /// How often to check the log's write.
 const PULSE_EVERY: Duration = Duration::from_millis(500);
@@ -19,11 +20,17 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub fn start(disk: Arc<Disk>, clock: Clock) -> io::Result<Watch> {
+    /// The process ends if one of `parts` vanishes.
+    pub fn start(disk: Arc<Disk>, parts: Vec<Present>, clock: Clock) -> io::Result<Watch> {
         let (stop, stopped) = bounded(0);
         let (of_space, until) = (disk.clone(), stopped.clone());
         Builder::new().name("disk-space".into()).spawn(move || {
             while wait(&until, SPACE_EVERY) {
+                if let Err(error) = parts.iter().try_for_each(Present::check) {
+                    tracing::error!(%error, "the node ends");
+                    // A clean shutdown would write into whatever is there now.
+                    std::process::abort();
+                }
                 of_space.check_space();
             }
         })?;

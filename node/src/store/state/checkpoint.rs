@@ -27,7 +27,7 @@ impl StateStore {
     /// `Fatal` if the flush failed; `Io`, and those of [`StateStore::open_snapshot`].
     pub fn checkpoint(&self, dir: &Path, shared: &SharedRocks) -> Result<Checkpoint> {
         if let Some(parent) = dir.parent() {
-            std::fs::create_dir_all(parent)
+            crate::store::identity::make_folder(parent)
                 .map_err(|error| Error::io(format!("making {}", parent.display()), error))?;
         }
         RocksCheckpoint::new(&self.db)
