@@ -6,7 +6,7 @@ mod format;
 mod web;
 
 use std::ffi::OsString;
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -24,12 +24,18 @@ fn main() -> ExitCode {
     let log = tracing_subscriber::EnvFilter::try_from_env("MOSO_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn"));
     let log = tracing_subscriber::fmt().with_env_filter(log).with_writer(std::io::stderr);
-    let log = log.with_ansi(std::io::stderr().is_terminal());
+    // Otherwise a closed terminal would make every line of the log panic.
+    let log = log.with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
     // A command that ends at once tells its user, who needs neither the time nor a module's name.
     if args.keeps_running() {
         log.init()
     } else {
         log.without_time().with_target(false).init()
+    }
+    if args.keeps_running()
+        && let Err(error) = moso_node::hangup::survive()
+    {
+        tracing::warn!(%error, "SIGHUP will end this process");
     }
     // For the login provider; connections to nodes name their own. This fails only if it was done before.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -38,7 +44,8 @@ fn main() -> ExitCode {
         Err(error) => {
             // `head` and the like close the pipe when they have seen enough.
             if !cli::exit::is_broken_pipe(&error) {
-                eprintln!("moso: {}", cli::exit::explain(&error));
+                // The terminal may be closed.
+                let _ = writeln!(std::io::stderr(), "moso: {}", cli::exit::explain(&error));
             }
             ExitCode::from(cli::exit::code(&error))
         }

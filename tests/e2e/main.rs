@@ -19,6 +19,7 @@ mod history;
 mod jobs;
 mod libraries;
 mod login;
+mod machine;
 mod membership;
 mod messages;
 mod panda;

@@ -16,13 +16,13 @@ pub fn worker(cluster: &Cluster, queue: &str, slots: &str) -> Program {
 }
 
 /// A task whose jobs run a shell script.
-fn shell(queue: &str, script: &str) -> TaskSpec {
+pub fn shell(queue: &str, script: &str) -> TaskSpec {
     let body = Command::new(["sh", "-c", script]).encode();
     TaskSpec { body_type: Command::BODY_TYPE.into(), body, ..task(queue) }
 }
 
 /// A script that writes its process id to the file `began-ATTEMPT`, and ends once the file `go` exists.
-fn waits_in(folder: &Path) -> String {
+pub fn waits_in(folder: &Path) -> String {
     let folder = folder.display();
     format!("echo $$ > {folder}/began-$MOSO_ATTEMPT; until [ -e {folder}/go ]; do sleep 0.05; done; echo went")
 }

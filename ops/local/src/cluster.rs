@@ -136,7 +136,7 @@ impl LocalCluster {
         let binary = find_binary(options.binary.as_deref())?;
         let (folder, temporary) = match &options.data {
             Some(folder) => {
-                std::fs::create_dir_all(folder).map_err(LocalError::io(folder.display().to_string()))?;
+                crate::private::create(folder).map_err(LocalError::io(folder.display().to_string()))?;
                 // The nodes' configurations need absolute paths.
                 let folder = folder.canonicalize().map_err(LocalError::io(folder.display().to_string()))?;
                 (folder, None)
@@ -169,6 +169,7 @@ impl LocalCluster {
             false => None,
         };
         record.write(&folder, &*options.hooks, credentials.as_ref())?;
+        crate::private::close_cluster(&folder).map_err(LocalError::io(folder.display().to_string()))?;
         let cluster = LocalCluster {
             processes: record.members.iter().map(|_| None).collect(),
             record,
@@ -359,6 +360,11 @@ impl LocalCluster {
         let index = self.index(node)?;
         self.processes[index] = None;
         self.spawn(node)
+    }
+
+    /// Has all running nodes read their files again.
+    pub fn reload(&mut self) -> Result<(), LocalError> {
+        self.processes.iter_mut().flatten().try_for_each(|process| process.signal(Signal::SIGHUP))
     }
 
     /// Pauses a node with SIGSTOP, as if its machine had stalled.

@@ -106,7 +106,7 @@ impl Record {
     /// The record in this folder, if it holds a cluster.
     pub fn read(folder: &Path) -> Result<Option<Self>, LocalError> {
         let path = Self::path(folder);
-        let text = match std::fs::read_to_string(&path) {
+        let text = match moso_proto::text::read(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(LocalError::io(path.display().to_string())(error)),
@@ -121,7 +121,7 @@ impl Record {
     pub fn write(&self, folder: &Path, hooks: &dyn Hooks, credentials: Option<&Credentials>) -> Result<(), LocalError> {
         for member in &self.members {
             let data = node_folder(folder, member.node);
-            std::fs::create_dir_all(&data).map_err(LocalError::io(data.display().to_string()))?;
+            crate::private::create(&data).map_err(LocalError::io(data.display().to_string()))?;
             let files = credentials.map(|credentials| credentials.node(member.node)).transpose()?;
             write(&config_path(folder, member.node), &self.node_config(member, &data, hooks, files.as_ref()))?;
         }

@@ -8,6 +8,7 @@ mod hooks;
 mod lock;
 mod node;
 mod ports;
+pub mod private;
 mod probe;
 mod secure;
 mod watchdog;

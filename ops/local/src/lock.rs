@@ -29,7 +29,7 @@ impl FolderLock {
     }
 
     async fn take_within(folder: &Path, wait: Duration) -> Result<Self, LocalError> {
-        let made = std::fs::create_dir_all(folder).and_then(|()| folder.canonicalize());
+        let made = crate::private::create(folder).and_then(|()| folder.canonicalize());
         let folder = made.map_err(LocalError::io(folder.display().to_string()))?;
         let path = folder.join(FILE);
         let failed = || LocalError::io(path.display().to_string());

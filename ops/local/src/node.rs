@@ -6,6 +6,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -34,7 +35,7 @@ impl Process {
         log: PathBuf,
         env: &[(String, String)],
     ) -> Result<Self, LocalError> {
-        let open = || File::options().create(true).append(true).open(&log);
+        let open = || File::options().create(true).append(true).mode(0o600).open(&log);
         let out = open().map_err(LocalError::io(log.display().to_string()))?;
         let err = open().map_err(LocalError::io(log.display().to_string()))?;
         let child = Command::new(binary)

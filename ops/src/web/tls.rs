@@ -2,15 +2,17 @@
 
 use anyhow::{Context, Result};
 use axum::serve::Listener;
+use moso_proto::text;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use std::io;
+use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -31,15 +33,30 @@ pub struct Pair {
 impl Pair {
     fn acceptor(&self) -> Result<TlsAcceptor> {
         let named = |file: &Path| file.display().to_string();
-        let chain = CertificateDer::pem_file_iter(&self.cert).and_then(Iterator::collect);
+        let read = |file: &Path| std::fs::read(file).map(|bytes| text::pem(&bytes)).with_context(|| named(file));
+        let chain: Result<_, _> = CertificateDer::pem_slice_iter(&read(&self.cert)?).collect();
         let chain = chain.with_context(|| named(&self.cert))?;
-        let key = PrivateKeyDer::from_pem_file(&self.key).with_context(|| named(&self.key))?;
+        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?).with_context(|| named(&self.key))?;
         let config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
         Ok(TlsAcceptor::from(Arc::new(config.with_context(|| named(&self.cert))?)))
     }
 
-    fn written(&self) -> Option<SystemTime> {
-        std::fs::metadata(&self.cert).and_then(|file| file.modified()).ok()
+    /// When the two files were written.
+    fn written(&self) -> [Option<SystemTime>; 2] {
+        [&self.cert, &self.key].map(|file| std::fs::metadata(file).and_then(|file| file.modified()).ok())
+    }
+
+    /// Reads the files again. If they are invalid, `acceptor` stays as it is.
+    fn renew(&self, acceptor: &mut TlsAcceptor) {
+        let line = match self.acceptor() {
+            Ok(renewed) => {
+                *acceptor = renewed;
+                format!("loaded the certificate {}", self.cert.display())
+            }
+            Err(error) => format!("the old certificate stays in use: {error:#}"),
+        };
+        // The terminal may be closed.
+        let _ = writeln!(io::stderr(), "moso: {line}");
     }
 }
 
@@ -55,24 +72,35 @@ impl Secured {
     pub fn start(listener: TcpListener, pair: Pair) -> Result<Secured> {
         let (acceptor, address) = (pair.acceptor()?, listener.local_addr()?);
         let (send, greeted) = mpsc::channel(HANDSHAKES_MAX);
-        tokio::spawn(greet(listener, pair, acceptor, send));
+        tokio::spawn(greet(listener, pair, acceptor, signal(SignalKind::hangup())?, send));
         Ok(Secured { greeted, address })
     }
 }
 
-async fn greet(listener: TcpListener, pair: Pair, mut acceptor: TlsAcceptor, send: mpsc::Sender<Greeted>) {
+async fn greet(
+    listener: TcpListener,
+    pair: Pair,
+    mut acceptor: TlsAcceptor,
+    mut hangup: Signal,
+    send: mpsc::Sender<Greeted>,
+) {
     let (slots, mut written) = (Arc::new(Semaphore::new(HANDSHAKES_MAX)), pair.written());
     while let Ok(slot) = slots.clone().acquire_owned().await {
-        let Ok((stream, from)) = listener.accept().await else {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            _ = hangup.recv() => {
+                written = pair.written();
+                pair.renew(&mut acceptor);
+                continue;
+            }
+        };
+        let Ok((stream, from)) = accepted else {
             tokio::time::sleep(PAUSE).await;
             continue;
         };
         if pair.written() != written {
             written = pair.written();
-            match pair.acceptor() {
-                Ok(renewed) => acceptor = renewed,
-                Err(error) => eprintln!("moso: the old certificate stays in use: {error:#}"),
-            }
+            pair.renew(&mut acceptor);
         }
         let (acceptor, send) = (acceptor.clone(), send.clone());
         tokio::spawn(async move {

@@ -43,6 +43,7 @@ impl Backup {
             Backup::Show { dir } => out.show(&folder::read(dir)?, show),
             Backup::Verify { dir } => {
                 let list = folder::read(dir)?;
+                folder::warn_if_open(dir);
                 let wrong = folder::verify(dir, &list);
                 if !wrong.is_empty() {
                     bail!("{} is damaged or incomplete:\n{}", dir.display(), wrong.join("\n"));

@@ -38,7 +38,7 @@ pub struct Up {
 impl Up {
     pub async fn run(self, out: &Output) -> Result<()> {
         // Registered before the nodes start, so that no Ctrl-C leaves them behind.
-        let mut ends = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()]
+        let mut ends = [SignalKind::interrupt(), SignalKind::terminate()]
             .into_iter()
             .map(signal)
             .collect::<std::io::Result<Vec<_>>>()?;
@@ -91,6 +91,7 @@ async fn watch(
     ends: &mut [Signal],
     out: &Output,
 ) -> Result<()> {
+    let mut hangup = signal(SignalKind::hangup())?;
     let is_default = local.claim(path)?;
     let site = Site::bind_near(PAGES, connect::client(&local.discovery()).await?).await?;
     announce(cluster, &site.address(), out)?;
@@ -104,6 +105,7 @@ async fn watch(
     loop {
         tokio::select! {
             () = any(ends) => return out.note("stopping"),
+            _ = hangup.recv() => cluster.reload()?,
             served = &mut pages => return served,
             () = tokio::time::sleep(WATCH) => {
                 cluster.check()?;

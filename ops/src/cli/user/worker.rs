@@ -8,6 +8,7 @@ use clap::Args;
 use moso_client::Client;
 use moso_runner::{Cause, Ended, Event, Runner, RunnerHandle};
 use serde_json::json;
+use std::io::Write as _;
 use std::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -88,21 +89,31 @@ impl WorkerArgs {
     }
 }
 
-/// The first SIGTERM or Ctrl-C lets running jobs end; the second kills them and returns them to the queue.
+/// The first SIGTERM or Ctrl-C lets running jobs end; the second kills them and returns them to the queue. A closed
+/// terminal counts only as the first.
 fn end_on_signals(handle: RunnerHandle) -> Result<impl Future<Output = ()> + Send> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = signal(SignalKind::hangup())?;
     Ok(async move {
         let mut is_draining = false;
         loop {
             tokio::select! {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
+                _ = hangup.recv() => {
+                    // The client compares the files with what it has read before it uses them.
+                    say("moso: SIGHUP: jobs continue; changed token and certificate files are read again\n");
+                    continue;
+                }
+            }
+            if moso_node::hangup::was_terminal_closed() && is_draining {
+                continue;
             }
             if std::mem::replace(&mut is_draining, true) {
                 handle.abort();
             } else {
-                eprintln!("moso: waiting for running jobs, taking no more; Ctrl-C again kills them");
+                say("moso: waiting for running jobs, taking no more; Ctrl-C again kills them\n");
                 handle.drain();
             }
         }
@@ -115,9 +126,12 @@ fn print(event: Event<'_>) {
         Event::Failed { job, reason, .. } => (job, reason.to_owned()),
         _ => return,
     };
-    // Standard error has no buffer, so each part would be a write of its own.
-    let line = format!("job {} attempt {}: {text}\n", job.id, job.attempt);
-    eprint!("{line}");
+    say(&format!("job {} attempt {}: {text}\n", job.id, job.attempt));
+}
+
+/// Prints a line with one write. Jobs must still be reported when the terminal is closed.
+fn say(line: &str) {
+    let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
 fn summary(ended: &Ended) -> String {

@@ -7,9 +7,11 @@ use crate::format::text;
 use anyhow::{Context, Result, bail};
 use moso_client::v1::BackupHead;
 use moso_client::{Client, Error, ShardCopy};
+use moso_local::private;
 use moso_proto::backup::{Backup, BackupFile, BackupShard, FORMAT};
 use std::fs::OpenOptions;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -37,17 +39,20 @@ pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup>
     let cluster = cluster.context("the cluster has no shards")?;
     let backup = Backup { format: FORMAT, cluster, shards, time_ms: text::now_ms(), parts };
     folder::write(dir, &backup)?;
+    folder::warn_if_open(dir);
     Ok(backup)
 }
 
 fn make_empty(dir: &Path) -> Result<()> {
     let what = || dir.display().to_string();
-    std::fs::create_dir_all(dir).with_context(what)?;
+    private::create(dir).with_context(what)?;
     if std::fs::read_dir(dir).with_context(what)?.next().is_some() {
         let reason =
             format!("{} is not empty: choose another folder, or delete the remains of an interrupted backup", what());
         return Err(Usage(reason).into());
     }
+    // If the folder is somebody else's, the modes of what is put into it have to do.
+    let _ = private::close(dir);
     Ok(())
 }
 
@@ -79,7 +84,7 @@ async fn take_once(client: &Client, folder: &Path, shard: u16, shards: u16) -> R
     if head.shards != u32::from(shards) {
         bail!("the shard's leader reports {} shards, but the cluster has {shards}", head.shards);
     }
-    std::fs::create_dir(folder).with_context(|| folder.display().to_string())?;
+    private::create(folder).with_context(|| folder.display().to_string())?;
     let files = write_files(&mut copy, folder, &head).await?;
     folder::sync(folder)?;
     let part = BackupShard {
@@ -104,7 +109,7 @@ async fn write_files(copy: &mut ShardCopy, folder: &Path, head: &BackupHead) -> 
     for (place, file) in head.files.iter().enumerate() {
         let path = folder.join(&file.name);
         let what = || path.display().to_string();
-        let mut target = OpenOptions::new().create_new(true).write(true).open(&path).with_context(what)?;
+        let mut target = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&path).with_context(what)?;
         let mut crc32c = 0;
         while let Some((_, bytes)) = next.take_if(|(of, _)| *of == place) {
             target.write_all(&bytes).with_context(what)?;

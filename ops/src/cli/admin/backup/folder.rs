@@ -1,6 +1,7 @@
 //! A backup's folder on disk.
 
 use anyhow::{Context, Result, bail};
+use moso_local::private;
 use moso_proto::backup::{Backup, BackupFile, LIST, LIST_BYTES_MAX};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -44,6 +45,13 @@ pub fn write(dir: &Path, backup: &Backup) -> Result<()> {
 pub fn sync(dir: &Path) -> Result<()> {
     let sync = File::open(dir).and_then(|dir| dir.sync_all());
     sync.with_context(|| format!("syncing {}", dir.display()))
+}
+
+/// Backups of earlier versions are open to all, and so is everything on some file systems.
+pub fn warn_if_open(dir: &Path) {
+    if private::is_open(dir) && private::is_open(&dir.join(Backup::folder(0))) {
+        tracing::warn!("other accounts may read the jobs in {}: run `chmod 700` on it", dir.display());
+    }
 }
 
 /// All differences from the list, one line each.
