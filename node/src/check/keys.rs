@@ -13,7 +13,9 @@ pub(super) fn check(config: &Config, found: &mut Problems) {
     {
         found.take(SessionKeys::from_json(&bytes).map_err(|error| about("session_keys", path, error)));
     }
-    if let Some(path) = given(&config.token_keys) {
+    if let Some(path) = given(&config.token_keys)
+        && found.take(read_file("token_keys", path)).is_some()
+    {
         found.take(Tokens::read(&config.cluster, Some(path), None).map_err(|error| format!("token_keys: {error}")));
     }
     if let Some(path) = given(&config.token_issuers) {

@@ -112,7 +112,7 @@ fn read(text: &str) -> Result<Vec<Row>> {
     let mut root: Option<&str> = None;
     for row in &found {
         let parent = row.get("parent").map_or("", |parent| parent);
-        if !known.contains_key(&parent.to_lowercase()) && *root.get_or_insert(parent) != parent {
+        if !known.contains_key(&parent.to_lowercase()) && !root.get_or_insert(parent).eq_ignore_ascii_case(parent) {
             let other = root.unwrap_or_default();
             bail!(
                 "{}: no line has its parent {parent:?}, and none has {other:?}: only one can be the root",
