@@ -34,6 +34,8 @@ pub struct Env {
     pub meta: Meta,
     /// Faults have ended, and clients behave.
     pub calm: bool,
+    /// How wrong the clock is by which clients choose ids, ms.
+    pub id_offset_ms: i64,
     pub trace: Trace,
     pub cover: Coverage,
     /// What clients were told.
@@ -52,6 +54,7 @@ impl Env {
             meta: Meta::new(plan.nodes, plan.shards, plan.replicas),
             plan,
             calm: false,
+            id_offset_ms: 0,
             trace: Trace::new(verbose),
             cover: Coverage::default(),
             history: History::default(),
@@ -145,7 +148,7 @@ impl Env {
         self.rng.random_range(1..=self.plan.shards)
     }
 
-    /// Unix time on a client's clock, which is always right, ms.
+    /// The true Unix time, by which clients choose dates, ms.
     pub fn client_wall_ms(&self) -> u64 {
         EPOCH_MS + self.now_ms
     }

@@ -110,6 +110,7 @@ fn end(env: &mut Env, span: Span, end: impl FnOnce(&mut World) + 'static) -> Che
 pub fn mend_all(world: &mut World) {
     let World { env, watch, nodes, .. } = world;
     env.net.mend_all();
+    env.id_offset_ms = 0;
     for (at, node) in nodes.iter_mut().enumerate() {
         (node.disk.slow_ms, node.disk.fails, node.wall_offset_ms) = (None, false, 0);
         node.resume(env, watch);

@@ -6,6 +6,7 @@
 //!
 //! ```text
 //! plan.rs faults.rs      the plan of a seed: sizes, speeds, kinds of fault; what the faults do
+//! clocks.rs              clocks that are wrong by hours or years, and their checks
 //! env.rs network.rs      virtual time, randomness, scheduled events, links
 //! log.rs state.rs        disks: a crash loses unsynced writes and unflushed batches
 //! node.rs local.rs group.rs group/         the reactor's loop, a node's replicas, a shard's turn, snapshots
@@ -18,6 +19,7 @@
 //! ```
 
 mod calls;
+mod clocks;
 mod coverage;
 mod env;
 mod faults;
@@ -79,6 +81,9 @@ impl Case {
         // Not drawn, so that the other seeds run as they did when they found a bug.
         if self.seed % 3 == 1 {
             plan.add_workflows();
+        }
+        if self.seed % 5 == 4 {
+            plan.add_wrong_clocks(self.seed % 20 == 19);
         }
         for what in &self.trims {
             trim::apply(&mut plan, what);

@@ -1,6 +1,7 @@
 //! The expected state of a shard: a separate machine that applies every committed entry once, and an independent record
 //! of attempts, leases, ends and submissions against which each command is checked.
 
+use super::clocks;
 use super::env::Env;
 use super::gates::Gates;
 use super::members_log::MembersLog;
@@ -221,19 +222,20 @@ impl Oracle {
     fn apply(&mut self, env: &mut Env, leaderships: &Leaderships, at: Position, entry: Bytes) -> Check {
         let damaged = |error| Violation { invariant: "entry readable", detail: format!("{at:?}: {error}") };
         let (time_ms, commands) = read_entry(entry).map_err(damaged)?;
-        let before_ms = self.machine.now_ms();
-        ensure_that!("time never goes back", time_ms >= before_ms, "{time_ms} after {before_ms} at {at:?}");
+        clocks::check_time(env, &self.machine, time_ms).map_err(|violation| violation.at(format_args!("{at:?}")))?;
         env.cover.count("entries committed");
         for bytes in commands {
             let mut builder = EntryBuilder::default();
             builder.push(&bytes);
             let (mut effects, mut replies) = (Effects::default(), Vec::new());
-            self.machine.apply(builder.finish(time_ms), &mut effects, &mut replies).map_err(damaged)?;
             let command = Command::decode(bytes).map_err(damaged)?;
+            let unexpired = clocks::unexpired(env, &self.machine, &command);
+            self.machine.apply(builder.finish(time_ms), &mut effects, &mut replies).map_err(damaged)?;
             let (text, reply) = (describe(&command), replies.remove(0));
             env.cover.count(text.split([' ', '(']).next().unwrap_or_default());
             env.note(format!("shard {} entry {} of term {}: {text}; {reply:?}", self.shard, at.index, at.term));
             self.check(env, leaderships, at.term, &command, &reply, &effects)
+                .and_then(|()| clocks::check(env, &self.machine, &command, &reply, &unexpired))
                 .and_then(|()| self.stored.check(&self.machine, &mut effects))
                 .and_then(|()| if changes_usage(&command) { recount(self) } else { Ok(()) })
                 .map_err(|violation| violation.at(format_args!("{at:?}, {text}")))?;

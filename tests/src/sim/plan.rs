@@ -3,6 +3,7 @@
 //! Each seed draws its own mix (swarm testing): a run with few but severe kinds of fault reaches states that a run with
 //! all kinds at once does not.
 
+use super::clocks::{FAR_CODE, FAR_MS};
 use super::faults::FAULTS;
 use moso_proto::object::{Timeout, TimeoutAction, TimeoutSince, Timeouts};
 use moso_proto::{JobState, level};
@@ -140,6 +141,10 @@ plan! { |rng|
     level: u32 = one_of(rng, [level::FIRST, level::LEVEL, level::LEVEL, level::LEVEL]),
     /// Whether there are tasks with steps, and blobs.
     workflows: bool = false,
+    /// Whether clocks are wrong by hours or years.
+    wrong_clocks: bool = false,
+    /// Whether the cluster gets to the newest feature level only when the faults end.
+    upgrades: bool = false,
 }
 
 impl Plan {
@@ -147,6 +152,15 @@ impl Plan {
     pub fn add_workflows(&mut self) {
         (self.workflows, self.level) = (true, level::LEVEL);
         self.tasks_max /= 3;
+    }
+
+    /// `upgrades`: they are wrong at a level that cannot set a shard's time back, and long enough to forget submissions.
+    pub fn add_wrong_clocks(&mut self, upgrades: bool) {
+        (self.wrong_clocks, self.upgrades, self.level) = (true, upgrades && !self.workflows, level::LEVEL);
+        self.faults.retain(|fault| *fault != "wall-clock-jump");
+        if self.upgrades {
+            (self.level, self.faulty_ms) = (level::PACKS, 100_000);
+        }
     }
 
     /// Minimum time without a leader before a replica campaigns.
@@ -164,10 +178,15 @@ impl Plan {
             action,
             code,
         };
-        let rows = self.timeouts_s.map_or_else(Vec::new, |(sent, activated)| {
+        let mut rows = self.timeouts_s.map_or_else(Vec::new, |(sent, activated)| {
             let fail = (JobState::Sent, sent, TimeoutAction::Fail, 102);
             vec![row(fail), row((JobState::Activated, activated, TimeoutAction::Close, 51))]
         });
+        let far = [JobState::Defined, JobState::Activated, JobState::Sent, JobState::Running].map(|state| Timeout {
+            since: TimeoutSince::Creation,
+            ..row((state, FAR_MS / 1_000, TimeoutAction::Close, FAR_CODE.into()))
+        });
+        rows.extend(far.into_iter().filter(|_| self.wrong_clocks));
         Policy {
             expiry: ExpiryPolicy { grace_ms: self.grace_ms, breaker_percent: self.breaker_percent },
             timeouts: Arc::new(TimeoutTable::new(&Timeouts { rows }, |_| None)),

@@ -1,6 +1,7 @@
 //! A client that submits tasks, and repeats a submission under its id until it knows the outcome.
 
 use super::calls::{Answer, Calls};
+use super::clocks::FAR_MS;
 use super::env::Env;
 use super::group::Ask;
 use super::history::{Acked, committed};
@@ -260,7 +261,7 @@ impl Client for Submitter {
 
 pub fn draw_id(env: &mut Env) -> [u8; 16] {
     let mut id: [u8; 16] = env.rng.random();
-    id[..6].copy_from_slice(&env.client_wall_ms().to_be_bytes()[2..]);
+    id[..6].copy_from_slice(&env.client_wall_ms().saturating_add_signed(env.id_offset_ms).to_be_bytes()[2..]);
     id
 }
 
@@ -296,6 +297,8 @@ pub fn draw_submit(env: &mut Env, bytes: usize) -> Submit {
         plan: env.once_in(4).then(|| Box::new(draw_plan(env))),
         ..submit
     };
+    let expires_late = env.plan.wrong_clocks && submit.expires_at_ms == 0 && env.once_in(4);
+    let submit = if expires_late { Submit { expires_at_ms: wall_ms + FAR_MS, ..submit } } else { submit };
     if env.once_in(3) {
         let array_max = env.plan.array_max;
         return Submit { array: env.rng.random_range(1..=array_max), body: Bytes::from_static(b"array"), ..submit };

@@ -12,11 +12,12 @@ const RUNS_MAX: usize = 600;
 type Trim = (&'static str, fn(&mut Plan));
 
 /// Ordered from trims that shorten a run most to those that only make it easier to read.
-const TRIMS: [Trim; 18] = [
+const TRIMS: [Trim; 19] = [
     ("half", |plan| plan.faulty_ms /= 2),
     ("one-shard", |plan| plan.shards = 1),
     ("no-wishes", |plan| plan.target_change_ms = None),
     ("no-workflows", |plan| plan.workflows = false),
+    ("right-clocks", |plan| plan.wrong_clocks = false),
     ("no-operators", |plan| plan.operators = 0),
     ("one-submitter", |plan| plan.submitters = 1),
     ("one-worker", |plan| plan.workers = 1),

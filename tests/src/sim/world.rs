@@ -12,7 +12,7 @@ use super::state::Key;
 use super::submitter::Submitter;
 use super::watch::{Check, Violation, Watch};
 use super::worker::Worker;
-use super::{node_of, planner, workflows};
+use super::{clocks, node_of, planner, workflows};
 use crate::ensure_that;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -78,6 +78,9 @@ impl World {
         self.env.after(self.env.plan.faulty_ms, World::calm);
         self.plan_fault();
         self.plan_target_change();
+        if self.env.plan.wrong_clocks {
+            clocks::plan(&mut self.env);
+        }
         while !self.over {
             let event = self.env.next().expect("clients never stop");
             event(self)?;
@@ -124,6 +127,9 @@ impl World {
         self.env.calm = true;
         self.env.note("calm".into());
         self.acked_before_calm = self.env.history.acked.len();
+        if self.env.plan.upgrades {
+            clocks::upgrade(self)?;
+        }
         mend_all(self);
         self.settle(self.env.now_ms)
     }
