@@ -164,7 +164,7 @@ impl StateStore {
     pub fn writer_for(&self, bytes: usize) -> StateBatch<'_> {
         StateBatch {
             writes: WriteBatch::with_capacity_bytes(bytes),
-            dedup_below: None,
+            dedup_below: self.known.lock().dedup_below,
             run: None,
             deleted: Default::default(),
             hot: self.family(HOT),
@@ -200,13 +200,9 @@ impl StateStore {
                 .map_err(|reason| Error::contract(self.shard, reason))?;
             writes.put_cf(hot, keys::CONF_STATE, bytes);
         }
-        let dedup_below = dedup_below.filter(|below| *below > known.dedup_below);
-        if let Some(below) = dedup_below {
-            writes.delete_range_cf(hot, keys::dedup_key(&known.dedup_below), keys::dedup_key(&below));
-        }
         writes.put_cf(hot, keys::APPLIED, value::encode_position(&keys::APPLIED, applied.index, applied.term));
         self.write_as(writes, at_once())?;
-        known.dedup_below = dedup_below.unwrap_or(known.dedup_below);
+        known.dedup_below = dedup_below;
         match (&mut known.applied, conf_state) {
             (Some((last, conf)), changed) => {
                 *last = applied;

@@ -13,6 +13,8 @@ use std::ops::{Range, RangeInclusive};
 
 /// Maximum bodies deleted at once. Commits wait meanwhile.
 const DROPPED_AT_ONCE: usize = 1_000;
+/// Among more days than these, it is cheaper to search for those that have records than to try each.
+const DAYS_TRIED: usize = 64;
 
 /// Day, number and record of an ended job or task.
 pub type EndedRow = (u16, u64, Bytes);
@@ -55,7 +57,7 @@ impl StateStore {
     /// Finds a job or task that ended within `days`. Returns the day and the record. Searches the newest days first.
     /// Workflows and their jobs are found on any day for as long as their rows are kept, and then have day 0.
     pub fn ended(&self, kind: EndedKind, seq: u64, days: RangeInclusive<u16>) -> Result<Option<(u16, Bytes)>> {
-        for day in self.stored_days(ARCH, days)?.rev() {
+        for day in self.stored_days(ARCH, days)?.into_iter().rev() {
             if let Some((_, bytes)) = self.of_day((day, kind), seq..seq.saturating_add(1), Direction::Up, 1)?.pop() {
                 return Ok(Some((day, bytes)));
             }
@@ -147,10 +149,21 @@ impl StateStore {
 
     /// Jobs or tasks in the order in which they ended, with their times, from `from_ms` on. About as many as `limit`.
     pub fn order(&self, kind: EndedKind, from_ms: u64, limit: usize) -> Result<Vec<(u64, u64)>> {
+        self.order_within(kind, day_of(from_ms), from_ms..u64::MAX, limit)
+    }
+
+    /// The same for the rows from `first_day` on that were stored with one of these times.
+    pub fn order_within(
+        &self,
+        kind: EndedKind,
+        first_day: u16,
+        times: Range<u64>,
+        limit: usize,
+    ) -> Result<Vec<(u64, u64)>> {
         let mut found = Vec::new();
-        for day in self.stored_days(HIST, day_of(from_ms)..=u16::MAX)? {
-            let first = keys::order_key(day, kind, from_ms, 0);
-            let end = keys::order_key(day, kind, u64::MAX, u32::MAX);
+        for day in self.stored_days(HIST, first_day..=u16::MAX)? {
+            let first = keys::order_key(day, kind, times.start, 0);
+            let end = keys::order_key(day, kind, times.end, 0);
             let mut iter = self.iter(HIST, &first, &end, ReadOptions::default());
             iter.seek_to_first();
             while let Some((key, seqs)) = iter.item() {
@@ -173,7 +186,7 @@ impl StateStore {
     /// # Errors
     /// `NoSpace`: try again; `Fatal`.
     pub fn drop_ended_before(&self, day: u16) -> Result<()> {
-        if day <= self.known.lock().dropped_before {
+        if day == self.known.lock().dropped_before {
             return Ok(());
         }
         let (first, end) = ([0; 2], day.to_be_bytes());
@@ -195,12 +208,24 @@ impl StateStore {
         Ok(())
     }
 
-    /// Limits `days` to those between the first and last one in `family`.
-    pub(super) fn stored_days(&self, family: &str, days: RangeInclusive<u16>) -> Result<RangeInclusive<u16>> {
-        Ok(match self.end_days(family)? {
-            Some((first, last)) => first.max(*days.start())..=last.min(*days.end()),
-            None => RangeInclusive::new(1, 0),
-        })
+    /// Those of `days` for which `family` may have records, ascending. A wrong clock leaves some that are years apart.
+    pub(super) fn stored_days(&self, family: &str, days: RangeInclusive<u16>) -> Result<Vec<u16>> {
+        let Some((first, last)) = self.end_days(family)? else { return Ok(Vec::new()) };
+        let days = first.max(*days.start())..=last.min(*days.end());
+        if days.len() <= DAYS_TRIED {
+            return Ok(days.collect());
+        }
+        let (mut iter, mut found) = (self.db.raw_iterator_cf(self.family(family)), Vec::new());
+        let mut next = Some(*days.start());
+        while let Some(from) = next {
+            iter.seek(from.to_be_bytes());
+            let day = iter.key().and_then(|key| Some(u16::from_be_bytes(*key.first_chunk()?)));
+            let Some(day) = day.filter(|day| days.contains(day)) else { break };
+            found.push(day);
+            next = day.checked_add(1);
+        }
+        iter.status().map_err(|error| self.read_error("archive", 0, error))?;
+        Ok(found)
     }
 
     /// The first and the last day in `family`; `None`: it is empty.

@@ -19,7 +19,8 @@ pub(super) enum Table {
 /// Writes that take effect together.
 pub struct StateBatch<'a> {
     pub(super) writes: WriteBatch,
-    pub(super) dedup_below: Option<[u8; 16]>,
+    /// With this batch, the store has no submission with a smaller id.
+    pub(super) dedup_below: [u8; 16],
     /// Records of the archive that this batch deletes.
     pub(super) deleted: BTreeSet<ArchiveKey>,
     /// Deletions that are not in `writes` yet, because the next one may continue them.
@@ -36,7 +37,7 @@ impl StateBatch<'_> {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.writes.is_empty() && self.dedup_below.is_none() && self.run.is_none()
+        self.writes.is_empty() && self.run.is_none()
     }
 
     pub fn bytes(&self) -> usize {
@@ -69,13 +70,21 @@ impl StateBatch<'_> {
     }
 
     pub fn put_dedup(&mut self, submission: &[u8; 16], bytes: &[u8]) {
+        self.dedup_below = self.dedup_below.min(*submission);
         self.put(self.hot, &keys::dedup_key(submission), bytes);
     }
 
-    /// Deletes all submissions with smaller ids, including those in this batch. Submissions below an earlier bound are
-    /// not deleted again until the store is reopened.
+    /// Deletes all submissions with smaller ids, including those that this batch has so far.
     pub fn delete_dedup_below(&mut self, submission: &[u8; 16]) {
-        self.dedup_below = self.dedup_below.max(Some(*submission));
+        if *submission > self.dedup_below {
+            self.writes.delete_range_cf(self.hot, keys::dedup_key(&self.dedup_below), keys::dedup_key(submission));
+            self.dedup_below = *submission;
+        }
+    }
+
+    /// The same for this id and all larger ones.
+    pub fn delete_dedup_from(&mut self, submission: &[u8; 16]) {
+        self.writes.delete_range_cf(self.hot, &keys::dedup_key(submission)[..], &[keys::PREFIX_DEDUP + 1][..]);
     }
 
     pub fn put_body(&mut self, seq: u64, bytes: &[u8]) {

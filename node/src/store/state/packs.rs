@@ -108,7 +108,7 @@ impl StateStore {
     /// The days of the archive among these, in this direction.
     pub(super) fn archived_days(&self, days: RangeInclusive<u16>, direction: Direction) -> Result<Vec<u16>> {
         let days = self.stored_days(ARCH, days)?;
-        Ok(if direction == Direction::Up { days.collect() } else { days.rev().collect() })
+        Ok(if direction == Direction::Up { days } else { days.into_iter().rev().collect() })
     }
 
     /// The first `limit` records of a day that have these numbers.
