@@ -2,6 +2,7 @@
 //! cluster's objects, and hints from other nodes. Reactors and the hint task write it, and nearly all of it is read
 //! without locks.
 
+mod clocks;
 mod elsewhere;
 pub mod inbox;
 pub mod live;
@@ -156,8 +157,7 @@ pub struct NodeState {
     /// Latest reports from all other nodes.
     pub hints: ArcSwap<BTreeMap<u32, Arc<NodeReport>>>,
     pub clock: Clock,
-    /// The base that each node's time implies for this node's clock: see [`Clock::base_of_ms`].
-    pub times: Mutex<BTreeMap<u32, i64>>,
+    pub clocks: Mutex<clocks::Clocks>,
     pub waiting: WaitQueues,
     pub parked: ParkedRequests,
     /// Queues and pools that have work, and possibly some that no longer do.
@@ -199,7 +199,7 @@ impl NodeState {
             live: Default::default(),
             hints: Default::default(),
             clock,
-            times: Default::default(),
+            clocks: Default::default(),
             waiting: Default::default(),
             parked: Default::default(),
             busy: Default::default(),
@@ -277,28 +277,6 @@ impl NodeState {
     /// The workers connected here, of a queue or all.
     pub fn worker_page(&self, queue: Option<u32>, limit: usize) -> WorkerPage {
         self.registry.worker_page(self.node, queue, limit, self.clock.wall_ms())
-    }
-
-    /// Unix time according to this node's system clock, ms.
-    pub fn system_ms(&self) -> u64 {
-        let ms = self.clock.system_base_ms() + self.clock.mono_us() as i64 / 1_000;
-        u64::try_from(ms).unwrap_or(0)
-    }
-
-    /// Records the time on another node's system clock.
-    pub fn time_told(&self, node: u32, system_ms: u64) {
-        self.times.lock().insert(node, self.clock.base_of_ms(system_ms));
-    }
-
-    /// The base of this node's clock implied by each other node's time.
-    pub fn times_told(&self) -> Vec<(u32, i64)> {
-        let others = self.hints.load();
-        self.times
-            .lock()
-            .iter()
-            .filter(|(node, _)| others.contains_key(node))
-            .map(|(node, base)| (*node, *base))
-            .collect()
     }
 
     /// Sets the other nodes of the cluster, and keeps the reports of those that remain.

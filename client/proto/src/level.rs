@@ -39,3 +39,6 @@ pub const PACKS: u32 = 7;
 
 /// Since this level, a task can have steps, and its files and notifications are kept in the data shards.
 pub const STEPS: u32 = 8;
+
+/// Since this level, a shard notes the jumps of its time, and sets it back when a wrong clock is corrected.
+pub const CLOCKS: u32 = 8;

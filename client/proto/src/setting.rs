@@ -199,9 +199,20 @@ pub const TASK_WAIT_S: Schema = Schema {
     since: level::STEPS,
 };
 
+/// Whether what is kept for a time is deleted by the calendar, and so also by a wrong clock.
+pub const DELETE_BY_DATE: Schema = Schema {
+    name: "delete_by_date",
+    unit: "",
+    min: 0,
+    max: 1,
+    default: 0,
+    doc: "1: downtime and jumps of the clocks count towards the time for which things are kept",
+    since: level::CLOCKS,
+};
+
 /// All settings. [`ALL`] cannot grow, because its length is part of its type.
 pub fn all() -> impl Iterator<Item = &'static Schema> {
-    ALL.iter().chain([&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB, &TASK_WAIT_S])
+    ALL.iter().chain([&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB, &TASK_WAIT_S, &DELETE_BY_DATE])
 }
 
 /// The settings of version 0.2. See [`all`].

@@ -48,6 +48,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
             usage: _,
             counters: _,
             queue_use: _,
+            jumps: _,
             by_owner,
             due_workflows,
             due_notices,
@@ -67,6 +68,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     same("usage", memory.usage.values(), loaded.usage.values())?;
     same("counter", memory.counters.values(), loaded.counters.values())?;
     same("use of a queue", memory.queue_use.values(), loaded.queue_use.values())?;
+    same("jump", memory.jumps.values(), loaded.jumps.values())?;
     same("session", memory.holders.iter(), loaded.holders.iter())
 }
 

@@ -59,6 +59,10 @@ pub struct Effects {
     pub submissions: Vec<([u8; 16], [u8; 16])>,
     /// Submissions with smaller ids are forgotten.
     pub submissions_below: Option<[u8; 16]>,
+    /// Submissions with this id or a larger one are forgotten.
+    pub submissions_from: Option<[u8; 16]>,
+    /// The shard's time has jumped before the entry's commands.
+    pub jump: Option<Jump>,
     /// Changes of [rows](crate::rows), in order.
     pub rows: Vec<Row>,
     /// Jobs that became ready, with class and priority.
@@ -80,6 +84,13 @@ pub struct Effects {
     /// Buffer in which one record is encoded, and the block that it is then copied to.
     scratch: Vec<u8>,
     block: BytesMut,
+}
+
+/// A jump of the shard's time, in either direction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Jump {
+    pub from_ms: u64,
+    pub to_ms: u64,
 }
 
 impl Effects {
@@ -109,7 +120,7 @@ impl Effects {
         self.ended_jobs.clear();
         self.ended_tasks.clear();
         self.submissions.clear();
-        self.submissions_below = None;
+        (self.submissions_below, self.submissions_from, self.jump) = (None, None, None);
         self.rows.clear();
         self.ready.clear();
         self.ready_arrays.clear();

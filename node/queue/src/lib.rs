@@ -13,6 +13,7 @@
 //! tables/      the records in memory; changing one marks it for writing
 //! plan.rs      when the jobs of a task may run, and what follows when one fails
 //! workflow/    a task with steps; notice.rs whom to tell about a task; blob.rs files that the shard keeps
+//! time.rs      the shard's time: its jumps, and how long it has run
 //! rows.rs      what is on disk only: ended workflows, results of their jobs, indexes, blobs
 //! ready.rs     the leader's lock-free index: queue -> share -> priority -> class -> FIFO
 //! filter.rs    matches workers with classes (PanDA's getJob filters); share.rs the order of shares
@@ -50,6 +51,7 @@ pub mod share;
 mod sync;
 pub mod tables;
 pub mod task;
+pub mod time;
 pub mod unwritten;
 pub mod workflow;
 

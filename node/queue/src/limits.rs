@@ -43,6 +43,19 @@ pub const DEDUP_MAX: usize = 262_144;
 pub const DEDUP_WINDOW_MS: u64 = 3_600_000;
 /// Maximum time by which a client's clock may be ahead, ms.
 pub const CLOCK_AHEAD_MAX_MS: u64 = 3_600_000;
+/// A larger step of a shard's time is a jump, ms. A shard that has a leader gets an entry every minute.
+pub const JUMP_MS: u64 = 300_000;
+/// Maximum number of leaps that a shard remembers. Older ones count as time that has passed.
+pub const LEAPS_MAX: usize = 64;
+/// Number of eras whose beginning a shard remembers, for readers that start at a time.
+pub const ERAS_KEPT: usize = 16;
+/// Longest wait for a clock's correction before jobs are closed whose expiry date was skipped, ms. They do not start
+/// meanwhile, so this can be long.
+pub const EXPIRY_DOUBT_MS: u64 = 3_600_000;
+/// The same before jobs start whose time was skipped, ms. It is short, because it delays them after every downtime.
+pub const START_DOUBT_MS: u64 = 60_000;
+/// A submission with an id this recent is still on its way for the first time, ms.
+pub const FRESH_ID_MS: u64 = 5_000;
 /// Maximum priority; the minimum is its negative. PanDA's priorities range from 0 to about 7,000.
 pub const PRIORITY_MAX: i32 = 10_000;
 /// Priority of jobs whose submitter names none, and the highest one that needs no special right.

@@ -7,6 +7,7 @@
 //!                 03 | owner                    what an owner keeps here
 //!                 04                            the shard's further counters
 //!                 05 | queue                    the last day on which a task of a queue ended
+//!                 06                            the jumps of the shard's time
 //! workflows       10 | seq                      ended job
 //!                 11 | step | n u32             end time and number of the n-th job of a step that finished
 //!                 12 | seq                      ended workflow
@@ -54,10 +55,11 @@ pub(crate) const NOTICES: u8 = 2;
 pub(crate) const USAGE: u8 = 3;
 pub(crate) const COUNTERS: u8 = 4;
 pub(crate) const QUEUE_USE: u8 = 5;
+pub(crate) const JUMPS: u8 = 6;
 
 /// The rows that [`Machine::load_row`](crate::Machine::load_row) needs.
 pub fn loaded() -> Range<Vec<u8>> {
-    vec![WORKFLOW]..vec![QUEUE_USE + 1]
+    vec![WORKFLOW]..vec![JUMPS + 1]
 }
 
 pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {

@@ -8,6 +8,7 @@ use crate::class::ClassId;
 use crate::effect::{Change, Effects};
 use crate::machine::{Machine, MetaRecord};
 use crate::rows::Row;
+use crate::time::Position;
 use bytes::Bytes;
 use std::sync::{Arc, Weak};
 
@@ -29,8 +30,10 @@ pub enum Record<'a> {
     EndedTask(u64, u64, &'a [u8]),
     /// A submission to remember: id, record.
     Submission(&'a [u8; 16], &'a [u8; 16]),
-    /// Submissions with smaller ids are forgotten.
+    /// Stored submissions with smaller ids are forgotten.
     SubmissionsBelow(&'a [u8; 16]),
+    /// The same for this id and larger ones.
+    SubmissionsFrom(&'a [u8; 16]),
     /// A change of rows. Later ones may undo it.
     Row(&'a Row),
 }
@@ -61,6 +64,9 @@ struct Rows {
     ended_tasks: Vec<(u64, u64, Bytes)>,
     submissions: Vec<([u8; 16], [u8; 16])>,
     submissions_below: Option<[u8; 16]>,
+    submissions_from: Option<[u8; 16]>,
+    /// The lengths of `ended_jobs` and `ended_tasks` whenever an era began.
+    eras: Vec<(usize, usize)>,
     keyed: Vec<Row>,
 }
 
@@ -95,11 +101,22 @@ impl Unwritten {
         }
         rows.bodies_kept.append(&mut effects.bodies_kept);
         rows.changes.append(&mut effects.changes);
+        if effects.jump.is_some_and(|jump| jump.to_ms < jump.from_ms) {
+            rows.eras.push((rows.ended_jobs.len(), rows.ended_tasks.len()));
+        }
         rows.ended_jobs.append(&mut effects.ended_jobs);
         rows.ended_tasks.append(&mut effects.ended_tasks);
         rows.keyed.append(&mut effects.rows);
         rows.submissions.append(&mut effects.submissions);
-        rows.submissions_below = rows.submissions_below.max(effects.submissions_below.take());
+        // After a jump of the time, a later entry may add ids to a range that is forgotten here.
+        if let Some(below) = effects.submissions_below.take() {
+            rows.submissions.retain(|(id, _)| *id >= below);
+            rows.submissions_below = rows.submissions_below.max(Some(below));
+        }
+        if let Some(from) = effects.submissions_from.take() {
+            rows.submissions.retain(|(id, _)| *id < from);
+            rows.submissions_from = Some(rows.submissions_from.map_or(from, |earlier| earlier.min(from)));
+        }
     }
 
     /// A body that may not be in the store yet.
@@ -131,6 +148,7 @@ impl Unwritten {
         Changes {
             meta: machine.meta_record(),
             level: machine.level(),
+            era: machine.jumps().era(),
             jobs: Encoded::new(jobs, |seq, out| machine.encode_job(seq, out)),
             tasks: Encoded::new(tasks, |seq, out| machine.encode_task(seq, out)),
             classes: Encoded::new(classes, |id, out| machine.encode_class(ClassId(id as u32), out)),
@@ -145,6 +163,8 @@ pub struct Changes {
     pub meta: MetaRecord,
     /// The shard's feature level.
     pub level: u32,
+    /// The era at the end of the changes.
+    era: u16,
     jobs: Encoded,
     tasks: Encoded,
     classes: Encoded,
@@ -161,6 +181,18 @@ impl Changes {
     /// The same for tasks.
     pub fn ended_tasks(&self) -> &[(u64, u64, Bytes)] {
         &self.rows.ended_tasks
+    }
+
+    /// Positions and numbers of the tasks or jobs that ended, in that order.
+    pub fn order(&self, tasks: bool) -> Vec<(Position, u64)> {
+        let ended = if tasks { self.ended_tasks() } else { self.ended_jobs() };
+        let era_of = |at: usize| {
+            let later = self.rows.eras.iter().filter(|start| at < if tasks { start.1 } else { start.0 });
+            self.era.saturating_sub(later.count() as u16)
+        };
+        // Empty records belong to jobs or tasks that are rerun.
+        let ends = ended.iter().enumerate().filter(|(_, (.., record))| !record.is_empty());
+        ends.map(|(at, &(seq, time_ms, _))| (Position::new(era_of(at), time_ms), seq)).collect()
     }
 
     /// Number of live and ended jobs and tasks, and of rows.
@@ -190,11 +222,10 @@ impl Changes {
         rows.ended_jobs.iter().for_each(|(seq, time, record)| put(Record::EndedJob(*seq, *time, record)));
         rows.ended_tasks.iter().for_each(|(seq, time, record)| put(Record::EndedTask(*seq, *time, record)));
         rows.bodies_kept.iter().for_each(|&(seq, time)| put(Record::Kept(seq, time)));
+        rows.submissions_below.iter().for_each(|id| put(Record::SubmissionsBelow(id)));
+        rows.submissions_from.iter().for_each(|id| put(Record::SubmissionsFrom(id)));
         rows.submissions.iter().for_each(|(id, record)| put(Record::Submission(id, record)));
         rows.keyed.iter().for_each(|row| put(Record::Row(row)));
-        if let Some(below) = &rows.submissions_below {
-            put(Record::SubmissionsBelow(below));
-        }
     }
 }
 

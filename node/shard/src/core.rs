@@ -113,7 +113,6 @@ pub struct Core<M: Machine, T> {
     /// Reads confirmed by a quorum that wait until their index is applied.
     reads: VecDeque<(u64, u64)>,
     next_context: u64,
-    stamp_ms: u64,
 }
 
 /// Probes for the quorum lease have odd contexts, reads have even ones.
@@ -141,7 +140,6 @@ impl<M: Machine, T> Core<M, T> {
             ahead: false,
             reads: VecDeque::new(),
             next_context: 2,
-            stamp_ms: 0,
         }
     }
 
@@ -222,6 +220,7 @@ impl<M: Machine, T> Core<M, T> {
         match self.room(priority) {
             Ok(()) => {
                 self.low_until = self.low_until.filter(|_| priority != Priority::Low);
+                self.machine.accepted(command);
                 self.gather(command.len(), Some(waiter), |entry| entry.push(command));
                 Ok(())
             }
@@ -327,8 +326,7 @@ impl<M: Machine, T> Core<M, T> {
             return false;
         };
         self.batch_bytes -= batch.entry.bytes();
-        self.stamp_ms = self.stamp_ms.max(wall_ms).max(self.machine.time_ms());
-        self.stuck = Some((batch.entry.finish(self.stamp_ms), batch.waiters));
+        self.stuck = Some((batch.entry.finish(self.machine.stamp(wall_ms)), batch.waiters));
         true
     }
 

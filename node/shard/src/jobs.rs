@@ -1,6 +1,7 @@
 //! The jobs of a data shard as a [`Machine`](crate::Machine), and the work of its leader: leases, heartbeats, and
 //! periodic tasks.
 
+mod clock;
 mod leading;
 pub mod leases;
 mod periodic;
@@ -16,7 +17,7 @@ use leases::ExpiryPolicy;
 use moso_proto::level::AGAIN;
 use moso_proto::{Code, JobState};
 use moso_queue::command::{Command, EntryBuilder, Reply, ResultStatus, is_submission};
-use moso_queue::effect::Signal;
+use moso_queue::effect::{Jump, Signal};
 use moso_queue::job::Used;
 use moso_queue::limits::ENTRY_COMMANDS_MAX;
 use moso_queue::ready::Popped;
@@ -67,6 +68,8 @@ pub struct Events {
     pub signals: Vec<Signal>,
     /// Jobs that ended, as (queue, share, state, count).
     pub outcomes: Vec<(u32, u32, JobState, u32)>,
+    /// The last jump of the shard's time.
+    pub jump: Option<Jump>,
 }
 
 /// A shard's jobs, and the volatile state of their leader.
@@ -141,6 +144,7 @@ impl crate::Machine for Jobs {
             leading.take_effects(jobs, effects, now_ms, policy.expiry);
             events.signals.append(&mut effects.signals);
             events.outcomes.append(&mut effects.outcomes);
+            events.jump = effects.jump.or(events.jump);
             events.take_ready(jobs, effects);
         }
         unwritten.take(effects);
@@ -166,8 +170,12 @@ impl crate::Machine for Jobs {
         self.leading = None;
     }
 
-    fn time_ms(&self) -> u64 {
-        self.leading.as_ref().map_or(0, |leading| leading.time_ms).max(self.jobs.now_ms())
+    fn stamp(&mut self, wall_ms: u64) -> u64 {
+        self.leading.as_mut().map_or(self.jobs.now_ms(), |leading| leading.clock.stamp(&self.jobs, wall_ms))
+    }
+
+    fn accepted(&mut self, command: &[u8]) {
+        self.leading.iter_mut().for_each(|leading| leading.clock.witness(command));
     }
 
     fn priority(command: &[u8]) -> Priority {

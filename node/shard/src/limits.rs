@@ -97,6 +97,11 @@ pub const SWEEP_JOBS_MIN: usize = 1_000;
 /// Steps of a pass for timeouts, one per second.
 pub const SWEEP_PARTS: usize = 60;
 
+/// A clock that stays behind a shard's time for this long is believed, ms: time services correct one sooner.
+pub const CLOCK_BEHIND_MS: u64 = 3_600_000;
+/// A clock that says less was never set, Unix ms: the year 2020.
+pub const CLOCK_MIN_MS: u64 = 1_577_836_800_000;
+
 const _: () = {
     assert!(ENTRY_BYTES_MAX >= moso_queue::limits::ENTRY_BYTES_MAX);
     assert!(MESSAGE_BYTES_MAX > APPEND_BYTES_MAX);

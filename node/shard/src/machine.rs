@@ -58,10 +58,13 @@ pub trait Machine: Sized {
     /// The leadership is lost.
     fn follow(&mut self) {}
 
-    /// The earliest time, Unix ms, that the next entry may carry.
-    fn time_ms(&self) -> u64 {
-        0
+    /// The time of the next entry, if the node's clock says `wall_ms`. Both are Unix ms.
+    fn stamp(&mut self, wall_ms: u64) -> u64 {
+        wall_ms
     }
+
+    /// This leader has accepted an encoded command for one of its next entries.
+    fn accepted(&mut self, _command: &[u8]) {}
 
     /// Whether the recipient of this reply will read the store, which must then have everything applied before.
     fn needs_store(_reply: &Self::Reply) -> bool {

@@ -3,7 +3,7 @@
 use super::router::Router;
 use super::successors::{locate, read};
 use crate::model::calls::unpack;
-use crate::shards::query::{BlobCall, Keep, QueryCall, WorkflowCall, expired_blobs};
+use crate::shards::query::{BlobCall, Keep, QueryCall, WorkflowCall, expired_blobs, kept_since_ms};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use moso_proto::Code;
@@ -112,7 +112,10 @@ impl Router {
     /// were any.
     pub async fn sweep_blobs(&self, shard: u16, life_ms: u64) -> Result<bool, Fault> {
         let now_ms = self.node_state.clock.wall_ms();
-        let expired = expired_blobs(&self.local, shard, now_ms).await?;
+        // A blob may have got its date that long before it.
+        let span_ms = life_ms.saturating_mul(2).max(UPLOAD_LIFE_MS);
+        let sure_ms = kept_since_ms(&self.local, shard, span_ms).await?.saturating_add(span_ms);
+        let expired = expired_blobs(&self.local, shard, now_ms.min(sure_ms)).await?;
         for old in &expired {
             let mut shards = Vec::new();
             for &other in &old.shards {

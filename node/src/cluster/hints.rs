@@ -145,14 +145,6 @@ fn total(node_state: &NodeState, peers: &Peers) {
     node_state.usage.store(Arc::new(sum));
 }
 
-/// Sets this node's clock by the clocks of all nodes that are up.
-fn agree_on_time(node_state: &NodeState, peers: &Peers) {
-    let told = node_state.times_told();
-    let others = told.into_iter().filter(|(node, _)| peers.is_up(*node)).map(|(_, base)| base);
-    let off = node_state.clock.agree(others.chain([node_state.clock.system_base_ms()]).collect());
-    metrics::gauge!("moso_clock_off_ms").set(off as f64);
-}
-
 /// Whether `every` has passed since this last returned `true`.
 fn due(last: &mut Option<Instant>, every: Duration) -> bool {
     let now = Instant::now();
@@ -263,7 +255,7 @@ impl Reports {
         mut new: bool,
     ) -> Option<Box<NodeHints>> {
         total(node_state, peers);
-        agree_on_time(node_state, peers);
+        node_state.agree_on_time(|node| peers.is_up(node));
         tell_live(node_state, peers, &mut self.live);
         let state = Some(state(node_state));
         let same = self.state == state;

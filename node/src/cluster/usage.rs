@@ -19,6 +19,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const EVERY: Duration = Duration::from_secs(60);
+/// A longer gap between writes counts as this long, because a clock may have jumped.
+const GAP_MAX: Duration = Duration::from_secs(3_600);
 /// Pause after a failure, such as an election.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const NAME: &str = "default";
@@ -38,7 +40,7 @@ struct DecayedUsage {
 impl DecayedUsage {
     /// The averages, advanced to now. After a long gap between writes, it is unknown what ran meanwhile.
     fn advanced(mut self, now_ms: u64, running: &BTreeMap<String, u64>, half_life: Duration) -> DecayedUsage {
-        let age = Duration::from_millis(now_ms.saturating_sub(self.at_ms));
+        let age = Duration::from_millis(now_ms.saturating_sub(self.at_ms)).min(GAP_MAX);
         let left = |age: Duration| 0.5_f64.powf(age.as_secs_f64() / half_life.as_secs_f64());
         let (old, new) = (left(age), 1.0 - left(age.min(EVERY * 2)));
         self.users.values_mut().for_each(|mean| *mean *= old);
@@ -107,6 +109,10 @@ mod tests {
         decayed = decayed.advanced(now_ms + 3_600_000, &running(&[("bob", 1)]), hour);
         assert!((decayed.users["ann"] - ann / 2.0).abs() < 1.0 && decayed.users["bob"] < 0.1, "{decayed:?}");
         decayed = decayed.advanced(now_ms + 100 * 3_600_000, &running(&[]), hour);
+        assert!((decayed.users["ann"] - ann / 4.0).abs() < 1.0, "{decayed:?}");
+        for hours in 101..130 {
+            decayed = decayed.advanced(now_ms + hours * 3_600_000, &running(&[]), hour);
+        }
         assert_eq!(decayed.users, BTreeMap::new());
     }
 }

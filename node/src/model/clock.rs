@@ -1,8 +1,7 @@
 //! The only reader of time in a node.
 //!
-//! A system clock can be hours off, and a wrong time that a leader writes into the log cannot be taken back: it would
-//! end jobs that have just begun, and reject new submissions as too old. So a node's wall time advances with its
-//! monotonic clock, and is set to what most nodes of the cluster agree on.
+//! A system clock can be hours off, so a node's wall time advances with its monotonic clock, and is set to what most
+//! nodes of the cluster agree on. How shards get over a time that is wrong nevertheless: [`moso_queue::time`].
 
 use moso_queue::meta::limits::DAY_MS;
 use nix::time::{ClockId, clock_gettime};
@@ -17,6 +16,9 @@ const DRIFT_MS: i64 = 500;
 /// Size of a step, ms. With a step on every beat, this keeps up with a clock that runs 1.5 % too fast or slow.
 const STEP_MS: i64 = 5;
 
+/// A clock that differs by more is named as wrong, ms. A report of its time may take a second to be read.
+pub const OFF_MS: u64 = 2_000;
+
 /// Interval between beats, ms: the default tick of Raft.
 const BEAT_MS: u64 = 100;
 /// Interval between beats while the node is idle, ms: the default interval between Raft's heartbeats.
@@ -26,7 +28,21 @@ const IDLE_AFTER_MS: u64 = 1_000;
 
 /// The day of a Unix time in ms, by which the archive files its records.
 pub fn day_of(time_ms: u64) -> u16 {
-    (time_ms / DAY_MS) as u16
+    u16::try_from(time_ms / DAY_MS).unwrap_or(u16::MAX)
+}
+
+/// A Unix time in ms, for people.
+pub fn date(time_ms: u64) -> String {
+    // The format ends with the year 9999.
+    let time = UNIX_EPOCH + Duration::from_secs((time_ms / 1_000).min(253_402_300_799));
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
+/// By how much a clock is ahead, for people, such as `2h 5m behind`.
+pub fn off_text(ahead_ms: i64) -> String {
+    let size = humantime::format_duration(Duration::from_secs((ahead_ms.unsigned_abs() + 500) / 1_000)).to_string();
+    let size: Vec<&str> = size.split(' ').take(2).collect();
+    format!("{} {}", size.join(" "), if ahead_ms < 0 { "behind" } else { "ahead" })
 }
 
 /// Monotonic and wall clock. Clones share the same time.
@@ -89,6 +105,16 @@ impl Clock {
         u64::try_from(ms).unwrap_or(0)
     }
 
+    /// Unix time at this clock's start as agreed in the cluster, ms.
+    pub fn base_ms(&self) -> i64 {
+        self.base_ms.load(Ordering::Relaxed)
+    }
+
+    /// How far this node's system clock is ahead of the agreed time, ms.
+    pub fn system_ahead_ms(&self) -> i64 {
+        self.system_base_ms() - self.base_ms()
+    }
+
     /// Unix time at this clock's start according to the system clock, ms. It jumps when the system clock is set.
     pub fn system_base_ms(&self) -> i64 {
         system_ms() - self.elapsed().as_millis() as i64
@@ -102,10 +128,8 @@ impl Clock {
     /// Sets the wall time by the median of the nodes' system clocks, including this node's own. Returns how far this
     /// node's system clock is off, ms.
     pub fn agree(&self, bases_ms: Vec<i64>) -> i64 {
-        let now = self.base_ms.load(Ordering::Relaxed);
-        let base = agreed(now, bases_ms);
-        self.base_ms.store(base, Ordering::Relaxed);
-        self.system_base_ms() - base
+        self.base_ms.store(agreed(self.base_ms(), bases_ms), Ordering::Relaxed);
+        self.system_ahead_ms()
     }
 }
 

@@ -3,7 +3,6 @@
 
 use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
 use crate::model::caps::Capped;
-use crate::model::clock::day_of;
 use crate::node_state::request::{JobRequest, Request};
 use crate::node_state::{Counters, NodeState};
 use crate::store::keys::EndedKind;
@@ -15,6 +14,7 @@ use moso_queue::Fault;
 use moso_queue::command::{Command, JobResult, Outcome, Reply, ResultStatus, is_submission};
 use moso_queue::job::EndedJob;
 use moso_queue::limits::ENTRY_BYTES_MAX;
+use moso_queue::machine::CHECK_CLOCKS;
 use moso_queue::meta::Object;
 use moso_shard::objects::Objects;
 use std::sync::atomic::AtomicUsize;
@@ -93,6 +93,11 @@ impl LocalShards {
         let mut reply = in_time(answer, COMMAND_TIMEOUT, shard).await??;
         self.whole.record(start.elapsed());
         self.accept_repeats(shard, &bytes, &mut reply);
+        if let Reply::Refused(refusal) = &mut reply
+            && refusal.message.ends_with(CHECK_CLOCKS)
+        {
+            refusal.message = format!("{}. {}", refusal.message, self.node_state.about_clocks());
+        }
         Ok(reply)
     }
 
@@ -132,8 +137,7 @@ impl LocalShards {
 
     fn is_repeat(&self, shard: u16, session: u64, result: &JobResult) -> bool {
         let Some(store) = self.node_state.shard(shard).and_then(|s| s.store.load_full()) else { return false };
-        let today = day_of(self.node_state.clock.wall_ms());
-        let ended = store.ended(EndedKind::Job, result.seq, today.saturating_sub(1)..=today).ok().flatten();
+        let ended = store.ended(EndedKind::Job, result.seq, 0..=u16::MAX).ok().flatten();
         let Some(ended) = ended.and_then(|(_, bytes)| EndedJob::decode(result.seq, bytes).ok()) else { return false };
         // If the job was killed first, a success was not recorded.
         let recorded = (result.outcome == Outcome::Finished) == (ended.job.state == JobState::Finished);

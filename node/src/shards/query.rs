@@ -24,16 +24,15 @@ pub use ended::Ended;
 pub use filter::Filter;
 pub use live::{By, Counts, Group, add};
 pub use meta::run_meta;
-pub use order::Ends;
+pub use order::{Ends, ends_from};
 pub use outputs::Batch;
 pub use rerun::{Amendment, Force, RerunCall, RerunReply};
 pub use right::{Right, RightfulTargets};
-pub use workflows::{FindCall, Found, WorkflowCall, forget, outdated};
+pub use workflows::{FindCall, Found, WorkflowCall, forget, kept_since_ms, outdated};
 
 use self::archive::{Archive, array_of};
 use self::pages::{ended_page, live_jobs, live_page, live_tasks};
 use crate::model::calls::pack;
-use crate::model::clock::day_of;
 use crate::model::limits::ROWS_READ_MAX;
 use crate::model::{error, views};
 use crate::node_state::request::{ConfirmedState, Request};
@@ -301,31 +300,30 @@ impl ShardQuery<'_> {
                 never.then(|| views::live_unmade_job(s.machine, task, seq, &meta))
             };
             let body_at = s.machine.task_of(seq).map(|task| if task.array { task.seq } else { seq });
-            (live.or_else(unmade), body_at, s.machine.now_ms())
+            (live.or_else(unmade), body_at)
         })
         .await?;
         on_disk(move || {
-            let (live, body_at, now_ms) = found;
-            let today = day_of(now_ms);
+            let (live, body_at) = found;
             let mut view = match live {
                 // The rest of an array ended without records. If this job had one, it is in the archive.
                 Some(view) if view.ended_ms == 0 => view,
-                live => match archive.job(seq, today)?.or(live) {
+                live => match archive.job(seq)?.or(live) {
                     Some(view) => view,
-                    None => archive.unmade(seq, today)?.ok_or_else(|| not_found("job", shard.id(seq)))?,
+                    None => archive.unmade(seq)?.ok_or_else(|| not_found("job", shard.id(seq)))?,
                 },
             };
             if body {
                 let at = match body_at {
                     Some(at) => at,
                     None => {
-                        let is_array = archive.task_of(seq, today)?.is_some_and(|ended| ended.task.array);
+                        let is_array = archive.task_of(seq)?.is_some_and(|ended| ended.task.array);
                         if is_array { array_of(&view) } else { seq }
                     }
                 };
                 view.body = archive.store.body(at).map_err(error::Error::into_fault)?.unwrap_or_default();
             }
-            archive.add_log(&mut view, seq, today)?;
+            archive.add_log(&mut view, seq)?;
             Ok(view)
         })
         .await
@@ -333,11 +331,8 @@ impl ShardQuery<'_> {
 
     async fn task(&self, seq: u64) -> Result<v1::TaskView, Fault> {
         let (meta, archive) = (self.meta.clone(), self.archive()?);
-        let (live, now_ms) = on_reactor(self.local, self.shard, move |s| {
-            (
-                s.machine.task(seq).filter(|t| t.is_task()).map(|t| views::live_task(s.machine, t, &meta)),
-                s.machine.now_ms(),
-            )
+        let live = on_reactor(self.local, self.shard, move |s| {
+            s.machine.task(seq).filter(|t| t.is_task()).map(|t| views::live_task(s.machine, t, &meta))
         })
         .await?;
         if let Some(view) = live {
@@ -346,7 +341,7 @@ impl ShardQuery<'_> {
         on_disk(move || {
             // A workflow's row takes one read, and the archive one for each day.
             let found = match archive.store.keyed(&rows::ended_workflow(seq)) {
-                Ok(None) => archive.store.ended(EndedKind::Task, seq, 0..=day_of(now_ms)),
+                Ok(None) => archive.store.ended(EndedKind::Task, seq, archive::ALL_DAYS),
                 row => row.map(|row| row.map(|record| (0, record))),
             };
             let (_, bytes) =

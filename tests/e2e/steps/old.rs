@@ -39,6 +39,7 @@ async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
     let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, env, ..LocalOptions::default() }).await;
     cluster.queue("Q").await;
     cluster.has_steps().await;
+    cluster.set("delete_by_date", 1).await;
     let only = |task| Selector { tasks: vec![task], ..Selector::default() };
     let (parent, kept) = submit(&cluster, "Q", None).await;
     let mut session = cluster.session("w").await;

@@ -9,6 +9,7 @@ use crate::ensure_that;
 use moso_proto::{Code, JobState, level};
 use moso_queue::Machine;
 use moso_queue::command::{Command, Reply};
+use moso_queue::limits::JUMP_MS;
 use moso_queue::machine::submission_time_ms;
 
 const HOUR: i64 = 3_600_000;
@@ -82,8 +83,14 @@ pub fn upgrade(world: &mut World) -> Check {
 /// Checks the time of an entry, which `machine` is about to apply.
 pub fn check_time(env: &mut Env, machine: &Machine, time_ms: u64) -> Check {
     let before_ms = machine.now_ms();
-    ensure_that!("time never goes back", time_ms >= before_ms, "{time_ms} after {before_ms}");
-    let _ = env;
+    let jumps = machine.level() >= level::CLOCKS && time_ms.abs_diff(before_ms) > JUMP_MS;
+    ensure_that!("time goes back only by a jump", time_ms >= before_ms || jumps, "{time_ms} after {before_ms}");
+    match (jumps, time_ms < before_ms) {
+        (true, true) if env.plan.upgrades => env.cover.count("clocks: set back after an upgrade"),
+        (true, true) => env.cover.count("clocks: set back"),
+        (true, false) => env.cover.count("clocks: leaps"),
+        _ => {}
+    }
     Ok(())
 }
 
@@ -100,6 +107,7 @@ pub fn check(env: &Env, machine: &Machine, command: &Command, reply: &Reply, une
     if !env.plan.wrong_clocks || env.plan.upgrades {
         return Ok(());
     }
+    ensure_that!("L2 nothing is deleted early", machine.before_ms(FAR_MS) < EPOCH_MS, "{:?}", machine.jumps());
     for &(seq, closed) in unexpired {
         let now = machine.task(seq).map(|task| task.counts[JobState::Closed as usize]);
         ensure_that!("L2 no task expires early", now == Some(closed), "task {seq}");

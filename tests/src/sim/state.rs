@@ -23,6 +23,8 @@ pub enum Key {
     Task(u64),
     Job(u64),
     Known([u8; 16]),
+    /// Only in a write: the submissions from this id on are forgotten.
+    KnownFrom([u8; 16]),
     /// Bodies of live jobs and arrays.
     Body(u64),
     EndedJob(u64),
@@ -52,6 +54,7 @@ impl Records {
                 (key, Some(record)) => drop(self.rows.insert(key, record)),
                 // Submissions are forgotten up to an id.
                 (Key::Known(below), None) => self.rows.retain(|key, _| !matches!(key, Key::Known(id) if *id < below)),
+                (Key::KnownFrom(from), None) => self.rows.retain(|key, _| !matches!(key, Key::Known(id) if *id >= from)),
                 (key, None) => drop(self.rows.remove(&key)),
             }
         }
@@ -80,7 +83,7 @@ impl Records {
                 Key::Task(seq) => machine.load_task(seq, record.clone(), || self.rows.get(&Key::Body(seq)).cloned())?,
                 Key::Job(seq) => machine.load_job(seq, record.clone())?,
                 Key::Known(id) => machine.load_submission(id, record[..].try_into().expect("16 bytes")),
-                Key::Body(_) | Key::EndedJob(_) | Key::Kept(_) | Key::Meta => {}
+                Key::KnownFrom(_) | Key::Body(_) | Key::EndedJob(_) | Key::Kept(_) | Key::Meta => {}
             }
         }
         self.keyed.range(loaded()).try_for_each(|(key, value)| machine.load_row(key, value))?;
@@ -247,6 +250,7 @@ pub fn rows(changes: &Changes) -> (Vec<(Key, Option<Bytes>)>, Vec<Row>) {
             Record::Kept(seq, _) => (Key::Kept(seq), Some(Bytes::new())),
             Record::Submission(id, record) => (Key::Known(*id), Some(copy(record))),
             Record::SubmissionsBelow(id) => (Key::Known(*id), None),
+            Record::SubmissionsFrom(id) => (Key::KnownFrom(*id), None),
             Record::Row(row) => return keyed.push(row.clone()),
             Record::Change(..) | Record::EndedTask(..) => return,
         });

@@ -334,7 +334,7 @@ impl Machine {
 
     fn wake_task(&mut self, seq: u64, effects: &mut Effects) {
         let task = &self.tasks[&seq];
-        if task.expired(self.now_ms) {
+        if self.has_expired(task) {
             self.touch(seq);
             let late = self.unleased(seq);
             // The task must outlive its jobs here: the last one to end settles it.

@@ -101,7 +101,7 @@ impl Machine {
     /// Adds array jobs without a record. Returns the number of the first one.
     pub(super) fn grow(&mut self, seq: u64, jobs: u32, reopens: bool, effects: &mut Effects) -> u64 {
         self.touch(seq);
-        let (now_ms, held) = (self.now_ms, self.workflow_of(seq).is_some_and(|workflow| workflow.held));
+        let (expired, held) = (self.has_expired(&self.tasks[&seq]), self.workflow_of(seq).is_some_and(|workflow| workflow.held));
         let task = self.tasks.edit(seq).expect("it is live, or was just reopened");
         let (start, bytes) = (task.jobs, task.memory_bytes());
         task.jobs += jobs;
@@ -111,7 +111,7 @@ impl Machine {
         if reopens || task.too_many_failed() {
             task.forgive();
         }
-        if task.expired(now_ms) {
+        if expired {
             task.expires_at_ms = 0;
         }
         if let Some(end) = task.rest_ended() {

@@ -128,7 +128,7 @@ impl Machine {
         let task = self.tasks.get(&job.task).expect("a live job has a live task");
         let closed = match job.reason {
             _ if task.too_many_failed() => Some(Reason::TooManyFailures),
-            _ if task.expired(self.now_ms) => Some(Reason::Expired),
+            _ if self.has_expired(task) => Some(Reason::Expired),
             reason => Some(reason).filter(|reason| *reason == Reason::TaskDone),
         };
         if let Some(closed) = closed {

@@ -5,7 +5,7 @@
 //! - a job's `attempt` rises by one with each lease and never falls;
 //! - a leased job belongs to one session, and only that session can report a result, for the current attempt;
 //! - counts of tasks and classes equal a recount, and classes have exactly the references that jobs and tasks hold;
-//! - sequence numbers rise and are never reused; time never goes back.
+//! - sequence numbers rise and are never reused; no live job has changed in the future.
 
 mod act;
 mod amend;
@@ -21,6 +21,7 @@ mod refusal;
 mod rerun;
 mod results;
 mod submit;
+mod time;
 mod workflow;
 
 use crate::command::{Command, Reply, read_entry};
@@ -32,6 +33,7 @@ use crate::plan::{Sample, Stage};
 use crate::rows::{self, Row};
 use crate::tables::{ClassTable, Counters, Holders, QueueUse, Records, Slots, Submissions, Tasks, Usage, Volatile};
 use crate::task::{EndedTask, Task};
+use crate::time::Jumps;
 use crate::workflow::Workflow;
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId};
@@ -40,7 +42,7 @@ use std::sync::Arc;
 
 pub(crate) use load::Loading;
 pub use load::MetaRecord;
-pub use submit::submission_time_ms;
+pub use submit::{CHECK_CLOCKS, submission_time_ms};
 
 /// A job that ends: how, and why.
 type End = (u64, JobState, Reason, Report);
@@ -69,6 +71,7 @@ pub struct Machine {
     pub(crate) usage: Records<Usage>,
     pub(crate) counters: Records<Counters>,
     pub(crate) queue_use: Records<QueueUse>,
+    pub(crate) jumps: Records<Jumps>,
     /// Indexes of live workflows and notifications. Loading rebuilds them.
     pub(crate) by_owner: BTreeSet<(Arc<str>, u64)>,
     pub(crate) due_workflows: BTreeSet<u64>,
@@ -99,6 +102,7 @@ impl Machine {
             usage: Records::default(),
             counters: Records::default(),
             queue_use: Records::default(),
+            jumps: Records::default(),
             by_owner: BTreeSet::new(),
             due_workflows: BTreeSet::new(),
             due_notices: BTreeSet::new(),
@@ -111,7 +115,7 @@ impl Machine {
     pub fn apply(&mut self, entry: Bytes, effects: &mut Effects, replies: &mut Vec<Reply>) -> Result<(), Error> {
         let (time_ms, commands) = read_entry(entry)?;
         self.skip_if_restored(time_ms);
-        self.now_ms = self.now_ms.max(time_ms);
+        self.set_time(time_ms, effects);
         for command in commands {
             let command = Command::decode(command)?;
             replies.push(self.apply_command(command, effects));
@@ -126,6 +130,7 @@ impl Machine {
         self.usage.take_marks(effects);
         self.counters.take_marks(effects);
         self.queue_use.take_marks(effects);
+        self.jumps.take_marks(effects);
         Ok(())
     }
 
@@ -284,7 +289,7 @@ impl Machine {
             sum = sum.wrapping_add(fingerprint(known.task ^ known.content ^ u64::from(known.jobs) << 40, submission));
         }
         let tables = [self.workflows.digest(), self.notices.digest(), self.usage.digest(), self.counters.digest()];
-        tables.into_iter().chain([self.queue_use.digest()]).fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)
+        tables.into_iter().chain([self.queue_use.digest(), self.jumps.digest()]).fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)
     }
 
     // Transitions that several commands share.

@@ -94,7 +94,7 @@ impl Machine {
     pub(super) fn prune_notices(&mut self) {
         let kept_ms = |notices: &Notices| if notices.due().next().is_some() { 3 * KEPT_MS } else { KEPT_MS };
         let is_old = |notices: &&Notices| {
-            !notices.lasting && notices.has_ended() && notices.since_ms.saturating_add(kept_ms(notices)) < self.now_ms
+            !notices.lasting && notices.has_ended() && notices.since_ms < self.before_ms(kept_ms(notices))
         };
         for task in self.notices.values().filter(is_old).map(|notices| notices.task).collect::<Vec<_>>() {
             self.notices.remove(&task);

@@ -128,7 +128,7 @@ impl Machine {
         }
         task.class = self.intern(&key);
         effects.ended_tasks.push((task.seq, std::mem::take(&mut task.ended_ms), Bytes::new()));
-        if task.expired(self.now_ms) {
+        if self.has_expired(&task) {
             task.expires_at_ms = 0;
         }
         if task.array {

@@ -8,13 +8,19 @@ use crate::effect::Effects;
 use crate::error::Refusal;
 use crate::job::{Job, Reason};
 use crate::limits::{
-    ARRAY_JOBS_MAX, CLOCK_AHEAD_MAX_MS, DEDUP_MAX, DEDUP_WINDOW_MS, LIVE_JOBS_MAX, SEQ_MAX, SUBMISSION_EDGES_MAX,
+    ARRAY_JOBS_MAX, CLOCK_AHEAD_MAX_MS, DEDUP_MAX, DEDUP_WINDOW_MS, JUMP_MS, LIVE_JOBS_MAX, SEQ_MAX, SUBMISSION_EDGES_MAX,
     SUBMISSION_JOBS_MAX,
 };
 use crate::rest::room;
 use crate::tables::Known;
 use crate::task::Task;
 use moso_proto::{Code, JobState, level};
+
+/// Ends the refusals for which a clock may be to blame. The node adds what it knows about them.
+pub const CHECK_CLOCKS: &str = "check the clocks of the client and the nodes";
+
+/// The time in submission ids has 48 bits.
+const ID_TIME_MAX_MS: u64 = (1 << 48) - 1;
 
 /// The Unix time in ms with which a submission id begins.
 pub fn submission_time_ms(submission: &[u8; 16]) -> u64 {
@@ -57,7 +63,7 @@ impl Machine {
         if submit.expires_at_ms > 0 && submit.expires_at_ms <= self.now_ms {
             return Err(Refusal::new(
                 Code::Invalid,
-                format!("expires_at_ms {} is not after the present time, {} ms", submit.expires_at_ms, self.now_ms),
+                format!("expires_at_ms {} is not after the present time, {} ms: give a later one, or {CHECK_CLOCKS}", submit.expires_at_ms, self.now_ms),
             ));
         }
         let count = if submit.array > 0 { submit.array as usize } else { submit.jobs.len() };
@@ -93,13 +99,14 @@ impl Machine {
     pub(super) fn check_id(&self, submission: &[u8; 16]) -> Result<(), Refusal> {
         let picked = submission_time_ms(submission);
         // The floor is only raised once a minute, so it may be behind.
-        let floor_ms = self.dedup_floor_ms.max(self.now_ms.saturating_sub(DEDUP_WINDOW_MS));
+        let floor_ms = self.dedup_floor_ms.max(self.before_ms(DEDUP_WINDOW_MS));
+        let floor_ms = floor_ms.max(self.jumps().forgotten_ms.min(self.now_ms.saturating_sub(DEDUP_WINDOW_MS)));
         if picked < floor_ms {
             return Err(Refusal::new(
                 Code::SubmissionExpired,
                 format!(
                     "the submission id was picked at {picked} ms, repeats are recognised from {} ms on: \
-                     pick a new id (is the client's clock right?)",
+                     pick a new id, or {CHECK_CLOCKS}",
                     floor_ms
                 ),
             ));
@@ -107,7 +114,7 @@ impl Machine {
         if picked > self.now_ms.saturating_add(CLOCK_AHEAD_MAX_MS) {
             return Err(Refusal::new(
                 Code::Invalid,
-                "the submission id starts with a time more than an hour ahead: set the client's clock",
+                format!("the submission id starts with a time more than an hour ahead: {CHECK_CLOCKS}"),
             ));
         }
         Ok(())
@@ -150,9 +157,15 @@ impl Machine {
     }
 
     /// Adds a live task, and stores its dependencies.
-    pub(super) fn add_task(&mut self, task: Task, effects: &mut Effects) {
+    pub(super) fn add_task(&mut self, mut task: Task, effects: &mut Effects) {
+        if self.jumps().era() > 0 {
+            // It may come from the archive, with the times of an earlier era.
+            task.created_ms = task.created_ms.min(self.now_ms);
+            task.rest_end.iter_mut().for_each(|end| end.time_ms = end.time_ms.min(self.now_ms));
+        }
         let times = [task.not_before_ms, task.expires_at_ms];
         effects.timers.extend(times.into_iter().filter(|&time| time > self.now_ms).map(|time| (time, task.seq)));
+        effects.timers.extend(self.may_have_expired(&task).then_some((task.expires_at_ms, task.seq)));
         if task.is_pending() {
             effects.pending.push(task.seq);
         }
@@ -208,14 +221,25 @@ impl Machine {
 
     pub(super) fn remember(&mut self, submission: [u8; 16], known: Known) {
         self.known.insert(submission, known);
-        if self.known.len() > DEDUP_MAX {
-            // Forget the oldest sixteenth at once, and make its time the floor, so that none of these can pass for new.
-            let keep = self.known.keys().nth(DEDUP_MAX / 16).map(submission_time_ms).unwrap_or(0);
-            self.forget_below(keep + 1);
+        if self.known.len() <= DEDUP_MAX {
+            return;
+        }
+        // Forget the oldest sixteenth at once, and make its time the floor, so that none of these can pass for new.
+        let keep = self.known.keys().nth(DEDUP_MAX / 16).map(submission_time_ms).unwrap_or(0);
+        // Ids from a wrong clock must not crowd out recent ones. Their repeats are refused as too far ahead.
+        let ahead = submission_at(self.now_ms.saturating_add(CLOCK_AHEAD_MAX_MS + 1).min(ID_TIME_MAX_MS));
+        match keep + JUMP_MS > self.now_ms && self.known.range(ahead..).next().is_some() {
+            true => self.known.forget_from(ahead),
+            false => self.forget_below(keep + 1),
         }
     }
 
-    pub(super) fn prune(&mut self, below_ms: u64) -> Reply {
+    pub(super) fn prune(&mut self, mut below_ms: u64) -> Reply {
+        if self.level >= level::CLOCKS {
+            // The floor rises only as far as it must, so that a wrong clock alone cannot lift it into the future.
+            let old = ..submission_at(below_ms.min(self.before_ms(DEDUP_WINDOW_MS)).min(ID_TIME_MAX_MS));
+            below_ms = self.known.range(old).next_back().map_or(0, |(id, _)| submission_time_ms(id) + 1);
+        }
         self.forget_below(below_ms);
         self.prune_notices();
         self.jobs.shrink();
@@ -223,8 +247,7 @@ impl Machine {
     }
 
     fn forget_below(&mut self, below_ms: u64) {
-        // The time in submission ids has 48 bits.
-        let below_ms = below_ms.min((1 << 48) - 1);
+        let below_ms = below_ms.min(ID_TIME_MAX_MS);
         if below_ms <= self.dedup_floor_ms {
             return;
         }

@@ -43,25 +43,46 @@ pub struct AuditEntry {
 #[derive(Debug, Default)]
 pub(super) struct AuditLog {
     entries: VecDeque<AuditEntry>,
+    /// The sum of the [`pause_ms`] between the entries.
+    span_ms: u64,
+}
+
+/// The time between two entries. It counts as a day at most, because a clock may have jumped.
+fn pause_ms(earlier: &AuditEntry, later: &AuditEntry) -> u64 {
+    later.time_ms.saturating_sub(earlier.time_ms).min(limits::DAY_MS)
+}
+
+/// How long the audit log keeps its entries.
+#[derive(Clone, Copy)]
+pub(super) struct Kept {
+    pub entries: usize,
+    pub days: u64,
+    /// Whether an entry's age follows from its date, and not from the pauses after it.
+    pub by_date: bool,
 }
 
 impl AuditLog {
     /// `entries` may be in any order.
     pub fn load(mut entries: Vec<AuditEntry>) -> Self {
         entries.sort_by_key(|entry| entry.seq);
-        AuditLog { entries: entries.into() }
+        let span_ms = entries.windows(2).map(|pair| pause_ms(&pair[0], &pair[1])).sum();
+        AuditLog { entries: entries.into(), span_ms }
     }
 
     /// Adds an entry. Deletes those beyond the limits, and returns their numbers.
-    pub fn add(&mut self, time_ms: u64, event: AuditEvent, most: usize, days: u64) -> (AuditEntry, Vec<u64>) {
+    pub fn add(&mut self, time_ms: u64, event: AuditEvent, kept: Kept) -> (AuditEntry, Vec<u64>) {
         let seq = self.entries.back().map_or(0, |last| last.seq) + 1;
         let entry = AuditEntry { seq, time_ms, event: event.cut() };
+        self.span_ms += self.entries.back().map_or(0, |last| pause_ms(last, &entry));
         self.entries.push_back(entry.clone());
-        let oldest_ms = time_ms.saturating_sub(days.saturating_mul(limits::DAY_MS));
+        let kept_ms = kept.days.saturating_mul(limits::DAY_MS);
         let mut dropped = Vec::new();
-        while self.entries.len() > 1
-            && self.entries.front().is_some_and(|first| self.entries.len() > most || first.time_ms < oldest_ms)
-        {
+        while let (Some(first), Some(second)) = (self.entries.front(), self.entries.get(1)) {
+            let age_ms = if kept.by_date { time_ms.saturating_sub(first.time_ms) } else { self.span_ms };
+            if self.entries.len() <= kept.entries && age_ms <= kept_ms {
+                break;
+            }
+            self.span_ms -= pause_ms(first, second);
             dropped.extend(self.entries.pop_front().map(|first| first.seq));
         }
         (entry, dropped)
@@ -76,6 +97,8 @@ impl AuditLog {
 mod tests {
     use super::*;
 
+    const KEPT: Kept = Kept { entries: 3, days: 1, by_date: true };
+
     fn event(actor: &str) -> AuditEvent {
         AuditEvent { actor: actor.into(), ..AuditEvent::default() }
     }
@@ -84,14 +107,25 @@ mod tests {
     fn old_entries_go_and_numbers_rise() {
         let mut log = AuditLog::default();
         for n in 1..=5 {
-            let (entry, dropped) = log.add(n, event("anna"), 3, 1);
+            let (entry, dropped) = log.add(n, event("anna"), KEPT);
             assert_eq!((entry.seq, dropped), (n, if n > 3 { vec![n - 3] } else { vec![] }));
         }
         // After ten days only the new one remains.
-        let (entry, dropped) = log.add(10 * limits::DAY_MS, event("bob"), 3, 1);
+        let (entry, dropped) = log.add(10 * limits::DAY_MS, event("bob"), KEPT);
         assert_eq!((entry.seq, dropped), (6, vec![3, 4, 5]));
         let loaded = AuditLog::load(log.iter().rev().cloned().collect());
         assert_eq!(loaded.iter().map(|entry| entry.seq).collect::<Vec<_>>(), [6]);
+    }
+
+    #[test]
+    fn a_jump_of_the_clock_counts_as_a_day() {
+        let (mut log, kept) = (AuditLog::default(), Kept { entries: 100, days: 3, by_date: false });
+        for (day, gone) in [(1, vec![]), (9_000, vec![]), (2, vec![]), (3, vec![]), (4, vec![]), (5, vec![1])] {
+            assert_eq!(log.add(day * limits::DAY_MS, event("anna"), kept).1, gone, "day {day}");
+            assert_eq!(AuditLog::load(log.iter().cloned().collect()).span_ms, log.span_ms);
+        }
+        // The entry from the future goes in its turn.
+        assert_eq!(log.add(6 * limits::DAY_MS, event("anna"), kept).1, [2, 3]);
     }
 
     #[test]

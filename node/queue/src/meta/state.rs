@@ -3,7 +3,7 @@
 //! The fields are private to this module, and each method that changes one marks its record for writing. So no command
 //! can make a change that a restart would lose.
 
-use super::audit::{AuditEntry, AuditEvent, AuditLog};
+use super::audit::{AuditEntry, AuditEvent, AuditLog, Kept};
 use super::{MetaError, Object, limits};
 use crate::machine::fingerprint;
 use moso_proto::object::kind;
@@ -195,9 +195,9 @@ impl MetaMachine {
         result
     }
 
-    /// Adds an entry to the audit log, which keeps at most `entries_max` entries for `days` days. Returns its number.
-    pub(super) fn push_audit(&mut self, time_ms: u64, event: AuditEvent, entries_max: usize, days: u64) -> u64 {
-        let (entry, dropped) = self.audit.add(time_ms, event, entries_max, days);
+    /// Adds an entry to the audit log. Returns its number.
+    pub(super) fn push_audit(&mut self, time_ms: u64, event: AuditEvent, kept: Kept) -> u64 {
+        let (entry, dropped) = self.audit.add(time_ms, event, kept);
         self.dirty.insert(audit_key(entry.seq), Some(encode_record(&entry)));
         for seq in dropped {
             self.dirty.insert(audit_key(seq), None);

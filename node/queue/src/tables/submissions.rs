@@ -20,6 +20,8 @@ pub(crate) struct Submissions {
     added: Vec<([u8; 16], [u8; 16])>,
     /// The current entry has forgotten the submissions with smaller ids.
     forgotten_below: Option<[u8; 16]>,
+    /// And those from this id on.
+    forgotten_from: Option<[u8; 16]>,
 }
 
 /// Gives read access only, as there is no `DerefMut`.
@@ -42,6 +44,11 @@ impl Submissions {
         self.forgotten_below = self.forgotten_below.max(Some(id));
     }
 
+    pub fn forget_from(&mut self, id: [u8; 16]) {
+        self.known.split_off(&id);
+        self.forgotten_from = Some(id);
+    }
+
     pub fn load(&mut self, id: [u8; 16], record: [u8; 16], _: Loading) {
         self.known.insert(id, Known::decode(record));
     }
@@ -49,6 +56,7 @@ impl Submissions {
     pub fn take_marks(&mut self, effects: &mut Effects) {
         effects.submissions.append(&mut self.added);
         effects.submissions_below = effects.submissions_below.max(self.forgotten_below.take());
+        effects.submissions_from = self.forgotten_from.take().or(effects.submissions_from);
     }
 }
 

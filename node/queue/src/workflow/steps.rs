@@ -49,9 +49,9 @@ impl<'a> Steps<'a> {
     }
 
     /// Whether the work must get no more jobs from a parent or a watch.
-    pub(crate) fn gives_up(&self, now_ms: u64) -> bool {
+    pub(crate) fn gives_up(&self, machine: &crate::Machine) -> bool {
         let unbuilt = !self.build.is_some_and(Task::is_live) && !self.is_built();
-        unbuilt || self.workflow.stop.is_some() || self.work.too_many_failed() || self.work.expired(now_ms)
+        unbuilt || self.workflow.stop.is_some() || self.work.too_many_failed() || machine.has_expired(self.work)
     }
 
     /// Whether a watch was told to stop, and has looked once more since. True without a watch.

@@ -80,6 +80,9 @@ impl Store {
         if let Some(below) = effects.submissions_below {
             self.submissions = self.submissions.split_off(&below);
         }
+        if let Some(from) = effects.submissions_from {
+            self.submissions.split_off(&from);
+        }
         self.write_rows(&effects.rows);
         self.meta = machine.meta_record().encode().into();
     }

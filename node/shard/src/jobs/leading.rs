@@ -1,11 +1,12 @@
 //! A shard leader's in-memory state: the ready index, leases, timers, arrays being fed into the index, and the state of
 //! periodic tasks. It is built from the machine when the leadership starts, and dropped when it ends.
 
+use super::clock::ShardClock;
 use super::leases::{ExpiryPolicy, LeaseTable};
 use super::settlements::Settlements;
 use crate::limits::{ARRAY_FEED_LOW, ARRAY_FEED_MAX, INDEX_REBUILD_STALE_MIN, PHASES_MAX};
 use moso_proto::JobState;
-use moso_queue::limits::COMMAND_JOBS_MAX;
+use moso_queue::limits::{COMMAND_JOBS_MAX, EXPIRY_DOUBT_MS, START_DOUBT_MS};
 use moso_queue::plan::{Stage, Step};
 use moso_queue::ready::Popped;
 use moso_queue::{Effects, Machine, ReadyIndex};
@@ -48,8 +49,7 @@ pub struct Leading {
     pub sweep_from: u64,
     /// Task at which the search for timeouts continues among array jobs that have no record.
     pub sweep_arrays_from: u64,
-    /// The shard's time, Unix ms: see [`super::periodic::tick`].
-    pub time_ms: u64,
+    pub clock: ShardClock,
     /// When the last tick was, monotonic ms.
     pub tick_ms: u64,
     /// When the once-a-second work was last done, monotonic ms.
@@ -65,6 +65,8 @@ pub struct Leading {
     /// Satisfied dependencies that are not proposed yet, by waiting task.
     met: BTreeMap<u64, Vec<u64>>,
     stale: u64,
+    /// Ready jobs were dropped from the index because their task may have expired.
+    withheld: bool,
 }
 
 impl Leading {
@@ -79,7 +81,7 @@ impl Leading {
             settlements: Settlements::default(),
             sweep_from: 0,
             sweep_arrays_from: 0,
-            time_ms: 0,
+            clock: ShardClock::new(machine),
             tick_ms: now_ms,
             second_ms: now_ms,
             pruned_ms: now_ms,
@@ -88,24 +90,32 @@ impl Leading {
             waits: None,
             met: BTreeMap::new(),
             stale: 0,
+            withheld: false,
         };
-        for job in machine.jobs().from(0).filter(|j| j.state == JobState::Defined) {
-            leading.timer(job.ready_ms, job.seq);
-        }
-        // Includes times in the past: the previous leader may not have woken these jobs.
         for task in machine.tasks_from(0) {
-            if task.rest_state == JobState::Defined {
-                leading.timer(task.not_before_ms, task.seq);
-            }
-            if task.expires_at_ms > 0 {
-                leading.timer(task.expires_at_ms, task.seq);
-            }
             if task.plan.as_ref().is_some_and(|plan| plan.stage == Stage::Scouts) {
                 leading.scouted.insert(task.seq);
             }
         }
+        leading.set_timers(machine);
         leading.fill_index(machine);
         leading
+    }
+
+    fn set_timers(&mut self, machine: &Machine) {
+        self.timers.clear();
+        for job in machine.jobs().from(0).filter(|j| j.state == JobState::Defined) {
+            self.timer(machine, job.ready_ms, job.seq);
+        }
+        // Includes times in the past: the previous leader may not have woken these jobs.
+        for task in machine.tasks_from(0) {
+            if task.rest_state == JobState::Defined {
+                self.timer(machine, task.not_before_ms, task.seq);
+            }
+            if task.expires_at_ms > 0 {
+                self.timer(machine, task.expires_at_ms, task.seq);
+            }
+        }
     }
 
     fn fill_index(&mut self, machine: &Machine) {
@@ -119,23 +129,31 @@ impl Leading {
         self.feed(machine);
     }
 
-    /// Rebuilds the ready index if it has more stale entries than live ones.
+    /// Rebuilds the ready index if it has more stale entries than live ones, or lacks jobs that are no longer in doubt.
     pub fn rebuild_if_stale(&mut self, machine: &Machine) {
+        if self.withheld && !machine.has_leapt_lately() {
+            return self.rebuild(machine);
+        }
         if self.stale < INDEX_REBUILD_STALE_MIN {
             return;
         }
         let filed: u64 = self.index.summaries().iter().map(|(_, summary)| summary.ready).sum();
-        if self.stale < filed / 2 {
-            return;
+        if self.stale >= filed / 2 {
+            self.rebuild(machine);
         }
-        self.stale = 0;
+    }
+
+    fn rebuild(&mut self, machine: &Machine) {
+        (self.stale, self.withheld) = (0, false);
         self.index.close();
         self.index = Arc::new(ReadyIndex::default());
         self.fill_index(machine);
     }
 
-    fn timer(&mut self, time_ms: u64, seq: u64) {
-        self.timers.entry(time_ms).or_default().push(seq);
+    fn timer(&mut self, machine: &Machine, time_ms: u64, seq: u64) {
+        let expires = machine.task(seq).is_some_and(|task| task.expires_at_ms == time_ms);
+        let due_ms = machine.jumps().due_ms(time_ms, if expires { EXPIRY_DOUBT_MS } else { START_DOUBT_MS });
+        self.timers.entry(due_ms).or_default().push(seq);
     }
 
     /// Updates the leader's state after an entry was applied.
@@ -153,7 +171,7 @@ impl Leading {
             self.feeds.insert(task, Feed { next: 0, outstanding: 0 });
         }
         for &(time, seq) in &effects.timers {
-            self.timer(time, seq);
+            self.timer(machine, time, seq);
         }
         for &seq in &effects.leased {
             self.leases.leased(machine, seq, now_ms, policy);
@@ -167,15 +185,25 @@ impl Leading {
         if !effects.ready_arrays.is_empty() {
             self.feed(machine);
         }
+        if effects.jump.is_some() {
+            self.set_timers(machine);
+            if self.withheld {
+                self.rebuild(machine);
+            }
+        }
     }
 
     /// Adds more jobs of an array to the index when few of them are left in it.
     pub fn feed(&mut self, machine: &Machine) {
-        let index = &self.index;
+        let (index, withheld) = (&self.index, &mut self.withheld);
         self.feeds.retain(|&seq, feed| {
             let Some(task) = machine.task(seq).filter(|t| t.rest_state == JobState::Activated) else {
                 return false;
             };
+            if machine.may_have_expired(task) {
+                *withheld = true;
+                return false;
+            }
             if feed.outstanding > ARRAY_FEED_LOW {
                 return true;
             }
@@ -206,6 +234,10 @@ impl Leading {
             && let Some(feed) = machine.task_of(popped.seq).and_then(|task| self.feeds.get_mut(&task.seq))
         {
             feed.outstanding = feed.outstanding.saturating_sub(1);
+        }
+        if machine.has_leapt_lately() && machine.task_of(popped.seq).is_some_and(|task| machine.may_have_expired(task)) {
+            self.withheld = true;
+            return false;
         }
         let good = reserve(machine, popped);
         if !good {

@@ -5,14 +5,11 @@ use super::timeouts::TimedOut;
 use crate::core::Core;
 use crate::limits::{SWEEP_JOBS_MIN, SWEEP_PARTS};
 use crate::machine::Priority;
-use moso_proto::level::AGAIN;
+use moso_proto::level::{AGAIN, CLOCKS};
 use moso_queue::command::Command;
-use moso_queue::limits::{COMMAND_JOBS_MAX, DEDUP_WINDOW_MS};
+use moso_queue::limits::{COMMAND_JOBS_MAX, DEDUP_WINDOW_MS, JUMP_MS};
 
 /// Called with every tick, on followers too. `now_ms` is monotonic, `wall_ms` Unix time.
-///
-/// The shard's time never goes back, so a wall clock that was ahead leaves it ahead. The shard's time then runs at half
-/// speed until the wall clock has caught up: if it stood still, every job waiting for a time would be stuck.
 pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
     let stalled = core.quorum.turn(now_ms);
     let Jobs { jobs, leading, .. } = &mut core.machine;
@@ -21,11 +18,19 @@ pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
     if stalled {
         leading.leases.stalled(jobs, passed_ms);
     }
-    leading.time_ms = (leading.time_ms + passed_ms / 2).max(wall_ms).max(jobs.now_ms());
+    let time_ms = leading.clock.tick(jobs, passed_ms, wall_ms);
+    // Nothing may be decided by the new time before the shard has noted that it jumped.
+    let jumps = jobs.level() >= CLOCKS && time_ms.abs_diff(jobs.now_ms()) > JUMP_MS;
     leading.tick_ms = now_ms;
-    let (time_ms, second) = (leading.time_ms, now_ms >= leading.second_ms + 1_000);
+    let second = now_ms >= leading.second_ms + 1_000;
     core.probe(now_ms);
     core.expire(now_ms);
+    if jumps {
+        if !core.has_batches() {
+            core.propose(&Command::Prune { below_ms: 0 }, None);
+        }
+        return;
+    }
     core.wake(time_ms);
     core.judge();
     if second {
@@ -53,6 +58,7 @@ impl<T> Core<Jobs, T> {
     fn wake(&mut self, time_ms: u64) {
         let Some(leading) = &mut self.machine.leading else { return };
         // The command will carry this time or a later one, so jobs due here are still due when it is applied.
+        // After a jump, the timers are set again.
         let jobs = leading.due(time_ms, COMMAND_JOBS_MAX);
         if !jobs.is_empty() {
             self.propose(&Command::Wake { jobs }, None);

@@ -67,7 +67,7 @@ impl TimeoutTable {
             false => job.ready_ms.min(job.changed_ms),
         };
         let Job { seq, class, state, changed_ms, .. } = *job;
-        let (fail, code) = self.late(&machine.classes().get(class).key, state, (changed_ms, begun_ms), now_ms)?;
+        let (fail, code) = self.late(machine, &machine.classes().get(class).key, state, (changed_ms, begun_ms), now_ms)?;
         Some(TimedOut { seq, state, changed_ms, fail, code })
     }
 
@@ -88,7 +88,7 @@ impl TimeoutTable {
             if task.rest.is_empty() || changed_ms > now_ms {
                 continue;
             }
-            if let Some((fail, code)) = self.late(class, state, (changed_ms, begun_ms), now_ms) {
+            if let Some((fail, code)) = self.late(machine, class, state, (changed_ms, begun_ms), now_ms) {
                 let jobs = task.rest.iter().flat_map(|&(start, end)| start..end).take(COMMAND_JOBS_MAX);
                 let jobs = jobs.map(|position| task.first() + u64::from(position));
                 late.extend(jobs.map(|seq| TimedOut { seq, state, changed_ms, fail, code }));
@@ -104,6 +104,7 @@ impl TimeoutTable {
     /// started.
     fn late(
         &self,
+        machine: &Machine,
         class: &ClassKey,
         state: JobState,
         (changed_ms, begun_ms): (u64, u64),
@@ -115,7 +116,7 @@ impl TimeoutTable {
         [(TimeoutSince::Change, changed_ms), (TimeoutSince::Creation, begun_ms)].into_iter().find_map(
             |(since, from_ms)| {
                 let row = self.rows[state as usize].iter().filter(|row| row.since == since).find(matches)?;
-                let late = row.limit_ms > 0 && from_ms.saturating_add(row.limit_ms) <= now_ms;
+                let late = row.limit_ms > 0 && from_ms.saturating_add(row.limit_ms) <= now_ms && machine.jumps().passed_ms(from_ms, now_ms) >= row.limit_ms;
                 late.then_some((row.fail, row.code))
             },
         )

@@ -8,7 +8,7 @@ use super::waking::{wake_all_queues, wake_waiting};
 use super::{Context, Group, Kind, Turned, rules};
 use crate::model::calls::HeartbeatCall;
 use crate::model::caps::{Capped, QuotaCall, ShardQuota};
-use crate::model::clock::day_of;
+use crate::model::clock::{date, day_of};
 use crate::model::error::Error;
 use crate::model::hints::{ShardStatus, Usage};
 use crate::node_state::NodeState;
@@ -22,6 +22,7 @@ use moso_queue::{Fault, Machine};
 use moso_shard::ConfState;
 use moso_shard::core::{Answer, Rejected};
 use moso_shard::jobs::{Events, Jobs, LeaseTo};
+use moso_queue::meta::limits::DAY_MS;
 use moso_shard::machine::Priority;
 use moso_shard::members::Members;
 use std::sync::Arc;
@@ -40,6 +41,16 @@ const USAGE_IDLE_MS: u64 = 2_000;
 const FLUSH_BYTES: u64 = 24 << 20;
 /// The state is also flushed after this time if anything was applied, ms.
 const FLUSH_MS: u64 = 300_000;
+
+/// `node`: the leader.
+fn log_jump(shard: u16, jump: moso_queue::effect::Jump, node: u32) {
+    let (from, to) = (date(jump.from_ms), date(jump.to_ms));
+    if jump.to_ms < jump.from_ms {
+        tracing::warn!(shard, from, to, "the shard's time was ahead, and is set back to the clock of node {node}");
+    } else {
+        tracing::info!(shard, from, to, "the shard was down, or the clock of node {node} has jumped ahead");
+    }
+}
 
 /// Where to send the reply to a command, and when the shard received it.
 pub enum Waiter {
@@ -127,6 +138,9 @@ impl Kind for JobShard {
         for (queue, share, state, jobs) in events.outcomes.drain(..) {
             group.kind.outcomes.add(queue, share, state, jobs);
         }
+        if let Some(jump) = events.jump.take() {
+            log_jump(group.shard, jump, cx.node_state.node);
+        }
         if !events.signals.is_empty() {
             cx.outbound.signals(group.shard, events.signals.drain(..));
         }
@@ -135,7 +149,7 @@ impl Kind for JobShard {
         if published.as_ref().map(Arc::as_ptr) != current.map(Arc::as_ptr) {
             slot.index.store(current.cloned());
             if published.is_none() {
-                group.kind.quotas.begin(cx.clock.wall_ms());
+                group.kind.quotas.begin(cx.clock.wall_ms(), cx.clock.mono_ms());
             }
             if current.is_some() {
                 slot.leader.store(cx.node_state.node, Ordering::Relaxed);
@@ -186,7 +200,9 @@ impl Kind for JobShard {
 
     fn keep_from_day(group: &Group<Self>, node_state: &NodeState) -> u16 {
         let days = node_state.meta.load().setting(&setting::ARCHIVE_DAYS);
-        u64::from(day_of(group.core().state().now_ms())).saturating_sub(days) as u16
+        let machine = group.core().state();
+        // Readers rely on the days before the shard's own time.
+        day_of(node_state.kept_since_ms(machine, days * DAY_MS).min(machine.now_ms().saturating_sub(days * DAY_MS)))
     }
 
     fn loaded(machine: Loaded) -> Option<Machine> {

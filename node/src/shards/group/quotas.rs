@@ -14,6 +14,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Minimum time between two counts of leased jobs for one cap, ms: a count examines all classes.
 const COUNT_MS: u64 = 10;
+/// How long a ticket shuts out older ones, ms. It has a clock's time, which may have been set back since. The order only
+/// lets one of several collections succeed: that no two do follows from each finding its own ticket at the end.
+const TICKET_MS: u64 = 5_000;
 const MINUTE_MS: u64 = 60_000;
 
 #[derive(Default)]
@@ -21,6 +24,8 @@ pub struct ShardQuotas {
     quotas: BTreeMap<Capped, Kept>,
     /// Older tickets may have been refused by the previous leader.
     since: Ticket,
+    /// When this replica became the leader, monotonic ms.
+    since_ms: u64,
 }
 
 #[derive(Default)]
@@ -34,6 +39,7 @@ struct Kept {
     proposed: u64,
     counted_ms: u64,
     ticket: Ticket,
+    ticket_ms: u64,
     /// Jobs taken in the last minute, with the time. Only for caps on starts.
     started: VecDeque<(u64, u64)>,
 }
@@ -61,8 +67,8 @@ impl Kept {
 
 impl ShardQuotas {
     /// Resets all quotas, because this replica has become the leader.
-    pub fn begin(&mut self, wall_ms: u64) {
-        *self = ShardQuotas { quotas: BTreeMap::new(), since: (wall_ms, 0) };
+    pub fn begin(&mut self, wall_ms: u64, now_ms: u64) {
+        *self = ShardQuotas { quotas: BTreeMap::new(), since: (wall_ms, 0), since_ms: now_ms };
     }
 
     /// How many more jobs may be leased. `leased` counts the jobs that are leased now.
@@ -100,7 +106,8 @@ impl ShardQuotas {
     /// Takes part in a collection. `None`: a newer one has begun.
     pub fn collect(&mut self, call: &QuotaCall, now_ms: u64, leased: u64) -> Option<ShardQuota> {
         let kept = self.quotas.entry(call.capped.clone()).or_default();
-        if call.ticket < kept.ticket.max(self.since) {
+        let shuts_out = |(ticket, at_ms): (Ticket, u64)| call.ticket < ticket && now_ms < at_ms + TICKET_MS;
+        if [(kept.ticket, kept.ticket_ms), (self.since, self.since_ms)].into_iter().any(shuts_out) {
             return None;
         }
         let used = if matches!(call.capped, Capped::Starts(_)) { kept.started(now_ms) } else { leased };
@@ -110,7 +117,7 @@ impl ShardQuotas {
             Some(size) => (kept.size, kept.cap) = (size, call.cap),
             None => kept.size -= kept.free().div_ceil(2),
         }
-        kept.ticket = call.ticket;
+        (kept.ticket, kept.ticket_ms) = (call.ticket, now_ms);
         Some(ShardQuota { size: kept.size.max(kept.used), free: kept.free() })
     }
 }
@@ -135,6 +142,16 @@ mod tests {
         shard: usize,
         left: Vec<usize>,
         taken: u64,
+    }
+
+    #[test]
+    fn tickets_of_a_clock_that_was_ahead_do_not_last() {
+        let call = |ms| QuotaCall { capped: capped(), cap: CAP, ticket: (ms, 1), size: None };
+        let mut quotas = ShardQuotas::default();
+        quotas.begin(u64::MAX - 1, 0);
+        assert!(quotas.collect(&call(u64::MAX), 0, 0).is_some());
+        assert!(quotas.collect(&call(1), TICKET_MS - 1, 0).is_none());
+        assert!(quotas.collect(&call(1), TICKET_MS, 0).is_some());
     }
 
     fn capped() -> Capped {
@@ -171,7 +188,7 @@ mod tests {
                         running.push(Collection { ticket: (now_ms, at as u32), shard: at, left, taken: 0 });
                     }
                     1 if shard.leased > 0 => shard.leased -= 1,
-                    2 if now_ms % 50 == 0 => shard.quotas.begin(now_ms),
+                    2 if now_ms % 50 == 0 => shard.quotas.begin(now_ms, now_ms),
                     3..5 if shard.quotas.free(&capped(), CAP, now_ms, || shard.leased) > 0 => {
                         shard.quotas.take(&capped(), 1, now_ms);
                         shard.quotas.settled(&[(capped(), 1)]);

@@ -5,7 +5,6 @@ use crate::model::error::Error;
 use crate::shards::state_writer::{Outcome, StateWrite, StateWriter};
 use crate::store::keys::EndedKind;
 use crate::store::state::{Applied, StateBatch, StateStore};
-use bytes::Bytes;
 use moso_proto::level;
 use moso_queue::unwritten::Record;
 use moso_shard::core::Write;
@@ -53,8 +52,8 @@ impl Records for Jobs {
             record => put(batch, record, write.at),
         });
         if write.changes.level >= level::PLANS {
-            put_order(batch, EndedKind::Job, write.changes.ended_jobs(), write.at.index);
-            put_order(batch, EndedKind::Task, write.changes.ended_tasks(), write.at.index);
+            put_order(batch, EndedKind::Job, &write.changes.order(false), write.at.index);
+            put_order(batch, EndedKind::Task, &write.changes.order(true), write.at.index);
         }
         if write.changes.level >= level::STEPS {
             batch.allow_rows();
@@ -197,13 +196,11 @@ pub fn remove(store: Arc<StateStore>) {
 }
 
 /// Adds the order in which jobs or tasks ended.
-fn put_order(batch: &mut StateBatch<'_>, kind: EndedKind, ended: &[(u64, u64, Bytes)], index: u64) {
-    // Empty records belong to jobs or tasks that are rerun.
-    let ends: Vec<(u64, u64)> =
-        ended.iter().filter(|end| !end.2.is_empty()).map(|&(seq, time, _)| (time, seq)).collect();
+fn put_order(batch: &mut StateBatch<'_>, kind: EndedKind, ends: &[(moso_queue::time::Position, u64)], index: u64) {
     for same in ends.chunk_by(|a, b| a.0 == b.0) {
         let seqs: Vec<u8> = same.iter().flat_map(|(_, seq)| seq.to_be_bytes()).collect();
-        batch.put_order(day_of(same[0].0), kind, same[0].0, index, &seqs);
+        let position = same[0].0;
+        batch.put_order(day_of(position.time_ms()), kind, position.0, index, &seqs);
     }
 }
 
@@ -227,6 +224,7 @@ pub fn put(batch: &mut StateBatch<'_>, record: Record<'_>, position: Position) {
         Record::EndedTask(seq, time_ms, bytes) => batch.put_ended_task(day_of(time_ms), seq, bytes),
         Record::Submission(id, bytes) => batch.put_dedup(id, bytes),
         Record::SubmissionsBelow(id) => batch.delete_dedup_below(id),
+        Record::SubmissionsFrom(id) => batch.delete_dedup_from(id),
         Record::Row(row) => batch.change_row(row),
     }
 }

@@ -1,7 +1,6 @@
 //! Reads ended jobs and tasks from a shard's store.
 
 use super::{Filter, damaged};
-use crate::model::clock::day_of;
 use crate::model::{error, views};
 use crate::store::keys::EndedKind;
 use crate::store::state::StateStore;
@@ -12,8 +11,11 @@ use moso_queue::job::EndedJob;
 use moso_queue::meta::MetaView;
 use moso_queue::task::{EndedTask, Task};
 use prost::Message as _;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+/// A clock that was wrong has left records on any day.
+pub(super) const ALL_DAYS: RangeInclusive<u16> = 0..=u16::MAX;
 /// Maximum status-log rows returned for one job.
 const LOG_ROWS_MAX: usize = 1_000;
 
@@ -25,32 +27,31 @@ pub(super) struct Archive {
 }
 
 impl Archive {
-    pub fn job(&self, seq: u64, today: u16) -> Result<Option<v1::JobView>, Fault> {
-        let found = self.store.ended(EndedKind::Job, seq, 0..=today).map_err(error::Error::into_fault)?;
+    pub fn job(&self, seq: u64) -> Result<Option<v1::JobView>, Fault> {
+        let found = self.store.ended(EndedKind::Job, seq, ALL_DAYS).map_err(error::Error::into_fault)?;
         let Some((_, bytes)) = found else { return Ok(None) };
         let ended = EndedJob::decode(seq, bytes).map_err(damaged)?;
         Ok(Some(views::ended_job(self.shard, &ended, &self.meta)))
     }
 
     /// The ended task of a job.
-    pub fn task_of(&self, seq: u64, today: u16) -> Result<Option<EndedTask>, Fault> {
-        let found = self.store.ended_task_before(seq, 0..=today).map_err(error::Error::into_fault)?;
+    pub fn task_of(&self, seq: u64) -> Result<Option<EndedTask>, Fault> {
+        let found = self.store.ended_task_before(seq, ALL_DAYS).map_err(error::Error::into_fault)?;
         let ended = found.map(|(task, bytes)| EndedTask::decode(task, bytes).map_err(damaged)).transpose()?;
         Ok(ended.filter(|ended| ended.parts().any(|(step, _)| step.position(seq).is_some())))
     }
 
     /// A job of an ended array that never got its own record. Its task says how it ended.
-    pub fn unmade(&self, seq: u64, today: u16) -> Result<Option<v1::JobView>, Fault> {
-        let Some(ended) = self.task_of(seq, today)? else { return Ok(None) };
+    pub fn unmade(&self, seq: u64) -> Result<Option<v1::JobView>, Fault> {
+        let Some(ended) = self.task_of(seq)? else { return Ok(None) };
         let has_ended = |step: &Task| step.position(seq).is_some_and(|position| step.rest_end_of(position).is_some());
         let step = ended.parts().find(|(step, _)| has_ended(step));
         Ok(step.map(|(step, key)| views::unmade_job(self.shard, (ended.task.seq, step), key, seq, &self.meta)))
     }
 
-    pub fn add_log(&self, view: &mut v1::JobView, seq: u64, today: u16) -> Result<(), Fault> {
-        let first_day = day_of(view.created_ms);
+    pub fn add_log(&self, view: &mut v1::JobView, seq: u64) -> Result<(), Fault> {
         let rows_of = |seq| {
-            let rows = self.store.history(seq, first_day..=today, LOG_ROWS_MAX).map_err(error::Error::into_fault)?;
+            let rows = self.store.history(seq, ALL_DAYS, LOG_ROWS_MAX).map_err(error::Error::into_fault)?;
             let rows = rows.into_iter().map(|row| views::decode_change(seq, row.bytes));
             rows.collect::<Result<Vec<_>, _>>().map_err(damaged)
         };

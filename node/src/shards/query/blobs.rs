@@ -72,15 +72,20 @@ pub async fn expired_blobs(local: &LocalShards, shard: u16, now_ms: u64) -> Resu
     on_disk(move || listed(&store, rows::blob_by_expiry(0, "")..rows::blob_by_expiry(now_ms, ""))).await
 }
 
-pub(super) async fn run(local: &LocalShards, shard: u16, call: BlobCall) -> Result<Bytes, Fault> {
+pub(super) async fn run(local: &LocalShards, shard: u16, mut call: BlobCall) -> Result<Bytes, Fault> {
     let store = store_of(local, shard)?;
     if let BlobCall::Read(content, n) = call {
         written(local, shard).await?;
         let chunk = on_disk(move || store.keyed(&rows::chunk(&content, n)).map_err(Error::into_fault)).await?;
         return chunk.ok_or_else(|| Fault::new(Code::NotFound, "the file was replaced or deleted while it was read"));
     }
-    let rounds = on_reactor(local, shard, |s| s.machine.blob_rounds()).await?;
-    let now_ms = local.node_state.clock.wall_ms();
+    let (rounds, shard_ms) = on_reactor(local, shard, |s| (s.machine.blob_rounds(), s.machine.now_ms())).await?;
+    let wall_ms = local.node_state.clock.wall_ms();
+    // With a date from a clock that is far behind, a blob would be deleted as soon as the clock is corrected.
+    let now_ms = if shard_ms > wall_ms + moso_queue::limits::JUMP_MS { shard_ms } else { wall_ms };
+    if let BlobCall::Put { blob, .. } | BlobCall::Begin(blob, _) = &mut call {
+        blob.expires_ms = blob.expires_ms.saturating_add(now_ms - wall_ms);
+    }
     let (reply, change) = on_disk(move || decide(&store, call, now_ms)).await?;
     if change != BlobChange::default() {
         let quota_bytes = local.node_state.meta.load().setting(&setting::USER_FILES_MIB) << 20;

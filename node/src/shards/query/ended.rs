@@ -1,7 +1,7 @@
 //! Reports which tasks have ended, for the tasks that wait for them.
 
+use super::archive::ALL_DAYS;
 use super::{damaged, on_disk, store_of, written};
-use crate::model::clock::day_of;
 use crate::model::error::Error;
 use crate::node_state::request::{JobRequest, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
@@ -30,11 +30,10 @@ pub async fn run(local: &LocalShards, shard: u16, tasks: Vec<u64>) -> Result<End
         return Ok(Ended { rounds, ..Ended::default() });
     }
     written(local, shard).await?;
-    let (store, today) = (store_of(local, shard)?, day_of(local.node_state.clock.wall_ms()));
+    let store = store_of(local, shard)?;
     on_disk(move || {
         let state = |seq| {
-            // Search one more day, because the shard's clock may be ahead.
-            let found = store.ended(EndedKind::Task, seq, 0..=today.saturating_add(1)).map_err(Error::into_fault)?;
+            let found = store.ended(EndedKind::Task, seq, ALL_DAYS).map_err(Error::into_fault)?;
             let ended = found.map(|(_, bytes)| EndedTask::decode(seq, bytes).map_err(damaged)).transpose()?;
             Ok((seq, ended.map(|ended| if ended.has_succeeded() { TaskState::Done } else { ended.state() })))
         };

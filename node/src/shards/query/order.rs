@@ -1,17 +1,20 @@
 //! Jobs and tasks in the order in which they ended.
 
-use super::{Archive, STEP_BYTES, ShardQuery, damaged, on_disk, written};
+use super::{Archive, STEP_BYTES, ShardQuery, damaged, on_disk, on_reactor};
+use crate::model::clock::day_of;
 use crate::model::{error, views};
 use crate::store::keys::EndedKind;
+use crate::store::state::StateStore;
 use bytes::Bytes;
 use moso_proto::v1::JobView;
 use moso_queue::Fault;
 use moso_queue::job::EndedJob;
 use moso_queue::task::EndedTask;
+use moso_queue::time::Position;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-/// A cursor: a time, and how many records with that end time were read. It is valid at every replica.
+/// A cursor: a [`Position`], and how many records that ended there were read. It is valid at every replica.
 pub type Cursor = (u64, u32);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -24,21 +27,23 @@ pub struct Ends {
 
 impl ShardQuery<'_> {
     pub(super) async fn ends(&self, kind: EndedKind, from: Cursor, limit: usize) -> Result<Ends, Fault> {
-        written(self.local, self.shard).await?;
+        let resolve = move |jumps: &moso_queue::time::Jumps| (jumps.era(), jumps.resolve(Position(from.0)));
+        let (era, start) = on_reactor(self.local, self.shard, move |s| resolve(s.machine.jumps())).await?;
+        let from = (start.0, from.1);
         let archive = self.archive()?;
         on_disk(move || {
-            let order = archive.store.order(kind, from.0, limit.saturating_add(from.1 as usize));
+            let order = ends_from(&archive.store, kind, era, start, limit.saturating_add(from.1 as usize));
             let (mut ends, mut bytes) = (Ends { items: Vec::new(), next: (from.0, 0) }, 0);
-            for (time_ms, seq) in order.map_err(error::Error::into_fault)? {
+            for (position, seq) in order.map_err(error::Error::into_fault)? {
                 if ends.items.len() >= limit || bytes >= STEP_BYTES {
                     return Ok(ends);
                 }
                 let (now, read) = ends.next;
-                ends.next = (time_ms, if time_ms == now { read + 1 } else { 1 });
-                if time_ms == from.0 && ends.next.1 <= from.1 {
+                ends.next = (position, if position == now { read + 1 } else { 1 });
+                if position == from.0 && ends.next.1 <= from.1 {
                     continue;
                 }
-                if let Some(view) = archive.end(kind, time_ms, seq)? {
+                if let Some(view) = archive.end(kind, Position(position).time_ms(), seq)? {
                     bytes += view.len();
                     ends.items.push(view);
                 }
@@ -50,10 +55,29 @@ impl ShardQuery<'_> {
     }
 }
 
+/// Positions and numbers of what has ended from a position on, up to the shard's present `era`. About as many as `limit`.
+pub fn ends_from(
+    store: &StateStore,
+    kind: EndedKind,
+    era: u16,
+    from: Position,
+    limit: usize,
+) -> error::Result<Vec<(u64, u64)>> {
+    let mut found = Vec::new();
+    for era in from.era()..=era {
+        let (start, end) = (from.max(Position::new(era, 0)), Position::new(era + 1, 0));
+        found.extend(store.order_within(kind, day_of(start.time_ms()), start.0..end.0, limit - found.len())?);
+        if found.len() >= limit {
+            break;
+        }
+    }
+    Ok(found)
+}
+
 impl Archive {
     /// The view of the job or task that ended at this time. `None`: it has been rerun since.
     fn end(&self, kind: EndedKind, time_ms: u64, seq: u64) -> Result<Option<Vec<u8>>, Fault> {
-        let day = crate::model::clock::day_of(time_ms);
+        let day = day_of(time_ms);
         let found = self.store.ended(kind, seq, day..=day).map_err(error::Error::into_fault)?;
         let Some((_, record)) = found else { return Ok(None) };
         if kind == EndedKind::Task {

@@ -67,12 +67,14 @@ pub struct RerunReply {
 }
 
 impl RerunCall {
-    fn wants(&self, ended: &EndedJob) -> bool {
+    fn wants(&self, ended: &EndedJob, live: &Live) -> bool {
+        // A clock that was ahead must not keep a job from being retried until its date has come.
+        let ended_ms = if ended.ended_ms > live.now_ms { live.era_ms } else { ended.ended_ms };
         let code = |error: i32| ended.report.exit_code == error || ended.report.errors.iter().any(|e| e.1 == error);
         (self.jobs.is_empty() || self.jobs.contains(&ended.job.seq))
             && (self.states.is_empty() || self.states.contains(&ended.job.state))
             && self.error.is_none_or(code)
-            && self.ended_ms.contains(&ended.ended_ms)
+            && self.ended_ms.contains(&ended_ms)
     }
 }
 
@@ -134,7 +136,7 @@ fn choose(live: &Live, archived: &ArchivedTask, end: u32, call: &RerunCall) -> R
     let (task, store) = (archived.step(), &live.store);
     let mut reply = RerunReply { now_ms: live.now_ms, next: (end < task.jobs).then_some(end), ..RerunReply::default() };
     loop {
-        let chosen = archived.choose(&reply.gone, |job| call.wants(job));
+        let chosen = archived.choose(&reply.gone, |job| call.wants(job, live));
         let seqs = |positions: &[u32]| positions.iter().map(|&at| task.first() + u64::from(at)).collect::<Vec<u64>>();
         (reply.jobs, reply.blocked) = (seqs(&chosen.jobs), seqs(&chosen.blocked));
         let body = |seq| store.body(seq).map_err(Error::into_fault);

@@ -90,7 +90,11 @@ pub(super) async fn run(asked: ShardQuery<'_>, call: WorkflowCall) -> Result<Byt
             pack(&!on_disk(move || store.first_keyed(keys, 1).map_err(Error::into_fault)).await?.is_empty())
         }
         WorkflowCall::Queues(since_ms) => {
-            pack(&on_reactor(local, shard, move |s| s.machine.queues_in_use(since_ms)).await?)
+            let (node_state, kept_ms) = (local.node_state.clone(), local.node_state.clock.wall_ms().saturating_sub(since_ms));
+            let in_use = move |machine: &moso_queue::Machine| {
+                machine.queues_in_use(since_ms.min(node_state.kept_since_ms(machine, kept_ms)))
+            };
+            pack(&on_reactor(local, shard, move |s| in_use(s.machine)).await?)
         }
         WorkflowCall::Followers(parents) => {
             written(local, shard).await?;
@@ -180,6 +184,12 @@ impl ShardQuery<'_> {
     }
 }
 
+/// See [`NodeState::kept_since_ms`](crate::node_state::NodeState::kept_since_ms).
+pub async fn kept_since_ms(local: &LocalShards, shard: u16, span_ms: u64) -> Result<u64, Fault> {
+    let node_state = local.node_state.clone();
+    on_reactor(local, shard, move |s| node_state.kept_since_ms(s.machine, span_ms)).await
+}
+
 /// End time and number of some workflows that ended more than `kept_ms` ago: the oldest after `after`.
 pub async fn outdated(
     local: &LocalShards,
@@ -187,7 +197,7 @@ pub async fn outdated(
     kept_ms: u64,
     after: (u64, u64),
 ) -> Result<Vec<(u64, u64)>, Fault> {
-    let (store, until_ms) = (store_of(local, shard)?, local.node_state.clock.wall_ms().saturating_sub(kept_ms));
+    let (store, until_ms) = (store_of(local, shard)?, kept_since_ms(local, shard, kept_ms).await?);
     let keys = rows::by_end("", after.0, after.1 + 1)..rows::by_end("", until_ms, 0);
     let found = on_disk(move || store.first_keyed(keys, FORGOTTEN_MAX).map_err(Error::into_fault)).await?;
     Ok(found.iter().map(|(key, _)| rows::end_of(key)).collect())
@@ -197,7 +207,7 @@ pub async fn outdated(
 pub async fn forget(local: &LocalShards, shard: u16, kept_ms: u64, tasks: Vec<u64>) -> Result<(), Fault> {
     let store = store_of(local, shard)?;
     let (round, shard_ms) = on_reactor(local, shard, |s| (s.machine.rounds(), s.machine.now_ms())).await?;
-    let until_ms = shard_ms.min(local.node_state.clock.wall_ms()).saturating_sub(kept_ms);
+    let until_ms = shard_ms.saturating_sub(kept_ms).min(kept_since_ms(local, shard, kept_ms).await?);
     let read = move || {
         let mut all = Vec::new();
         for seq in tasks {

@@ -67,7 +67,7 @@ impl Machine {
         index_end(&workflow, ended_ms, false, effects);
         for (mut step, key) in std::iter::once((task, key)).chain(others) {
             step.class = self.intern(&key);
-            if step.expired(self.now_ms) {
+            if self.has_expired(&step) {
                 step.expires_at_ms = 0;
             }
             self.add_task(step, effects);

@@ -121,7 +121,7 @@ impl Machine {
         let steps = self.live_steps(seq);
         let Some(mut parent) = steps.workflow.parent.clone().filter(|parent| parent.open) else { return };
         let work = steps.work;
-        let gives_up = steps.gives_up(self.now_ms) || parent.is_set_back;
+        let gives_up = steps.gives_up(self) || parent.is_set_back;
         let is_last = parent.is_complete();
         let spare = if gives_up { 0 } else { self.spare(work) };
         let jobs = parent.batches.take(work.jobs, parent.seen.jobs, is_last, spare);

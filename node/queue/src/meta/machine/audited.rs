@@ -2,7 +2,8 @@
 
 use super::{Key, MetaMachine, Object, Refusal, check, limits};
 use crate::meta::AuditEvent;
-use moso_proto::Code;
+use crate::meta::audit::Kept;
+use moso_proto::{Code, level};
 use moso_proto::object::{Setting, kind};
 use moso_proto::setting::{self, Schema};
 
@@ -54,7 +55,9 @@ impl MetaMachine {
     fn add_audit(&mut self, time_ms: u64, event: AuditEvent) -> u64 {
         let most = self.setting(&setting::AUDIT_ENTRIES_MAX);
         let days = self.setting(&setting::AUDIT_DAYS);
-        self.push_audit(time_ms, event, most as usize, days)
+        let by_date =
+            self.setting(&setting::FEATURE_LEVEL) < level::CLOCKS.into() || self.setting(&setting::DELETE_BY_DATE) > 0;
+        self.push_audit(time_ms, event, Kept { entries: most as usize, days, by_date })
     }
 
     /// The value of a cluster setting, or its default.

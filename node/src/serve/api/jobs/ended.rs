@@ -8,6 +8,7 @@ use futures::future::join_all;
 use moso_proto::{Code, level, v1};
 use moso_queue::Fault;
 use moso_queue::rights::Principal;
+use moso_queue::time::Position;
 
 /// Default page size, which is also the minimum requested from a shard.
 const PAGE: u32 = 1_000;
@@ -29,6 +30,7 @@ impl JobsApi {
         }
         let shards = usize::from(self.shards());
         let mut positions = match cursor.as_str() {
+            "" if self.meta().level() >= level::CLOCKS => vec![(Position::at(from_ms).0, 0); shards],
             "" => vec![(from_ms, 0); shards],
             cursor => read_cursor(cursor, shards).ok_or_else(|| invalid("the cursor is not from this cluster"))?,
         };
