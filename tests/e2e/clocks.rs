@@ -128,7 +128,8 @@ async fn an_upgrade_sets_back_a_time_that_was_left_ahead_under_libfaketime() {
     let accepted = cluster.client.submit(first.clone()).await.unwrap();
     clocks.set(1, 10 * DAY_S);
     let submit = async |cluster: &Cluster| cluster.client.submit(Submission::new(task("Q")).array(1)).await;
-    let (code, message) = refusal(eventually("a refusal", async || Some(submit(&cluster).await).filter(Result::is_err)).await);
+    let (code, message) =
+        refusal(eventually("a refusal", async || Some(submit(&cluster).await).filter(Result::is_err)).await);
     assert!(code == Code::SubmissionExpired && message.contains("On node 1 it is 20"), "{message}");
 
     clocks.set(1, 0);

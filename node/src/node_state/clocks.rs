@@ -35,7 +35,11 @@ impl Clocks {
             return false;
         }
         self.differs.remove(&node);
-        if is_right { self.named.remove(&node) } else { self.named.insert(node, off_ms) };
+        if is_right {
+            self.named.remove(&node)
+        } else {
+            self.named.insert(node, off_ms)
+        };
         true
     }
 }

@@ -2,6 +2,7 @@
 
 mod giving;
 pub mod jobs;
+mod jumps;
 pub mod objects;
 mod outcomes;
 mod picks;

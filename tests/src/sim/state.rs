@@ -54,7 +54,9 @@ impl Records {
                 (key, Some(record)) => drop(self.rows.insert(key, record)),
                 // Submissions are forgotten up to an id.
                 (Key::Known(below), None) => self.rows.retain(|key, _| !matches!(key, Key::Known(id) if *id < below)),
-                (Key::KnownFrom(from), None) => self.rows.retain(|key, _| !matches!(key, Key::Known(id) if *id >= from)),
+                (Key::KnownFrom(from), None) => {
+                    self.rows.retain(|key, _| !matches!(key, Key::Known(id) if *id >= from))
+                }
                 (key, None) => drop(self.rows.remove(&key)),
             }
         }

@@ -297,7 +297,8 @@ pub fn draw_submit(env: &mut Env, bytes: usize) -> Submit {
         plan: env.once_in(4).then(|| Box::new(draw_plan(env))),
         ..submit
     };
-    let expires_late = env.plan.wrong_clocks && submit.expires_at_ms == 0 && env.once_in(4);
+    // A date that passes while clocks are wrong is in doubt for longer than a run lasts.
+    let expires_late = env.plan.wrong_clocks && (submit.expires_at_ms > 0 || env.once_in(4));
     let submit = if expires_late { Submit { expires_at_ms: wall_ms + FAR_MS, ..submit } } else { submit };
     if env.once_in(3) {
         let array_max = env.plan.array_max;

@@ -101,7 +101,8 @@ impl Machine {
     /// Adds array jobs without a record. Returns the number of the first one.
     pub(super) fn grow(&mut self, seq: u64, jobs: u32, reopens: bool, effects: &mut Effects) -> u64 {
         self.touch(seq);
-        let (expired, held) = (self.has_expired(&self.tasks[&seq]), self.workflow_of(seq).is_some_and(|workflow| workflow.held));
+        let (expired, held) =
+            (self.has_expired(&self.tasks[&seq]), self.workflow_of(seq).is_some_and(|workflow| workflow.held));
         let task = self.tasks.edit(seq).expect("it is live, or was just reopened");
         let (start, bytes) = (task.jobs, task.memory_bytes());
         task.jobs += jobs;

@@ -289,7 +289,10 @@ impl Machine {
             sum = sum.wrapping_add(fingerprint(known.task ^ known.content ^ u64::from(known.jobs) << 40, submission));
         }
         let tables = [self.workflows.digest(), self.notices.digest(), self.usage.digest(), self.counters.digest()];
-        tables.into_iter().chain([self.queue_use.digest(), self.jumps.digest()]).fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)
+        tables
+            .into_iter()
+            .chain([self.queue_use.digest(), self.jumps.digest()])
+            .fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)
     }
 
     // Transitions that several commands share.

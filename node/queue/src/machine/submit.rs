@@ -8,8 +8,8 @@ use crate::effect::Effects;
 use crate::error::Refusal;
 use crate::job::{Job, Reason};
 use crate::limits::{
-    ARRAY_JOBS_MAX, CLOCK_AHEAD_MAX_MS, DEDUP_MAX, DEDUP_WINDOW_MS, JUMP_MS, LIVE_JOBS_MAX, SEQ_MAX, SUBMISSION_EDGES_MAX,
-    SUBMISSION_JOBS_MAX,
+    ARRAY_JOBS_MAX, CLOCK_AHEAD_MAX_MS, DEDUP_MAX, DEDUP_WINDOW_MS, JUMP_MS, LIVE_JOBS_MAX, SEQ_MAX,
+    SUBMISSION_EDGES_MAX, SUBMISSION_JOBS_MAX,
 };
 use crate::rest::room;
 use crate::tables::Known;
@@ -63,7 +63,10 @@ impl Machine {
         if submit.expires_at_ms > 0 && submit.expires_at_ms <= self.now_ms {
             return Err(Refusal::new(
                 Code::Invalid,
-                format!("expires_at_ms {} is not after the present time, {} ms: give a later one, or {CHECK_CLOCKS}", submit.expires_at_ms, self.now_ms),
+                format!(
+                    "expires_at_ms {} is not after the present time, {} ms: give a later one, or {CHECK_CLOCKS}",
+                    submit.expires_at_ms, self.now_ms
+                ),
             ));
         }
         let count = if submit.array > 0 { submit.array as usize } else { submit.jobs.len() };

@@ -63,8 +63,7 @@ impl Machine {
     /// Moves the times that live records have from the shard out of the future. Dates that users gave stay.
     fn move_records(&mut self, moved: impl Fn(u64) -> u64) {
         let now_ms = self.now_ms;
-        let late =
-            self.jobs.from(0).filter(|job| job.changed_ms.max(job.leased_ms).max(job.started_ms) > now_ms);
+        let late = self.jobs.from(0).filter(|job| job.changed_ms.max(job.leased_ms).max(job.started_ms) > now_ms);
         for (seq, task) in late.map(|job| (job.seq, job.task)).collect::<Vec<_>>() {
             let task = &self.tasks[&task];
             let job = self.jobs.edit(seq).expect("just looked at");

@@ -63,6 +63,10 @@ pub enum Command {
     At {
         time: Time,
     },
+    /// Lets the shard run until then, so that its time does not jump: until 25h
+    Until {
+        time: Time,
+    },
     /// Prints all tables.
     Show,
     /// Submits `count` single jobs and kills each at once.

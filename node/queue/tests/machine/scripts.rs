@@ -124,6 +124,13 @@ impl goldenscript::Runner for Shard {
                 self.now_ms = time.0;
                 String::new()
             }
+            Command::Until { time } => {
+                while self.now_ms < time.0 {
+                    self.now_ms = time.0.min(self.now_ms + moso_queue::limits::JUMP_MS);
+                    self.apply(&command::Command::Level(0))?;
+                }
+                String::new()
+            }
             Command::Show => print::show(&self.machine),
             Command::Flood { count } => self.flood(*count)?,
             Command::Rerun { task, jobs, attempts, round } => self.rerun(*task, jobs, attempts.unwrap_or(3), *round)?,

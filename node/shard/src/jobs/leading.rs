@@ -235,7 +235,8 @@ impl Leading {
         {
             feed.outstanding = feed.outstanding.saturating_sub(1);
         }
-        if machine.has_leapt_lately() && machine.task_of(popped.seq).is_some_and(|task| machine.may_have_expired(task)) {
+        if machine.has_leapt_lately() && machine.task_of(popped.seq).is_some_and(|task| machine.may_have_expired(task))
+        {
             self.withheld = true;
             return false;
         }

@@ -67,7 +67,8 @@ impl TimeoutTable {
             false => job.ready_ms.min(job.changed_ms),
         };
         let Job { seq, class, state, changed_ms, .. } = *job;
-        let (fail, code) = self.late(machine, &machine.classes().get(class).key, state, (changed_ms, begun_ms), now_ms)?;
+        let (fail, code) =
+            self.late(machine, &machine.classes().get(class).key, state, (changed_ms, begun_ms), now_ms)?;
         Some(TimedOut { seq, state, changed_ms, fail, code })
     }
 
@@ -116,7 +117,9 @@ impl TimeoutTable {
         [(TimeoutSince::Change, changed_ms), (TimeoutSince::Creation, begun_ms)].into_iter().find_map(
             |(since, from_ms)| {
                 let row = self.rows[state as usize].iter().filter(|row| row.since == since).find(matches)?;
-                let late = row.limit_ms > 0 && from_ms.saturating_add(row.limit_ms) <= now_ms && machine.jumps().passed_ms(from_ms, now_ms) >= row.limit_ms;
+                let late = row.limit_ms > 0
+                    && from_ms.saturating_add(row.limit_ms) <= now_ms
+                    && machine.jumps().passed_ms(from_ms, now_ms) >= row.limit_ms;
                 late.then_some((row.fail, row.code))
             },
         )

@@ -8,7 +8,7 @@ use super::waking::{wake_all_queues, wake_waiting};
 use super::{Context, Group, Kind, Turned, rules};
 use crate::model::calls::HeartbeatCall;
 use crate::model::caps::{Capped, QuotaCall, ShardQuota};
-use crate::model::clock::{date, day_of};
+use crate::model::clock::day_of;
 use crate::model::error::Error;
 use crate::model::hints::{ShardStatus, Usage};
 use crate::node_state::NodeState;
@@ -17,12 +17,12 @@ use crate::shards::snapshot::Loaded;
 use moso_proto::{level, setting};
 use moso_queue::command::{Command, JobResult, Reply, is_submission};
 use moso_queue::meta::MetaView;
+use moso_queue::meta::limits::DAY_MS;
 use moso_queue::ready::Popped;
 use moso_queue::{Fault, Machine};
 use moso_shard::ConfState;
 use moso_shard::core::{Answer, Rejected};
 use moso_shard::jobs::{Events, Jobs, LeaseTo};
-use moso_queue::meta::limits::DAY_MS;
 use moso_shard::machine::Priority;
 use moso_shard::members::Members;
 use std::sync::Arc;
@@ -42,16 +42,6 @@ const FLUSH_BYTES: u64 = 24 << 20;
 /// The state is also flushed after this time if anything was applied, ms.
 const FLUSH_MS: u64 = 300_000;
 
-/// `node`: the leader.
-fn log_jump(shard: u16, jump: moso_queue::effect::Jump, node: u32) {
-    let (from, to) = (date(jump.from_ms), date(jump.to_ms));
-    if jump.to_ms < jump.from_ms {
-        tracing::warn!(shard, from, to, "the shard's time was ahead, and is set back to the clock of node {node}");
-    } else {
-        tracing::info!(shard, from, to, "the shard was down, or the clock of node {node} has jumped ahead");
-    }
-}
-
 /// Where to send the reply to a command, and when the shard received it.
 pub enum Waiter {
     Command(CommandReply, Instant),
@@ -68,6 +58,7 @@ pub struct JobShard {
     stages: Stages,
     quotas: ShardQuotas,
     outcomes: Outcomes,
+    lead: super::jumps::Lead,
 }
 
 impl Kind for JobShard {
@@ -139,7 +130,7 @@ impl Kind for JobShard {
             group.kind.outcomes.add(queue, share, state, jobs);
         }
         if let Some(jump) = events.jump.take() {
-            log_jump(group.shard, jump, cx.node_state.node);
+            super::jumps::log_jump(group.shard, jump, cx.node_state.node);
         }
         if !events.signals.is_empty() {
             cx.outbound.signals(group.shard, events.signals.drain(..));
@@ -164,6 +155,9 @@ impl Kind for JobShard {
         let every = if at == group.kind.usage_at { USAGE_IDLE_MS } else { USAGE_MS };
         if now >= group.kind.usage_ms + every {
             (group.kind.usage_ms, group.kind.usage_at) = (now, at);
+            if leads {
+                group.kind.lead.look(group.raft.core_ref().state(), cx.node_state);
+            }
             group.kind.outcomes.publish(&cx.node_state.meta.load());
             slot.usage.store(Arc::new(match leads {
                 true => usage(group.core().state(), &cx.node_state.meta.load()),

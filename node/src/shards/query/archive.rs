@@ -1,6 +1,7 @@
 //! Reads ended jobs and tasks from a shard's store.
 
 use super::{Filter, damaged};
+use crate::model::clock::day_of;
 use crate::model::{error, views};
 use crate::store::keys::EndedKind;
 use crate::store::state::StateStore;
@@ -50,8 +51,9 @@ impl Archive {
     }
 
     pub fn add_log(&self, view: &mut v1::JobView, seq: u64) -> Result<(), Fault> {
+        let first_day = day_of(view.created_ms);
         let rows_of = |seq| {
-            let rows = self.store.history(seq, ALL_DAYS, LOG_ROWS_MAX).map_err(error::Error::into_fault)?;
+            let rows = self.store.history(seq, first_day..=u16::MAX, LOG_ROWS_MAX).map_err(error::Error::into_fault)?;
             let rows = rows.into_iter().map(|row| views::decode_change(seq, row.bytes));
             rows.collect::<Result<Vec<_>, _>>().map_err(damaged)
         };

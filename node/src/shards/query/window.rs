@@ -62,7 +62,17 @@ pub(super) async fn live(local: &LocalShards, shard: u16, step: u64, from: u32) 
         let jobs = jobs.take_while(|&job| job <= step + u64::from(positions.end)).collect();
         let task = record.map(|record| machine.record_of(record));
         let (round, now_ms) = (machine.rounds(), machine.now_ms());
-        Live { store, round, now_ms, era_ms: machine.jumps().era_start_ms(), oldest: u64::from(day_of(now_ms)).saturating_sub(kept), step, from, task, jobs }
+        Live {
+            store,
+            round,
+            now_ms,
+            era_ms: machine.jumps().era_start_ms(),
+            oldest: u64::from(day_of(now_ms)).saturating_sub(kept),
+            step,
+            from,
+            task,
+            jobs,
+        }
     };
     on_reactor(local, shard, read).await
 }

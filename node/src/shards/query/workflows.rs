@@ -90,7 +90,8 @@ pub(super) async fn run(asked: ShardQuery<'_>, call: WorkflowCall) -> Result<Byt
             pack(&!on_disk(move || store.first_keyed(keys, 1).map_err(Error::into_fault)).await?.is_empty())
         }
         WorkflowCall::Queues(since_ms) => {
-            let (node_state, kept_ms) = (local.node_state.clone(), local.node_state.clock.wall_ms().saturating_sub(since_ms));
+            let (node_state, kept_ms) =
+                (local.node_state.clone(), local.node_state.clock.wall_ms().saturating_sub(since_ms));
             let in_use = move |machine: &moso_queue::Machine| {
                 machine.queues_in_use(since_ms.min(node_state.kept_since_ms(machine, kept_ms)))
             };

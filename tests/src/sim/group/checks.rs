@@ -32,6 +32,7 @@ pub(super) fn check_order(
     let better = machine.jobs().from(0).find(|job| {
         let key = &machine.classes().get(job.class).key;
         waits(job.seq).is_some()
+            && !machine.task(job.task).is_some_and(|task| machine.may_have_expired(task))
             && queues.contains(&key.queue)
             && (key.share, Reverse(job.priority)) < worst
             && offer.fits(key)

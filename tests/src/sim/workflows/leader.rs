@@ -73,8 +73,7 @@ fn notify(env: &mut Env, oracle: &mut Oracle, notices: &Notices) -> Vec<Update> 
 
 fn forget(oracle: &Oracle) -> Option<Update> {
     let machine = oracle.machine();
-    let old =
-        oracle.rows().range(rows::by_end("", 0, 0)..rows::by_end("", machine.before_ms(KEPT_MS), 0));
+    let old = oracle.rows().range(rows::by_end("", 0, 0)..rows::by_end("", machine.before_ms(KEPT_MS), 0));
     // In weeks, notifications would have arrived.
     let old = old.map(|(key, _)| rows::end_of(key)).filter(|(_, task)| machine.notices(*task).is_none());
     let ended: Vec<_> = old.filter_map(|(ms, task)| Some((oracle.workflow(task)?.workflow?.workflow, ms))).collect();

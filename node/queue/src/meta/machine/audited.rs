@@ -3,9 +3,9 @@
 use super::{Key, MetaMachine, Object, Refusal, check, limits};
 use crate::meta::AuditEvent;
 use crate::meta::audit::Kept;
-use moso_proto::{Code, level};
 use moso_proto::object::{Setting, kind};
 use moso_proto::setting::{self, Schema};
+use moso_proto::{Code, level};
 
 /// Kind in the reply to [`MetaMachine::record_events`].
 const AUDIT_KIND: &str = "audit";
