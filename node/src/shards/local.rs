@@ -90,15 +90,18 @@ impl LocalShards {
         let start = Instant::now();
         let (reply, answer) = oneshot::channel();
         self.request(shard, Request::Command { bytes: bytes.clone(), reply })?;
-        let mut reply = in_time(answer, COMMAND_TIMEOUT, shard).await??;
+        let mut reply = in_time(answer, COMMAND_TIMEOUT, shard).await?.map_err(|fault| self.with_clocks(fault))?;
         self.whole.record(start.elapsed());
         self.accept_repeats(shard, &bytes, &mut reply);
-        if let Reply::Refused(refusal) = &mut reply
-            && refusal.message.ends_with(CHECK_CLOCKS)
-        {
-            refusal.message = format!("{}. {}", refusal.message, self.node_state.about_clocks());
-        }
         Ok(reply)
+    }
+
+    /// Adds what this node knows about clocks to a refusal for which one may be to blame.
+    fn with_clocks(&self, mut fault: Fault) -> Fault {
+        if fault.message.ends_with(CHECK_CLOCKS) {
+            fault.message = format!("{}. {}", fault.message, self.node_state.about_clocks());
+        }
+        fault
     }
 
     /// Refuses commands too large for a log entry, and submissions while the disk is nearly full. Results and leases

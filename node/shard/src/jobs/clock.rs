@@ -64,7 +64,7 @@ impl ShardClock {
 
     fn follow(&mut self, machine: &Machine, wall_ms: u64) {
         if self.time_ms.saturating_sub(wall_ms) <= JUMP_MS {
-            if wall_ms.saturating_sub(self.time_ms) > JUMP_MS {
+            if machine.level() >= CLOCKS && wall_ms.saturating_sub(self.time_ms) > JUMP_MS {
                 self.leap = Some(self.time_ms..wall_ms);
             }
             self.time_ms = self.time_ms.max(wall_ms);
