@@ -80,6 +80,14 @@ pub fn upgrade(world: &mut World) -> Check {
     crash(world, &(0..world.nodes.len()).collect::<Vec<_>>())
 }
 
+/// Whether a task waits to be closed because a leap has skipped its expiry date, which has really passed.
+pub fn are_in_doubt(world: &World) -> bool {
+    let machines = world.watch.oracles.values().map(|oracle| oracle.machine());
+    machines.filter(|machine| machine.has_leapt_lately()).any(|machine| {
+        machine.tasks_from(0).any(|task| task.expired(world.env.client_wall_ms()) && machine.may_have_expired(task))
+    })
+}
+
 /// Checks the time of an entry, which `machine` is about to apply.
 pub fn check_time(env: &mut Env, machine: &Machine, time_ms: u64) -> Check {
     let before_ms = machine.now_ms();

@@ -136,6 +136,7 @@ impl World {
 
     /// Ends the run once all work is done, after checking the final state.
     fn settle(&mut self, calm_ms: u64) -> Check {
+        let calm_ms = if clocks::are_in_doubt(self) { self.env.now_ms } else { calm_ms };
         let took_ms = self.env.now_ms - calm_ms;
         if let Err(detail) = self.settled() {
             ensure_that!("all work gets done", took_ms <= SETTLE_MS, "{detail}");
