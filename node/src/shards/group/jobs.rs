@@ -17,6 +17,7 @@ use crate::shards::snapshot::Loaded;
 use moso_proto::{level, setting};
 use moso_queue::command::{Command, JobResult, Reply, is_submission};
 use moso_queue::meta::MetaView;
+use moso_queue::meta::limits::DAY_MS;
 use moso_queue::ready::Popped;
 use moso_queue::{Fault, Machine};
 use moso_shard::ConfState;
@@ -57,6 +58,7 @@ pub struct JobShard {
     stages: Stages,
     quotas: ShardQuotas,
     outcomes: Outcomes,
+    lead: super::jumps::Lead,
 }
 
 impl Kind for JobShard {
@@ -127,6 +129,9 @@ impl Kind for JobShard {
         for (queue, share, state, jobs) in events.outcomes.drain(..) {
             group.kind.outcomes.add(queue, share, state, jobs);
         }
+        if let Some(jump) = events.jump.take() {
+            super::jumps::log_jump(group.shard, jump, cx.node_state.node);
+        }
         if !events.signals.is_empty() {
             cx.outbound.signals(group.shard, events.signals.drain(..));
         }
@@ -135,7 +140,7 @@ impl Kind for JobShard {
         if published.as_ref().map(Arc::as_ptr) != current.map(Arc::as_ptr) {
             slot.index.store(current.cloned());
             if published.is_none() {
-                group.kind.quotas.begin(cx.clock.wall_ms());
+                group.kind.quotas.begin(cx.clock.wall_ms(), cx.clock.mono_ms());
             }
             if current.is_some() {
                 slot.leader.store(cx.node_state.node, Ordering::Relaxed);
@@ -150,6 +155,9 @@ impl Kind for JobShard {
         let every = if at == group.kind.usage_at { USAGE_IDLE_MS } else { USAGE_MS };
         if now >= group.kind.usage_ms + every {
             (group.kind.usage_ms, group.kind.usage_at) = (now, at);
+            if leads {
+                group.kind.lead.look(group.raft.core_ref().state(), cx.node_state);
+            }
             group.kind.outcomes.publish(&cx.node_state.meta.load());
             slot.usage.store(Arc::new(match leads {
                 true => usage(group.core().state(), &cx.node_state.meta.load()),
@@ -186,7 +194,9 @@ impl Kind for JobShard {
 
     fn keep_from_day(group: &Group<Self>, node_state: &NodeState) -> u16 {
         let days = node_state.meta.load().setting(&setting::ARCHIVE_DAYS);
-        u64::from(day_of(group.core().state().now_ms())).saturating_sub(days) as u16
+        let machine = group.core().state();
+        // Readers rely on the days before the shard's own time.
+        day_of(node_state.kept_since_ms(machine, days * DAY_MS).min(machine.now_ms().saturating_sub(days * DAY_MS)))
     }
 
     fn loaded(machine: Loaded) -> Option<Machine> {
