@@ -154,9 +154,8 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     background.spawn(crate::cluster::workflows::clean_up(router.clone(), Duration::from_secs(config.panda_upload_s)));
     background.spawn(crate::cluster::usage::run(router.clone()));
     background.spawn(refresh(security));
-    if !config.history.as_os_str().is_empty() {
-        background.spawn(crate::cluster::history::run(config.history.clone(), history));
-    }
+    let history = (!config.history.as_os_str().is_empty())
+        .then(|| crate::cluster::history::History::start(config.history.clone(), history));
     let sessions_here = sessions.clone();
     let services = Services { router, dispatcher, sessions, info, backups, guard, sandboxes, rucio, metrics, clock };
     let ports = Ports::open(&config, listeners, tls, services, &mut background);
@@ -185,6 +184,9 @@ pub async fn run(config: Config, metrics: PrometheusHandle, stop: impl Future<Ou
     // The flusher and the log writer end when the reactors have.
     let joined = tokio::task::spawn_blocking(move || threads.into_iter().for_each(|t| drop(t.join())));
     let _ = joined.await;
+    if let Some(history) = history {
+        history.finish().await;
+    }
     loops.stop().await;
     close(&node_state, &log)?;
     tracing::info!("stopped");

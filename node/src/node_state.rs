@@ -3,6 +3,7 @@
 //! without locks.
 
 mod elsewhere;
+pub mod ends;
 pub mod inbox;
 pub mod live;
 pub mod offers;
@@ -19,6 +20,7 @@ pub mod waiting;
 use crate::model::clock::Clock;
 use crate::model::hints::{ShardStatus, Usage};
 use crate::net::notifier::Notifier;
+use crate::node_state::ends::Ends;
 use crate::node_state::inbox::Inbox;
 use crate::node_state::live::LiveJobs;
 use crate::node_state::offers::{Offers, Workers};
@@ -153,6 +155,8 @@ pub struct NodeState {
     /// Usage of the whole cluster.
     pub usage: ArcSwap<Usage>,
     pub live: LiveJobs,
+    /// Ended jobs on their way to the history.
+    pub ends: Arc<Ends>,
     /// Latest reports from all other nodes.
     pub hints: ArcSwap<BTreeMap<u32, Arc<NodeReport>>>,
     pub clock: Clock,
@@ -197,6 +201,7 @@ impl NodeState {
             order: Default::default(),
             usage: Default::default(),
             live: Default::default(),
+            ends: Default::default(),
             hints: Default::default(),
             clock,
             times: Default::default(),

@@ -1,73 +1,226 @@
-//! The history has each job that ended once, also if the node that writes it is killed or replaced meanwhile.
+//! The history has each end of a job once, whatever happens to the nodes, and wherever it is copied.
 
-use crate::common::{self, Cluster, Run, eventually, program, report, result, take, until};
-use moso_client::v1::{Outcome, Selector};
+use crate::common::{self, Cluster, Program, Run, http, program, report, result, take, until};
+use crate::data::{server, stores};
+use moso_client::v1::{AgainRequest, JobView, Outcome, Selector};
 use moso_local::LocalOptions;
+use moso_parquet::{Day, Layout, Reader, Row};
+use moso_proto::ShardId;
+use moso_proto::history::day_folder;
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::process::Command;
 
-/// Enough for a write of some seconds.
-const JOBS: u32 = 30_000;
-/// Jobs that a worker takes at a time.
-const BATCH: usize = 1_000;
+const JOBS: u32 = 500;
+/// The first of January 2020, a day that is closed.
+const LONG_AGO_MS: u64 = 1_577_836_800_000;
 
-async fn finish(cluster: &Cluster, jobs: u32) {
-    cluster.submit_array(common::task("Q"), jobs).await;
+/// Jobs, and how often each is there.
+type Counts = BTreeMap<u64, u64>;
+
+/// Lets new jobs finish, and notes them.
+async fn finish(cluster: &Cluster, ended: &mut Counts) {
+    cluster.submit_array(common::task("Q"), JOBS).await;
     let mut session = cluster.session("w").await;
-    for _ in 0..jobs as usize / BATCH {
-        let leases = take(&mut session, "Q", BATCH).await;
-        report(&mut session, leases.iter().map(|lease| result(lease, Outcome::Finished)).collect()).await;
-    }
+    let leases = take(&mut session, "Q", JOBS as usize).await;
+    report(&mut session, leases.iter().map(|lease| result(lease, Outcome::Finished)).collect()).await;
     session.close().await.unwrap();
+    leases.iter().for_each(|lease| *ended.entry(lease.job_id).or_default() += 1);
 }
 
-/// The files that are being written, by the node that writes them.
-fn unfinished(folder: &Path) -> Vec<u32> {
-    let list = |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    let files = list(folder).flat_map(|day| list(&day).collect::<Vec<_>>());
-    files.filter_map(|file| file.extension()?.to_str()?.strip_prefix("unfinished-")?.parse().ok()).collect()
+fn list(folder: &Path) -> Vec<PathBuf> {
+    std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
-/// Jobs in the history, and how often each is there.
-async fn in_files(folder: &Path) -> BTreeMap<u64, u64> {
+/// What `FOLDER/*/*.parquet` stands for.
+fn files(folder: &Path) -> Vec<PathBuf> {
+    let all = list(folder).into_iter().flat_map(|day| list(&day));
+    all.filter(|file| file.extension().is_some_and(|end| end == "parquet")).collect()
+}
+
+/// `None`: a file has gone meanwhile.
+fn by_pattern(folder: &Path) -> Option<Counts> {
+    let mut counts = Counts::new();
+    for file in files(folder) {
+        let reader = Reader::open(&file).ok()?;
+        for row in (0..reader.groups()).flat_map(|group| reader.rows(group, &mut || Ok(())).unwrap()) {
+            *counts.entry(row.key().0 as u64).or_default() += 1;
+        }
+    }
+    Some(counts)
+}
+
+fn history(location: impl AsRef<std::ffi::OsStr>, words: &[&str]) -> Command {
     let mut command = Command::new(program("moso"));
-    command.args(["history", "--by", "job", "--limit", "1000000", "--output", "json", "--folder"]).arg(folder);
-    let read: Run = common::run(&mut command).await;
-    let row = |row: &serde_json::Value| (row["job"].as_str().unwrap().parse().unwrap(), row["jobs"].as_u64().unwrap());
-    read.json().as_array().unwrap().iter().map(row).collect()
+    command.args(["history", "--output", "json", "--folder"]).arg(location).args(words);
+    command
 }
 
-/// Waits until the files have what the cluster's archive has. Nothing ends meanwhile that would have them written
-/// again.
-async fn compare(cluster: &Cluster, folder: &Path) {
-    let all = cluster.list(Selector { queue: "Q".into(), ..Selector::default() }, 10_000).await;
-    let archive: BTreeMap<u64, u64> = all.iter().map(|job| (job.job_id, 1)).collect();
-    until("the history has the archive's jobs, and each once", async || in_files(folder).await == archive).await;
+async fn wait_for(folder: &Path, ended: &Counts) {
+    until("the files have each end once", async || by_pattern(folder).as_ref() == Some(ended)).await;
+    let read = common::run(&mut history(folder, &["--by", "job", "--limit", "1000000"])).await.json();
+    let row = |row: &serde_json::Value| (row["job"].as_str().unwrap().parse().unwrap(), row["jobs"].as_u64().unwrap());
+    assert!(read.as_array().unwrap().iter().map(row).collect::<Counts>() == *ended);
+}
+
+async fn folder_of(cluster: &Cluster) -> PathBuf {
+    cluster.client.cluster().await.unwrap().history.into()
+}
+
+/// Adds a part with these jobs of two shards to a closed day.
+fn plant(folder: &Path, jobs: Range<u64>) {
+    let mut rows = Vec::new();
+    for n in jobs {
+        let job_id = ShardId(n as u16 % 2 + 1).id(n);
+        Row::push(
+            &mut rows,
+            &JobView { job_id, ended_ms: LONG_AGO_MS + n, state: "finished".into(), ..JobView::default() },
+        );
+    }
+    Day::new(folder.join(day_folder(LONG_AGO_MS)), 9).add(&mut rows, Layout::Parts, &mut || Ok(())).unwrap();
+}
+
+/// `PATH` with DuckDB's program.
+async fn duckdb() -> String {
+    // The first call installs it.
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("duckdb");
+    let folder = Program::start(Command::new("bash").arg(script)).end_within(Duration::from_secs(300)).await;
+    assert_eq!(folder.code, Some(0), "{folder:?}");
+    format!("{}:{}", folder.stdout.trim(), std::env::var("PATH").unwrap())
+}
+
+const COUNT: [&str; 2] = ["--query", "SELECT count(*) AS ends, count(DISTINCT job) AS jobs, max(day) AS day FROM jobs"];
+
+fn counted(jobs: u64) -> serde_json::Value {
+    serde_json::json!([{ "ends": jobs, "jobs": jobs, "day": "2020-01-01" }])
 }
 
 #[tokio::test]
 async fn each_job_is_in_the_history_once_whoever_writes_it() {
-    let options = LocalOptions { shards: 1, ..LocalOptions::default() };
-    let mut cluster = Cluster::start_with(options).await;
+    let (mut cluster, mut ended) = (Cluster::start_older(7).await, Counts::new());
     cluster.queue("Q").await;
-    let folder = PathBuf::from(cluster.client.cluster().await.unwrap().history);
-    let writer = async || eventually("a node writes", async || unfinished(&folder).pop()).await;
+    let folder = folder_of(&cluster).await;
+    let has_parts = || files(&folder).iter().any(|file| file.to_string_lossy().contains("/part-"));
+    for node in 1..=3 {
+        finish(&cluster, &mut ended).await;
+        if node == 3 {
+            wait_for(&folder, &ended).await;
+            assert!(!has_parts(), "an older node would repeat their jobs");
+        }
+        cluster.upgrade(node).await;
+    }
+    cluster.has_steps().await;
 
-    finish(&cluster, JOBS).await;
-    let node = writer().await;
-    // The writing node is paused while another node leads and writes. Then it resumes its write.
-    cluster.nodes.pause(node).unwrap();
-    finish(&cluster, BATCH as u32).await;
-    let others = async || in_files(&folder).await.len() == JOBS as usize + BATCH;
-    until("another node has written all", others).await;
-    cluster.nodes.resume(node).unwrap();
-    until("the first one has ended its write", async || !unfinished(&folder).contains(&node)).await;
-    compare(&cluster, &folder).await;
+    // Whichever node leads these jobs' shard has them in memory when it stalls or is killed, or when another does.
+    finish(&cluster, &mut ended).await;
+    cluster.nodes.pause(1).unwrap();
+    wait_for(&folder, &ended).await;
+    cluster.nodes.resume(1).unwrap();
+    for node in 1..=3 {
+        finish(&cluster, &mut ended).await;
+        cluster.kill_and_restart(node).await;
+    }
+    wait_for(&folder, &ended).await;
+    assert!(has_parts());
+    cluster.nodes.stop().await.unwrap();
+    assert!(by_pattern(&folder) == Some(ended));
+}
 
-    finish(&cluster, BATCH as u32).await;
-    let node = writer().await;
-    cluster.kill_and_restart(node).await;
-    compare(&cluster, &folder).await;
-    until("no part of a file is left", async || unfinished(&folder).is_empty()).await;
+#[tokio::test]
+async fn neither_a_retry_nor_a_restore_takes_rows_away() {
+    let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 64, ..LocalOptions::default() }).await;
+    cluster.has_steps().await;
+    cluster.queue("Q").await;
+    let (folder, backup, mut ended) = (folder_of(&cluster).await, cluster.nodes.folder().join("backup"), Counts::new());
+    for _ in 0..8 {
+        finish(&cluster, &mut ended).await;
+    }
+    wait_for(&folder, &ended).await;
+    let mut create = Command::new(program("moso"));
+    create.args(["--connect", &cluster.nodes.addrs()[0], "backup", "create", "--output", "json"]).arg(&backup);
+    common::run(&mut create).await.json();
+
+    let job = cluster.submit_one(moso_client::v1::TaskSpec { retry: common::retry(1, 0), ..common::task("Q") }).await;
+    let mut session = cluster.session("w").await;
+    let lease = common::take_one(&mut session, "Q").await;
+    report(&mut session, vec![common::failure(&lease, 7, "no disk")]).await;
+    let selector = Some(Selector { tasks: vec![cluster.job(job).await.task_id], ..Selector::default() });
+    cluster.client.again(AgainRequest { selector, ..AgainRequest::default() }).await.unwrap();
+    let lease = common::take_one(&mut session, "Q").await;
+    report(&mut session, vec![result(&lease, Outcome::Finished)]).await;
+    session.close().await.unwrap();
+    ended.insert(job, 2);
+    assert!(cluster.nodes.stop_node(1).await.unwrap());
+    assert!(by_pattern(&folder).as_ref() == Some(&ended), "a node that stops writes its last jobs");
+    let before: Vec<_> = files(&folder).into_iter().map(|file| (std::fs::read(&file).unwrap(), file)).collect();
+
+    std::fs::remove_dir_all(cluster.nodes.data(1)).unwrap();
+    let mut restore = Command::new(program("moso-node"));
+    restore.arg("restore").arg("--backup").arg(&backup).arg("--config").arg(cluster.nodes.config(1));
+    let restored = common::run(&mut restore).await;
+    assert_eq!(restored.code, Some(0), "{restored:?}");
+    cluster.nodes.restart(1).await.unwrap();
+    finish(&cluster, &mut ended).await;
+    wait_for(&folder, &ended).await;
+    // Only a merge, after midnight, takes a file away.
+    assert!(before.iter().all(|(bytes, file)| std::fs::read(file).map_or(true, |now| now == *bytes)));
+    for path in [vec![folder.clone()], list(&folder), files(&folder)].concat() {
+        assert_eq!(path.metadata().unwrap().mode() & 0o027, 0, "{}", path.display());
+    }
+}
+
+#[tokio::test]
+async fn duckdb_counts_right_while_nodes_merge_a_closed_day() {
+    const PARTS: u64 = 50;
+    let path = duckdb().await;
+    let mut nodes = moso_local::LocalCluster::prepare(LocalOptions { shards: 1, ..LocalOptions::default() }).unwrap();
+    let folder = nodes.data(1).with_file_name("history");
+    (0..PARTS).for_each(|n| plant(&folder, n * 5..(n + 1) * 5));
+    nodes.start_nodes().await.unwrap();
+    until("the parts are merged", async || {
+        let is_merged = files(&folder).len() == 1;
+        assert_eq!(common::run(history(&folder, &COUNT).env("PATH", &path)).await.json(), counted(PARTS * 5));
+        is_merged
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn duckdb_finds_each_job_once_in_a_bucket_that_several_folders_are_copied_to() {
+    let (path, python) = (duckdb().await, stores().await);
+    let (_s3, port) = server(&python, &["s3"]).await;
+    let address = format!("127.0.0.1:{port}");
+    assert_eq!(http::request(&address, "PUT", "/bucket", &[], b"").await.code, 200);
+    let run = async |mut command: Command| -> Run {
+        command.envs([("MOSO_AWS_ACCESS_KEY_ID", "key"), ("MOSO_AWS_SECRET_ACCESS_KEY", "secret"), ("PATH", &path)]);
+        common::run(command.env("MOSO_AWS_ENDPOINT_URL", format!("http://{address}"))).await
+    };
+    let bucket = "s3://bucket/history";
+    let copy = async |folder: &Path| run(history(folder, &["--copy", bucket])).await.json()["copied"].as_u64().unwrap();
+    let count = async || run(history(bucket, &COUNT)).await.json();
+    run(history(bucket, &COUNT)).await.refused(&["no files"]);
+
+    let [one, two] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (one, two) = (one.path(), two.path());
+    plant(one, 0..100);
+    plant(two, 50..150);
+    assert_eq!([copy(one).await, copy(two).await, copy(one).await, copy(one).await], [2, 2, 0, 0]);
+    assert_eq!(count().await, counted(150));
+
+    plant(one, 150..151);
+    moso_parquet::merge(&list(one)[0], 9, &mut || Ok(())).unwrap();
+    assert_eq!([copy(one).await, copy(one).await, copy(two).await], [1, 0, 0]);
+    assert_eq!(count().await, counted(151));
+
+    // What the bucket loses comes back, although these days have been compared.
+    let delete = "import boto3, sys
+s3 = boto3.client('s3', endpoint_url=sys.argv[1], aws_access_key_id='key', aws_secret_access_key='secret')
+s3.delete_object(Bucket='bucket', Key='history/day=2020-01-01/shard-1.parquet')";
+    let deleted = common::run(Command::new(&python).args(["-c", delete, &format!("http://{address}")])).await;
+    assert_eq!(deleted.code, Some(0), "{deleted:?}");
+    assert_eq!([copy(two).await, copy(one).await], [1, 1]);
+    assert_eq!(count().await, counted(151));
 }

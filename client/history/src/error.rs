@@ -38,6 +38,14 @@ impl Error {
         move |error| Error::Io { what: what.to_string(), error }
     }
 
+    /// For errors of `moso-parquet`, which name their file.
+    pub(crate) fn of_files(error: io::Error) -> Error {
+        match error.kind() {
+            io::ErrorKind::InvalidData => Error::damaged(error),
+            _ => Error::Io { what: "the history".into(), error },
+        }
+    }
+
     pub(crate) fn damaged(error: impl Display) -> Error {
         Error::Damaged(error.to_string())
     }

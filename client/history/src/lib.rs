@@ -35,6 +35,7 @@
 #![warn(missing_docs)]
 
 mod column;
+mod copy;
 mod error;
 mod export;
 mod files;
@@ -44,6 +45,7 @@ mod source;
 mod time;
 
 pub use error::{Error, Result};
+pub use files::Snapshot;
 pub use query::{Group, Query, Sum};
 pub use source::History;
 pub use time::{DAY, HOUR, period_name};

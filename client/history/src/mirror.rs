@@ -1,14 +1,16 @@
-//! Copies the history's files to a bucket and back.
+//! The history's files in a bucket.
 
 use crate::error::{Error, Result};
 use crate::files;
-use crate::time::unix_ms;
 use moso_data::Location;
 use moso_data::storage::s3::{Bucket, Object};
-use moso_proto::history::{DAY_PREFIX, day_folder};
-use std::collections::HashMap;
+use moso_proto::history::{DAY_PREFIX, EXTENSION, day_folder};
+use std::collections::BTreeMap;
 use std::path::Path;
 use tempfile::TempDir;
+
+/// Objects by their names below the history's prefix, such as `day=2030-01-31/shard-7.parquet`.
+pub type Objects = BTreeMap<String, Object>;
 
 /// A history in a bucket.
 pub struct Remote {
@@ -26,28 +28,44 @@ impl Remote {
         Ok(Remote { bucket: Bucket::open(&bucket)?, prefix })
     }
 
-    /// The files of the day of this Unix time and of later days, by their names below the prefix.
-    async fn objects(&self, from_ms: u64) -> Result<HashMap<String, Object>> {
-        let found = self.bucket.list_after(&self.prefix, &format!("{}{}", self.prefix, day_folder(from_ms))).await?;
+    /// The files of the day of this Unix time and of later days.
+    pub async fn objects(&self, from_ms: u64) -> Result<Objects> {
+        self.list("", &day_folder(from_ms)).await
+    }
+
+    /// The objects whose names begin with `start` and sort after `after`.
+    pub async fn list(&self, start: &str, after: &str) -> Result<Objects> {
+        let after = if after.is_empty() { String::new() } else { self.key(after) };
+        let found = self.bucket.list_after(&self.key(start), &after).await?;
         // The server's spelling of the prefix may differ, but not its number of parts.
         let depth = self.prefix.matches('/').count();
         let named = |object: Object| Some((object.key.splitn(depth + 1, '/').nth(depth)?.to_owned(), object));
-        Ok(found.into_iter().filter_map(named).filter(|(name, _)| name.starts_with(DAY_PREFIX)).collect())
+        let is_wanted = |name: &str| match name.split('/').collect::<Vec<_>>()[..] {
+            [day, file] => {
+                day.starts_with(DAY_PREFIX) && file.rsplit_once('.').is_some_and(|(_, end)| end == EXTENSION)
+            }
+            _ => name == start,
+        };
+        Ok(found.into_iter().filter_map(named).filter(|(name, _)| is_wanted(name)).collect())
     }
 
-    /// Copies the files of a folder that the bucket lacks, or has in an older version. Returns their number.
-    pub async fn update_from(&self, folder: &Path) -> Result<usize> {
-        let (there, mut copied) = (self.objects(0).await?, 0);
-        for file in files::since(folder, 0)? {
-            let name = file.strip_prefix(folder).unwrap_or(&file).to_string_lossy();
-            let found = file.metadata().and_then(|found| Ok((found.len(), unix_ms(found.modified()?) as i64)));
-            let (bytes, written_ms) = found.map_err(Error::io(file.display()))?;
-            if !there.get(&*name).is_some_and(|object| object.bytes == bytes && object.written_ms >= written_ms) {
-                self.bucket.put(&file, &format!("{}{name}", self.prefix)).await?;
-                copied += 1;
-            }
-        }
-        Ok(copied)
+    /// Copies an object to its place in a folder.
+    pub async fn fetch(&self, name: &str, folder: &Path) -> Result<()> {
+        let file = folder.join(name);
+        std::fs::create_dir_all(file.parent().unwrap_or(&file)).map_err(Error::io(file.display()))?;
+        // A query may read the file meanwhile.
+        let partial = file.with_extension("part");
+        self.bucket.fetch(&self.key(name), &partial).await?;
+        std::fs::rename(partial, &file).map_err(Error::io(file.display()))
+    }
+
+    /// Copies a file of a folder to its place in the bucket.
+    pub async fn put(&self, name: &str, folder: &Path) -> Result<()> {
+        Ok(self.bucket.put(&folder.join(name), &self.key(name)).await?)
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
     }
 }
 
@@ -55,33 +73,31 @@ impl Remote {
 pub struct Mirror {
     remote: Remote,
     folder: TempDir,
-    /// The objects that are in the folder, by their names there.
-    known: HashMap<String, Object>,
+    /// The objects that are in the folder.
+    known: Objects,
 }
 
 impl Mirror {
     pub fn new(remote: Remote) -> Result<Mirror> {
-        let folder = tempfile::tempdir().map_err(Error::io("cannot create a temporary folder"))?;
-        Ok(Mirror { remote, folder, known: HashMap::new() })
+        Ok(Mirror { remote, folder: files::temporary()?, known: Objects::new() })
     }
 
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Fetches the new and changed files of the day of this Unix time and of later days.
+    /// Fetches the new and changed files of the day of this Unix time and of later days, and removes deleted ones.
     pub async fn refresh(&mut self, from_ms: u64) -> Result<()> {
-        for (name, object) in self.remote.objects(from_ms).await? {
-            if self.known.get(&name) == Some(&object) {
-                continue;
+        let objects = self.remote.objects(from_ms).await?;
+        for (name, object) in &objects {
+            if self.known.get(name) != Some(object) {
+                self.remote.fetch(name, self.folder.path()).await?;
+                self.known.insert(name.clone(), object.clone());
             }
-            let file = self.folder().join(&name);
-            std::fs::create_dir_all(file.parent().unwrap_or(&file)).map_err(Error::io(file.display()))?;
-            // A query may read the file meanwhile.
-            let partial = file.with_extension("part");
-            self.remote.bucket.fetch(&format!("{}{name}", self.remote.prefix), &partial).await?;
-            std::fs::rename(partial, &file).map_err(Error::io(file.display()))?;
-            self.known.insert(name, object);
+        }
+        for (name, _) in self.known.extract_if(day_folder(from_ms).., |name, _| !objects.contains_key(name)) {
+            let file = self.folder.path().join(name);
+            std::fs::remove_file(&file).map_err(Error::io(file.display()))?;
         }
         Ok(())
     }

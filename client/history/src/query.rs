@@ -4,12 +4,12 @@ use crate::column::Column;
 use crate::error::{Error, Result};
 use crate::files;
 use crate::time::{DAY, unix_ms};
+use moso_parquet::Entry;
 use moso_proto::JobState;
 use moso_proto::history::column;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
@@ -118,21 +118,20 @@ impl Query {
     pub fn run(&self, folder: &Path) -> Result<Vec<Group>> {
         self.check_conditions()?;
         let from_ms = self.begins_ms();
-        let (files, next) = (files::since(folder, from_ms)?, AtomicUsize::new(0));
+        let (days, next) = (files::days(folder, from_ms)?, AtomicUsize::new(0));
         let work = || {
             let mut sums = Sums::new();
-            while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-                self.add_file(file, from_ms, &mut sums).map_err(|error| match error {
-                    Error::Damaged(why) => Error::Damaged(format!("{}: {why}", file.display())),
-                    error => error,
-                })?;
+            while let Some(day) = days.get(next.fetch_add(1, Ordering::Relaxed)) {
+                let of_day = files::read_day(day, |files| self.sum_day(day, files, from_ms))?;
+                of_day.into_iter().for_each(|(group, sum)| sums.entry(group).or_default().add(&sum));
+                check_size(&sums)?;
             }
             Result::Ok(sums)
         };
         let mut total = Sums::new();
         std::thread::scope(|scope| {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
-            let threads: Vec<_> = (0..cores.min(files.len())).map(|_| scope.spawn(work)).collect();
+            let threads: Vec<_> = (0..cores.min(days.len())).map(|_| scope.spawn(work)).collect();
             // The decoders of `parquet` panic on some damaged pages.
             let ended: Vec<_> = threads.into_iter().map(|thread| thread.join()).collect();
             for sums in ended {
@@ -151,21 +150,25 @@ impl Query {
         unix_ms(SystemTime::now()).saturating_sub(u64::try_from(self.since.as_millis()).unwrap_or(u64::MAX))
     }
 
+    fn sum_day(&self, day: &Path, files: &[Entry], from_ms: u64) -> Result<Sums> {
+        let mut sums = Sums::new();
+        for path in files.iter().map(|file| day.join(&file.name)) {
+            self.add_file(&path, from_ms, &mut sums).map_err(|error| match error {
+                Error::Damaged(why) => Error::Damaged(format!("{}: {why}", path.display())),
+                error => error,
+            })?;
+        }
+        Ok(sums)
+    }
+
     fn add_file(&self, path: &Path, from_ms: u64, sums: &mut Sums) -> Result<()> {
-        let file = match File::open(path) {
-            // Old days may be deleted at any time.
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            file => file.map_err(Error::io(path.display()))?,
-        };
+        let file = File::open(path).map_err(Error::io(path.display()))?;
         let reader = SerializedFileReader::new(file).map_err(Error::damaged)?;
         let schema = reader.metadata().file_metadata().schema_descr_ptr();
         for number in 0..reader.num_row_groups() {
             let group = reader.get_row_group(number).map_err(Error::damaged)?;
             self.add_group(|name| Column::read(&*group, &schema, name), from_ms, sums)?;
-            if sums.len() > GROUPS_MAX {
-                let help = format!("there are more than {GROUPS_MAX} groups: choose columns with fewer values");
-                return Err(Error::Invalid(help));
-            }
+            check_size(sums)?;
         }
         Ok(())
     }
@@ -213,6 +216,15 @@ impl Query {
         }
         Ok(())
     }
+}
+
+fn check_size(sums: &Sums) -> Result<()> {
+    if sums.len() > GROUPS_MAX {
+        return Err(Error::Invalid(format!(
+            "there are more than {GROUPS_MAX} groups: choose columns with fewer values"
+        )));
+    }
+    Ok(())
 }
 
 /// Numbers the groups of rows that are alike in all columns. Returns the group of each row, and a row of each group.

@@ -1,10 +1,11 @@
 //! Where a history is: in a folder of this machine, or in a bucket.
 
+use crate::copy;
 use crate::error::{Error, Result};
+use crate::files::{Snapshot, blocking};
 use crate::mirror::{Mirror, Remote};
 use crate::query::{Group, Query};
 use moso_client::Client;
-use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
 
@@ -53,8 +54,7 @@ impl History {
     pub async fn sum(&self, query: &Query) -> Result<Vec<Group>> {
         self.fetch(query).await?;
         let (query, folder) = (query.clone(), self.folder.clone());
-        let summed = tokio::task::spawn_blocking(move || query.run(&folder)).await;
-        summed.map_err(io::Error::other).map_err(Error::io("the query was cut off"))?
+        blocking(move || query.run(&folder)).await
     }
 
     /// Brings the new and changed files that a query needs from the bucket to the [`folder`](Self::folder).
@@ -68,13 +68,25 @@ impl History {
         }
     }
 
-    /// Copies the files that `s3://BUCKET/KEY` lacks, or has in an older version. Returns their number.
+    /// All files as they are now, for a program that needs them to stay so while it reads. It is valid for as long as
+    /// this history is neither fetched again nor dropped.
+    ///
+    /// # Errors
+    /// If the files cannot be read, or the temporary folder cannot be written.
+    pub async fn snapshot(&self) -> Result<Snapshot> {
+        self.fetch(&Query::default().since(std::time::Duration::MAX)).await?;
+        let folder = self.folder.clone();
+        blocking(move || Snapshot::of(&folder)).await
+    }
+
+    /// Adds the jobs that `s3://BUCKET/KEY` lacks, and removes none: several folders may be copied to one place.
+    /// Returns the number of files written there.
     ///
     /// # Errors
     /// If a file cannot be read, or the bucket cannot be written.
     pub async fn copy_to(&self, bucket: &str) -> Result<usize> {
         let remote = Remote::open(bucket)?;
         self.fetch(&Query::default().since(std::time::Duration::MAX)).await?;
-        remote.update_from(&self.folder).await
+        copy::run(&self.folder, &remote).await
     }
 }

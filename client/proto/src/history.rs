@@ -1,7 +1,7 @@
 //! The layout of the history: Parquet files with a row for each end of a job, which nodes write and `moso-history`
 //! reads.
 //!
-//! There is one file for each day (UTC) and shard, such as `day=2030-01-31/shard-7.parquet`.
+//! There is a folder for each day (UTC), such as `day=2030-01-31`. `moso-parquet` describes the files in it.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -19,7 +19,7 @@ pub fn day_folder(ms: u64) -> String {
     format!("{DAY_PREFIX}{}", &time.to_string()[..10])
 }
 
-/// The name of a shard's file in a day's folder.
+/// The name of the file that has one shard's jobs, in a bucket or below feature level 8.
 pub fn shard_file(shard: u16) -> String {
     format!("shard-{shard}.{EXTENSION}")
 }

@@ -283,6 +283,7 @@ impl<K: Kind> Group<K> {
 
     fn role_changed(&mut self, role: Role, node_state: &NodeState) {
         self.kind.role_changed();
+        self.store.set_leads(matches!(role, Role::Leader { .. }), self.shard, &node_state.ends);
         let leader = match role {
             Role::Leader { .. } => 0,
             Role::Follower { leader, .. } => leader.map_or(0, node_of),

@@ -22,7 +22,6 @@
 pub mod damaged;
 pub mod disk;
 pub mod folders;
-pub mod history;
 pub mod identity;
 pub mod keys;
 pub mod log;

@@ -2,7 +2,8 @@
 
 use anyhow::Result;
 use moso_node::model::clock::day_of;
-use moso_node::store::history;
+use moso_parquet::{Day, Layout, Row};
+use moso_proto::history::day_folder;
 use moso_proto::v1::{ErrorPair, JobView, Needs};
 use moso_proto::{JobState, ShardId};
 use rand::rngs::SmallRng;
@@ -59,8 +60,12 @@ pub fn run(options: &Options) -> Result<()> {
             }
             let shard = (number % u64::from(options.shards)) as u16 + 1;
             let day = day_of(now_ms) - (number / u64::from(options.shards)) as u16;
-            let mut day_jobs = Some(jobs(day, shard, options.jobs / u64::from(options.shards), now_ms));
-            history::write(&history::path(&options.folder, day, shard), 1, || Ok(day_jobs.take().unwrap_or_default()))?;
+            let mut rows = Vec::new();
+            for job in jobs(day, shard, options.jobs / u64::from(options.shards), now_ms) {
+                Row::push(&mut rows, &job);
+            }
+            let folder = options.folder.join(day_folder(u64::from(day) * DAY_MS));
+            Day::new(folder, 1).add(&mut rows, Layout::Shards, &mut || Ok(()))?;
         }
     };
     std::thread::scope(|scope| {

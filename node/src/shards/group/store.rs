@@ -2,11 +2,12 @@
 
 use crate::model::clock::day_of;
 use crate::model::error::Error;
+use crate::node_state::ends::Ends;
 use crate::shards::state_writer::{Outcome, StateWrite, StateWriter};
 use crate::store::keys::EndedKind;
 use crate::store::state::{Applied, StateBatch, StateStore};
 use bytes::Bytes;
-use moso_proto::level;
+use moso_proto::{ShardId, level};
 use moso_queue::unwritten::Record;
 use moso_shard::core::Write;
 use moso_shard::group::{Progress, Store};
@@ -32,6 +33,11 @@ pub trait Records: Machine<Changes: Send> + 'static {
 
     /// Adds the changes to a batch.
     fn put(write: &Write<Self>, batch: &mut StateBatch<'_>);
+
+    /// Number, time and record of the jobs that have ended.
+    fn ended_jobs(_changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
+        &[]
+    }
 }
 
 impl Records for Jobs {
@@ -41,6 +47,10 @@ impl Records for Jobs {
 
     fn bytes(changes: &Self::Changes) -> usize {
         changes.bytes()
+    }
+
+    fn ended_jobs(changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
+        changes.ended_jobs()
     }
 
     fn put(write: &Write<Self>, batch: &mut StateBatch<'_>) {
@@ -93,11 +103,23 @@ pub struct GroupStore {
     stalled: bool,
     /// The last attempt failed because the disk was full.
     full: bool,
+    leads: bool,
+    /// The shard, and where its ended jobs go: while it is led here, and for the next write, which has the rest.
+    ends: Option<(u16, Arc<Ends>)>,
 }
 
 impl GroupStore {
     pub fn new(current: Arc<StateStore>) -> Self {
-        GroupStore { current, write: None, begin_at: None, stalled: false, full: false }
+        GroupStore { current, write: None, begin_at: None, stalled: false, full: false, leads: false, ends: None }
+    }
+
+    /// A leader passes ended jobs on to the history.
+    pub fn set_leads(&mut self, leads: bool, shard: u16, ends: &Arc<Ends>) {
+        self.leads = leads;
+        if leads && ShardId(shard) != ShardId::META {
+            ends.begin(shard);
+            self.ends = Some((shard, ends.clone()));
+        }
     }
 
     pub fn current(&self) -> &Arc<StateStore> {
@@ -140,6 +162,10 @@ impl<M: Records> Store<M> for GroupStore {
     type Error = Error;
 
     fn write(&mut self, write: Write<M>) {
+        if let Some((shard, ends)) = &self.ends {
+            ends.add(*shard, M::ended_jobs(&write.changes));
+        }
+        self.ends.take_if(|_| !self.leads);
         let quick = M::count(&write.changes) <= QUICK_RECORDS && write.log_bytes <= QUICK_BYTES;
         let store = self.current.clone();
         let write = StateWrite::new(move || commit(&store, &write));

@@ -8,8 +8,8 @@ use clap::Args;
 use moso_client::Discovery;
 use moso_history::Query;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
+use tokio::process::Command;
 
 /// Groups that are shown by default: about a screen.
 const GROUPS: usize = 30;
@@ -41,7 +41,7 @@ pub struct History {
     /// Answer this query in SQL about the table `jobs` instead. Needs DuckDB's program `duckdb`.
     #[arg(long = "query", value_name = "SQL", conflicts_with_all = ["by", "only", "since", "limit"])]
     sql: Option<String>,
-    /// Copy new and changed files to a bucket instead, such as s3://BUCKET/history.
+    /// Add the jobs that a bucket lacks to it instead, such as s3://BUCKET/history.
     #[arg(long, value_name = "LOCATION", conflicts_with_all = ["by", "only", "since", "limit", "csv", "sql"])]
     copy: Option<String>,
     /// With --copy: do so again and again, with this pause.
@@ -51,15 +51,18 @@ pub struct History {
 
 impl History {
     pub async fn run(self, cluster: &Discovery, out: &Output) -> Result<()> {
-        let history = match (&self.folder, &self.sql) {
-            // DuckDB reads buckets itself.
-            (Some(location), Some(sql)) => return self.ask_duckdb(location, sql, out),
-            (Some(location), None) => moso_history::History::open(location)?,
-            (None, _) => moso_history::History::of_cluster(&connect::client(cluster).await?).await?,
+        let history = match &self.folder {
+            Some(location) => moso_history::History::open(location)?,
+            None => moso_history::History::of_cluster(&connect::client(cluster).await?).await?,
         };
         match (&self.copy, &self.sql) {
             (Some(bucket), _) => self.copy(&history, bucket, out).await,
-            (_, Some(sql)) => self.ask_duckdb(history.folder(), sql, out),
+            // DuckDB would look for a bucket at Amazon, and fails if a file changes while it reads.
+            (_, Some(sql)) => tokio::select! {
+                answered = async { self.ask_duckdb(history.snapshot().await?.folder(), sql, out).await } => answered,
+                // Ending at once would leave the temporary copies behind.
+                _ = tokio::signal::ctrl_c() => bail!("interrupted"),
+            },
             _ => self.sum(&history, out).await,
         }
     }
@@ -96,7 +99,7 @@ impl History {
         }
     }
 
-    fn ask_duckdb(&self, folder: &Path, sql: &str, out: &Output) -> Result<()> {
+    async fn ask_duckdb(&self, folder: &Path, sql: &str, out: &Output) -> Result<()> {
         let files = folder.join("*/*.parquet").to_string_lossy().replace('\'', "''");
         let format = if self.csv {
             "-csv"
@@ -106,7 +109,7 @@ impl History {
             "-box"
         };
         let view = format!("CREATE VIEW jobs AS SELECT * FROM read_parquet('{files}', union_by_name = true)");
-        let program = Command::new("duckdb").args([format, "-cmd", &view, "-c", sql]).status();
+        let program = Command::new("duckdb").args([format, "-cmd", &view, "-c", sql]).kill_on_drop(true).status().await;
         let ended = program.map_err(|error| {
             Usage(format!("cannot start duckdb, which answers SQL ({error}): install it, or use --by and --where"))
         })?;

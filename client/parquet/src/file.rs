@@ -1,0 +1,215 @@
+//! Writes rows to a Parquet file, and reads them back.
+
+use crate::at;
+use crate::row::Column::{self, Measure, Number, Text, Time};
+use crate::row::{COLUMNS, Key, Row, TEXTS};
+use moso_proto::history::column;
+use parquet::basic::{Compression, Encoding};
+use parquet::column::reader::get_typed_column_reader;
+use parquet::data_type::{ByteArray, ByteArrayType, DataType, Int64Type};
+use parquet::errors::ParquetError;
+use parquet::file::properties::WriterProperties;
+use parquet::file::reader::{FileReader, SerializedFileReader};
+use parquet::file::writer::SerializedFileWriter;
+use parquet::schema::parser::parse_message_type;
+use parquet::schema::types::ColumnPath;
+use std::fs::File;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
+
+/// Maximum rows in a row group, which is in memory until it is written.
+const GROUP_ROWS: usize = 50_000;
+/// Maximum strings passed to the writer at a time.
+const TEXTS_AT_ONCE: usize = 1_024;
+
+static SCHEMA: LazyLock<Arc<parquet::schema::types::Type>> = LazyLock::new(schema);
+
+/// Called after each small piece of work. It may sleep, or end the work with an error.
+pub type Pace<'a> = &'a mut dyn FnMut() -> io::Result<()>;
+
+fn schema() -> Arc<parquet::schema::types::Type> {
+    let field = |(name, column): &(&str, Column)| match column {
+        Number(_) | Measure(_) => format!("REQUIRED INT64 {name};"),
+        Time(_) => format!("OPTIONAL INT64 {name} (TIMESTAMP(MILLIS,true));"),
+        Text(_) => format!("REQUIRED BYTE_ARRAY {name} (STRING);"),
+    };
+    let fields: String = COLUMNS.iter().map(field).collect();
+    Arc::new(parse_message_type(&format!("message job {{ {fields} }}")).expect("the schema is valid"))
+}
+
+fn properties() -> Arc<WriterProperties> {
+    let mut properties = WriterProperties::builder().set_compression(Compression::SNAPPY);
+    for (name, _) in COLUMNS.iter().filter(|(_, column)| matches!(column, Time(_) | Measure(_))) {
+        let column = ColumnPath::from(*name);
+        properties = properties.set_column_dictionary_enabled(column.clone(), false);
+        properties = properties.set_column_encoding(column, Encoding::DELTA_BINARY_PACKED);
+    }
+    Arc::new(properties.build())
+}
+
+/// Keeps the system's errors, which may pass. All others are damage.
+fn of_parquet(error: ParquetError) -> io::Error {
+    let damaged = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
+    match error {
+        ParquetError::External(error) => match error.downcast::<io::Error>() {
+            Ok(error) if error.raw_os_error().is_some() => *error,
+            Ok(error) => damaged(error.to_string()),
+            Err(error) => damaged(error.to_string()),
+        },
+        error => damaged(error.to_string()),
+    }
+}
+
+/// A file that is being written.
+pub(crate) struct Writer {
+    file: SerializedFileWriter<File>,
+    group: Vec<Row>,
+}
+
+impl Writer {
+    pub fn new(file: File) -> io::Result<Writer> {
+        let file = SerializedFileWriter::new(file, SCHEMA.clone(), properties()).map_err(of_parquet)?;
+        Ok(Writer { file, group: Vec::new() })
+    }
+
+    pub fn extend(&mut self, rows: impl IntoIterator<Item = Row>, pace: Pace) -> io::Result<()> {
+        for row in rows {
+            self.group.push(row);
+            if self.group.len() == GROUP_ROWS {
+                self.write_group(pace)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds all rows of another file.
+    pub fn copy(&mut self, path: &Path, pace: Pace) -> io::Result<()> {
+        let reader = Reader::open(path)?;
+        (0..reader.groups()).try_for_each(|group| self.extend(reader.rows(group, pace)?, pace))
+    }
+
+    /// Puts the whole file on disk.
+    pub fn finish(mut self, pace: Pace) -> io::Result<std::fs::Metadata> {
+        if !self.group.is_empty() {
+            self.write_group(pace)?;
+        }
+        let file = self.file.into_inner().map_err(of_parquet)?;
+        file.sync_all()?;
+        file.metadata()
+    }
+
+    fn write_group(&mut self, pace: Pace) -> io::Result<()> {
+        // Sorting puts jobs of the same task next to each other, which compresses better.
+        self.group.sort_unstable_by_key(Row::key);
+        let (rows, mut group) = (&self.group, self.file.next_row_group().map_err(of_parquet)?);
+        let (mut number, mut text) = (0, 0);
+        for (_, column) in &COLUMNS {
+            let mut out = group.next_column().map_err(of_parquet)?.expect("the schema has these columns");
+            if let Text(_) = column {
+                for some in rows.chunks(TEXTS_AT_ONCE) {
+                    let some: Vec<ByteArray> = some.iter().map(|row| row.texts[text].clone()).collect();
+                    out.typed::<ByteArrayType>().write_batch(&some, None, None).map_err(of_parquet)?;
+                }
+                text += 1;
+            } else {
+                let mut numbers: Vec<i64> = rows.iter().map(|row| row.numbers[number]).collect();
+                let mut levels: Option<Vec<i16>> = None;
+                if let Time(_) = column {
+                    levels = Some(numbers.iter().map(|time| i16::from(*time != 0)).collect());
+                    numbers.retain(|time| *time != 0);
+                }
+                out.typed::<Int64Type>().write_batch(&numbers, levels.as_deref(), None).map_err(of_parquet)?;
+                number += 1;
+            }
+            out.close().map_err(of_parquet)?;
+            pace()?;
+        }
+        group.close().map_err(of_parquet)?;
+        self.group.clear();
+        Ok(())
+    }
+}
+
+/// A file of the history. Damage is an error of the kind [`io::ErrorKind::InvalidData`].
+pub struct Reader {
+    file: SerializedFileReader<File>,
+    path: PathBuf,
+}
+
+impl Reader {
+    /// Reads the file's footer.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or is damaged.
+    pub fn open(path: &Path) -> io::Result<Reader> {
+        let file = File::open(path).and_then(|file| decoded(|| SerializedFileReader::new(file)));
+        Ok(Reader { file: file.map_err(at(path))?, path: path.to_owned() })
+    }
+
+    /// The number of row groups.
+    pub fn groups(&self) -> usize {
+        self.file.num_row_groups()
+    }
+
+    /// The rows of a row group.
+    ///
+    /// # Errors
+    /// If the file cannot be read, is damaged, or has other columns, which a copy would lose.
+    pub fn rows(&self, group: usize, pace: Pace) -> io::Result<Vec<Row>> {
+        if self.file.metadata().file_metadata().schema().get_fields() != SCHEMA.get_fields() {
+            let why = "its columns are not those that this version of moso writes";
+            return Err(at(&self.path)(io::Error::new(io::ErrorKind::InvalidData, why)));
+        }
+        let (mut numbers, mut texts) = (Vec::new(), Vec::new());
+        for (name, column) in &COLUMNS {
+            match column {
+                Text(_) => texts.push(self.values::<ByteArrayType>(group, name)?),
+                _ => numbers.push(self.values::<Int64Type>(group, name)?),
+            }
+            pace()?;
+        }
+        let mut rows: Vec<Row> = Vec::with_capacity(numbers[0].len());
+        for row in 0..numbers[0].len() {
+            let texts = match rows.last() {
+                Some(last) if (0..TEXTS).all(|at| last.texts[at] == texts[at][row]) => last.texts.clone(),
+                _ => Arc::new(std::array::from_fn(|at| texts[at][row].clone())),
+            };
+            rows.push(Row { numbers: std::array::from_fn(|at| numbers[at][row]), texts });
+        }
+        Ok(rows)
+    }
+
+    pub(crate) fn keys(&self, group: usize) -> io::Result<Vec<Key>> {
+        let jobs = self.values::<Int64Type>(group, column::JOB)?;
+        Ok(jobs.into_iter().zip(self.values::<Int64Type>(group, column::ENDED)?).collect())
+    }
+
+    /// A value for each row; the default where there is none.
+    fn values<T: DataType>(&self, group: usize, name: &str) -> io::Result<Vec<T::T>> {
+        let read = || {
+            let group = self.file.get_row_group(group)?;
+            let rows = usize::try_from(group.metadata().num_rows())?;
+            let column = group.metadata().columns().iter().position(|column| column.column_descr().name() == name);
+            let column = column.ok_or_else(|| ParquetError::General(format!("there is no column {name}")))?;
+            let mut reader = get_typed_column_reader::<T>(group.get_column_reader(column)?);
+            let (mut values, mut levels) = (Vec::new(), Vec::new());
+            if reader.read_records(rows, Some(&mut levels), None, &mut values)?.0 != rows {
+                return Err(ParquetError::General(format!("the column {name} is cut short")));
+            }
+            if values.len() == rows {
+                return Ok(values);
+            }
+            let mut values = values.into_iter();
+            Ok(levels.iter().map(|level| if *level > 0 { values.next() } else { None }.unwrap_or_default()).collect())
+        };
+        decoded(read).map_err(at(&self.path))
+    }
+}
+
+/// The decoders of `parquet` panic on some damaged pages.
+fn decoded<T>(decode: impl FnOnce() -> Result<T, ParquetError>) -> io::Result<T> {
+    let panicked = |_| Err(ParquetError::General("a page is damaged".into()));
+    catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(panicked).map_err(of_parquet)
+}

@@ -1,0 +1,47 @@
+//! The files of moso's history. Nodes write them with this crate, and `moso-history` finds and copies them; programs
+//! that ask questions use that one.
+//!
+//! ```text
+//! day=2030-01-31/
+//!   part-000017-9f3a01c2.parquet     rows of any shards; never changes
+//!   merged-000001-000016.parquet     the rows of the parts with these numbers; never changes, and stays
+//!   shard-7.parquet                  rows of one shard; replaced as a whole, by one that has more
+//!   merging-5be0c1d4.parquet         no Parquet: parts are being replaced
+//!   .5be0c1d4.unfinished-2           node 2 writes this file
+//!   .5be0c1d4.claim                  this file is about to get its name
+//! ```
+//!
+//! **The files are the only record of what is written.** A job's id and the time of its end name a row, and a writer
+//! adds the rows that no file of the day has. So it may be given any row any number of times, by any number of nodes,
+//! and nothing depends on a clock, a term or a cursor that a restore could make wrong.
+//!
+//! **Readers with a pattern fail rather than miscount.** They list the files, and open them later, some more than once.
+//! While files are only added, that works. But no order of steps moves rows to another file unnoticed: a name that
+//! stays shows them twice, one that is emptied hides them, and one that is removed fails the reader. Only the last is
+//! not silent, so no name is used again, and a file that nobody can read is there while rows have two places.
+
+#![warn(missing_docs)]
+
+mod access;
+mod day;
+mod draft;
+mod file;
+mod listing;
+mod merge;
+mod row;
+
+pub use access::prepare;
+pub use day::{Day, Layout, Loss};
+pub use draft::remove_unfinished;
+pub use file::{Pace, Reader};
+pub use listing::{Entry, Kind, Listing, days, read_day};
+pub use merge::{finish_merge, merge};
+pub use row::Row;
+
+use std::io;
+use std::path::Path;
+
+/// Names the file in an error, and keeps its kind.
+fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,212 @@
+//! The names of a day's files, and which of them count.
+
+use crate::at;
+use moso_proto::history::{DAY_PREFIX, EXTENSION, day_folder, shard_file};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Maximum attempts to read a day. Only a merge spoils one, and a day has few.
+const ATTEMPTS: u32 = 8;
+const MARKER_PREFIX: &str = "merging-";
+
+/// What a file's name says about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Kind {
+    /// The file of this shard.
+    Shard(u16),
+    /// It has the rows of the parts from the first number to the second.
+    Merged(u64, u64),
+    /// The part with this number.
+    Part(u64),
+    /// Somebody else has put it there. Queries read it, and nodes leave it alone.
+    Foreign,
+}
+
+impl Kind {
+    fn of(stem: &str) -> Option<Kind> {
+        let kind = match stem.split('-').collect::<Vec<_>>()[..] {
+            ["shard", shard] => Kind::Shard(shard.parse().ok().filter(|number: &u16| number.to_string() == shard)?),
+            ["merged", first, last] => Kind::Merged(number(first)?, number(last)?),
+            ["part", part, tag] if is_tag(tag) => Kind::Part(number(part)?),
+            _ => return None,
+        };
+        Some(kind)
+    }
+}
+
+fn number(text: &str) -> Option<u64> {
+    text.parse::<u32>().ok().filter(|_| text.len() >= 6).map(u64::from)
+}
+
+fn is_tag(text: &str) -> bool {
+    text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+pub(crate) fn part_name(number: u64, tag: &str) -> String {
+    format!("part-{number:06}-{tag}.{EXTENSION}")
+}
+
+pub(crate) fn merged_name(first: u64, last: u64) -> String {
+    format!("merged-{first:06}-{last:06}.{EXTENSION}")
+}
+
+pub(crate) fn marker_name(tag: &str) -> String {
+    format!("{MARKER_PREFIX}{tag}.{EXTENSION}")
+}
+
+/// A file with rows.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Entry {
+    /// What it is.
+    pub kind: Kind,
+    /// Its name in the day's folder.
+    pub name: String,
+}
+
+impl Entry {
+    pub(crate) fn of_shard(shard: u16) -> Entry {
+        Entry { kind: Kind::Shard(shard), name: shard_file(shard) }
+    }
+}
+
+/// What is in a day's folder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Listing {
+    /// The files that together have each row once, parts in the order of their numbers.
+    pub files: Vec<Entry>,
+    /// Parts whose rows are in a merged file.
+    pub(crate) replaced: Vec<String>,
+    pub(crate) markers: Vec<String>,
+    /// Files that have no name yet.
+    pub(crate) drafts: Vec<String>,
+}
+
+impl Listing {
+    /// Lists a day. One that is not there has no files: old days may be deleted at any time.
+    ///
+    /// # Errors
+    /// If the folder cannot be read.
+    pub fn of(day: &Path) -> io::Result<Listing> {
+        // A folder is not read at one moment: a list may miss both a merged file and some of its parts. But the file is
+        // there before they go, so the next list has it.
+        let mut listing = Listing::once(day)?;
+        loop {
+            let next = Listing::once(day)?;
+            if next.merged().eq(listing.merged()) {
+                return Ok(listing);
+            }
+            listing = next;
+        }
+    }
+
+    pub(crate) fn once(day: &Path) -> io::Result<Listing> {
+        let names = match names(day) {
+            Err(error) if is_gone(&error) || error.kind() == io::ErrorKind::NotADirectory => Vec::new(),
+            names => names.map_err(at(day))?,
+        };
+        let mut listing = Listing::default();
+        for name in names {
+            match name.rsplit_once('.') {
+                Some((stem, EXTENSION)) if stem.strip_prefix(MARKER_PREFIX).is_some_and(is_tag) => {
+                    listing.markers.push(name);
+                }
+                Some((stem, EXTENSION)) => {
+                    listing.files.push(Entry { kind: Kind::of(stem).unwrap_or(Kind::Foreign), name });
+                }
+                Some((_, end)) if name.starts_with('.') && (end == "claim" || end.starts_with("unfinished-")) => {
+                    listing.drafts.push(name);
+                }
+                _ => {}
+            }
+        }
+        let merged: Vec<_> = listing.merged().collect();
+        let replaced = listing.files.extract_if(.., |file| is_in(&merged, file.kind));
+        listing.replaced = replaced.map(|file| file.name).collect();
+        listing.files.sort_unstable();
+        Ok(listing)
+    }
+
+    fn merged(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.files.iter().filter_map(|file| if let Kind::Merged(a, b) = file.kind { Some((a, b)) } else { None })
+    }
+
+    /// Whether this is a part whose rows are in a merged file.
+    pub(crate) fn has_merged(&self, kind: Kind) -> bool {
+        is_in(&self.merged().collect::<Vec<_>>(), kind)
+    }
+
+    /// The parts that are not merged, with their numbers.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = (u64, &str)> {
+        self.files.iter().filter_map(|file| if let Kind::Part(n) = file.kind { Some((n, &*file.name)) } else { None })
+    }
+
+    pub(crate) fn next_number(&self) -> u64 {
+        self.parts().map(|(number, _)| number).chain(self.merged().map(|(_, last)| last)).max().unwrap_or(0) + 1
+    }
+
+    /// Whether [`merge`](crate::merge) would leave fewer files.
+    pub fn can_be_merged(&self) -> bool {
+        self.parts().nth(1).is_some()
+    }
+
+    /// Whether a merge is replacing parts, or was cut off while it did.
+    pub fn is_being_replaced(&self) -> bool {
+        !self.markers.is_empty()
+    }
+
+    /// The names of the files that are being written, or whose writers were killed.
+    pub fn drafts(&self) -> &[String] {
+        &self.drafts
+    }
+}
+
+fn is_in(merged: &[(u64, u64)], kind: Kind) -> bool {
+    matches!(kind, Kind::Part(number) if merged.iter().any(|&(first, last)| (first..=last).contains(&number)))
+}
+
+fn names(folder: &Path) -> io::Result<Vec<String>> {
+    let names =
+        folder.read_dir()?.filter_map(|entry| entry.map(|entry| entry.file_name().into_string().ok()).transpose());
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.sort_unstable();
+    Ok(names)
+}
+
+/// NFS has an error of its own for a file that another machine has removed.
+pub(crate) fn is_gone(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle)
+}
+
+/// The folders of the day of this Unix time and of all later days, in their order.
+///
+/// # Errors
+/// If the folder cannot be read.
+pub fn days(folder: &Path, from_ms: u64) -> io::Result<Vec<PathBuf>> {
+    let first = day_folder(from_ms);
+    let days = names(folder)?.into_iter().filter(|name| name.starts_with(DAY_PREFIX) && *name >= first);
+    Ok(days.map(|name| folder.join(name)).collect())
+}
+
+/// Calls `read` with a day's files. If it fails and one of them has gone meanwhile, it is called again with those that
+/// are there now.
+///
+/// # Errors
+/// The outer one if the folder cannot be read.
+pub fn read_day<T, E>(day: &Path, mut read: impl FnMut(&[Entry]) -> Result<T, E>) -> io::Result<Result<T, E>> {
+    let mut files = Listing::of(day)?.files;
+    for _ in 1..ATTEMPTS {
+        let error = match read(&files) {
+            Ok(found) => return Ok(Ok(found)),
+            Err(error) => error,
+        };
+        let now = Listing::of(day)?.files;
+        if files.iter().all(|file| now.binary_search(file).is_ok()) {
+            return Ok(Err(error));
+        }
+        files = now;
+    }
+    Ok(read(&files))
+}

@@ -1,0 +1,103 @@
+//! The columns of the history, and the values that a job has in them.
+
+use moso_proto::history::column;
+use moso_proto::id::SEQ_BITS;
+use moso_proto::v1::JobView;
+use parquet::data_type::ByteArray;
+use std::sync::Arc;
+
+pub(crate) enum Column {
+    /// A number that many jobs share.
+    Number(fn(&JobView) -> i64),
+    /// A number that hardly any two jobs share.
+    Measure(fn(&JobView) -> i64),
+    /// Unix ms; 0: none.
+    Time(fn(&JobView) -> u64),
+    Text(fn(&JobView) -> &str),
+}
+use Column::{Measure, Number, Text, Time};
+
+pub(crate) const COLUMNS: [(&str, Column); 27] = [
+    (column::JOB, Measure(|job| job.job_id as i64)),
+    (column::TASK, Number(|job| job.task_id as i64)),
+    (column::STATE, Text(|job| &job.state)),
+    (column::REASON, Text(|job| &job.reason)),
+    (column::QUEUE, Text(|job| &job.queue)),
+    (column::OWNER, Text(|job| &job.owner)),
+    (column::WORKING_GROUP, Text(|job| &job.group)),
+    (column::SHARE, Text(|job| &job.share)),
+    (column::LABEL, Text(|job| &job.label)),
+    (column::WORKER, Text(|job| &job.worker)),
+    (column::PRIORITY, Number(|job| job.priority.into())),
+    (column::ATTEMPT, Number(|job| job.attempt.into())),
+    (column::CORES, Number(|job| job.needs.as_ref().map_or(1, |needs| needs.cores.into()))),
+    (column::MEMORY_MIB, Number(|job| job.needs.as_ref().map_or(0, |needs| needs.memory_mib.into()))),
+    (column::CREATED, Time(|job| job.created_ms)),
+    (column::READY, Time(|job| job.ready_ms)),
+    (column::LEASED, Time(|job| job.leased_ms)),
+    (column::STARTED, Time(|job| job.started_ms)),
+    (column::ENDED, Time(|job| job.ended_ms)),
+    (column::WAIT_MS, Measure(|job| between(job.ready_ms, job.leased_ms))),
+    (column::RUN_MS, Measure(|job| between(job.leased_ms, if job.leased_ms > 0 { job.ended_ms } else { 0 }))),
+    (column::CPU_MS, Measure(|job| job.cpu_ms as i64)),
+    (column::MEMORY_PEAK_KIB, Measure(|job| job.memory_peak_kib as i64)),
+    (column::EXIT_CODE, Number(|job| job.exit_code.into())),
+    (column::ERROR_SOURCE, Text(|job| job.errors.first().map_or("", |error| &error.source))),
+    (column::ERROR_CODE, Number(|job| job.errors.first().map_or(0, |error| error.code.into()))),
+    (column::ERROR, Text(|job| job.errors.first().map_or("", |error| &error.text))),
+];
+
+fn between(from_ms: u64, to_ms: u64) -> i64 {
+    to_ms.saturating_sub(from_ms) as i64
+}
+
+/// Number of columns of texts.
+pub(crate) const TEXTS: usize = 10;
+/// Positions among the other columns.
+const JOB: usize = 0;
+const ENDED: usize = 10;
+
+/// What names a row: the job's id, and the time of its end.
+pub(crate) type Key = (i64, i64);
+
+/// One end of a job. It takes about 150 bytes, plus its texts if they differ from those of the row before it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Row {
+    pub(crate) numbers: [i64; COLUMNS.len() - TEXTS],
+    pub(crate) texts: Arc<[ByteArray; TEXTS]>,
+}
+
+impl Row {
+    /// Appends the row of a job that has ended.
+    pub fn push(rows: &mut Vec<Row>, job: &JobView) {
+        let mut numbers = COLUMNS.iter().filter_map(|(_, column)| match column {
+            Number(get) | Measure(get) => Some(get(job)),
+            Time(get) => Some(get(job) as i64),
+            Text(_) => None,
+        });
+        let mut texts =
+            COLUMNS.iter().filter_map(|(_, column)| if let Text(get) = column { Some(get(job)) } else { None });
+        let texts: [&str; TEXTS] = std::array::from_fn(|_| texts.next().unwrap_or_default());
+        let texts = match rows.last().map(|last| &last.texts) {
+            Some(last) if last.iter().zip(texts).all(|(last, text)| last.data() == text.as_bytes()) => last.clone(),
+            last => Arc::new(std::array::from_fn(|at| match last {
+                Some(last) if last[at].data() == texts[at].as_bytes() => last[at].clone(),
+                _ => texts[at].into(),
+            })),
+        };
+        rows.push(Row { numbers: std::array::from_fn(|_| numbers.next().unwrap_or_default()), texts });
+    }
+
+    /// The job's id, and the Unix time of its end in ms.
+    pub fn key(&self) -> (i64, i64) {
+        (self.numbers[JOB], self.numbers[ENDED])
+    }
+
+    pub(crate) fn shard(&self) -> u16 {
+        shard_of(self.numbers[JOB])
+    }
+}
+
+pub(crate) fn shard_of(job: i64) -> u16 {
+    (job >> SEQ_BITS) as u16
+}

@@ -1,0 +1,198 @@
+//! Collects ended jobs, and decides when they are worth a file.
+
+use super::archive::{Stores, Unread};
+use super::pace::Pacer;
+use crate::model::clock::day_of;
+use crate::model::error::damaged_record;
+use crate::model::views;
+use crate::node_state::NodeState;
+use crate::node_state::ends::{Taken, include};
+use bytes::Bytes;
+use moso_parquet::{Day, Layout, Row};
+use moso_proto::history::day_folder;
+use moso_proto::{ShardId, level};
+use moso_queue::job::EndedJob;
+use moso_queue::meta::MetaView;
+use moso_queue::meta::limits::DAY_MS;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// So many jobs are written at once, and read from the archive in a round.
+const FILE_JOBS: usize = 50_000;
+/// While so many jobs wait, because the folder fails, no more are taken.
+const WAITING_MAX: usize = 4 * FILE_JOBS;
+/// Under steady load, smaller files are written at this interval, ms: 1,440 a day, however many shards there are.
+const FILE_EVERY_MS: u64 = 60_000;
+/// So many may be written sooner, so that a quiet cluster's jobs do not wait.
+const BURST_FILES: u64 = 60;
+/// Number of days whose files are watched: those written last.
+const WATCHED_DAYS: usize = 2;
+
+/// Limits the number of small files.
+#[derive(Default)]
+struct Allowance {
+    /// When the files so far would have been due without a burst, by the monotonic clock.
+    due_ms: u64,
+}
+
+impl Allowance {
+    fn allows(&self, now_ms: u64) -> bool {
+        self.due_ms < now_ms + BURST_FILES * FILE_EVERY_MS
+    }
+
+    fn spend(&mut self, now_ms: u64) {
+        if self.allows(now_ms) {
+            self.due_ms = self.due_ms.max(now_ms) + FILE_EVERY_MS;
+        }
+    }
+}
+
+pub struct Writer {
+    folder: PathBuf,
+    node_state: Arc<NodeState>,
+    is_prepared: bool,
+    pub archive: Unread,
+    /// Jobs that may be new, by day.
+    waiting: BTreeMap<u16, Vec<Row>>,
+    /// The one written last comes last.
+    watched: Vec<(u16, Day)>,
+    allowance: Allowance,
+}
+
+impl Writer {
+    pub fn new(folder: PathBuf, node_state: Arc<NodeState>) -> Writer {
+        let (archive, waiting, watched, allowance) = Default::default();
+        Writer { folder, node_state, is_prepared: false, archive, waiting, watched, allowance }
+    }
+
+    /// Takes the jobs that have ended, and notes what must be read from the archive.
+    pub fn collect(mut self, pacer: &mut Pacer) -> Writer {
+        if !std::mem::replace(&mut self.is_prepared, true) {
+            let prepared = moso_parquet::prepare(&self.folder);
+            if let Err(error) = prepared.and(moso_parquet::remove_unfinished(&self.folder, self.node_state.node)) {
+                tracing::warn!(%error, "cannot prepare the history folder");
+            }
+        }
+        let meta = self.node_state.meta.load_full();
+        // Without the cluster's objects, neither the names of queues nor the feature level are known.
+        if meta.version() == 0 || self.waiting() >= WAITING_MAX {
+            return self;
+        }
+        let Taken { jobs, bytes, missed, begun } = self.node_state.ends.take();
+        self.archive.whole.extend(begun);
+        missed.into_iter().for_each(|(place, seqs)| include(&mut self.archive.places, place, seqs));
+        let bytes = Bytes::from(bytes);
+        for (shard, seq, place) in jobs {
+            self.push(shard, (seq, bytes.slice(place)), &meta);
+            if pacer.pause().is_err() {
+                break;
+            }
+        }
+        self.look_for_losses();
+        let node_state = &self.node_state;
+        self.archive.retain(|shard| node_state.leader(shard) == Some(node_state.node));
+        self
+    }
+
+    /// Reads on in the archive, and writes what is due.
+    pub fn write(mut self, stores: Stores, is_last: bool, pacer: &mut Pacer) -> Writer {
+        let meta = self.node_state.meta.load_full();
+        let most = WAITING_MAX.min(self.waiting() + FILE_JOBS);
+        while self.waiting() < most && !pacer.is_stopping() && pacer.pause().is_ok() {
+            match self.archive.next_page(&stores) {
+                Ok(Some((shard, page))) => page.into_iter().for_each(|job| self.push(shard, job, &meta)),
+                Ok(None) => break,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read the archive for the history; will retry");
+                    break;
+                }
+            }
+        }
+        drop(stores);
+        // Older nodes may share the folder until the cluster has this level.
+        let layout = if meta.level() >= level::STEPS { Layout::Parts } else { Layout::Shards };
+        let now_ms = self.node_state.clock.mono_ms();
+        if is_last || self.waiting() >= FILE_JOBS || self.allowance.allows(now_ms) {
+            for (day, mut rows) in std::mem::take(&mut self.waiting) {
+                match self.day(day).add(&mut rows, layout, &mut || pacer.pause()) {
+                    Ok(0) => {}
+                    Ok(bytes) => {
+                        metrics::counter!("moso_history_written_bytes_total").increment(bytes);
+                        self.allowance.spend(now_ms);
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot write the history; will retry");
+                        self.waiting.insert(day, rows);
+                    }
+                }
+            }
+        }
+        self
+    }
+
+    fn waiting(&self) -> usize {
+        self.waiting.values().map(Vec::len).sum()
+    }
+
+    fn push(&mut self, shard: u16, (seq, record): (u64, Bytes), meta: &MetaView) {
+        match EndedJob::decode(seq, record) {
+            Ok(ended) => {
+                let rows = self.waiting.entry(day_of(ended.ended_ms)).or_default();
+                Row::push(rows, &views::ended_job(ShardId(shard), &ended, meta));
+            }
+            Err(error) => tracing::error!(error = %damaged_record(shard, seq, &error), "the history lacks a job"),
+        }
+    }
+
+    fn day(&mut self, day: u16) -> &mut Day {
+        let files = match self.watched.iter().position(|(watched, _)| *watched == day) {
+            Some(at) => self.watched.remove(at).1,
+            None => Day::new(self.folder.join(day_folder(u64::from(day) * DAY_MS)), self.node_state.node),
+        };
+        // Old days from the archive must not displace the one on which jobs end now.
+        let today = day_of(self.node_state.clock.wall_ms());
+        if self.watched.len() >= WATCHED_DAYS {
+            self.watched.remove(usize::from(self.watched[0].0 == today));
+        }
+        &mut self.watched.push_mut((day, files)).1
+    }
+
+    /// Somebody may delete a file, and an older node that was stalled may put its file in the place of a newer one.
+    fn look_for_losses(&mut self) {
+        for (day, files) in &mut self.watched {
+            // If the folder fails, the next write says so.
+            for loss in files.losses().unwrap_or_default() {
+                if let Some(error) = &loss.damage {
+                    tracing::error!(
+                        error,
+                        "delete this damaged file of the history; jobs still archived are written again"
+                    );
+                }
+                let led = self.node_state.led_here().map(|slot| slot.shard);
+                for shard in led.filter(|shard| loss.shard.is_none_or(|lost| lost == *shard)) {
+                    include(&mut self.archive.places, (*day, shard), 0..u64::MAX);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_day_of_steady_load_makes_a_file_a_minute() {
+        let (mut allowance, mut written) = (Allowance::default(), Vec::new());
+        for now_ms in (DAY_MS..2 * DAY_MS).step_by(5_000) {
+            if allowance.allows(now_ms) {
+                allowance.spend(now_ms);
+                written.push(now_ms);
+            }
+        }
+        assert_eq!(written.len(), 1_500);
+        assert!(written[..60].windows(2).all(|pair| pair[1] - pair[0] == 5_000));
+        assert!(written.windows(2).all(|pair| pair[1] - pair[0] <= FILE_EVERY_MS));
+    }
+}

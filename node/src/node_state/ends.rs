@@ -1,0 +1,85 @@
+//! Passes the jobs that end in the shards led here to the history. It cannot look them up later at a steady cost: the
+//! archive is not in the order of ends, and loses an end when the job runs again.
+
+use crate::model::clock::day_of;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Maximum bytes of records that wait here: some 100,000 jobs. Of further ones only their place in the archive is kept.
+const BYTES_MAX: usize = 32 << 20;
+
+/// Ranges of job numbers in the archive, by day and shard.
+pub type Places = BTreeMap<(u16, u16), Range<u64>>;
+
+/// Widens a day's and shard's range, so that it has these numbers.
+pub fn include(places: &mut Places, day_and_shard: (u16, u16), seqs: Range<u64>) {
+    let place = places.entry(day_and_shard).or_insert(seqs.clone());
+    *place = place.start.min(seqs.start)..place.end.max(seqs.end);
+}
+
+#[derive(Default)]
+pub struct Taken {
+    /// Shard, number and the position in `bytes` of each record.
+    pub jobs: Vec<(u16, u64, Range<usize>)>,
+    /// Copies, because a record may hold on to a far larger buffer.
+    pub bytes: Vec<u8>,
+    /// Where the jobs are for which there was no room.
+    pub missed: Places,
+    /// Shards that this node has begun to lead, so that their earlier ends were not passed on.
+    pub begun: BTreeSet<u16>,
+}
+
+#[derive(Default)]
+pub struct Ends(Mutex<(bool, Taken)>);
+
+impl Ends {
+    /// This node begins to lead a shard.
+    pub fn begin(&self, shard: u16) {
+        self.0.lock().1.begun.insert(shard);
+    }
+
+    /// Takes the number, time and record of each job. Does nothing until the first [`take`](Self::take), and so on a
+    /// node without a history.
+    pub fn add(&self, shard: u16, ended: &[(u64, u64, Bytes)]) {
+        let (true, taken) = &mut *self.0.lock() else { return };
+        // Empty records belong to jobs that are rerun.
+        for (seq, time_ms, record) in ended.iter().filter(|(.., record)| !record.is_empty()) {
+            let place = taken.bytes.len()..taken.bytes.len() + record.len();
+            if place.end <= BYTES_MAX {
+                taken.bytes.extend_from_slice(record);
+                taken.jobs.push((shard, *seq, place));
+            } else {
+                include(&mut taken.missed, (day_of(*time_ms), shard), *seq..seq + 1);
+            }
+        }
+    }
+
+    /// What has happened since the last call.
+    pub fn take(&self) -> Taken {
+        std::mem::replace(&mut *self.0.lock(), (true, Taken::default())).1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use moso_queue::meta::limits::DAY_MS;
+
+    #[test]
+    fn jobs_without_room_leave_their_place() {
+        let (ends, half) = (Ends::default(), Bytes::from(vec![1; BYTES_MAX / 2]));
+        ends.begin(3);
+        ends.add(3, &[(1, 0, half.clone())]);
+        let first = ends.take();
+        assert!(first.jobs.is_empty() && first.begun == [3].into());
+
+        let ended = [(5, 0), (6, 0), (9, 0), (7, 0), (8, DAY_MS)].map(|(seq, time)| (seq, time, half.clone()));
+        ends.add(3, &[(4, 0, Bytes::new())]);
+        ends.add(3, &ended);
+        let taken = ends.take();
+        assert_eq!(taken.jobs, [(3, 5, 0..half.len()), (3, 6, half.len()..BYTES_MAX)]);
+        assert_eq!(taken.missed, [((0, 3), 7..10), ((1, 3), 8..9)].into());
+    }
+}
