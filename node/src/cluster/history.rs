@@ -11,21 +11,19 @@ mod writer;
 use crate::node_state::request::{ConfirmedState, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::store::state::StateStore;
-use pace::Pacer;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use writer::Writer;
 
 /// Interval between rounds.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Pause after each round, as a multiple of its time including the pauses in it: on average, writing uses at most a
-/// sixtieth of a core.
-const PAUSE: u32 = 5;
-/// Maximum pause, because a round may also be slow for a folder that did not answer.
+/// Pause after each round, as a multiple of its CPU time. With the pauses in it, writing uses a sixtieth of a core.
+const PAUSE: u32 = 50;
+/// Maximum pause: if more jobs end than that share can write, it grows.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Maximum time that a stopping node waits for its last file.
 const LAST_WRITE: Duration = Duration::from_secs(5);
@@ -56,10 +54,9 @@ impl History {
 async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Receiver<bool>) {
     let mut writer = Writer::new(folder, local.node_state.clone());
     loop {
-        let (is_last, mut pacer) = (*stopping.borrow(), Pacer::new(stopping.clone()));
-        let start = Instant::now();
-        let Ok(collected) = spawn_blocking(move || writer.collect(&mut pacer)).await else { return };
-        let mut took = start.elapsed();
+        let is_last = *stopping.borrow();
+        let collect = pace::run(stopping.clone(), move |pacer| writer.collect(pacer));
+        let Some((collected, collecting)) = collect.await else { return };
         writer = collected;
         let mut stores = BTreeMap::new();
         for shard in writer.archive.shards() {
@@ -69,11 +66,10 @@ async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Re
                 store = store(&local, shard) => stores.extend(store.map(|store| (shard, store))),
             }
         }
-        let (start, mut pacer) = (Instant::now(), Pacer::new(stopping.clone()));
-        let Ok(written) = spawn_blocking(move || writer.write(stores, is_last, &mut pacer)).await else { return };
+        let write = pace::run(stopping.clone(), move |pacer| writer.write(stores, is_last, pacer));
+        let Some((written, writing)) = write.await else { return };
         writer = written;
-        took += start.elapsed();
-        let pause = (took * PAUSE).clamp(INTERVAL, PAUSE_MAX);
+        let pause = ((collecting + writing) * PAUSE).clamp(INTERVAL, PAUSE_MAX);
         if is_last || matches!(tokio::time::timeout(pause, stopping.wait_for(|stopping| *stopping)).await, Ok(Err(_))) {
             return;
         }

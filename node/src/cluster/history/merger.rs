@@ -1,6 +1,6 @@
 //! Merges the parts of days that are over. A wrong clock makes that early or late, and does no other harm.
 
-use super::pace::Pacer;
+use super::pace::{self, Pacer};
 use crate::node_state::NodeState;
 use moso_parquet::Listing;
 use moso_proto::history::day_folder;
@@ -33,12 +33,12 @@ struct Merger {
 pub async fn run(folder: PathBuf, node_state: Arc<NodeState>, mut stopping: watch::Receiver<bool>) {
     let mut merger = Merger { folder, node: node_state.node, days: BTreeMap::new(), surveyed: None };
     loop {
-        let (clock, mut pacer) = (node_state.clock, Pacer::new(stopping.clone()));
-        let look = move || {
-            merger.look(clock.mono_ms(), clock.wall_ms(), &mut pacer);
+        let clock = node_state.clock;
+        let look = move |pacer: &mut Pacer| {
+            merger.look(clock.mono_ms(), clock.wall_ms(), pacer);
             merger
         };
-        let Ok(looked) = tokio::task::spawn_blocking(look).await else { return };
+        let Some((looked, _)) = pace::run(stopping.clone(), look).await else { return };
         merger = looked;
         if tokio::time::timeout(INTERVAL, stopping.wait_for(|stopping| *stopping)).await.is_ok() {
             return;
