@@ -9,7 +9,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 #[cfg(feature = "messages")]
 fn compile() -> Result<(), Box<dyn std::error::Error>> {
-    let names = ["jobs", "tasks", "workers", "admin", "backup", "files"].map(|name| format!("{name}.proto"));
+    let names = ["jobs", "tasks", "workers", "admin", "backup", "files", "login"].map(|name| format!("{name}.proto"));
     let files = protox::compile(names, ["proto"])?;
     let mut config = prost_build_driver::configure()
         .build_client(cfg!(feature = "client"))

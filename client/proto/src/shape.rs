@@ -107,6 +107,12 @@ impl Shape for v1::AmendRequest {
         &[list(&[2], 100, "steps"), list(&[2, 6, 6], 1_000, "tags"), list(&[3], 1_000, "files")];
 }
 
+// Clients read it before they trust the node.
+impl Shape for v1::LoginOffer {
+    const LISTS: &'static [List] =
+        &[list(&[2], 10_000, "authorities"), list(&[3], 1_000, "providers"), list(&[3, 9], 10_000, "authorities")];
+}
+
 macro_rules! without_lists {
     ($($message:ident)*) => { $(impl Shape for v1::$message {})* };
 }
@@ -116,7 +122,7 @@ without_lists! {
     JobRequest TaskRequest PutObjectRequest ObjectKey ClusterRequest BackupRequest AuditRequest AuditList WorkersRequest
     SubmitReply SubmitAnswers JobView JobList TaskView TaskList Explanation ActReply AgainReply NodeFrame Object
     ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList
-    NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest
+    NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest LoginOfferRequest
 }
 
 /// The first list of `M` that has too many items. Malformed messages are scanned up to the first error; decoding

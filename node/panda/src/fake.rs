@@ -74,6 +74,9 @@ impl Node for FakeNode {
     fn identify(&self, _: &Parts) -> Result<Arc<Principal>, Fault> {
         Ok(self.caller.clone())
     }
+    fn login_providers(&self) -> Vec<v1::LoginProvider> {
+        Vec::new()
+    }
     fn count_rejected(&self, _: &'static str, _: &str) {}
     fn shards(&self) -> u16 {
         1

@@ -63,6 +63,7 @@ pub fn routes(service: Arc<PandaService>) -> axum::Router {
         .route("/cache/schedconfig/{file}", get(schedconfig))
         .route("/cache/{*name}", get(cache).put(library))
         .route("/trf/user/{name}", get(wrapper))
+        .route("/auth/{file}", get(auth_config))
         .fallback(missing)
         .layer(from_fn(in_time))
         .with_state(service)
@@ -119,6 +120,10 @@ async fn library(
 
 async fn wrapper(Path(name): Path<String>) -> Response {
     statics::wrapper(&name)
+}
+
+async fn auth_config(State(service): State<Arc<PandaService>>, Path(file): Path<String>) -> Response {
+    calls::login::auth_config(&service.node.login_providers(), &file)
 }
 
 async fn missing() -> Response {

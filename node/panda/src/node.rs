@@ -72,6 +72,9 @@ pub trait Node: moso_uploads::Host {
     /// Identifies the caller by the request's headers and its connection.
     fn identify(&self, head: &Parts) -> Result<Arc<Principal>, Fault>;
 
+    /// The providers with which people can log in.
+    fn login_providers(&self) -> Vec<v1::LoginProvider>;
+
     /// Counts a caller that was turned away.
     fn count_rejected(&self, reason: &'static str, user: &str);
 

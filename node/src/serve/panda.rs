@@ -99,6 +99,10 @@ impl Node for ThisNode {
         self.guard.identify(authorization, caller)
     }
 
+    fn login_providers(&self) -> Vec<v1::LoginProvider> {
+        self.guard.login_offer().providers
+    }
+
     fn count_rejected(&self, reason: &'static str, user: &str) {
         self.guard.rejections().count(reason, user);
     }

@@ -17,6 +17,7 @@ use crate::serve::api::admin::AdminApi;
 use crate::serve::api::caller::identify;
 use crate::serve::api::files::FilesApi;
 use crate::serve::api::jobs::JobsApi;
+use crate::serve::api::login::{LoginApi, mark_public};
 use crate::serve::api::workers::WorkersApi;
 use crate::serve::backup::BackupsApi;
 use crate::serve::gate::call::CallLayer;
@@ -35,6 +36,7 @@ use moso_proto::v1::admin_server::AdminServer;
 use moso_proto::v1::backups_server::BackupsServer;
 use moso_proto::v1::files_server::FilesServer;
 use moso_proto::v1::jobs_server::JobsServer;
+use moso_proto::v1::login_server::LoginServer;
 use moso_proto::v1::tasks_server::TasksServer;
 use moso_proto::v1::workers_server::WorkersServer;
 use moso_rucio::Rucio;
@@ -47,6 +49,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::service::InterceptorLayer;
+use tower::util::MapRequestLayer;
 
 /// The ports for clients, bound but not served yet.
 pub struct Listeners {
@@ -190,6 +193,8 @@ async fn serve_api(
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
     let admin = AdminServer::new(AdminApi::new(router, guard.clone(), info));
+    // Its request is empty, and callers without credentials may send no more.
+    let login = LoginServer::new(LoginApi(guard.clone())).max_decoding_message_size(CALL_HEAD_BYTES as usize);
     tonic::transport::Server::builder()
         .max_concurrent_streams(Some(STREAMS_MAX))
         .http2_max_header_list_size(Some(CALL_HEAD_BYTES))
@@ -200,11 +205,13 @@ async fn serve_api(
         .http2_keepalive_interval(Some(PROBE))
         .http2_keepalive_timeout(Some(PROBE))
         .layer(CallLayer { gate })
+        .layer(MapRequestLayer::new(mark_public))
         .layer(InterceptorLayer::new(move |request| identify(&guard, request)))
         .add_service(jobs)
         .add_service(tasks)
         .add_service(workers)
         .add_service(admin)
+        .add_service(login)
         .add_service(BackupsServer::new(backups))
         .add_service(FilesServer::new(files))
         .serve_with_incoming_shutdown(lines, async move { drop(stopping.wait_for(|s| *s).await) })

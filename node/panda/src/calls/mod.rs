@@ -6,6 +6,7 @@ pub mod files;
 pub mod harvester;
 pub mod jobs;
 pub mod library;
+pub mod login;
 pub mod old;
 pub mod pilot;
 pub mod statics;

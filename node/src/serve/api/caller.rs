@@ -1,5 +1,6 @@
 //! Identifies callers before a service sees the call.
 
+use super::login::Public;
 use crate::net::tls::Caller;
 use crate::serve::identity::Guard;
 use crate::serve::status::status;
@@ -15,6 +16,9 @@ const AUTHORIZATION: &str = "authorization";
 
 /// Puts the caller's [`Principal`] into the request, or refuses it.
 pub fn identify(guard: &Guard, mut request: Request<()>) -> Result<Request<()>, Status> {
+    if request.extensions().get::<Public>().is_some() {
+        return Ok(request);
+    }
     // An unreadable header counts as a bad token, not as none.
     let authorization = request.metadata().get(AUTHORIZATION).map(|value| value.to_str().unwrap_or_default());
     match guard.identify(authorization, request.extensions().get::<Caller>()) {

@@ -7,6 +7,7 @@ pub mod files;
 #[doc(hidden)]
 pub mod frames;
 pub mod jobs;
+pub mod login;
 pub mod selector;
 mod submissions;
 mod tasks;

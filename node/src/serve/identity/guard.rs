@@ -1,6 +1,7 @@
 //! Authenticates callers.
 
 use super::audit::AuditTrail;
+use super::offer;
 use super::rate::Rates;
 use super::tokens::{Checked, Tokens, digest};
 use super::{SessionKey, SessionKeys};
@@ -11,8 +12,10 @@ use crate::net::tls::{Caller, Files, Tls, Watched};
 use crate::node_state::NodeState;
 use crate::node_state::rejections::Rejections;
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use moso_proto::grant::Subject;
 use moso_proto::token::{LEEWAY_S, TokenError};
+use moso_proto::v1::LoginOffer;
 use moso_proto::{Code, level};
 use moso_queue::Fault;
 use moso_queue::meta::AuditEvent;
@@ -38,12 +41,17 @@ pub struct Security {
     token_files: ArcSwap<Watched>,
     session_keys: ArcSwap<SessionKeys>,
     session_file: Watched,
+    /// Certificates of the authorities by which clients can verify this node.
+    authorities: ArcSwap<Vec<Bytes>>,
+    authority_files: Watched,
     config: Paths,
     checked: Checked<Arc<Principal>>,
 }
 
 struct Paths {
     cluster: String,
+    tls_ca: PathBuf,
+    tls_cert: PathBuf,
     token_keys: Option<PathBuf>,
     token_issuers: Option<PathBuf>,
     session_keys: PathBuf,
@@ -66,6 +74,8 @@ impl Security {
         let tls = Arc::new(Tls::open(files, &config.cluster, config.node)?);
         let paths = Paths {
             cluster: config.cluster.clone(),
+            tls_ca: config.tls_ca.clone(),
+            tls_cert: config.tls_cert.clone(),
             token_keys: given(&config.token_keys),
             token_issuers: given(&config.token_issuers),
             session_keys: config.session_keys.clone(),
@@ -74,12 +84,16 @@ impl Security {
         let session_file = Watched::new([&paths.session_keys]);
         let session_keys = read_session_keys(&paths.session_keys).map_err(wrong)?;
         let (tokens, watched) = paths.read_tokens().map_err(wrong)?;
+        let authority_files = Watched::new([&paths.tls_ca, &paths.tls_cert]);
+        let authorities = offer::authorities(&paths.tls_ca, &paths.tls_cert).map_err(wrong)?;
         Ok(Some(Security {
             tls,
             tokens: ArcSwap::from_pointee(tokens),
             token_files: ArcSwap::from_pointee(watched),
             session_keys: ArcSwap::from_pointee(session_keys),
             session_file,
+            authorities: ArcSwap::from_pointee(authorities),
+            authority_files,
             config: paths,
             checked: Checked::new(),
         }))
@@ -88,6 +102,12 @@ impl Security {
     /// Reads changed files again. If one is invalid, logs that and keeps its previous content.
     pub fn refresh(&self) {
         self.tls.refresh();
+        // What is wrong with these files has just been logged.
+        if self.authority_files.changed()
+            && let Ok(authorities) = offer::authorities(&self.config.tls_ca, &self.config.tls_cert)
+        {
+            self.authorities.store(Arc::new(authorities));
+        }
         if self.token_files.load().changed() {
             match self.config.read_tokens() {
                 Ok((mut tokens, watched)) => {
@@ -380,6 +400,15 @@ impl Guard {
 
     pub fn rejections(&self) -> &Arc<Rejections> {
         &self.rejections
+    }
+
+    /// How people can log in. Empty if they need not.
+    pub fn login_offer(&self) -> LoginOffer {
+        self.security.as_ref().map_or_else(LoginOffer::default, |security| LoginOffer {
+            cluster: security.config.cluster.clone(),
+            authorities: security.authorities.load().to_vec(),
+            providers: security.tokens.load().providers().to_vec(),
+        })
     }
 
     /// Whether callers must authenticate.

@@ -3,6 +3,7 @@
 
 pub mod audit;
 mod guard;
+mod offer;
 mod rate;
 mod remote;
 mod session_keys;

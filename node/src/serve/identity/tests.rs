@@ -129,6 +129,9 @@ fn a_file_of_issuers_with_a_mistake_is_refused() {
         (json!({ "keys": "https://user:secret@atlas.example/jwks" }), "password"),
         (json!({ "keys": null, "issuer": "atlas" }), "must be a URL"),
         (json!({ "keys_ca": "ca.pem" }), "fetched"),
+        (json!({ "login": { "client": "cli" } }), "client_id"),
+        (json!({ "login": { "client_id": "" } }), "must not be empty"),
+        (json!({ "login": { "client_id": "cli", "ca": "jwks.json" } }), "no certificate"),
     ] {
         issuer(folder.path(), settings.clone());
         let error = read(folder.path()).unwrap_err();

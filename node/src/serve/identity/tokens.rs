@@ -1,11 +1,13 @@
 //! Verifies tokens, and finds out which rights they grant.
 
+use super::offer::{self, Login};
 use super::remote::{Found, Pace, RemoteKeys};
 use crate::model::limits::{TOKEN_ISSUERS_MAX, TOKENS_CACHED_MAX};
 use moso_proto::grant::{Grants, Role, audience, is_name};
 use moso_proto::token::{
     ALGORITHMS, Algorithm, Claims, Expected, KeySet, TokenError, claimed_issuer, claimed_key, seconds, verify,
 };
+use moso_proto::v1::LoginProvider;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::{BTreeMap, HashMap};
@@ -54,6 +56,9 @@ pub struct Issuer {
     /// The issuer's groups whose members may lease jobs from these queues (`*`: all).
     #[serde(default)]
     pub worker_groups: BTreeMap<String, Vec<String>>,
+    /// How people get its tokens on the command line. `None`: by other means.
+    #[serde(default)]
+    pub login: Option<Login>,
 }
 
 fn rs256() -> Vec<String> {
@@ -138,6 +143,7 @@ pub struct Tokens {
     cluster: String,
     own: Option<KeySet>,
     issuers: BTreeMap<String, Trusted>,
+    providers: Vec<LoginProvider>,
 }
 
 /// The standard claims in tokens of other issuers. The names of the others are configured.
@@ -156,7 +162,9 @@ impl Tokens {
     pub fn read(cluster: &str, own: Option<&Path>, issuers: Option<&Path>) -> Result<Tokens, String> {
         let own = own.map(key_file).transpose()?;
         let mut trusted = BTreeMap::new();
-        for issuer in issuers.map(read_issuers).transpose()?.unwrap_or_default() {
+        let issuers = issuers.map(read_issuers).transpose()?.unwrap_or_default();
+        let providers = offer::providers(&issuers)?;
+        for issuer in issuers {
             let (name, keys) = (issuer.issuer.clone(), Keys::read(&issuer)?);
             let algorithms = algorithms(&issuer)?;
             if name == audience(cluster) || trusted.insert(name.clone(), Trusted { issuer, algorithms, keys }).is_some()
@@ -164,15 +172,21 @@ impl Tokens {
                 return Err(format!("token_issuers: the issuer {name:?} is listed twice"));
             }
         }
-        Ok(Tokens { cluster: cluster.to_owned(), own, issuers: trusted })
+        Ok(Tokens { cluster: cluster.to_owned(), own, issuers: trusted, providers })
     }
 
-    /// Files with issuers' keys.
+    /// The providers with which people can log in.
+    pub fn providers(&self) -> &[LoginProvider] {
+        &self.providers
+    }
+
+    /// Files with issuers' keys and certificates.
     pub fn key_files(&self) -> impl Iterator<Item = &PathBuf> {
-        self.issuers.values().filter_map(|trusted| match &trusted.keys {
+        let keys = self.issuers.values().filter_map(|trusted| match &trusted.keys {
             Keys::File(path, _) => Some(path),
             Keys::Remote(_) => None,
-        })
+        });
+        keys.chain(self.issuers.values().filter_map(|trusted| trusted.issuer.login.as_ref()?.ca.as_ref()))
     }
 
     /// Issuers' keys that must be fetched.
@@ -321,6 +335,9 @@ fn read_issuers(path: &Path) -> Result<Vec<Issuer>, String> {
                 .to_owned();
         }
         issuer.keys_ca = issuer.keys_ca.take().map(|file| folder.join(file));
+        if let Some(login) = &mut issuer.login {
+            login.ca = login.ca.take().map(|file| folder.join(file));
+        }
     }
     Ok(issuers)
 }
