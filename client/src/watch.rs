@@ -54,6 +54,7 @@ impl Watch {
     async fn next(&mut self) -> Result<TaskView> {
         let client = self.client.clone();
         let mut tries = Tries::new(&client, shard_of_task(self.task));
+        let mut was_open = self.views.is_some();
         loop {
             let (node, failure) = match self.views.as_mut() {
                 None => match self.open(&mut tries).await {
@@ -67,6 +68,10 @@ impl Watch {
                 },
             };
             self.views = None;
+            // The time in which the task did not change was no attempt to reach the cluster.
+            if std::mem::take(&mut was_open) {
+                tries = Tries::new(&client, shard_of_task(self.task));
+            }
             tries.after(failure, &node).await?;
         }
     }

@@ -1,6 +1,6 @@
 //! Single calls: which failures are retried, on which node, and which errors are returned.
 
-use crate::node::{Node, describe, options, status, within};
+use crate::node::{Node, QUIET, QUIET_STATE, describe, options, status, within};
 use futures::StreamExt;
 use moso_client::proto::object::Queue;
 use moso_client::v1::{TaskSpec, TaskView};
@@ -132,6 +132,17 @@ async fn a_broken_watch_goes_on_until_the_task_has_ended() {
     let views: Vec<_> = within(client.watch_task(17).collect()).await;
     assert_eq!(views.len(), 1);
     assert_eq!(views[0].as_ref().unwrap_err().code(), Some(Code::NotFound));
+}
+
+#[tokio::test]
+async fn a_watch_that_was_quiet_for_longer_than_the_retry_budget_goes_on() {
+    let node = Node::start().await;
+    let view = |state: &str| Ok(TaskView { state: state.into(), ..TaskView::default() });
+    node.watch(vec![view("running"), view(QUIET_STATE), Err(status(Code::NotLeader, None, None))]);
+    node.watch(vec![view("done")]);
+    let options = ClientOptions { retry_budget: QUIET, ..options() };
+    let client = Client::connect_with([node.address.clone()], options).await.unwrap();
+    assert_eq!(within(client.wait_for_task(17)).await.unwrap().state, "done");
 }
 
 #[tokio::test]

@@ -20,6 +20,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 type Answer<T> = Result<Response<T>, Status>;
 
+/// A watch does not send a view with this state, but is silent for [`QUIET`].
+pub const QUIET_STATE: &str = "quiet";
+pub const QUIET: Duration = Duration::from_secs(2);
+
 /// What the node has received, and how it will answer.
 #[derive(Default)]
 struct Script {
@@ -316,7 +320,14 @@ impl Jobs for Service {
     async fn watch_task(&self, _: Request<TaskRequest>) -> Answer<Self::WatchTaskStream> {
         let views = self.script.lock().unwrap().watches.pop_front();
         let views = views.ok_or_else(|| status(Code::NotFound, None, None))?;
-        Ok(Response::new(Box::pin(futures::stream::iter(views))))
+        let views = futures::StreamExt::filter_map(futures::stream::iter(views), async |view| {
+            if view.as_ref().is_ok_and(|view| view.state == QUIET_STATE) {
+                tokio::time::sleep(QUIET).await;
+                return None;
+            }
+            Some(view)
+        });
+        Ok(Response::new(Box::pin(views)))
     }
 
     async fn get_job(&self, call: Request<JobRequest>) -> Answer<JobView> {
