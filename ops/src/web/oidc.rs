@@ -127,11 +127,30 @@ pub enum RefreshError {
 pub struct Provider {
     issuer: String,
     client: String,
-    secret: Option<String>,
+    secret: Option<SecretFile>,
     scope: Option<String>,
     /// Where the provider sends people back to.
     redirect: RedirectUrl,
     http: Client,
+}
+
+/// The client's secret. Its file is read at each use, so that a new secret needs no restart.
+struct SecretFile {
+    path: PathBuf,
+    /// For a file that can be read only once, such as a pipe.
+    first: String,
+}
+
+impl SecretFile {
+    fn open(path: PathBuf) -> Result<Self> {
+        let first = moso_proto::text::read(&path).with_context(|| path.display().to_string())?;
+        Ok(SecretFile { path, first })
+    }
+
+    fn get(&self) -> String {
+        let now = self.path.is_file().then(|| moso_proto::text::read(&self.path).ok()).flatten();
+        now.as_ref().unwrap_or(&self.first).trim().to_owned()
+    }
 }
 
 /// A login that has begun. The browser keeps its state and verifier.
@@ -152,8 +171,7 @@ impl Oidc {
         if found.scheme() != "https" && !is_loopback(&format!("{}:0", found.host_str().unwrap_or_default())) {
             bail!("{issuer} must begin with https://");
         }
-        let read = |file: PathBuf| std::fs::read_to_string(&file).with_context(|| file.display().to_string());
-        let secret = self.secret.map(read).transpose()?.map(|secret| secret.trim().to_owned());
+        let secret = self.secret.map(SecretFile::open).transpose()?;
         // A redirect could take the secret anywhere.
         let http = Client::builder().timeout(TIMEOUT).redirect(Policy::none()).build()?;
         let redirect = RedirectUrl::new(format!("{url}{PATH}")).with_context(|| format!("--url {url}"))?;
@@ -186,7 +204,7 @@ impl Provider {
             .set_redirect_uri(self.redirect.clone())
             .set_auth_type(if in_body { AuthType::RequestBody } else { AuthType::BasicAuth });
         match &self.secret {
-            Some(secret) => client.set_client_secret(ClientSecret::new(secret.clone())),
+            Some(secret) => client.set_client_secret(ClientSecret::new(secret.get())),
             None => client,
         }
     }
@@ -241,7 +259,7 @@ impl Provider {
         let (mut head, body) = request.into_parts();
         let Some(encoded) = head.headers.remove(AUTHORIZATION).filter(|_| is_refused) else { return Ok(reply) };
         let plain = self.http.post(head.uri.to_string()).headers(head.headers).body(body);
-        let plain = plain.basic_auth(&self.client, self.secret.as_ref()).build()?;
+        let plain = plain.basic_auth(&self.client, self.secret.as_ref().map(SecretFile::get)).build()?;
         if plain.headers().get(AUTHORIZATION) == Some(&encoded) { Ok(reply) } else { self.send(plain).await }
     }
 
