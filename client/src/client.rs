@@ -1,8 +1,9 @@
 //! The client, through which a program uses a cluster.
 
 use crate::error::{Error, Result};
+use crate::login::Renewal;
 use crate::options::ClientOptions;
-use crate::pool::{Connection, Node, Pool};
+use crate::pool::{Connection, Connector, Node, Pool};
 use crate::submissions::Submissions;
 use moso_proto::MESSAGE_BYTES_MAX;
 use moso_proto::v1::admin_client::AdminClient;
@@ -27,6 +28,8 @@ struct Inner {
     pool: Pool,
     submissions: Submissions,
     options: ClientOptions,
+    /// Renews the token, if it is a context's.
+    renewal: Option<Arc<Renewal>>,
 }
 
 impl Client {
@@ -47,13 +50,23 @@ impl Client {
         addresses: impl IntoIterator<Item = impl Into<String>>,
         options: ClientOptions,
     ) -> Result<Self> {
-        let addresses = addresses.into_iter().map(Into::into).collect();
-        let pool = Pool::new(addresses, &options)?;
-        let client = Client { inner: Arc::new(Inner { pool, submissions: Submissions::default(), options }) };
+        let (addresses, connector) = (addresses.into_iter().map(Into::into).collect(), Connector::new(&options)?);
+        Ok(Self::open(addresses, options, connector, None).await?.0)
+    }
+
+    /// Connects with the credentials of `connector`, whatever `options` say. Also returns the cluster's first answer.
+    pub(crate) async fn open(
+        addresses: Vec<String>,
+        options: ClientOptions,
+        connector: Connector,
+        renewal: Option<Arc<Renewal>>,
+    ) -> Result<(Self, Cluster)> {
+        let pool = Pool::new(addresses, options.discover, connector)?;
+        let client = Client { inner: Arc::new(Inner { pool, submissions: Submissions::default(), options, renewal }) };
         // Claimed here, so that the first call below does not fetch the list a second time.
         client.pool().claim_refresh(Instant::now());
-        client.cluster().await?;
-        Ok(client)
+        let cluster = client.cluster().await?;
+        Ok((client, cluster))
     }
 
     /// The cluster as one node sees it: nodes, shards with their leaders, queues. Also updates the client's own list of
@@ -81,6 +94,10 @@ impl Client {
 
     pub(crate) fn pool(&self) -> &Pool {
         &self.inner.pool
+    }
+
+    pub(crate) fn renewal(&self) -> Option<&Arc<Renewal>> {
+        self.inner.renewal.as_ref()
     }
 
     pub(crate) fn submissions(&self) -> &Submissions {

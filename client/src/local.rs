@@ -7,6 +7,9 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+/// Name of the private file with the local cluster instead of which the user has chosen a context.
+const PASSED_OVER: &str = "passed-over";
+
 /// How to reach a cluster that runs on this machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -40,7 +43,8 @@ impl LocalAddress {
     /// [`ConnectError::NoCluster`] if the file is missing or unusable, or if its cluster has stopped.
     pub fn read(path: &Path) -> Result<Self, ConnectError> {
         let none = |why: &str| {
-            let help = "start one with `moso up`, or name a node with --connect host:port or MOSO_CONNECT";
+            let help = "start one with `moso up`, log in to another with `moso login HOST`, or name a node with \
+                        --connect host:port or MOSO_CONNECT";
             ConnectError::NoCluster(format!("{why}; {help}"))
         };
         let text = read_private(path).map_err(|error| ConnectError::NoCluster(error.to_string()))?;
@@ -67,6 +71,22 @@ impl LocalAddress {
     pub fn discovery(&self) -> Discovery {
         let LocalAddress { addresses, ca, token, .. } = self.clone();
         Discovery { addresses, ca, token_file: token, ..Discovery::default() }
+    }
+
+    /// Whether the user has chosen a context while this cluster was running.
+    pub(crate) fn is_passed_over(&self) -> bool {
+        let passed = read_private(&private_file(PASSED_OVER)).ok().flatten();
+        passed.is_some_and(|text| serde_json::from_slice::<Self>(&text).is_ok_and(|passed| passed == *self))
+    }
+}
+
+/// Lets the current context count before the local cluster that is running now, or ends that. A later one counts again.
+pub(crate) fn pass_over(is_passed: bool) -> Result<(), ConnectError> {
+    match LocalAddress::read(&LocalAddress::path()) {
+        Ok(local) => write_private(&private_file(PASSED_OVER), &is_passed.then_some(local))
+            .map_err(|error| ConnectError::Login(error.to_string())),
+        Err(_) if is_passed => Ok(()),
+        Err(none) => Err(none),
     }
 }
 
@@ -97,9 +117,14 @@ pub fn read_private(path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// If the file cannot be written.
 pub fn write_private(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let text = serde_json::to_vec(value)?;
-    let _ = std::fs::remove_file(path);
-    let file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(path);
-    file.and_then(|mut file| io::Write::write_all(&mut file, &text)).map_err(|error| named(path, &error))
+    // Other commands may read or write the file meanwhile.
+    let new = path.with_extension(format!("{:016x}", rand::random::<u64>()));
+    let file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&new);
+    let written = file.and_then(|mut file| io::Write::write_all(&mut file, &text));
+    written.and_then(|()| std::fs::rename(&new, path)).map_err(|error| {
+        let _ = std::fs::remove_file(&new);
+        named(path, &error)
+    })
 }
 
 fn named(path: &Path, error: &io::Error) -> io::Error {

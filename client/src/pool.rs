@@ -68,26 +68,21 @@ pub(crate) struct Pool {
 
 /// Creates connections to nodes.
 #[derive(Clone, Default)]
-struct Connector {
-    tls: Option<Tls>,
-    bearer: Bearer,
+pub(crate) struct Connector {
+    pub tls: Option<Tls>,
+    pub bearer: Bearer,
 }
 
 impl Pool {
-    pub fn new(addresses: Vec<String>, options: &ClientOptions) -> Result<Self> {
+    pub fn new(addresses: Vec<String>, discover: bool, lines: Connector) -> Result<Self> {
         if addresses.is_empty() || addresses.len() > NODES_MAX {
             return Err(Error::invalid(format!("give 1 to {NODES_MAX} node addresses")));
         }
-        if options.tls.is_none() && options.token.is_some() {
-            return Err(Error::invalid("a token requires an encrypted connection: set the cluster's CA certificate"));
-        }
-        let tls = options.tls.clone().map(Tls::new).transpose()?;
-        let lines = Connector { tls, bearer: Bearer::new(options.token.as_ref())? };
         let mut state = State::default();
         for address in addresses {
             state.add(&lines, &address, u32::MAX)?;
         }
-        Ok(Pool { state: Mutex::new(state), discover: options.discover, lines })
+        Ok(Pool { state: Mutex::new(state), discover, lines })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -245,8 +240,16 @@ impl State {
 }
 
 impl Connector {
+    pub fn new(options: &ClientOptions) -> Result<Self> {
+        if options.tls.is_none() && options.token.is_some() {
+            return Err(Error::invalid("a token requires an encrypted connection: set the cluster's CA certificate"));
+        }
+        let tls = options.tls.clone().map(Tls::new).transpose()?;
+        Ok(Connector { tls, bearer: Bearer::new(options.token.as_ref())? })
+    }
+
     /// Creates a connection to the node at this address.
-    fn to(&self, address: &str) -> Result<Connection> {
+    pub fn to(&self, address: &str) -> Result<Connection> {
         let endpoint = endpoint(address)?;
         let address: Arc<str> = address.into();
         let channel = match self.tls.clone() {
@@ -305,7 +308,7 @@ mod tests {
 
     #[tokio::test]
     async fn adopts_nodes_leaders_and_shard_count() {
-        let pool = Pool::new(vec!["seed:9".into()], &ClientOptions::default()).unwrap();
+        let pool = Pool::new(vec!["seed:9".into()], true, Connector::default()).unwrap();
         let now = Instant::now();
         pool.adopt(&cluster(), now);
         assert_eq!(pool.shards(), 2);
@@ -325,7 +328,7 @@ mod tests {
 
     #[tokio::test]
     async fn passes_over_nodes_that_are_down_until_all_are() {
-        let pool = Pool::new(vec!["seed:9".into()], &ClientOptions::default()).unwrap();
+        let pool = Pool::new(vec!["seed:9".into()], true, Connector::default()).unwrap();
         let now = Instant::now();
         pool.adopt(&cluster(), now);
         pool.mark_down("a:1", now);
@@ -340,8 +343,7 @@ mod tests {
 
     #[tokio::test]
     async fn without_discovery_only_the_given_addresses_are_used() {
-        let pool =
-            Pool::new(vec!["proxy:9".into()], &ClientOptions { discover: false, ..ClientOptions::default() }).unwrap();
+        let pool = Pool::new(vec!["proxy:9".into()], false, Connector::default()).unwrap();
         pool.adopt(&cluster(), Instant::now());
         pool.set_leader(Some(1), "b:2");
         assert_eq!((pool.shards(), pool.leader(1)), (2, None));
@@ -351,14 +353,14 @@ mod tests {
     #[tokio::test]
     async fn refuses_what_is_no_address() {
         for bad in ["", "host", "host:", ":1", "host:99999", "ho st:1"] {
-            assert!(Pool::new(vec![bad.into()], &ClientOptions::default()).is_err(), "{bad:?}");
+            assert!(Pool::new(vec![bad.into()], true, Connector::default()).is_err(), "{bad:?}");
         }
-        assert!(Pool::new(Vec::new(), &ClientOptions::default()).is_err());
+        assert!(Pool::new(Vec::new(), true, Connector::default()).is_err());
     }
 
     #[tokio::test]
     async fn one_caller_refreshes() {
-        let pool = Pool::new(vec!["a:1".into()], &ClientOptions::default()).unwrap();
+        let pool = Pool::new(vec!["a:1".into()], true, Connector::default()).unwrap();
         let now = Instant::now();
         assert!(pool.claim_refresh(now));
         assert!(!pool.claim_refresh(now));

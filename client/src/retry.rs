@@ -110,12 +110,15 @@ pub(crate) struct Tries<'a> {
     backoff: Backoff,
     preferred: Option<String>,
     redirects: u32,
+    /// Whether the token was renewed because a node refused it.
+    renewed: bool,
 }
 
 impl<'a> Tries<'a> {
     /// `shard`: the call must go to the leader of this shard; `None`: to any node.
     pub fn new(client: &'a Client, shard: Option<u16>) -> Self {
-        Tries { client, shard, started: Instant::now(), backoff: Backoff::new(), preferred: None, redirects: 0 }
+        let (started, backoff) = (Instant::now(), Backoff::new());
+        Tries { client, shard, started, backoff, preferred: None, redirects: 0, renewed: false }
     }
 
     /// The node for the next attempt.
@@ -133,6 +136,20 @@ impl<'a> Tries<'a> {
 
     /// Waits until the next attempt, or returns the error if there will be none.
     pub async fn after(&mut self, failure: Failure, node: &str) -> Result<()> {
+        let failure = match (failure, self.client.renewal()) {
+            // The token may have expired while this machine slept.
+            (Failure::Final(Error::Refused { code: Code::Unauthenticated, .. }), Some(renewal)) if !self.renewed => {
+                match renewal.after_refusal().await {
+                    Ok(()) => {
+                        self.renewed = true;
+                        return Ok(());
+                    }
+                    Err(error) if error.is_retryable() => Failure::Later(error),
+                    Err(error) => Failure::Final(error),
+                }
+            }
+            (failure, _) => failure,
+        };
         let pool = self.client.pool();
         let now = Instant::now();
         let (error, wait) = match failure {

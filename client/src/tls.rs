@@ -3,13 +3,17 @@
 use crate::error::{Error, Result};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use moso_proto::Secret;
+use moso_proto::grant::Named;
+use moso_proto::{Secret, text};
 use rustls::crypto::ring;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use std::fmt::Display;
+use std::io::Read as _;
 use std::net::SocketAddr;
+#[cfg(unix)]
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
@@ -25,6 +29,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const STAGGER: Duration = Duration::from_millis(250);
 /// Size limit of a token file, bytes.
 const TOKEN_FILE_BYTES_MAX: u64 = 64 * 1024;
+/// Size limit of a file with certificates, bytes: many times all that a system trusts.
+const PEM_FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// How to verify nodes, and how to identify the caller. The files are PEM, and are read again when they change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,12 +54,16 @@ pub enum Token {
 
 const BYTE_ORDER_MARK: &str = "\u{feff}";
 
-/// A file's modification time and length.
-type Stamp = Option<(SystemTime, u64)>;
+/// A file's modification time and length, and its inode with the time of its last change: copies may keep the former.
+type Stamp = Option<(SystemTime, u64, (u64, i64, i64))>;
 
 fn stamp(path: &Path) -> Stamp {
     let meta = std::fs::metadata(path).ok()?;
-    Some((meta.modified().ok()?, meta.len()))
+    #[cfg(unix)]
+    let inode = (meta.ino(), meta.ctime(), meta.ctime_nsec());
+    #[cfg(not(unix))]
+    let inode = Default::default();
+    Some((meta.modified().ok()?, meta.len(), inode))
 }
 
 /// A value made from files, and made again when they change. If that fails, the old value stays in use.
@@ -63,14 +73,19 @@ struct Following<T> {
 }
 
 impl<T: Clone> Following<T> {
-    fn new(files: Vec<PathBuf>, value: T) -> Self {
+    fn new(files: Vec<PathBuf>, make: impl FnOnce() -> Result<T>) -> Result<Self> {
+        // Before the files are read, so that no change is missed.
         let stamps = files.iter().map(|path| stamp(path)).collect();
-        Following { files, state: Mutex::new((Instant::now(), stamps, value)) }
+        Ok(Following { files, state: Mutex::new((Instant::now(), stamps, make()?)) })
     }
 
     fn get(&self, make: impl FnOnce() -> Result<T>) -> T {
+        self.not_older_than(LOOK_EVERY, make)
+    }
+
+    fn not_older_than(&self, age: Duration, make: impl FnOnce() -> Result<T>) -> T {
         let mut state = self.state.lock().expect("no code panics while it holds this lock");
-        if state.0.elapsed() >= LOOK_EVERY {
+        if state.0.elapsed() >= age {
             let now = self.files.iter().map(|path| stamp(path)).collect();
             state.0 = Instant::now();
             if state.1 != now {
@@ -92,14 +107,27 @@ impl<T: Clone> Following<T> {
 pub(crate) struct Tls {
     options: Arc<TlsOptions>,
     config: Arc<Following<Arc<ClientConfig>>>,
+    /// Nodes of other clusters than this one are refused.
+    cluster: Option<Arc<str>>,
 }
 
 impl Tls {
     pub fn new(options: TlsOptions) -> Result<Self> {
         let mut files = vec![options.ca.clone()];
         files.extend(options.identity.iter().flat_map(|(cert, key)| [cert.clone(), key.clone()]));
-        let config = Following::new(files, config(&options)?);
-        Ok(Tls { options: Arc::new(options), config: Arc::new(config) })
+        let config = Following::new(files, || config(&options))?;
+        Ok(Tls { options: Arc::new(options), config: Arc::new(config), cluster: None })
+    }
+
+    /// With certificates that are in no file.
+    pub fn fixed(config: ClientConfig) -> Self {
+        let config = Following { files: Vec::new(), state: Mutex::new((Instant::now(), Vec::new(), for_grpc(config))) };
+        Tls { options: Arc::default(), config: Arc::new(config), cluster: None }
+    }
+
+    /// Refuses nodes whose certificates name another cluster.
+    pub fn of_cluster(self, cluster: &str) -> Self {
+        Tls { cluster: Some(cluster.into()), ..self }
     }
 
     /// Connects to a node, `host:port`.
@@ -108,7 +136,14 @@ impl Tls {
         let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host).trim_matches(['[', ']']);
         let name = self.options.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(|error| std::io::Error::other(error.to_string()))?;
-        TlsConnector::from(config).connect(name, connect(address).await?).await
+        let stream = TlsConnector::from(config).connect(name, connect(address).await?).await?;
+        if let Some(wanted) = self.cluster
+            && let Some(Named { cluster, .. }) = stream.get_ref().1.peer_certificates().and_then(named)
+            && *cluster != *wanted
+        {
+            return Err(std::io::Error::other(format!("it is a node of cluster {cluster:?}, not of {wanted:?}")));
+        }
+        Ok(stream)
     }
 }
 
@@ -140,44 +175,85 @@ async fn connect_any(addresses: impl Iterator<Item = SocketAddr>) -> std::io::Re
     Err(error)
 }
 
-/// Reads a text file, without the byte-order mark that editors on Windows put before it.
-fn read_text(path: &Path) -> std::io::Result<Vec<u8>> {
-    let mut bytes = std::fs::read(path)?;
-    if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
-        return Err(std::io::Error::other("it is UTF-16 text; save it as UTF-8"));
+/// A user's certificate, those that lead to its authority, and its private key.
+pub(crate) type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+
+fn wrong(path: &Path, error: impl Display) -> Error {
+    Error::invalid(format!("{}: {error}", path.display()))
+}
+
+/// Reads a file, or a pipe, unless it is larger than `bytes_max`.
+fn read(path: &Path, bytes_max: u64) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    match std::fs::File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
+        true => Err(std::io::Error::other(format!("it is larger than {bytes_max} bytes"))),
+        false => Ok(bytes),
     }
-    if bytes.starts_with(BYTE_ORDER_MARK.as_bytes()) {
-        bytes.drain(..BYTE_ORDER_MARK.len());
+}
+
+fn read_pem(path: &Path) -> Result<Vec<u8>> {
+    Ok(text::pem(&read(path, PEM_FILE_BYTES_MAX).map_err(|error| wrong(path, error))?))
+}
+
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    certificates_in(&read_pem(path)?, path)
+}
+
+fn certificates_in(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let list: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let list = list.map_err(|error| wrong(path, error))?;
+    if list.is_empty() { Err(wrong(path, "it contains no certificate in PEM")) } else { Ok(list) }
+}
+
+pub(crate) fn identity(cert: &Path, key: &Path) -> Result<Identity> {
+    let pem = read_pem(cert)?;
+    let chain = certificates_in(&pem, cert)?;
+    // One file with both is read once, because it may be replaced meanwhile.
+    let pem = if key == cert { pem } else { read_pem(key)? };
+    let private = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
+        pem::Error::NoItemsFound => wrong(key, "it contains no private key in PEM without a password"),
+        error => wrong(key, error),
+    });
+    Ok((chain, private?))
+}
+
+/// The cluster and the node or user that the first certificate of a chain names.
+pub(crate) fn named(chain: &[CertificateDer<'_>]) -> Option<Named> {
+    Named::from_uris(webpki::EndEntityCert::try_from(chain.first()?).ok()?.valid_uri_names()).ok()
+}
+
+pub(crate) fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    builder.with_safe_default_protocol_versions().expect("the provider has what its own versions need")
+}
+
+pub(crate) fn roots(authorities: &[CertificateDer<'static>]) -> std::result::Result<RootCertStore, rustls::Error> {
+    let mut roots = RootCertStore::empty();
+    authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
+    Ok(roots)
+}
+
+pub(crate) fn config_of(
+    roots: RootCertStore,
+    identity: Option<Identity>,
+) -> std::result::Result<ClientConfig, rustls::Error> {
+    let builder = builder().with_root_certificates(roots);
+    match identity {
+        None => Ok(builder.with_no_client_auth()),
+        Some((chain, key)) => builder.with_client_auth_cert(chain, key),
     }
-    Ok(bytes)
 }
 
 fn config(options: &TlsOptions) -> Result<Arc<ClientConfig>> {
-    let wrong = |path: &Path, error: &dyn Display| Error::invalid(format!("{}: {error}", path.display()));
-    let read = |path: &Path| read_text(path).map_err(|error| wrong(path, &error));
-    let certificates = |path: &Path| -> Result<Vec<CertificateDer<'static>>> {
-        let bytes = read(path)?;
-        let list: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-        let list = list.map_err(|error| wrong(path, &error))?;
-        if list.is_empty() { Err(wrong(path, &"it contains no certificate")) } else { Ok(list) }
-    };
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(&options.ca)? {
-        roots.add(certificate).map_err(|error| wrong(&options.ca, &error))?;
-    }
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("the provider has what its own versions need")
-        .with_root_certificates(roots);
-    let mut config = match &options.identity {
-        None => builder.with_no_client_auth(),
-        Some((cert, key)) => {
-            let private = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| wrong(key, &error))?;
-            builder.with_client_auth_cert(certificates(cert)?, private).map_err(|error| wrong(cert, &error))?
-        }
-    };
+    let roots = roots(&certificates(&options.ca)?).map_err(|error| wrong(&options.ca, error))?;
+    let own = options.identity.as_ref().map(|(cert, key)| identity(cert, key)).transpose()?;
+    let cert = options.identity.as_ref().map_or(&options.ca, |(cert, _)| cert);
+    config_of(roots, own).map(for_grpc).map_err(|error| wrong(cert, error))
+}
+
+fn for_grpc(mut config: ClientConfig) -> Arc<ClientConfig> {
     config.alpn_protocols = vec![b"h2".to_vec()];
-    Ok(Arc::new(config))
+    Arc::new(config)
 }
 
 /// Adds the token to each call.
@@ -188,37 +264,52 @@ pub(crate) struct Bearer {
 
 enum Source {
     Text(MetadataValue<Ascii>),
-    File(PathBuf, Following<MetadataValue<Ascii>>),
+    File(Token, Following<MetadataValue<Ascii>>),
 }
 
 impl Bearer {
     pub fn new(token: Option<&Token>) -> Result<Self> {
         let source = match token {
             None => return Ok(Bearer::default()),
-            Some(Token::Text(secret)) => Source::Text(header(secret.reveal())?),
-            Some(Token::File(path)) => {
-                Source::File(path.clone(), Following::new(vec![path.clone()], read_token(path)?))
+            Some(token @ Token::Text(_)) => Source::Text(header(token)?),
+            Some(token @ Token::File(path)) => {
+                Source::File(token.clone(), Following::new(vec![path.clone()], || header(token))?)
             }
         };
         Ok(Bearer { source: Some(Arc::new(source)) })
     }
+
+    /// Reads the token's file at once, if it has changed.
+    pub fn reload(&self) {
+        if let Some(Source::File(token, following)) = self.source.as_deref() {
+            following.not_older_than(Duration::ZERO, || header(token));
+        }
+    }
 }
 
-fn header(token: &str) -> Result<MetadataValue<Ascii>> {
-    let value = MetadataValue::try_from(format!("Bearer {}", token.trim_start_matches(BYTE_ORDER_MARK).trim()));
-    let mut value = value.map_err(|_| Error::invalid("the token contains invalid characters"))?;
+fn header(token: &Token) -> Result<MetadataValue<Ascii>> {
+    let mut value = MetadataValue::try_from(format!("Bearer {}", token_text(token)?)).expect("it is printable ASCII");
     value.set_sensitive(true);
     Ok(value)
 }
 
-fn read_token(path: &Path) -> Result<MetadataValue<Ascii>> {
-    let wrong = |error: &dyn Display| Error::invalid(format!("token file {}: {error}", path.display()));
-    let meta = std::fs::metadata(path).map_err(|error| wrong(&error))?;
-    if meta.len() > TOKEN_FILE_BYTES_MAX {
-        return Err(wrong(&format!("it is larger than {TOKEN_FILE_BYTES_MAX} bytes")));
+/// The token itself, without what editors put around it.
+pub(crate) fn token_text(token: &Token) -> Result<String> {
+    let (what, text) = match token {
+        Token::Text(secret) => ("the token".to_owned(), Ok(secret.reveal().to_owned())),
+        Token::File(path) => {
+            let bytes = read(path, TOKEN_FILE_BYTES_MAX).map_err(|error| error.to_string());
+            let text = bytes.and_then(|bytes| text::decode(&bytes).map_err(|error| error.to_string()));
+            (format!("token file {}", path.display()), text)
+        }
+    };
+    let wrong = |why: &str| Error::invalid(format!("{what}: {why}"));
+    match text.map_err(|why| wrong(&why))?.trim_start_matches(BYTE_ORDER_MARK).trim() {
+        // A file is also empty for a moment while it is rewritten.
+        "" if matches!(token, Token::File(_)) => Err(wrong("it is empty")),
+        text if text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) => Ok(text.to_owned()),
+        _ => Err(wrong("it contains invalid characters, or several lines")),
     }
-    let text = read_text(path).map_err(|error| wrong(&error))?;
-    header(std::str::from_utf8(&text).map_err(|error| wrong(&error))?)
 }
 
 impl Interceptor for Bearer {
@@ -226,7 +317,7 @@ impl Interceptor for Bearer {
         let value = match self.source.as_deref() {
             None => return Ok(request),
             Some(Source::Text(value)) => value.clone(),
-            Some(Source::File(path, following)) => following.get(|| read_token(path)),
+            Some(Source::File(token, following)) => following.get(|| header(token)),
         };
         request.metadata_mut().insert("authorization", value);
         Ok(request)
@@ -256,14 +347,20 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_order_mark_is_skipped() {
+    fn a_token_is_read_as_editors_save_it() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("token");
-        std::fs::write(&file, "\u{feff}abc\r\n").unwrap();
-        assert_eq!(read_token(&file).unwrap().as_bytes(), b"Bearer abc");
-        assert_eq!(header("\u{feff}abc").unwrap().as_bytes(), b"Bearer abc");
-        std::fs::write(&file, b"\xff\xfea\0b\0").unwrap();
-        let error = read_token(&file).unwrap_err().to_string();
-        assert!(error.contains("UTF-16") && error.contains("token"), "{error}");
+        let read = |bytes: &[u8]| {
+            std::fs::write(&file, bytes).unwrap();
+            header(&Token::File(file.clone())).map_err(|error| error.to_string())
+        };
+        for saved in ["\u{feff}abc\r\n".as_bytes(), b"\xff\xfea\0b\0c\0\r\0\n\0", b"\xfe\xff\0a\0b\0c", b"\n abc\n\n"] {
+            assert_eq!(read(saved).unwrap().as_bytes(), b"Bearer abc");
+        }
+        assert_eq!(header(&Token::Text(Secret::new("\u{feff}abc"))).unwrap().as_bytes(), b"Bearer abc");
+        for (saved, why) in [(&b"\r\n"[..], "empty"), (b"a\nb", "several lines"), (&[b'a'; 70_000], "larger than")] {
+            let error = read(saved).unwrap_err();
+            assert!(error.contains(why) && error.contains("token file"), "{error}");
+        }
     }
 }

@@ -1,4 +1,8 @@
 //! Logins to `moso web` through a mock provider. `browser.rs` tries a real provider and a real browser.
+//! The modules are about `moso login`.
+
+mod contexts;
+pub mod device;
 
 use crate::common::http::head;
 use crate::common::{self, Cluster, until};
@@ -94,7 +98,7 @@ struct Setup {
     provider: Arc<Mutex<Provider>>,
     site: Site,
     cluster: Cluster,
-    _folder: TempDir,
+    folder: TempDir,
 }
 
 impl Setup {
@@ -121,7 +125,7 @@ impl Setup {
             Cluster::start_with(LocalOptions { nodes: 1, secure: true, env, ..LocalOptions::default() }).await;
         let login = ["--login", &issuer, "--login-client", "pages", "--login-secret", &write("secret", SECRET.into())];
         let site = Site::start_with(&cluster, &[&login, flags].concat()).await;
-        Setup { provider, site, cluster, _folder: folder }
+        Setup { provider, site, cluster, folder }
     }
 
     fn provider(&self) -> MutexGuard<'_, Provider> {
@@ -188,6 +192,10 @@ async fn a_login_needs_its_state_and_sends_the_secret_as_the_provider_wants_it()
     assert_eq!(setup.provider().forms[0]["code_verifier"].len(), 43);
     setup.provider().basic = "another";
     assert_eq!(browser.log_in("/jobs").await.0, 500);
+    let secret = setup.folder.path().join("secret");
+    std::fs::write(&secret, "\u{feff}another\r\n").unwrap();
+    assert_eq!(browser.log_in("/jobs").await.0, 303, "a new secret needs no restart");
+    std::fs::write(&secret, SECRET).unwrap();
     setup.provider().basic = "";
     setup.provider().document["token_endpoint_auth_methods_supported"] = json!(["client_secret_post"]);
     assert_eq!(browser.log_in("/jobs").await.0, 303);

@@ -7,6 +7,7 @@ mod files;
 mod harvester;
 mod harvester_replay;
 mod jobs;
+mod login;
 mod malformed;
 mod options;
 mod pilot;

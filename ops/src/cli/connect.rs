@@ -1,8 +1,11 @@
 //! The options that say which cluster to use, and who the user is.
 
 use anyhow::Result;
-use clap::Args;
-use moso_client::{Client, ClientOptions, ConnectError, Discovery};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args};
+use moso_client::login::Contexts;
+use moso_client::{Client, ClientOptions, ConnectError, Discovery, Source};
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,6 +15,9 @@ const RETRY_BUDGET: Duration = Duration::from_secs(10);
 /// How the nodes and the user prove who they are.
 #[derive(Debug, Default, Args)]
 pub struct Identity {
+    /// The login to use instead of the current one; `moso context` lists them.
+    #[arg(long, global = true, env = "MOSO_CONTEXT", value_name = "NAME")]
+    context: Option<String>,
     /// CA certificate of the cluster (PEM). Connections are then encrypted, and nodes must prove that they belong to
     /// it.
     #[arg(long, global = true, env = "MOSO_CA", value_name = "FILE")]
@@ -25,10 +31,31 @@ pub struct Identity {
     /// Private key of --cert (PEM).
     #[arg(long, global = true, env = "MOSO_KEY", value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
+    /// MOSO_TOKEN is for another cluster.
+    #[arg(skip)]
+    ignores_token: bool,
 }
 
 impl Identity {
-    /// The cluster with these addresses, or else the local one.
+    /// An option that names a cluster wins over the variables that name another. With MOSO_CONNECT go the variables
+    /// beside it, because they are for its cluster. `is_elsewhere`: if the command names hosts, whether of another.
+    pub fn prefer_options(&mut self, addresses: &mut Vec<String>, matches: &ArgMatches, is_elsewhere: Option<bool>) {
+        let is_option = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+        let is_variable = |id| matches.value_source(id) == Some(ValueSource::EnvVariable);
+        if is_option("connect") && is_variable("context") {
+            self.context = None;
+        }
+        if is_variable("connect") && is_elsewhere.unwrap_or(is_option("context")) {
+            addresses.clear();
+            self.ignores_token = true;
+            let files = [&mut self.ca, &mut self.token_file, &mut self.cert, &mut self.key];
+            for (id, file) in ["ca", "token_file", "cert", "key"].into_iter().zip(files) {
+                file.take_if(|_| is_variable(id));
+            }
+        }
+    }
+
+    /// The cluster with these addresses, or else that of a context or of `moso up`.
     pub fn discovery(&self, addresses: &[String]) -> Discovery {
         let given = |path: &Option<PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
         // Only MOSO_TOKEN has no option.
@@ -36,7 +63,33 @@ impl Identity {
         discovery.addresses = addresses.to_vec();
         (discovery.ca, discovery.token_file) = (given(&self.ca), given(&self.token_file));
         (discovery.cert, discovery.key) = (given(&self.cert), given(&self.key));
+        discovery.context = self.context.clone().filter(|name| !name.is_empty());
+        discovery.token.take_if(|_| self.ignores_token);
         discovery
+    }
+}
+
+fn current_context() -> Option<String> {
+    Contexts::of_user().ok()?.current().ok()?
+}
+
+/// Tells a user who is logged in somewhere that `moso up` takes over.
+pub fn note_context_on_up() {
+    if let Some(name) = current_context() {
+        eprintln!(
+            "moso: while this runs, commands use it instead of context {name}; `moso context use {name}` returns"
+        );
+    }
+}
+
+/// Reminds a person of a `moso up` that they may have forgotten in another terminal.
+pub fn note_local_cluster(cluster: &Discovery) {
+    if std::io::stderr().is_terminal()
+        && cluster.context.is_none()
+        && let Some(name) = current_context()
+        && cluster.settings().is_ok_and(|settings| settings.source == Source::Local)
+    {
+        eprintln!("moso: using the cluster of `moso up`; `moso context use {name}` returns to {name}");
     }
 }
 

@@ -34,7 +34,9 @@ pub fn explain(error: &anyhow::Error) -> String {
         Some(Error::Unreachable { .. }) => {
             "; is the cluster running, and does it require TLS (--ca)? `moso up` starts a local one; --connect or MOSO_CONNECT selects another"
         }
-        Some(Error::Refused { code: Code::Unauthenticated, .. }) => "; pass a token with --token-file or MOSO_TOKEN",
+        Some(Error::Refused { code: Code::Unauthenticated, .. }) => {
+            "; run `moso login`, or pass a token with --token-file or MOSO_TOKEN"
+        }
         Some(Error::Defect { .. }) => "; see that node's log",
         _ => "",
     };

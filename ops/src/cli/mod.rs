@@ -16,7 +16,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use moso_client::Discovery;
 use output::{Output, Wanted};
 use std::ffi::OsStr;
-use user::{act, data, history, jobs, logs, notify, submit, tasks, watch, web, worker};
+use user::{act, data, history, jobs, login, logs, notify, submit, tasks, watch, web, worker};
 
 /// moso: a job queue for computing sites, without a central database.
 ///
@@ -24,8 +24,8 @@ use user::{act, data, history, jobs, logs, notify, submit, tasks, watch, web, wo
 #[derive(Debug, Parser)]
 #[command(name = "moso", version, max_term_width = 100)]
 pub struct Args {
-    /// Nodes to connect to: host:port,host:port,…; one is enough, the others are discovered. Default: the local cluster
-    /// started by `moso up`.
+    /// Nodes to connect to: host:port,host:port,…; one is enough, the others are discovered. Default: the cluster of
+    /// `moso login` or of `moso up`, whichever came last.
     #[arg(long, global = true, env = "MOSO_CONNECT", value_delimiter = ',', value_name = "HOST:PORT")]
     connect: Vec<String>,
     #[command(flatten)]
@@ -42,6 +42,21 @@ pub struct Args {
 enum Command {
     /// Start a cluster on this machine; Ctrl-C stops it.
     Up(up::Up),
+    /// Log in to a cluster, and remember it: later commands need no --connect, --ca or --token-file.
+    ///
+    /// With --token-file, or --cert and --key, these are copied. Otherwise you log in at the cluster's provider, with a
+    /// browser on any machine. Without --ca or --fingerprint, you are asked whether to trust the cluster's authority.
+    ///
+    /// The login is kept as a context, under the cluster's name or that of --context, in ~/.config/moso.
+    Login(login::Login),
+    /// Forget a login, and end it at its provider.
+    Logout(login::Logout),
+    /// List the clusters that you are logged in to, and switch between them.
+    #[command(alias = "contexts")]
+    Context {
+        #[command(subcommand)]
+        command: Option<login::Context>,
+    },
     /// Run one node of a cluster, or work on its folder; the same as `moso-node`. `moso node --help` says more.
     Node,
     /// Create, show and change queues.
@@ -133,7 +148,13 @@ impl Args {
     pub fn read() -> Self {
         let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
         let matches = definition(is_empty).get_matches();
-        Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+        let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        let is_elsewhere = match &args.command {
+            Command::Login(login) => login.is_elsewhere(&args.connect),
+            _ => None,
+        };
+        args.identity.prefer_options(&mut args.connect, &matches, is_elsewhere);
+        args
     }
 }
 
@@ -176,7 +197,13 @@ async fn run_async(mut args: Args) -> Result<()> {
     }
     let cluster = args.identity.discovery(&args.connect);
     match args.command {
-        Command::Up(up) => up.run(&out).await,
+        Command::Up(up) => {
+            connect::note_context_on_up();
+            up.run(&out).await
+        }
+        Command::Login(login) => login.run(&cluster, &out).await,
+        Command::Logout(logout) => logout.run(&cluster, &out).await,
+        Command::Context { command } => command.unwrap_or(login::Context::List).run(&cluster, &out),
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Args::command(), "moso", &mut script);
@@ -194,6 +221,7 @@ async fn run_async(mut args: Args) -> Result<()> {
 
 impl Command {
     async fn run_on_cluster(self, cluster: &Discovery, out: &Output) -> Result<()> {
+        connect::note_local_cluster(cluster);
         let client = match self {
             Command::Worker(_) => connect::client_when_up(cluster).await?,
             _ => connect::client(cluster).await?,
@@ -224,6 +252,9 @@ impl Command {
             Command::Backup(backup) => backup.run_on_cluster(&client, out).await,
             Command::Audit(audit) => audit.run(&client, out).await,
             Command::Up(_)
+            | Command::Login(_)
+            | Command::Logout(_)
+            | Command::Context { .. }
             | Command::Node
             | Command::Ca(_)
             | Command::History(_)

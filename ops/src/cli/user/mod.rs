@@ -7,6 +7,7 @@ mod extend;
 mod files;
 pub mod history;
 pub mod jobs;
+pub mod login;
 pub mod logs;
 pub mod notify;
 mod plan;
