@@ -30,6 +30,7 @@ class Site:
         self.tools = subprocess.check_output([TESTS / "servers/install"], text=True).strip()
         self.env = {**os.environ, "XDG_RUNTIME_DIR": str(folder), "X509_CERT_DIR": str(self.keys / "certificates")}
         self.env |= {"BEARER_TOKEN_FILE": str(self.keys / "token"), "RUCIO_CONFIG": str(folder / "rucio/etc/rucio.cfg")}
+        self.env["MOSO_CONTEXT"] = "up"  # never a cluster that the user is logged in to
         self.door = f"localhost:{self.server('servers/xrootd.py', self.tools, self.keys)}"
         self.env |= {"STORES_DOOR": self.door, "STORES_TLS": str(self.keys)}
         self.server("stores.py", "rucio", folder / "rucio")

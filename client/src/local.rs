@@ -10,6 +10,9 @@ use std::path::{Path, PathBuf};
 /// Name of the private file with the local cluster instead of which the user has chosen a context.
 const PASSED_OVER: &str = "passed-over";
 
+/// Name of the private file with the process that starts a local cluster.
+const STARTING: &str = "starting";
+
 /// How to reach a cluster that runs on this machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -77,6 +80,34 @@ impl LocalAddress {
     pub(crate) fn is_passed_over(&self) -> bool {
         let passed = read_private(&private_file(PASSED_OVER)).ok().flatten();
         passed.is_some_and(|text| serde_json::from_slice::<Self>(&text).is_ok_and(|passed| passed == *self))
+    }
+}
+
+/// While this lives, commands that find no local cluster fail. They are meant for the one that this process starts, and
+/// must not go to the user's current context instead.
+#[derive(Debug)]
+pub struct Starting(PathBuf);
+
+impl Starting {
+    /// Says that this process starts a local cluster.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn announce() -> io::Result<Self> {
+        let path = private_file(STARTING);
+        write_private(&path, &LocalAddress::new(Vec::new())).map(|()| Starting(path))
+    }
+
+    pub(crate) fn is_announced() -> bool {
+        LocalAddress::read(&private_file(STARTING)).is_ok()
+    }
+}
+
+impl Drop for Starting {
+    fn drop(&mut self) {
+        if LocalAddress::read(&self.0).is_ok_and(|found| found.pid == std::process::id()) {
+            let _ = std::fs::remove_file(&self.0);
+        }
     }
 }
 

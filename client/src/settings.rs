@@ -73,6 +73,10 @@ impl Defaults {
         }
         let local = match local_cluster() {
             Ok((local, false)) => return Ok(Defaults::Local(local)),
+            #[cfg(unix)]
+            Err(_) if crate::local::Starting::is_announced() => {
+                return Err(ConnectError::NoCluster("`moso up` is starting or stopping: try again in a moment".into()));
+            }
             local => local,
         };
         let Ok(contexts) = Contexts::of_user() else { return Ok(Defaults::Local(local?.0)) };

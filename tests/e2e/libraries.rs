@@ -15,6 +15,8 @@ async fn the_example_submits_runs_and_sums_up_a_task_on_the_cluster_of_a_lone_mo
     let command = |program: &Path, args: &[&str]| {
         let mut command = Command::new(program);
         command.args(args).current_dir(&folder).env("XDG_RUNTIME_DIR", folder.path());
+        // Whoever runs the tests may be logged in to a real cluster.
+        command.env("XDG_CONFIG_HOME", folder.path()).env_remove("MOSO_CONTEXT");
         command.env_remove("MOSO_CONNECT").env_remove("MOSO_NODE");
         command
     };

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// so that no short command ends in the middle of a renewal and loses the new refresh token.
 const AT_START: u64 = 50;
 const WHILE_RUNNING: u64 = 75;
-/// Pause after a failed renewal while the token is valid, s, so that not every command waits for a provider that is down.
+/// Pause after a failed renewal of a valid token, s, so that not every command waits for a provider that is down.
 const PAUSE_S: u64 = 30;
 /// Pause between two renewals of a token that is of no use, s.
 const PAUSE_MIN_S: u64 = 3;

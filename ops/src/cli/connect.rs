@@ -3,6 +3,7 @@
 use anyhow::Result;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
+use moso_client::local::Starting;
 use moso_client::login::Contexts;
 use moso_client::{Client, ClientOptions, ConnectError, Discovery, Source};
 use std::io::IsTerminal as _;
@@ -73,13 +74,12 @@ fn current_context() -> Option<String> {
     Contexts::of_user().ok()?.current().ok()?
 }
 
-/// Tells a user who is logged in somewhere that `moso up` takes over.
-pub fn note_context_on_up() {
-    if let Some(name) = current_context() {
-        eprintln!(
-            "moso: while this runs, commands use it instead of context {name}; `moso context use {name}` returns"
-        );
-    }
+/// Lets `moso up` take over from the user's context at once, and says so. `None`: there is no context.
+pub fn take_over_from_context() -> Result<Option<Starting>> {
+    let Some(name) = current_context() else { return Ok(None) };
+    let starting = Starting::announce()?;
+    eprintln!("moso: while this runs, commands use it instead of context {name}; `moso context use {name}` returns");
+    Ok(Some(starting))
 }
 
 /// Reminds a person of a `moso up` that they may have forgotten in another terminal.

@@ -198,7 +198,7 @@ async fn run_async(mut args: Args) -> Result<()> {
     let cluster = args.identity.discovery(&args.connect);
     match args.command {
         Command::Up(up) => {
-            connect::note_context_on_up();
+            let _starting = connect::take_over_from_context()?;
             up.run(&out).await
         }
         Command::Login(login) => login.run(&cluster, &out).await,

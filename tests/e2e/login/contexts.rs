@@ -204,7 +204,11 @@ async fn commands_use_the_cluster_that_was_chosen_last() {
     anna.run("tasks --context lhcb").await.refused(&["atlas, cms"]);
 
     let up = Program::start(&mut anna.command("up --nodes 1 --shards 1"));
-    until("`moso up` takes over", async || anna.cluster("", "").await == "local").await;
+    // Commands that come before its nodes are ready are meant for it too.
+    let files = || fs::read_dir(anna.at("")).unwrap().map(|file| file.unwrap().file_name());
+    until("`moso up` has begun", async || files().any(|name| name.to_string_lossy().ends_with("starting.json"))).await;
+    until("its nodes are ready", async || anna.run("tasks").await.code == Some(0)).await;
+    assert_eq!(anna.cluster("", "").await, "local");
     for (name, used) in [("cms", "cms"), ("up", "local")] {
         anna.json(&format!("context use {name}")).await;
         assert_eq!(anna.cluster("", "").await, used);
