@@ -87,12 +87,15 @@ impl ClusterInfo {
 
     pub fn status(&self) -> Status {
         let (meta, hints) = (self.node_state.meta.load(), self.node_state.hints.load());
+        // Of two nodes, each takes its own clock for the right one.
+        let offsets: BTreeMap<_, _> = self.node_state.clock_offsets().into_iter().collect();
         let health = meta.nodes().iter().map(|(&id, node)| {
             let mut health = match id == self.node_state.node {
                 true => self.own_health(),
                 false => hints.get(&id).and_then(|hints| hints.load().node_health()).unwrap_or_default(),
             };
             (health.node, health.draining) = (id, node.drain);
+            health.clock_off_ms = offsets.get(&id).copied().or(health.clock_off_ms);
             health
         });
         Status::new(self.view(), self.clock.wall_ms(), health.collect())

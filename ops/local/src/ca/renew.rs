@@ -2,6 +2,7 @@
 
 use super::files::{public, read};
 use super::{Authority, CaError, DAY, Result, failed, now};
+use moso_client::login::Fingerprint;
 use moso_proto::certificate::Certificate;
 use moso_proto::health::CERTIFICATE_WARNING_MS;
 use rcgen::KeyPair;
@@ -38,6 +39,13 @@ pub struct Renewed {
 }
 
 impl Authority {
+    /// By this, users who log in recognise the authority: the first, if its file has several.
+    pub fn fingerprint(&self) -> Result<Fingerprint> {
+        let first = CertificateDer::from_pem_slice(read(&self.ca())?.as_bytes());
+        let unread = |error| CaError::new(format!("{}: {error}", self.ca().display()));
+        Ok(Fingerprint::of(&first.map_err(unread)?))
+    }
+
     /// Renews the certificates of all nodes and of the pages for the hosts that they have, and the authority's own if
     /// it would end about as soon. Nothing is changed unless all can be read.
     pub fn renew(&self, days: u32) -> Result<Vec<Renewed>> {

@@ -9,7 +9,7 @@ use super::setup::{ETC, Service};
 use crate::cli::output::Output;
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use moso_client::{ConnectError, Discovery};
+use moso_client::{ConnectError, Discovery, Source};
 use report::{Report, Verdict};
 use std::path::{Path, PathBuf};
 
@@ -55,8 +55,13 @@ async fn clusters(own: &Discovery, has_node: bool, report: &mut Report) {
     for (settings, who, whose) in [(own.clone(), "You", "Your")].into_iter().chain(services.into_iter().flatten()) {
         match cluster::connect(&settings).await {
             Ok(client) => {
-                report.ok(format!("{who} can use the cluster at {}.", client.addresses().join(", ")));
-                cluster::credentials(whose, &client, report);
+                let found = settings.settings().ok();
+                let source = found.as_ref().map(|found| &found.source).filter(|source| **source != Source::Given);
+                let source = source.map(|source| format!(" ({source})")).unwrap_or_default();
+                report.ok(format!("{who} can use the cluster at {}{source}.", client.addresses().join(", ")));
+                if !found.is_some_and(|found| found.renews()) {
+                    cluster::credentials(whose, &client, report);
+                }
                 first.get_or_insert(client);
             }
             // Root is seldom logged in.

@@ -81,11 +81,13 @@ impl Init {
         let hosts = self.hosts.iter().zip(&members);
         let hosts =
             hosts.map(|(host, member)| json!({ "node": member.node, "host": host, "folder": folder.of_host(host) }));
+        let fingerprint = folder.authority.fingerprint()?.to_string();
         let result = json!({
             "cluster": self.name, "folder": folder.path, "ca": folder.authority.ca(), "token": folder.operator_token(),
             "hosts": hosts.collect::<Vec<_>>(), "worker": folder.of_workers(), "web": folder.of_web(),
+            "fingerprint": fingerprint,
         });
-        out.show(&result, |_| self.advice(&folder, &members))
+        out.show(&result, |_| self.advice(&folder, &members, &fingerprint))
     }
 
     fn members(&self) -> Result<Vec<Member>> {
@@ -119,7 +121,7 @@ impl Init {
         folder.distribute(self.days)
     }
 
-    fn advice(&self, folder: &Folder, members: &[Member]) -> String {
+    fn advice(&self, folder: &Folder, members: &[Member], fingerprint: &str) -> String {
         let word = |path: &std::path::Path| text::shell_word(&path.to_string_lossy());
         let (path, ca, token) = (word(&folder.path), word(&folder.authority.ca()), word(&folder.operator_token()));
         let alone = match members.len() {
@@ -131,7 +133,8 @@ impl Init {
              Install moso on each host, then start the nodes and log in:\n\n    moso cluster deploy {path}\n    \
              moso login {} --ca {ca} --token-file {token}\n\n\
              Without ssh, copy {path}/hosts/HOST to each host, and run `moso cluster install FOLDER --start` there as root.\n\
-             Likewise {path}/worker is for the machines of workers, and {path}/web for that of the pages.",
+             Likewise {path}/worker is for the machines of workers, and {path}/web for that of the pages.\n\n\
+             Users who log in compare the fingerprint of the authority with this one:\n{fingerprint}",
             self.name,
             text::shell_word(&members[0].api)
         )
