@@ -3,6 +3,7 @@
 
 pub mod audit;
 mod guard;
+mod issuer;
 mod offer;
 mod rate;
 mod remote;
@@ -14,6 +15,7 @@ mod tests;
 
 pub use audit::AuditTrail;
 pub use guard::{Guard, Security};
+pub use issuer::Issuer;
 pub use remote::jwks_uri;
 pub use session_keys::{SessionKey, SessionKeys};
-pub use tokens::{Issuer, Tokens};
+pub use tokens::Tokens;

@@ -1,36 +1,16 @@
 //! What a node tells everybody, so that people can log in: its authority, and their providers.
 
-use super::tokens::Issuer;
+use super::issuer::{Issuer, Login};
 use crate::net::tls::read_file;
 use bytes::Bytes;
 use moso_proto::v1::LoginProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use serde::Deserialize;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use webpki::{EndEntityCert, anchor_from_trusted_cert};
 
 /// Maximum size of a provider's certificates, bytes: enough for a chain. Callers without credentials get them.
 const PROVIDER_CA_BYTES_MAX: usize = 16 * 1024;
-
-/// The client with which `moso login` and `prun` log in at an issuer, as configured.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Login {
-    pub client_id: String,
-    /// For providers that have no clients without a secret. Everybody can read it.
-    #[serde(default)]
-    pub client_secret: String,
-    /// By which people choose among several providers. Default: the issuer's host.
-    #[serde(default)]
-    pub name: Option<String>,
-    /// Scopes to request, separated by spaces. Default: chosen among those that the provider offers.
-    #[serde(default)]
-    pub scope: String,
-    /// File with certificates (PEM) that verify the provider, for people whose systems do not trust it.
-    #[serde(default)]
-    pub ca: Option<PathBuf>,
-}
 
 /// The providers of those issuers that have a `login`.
 pub(super) fn providers(issuers: &[Issuer]) -> Result<Vec<LoginProvider>, String> {

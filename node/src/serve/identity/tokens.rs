@@ -1,8 +1,9 @@
 //! Verifies tokens, and finds out which rights they grant.
 
-use super::offer::{self, Login};
+use super::issuer::{Issuer, read_issuers};
+use super::offer;
 use super::remote::{Found, Pace, RemoteKeys};
-use crate::model::limits::{TOKEN_ISSUERS_MAX, TOKENS_CACHED_MAX};
+use crate::model::limits::TOKENS_CACHED_MAX;
 use moso_proto::grant::{Grants, Role, audience, is_name};
 use moso_proto::token::{
     ALGORITHMS, Algorithm, Claims, Expected, KeySet, TokenError, claimed_issuer, claimed_key, seconds, verify,
@@ -16,66 +17,6 @@ use std::sync::Arc;
 
 /// Maximum groups in a token. More are a mistake of the issuer.
 const GROUPS_MAX: usize = 1_000;
-
-/// A trusted token issuer (OpenID Connect), as configured.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Issuer {
-    /// The issuer's name, exactly as in its tokens.
-    pub issuer: String,
-    /// A token must have one of these audiences.
-    pub audience: Vec<String>,
-    /// Signature algorithms that its tokens may use.
-    #[serde(default = "rs256")]
-    pub algorithms: Vec<String>,
-    /// Its public keys (JWKS): a file, relative to the one that names it, which is checked for changes every few
-    /// seconds; or an `https://` URL, from which keys are fetched every hour and when a token names an unknown key. By
-    /// default, the URL is taken from the discovery document of the issuer, whose name must then be an `https://` URL.
-    #[serde(default)]
-    pub keys: Option<String>,
-    /// File with certificates (PEM) to verify the server of fetched keys. Default: those that the system trusts.
-    #[serde(default)]
-    pub keys_ca: Option<PathBuf>,
-    /// Claim with the user's name: `sub`, or a readable one if the issuer never gives a name to two users.
-    #[serde(default = "sub")]
-    pub user_claim: String,
-    /// Prefix for each user's name, to keep users of several issuers apart.
-    #[serde(default)]
-    pub user_prefix: String,
-    #[serde(default = "wlcg_groups")]
-    pub groups_claim: String,
-    /// Renames the issuer's groups. Groups that are not listed keep their names.
-    #[serde(default)]
-    pub groups: BTreeMap<String, String>,
-    /// A group with this suffix grants the production role for the group without the suffix.
-    #[serde(default = "production")]
-    pub production_suffix: String,
-    /// The issuer's groups whose members are operators.
-    #[serde(default)]
-    pub operator_groups: Vec<String>,
-    /// The issuer's groups whose members may lease jobs from these queues (`*`: all).
-    #[serde(default)]
-    pub worker_groups: BTreeMap<String, Vec<String>>,
-    /// How people get its tokens on the command line. `None`: by other means.
-    #[serde(default)]
-    pub login: Option<Login>,
-}
-
-fn rs256() -> Vec<String> {
-    vec!["RS256".to_owned()]
-}
-
-fn sub() -> String {
-    "sub".to_owned()
-}
-
-fn wlcg_groups() -> String {
-    "wlcg.groups".to_owned()
-}
-
-fn production() -> String {
-    "/production".to_owned()
-}
 
 /// An issuer with its keys.
 #[derive(Debug)]
@@ -313,33 +254,6 @@ fn algorithms(issuer: &Issuer) -> Result<Vec<Algorithm>, String> {
         let known: Vec<_> = ALGORITHMS.iter().map(|known| known.0).collect();
         format!("token_issuers: {}: algorithms must be some of {}", issuer.issuer, known.join(", "))
     })
-}
-
-fn read_issuers(path: &Path) -> Result<Vec<Issuer>, String> {
-    let wrong = |text: String| format!("token_issuers = {}: {text}", path.display());
-    let bytes = crate::net::tls::read_file("token_issuers", path)?;
-    let mut issuers: Vec<Issuer> = serde_json::from_slice(&bytes).map_err(|error| wrong(error.to_string()))?;
-    if issuers.len() > TOKEN_ISSUERS_MAX {
-        return Err(wrong(format!("it has {} issuers, at most {TOKEN_ISSUERS_MAX} are allowed", issuers.len())));
-    }
-    for issuer in &mut issuers {
-        if issuer.issuer.is_empty() || issuer.audience.is_empty() {
-            return Err(wrong("each entry needs an issuer and at least one audience".to_owned()));
-        }
-        let folder = path.parent().unwrap_or(Path::new("."));
-        if let Some(file) = issuer.keys.as_mut().filter(|keys| !keys.contains("://")) {
-            *file = folder
-                .join(&file)
-                .to_str()
-                .ok_or_else(|| wrong("the name of its folder is not UTF-8".to_owned()))?
-                .to_owned();
-        }
-        issuer.keys_ca = issuer.keys_ca.take().map(|file| folder.join(file));
-        if let Some(login) = &mut issuer.login {
-            login.ca = login.ca.take().map(|file| folder.join(file));
-        }
-    }
-    Ok(issuers)
 }
 
 /// Remembers verified tokens by their digests, which saves verifying a signature for every call.
