@@ -88,6 +88,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the files that it may open: raise its limit."
+      - alert: MosoHistoryFails
+        expr: moso_history_failing{job="moso"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write the history: its log says why."
       - alert: MosoJobsFail
         expr: |
           sum by (queue) (rate(moso_jobs_ended_total{job="moso",state="failed"}[30m]))

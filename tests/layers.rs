@@ -17,7 +17,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("client/data/src", &[]),
     ("client/runner/src", &["rescue", "process", "cache", "log", "stage", "job", "runner"]),
     ("client/history/src", &["error", "time", "files", "column", "query", "export", "mirror", "copy", "source"]),
-    ("client/parquet/src", &["row", "access", "file", "listing", "draft", "day", "merge"]),
+    ("client/parquet/src", &["error", "row", "access", "file", "listing", "draft", "day", "merge"]),
 ];
 
 /// Folders whose files may import each other, because some of them still do. Do not add to this list.

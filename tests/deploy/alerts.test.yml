@@ -106,6 +106,8 @@ tests:
       - {series: 'moso_open_files_limit{job="moso",instance="a"}', values: 1000x20}
       - {series: 'moso_open_files{job="moso",instance="b"}', values: 900x3 790x16}
       - {series: 'moso_open_files_limit{job="moso",instance="b"}', values: 1000x20}
+      - {series: 'moso_history_failing{job="moso",instance="a"}', values: 1x20}
+      - {series: 'moso_history_failing{job="moso",instance="b"}', values: 1x10 0x9}
     alert_rule_test:
       - {alertname: MosoReplicasMissing, eval_time: 10m, exp_alerts: []}
       - {alertname: MosoReplicaBehind, eval_time: 5m, exp_alerts: []}
@@ -126,6 +128,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: moso, instance: a}
             exp_annotations: {summary: "The clock of a is off by 5000 ms."}
+      - {alertname: MosoHistoryFails, eval_time: 10m, exp_alerts: []}
+      - alertname: MosoHistoryFails
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a}
+            exp_annotations: {summary: "a cannot write the history: its log says why."}
       - alertname: MosoOpenFilesHigh
         eval_time: 20m
         exp_alerts:

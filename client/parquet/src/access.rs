@@ -1,6 +1,6 @@
 //! Keeps the history from other accounts: it has the texts of all users' errors.
 
-use crate::at;
+use crate::error::at;
 use moso_proto::history::DAY_PREFIX;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;

@@ -1,7 +1,7 @@
 //! Adds to a day the rows that its files lack.
 
-use crate::at;
 use crate::draft::Draft;
+use crate::error::at;
 use crate::file::{Pace, Reader};
 use crate::listing::{Entry, Kind, Listing, is_gone, part_name};
 use crate::row::{Key, Row, shard_of};

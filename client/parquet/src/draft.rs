@@ -5,9 +5,10 @@
 //! claim to the real name if what it sees allows that. Of two writers, one has made its claim before the other looks
 //! for claims. So either its last rename fails, or the other one sees its file.
 
+use crate::access;
+use crate::error::at;
 use crate::file::Writer;
 use crate::listing::{Listing, days, is_gone};
-use crate::{access, at};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! Writes rows to a Parquet file, and reads them back.
 
-use crate::at;
+use crate::error::at;
 use crate::row::Column::{self, Measure, Number, Text, Time};
 use crate::row::{COLUMNS, Key, Row, TEXTS};
 use moso_proto::history::column;

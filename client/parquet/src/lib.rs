@@ -25,6 +25,7 @@
 mod access;
 mod day;
 mod draft;
+mod error;
 mod file;
 mod listing;
 mod merge;
@@ -37,11 +38,3 @@ pub use file::{Pace, Reader};
 pub use listing::{Entry, Kind, Listing, days, read_day};
 pub use merge::{finish_merge, merge};
 pub use row::Row;
-
-use std::io;
-use std::path::Path;
-
-/// Names the file in an error, and keeps its kind.
-fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-}

@@ -1,6 +1,6 @@
 //! The names of a day's files, and which of them count.
 
-use crate::at;
+use crate::error::at;
 use moso_proto::history::{DAY_PREFIX, EXTENSION, day_folder, shard_file};
 use std::io;
 use std::path::{Path, PathBuf};

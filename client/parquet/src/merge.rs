@@ -1,9 +1,10 @@
 //! Replaces the parts of a day by one file. That is safe at any time, also while others add or merge.
 
+use crate::access;
 use crate::draft::{self, Draft};
+use crate::error::at;
 use crate::file::Pace;
 use crate::listing::{Listing, marker_name, merged_name};
-use crate::{access, at};
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;

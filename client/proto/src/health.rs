@@ -21,6 +21,8 @@ pub struct NodeHealth {
     pub clock_off_ms: Option<i64>,
     /// Whether an operator has ordered its replicas to other nodes.
     pub draining: bool,
+    /// Whether it has ended jobs that it cannot write to the history.
+    pub history_fails: bool,
 }
 
 /// The cluster with the health of its nodes. As JSON, it is a [`Cluster`] with further keys.

@@ -78,6 +78,7 @@ impl ClusterInfo {
         health.certificate_end_ms = validity.map(|validity| validity.end_ms);
         health.authority_end_ms = validity.map(|validity| validity.authority_end_ms);
         health.clock_off_ms = Some(self.clock.system_base_ms() - self.clock.base_of_ms(self.clock.wall_ms()));
+        health.history_fails = self.node_state.ends.fails.load(Ordering::Relaxed);
         health
     }
 

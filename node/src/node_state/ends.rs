@@ -6,6 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::atomic::AtomicBool;
 
 /// Maximum bytes of records that wait here: some 100,000 jobs. Of further ones only their place in the archive is kept.
 const BYTES_MAX: usize = 32 << 20;
@@ -32,18 +33,23 @@ pub struct Taken {
 }
 
 #[derive(Default)]
-pub struct Ends(Mutex<(bool, Taken)>);
+pub struct Ends {
+    /// Whether a history takes them, and those that it has not taken yet.
+    waiting: Mutex<(bool, Taken)>,
+    /// Whether the history's last write has failed.
+    pub fails: AtomicBool,
+}
 
 impl Ends {
-    /// This node begins to lead a shard.
+    /// This node begins to serve a shard as its leader.
     pub fn begin(&self, shard: u16) {
-        self.0.lock().1.begun.insert(shard);
+        self.waiting.lock().1.begun.insert(shard);
     }
 
     /// Takes the number, time and record of each job. Does nothing until the first [`take`](Self::take), and so on a
     /// node without a history.
     pub fn add(&self, shard: u16, ended: &[(u64, u64, Bytes)]) {
-        let (true, taken) = &mut *self.0.lock() else { return };
+        let (true, taken) = &mut *self.waiting.lock() else { return };
         // Empty records belong to jobs that are rerun.
         for (seq, time_ms, record) in ended.iter().filter(|(.., record)| !record.is_empty()) {
             let place = taken.bytes.len()..taken.bytes.len() + record.len();
@@ -58,7 +64,7 @@ impl Ends {
 
     /// What has happened since the last call.
     pub fn take(&self) -> Taken {
-        std::mem::replace(&mut *self.0.lock(), (true, Taken::default())).1
+        std::mem::replace(&mut *self.waiting.lock(), (true, Taken::default())).1
     }
 }
 

@@ -49,6 +49,11 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
         (node.disk_low, "has a disk that is nearly full", "Make room on it."),
         (node.disk_stuck, "has a disk that hangs", "See its machine's kernel log."),
         (!node.damaged_replicas.is_empty(), "has damaged replicas", "They are replaced; check its disk."),
+        (
+            node.up && health.history_fails,
+            "cannot write the history",
+            "Its log says why. Mend that within archive_days.",
+        ),
     ];
     let problem = |what: &str, advice: &str, urgent| Problem {
         text: format!("Node {id} {what}."),

@@ -17,6 +17,7 @@ use moso_queue::meta::limits::DAY_MS;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// So many jobs are written at once, and read from the archive in a round.
 const FILE_JOBS: usize = 50_000;
@@ -127,6 +128,8 @@ impl Writer {
                     }
                 }
             }
+            self.node_state.ends.fails.store(!self.waiting.is_empty(), Ordering::Relaxed);
+            metrics::gauge!("moso_history_failing").set(u8::from(!self.waiting.is_empty()));
         }
         self
     }

@@ -117,7 +117,6 @@ impl GroupStore {
     pub fn set_leads(&mut self, leads: bool, shard: u16, ends: &Arc<Ends>) {
         self.leads = leads;
         if leads && ShardId(shard) != ShardId::META {
-            ends.begin(shard);
             self.ends = Some((shard, ends.clone()));
         }
     }
