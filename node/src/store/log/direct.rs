@@ -112,6 +112,15 @@ impl Direct {
     }
 }
 
+/// Whether the disk itself, not only the page cache, has these bytes at `at`. `false` if that cannot be found out.
+pub fn is_on_disk(path: &Path, bytes: &[u8], at: u64) -> bool {
+    let (before, mut buffer) = (at as usize % BLOCK, Vec::new());
+    let blocks = aligned(&mut buffer, (before + bytes.len()).next_multiple_of(BLOCK));
+    let file = OpenOptions::new().read(true).custom_flags(O_DIRECT).open(path);
+    let read = file.and_then(|file| file.read_at(blocks, at - before as u64));
+    read.is_ok_and(|read| blocks[..read].get(before..before + bytes.len()) == Some(bytes))
+}
+
 /// The first part of the buffer whose address is aligned to a block.
 fn aligned(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
     if buffer.len() < bytes + BLOCK {
@@ -126,6 +135,11 @@ fn aligned(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
 pub fn written(path: &Path) -> Vec<u8> {
     let mut bytes = std::fs::read(path).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    // A batch may end with zeros.
+    let end = super::format::Head::decode(&bytes).map_or(end, |head| {
+        let batches = std::iter::successors(Some(super::format::HEAD_BYTES), |at| Some(head.batch(&bytes, *at)?.1));
+        end.max(batches.skip(1).last().unwrap_or(0) as usize)
+    });
     bytes.truncate(end.next_multiple_of(super::format::BATCH_HEAD_BYTES));
     super::last_block::erase(&mut bytes);
     bytes
@@ -168,6 +182,8 @@ mod tests {
             at += length as u64;
             direct.wrote(&bytes, at);
             assert!(std::fs::read(&path).unwrap().starts_with(&wanted), "{number}");
+            let start = at - length as u64;
+            assert!(is_on_disk(&path, &bytes, start) && !is_on_disk(&path, &bytes, start + 1), "{number}");
         }
         assert!(std::fs::read(&path).unwrap()[wanted.len()..].iter().all(|byte| *byte == 0));
     }

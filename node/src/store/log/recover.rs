@@ -3,7 +3,7 @@
 use super::INDEX_MAX;
 use super::format::{BATCH_HEAD_BYTES, BLOCK, FORMAT, HEAD_BYTES, Head, Item};
 use super::index::{Index, Location, Segment};
-use super::{last_block, tail};
+use super::{direct, last_block, tail};
 use crate::model::error::{Error, Result};
 use crate::store::value;
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -146,7 +146,7 @@ fn newest(
         }
         if end > HEAD_BYTES {
             if access == Access::Append {
-                make_durable(newest.get(), &bytes, last, end)?;
+                make_durable(dir, newest.get(), &bytes, last, end)?;
             }
             return Ok(Some((*newest.key(), end, bytes)));
         }
@@ -157,13 +157,17 @@ fn newest(
 }
 
 /// Writes and syncs the last batch again. It may not be on disk, if the process was killed before the sync or the sync
-/// failed. In the latter case the system considers the cached pages written, so syncing alone would do nothing.
+/// failed. In the latter case the system considers the cached pages written, so syncing alone would do nothing. But if
+/// it is there, it may be acknowledged, and a power failure during another write could destroy it.
 ///
 /// Each block has a sync of its own, so that the last block, its copies and the heads are never at stake together.
-fn make_durable(newest: &Found, bytes: &[u8], last: u64, end: u64) -> Result<()> {
-    let Found { file, head, .. } = newest;
+fn make_durable(dir: &Path, newest: &Found, bytes: &[u8], last: u64, end: u64) -> Result<()> {
+    let Found { file, head, slot } = newest;
     let write = || {
-        file.write_all_at(&bytes[last as usize..(end as usize).min(bytes.len())], last)?;
+        let batch = &bytes[last as usize..(end as usize).min(bytes.len())];
+        if !direct::is_on_disk(&super::segments::slot_path(dir, *slot), batch, last) {
+            file.write_all_at(batch, last)?;
+        }
         file.sync_all()?;
         let copied = bytes.get(end as usize / BLOCK * BLOCK..end as usize).filter(|_| last_block::fits(end));
         let mut block = copied.map_or_else(|| head.encode_once(), |copied| last_block::encode(head, end, copied));
