@@ -153,7 +153,7 @@ async fn a_node_whose_folder_is_gone_acknowledges_nothing_and_says_why() {
             client.submit(Submission::new(task("Q")).job("lost")).await.unwrap_err();
         }
         assert!(logged(&cluster.nodes.log(1), "nothing more is acknowledged").await.contains(says));
-        assert!(!eventually("the node ends", async || cluster.nodes.take_ended(1).unwrap()).await.success());
+        assert_eq!(eventually("the node ends", async || cluster.nodes.take_ended(1).unwrap()).await.code(), Some(3));
     }
 }
 

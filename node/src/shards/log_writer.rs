@@ -184,7 +184,7 @@ impl Shared {
         self.disk.pulse.begin(self.clock.mono_ms());
         if let Err(error) = write(&self.log, tasks) {
             tracing::error!(%error, "the log could not be written; stopping the node, because the disk's content is unknown");
-            std::process::abort();
+            crate::store::presence::end_after(&error);
         }
         self.disk.pulse.end();
         let took = start.elapsed();

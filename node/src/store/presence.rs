@@ -6,6 +6,19 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+/// What has failed, in the error.
+const CHECKING: &str = "checking the data folder";
+/// The exit code after that error. The unit does not restart the node then, because it would make an empty folder.
+const EXIT_GONE: i32 = 3;
+
+/// Ends the process after an error of the disk, without any further write.
+pub fn end_after(error: &Error) -> ! {
+    match error {
+        Error::Fatal { what: CHECKING, .. } => signal_hook::low_level::exit(EXIT_GONE),
+        _ => std::process::abort(),
+    }
+}
+
 /// A file or folder that must stay at its path.
 #[derive(Debug)]
 pub struct Present {
@@ -40,6 +53,6 @@ impl Present {
              it is lost, bring the node back under a new number, or restore a backup",
             self.path.display()
         );
-        Err(Error::fatal("checking the data folder", reason))
+        Err(Error::fatal(CHECKING, reason))
     }
 }

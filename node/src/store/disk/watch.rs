@@ -2,7 +2,7 @@
 
 use super::Disk;
 use crate::model::clock::Clock;
-use crate::store::presence::Present;
+use crate::store::presence::{self, Present};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use std::io;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Watch {
                 if let Err(error) = parts.iter().try_for_each(Present::check) {
                     tracing::error!(%error, "the node ends");
                     // A clean shutdown would write into whatever is there now.
-                    std::process::abort();
+                    presence::end_after(&error);
                 }
                 of_space.check_space();
             }

@@ -110,7 +110,7 @@ fn a_folder_that_is_filled_is_a_nodes_only_when_all_is_there() {
     let path = dir.path().join("data");
     let fill = |content: fn(&Path) -> crate::model::error::Result<()>| DataFolder::fill(&path, "grid", 1, content);
     let failed = fill(|path| {
-        fs::create_dir(path.join("log")).unwrap();
+        fs::write(path.join("log/000000.seg"), "").unwrap();
         assert!(refusal(path, "grid", 1).contains("in use"));
         Err(Error::Config(vec!["enough".into()]))
     });
