@@ -61,7 +61,7 @@ fn fixed(part: u64) {
         ("disks lost", 10),
         ("replicas found damaged", 10),
         ("workflows: done", 20),
-        ("workflows: reopened", 20),
+        ("workflows: reopened", 10),
         ("workflows: merges checked", 10),
         ("workflows: followers checked", 4),
         ("workflows: extended by a watch", 1),

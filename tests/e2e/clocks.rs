@@ -1,7 +1,7 @@
 //! Nodes whose clocks are wrong for a while.
 
-use crate::common::{Cluster, eventually, failure, now_ms, refusal, report, result, retry, run, set_level};
-use crate::common::{take_one, task, until};
+use crate::common::{Cluster, eventually, failure, now_ms, refusal, report, result, retry, set_level};
+use crate::common::{program, run, take_one, task, until};
 use moso_client::v1::{AgainRequest, EndedRequest, Outcome, Selector, TaskSpec};
 use moso_client::{Code, Submission};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
@@ -99,15 +99,16 @@ async fn a_clock_that_was_years_ahead_does_no_lasting_harm_under_libfaketime() {
     cluster.nodes.restart(1).await.unwrap();
     logs(&cluster, 1, "is set back to the clock of node 1").await;
     assert_eq!(cluster.client.submit(first).await.unwrap().task_id, waiting.task_id);
-    let (mut session, since_ms) = (cluster.session("w").await, now_ms());
+    let mut session = cluster.session("w").await;
     for (queue, job) in [("Q", retried), ("LATER", waiting.first_job_id)] {
         let lease = take_one(&mut session, queue).await;
         report(&mut session, vec![result(&lease, Outcome::Finished)]).await;
         let view = cluster.job(job).await;
         assert!(view.created_ms <= view.ended_ms && view.ended_ms <= now_ms() + 1_000, "{view:?}");
     }
+    let since_ms = cluster.job(retried).await.ended_ms;
     for mut cursor in [cursor, String::new()] {
-        assert_eq!(ended(&cluster, &mut cursor, since_ms - 100).await, [retried, waiting.first_job_id]);
+        assert_eq!(ended(&cluster, &mut cursor, since_ms).await, [retried, waiting.first_job_id]);
         assert!(ended(&cluster, &mut cursor, 0).await.is_empty());
     }
     for job in [before, during] {
@@ -116,6 +117,42 @@ async fn a_clock_that_was_years_ahead_does_no_lasting_harm_under_libfaketime() {
         cluster.client.again(again).await.unwrap();
         cluster.job_in(job, "activated").await;
     }
+    cluster.nodes.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_clock_that_was_behind_hides_no_job_and_adds_no_run_time_under_libfaketime() {
+    let (clocks, nodes) = Clocks::with_nodes(1).await;
+    let mut cluster = start(nodes).await;
+    cluster.has_steps().await;
+    cluster.queue("LATER").await;
+    let waiting = cluster.client.submit(Submission::new(task("LATER")).array(5)).await.unwrap().task_id;
+    let (since_ms, before) = (now_ms() - 60_000, fail_one(&cluster).await);
+    let running = cluster.submit_one(task("Q")).await;
+    let mut session = cluster.session("w").await;
+    let lease = take_one(&mut session, "Q").await;
+
+    clocks.set(1, -60 * DAY_S);
+    logs(&cluster, 1, "the time of node 1 has jumped").await;
+    // Only a client with the same wrong clock sets a shard back.
+    let mut id = [7; 16];
+    id[..6].copy_from_slice(&(now_ms() - 60 * 86_400_000).to_be_bytes()[2..]);
+    let wrong = Submission::new(task("LATER")).array(1).with_id(id);
+    eventually("the shard is set back", async || cluster.client.submit(wrong.clone()).await.ok()).await;
+    clocks.set(1, 0);
+    logs(&cluster, 1, "the clock of node 1 has jumped ahead").await;
+
+    report(&mut session, vec![result(&lease, Outcome::Finished)]).await;
+    let view = cluster.job(running).await;
+    assert!(view.ended_ms - view.leased_ms < 86_400_000, "{view:?}");
+    assert_eq!(ended(&cluster, &mut String::new(), since_ms).await, [before, running]);
+    let address = cluster.nodes.addrs().join(",");
+    let moso = async |line: String| {
+        run(Command::new(program("moso")).args(["--connect", &address]).args(line.split(' '))).await
+    };
+    assert_eq!(moso(format!("kill --task {waiting}")).await.code, Some(0));
+    let retried = moso(format!("retry {waiting}")).await;
+    assert!(retried.stdout.contains("5 run again"), "{retried:?}");
     cluster.nodes.stop().await.unwrap();
 }
 

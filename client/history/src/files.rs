@@ -1,11 +1,13 @@
 //! Reads the history's files in a folder, while nodes add to them and merge them.
 
 use crate::error::{Error, Result};
+use crate::time::{DAY, unix_ms};
 use moso_parquet::{Entry, Kind};
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 use tempfile::TempDir;
 
 /// Days before today on which nodes below feature level 8 still replace files as a matter of course.
@@ -20,6 +22,11 @@ pub fn days(folder: &Path, from_ms: u64) -> Result<Vec<PathBuf>> {
         };
         Error::Io { what: format!("the history folder {} ({advice})", folder.display()), error }
     })
+}
+
+/// The folders of the days after tomorrow, which a wrong clock has made. Their jobs would count as recent until then.
+pub fn future(folder: &Path) -> Result<Vec<PathBuf>> {
+    days(folder, unix_ms(SystemTime::now() + 2 * DAY))
 }
 
 /// Calls `read` with a day's files, and again if they were merged or deleted under it.

@@ -118,7 +118,8 @@ impl Query {
     pub fn run(&self, folder: &Path) -> Result<Vec<Group>> {
         self.check_conditions()?;
         let from_ms = self.begins_ms();
-        let (days, next) = (files::days(folder, from_ms)?, AtomicUsize::new(0));
+        let (mut days, future, next) = (files::days(folder, from_ms)?, files::future(folder)?, AtomicUsize::new(0));
+        days.retain(|day| !future.contains(day));
         let work = || {
             let mut sums = Sums::new();
             while let Some(day) = days.get(next.fetch_add(1, Ordering::Relaxed)) {

@@ -57,6 +57,15 @@ impl History {
         blocking(move || query.run(&folder)).await
     }
 
+    /// The names of the folders of days after tomorrow, which a wrong clock has made. Sums leave them out.
+    ///
+    /// # Errors
+    /// If the folder cannot be read.
+    pub fn future_days(&self) -> Result<Vec<String>> {
+        let days = crate::files::future(&self.folder)?;
+        Ok(days.iter().filter_map(|day| Some(day.file_name()?.to_string_lossy().into_owned())).collect())
+    }
+
     /// Brings the new and changed files that a query needs from the bucket to the [`folder`](Self::folder).
     ///
     /// # Errors

@@ -202,7 +202,7 @@ pub const TASK_WAIT_S: Schema = Schema {
 /// Whether what is kept for a time is deleted by the calendar, and so also by a wrong clock.
 pub const DELETE_BY_DATE: Schema = Schema {
     name: "delete_by_date",
-    unit: "",
+    unit: "on or off",
     min: 0,
     max: 1,
     default: 0,

@@ -5,6 +5,7 @@
 //! clock is corrected, the shard's time is set back, and a new *era* begins.
 
 use crate::limits::{ERAS_KEPT, JUMP_MS, LEAPS_MAX};
+use crate::meta::limits::DAY_MS;
 use crate::rows;
 use crate::tables::Stored;
 use serde::{Deserialize, Serialize};
@@ -24,14 +25,14 @@ pub struct Jumps {
     leaps: Vec<Range<u64>>,
     /// How often the time was set back.
     era: u16,
-    /// The times at which the newest eras began, the oldest first.
-    era_starts: Vec<u64>,
+    /// From and to which time it was set back when the newest eras began, the oldest first.
+    set_backs: Vec<(u64, u64)>,
     /// Submissions with older ids may have been forgotten before the time was set back.
     pub(crate) forgotten_ms: u64,
 }
 
 impl Jumps {
-    pub(crate) const NONE: &Jumps = &Jumps { leaps: Vec::new(), era: 0, era_starts: Vec::new(), forgotten_ms: 0 };
+    pub(crate) const NONE: &Jumps = &Jumps { leaps: Vec::new(), era: 0, set_backs: Vec::new(), forgotten_ms: 0 };
 
     pub fn leaps(&self) -> &[Range<u64>] {
         &self.leaps
@@ -44,7 +45,7 @@ impl Jumps {
 
     /// The time to which it was last set back; 0: it never was.
     pub fn era_start_ms(&self) -> u64 {
-        self.era_starts.last().copied().unwrap_or(0)
+        self.set_backs.last().map_or(0, |(_, to_ms)| *to_ms)
     }
 
     /// How long the shard has run between two times, ms.
@@ -60,6 +61,15 @@ impl Jumps {
             false => time_ms,
         };
         self.leaps.iter().rev().fold(now_ms.saturating_sub(span_ms), skip)
+    }
+
+    /// Moves an earlier time forward by the long leaps since then, so that they count for no job's waiting or run time.
+    /// Shorter ones may be downtime, which a job outlasts.
+    pub(crate) fn caught_up_ms(&self, time_ms: u64) -> u64 {
+        let long = self.leaps.iter().filter(|leap| leap.end.saturating_sub(leap.start) > DAY_MS);
+        // 0 means "never" in records.
+        let since = long.filter(|_| time_ms > 0).map(|leap| leap.end.saturating_sub(leap.start.max(time_ms)));
+        since.fold(time_ms, u64::saturating_add)
     }
 
     /// When to act on a date. If it was skipped, that is when it would have come without the leap, but at most
@@ -78,7 +88,12 @@ impl Jumps {
             // A restore may have undone eras.
             return Position::new(position.era().min(self.era), time_ms);
         }
-        let later = self.era_starts.iter().rev().take_while(|&&start_ms| start_ms > time_ms).count();
+        let began_ms = |&(from_ms, to_ms): &(u64, u64)| {
+            // If the time has leapt back to where it was, the clock was wrong when the era began.
+            let undoes = |leap: &Range<u64>| (to_ms..from_ms).contains(&leap.start) && from_ms <= leap.end;
+            if self.leaps.iter().any(undoes) { from_ms } else { to_ms }
+        };
+        let later = self.set_backs.iter().rev().take_while(|set_back| began_ms(set_back) > time_ms).count();
         Position::new(self.era.saturating_sub(later as u16), time_ms)
     }
 
@@ -101,8 +116,8 @@ impl Jumps {
         let left = self.leaps.iter().map(|leap| leap.start..self.moved_ms(leap.end, from_ms, to_ms));
         self.leaps = left.filter(|leap| leap.end.saturating_sub(leap.start) > JUMP_MS).collect();
         self.era = ERA_MAX.min(self.era.saturating_add(1));
-        self.era_starts.push(to_ms);
-        self.era_starts.drain(..self.era_starts.len().saturating_sub(ERAS_KEPT));
+        self.set_backs.push((from_ms, to_ms));
+        self.set_backs.drain(..self.set_backs.len().saturating_sub(ERAS_KEPT));
     }
 }
 
@@ -168,6 +183,24 @@ mod tests {
             assert_eq!(jumps().due_ms(date, HOUR), due);
         }
         assert_eq!(jumps().due_ms(50 * HOUR, 3 * HOUR), 201 * HOUR);
+    }
+
+    #[test]
+    fn only_long_leaps_are_taken_out_of_a_jobs_times() {
+        let mut jumps = jumps();
+        jumps.leap(201 * HOUR..203 * HOUR);
+        for (time, moved) in [(0, 0), (9, 197), (50, 198), (101, 199), (200, 200)] {
+            assert_eq!(jumps.caught_up_ms(time * HOUR), moved * HOUR);
+        }
+    }
+
+    #[test]
+    fn after_a_clock_was_behind_earlier_times_are_in_the_era_before() {
+        let mut jumps = Jumps::default();
+        jumps.set_back(100 * HOUR, 10 * HOUR);
+        jumps.leap(11 * HOUR..101 * HOUR);
+        assert_eq!(jumps.resolve(Position::at(99 * HOUR)), Position(99 * HOUR));
+        assert_eq!(jumps.resolve(Position::at(102 * HOUR)), Position::new(1, 102 * HOUR));
     }
 
     #[test]

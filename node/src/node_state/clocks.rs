@@ -1,9 +1,10 @@
 //! What this node knows of the clocks of all nodes, and what it says about wrong ones.
 
 use super::NodeState;
-use crate::model::clock::{OFF_MS, date, off_text};
+use crate::model::clock::{OFF_MS, date, day_of, off_text};
 use moso_proto::setting;
 use moso_queue::Machine;
+use moso_queue::meta::limits::DAY_MS;
 use std::collections::BTreeMap;
 
 /// A node's clock is no longer considered after this long without a report, ms.
@@ -111,6 +112,16 @@ impl NodeState {
         let wrong = offsets.iter().filter(|(_, off_ms)| off_ms.unsigned_abs() > OFF_MS);
         let wrong = wrong.map(|&(node, off_ms)| format!("; {}", self.off_clock(node, off_ms, offsets.len())));
         format!("On node {} it is {}{}", self.node, date(self.clock.wall_ms()), wrong.collect::<String>())
+    }
+
+    /// The shard's archive has this day and all later ones.
+    pub fn oldest_day(&self, machine: &Machine) -> u16 {
+        let meta = self.meta.load();
+        let span_ms = meta.setting(&setting::ARCHIVE_DAYS) * DAY_MS;
+        day_of(match meta.setting(&setting::DELETE_BY_DATE) {
+            0 => machine.before_ms(span_ms),
+            _ => machine.now_ms().saturating_sub(span_ms),
+        })
     }
 
     /// What a shard keeps for `span_ms` may be deleted if it is from before this time.

@@ -2,7 +2,7 @@
 
 use super::Machine;
 use crate::effect::Effects;
-use crate::limits::SEQ_MAX;
+use crate::limits::{JUMP_MS, SEQ_MAX};
 use crate::meta::limits::{DAY_MS, OBJECTS_MAX};
 use crate::rows::Row;
 use crate::tables::{Counters, QueueUse, Usage};
@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 /// A restored shard skips this part of its remaining numbers for each doubling of the backup's age.
 const SKIPPED_PART: u64 = 128;
+/// No clock is further ahead, ms: nearly 9,000 years.
+const AHEAD_MAX_MS: u64 = 1 << 48;
 
 impl Machine {
     pub(super) fn counters(&self) -> Counters {
@@ -66,9 +68,18 @@ impl Machine {
     #[inline]
     pub(super) fn skip_if_restored(&mut self, time_ms: u64) {
         if self.counters.get(&()).is_some_and(|counters| counters.restored) {
-            self.next_seq += skipped(SEQ_MAX.saturating_sub(self.next_seq), time_ms.saturating_sub(self.now_ms));
+            self.next_seq += skipped_at(SEQ_MAX.saturating_sub(self.next_seq), self.now_ms, time_ms);
             self.change_counters(|counters| counters.restored = false);
         }
+    }
+}
+
+/// How many of the `left` numbers a restore at `time_ms` skips. After a wrong clock the backup may be from the future,
+/// and a later restore must skip more then too.
+fn skipped_at(left: u64, backup_ms: u64, time_ms: u64) -> u64 {
+    match backup_ms.saturating_sub(time_ms) {
+        ..=JUMP_MS => skipped(left, time_ms.saturating_sub(backup_ms)),
+        ahead_ms => skipped(left, AHEAD_MAX_MS << 8) - skipped(left, ahead_ms.min(AHEAD_MAX_MS)),
     }
 }
 
@@ -92,5 +103,12 @@ mod tests {
         assert!(arrays(0) > 130_000);
         assert!(arrays(2 * DAY_MS) - arrays(DAY_MS) > 130_000 && arrays(DAY_MS + 60_000) - arrays(DAY_MS) > 100);
         assert!(skipped(SEQ_MAX, 30 * DAY_MS) < SEQ_MAX / 5 && skipped(SEQ_MAX, u64::MAX) < SEQ_MAX / 2);
+    }
+
+    #[test]
+    fn so_does_a_later_restore_of_a_backup_from_the_future() {
+        let arrays = |time_ms| skipped_at(SEQ_MAX, 20 * DAY_MS, time_ms) >> 16;
+        assert!(arrays(10 * DAY_MS + 60_000) - arrays(10 * DAY_MS) > 10);
+        assert!(skipped_at(SEQ_MAX, u64::MAX, 0) >> 16 > 130_000 && arrays(20 * DAY_MS - 600_000) < SEQ_MAX >> 17);
     }
 }

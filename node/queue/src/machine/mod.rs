@@ -353,6 +353,11 @@ impl Machine {
         effects: &mut Effects,
     ) -> Option<u64> {
         let mut job = self.jobs.remove(seq)?;
+        if let Some(jumps) = self.jumps.get(&()) {
+            for time_ms in [&mut job.ready_ms, &mut job.leased_ms, &mut job.started_ms] {
+                *time_ms = jumps.caught_up_ms(*time_ms);
+            }
+        }
         let worker: Box<str> = self.worker(job.session).into();
         if job.state.is_leased() {
             self.holders.release(job.session);

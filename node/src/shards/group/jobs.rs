@@ -143,7 +143,10 @@ impl Kind for JobShard {
                 group.kind.quotas.begin(cx.clock.wall_ms(), cx.clock.mono_ms());
             }
             if current.is_some() {
-                slot.leader.store(cx.node_state.node, Ordering::Relaxed);
+                // Not before: the history drops what it was told of a shard that this node does not serve.
+                if slot.leader.swap(cx.node_state.node, Ordering::Relaxed) != cx.node_state.node {
+                    cx.node_state.ends.begin(group.shard);
+                }
                 cx.node_state.updates.all();
                 wake_all_queues(current, cx.node_state);
             }
@@ -196,7 +199,7 @@ impl Kind for JobShard {
         let days = node_state.meta.load().setting(&setting::ARCHIVE_DAYS);
         let machine = group.core().state();
         // Readers rely on the days before the shard's own time.
-        day_of(node_state.kept_since_ms(machine, days * DAY_MS).min(machine.now_ms().saturating_sub(days * DAY_MS)))
+        day_of(node_state.kept_since_ms(machine, days * DAY_MS)).min(node_state.oldest_day(machine))
     }
 
     fn loaded(machine: Loaded) -> Option<Machine> {

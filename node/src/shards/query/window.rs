@@ -6,7 +6,6 @@ use crate::model::error::Error;
 use crate::shards::local::LocalShards;
 use crate::store::state::StateStore;
 use bytes::Bytes;
-use moso_proto::setting;
 use moso_queue::Fault;
 use moso_queue::job::ClassKeyRef;
 use moso_queue::limits::COMMAND_JOBS_MAX;
@@ -54,7 +53,7 @@ fn positions(step: &Task, from: u32) -> Range<u32> {
 
 /// Begins to read the jobs from position `from` on. `step`: the number of a plain task or a step.
 pub(super) async fn live(local: &LocalShards, shard: u16, step: u64, from: u32) -> Result<Live, Fault> {
-    let (store, kept) = (store_of(local, shard)?, local.node_state.meta.load().setting(&setting::ARCHIVE_DAYS));
+    let (store, node_state) = (store_of(local, shard)?, local.node_state.clone());
     let read = move |s: crate::node_state::request::ConfirmedState<'_>| {
         let (machine, record) = (s.machine, s.machine.task(step));
         let positions = record.map_or(0..0, |record| positions(record, from));
@@ -67,7 +66,7 @@ pub(super) async fn live(local: &LocalShards, shard: u16, step: u64, from: u32) 
             round,
             now_ms,
             era_ms: machine.jumps().era_start_ms(),
-            oldest: u64::from(day_of(now_ms)).saturating_sub(kept),
+            oldest: node_state.oldest_day(machine).into(),
             step,
             from,
             task,

@@ -70,6 +70,9 @@ impl History {
     async fn sum(self, history: &moso_history::History, out: &Output) -> Result<()> {
         let query = Query::by(self.by).only_all(self.only).since(self.since);
         let mut groups = history.sum(&query).await?;
+        if let Some(day) = history.future_days()?.first() {
+            eprintln!("moso: jobs from {day:?} on are left out: a clock was ahead then, or this one is behind");
+        }
         let limit = self.limit.unwrap_or(if self.csv { usize::MAX } else { GROUPS });
         let cut =
             (groups.len() > limit).then(|| format!("… and {} more: raise --limit, now {limit}", groups.len() - limit));
