@@ -26,6 +26,8 @@ pub struct DeviceLogin {
     provider: Provider,
     oauth: OAuth,
     codes: Codes,
+    /// The scopes that were requested.
+    scope: String,
     /// Of PKCE (RFC 7636); empty without it.
     verifier: String,
     started: Instant,
@@ -82,7 +84,8 @@ impl Provider {
                     if tried > 0 {
                         tracing::warn!("the provider refuses the scopes {:?}: using {:?}", scopes[0], scopes[tried]);
                     }
-                    return Ok(DeviceLogin { provider: self, oauth, codes, verifier, started: Instant::now() });
+                    let (scope, started) = (scopes[tried].clone(), Instant::now());
+                    return Ok(DeviceLogin { provider: self, oauth, codes, scope, verifier, started });
                 }
                 Err(why) if why.is("invalid_scope") && tried + 1 < scopes.len() => tried += 1,
                 // What a provider announces need not hold for this flow or this client.
@@ -165,6 +168,11 @@ impl DeviceLogin {
                 why if why.is("slow_down") => interval += Duration::from_secs(INTERVAL_S),
                 why if why.is("expired_token") => break,
                 why if why.is("access_denied") => return Err(failed(format!("was denied: {why}"))),
+                // Keycloak says only now that this user may not have the scope.
+                why if why.is("not_allowed") && self.scope.contains(OFFLINE) => {
+                    let rest: Vec<_> = self.scope.split(' ').filter(|scope| *scope != OFFLINE).collect();
+                    return Err(failed(format!("has failed: {why}; try --scope {:?}", rest.join(" "))));
+                }
                 why => return Err(failed(format!("has failed: {why}"))),
             }
             (wait, trouble) = (interval, String::new());

@@ -164,6 +164,9 @@ async fn by_provider(target: &Target, Grant { offer, oauth, tokens }: Grant) -> 
     for (kind, token, claims) in candidates {
         match by_token(target, token.to_owned()).await {
             Ok(accepted) => {
+                if !claims.has(&offer.groups_claim) {
+                    warn_of_no_groups(&offer.groups_claim, &reasons);
+                }
                 let renewal = tokens.refresh_token.clone().map(|refresh| Stored::new(oauth, kind, refresh, &claims));
                 let user = claims.text(&offer.user_claim).unwrap_or_default();
                 return Ok(Accepted { user, renewal, ..accepted });
@@ -179,6 +182,15 @@ async fn by_provider(target: &Target, Grant { offer, oauth, tokens }: Grant) -> 
         "the cluster accepts no token of {}, so its operator must check token_issuers: {why}",
         printable(&offer.issuer)
     )))
+}
+
+/// `refused`: why the cluster has refused the provider's other token.
+fn warn_of_no_groups(claim: &str, refused: &[String]) {
+    let other = refused.first().map(|why| format!(" (the cluster refuses the {why})")).unwrap_or_default();
+    tracing::warn!(
+        "the token has no claim {claim:?}, so you have no groups and none of their roles{other}. If you should, the \
+         operator must check the client's scopes at the provider, and groups_claim and audience in token_issuers"
+    );
 }
 
 /// The cluster, as it shows itself to a caller with these credentials.

@@ -135,8 +135,9 @@ impl Provider {
         if document.issuer != oauth.issuer {
             return Err(Failure::Unavailable(format!("{url} belongs to {}", document.issuer)));
         }
-        let offers = |method| document.token_endpoint_auth_methods_supported.iter().flatten().any(|one| one == method);
-        oauth.secret_in_form = offers("client_secret_post") && !offers("client_secret_basic");
+        // Dex offers both ways, but knows only this one in the device flow.
+        let mut ways = document.token_endpoint_auth_methods_supported.iter().flatten();
+        oauth.secret_in_form = ways.any(|way| way == "client_secret_post");
         oauth.token_endpoint.clone_from(&document.token_endpoint);
         oauth.revocation_endpoint.clone_from(&document.revocation_endpoint);
         Ok((oauth, document))
@@ -165,6 +166,9 @@ impl OAuth {
             // RFC 6749, 2.3.1.
             let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
             request = request.basic_auth(encoded(&self.client_id), Some(encoded(&self.client_secret)));
+            // Okta refuses a client that names itself twice. Only the device flow's first request must have the name.
+            let is_first = !fields.iter().any(|(name, _)| matches!(*name, "grant_type" | "token"));
+            fields.retain(|(name, _)| *name != "client_id" || is_first);
         }
         fields.retain(|(_, value)| !value.is_empty());
         let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();

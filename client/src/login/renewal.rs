@@ -17,6 +17,8 @@ use std::time::Duration;
 /// so that no short command ends in the middle of a renewal and loses the new refresh token.
 const AT_START: u64 = 50;
 const WHILE_RUNNING: u64 = 75;
+/// The errors for a refresh token that has ended: that of the standard, INDIGO IAM's, and Dex's.
+const ENDED: [&str; 3] = ["invalid_grant", "invalid_token", "invalid_request"];
 /// Pause after a failed renewal of a valid token, s, so that not every command waits for a provider that is down.
 const PAUSE_S: u64 = 30;
 /// Pause between two renewals of a token that is of no use, s.
@@ -94,7 +96,8 @@ impl Stored {
                 // It need not give another ID token (OpenID Connect Core, 12.2).
                 ("the provider gave no new token of the kind that the cluster accepts".to_owned(), true)
             }
-            Err(why) => (why.to_string(), why.is("invalid_grant")),
+            // Some providers quote the token.
+            Err(why) => (why.to_string().replace(fields[1].1, "…"), ENDED.iter().any(|word| why.is(word))),
         };
         self.failed = Some((now_s(), why));
         self.refresh_token.take_if(|_| has_ended);
@@ -158,7 +161,9 @@ impl Renewal {
             }
             Some(Stored { failed: Some((_, why)), .. }) => Err(Error::Unavailable {
                 code: Code::Unavailable,
-                message: format!("the token of context {name} cannot be renewed: {why}"),
+                message: format!(
+                    "the token of context {name} cannot be renewed: {why}; if that lasts, run `moso login`"
+                ),
                 retry_after: Some(TICK),
             }),
             _ => Ok(()),

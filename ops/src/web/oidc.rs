@@ -240,7 +240,10 @@ impl Provider {
         let oauth = self.oauth(self.document().await.map_err(RefreshError::Failed)?);
         let reply = oauth.exchange_refresh_token(token).request_async(self).await;
         reply.map_err(|error| match error {
-            RequestTokenError::ServerResponse(reply) if reply.error().as_ref() == "invalid_grant" => {
+            // The second is INDIGO IAM's word for a token that has ended, and the third Dex's.
+            RequestTokenError::ServerResponse(reply)
+                if matches!(reply.error().as_ref(), "invalid_grant" | "invalid_token" | "invalid_request") =>
+            {
                 RefreshError::Refused
             }
             error => RefreshError::Failed(self.explain(error)),

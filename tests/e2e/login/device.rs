@@ -135,7 +135,7 @@ async fn programs_share_a_rotating_refresh_token_until_the_provider_ends_the_log
     assert!(run.code == Some(0) && run.stdout.contains("1 finished"), "{run:?}");
     assert_eq!(site.seen("error", "invalid_grant").await, [] as [Value; 0]);
 
-    site.behave(json!({ "errors": ["invalid_grant"] })).await;
+    site.behave(json!({ "errors": ["invalid_token"] })).await;
     until("the login has ended", async || anna.json("context").await[0]["renews"] == false).await;
     let revoke = json!({ "tokens_from_s": common::now_ms() / 1_000 });
     site.cluster.client.put_object("user", "anna", &revoke, None).await.unwrap();
