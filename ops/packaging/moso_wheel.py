@@ -78,7 +78,7 @@ def write_wheel(tree: Path, folder: Path, platform: str, level: int) -> str:
 
         def add(path: str, data: bytes) -> None:
             entry = zipfile.ZipInfo(path, when)
-            entry.external_attr = (0o100755 if path.startswith(f"{NAME}.data/scripts/") else 0o100644) << 16
+            entry.external_attr = (0o100755 if data.startswith((b"#!", b"\x7fELF")) else 0o100644) << 16
             wheel.writestr(entry, data, zipfile.ZIP_DEFLATED, level)
 
         record = ""

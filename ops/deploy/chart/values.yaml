@@ -23,7 +23,7 @@ podSecurityContext:
   seccompProfile: {type: RuntimeDefault}
 
 # A claim that many pods can write (ReadWriteMany), mounted as /shared in nodes and pages: for the history, which is not
-# kept without it, and for backups.
+# kept without it, and for backups. User 10001 must be able to write it: most such volumes ignore fsGroup.
 sharedClaim: ""
 
 node:
@@ -41,7 +41,8 @@ node:
   # required: no two nodes on one machine. preferred: for trying out on fewer machines than nodes.
   antiAffinity: required
   # For clients outside Kubernetes, which must reach every node: a load balancer for each. The hosts in the cluster's
-  # folder are then their names, such as atlas-1.example.org. In annotations, {pod} stands for the pod's name.
+  # folder are then their names, such as atlas-1.example.org. In annotations, {pod} stands for the pod's name. Pods
+  # call these names too, so sourceRanges must include the pods' network and the cluster's outgoing addresses.
   loadBalancers: {enabled: false, annotations: {}, sourceRanges: []}
   # A limit on memory must be above moso_memory_limit_bytes plus moso_job_bytes.
   resources:
@@ -69,7 +70,8 @@ worker:
   drainSeconds: 3600
   # Scratch space that each worker offers to its jobs together.
   scratchGiB: 10
-  # A worker offers its limits. Without them it would offer the whole machine.
+  # A worker offers its limits. Without them it would offer the whole machine. If its jobs exceed the memory, Kubernetes
+  # kills the worker with all of them, unless the kubelet has singleProcessOOMKill. Else consider args: [--slots, 1].
   resources:
     limits: {cpu: 2, memory: 4Gi}
   env: []

@@ -10,8 +10,6 @@ spec:
   # No node is ready before a majority runs, so none may wait for another. Upgrades still go one by one.
   podManagementPolicy: Parallel
   updateStrategy: {type: RollingUpdate}
-  # Time for a node to catch up before the next one stops.
-  minReadySeconds: 10
   selector:
     matchLabels:
       {{- include "moso.selector" $node | nindent 6 }}
@@ -74,6 +72,8 @@ spec:
             failureThreshold: 12
           readinessProbe:
             httpGet: {path: /readyz, port: https, scheme: HTTPS}
+            # Time to catch up before the next node stops. With Parallel, some releases ignore minReadySeconds.
+            initialDelaySeconds: 10
             periodSeconds: 3
             timeoutSeconds: 5
             failureThreshold: 3
