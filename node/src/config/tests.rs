@@ -104,7 +104,8 @@ fn mistakes_name_key_value_range_and_unit() {
     assert_eq!(mistake("shards = 4096"), "shards = 4096: must be a whole number from 1 to 4095 (shards)");
     assert_eq!(mistake("node = 65536"), "node = 65536: must be a whole number from 1 to 65535 (node number)");
     assert_eq!(mistake("node = 3"), "node = 3: is not among the members");
-    assert_eq!(mistake("raft_tick_ms = 0.5"), "raft_tick_ms = 0.5: must be a whole number from 10 to 10000 (ms)");
+    let fraction = "raft_tick_ms = 0.5: must be a whole number from 10 to 10000 (ms), without a point";
+    assert_eq!(mistake("raft_tick_ms = 0.5"), fraction);
     assert_eq!(mistake("raft_tick_us = 1"), "raft_tick_us: unknown key; raft_tick_ms is given in ms");
     assert_eq!(mistake("block_cache = 1"), "block_cache: unknown key; block_cache_mib is given in MiB");
     assert!(mistake("colour = 1").starts_with("colour: unknown key; known are cluster, data,"));

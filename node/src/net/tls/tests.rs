@@ -105,7 +105,8 @@ async fn a_users_certificate_is_no_nodes() {
     assert!(error.contains("moso://grid/node/1") && error.contains("moso://grid/user/anna"), "{error}");
     let loaded = load::load(&user).unwrap();
     let watched = Watched::new([&user.ca]);
-    let anna = Tls { cluster: "grid".into(), node: 1, loaded: ArcSwap::from_pointee(loaded), watched, files: user };
+    let (loaded, announcer) = (ArcSwap::from_pointee(loaded), Announcer::default());
+    let anna = Tls { cluster: "grid".into(), node: 1, loaded, watched, files: user, announcer };
     let (_, accepted) = meet(&anna, &one).await;
     assert!(accepted.unwrap_err().contains("user \"anna\""));
     drop(folder);

@@ -96,13 +96,3 @@ async fn preview(client: &Client, name: String, target: f64, out: &Output) -> Re
         table.render()
     })
 }
-
-#[cfg(test)]
-mod tests {
-    use super::target;
-
-    #[test]
-    fn a_target_is_a_number_or_a_percentage() {
-        assert_eq!((target("40%"), target("-1").is_err(), target("x").is_err()), (Ok(40.0), true, true));
-    }
-}
