@@ -122,7 +122,7 @@ fn a_folder_that_is_filled_is_a_nodes_only_when_all_is_there() {
 
     fs::remove_dir_all(&path).unwrap();
     let filled = fill(|path| {
-        fs::create_dir(path.join("log")).unwrap();
+        fs::write(path.join("log/000000.seg"), "").unwrap();
         Ok(())
     });
     let identity = filled.unwrap().identity().clone();
