@@ -22,6 +22,10 @@ pub(super) fn check(config: &Config, found: &mut Problems) {
     }
     if let Some(history) = given(&config.history) {
         found.take(check_writable("history", history));
+        if history.to_string_lossy().contains("://") {
+            let text = "must be a folder: `moso history --copy` brings its jobs to a bucket";
+            found.take::<()>(Err(about("history", history, text)));
+        }
         if given(&config.data).is_some_and(|data| history.starts_with(data)) {
             let text = "it is inside the data folder, which only the node's account can enter: move it elsewhere";
             found.warning(about("history", history, text));

@@ -99,7 +99,9 @@ impl DataFolder {
     /// `Folder` if it belongs to another node, or is incomplete or damaged; `NewerFormat`.
     pub fn examine(path: &Path, cluster: &str, node: u32) -> Result<Option<Identity>> {
         match read_sealed::<Identity>(path, IDENTITY)? {
-            Some(identity) if identity.cluster == cluster && identity.node == node => Ok(Some(identity)),
+            Some(identity) if identity.cluster == cluster && identity.node == node => {
+                check_log(path).map(|()| Some(identity))
+            }
             Some(identity) => {
                 let owner = format!("node {} of cluster {:?}", identity.node, identity.cluster);
                 Err(refuse(path, format!("belongs to {owner}, not to node {node} of cluster {cluster:?}")))
@@ -300,6 +302,17 @@ fn lock(path: &Path) -> Result<File> {
         Err(TryLockError::WouldBlock) => Err(refuse(path, "is in use by another process".to_owned())),
         Err(TryLockError::Error(error)) => Err(refuse(path, format!("cannot be locked: {error}"))),
     }
+}
+
+/// The states of a young node may be so far behind its log that nothing else would miss it.
+fn check_log(path: &Path) -> Result<()> {
+    let has_states = fs::read_dir(folders::shards_dir(path)).is_ok_and(|mut states| states.next().is_some());
+    if has_states && !folders::log_dir(path).exists() {
+        let reason = "has states but no log, so entries that this node acknowledged are lost: put the folder `log` \
+            back, or bring the node back with an empty folder under a new number";
+        return Err(refuse(path, reason.to_owned()));
+    }
+    Ok(())
 }
 
 /// Without an identity, a folder may only contain the node's configuration, and what a crash during its creation

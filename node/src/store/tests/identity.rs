@@ -132,3 +132,12 @@ fn a_folder_that_is_filled_is_a_nodes_only_when_all_is_there() {
     fs::create_dir_all(full.join("things")).unwrap();
     assert!(DataFolder::fill(&full, "grid", 1, |_| Ok(())).unwrap_err().to_string().contains("things"));
 }
+
+#[test]
+fn states_without_their_log_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(DataFolder::open(dir.path(), "grid", 1).unwrap());
+    fs::create_dir(dir.path().join("shards/1")).unwrap();
+    fs::remove_dir(dir.path().join("log")).unwrap();
+    assert!(refusal(dir.path(), "grid", 1).contains("has states but no log"));
+}
