@@ -22,6 +22,8 @@ struct Change {
     name: String,
     before: Option<String>,
     text: String,
+    /// The new file, without what was changed on this machine.
+    given: String,
 }
 
 impl Plan {
@@ -36,14 +38,22 @@ impl Plan {
                 _ => {}
             }
             let is_edited = before.as_ref().is_some_and(|before| before != text) && before != installed;
+            let (mut text, given) = (text.clone(), text.clone());
             if is_edited && !overwrite && !is_credential(name) {
-                if installed.as_ref() == Some(text) {
+                if installed.as_ref() == Some(&given) {
                     continue;
                 }
-                let path = path.display();
-                bail!("{path} was changed on this machine, and differs from the new one: merge the two. {OVERWRITE}");
+                let both = before.as_deref().zip(installed.as_deref()).filter(|_| name.ends_with(".env"));
+                let Some(merged) = both.and_then(|(before, installed)| merge(before, installed, &given)) else {
+                    let path = path.display();
+                    bail!(
+                        "{path} was changed on this machine, and differs from the new one: merge the two in the \
+                         cluster's folder. {OVERWRITE}"
+                    );
+                };
+                text = merged;
             }
-            changes.push(Change { name: name.clone(), before, text: text.clone() });
+            changes.push(Change { name: name.clone(), before, text, given });
         }
         let is_update = folder.join(files.service.config()).exists();
         Ok(Plan { folder: folder.to_owned(), changes, is_update })
@@ -71,9 +81,11 @@ impl Plan {
             std::fs::set_permissions(&self.folder, Permissions::from_mode(0o755))?;
         }
         DirBuilder::new().recursive(true).mode(0o700).create(&installed)?;
+        // A link that the operator has made stays, and its target is replaced.
+        let place = |name: &str| self.folder.join(name).canonicalize().unwrap_or_else(|_| self.folder.join(name));
         let put = |name: &str, text: &str| match name {
-            CA => write(&self.folder.join(name), text, 0o644, None),
-            _ => write(&self.folder.join(name), text, 0o640, Some(group)),
+            CA => write(&place(name), text, 0o644, None),
+            _ => write(&place(name), text, 0o640, Some(group)),
         };
         let written = self.changes.iter().try_for_each(|change| put(&change.name, &change.text));
         if let Err(error) = written.and_then(|()| check()) {
@@ -86,8 +98,30 @@ impl Plan {
             return Err(error.context(format!("{} stays as it was", self.folder.display())));
         }
         let mut settings = self.changes.iter().filter(|change| !is_credential(&change.name));
-        settings.try_for_each(|change| write(&installed.join(&change.name), &change.text, 0o600, None))
+        settings.try_for_each(|change| write(&installed.join(&change.name), &change.given, 0o600, None))
     }
+}
+
+/// Makes the changes from `installed` to `new` in a file of variables. `None`: `edited` has changed one of them too.
+fn merge(edited: &str, installed: &str, new: &str) -> Option<String> {
+    fn key(line: &str) -> Option<&str> {
+        line.split_once('=').map(|(key, _)| key)
+    }
+    fn line_of<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+        text.lines().rfind(|line| key(line) == Some(name))
+    }
+    let mut lines: Vec<&str> = edited.lines().collect();
+    for name in installed.lines().chain(new.lines()).filter_map(key) {
+        let [own, old, new] = [edited, installed, new].map(|text| line_of(text, name));
+        if old != new && own != new {
+            if own != old {
+                return None;
+            }
+            lines.retain(|line| key(line) != Some(name));
+            lines.extend(new);
+        }
+    }
+    Some(lines.into_iter().flat_map(|line| [line, "\n"]).collect())
 }
 
 /// Whether the authority writes this file, so that the newest always counts.
@@ -162,7 +196,20 @@ mod tests {
         assert_eq!(now(folder), ["b", "2"]);
         std::fs::write(folder.join("worker.env"), "edited").unwrap();
         assert_eq!(install(folder, "b", "4", Ok(())).unwrap(), ["edited", "4"]);
-        assert!(install(folder, "c", "5", Ok(())).unwrap_err().to_string().contains("merge the two"));
-        assert_eq!(now(folder), ["edited", "4"]);
+    }
+
+    #[test]
+    fn variables_are_merged_and_links_stay() {
+        let folder = tempfile::tempdir().unwrap();
+        let (folder, env) = (folder.path(), folder.path().join("worker.env"));
+        install(folder, "A=1\nB=1\n", "1", Ok(())).unwrap();
+        std::fs::write(folder.join("own"), "A=1\nB=own\n").unwrap();
+        std::fs::remove_file(&env).unwrap();
+        std::os::unix::fs::symlink("own", &env).unwrap();
+        assert_eq!(install(folder, "A=2\nB=1\n", "2", Ok(())).unwrap(), ["B=own\nA=2\n", "2"]);
+        assert_eq!(install(folder, "A=3\nB=1\n", "3", Ok(())).unwrap(), ["B=own\nA=3\n", "3"]);
+        assert!(env.is_symlink());
+        assert!(install(folder, "A=3\nB=2\n", "4", Ok(())).unwrap_err().to_string().contains("merge the two"));
+        assert_eq!(now(folder), ["B=own\nA=3\n", "3"]);
     }
 }
