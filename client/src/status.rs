@@ -60,8 +60,9 @@ impl Client {
     }
 }
 
-/// Whether the node reaches at most half of the nodes. One that has lost its disk knows none.
+/// Whether the node reaches at most half of the nodes, or hears no leader. One that has lost its disk knows no nodes.
 fn is_cut_off(status: &Status) -> bool {
-    let nodes = &status.cluster.nodes;
-    2 * nodes.iter().filter(|node| node.up).count() <= nodes.len()
+    let (nodes, shards) = (&status.cluster.nodes, &status.cluster.shards);
+    let is_deaf = !shards.is_empty() && shards.iter().all(|shard| shard.leader == 0);
+    is_deaf || 2 * nodes.iter().filter(|node| node.up).count() <= nodes.len()
 }

@@ -23,6 +23,8 @@ pub struct NodeHealth {
     pub draining: bool,
     /// Whether it has ended jobs that it cannot write to the history.
     pub history_fails: bool,
+    /// The nodes that it hears, but cannot connect to.
+    pub unreached: Vec<u32>,
 }
 
 /// The cluster with the health of its nodes. As JSON, it is a [`Cluster`] with further keys.

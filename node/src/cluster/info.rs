@@ -79,6 +79,10 @@ impl ClusterInfo {
         health.authority_end_ms = validity.map(|validity| validity.authority_end_ms);
         health.clock_off_ms = Some(self.clock.system_base_ms() - self.clock.base_of_ms(self.clock.wall_ms()));
         health.history_fails = self.node_state.ends.fails.load(Ordering::Relaxed);
+        let is_unreached = |node: &u32| self.peers.is_up(*node) && !self.peers.is_connected(*node);
+        let meta = self.node_state.meta.load();
+        let others = meta.nodes().keys().copied().filter(|node| *node != self.node_state.node);
+        health.unreached = others.filter(is_unreached).collect();
         health
     }
 

@@ -79,6 +79,12 @@ pub async fn check(client: &Client, report: &mut Report) {
         report.ok(format!("{nodes}."));
     }
     report.extend(health::problems(&status));
+    for node in &up {
+        for other in status.of(node.id).unreached {
+            let text = format!("Node {} hears node {other}, but cannot connect to it.", node.id);
+            report.problem(text, "Unless that has just started, let its firewall pass the peer port (7401).");
+        }
+    }
     for (text, advice) in reach::faults(up.iter().map(|node| &node.api)).await {
         report.problem(format!("{text} The cluster says that this node is up, and clients call every node."), advice);
     }

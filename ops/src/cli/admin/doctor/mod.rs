@@ -4,6 +4,7 @@ mod cluster;
 mod machine;
 mod reach;
 mod report;
+mod units;
 
 use super::setup::{ETC, Service};
 use crate::cli::output::Output;
@@ -36,6 +37,7 @@ impl Doctor {
         if let Some(file) = &node {
             machine::node(file, &mut report).await;
         }
+        units::check(&mut report).await;
         clusters(own, node.is_some(), &mut report).await;
         out.show(&report, Report::render)?;
         match report.count(Verdict::Problem) {
