@@ -24,8 +24,6 @@ use tokio::time::Instant;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between retries while a shard has no leader.
 const PAUSE: Duration = Duration::from_millis(25);
-/// How long a node that is cut off waits for a leader, so that the caller has time left to try another node.
-const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of tries of a change while others interfere.
 const CONFLICTS_MAX: u64 = 100;
 /// Maximum time that a request waits for this node to learn of an object that exists.
@@ -37,6 +35,19 @@ pub struct Router {
     pub peers: Arc<Peers>,
 }
 
+/// Repeats a call while its shard has no leader, until `time` is up.
+async fn retry<T, F: Future<Output = Result<T, Fault>>>(time: Duration, call: impl Fn() -> F) -> Result<T, Fault> {
+    let deadline = Instant::now() + time;
+    loop {
+        match call().await {
+            Err(fault) if fault.code == Code::NotLeader && Instant::now() + PAUSE < deadline => {
+                tokio::time::sleep(PAUSE).await;
+            }
+            result => return result,
+        }
+    }
+}
+
 pub fn unknown(kind: &str, name: &str) -> Fault {
     Fault::new(Code::NotFound, format!("there is no {kind} {name:?}; `moso {kind} --help` explains how to create one"))
 }
@@ -44,32 +55,6 @@ pub fn unknown(kind: &str, name: &str) -> Fault {
 impl Router {
     pub fn new(local: Arc<LocalShards>, peers: Arc<Peers>) -> Self {
         Router { node_state: local.node_state.clone(), local, peers }
-    }
-
-    /// Repeats a call while its shard has no leader, until `time` is up.
-    async fn retry<T, F: Future<Output = Result<T, Fault>>>(
-        &self,
-        time: Duration,
-        call: impl Fn() -> F,
-    ) -> Result<T, Fault> {
-        let start = Instant::now();
-        let is_late = || start.elapsed() + PAUSE >= time || (start.elapsed() >= CUT_OFF_TIMEOUT && self.is_cut_off());
-        loop {
-            match call().await {
-                Err(fault) if fault.code == Code::NotLeader && !is_late() => tokio::time::sleep(PAUSE).await,
-                result => return result,
-            }
-        }
-    }
-
-    /// Whether this node reaches at most half of the nodes, or is refused by them before it has learnt who they are.
-    fn is_cut_off(&self) -> bool {
-        let meta = self.node_state.meta.load();
-        let up = meta.nodes().keys().filter(|&&node| node == self.node_state.node || self.peers.is_up(node)).count();
-        match meta.nodes().len() {
-            0 => self.peers.refusal().is_some(),
-            nodes => 2 * up <= nodes,
-        }
     }
 
     pub async fn call(&self, node: u32, shard: u16, kind: u8, body: Bytes) -> Result<Bytes, Fault> {
@@ -98,7 +83,7 @@ impl Router {
 
     /// Proposes an encoded command, and retries while the leadership changes. The command must be safe to repeat.
     pub async fn command(&self, shard: u16, bytes: Bytes) -> Result<Reply, Fault> {
-        self.retry(COMMAND_TIMEOUT, || self.command_once(shard, bytes.clone())).await
+        retry(COMMAND_TIMEOUT, || self.command_once(shard, bytes.clone())).await
     }
 
     /// Proposes an encoded command without retries.
@@ -112,7 +97,7 @@ impl Router {
 
     /// Ends an attempt for a worker without a session, and retries while the leadership changes.
     pub async fn result(&self, shard: u16, result: JobResult) -> Result<Reply, Fault> {
-        self.retry(COMMAND_TIMEOUT, || self.result_once(shard, result.clone())).await
+        retry(COMMAND_TIMEOUT, || self.result_once(shard, result.clone())).await
     }
 
     async fn result_once(&self, shard: u16, result: JobResult) -> Result<Reply, Fault> {
@@ -156,7 +141,7 @@ impl Router {
 
     /// Runs a query at the shard's leader, and retries while the leadership changes.
     pub async fn query(&self, shard: u16, query: &QueryCall) -> Result<Bytes, Fault> {
-        self.retry(QUERY_TIMEOUT, || self.query_once(shard, query)).await
+        retry(QUERY_TIMEOUT, || self.query_once(shard, query)).await
     }
 
     /// Runs a query that reads and then proposes. Repeats it if another such change came in between.
@@ -199,7 +184,7 @@ impl Router {
 
     /// Reads objects at the meta group's leader.
     pub async fn meta_query(&self, query: &MetaQueryCall) -> Result<Vec<Object>, Fault> {
-        self.retry(QUERY_TIMEOUT, || self.meta_query_once(query)).await
+        retry(QUERY_TIMEOUT, || self.meta_query_once(query)).await
     }
 
     /// Returns the cluster's objects once they include those named (kind, name). This node may lag behind after a
