@@ -5,6 +5,7 @@ use super::{Authority, CaError, DAY, Result, failed, now};
 use moso_client::login::Fingerprint;
 use moso_proto::certificate::Certificate;
 use moso_proto::health::CERTIFICATE_WARNING_MS;
+use moso_proto::token::{KeySet, SigningKey};
 use rcgen::KeyPair;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -57,9 +58,12 @@ impl Authority {
             let folder = self.folder.display();
             return Err(CaError::new(format!("{folder} has no certificates to renew: `moso ca node` creates one")));
         }
+        self.check_token_key()?;
         let mut files = Vec::new();
         let needed_ms = (now() + DAY * days).as_millis() as u64 + CERTIFICATE_WARNING_MS;
-        if self.own()?.end_ms < needed_ms {
+        let own = self.own()?;
+        // A clock that was ahead may have made it.
+        if own.end_ms < needed_ms || own.start_ms > now().as_millis() as u64 {
             self.renew_own()?;
             files.push(self.ca());
         }
@@ -70,6 +74,21 @@ impl Authority {
             files.push(self.web(&web.hosts, days)?.cert);
         }
         files.into_iter().map(|file| Ok(Renewed { end_ms: first(&file)?.end_ms, file })).collect()
+    }
+
+    /// Otherwise the nodes would refuse all renewed tokens.
+    fn check_token_key(&self) -> Result<()> {
+        let file = self.folder.join("token.key");
+        let key = KeyPair::from_pem(&read(&file)?).map_err(failed)?;
+        let id = SigningKey::ed25519(key.serialized_der(), key.public_key_raw()).map(|key| key.id().to_owned());
+        match (id, KeySet::from_json(read(&self.token_keys())?.as_bytes())) {
+            (Ok(id), Ok(keys)) if keys.has(&id) => Ok(()),
+            _ => Err(CaError::new(format!(
+                "{} lacks the public key of {}: take both from the same authority",
+                self.token_keys().display(),
+                file.display()
+            ))),
+        }
     }
 
     /// The certificate of the key that signs. The file may also have others, while the authority is being replaced.
@@ -118,6 +137,15 @@ fn first(path: &Path) -> Result<Certificate> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_key_of_another_authority_is_refused() {
+        let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [own, other] = [0, 1].map(|at| Authority::init(folders[at].path(), "grid").unwrap());
+        own.node(1, &["a".into()], 1).unwrap();
+        std::fs::copy(other.folder.join("token.key"), own.folder.join("token.key")).unwrap();
+        assert!(own.renew(1).unwrap_err().to_string().contains("lacks the public key"));
+    }
 
     #[test]
     fn certificates_keep_their_hosts_and_end_in_different_weeks() {
