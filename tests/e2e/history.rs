@@ -130,7 +130,6 @@ async fn each_job_is_in_the_history_once_whoever_writes_it() {
 }
 
 #[tokio::test]
-#[ignore = "known fault: the history can lack an end of a job that is retried at once"]
 async fn neither_a_retry_nor_a_restore_takes_rows_away() {
     let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 64, ..LocalOptions::default() }).await;
     cluster.has_steps().await;
@@ -154,8 +153,8 @@ async fn neither_a_retry_nor_a_restore_takes_rows_away() {
     report(&mut session, vec![result(&lease, Outcome::Finished)]).await;
     session.close().await.unwrap();
     ended.insert(job, 2);
-    wait_for(&folder, &ended).await;
     assert!(cluster.nodes.stop_node(1).await.unwrap());
+    assert!(by_pattern(&folder).as_ref() == Some(&ended), "a node that stops writes its last jobs");
     let before: Vec<_> = files(&folder).into_iter().map(|file| (std::fs::read(&file).unwrap(), file)).collect();
 
     std::fs::remove_dir_all(cluster.nodes.data(1)).unwrap();

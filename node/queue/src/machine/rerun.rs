@@ -164,6 +164,10 @@ impl Machine {
             return false;
         }
         let attempts = if attempts == 0 { task.retry.max_attempts.max(1) } else { attempts };
+        // The history tells a job's ends apart by their times, and a shard's time may stand still for some entries.
+        if ended_ms == self.now_ms && self.level >= level::CLOCKS {
+            self.now_ms = self.now_ms.saturating_add(1);
+        }
         let text = report.errors.first().map_or("", |(_, _, text)| text);
         self.log_end(&old, &worker, (ended_ms, old.state, old.reason), text, effects);
         let class = self.intern(&key);

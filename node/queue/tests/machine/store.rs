@@ -59,6 +59,8 @@ impl Store {
         }
         for (seq, time, record) in &effects.ended_jobs {
             if record.is_empty() {
+                let may_end_alike = machine.job(*seq).is_some() && *time == machine.now_ms();
+                assert!(!may_end_alike || machine.level() < moso_proto::level::CLOCKS, "job {seq} is rerun as it ends");
                 // Array jobs that were never made had no record.
                 drop(self.ended_jobs.remove(seq));
                 continue;
