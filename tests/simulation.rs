@@ -15,7 +15,7 @@ fn run(seeds: impl IntoIterator<Item = u64>) -> Coverage {
     coverage
 }
 
-const PART: u64 = 120;
+const PART: u64 = 140;
 
 /// Runs a part of the fixed seeds, and checks that all kinds of events happen often enough.
 fn fixed(part: u64) {
@@ -61,9 +61,10 @@ fn fixed(part: u64) {
         ("disks lost", 10),
         ("replicas found damaged", 10),
         ("workflows: done", 20),
-        ("workflows: reopened", 10),
+        ("workflows: reopened", 20),
         ("workflows: merges checked", 10),
         ("workflows: followers checked", 4),
+        ("workflows: extended by a watch", 1),
         ("workflows: ends notified", 40),
         ("workflows: forgotten", 10),
         ("workflows: refused, version_mismatch", 20),
@@ -81,12 +82,6 @@ macro_rules! fixed {
 
 // In four parts, which run at the same time.
 fixed! { fixed_seeds_1 0 fixed_seeds_2 1 fixed_seeds_3 2 fixed_seeds_4 3 }
-
-/// That is too rare to be expected in each part.
-#[test]
-fn a_fixed_seed_has_a_task_that_its_watch_extends() {
-    assert!((0..4 * PART).any(|seed| run([seed]).of("workflows: extended by a watch") > 0));
-}
 
 #[test]
 fn fresh_seeds() {
