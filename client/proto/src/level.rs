@@ -42,3 +42,7 @@ pub const STEPS: u32 = 8;
 
 /// Since this level, a shard notes the jumps of its time, and sets it back when a wrong clock is corrected.
 pub const CLOCKS: u32 = 8;
+
+/// Since this level, a job's class says which workers can run it and which it prefers, every attempt is kept, failing
+/// queues and machines are excluded, and caps hold for groups and cores.
+pub const PLACEMENT: u32 = 8;

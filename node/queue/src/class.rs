@@ -33,13 +33,34 @@ pub struct ClassKey {
     pub tags: Vec<Arc<str>>,
     /// Queue where the jobs have just failed, and do not run next if another one can take them; 0: none.
     pub avoid: u32,
+    /// The type of the jobs' bodies, which the worker must understand. Empty below feature level 8, as are the next two.
+    pub body_type: Arc<str>,
+    /// Run time that the jobs are expected to need, s; 0: unknown. Unlike `wall_time_s`, it ends no job.
+    pub expected_s: u32,
+    /// The storages that have the jobs' input, sorted and separated by commas. The jobs prefer queues that read from one.
+    pub near: Arc<str>,
 }
 
 /// A bit in the number of tags that says that [`ClassKey::avoid`] follows them.
 const AVOID: u8 = 0x80;
-const _: () = assert!(crate::limits::TAGS_MAX < AVOID as usize);
+/// A bit in the number of tags that says that the fields of feature level 8 come last.
+const MORE: u8 = 0x40;
+const _: () = assert!(crate::limits::TAGS_MAX < MORE as usize);
 
 impl ClassKey {
+    /// How long the jobs will probably run, s; 0: unknown.
+    pub fn run_s(&self) -> u32 {
+        match (self.expected_s, self.wall_time_s) {
+            (0, limit) => limit,
+            (expected, 0) => expected,
+            (expected, limit) => expected.min(limit),
+        }
+    }
+
+    fn has_more(&self) -> bool {
+        !self.body_type.is_empty() || self.expected_s != 0 || !self.near.is_empty()
+    }
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u32(self.queue);
         out.put_u32(self.share);
@@ -49,13 +70,18 @@ impl ClassKey {
         for number in [self.cores, self.memory_mib, self.disk_mib, self.wall_time_s] {
             out.put_u32(number);
         }
-        let tags = self.tags.len().min(usize::from(AVOID - 1));
-        out.put_u8(tags as u8 | if self.avoid == 0 { 0 } else { AVOID });
+        let tags = self.tags.len().min(usize::from(MORE - 1));
+        out.put_u8(tags as u8 | if self.avoid == 0 { 0 } else { AVOID } | if self.has_more() { MORE } else { 0 });
         for tag in self.tags.iter().take(tags) {
             out.put_str(tag);
         }
         if self.avoid != 0 {
             out.put_u32(self.avoid);
+        }
+        if self.has_more() {
+            out.put_str(&self.body_type);
+            out.put_u32(self.expected_s);
+            out.put_str(&self.near);
         }
     }
 
@@ -65,12 +91,14 @@ impl ClassKey {
             (get.shared_str()?, get.shared_str()?, get.shared_str()?, get.shared_str()?);
         let (cores, memory_mib, disk_mib, wall_time_s) = (get.u32()?, get.u32()?, get.u32()?, get.u32()?);
         let head = get.u8()?;
-        let tags = (0..head & !AVOID).map(|_| get.shared_str()).collect::<Result<_, _>>()?;
+        let tags = (0..head & !(AVOID | MORE)).map(|_| get.shared_str()).collect::<Result<_, _>>()?;
         let avoid = if head & AVOID != 0 { get.u32()? } else { 0 };
         if head & AVOID != 0 && avoid == 0 {
             return Err(get.damaged());
         }
-        Ok(ClassKey {
+        let (body_type, expected_s, near) =
+            if head & MORE != 0 { (get.shared_str()?, get.u32()?, get.shared_str()?) } else { Default::default() };
+        let key = ClassKey {
             queue,
             share,
             owner,
@@ -83,6 +111,13 @@ impl ClassKey {
             resource_type,
             tags,
             avoid,
-        })
+            body_type,
+            expected_s,
+            near,
+        };
+        if head & MORE != 0 && !key.has_more() {
+            return Err(get.damaged());
+        }
+        Ok(key)
     }
 }

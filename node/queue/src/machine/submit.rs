@@ -35,13 +35,25 @@ fn submission_at(time_ms: u64) -> [u8; 16] {
 }
 
 impl Machine {
-    pub(super) fn submit(&mut self, submit: Submit, effects: &mut Effects) -> Reply {
+    pub(super) fn submit(&mut self, mut submit: Submit, effects: &mut Effects) -> Reply {
+        self.note_body_type(&mut submit);
         if let Some(reply) = self.repeated(&submit.submission, submit.content) {
             return reply;
         }
         match self.check_submission(&submit) {
             Ok(deps) => self.accept(submit, deps, effects),
             Err(refusal) => Reply::Refused(refusal),
+        }
+    }
+
+    /// Makes the body type a part of the classes, so that only workers that understand it get the jobs.
+    pub(super) fn note_body_type(&self, submit: &mut Submit) {
+        if self.level < level::PLACEMENT || submit.body_type.is_empty() {
+            return;
+        }
+        submit.class.body_type = (*submit.body_type).into();
+        for class in submit.jobs.iter_mut().filter_map(|job| job.class.as_mut()) {
+            class.body_type = submit.class.body_type.clone();
         }
     }
 

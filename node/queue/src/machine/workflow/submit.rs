@@ -19,9 +19,16 @@ const SMALL_ROOM: u8 = 10;
 const WATCH_ROOM: u8 = 20;
 
 impl Machine {
-    pub(crate) fn submit_workflow(&mut self, submit: SubmitWorkflow, effects: &mut Effects) -> Reply {
+    pub(crate) fn submit_workflow(&mut self, mut submit: SubmitWorkflow, effects: &mut Effects) -> Reply {
         // Only a cluster with this level proposes the command, and the shard may not have recorded it yet.
         self.level = self.level.max(level::STEPS);
+        let SubmitWorkflow { work, build, merge, watch, close, .. } = &mut submit;
+        std::iter::once(work)
+            .chain(build)
+            .chain(merge)
+            .chain(watch)
+            .chain(close)
+            .for_each(|step| self.note_body_type(step));
         if let Some(reply) = self.repeated(&submit.work.submission, submit.work.content) {
             return reply;
         }
