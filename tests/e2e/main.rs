@@ -24,6 +24,7 @@ mod machine;
 mod membership;
 mod messages;
 mod panda;
+mod placement;
 mod plans;
 mod pools;
 mod security;

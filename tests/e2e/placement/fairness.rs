@@ -1,0 +1,1 @@
+//! Rights, bans, shares and caps hold for every way to start a job.

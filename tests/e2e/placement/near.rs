@@ -1,0 +1,1 @@
+//! Jobs prefer the queues that are near their input.

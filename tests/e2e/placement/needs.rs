@@ -1,0 +1,1 @@
+//! What jobs need, and what scouts and failures teach.
