@@ -36,6 +36,7 @@ pub mod text;
 #[cfg(feature = "tokens")]
 pub mod token;
 pub mod view;
+pub mod worker;
 
 pub use code::Code;
 pub use id::{JobId, ShardId, TaskId};
