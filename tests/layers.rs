@@ -16,7 +16,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("ops/src", &["error", "format", "web", "cli"]),
     ("client/data/src", &[]),
     ("client/runner/src", &["rescue", "process", "cache", "log", "stage", "job", "runner"]),
-    ("client/history/src", &["error", "time", "files", "column", "query", "export", "mirror", "copy", "source"]),
+    ("client/history/src", &["error", "time", "files", "column", "sum", "query", "export", "mirror", "copy", "source"]),
     ("client/parquet/src", &["error", "row", "access", "file", "listing", "draft", "day", "merge"]),
 ];
 

@@ -20,6 +20,7 @@ fn compile() -> Result<(), Box<dyn std::error::Error>> {
     for view in [
         "Needs",
         "JobView",
+        "Attempt",
         "JobList",
         "TaskView",
         "TaskList",

@@ -37,6 +37,29 @@ impl Client {
         })
     }
 
+    /// The attempts that match a selector and ended on the day of this Unix time in ms or later, except for last ones
+    /// that their job's own view tells in full. Each is a view of its job as that attempt left it, without output.
+    /// Clusters below feature level 8 keep none. The stream ends after its first error.
+    pub fn stream_attempts(&self, selector: Selector, from_ms: u64) -> BoxStream<'static, Result<JobView>> {
+        let client = self.clone();
+        paged(selector, move |mut request| {
+            let (client, is_first) = (client.clone(), request.cursor.is_empty());
+            if is_first {
+                request.cursor = format!("attempts.{from_ms}");
+            }
+            async move {
+                match client.list_jobs(request.clone()).await {
+                    // If the selector is refused rather than the cursor, a list of jobs is refused too.
+                    Err(Error::Refused { code: Code::Invalid, .. }) if is_first => {
+                        let jobs = client.list_jobs(ListRequest { limit: 1, cursor: String::new(), ..request }).await;
+                        jobs.map(|_| Default::default())
+                    }
+                    page => page.map(|page| (page.jobs, page.cursor)),
+                }
+            }
+        })
+    }
+
     /// All tasks that match a selector. The stream ends after its first error.
     pub fn stream_tasks(&self, selector: Selector) -> BoxStream<'static, Result<TaskView>> {
         let client = self.clone();

@@ -6,7 +6,7 @@ use moso_client::v1::{AgainRequest, JobView, Outcome, Selector};
 use moso_local::LocalOptions;
 use moso_parquet::{Day, Layout, Reader, Row};
 use moso_proto::ShardId;
-use moso_proto::history::day_folder;
+use moso_proto::history::{ATTEMPTS, day_folder};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
@@ -83,8 +83,19 @@ fn plant(folder: &Path, jobs: Range<u64>) {
     Day::new(folder.join(day_folder(LONG_AGO_MS)), 9).add(&mut rows, Layout::Parts, &mut || Ok(())).unwrap();
 }
 
+/// Adds a part with a failed attempt of a job that has not ended to that day.
+fn plant_attempt(folder: &Path, attempt: u32) {
+    let (mut rows, job_id) = (Vec::new(), ShardId(1).id(1_000));
+    Row::push(
+        &mut rows,
+        &JobView { job_id, attempt, ended_ms: LONG_AGO_MS, state: "failed".into(), ..JobView::default() },
+    );
+    let attempts = folder.join(day_folder(LONG_AGO_MS)).join(ATTEMPTS);
+    Day::new(attempts, 9).add(&mut rows, Layout::Parts, &mut || Ok(())).unwrap();
+}
+
 /// `PATH` with DuckDB's program.
-async fn duckdb() -> String {
+pub async fn duckdb() -> String {
     // The first call installs it.
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("duckdb");
     let folder = Program::start(Command::new("bash").arg(script)).end_within(Duration::from_secs(300)).await;
@@ -179,9 +190,10 @@ async fn duckdb_counts_right_while_nodes_merge_a_closed_day() {
     let mut nodes = moso_local::LocalCluster::prepare(LocalOptions { shards: 1, ..LocalOptions::default() }).unwrap();
     let folder = nodes.data(1).with_file_name("history");
     (0..PARTS).for_each(|n| plant(&folder, n * 5..(n + 1) * 5));
+    (1..=3).for_each(|attempt| plant_attempt(&folder, attempt));
     nodes.start_nodes().await.unwrap();
     until("the parts are merged", async || {
-        let is_merged = files(&folder).len() == 1;
+        let is_merged = files(&folder).len() == 1 && list(&list(&folder)[0].join(ATTEMPTS)).len() == 1;
         assert_eq!(common::run(history(&folder, &COUNT).env("PATH", &path)).await.json(), counted(PARTS * 5));
         is_merged
     })
@@ -222,5 +234,11 @@ s3.delete_object(Bucket='bucket', Key='history/day=2020-01-01/shard-1.parquet')"
     let deleted = common::run(Command::new(&python).args(["-c", delete, &format!("http://{address}")])).await;
     assert_eq!(deleted.code, Some(0), "{deleted:?}");
     assert_eq!([copy(two).await, copy(one).await], [1, 1]);
+    assert_eq!(count().await, counted(151));
+
+    [(one, 1), (two, 1), (two, 2)].into_iter().for_each(|(folder, attempt)| plant_attempt(folder, attempt));
+    assert_eq!([copy(one).await, copy(two).await, copy(one).await], [1, 1, 0]);
+    let sums = run(history(bucket, &["--since", "100000d"])).await.json();
+    assert_eq!([&sums[0]["jobs"], &sums[0]["attempts"], &sums[0]["failed_attempts"]], [151, 153, 2]);
     assert_eq!(count().await, counted(151));
 }

@@ -7,6 +7,7 @@
 //! | `load`, `submitter`, `worker` | its clients |
 //! | `chains` | tasks with steps, their workers, and their checks |
 //! | `history`, `checker` | what the clients did and were told, and whether it is consistent |
+//! | `usage` | whether the cluster's history has the CPU time that workers reported |
 //! | `gaps`, `report`, `finish` | the end of a run, and its report |
 
 mod chains;
@@ -22,6 +23,7 @@ mod report;
 mod site;
 mod submitter;
 mod tools;
+mod usage;
 mod worker;
 
 use crate::args::{Chaos, Common, FaultKind};
@@ -227,6 +229,11 @@ async fn conclude(
     if read.is_err() {
         // Jobs that could not be read are not lost.
         verdict.violations.retain(|violation| violation.rule != checker::Rule::Lost);
+    }
+    if drained.is_ok() {
+        let history = moso_history::History::of_cluster(&operator(args, site).await?).await?;
+        let usage = report.usage.insert(usage::check(&history, QUEUE, &events, args.bound).await?);
+        usage.problem().into_iter().for_each(|problem| site.problem(problem));
     }
     report.problems = [site.problems(), &load.problems()].concat();
     report.judge(verdict);

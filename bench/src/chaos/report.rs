@@ -4,6 +4,7 @@ use super::checker::{Rule, Verdict, Violation};
 use super::gaps::{Impact, KindImpact, by_kind, impacts};
 use super::history::{Event, What};
 use super::load::Operations;
+use super::usage::Usage;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -63,6 +64,8 @@ pub(super) struct Report {
     pub doubled: u64,
     /// Results accepted although a later attempt had been leased.
     pub stale_accepted: u64,
+    /// `None`: the history was not compared.
+    pub usage: Option<Usage>,
     pub verdict: Verdict,
     pub problems: Vec<String>,
     pub ok: bool,
@@ -126,6 +129,10 @@ chains      {chains} tasks with steps, each with a follower that has read every 
 drained     every job ended {drain_seconds:.1} s after the load
 "
         )?;
+        if let Some(Usage { acknowledged_ms, unacknowledged_ms, recorded_ms, .. }) = &self.usage {
+            let reported = format!("{acknowledged_ms} ms acknowledged, and {unacknowledged_ms} ms without an answer");
+            writeln!(out, "CPU time    {recorded_ms} ms in the history; workers reported {reported}")?;
+        }
         self.write_faults(out)?;
         writeln!(out, "lost {}, doubled {}, stale accepted {}", self.lost, self.doubled, self.stale_accepted)?;
         self.write_violations(out)?;

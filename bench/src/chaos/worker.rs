@@ -3,6 +3,7 @@
 
 use super::history::{Leased, Outcome, SubmissionId, What};
 use super::load::{Load, Phase, submission_of};
+use super::usage::cpu_ms;
 use crate::harness::worker::{Work, drive, heartbeat, lease_request};
 use anyhow::Result;
 use moso_client::v1::{Heartbeat, HeartbeatReply, JobResult, LeaseReply, LeaseRequest, ResultAck};
@@ -321,5 +322,12 @@ fn result_of(job_id: u64, attempt: u32, outcome: Outcome) -> JobResult {
         Outcome::Released => Reported::Released,
     };
     let exit_code = i32::from(outcome == Outcome::Failed);
-    JobResult { job_id, attempt, outcome: reported.into(), exit_code, ..JobResult::default() }
+    JobResult {
+        job_id,
+        attempt,
+        outcome: reported.into(),
+        exit_code,
+        cpu_ms: cpu_ms((job_id, attempt)),
+        ..JobResult::default()
+    }
 }

@@ -4,6 +4,7 @@
 use crate::error::{Error, Result};
 use crate::time::{DAY, HOUR, period_name, period_start};
 use moso_proto::history::column;
+use moso_proto::worker::machine_of;
 use parquet::basic::{Encoding, Type};
 use parquet::column::page::Page;
 use parquet::column::reader::get_typed_column_reader;
@@ -31,14 +32,27 @@ impl Column {
         };
         let names = schema.columns().iter().map(|column| column.name());
         let at = names.clone().position(|found| found == if span.is_some() { column::ENDED } else { name });
-        let at = at.ok_or_else(|| {
-            let names: Vec<_> = names.collect();
-            Error::Invalid(format!("there is no column {name}: use day, hour, {}", names.join(", ")))
-        })?;
+        let Some(at) = at else {
+            let same =
+                |value, texts| Ok(Column { rows: vec![value; group.metadata().num_rows() as usize], texts, span });
+            // The files of jobs lack the columns of attempts.
+            return match name {
+                column::MACHINE => {
+                    Ok(Column::read(group, schema, column::WORKER)?.by_kind(|worker| machine_of(worker).to_owned()))
+                }
+                column::LOG_URL => same(0, vec![String::new()]),
+                column::COUNTED => same(1, Vec::new()),
+                column::LATE => same(0, Vec::new()),
+                _ => {
+                    let names: Vec<_> = names.collect();
+                    Err(Error::Invalid(format!("there is no column {name}: use day, hour, {}", names.join(", "))))
+                }
+            };
+        };
         if schema.column(at).physical_type() == Type::BYTE_ARRAY {
             let (rows, texts) = texts(group, at)?;
             let column = Column { rows, texts, span };
-            return Ok(if name == column::ERROR { column.by_kind() } else { column });
+            return Ok(if name == column::ERROR { column.by_kind(kind) } else { column });
         }
         if schema.column(at).physical_type() != Type::INT64 {
             return Err(Error::damaged(format!("the column {name} has neither texts nor integers")));
@@ -50,9 +64,25 @@ impl Column {
         Ok(Column { rows, texts: Vec::new(), span })
     }
 
-    /// Merges errors that differ only in the files, hosts or jobs that they name. Otherwise there would be as many
-    /// groups as jobs.
-    fn by_kind(mut self) -> Column {
+    /// A column of times, with 0 for those that are missing.
+    pub fn times(group: &dyn RowGroupReader, schema: &SchemaDescriptor, name: &str) -> Result<Vec<i64>> {
+        let at = schema.columns().iter().position(|found| found.name() == name && found.physical_type() == Type::INT64);
+        let at = at.ok_or_else(|| Error::damaged(format!("there is no column {name} with times")))?;
+        let mut reader = get_typed_column_reader::<Int64Type>(group.get_column_reader(at).map_err(Error::damaged)?);
+        let (rows, mut values, mut levels) = (group.metadata().num_rows() as usize, Vec::new(), Vec::new());
+        if reader.read_records(rows, Some(&mut levels), None, &mut values).map_err(Error::damaged)?.0 != rows {
+            return Err(Error::damaged(format!("the column {name} is cut short")));
+        }
+        if values.len() == rows {
+            return Ok(values);
+        }
+        let mut values = values.into_iter();
+        Ok(levels.iter().map(|level| if *level > 0 { values.next() } else { None }.unwrap_or(0)).collect())
+    }
+
+    /// Merges texts of the same kind, such as errors that differ only in the files, hosts or jobs that they name.
+    /// Otherwise there would be as many groups as jobs.
+    fn by_kind(mut self, kind: fn(&str) -> String) -> Column {
         let (mut known, mut kinds) = (HashMap::new(), Vec::new());
         let number = |text: &String| {
             *known.entry(kind(text)).or_insert_with_key(|kind| {

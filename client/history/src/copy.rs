@@ -1,4 +1,4 @@
-//! Adds a folder's jobs to a bucket.
+//! Adds a folder's jobs and attempts to a bucket.
 //!
 //! Rows are copied, not files: the folders of several nodes overlap, one that was begun anew has less than the bucket,
 //! and a bucket cannot replace parts by a merged file in one step. So it has a file for each day and shard, which is
@@ -27,24 +27,23 @@ type Files = Vec<(Entry, u64, i64)>;
 
 /// Returns the number of objects written. A day that fails does not hold up the others.
 pub async fn run(folder: &Path, remote: &Remote) -> Result<usize> {
-    let days = files::days(folder, 0)?;
+    let days = files::folders(folder, 0)?;
     let (all, scratch) = (remote.objects(0).await?, files::temporary()?);
     let known = read_compared(remote, scratch.path()).await?;
     // Lines are a digest of a day in the bucket, and one of a folder's day of which that has all rows.
-    let there: BTreeSet<_> = all.keys().filter_map(|name| Some(name.split_once('/')?.0)).collect();
+    let there: BTreeSet<_> = all.keys().filter_map(|name| Some(name.rsplit_once('/')?.0)).collect();
     let there: BTreeSet<_> = there.into_iter().map(|day| digest_of(&of_day(&all, day))).collect();
     let is_current = |line: &&String| line.split_once(' ').is_some_and(|(day, _)| there.contains(day));
     let mut compared: BTreeSet<String> = known.iter().filter(is_current).cloned().collect();
     let (mut written, mut failure) = (0, None);
-    for day in days {
-        let name = day.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let (objects, files) = (of_day(&all, &name), list(&day)?);
+    for name in days {
+        let (objects, files) = (of_day(&all, &name), list(&folder.join(&name))?);
         let sizes: Vec<_> = files.iter().map(|(file, bytes, _)| (&file.name, bytes)).collect();
         let line = format!("{} {}", digest_of(&objects), digest(&sizes));
         if files.is_empty() || compared.contains(&line) {
             continue;
         }
-        match copy_day(&day, &name, remote).await {
+        match copy_day(folder, &name, remote).await {
             // Only now: after a write, it is not known whether another copy has overwritten it.
             Ok(0) => drop(compared.insert(line)),
             Ok(objects) => written += objects,
@@ -71,7 +70,11 @@ async fn read_compared(remote: &Remote, scratch: &Path) -> Result<BTreeSet<Strin
 
 fn of_day(all: &Objects, day: &str) -> Objects {
     // In ASCII, 0 follows the slash.
-    all.range(format!("{day}/")..format!("{day}0")).map(|(name, object)| (name.clone(), object.clone())).collect()
+    let below = all.range(format!("{day}/")..format!("{day}0"));
+    below
+        .filter(|(name, _)| !name[day.len() + 1..].contains('/'))
+        .map(|(name, object)| (name.clone(), object.clone()))
+        .collect()
 }
 
 /// Another build may compute another one, and then compares each day once more.
@@ -101,16 +104,16 @@ fn is_there(objects: &Objects, day: &str, (file, bytes, written_ms): &(Entry, u6
     object.is_some_and(|object| object.bytes == *bytes && object.written_ms >= *written_ms)
 }
 
-async fn copy_day(day: &Path, name: &str, remote: &Remote) -> Result<usize> {
-    let start = format!("{name}/");
+async fn copy_day(folder: &Path, name: &str, remote: &Remote) -> Result<usize> {
+    let (day, start) = (&folder.join(name), format!("{name}/"));
     for _ in 0..ATTEMPTS {
-        let (objects, scratch) = (remote.list(&start, "").await?, files::temporary()?);
+        let (objects, scratch) = (of_day(&remote.list(&start, "").await?, name), files::temporary()?);
         for object in objects.keys() {
             remote.fetch(object, scratch.path()).await?;
         }
         let (from, to) = (day.to_owned(), scratch.path().join(name));
         let changed = blocking(move || add_rows(&from, &to)).await?;
-        if !changed.is_empty() && remote.list(&start, "").await? != objects {
+        if !changed.is_empty() && of_day(&remote.list(&start, "").await?, name) != objects {
             continue;
         }
         for file in &changed {
@@ -120,7 +123,7 @@ async fn copy_day(day: &Path, name: &str, remote: &Remote) -> Result<usize> {
         let mut foreign = list(day)?;
         foreign.retain(|file| file.0.kind == Kind::Foreign && !is_there(&objects, name, file));
         for (file, ..) in &foreign {
-            remote.put(&format!("{start}{}", file.name), day.parent().unwrap_or(day)).await?;
+            remote.put(&format!("{start}{}", file.name), folder).await?;
         }
         return Ok(changed.len() + foreign.len());
     }

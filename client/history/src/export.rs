@@ -9,8 +9,18 @@ use serde_json::{Map, Value};
 use std::sync::Arc;
 
 /// The headings that follow those of the query's columns.
-const FIGURES: [&str; 7] =
-    ["jobs", "finished", "mean_wait_s", "mean_run_s", "cpu_hours", "run_hours", "memory_gib_hours"];
+const FIGURES: [&str; 10] = [
+    "jobs",
+    "finished",
+    "mean_wait_s",
+    "mean_run_s",
+    "cpu_hours",
+    "run_hours",
+    "memory_gib_hours",
+    "core_hours",
+    "attempts",
+    "failed_attempts",
+];
 
 impl Query {
     /// The headings of [`rows`](Self::rows): the query's columns, then the figures.
@@ -21,11 +31,14 @@ impl Query {
     /// A row of cells for each group.
     pub fn rows(&self, groups: &[Group]) -> Vec<Vec<String>> {
         let row = |(group, sum): &Group| {
-            let mean_s = |ms: u64| format!("{:.1}", ms as f64 / sum.jobs as f64 / 1_000.0);
+            let mean_s = |ms: u64| format!("{:.1}", ms as f64 / sum.jobs.max(1) as f64 / 1_000.0);
             let hours = |ms: u64| format!("{:.2}", ms as f64 / 3_600_000.0);
             let mut row = group.clone();
-            row.extend([sum.jobs.to_string(), sum.finished.to_string(), mean_s(sum.wait_ms), mean_s(sum.run_ms)]);
-            row.extend([sum.cpu_ms, sum.run_ms, sum.memory_mib_s.saturating_mul(1_000) / 1_024].map(hours));
+            row.extend([sum.jobs.to_string(), sum.finished.to_string(), mean_s(sum.wait_ms), mean_s(sum.last_run_ms)]);
+            row.extend(
+                [sum.cpu_ms, sum.run_ms, sum.memory_mib_s.saturating_mul(1_000) / 1_024, sum.core_ms].map(hours),
+            );
+            row.extend([sum.attempts, sum.failed_attempts].map(|count| count.to_string()));
             row
         };
         groups.iter().map(row).collect()
@@ -99,7 +112,7 @@ fn disarm(cell: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::query::Sum;
+    use crate::sum::Sum;
 
     #[test]
     fn texts_of_users_stay_texts_in_a_spreadsheet() {
@@ -107,7 +120,7 @@ mod tests {
             let group = (cells.map(str::to_owned).to_vec(), Sum { jobs: 1, ..Sum::default() });
             Query::by(["a", "b", "c"]).csv(&[group]).lines().nth(1).unwrap().to_owned()
         };
-        assert_eq!(line(["=1+1", "a,\"b\"", "-7"]), "'=1+1,\"a,\"\"b\"\"\",-7,1,0,0.0,0.0,0.00,0.00,0.00");
+        assert_eq!(line(["=1+1", "a,\"b\"", "-7"]), "'=1+1,\"a,\"\"b\"\"\",-7,1,0,0.0,0.0,0.00,0.00,0.00,0.00,0,0");
         assert!(line(["x;=1+1", "y", "-7"]).starts_with("\"x;=1+1\",\"y\",-7,1,"));
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::error::{Error, Result};
 use crate::time::{DAY, unix_ms};
-use moso_parquet::{Entry, Kind};
+use moso_parquet::{Entry, Kind, Listing};
+use moso_proto::history::ATTEMPTS;
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -15,13 +16,23 @@ const REPLACED_DAYS: u32 = 1;
 
 /// The folders of the day of this Unix time and of all later days.
 pub fn days(folder: &Path, from_ms: u64) -> Result<Vec<PathBuf>> {
-    moso_parquet::days(folder, from_ms).map_err(|error| {
+    moso_parquet::days(folder, from_ms).map_err(unreadable(folder))
+}
+
+/// The same, each followed by the folder of its attempts. These are the names below `folder`.
+pub fn folders(folder: &Path, from_ms: u64) -> Result<Vec<String>> {
+    let all = moso_parquet::folders(folder, from_ms).map_err(unreadable(folder))?;
+    Ok(all.iter().filter_map(|path| Some(path.strip_prefix(folder).ok()?.to_str()?.to_owned())).collect())
+}
+
+fn unreadable(folder: &Path) -> impl Fn(io::Error) -> Error {
+    move |error| {
         let advice = match error.kind() {
             io::ErrorKind::PermissionDenied => "only the nodes' account and the folder's group may read it",
             _ => "if it is on another machine, run this there",
         };
         Error::Io { what: format!("the history folder {} ({advice})", folder.display()), error }
-    })
+    }
 }
 
 /// The folders of the days after tomorrow, which a wrong clock has made. Their jobs would count as recent until then.
@@ -45,7 +56,8 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other).map_err(Error::io("the work was cut off"))?
 }
 
-/// A temporary folder in which `*/*.parquet` has each row of a history once, whatever nodes do meanwhile. It has copies
+/// A temporary folder in which `*/*.parquet` and `*/_attempts/*.parquet` have each row of a history once,
+/// whatever nodes do meanwhile. It has copies
 /// of the files that may change or go, and links to the others.
 #[derive(Debug)]
 pub struct Snapshot(TempDir);
@@ -54,10 +66,10 @@ impl Snapshot {
     pub(crate) fn of(folder: &Path) -> Result<Snapshot> {
         let folder = std::path::absolute(folder).map_err(Error::io(folder.display()))?;
         let recent = std::time::SystemTime::now() - REPLACED_DAYS * crate::time::DAY;
-        let (snapshot, recent) = (temporary()?, days(&folder, crate::time::unix_ms(recent))?);
+        let (snapshot, recent) = (temporary()?, folders(&folder, crate::time::unix_ms(recent))?);
         let mut files = 0;
-        for day in days(&folder, 0)? {
-            let to = snapshot.path().join(day.file_name().unwrap_or_default());
+        for name in folders(&folder, 0)? {
+            let (day, to) = (folder.join(&name), snapshot.path().join(&name));
             files += read_day(&day, |files| {
                 // An earlier attempt may have left some.
                 let _ = std::fs::remove_dir_all(&to);
@@ -66,7 +78,7 @@ impl Snapshot {
                     let (from, to) = (day.join(&file.name), to.join(&file.name));
                     let is_copied = match file.kind {
                         Kind::Part(_) => true,
-                        Kind::Shard(_) => recent.contains(&day),
+                        Kind::Shard(_) => recent.contains(&name),
                         _ => false,
                     };
                     let made = if is_copied { std::fs::copy(&from, &to).map(drop) } else { symlink(&from, &to) };
@@ -79,6 +91,33 @@ impl Snapshot {
             return Err(Error::Invalid("the history has no files: no job has ended yet, or it is elsewhere".into()));
         }
         Ok(Snapshot(snapshot))
+    }
+
+    /// Statements for DuckDB that create the views `jobs` and `attempts`. As in sums, the row of a job stands for its last
+    /// attempt if that has none of its own.
+    pub fn views(&self) -> String {
+        let has = |below: &str| {
+            let days = days(self.folder(), 0).unwrap_or_default();
+            days.iter().any(|day| Listing::of(&day.join(below)).is_ok_and(|listing| !listing.files.is_empty()))
+        };
+        let read = |below: &str| {
+            let files = self.folder().join("*").join(below).join("*.parquet").to_string_lossy().replace('\'', "''");
+            format!("SELECT * FROM read_parquet('{files}', union_by_name = true)")
+        };
+        let jobs = match has("") {
+            true => read(""),
+            false => read(ATTEMPTS).replacen('*', "* EXCLUDE (machine, log_url, counted, late)", 1) + " LIMIT 0",
+        };
+        let last = "SELECT *, NULL::VARCHAR AS machine, '' AS log_url, 1 AS counted, 0 AS late FROM jobs j \
+                    WHERE (state = 'finished' OR leased >= coalesce(ready, leased))";
+        let attempts = match (has(ATTEMPTS), read(ATTEMPTS)) {
+            (true, own) => format!(
+                "WITH own AS ({own}) FROM own UNION ALL BY NAME {last} \
+                 AND NOT EXISTS (FROM own WHERE own.job = j.job AND own.attempt = j.attempt AND own.day = j.day)"
+            ),
+            (false, _) => last.to_owned(),
+        };
+        format!("CREATE VIEW jobs AS {jobs}; CREATE VIEW attempts AS {attempts}")
     }
 
     /// The folder, which is removed with this value.

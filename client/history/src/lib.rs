@@ -1,6 +1,6 @@
 //! Questions about ended jobs, also about those that the cluster has forgotten.
 //!
-//! Nodes write a row for each end of a job to Parquet files, some seconds after it. A [`Query`] groups these rows and
+//! Nodes write a row for each end of a job, and one for each attempt, to Parquet files, some seconds after it. A [`Query`] groups these rows and
 //! sums them up; a [`History`] finds the files in the cluster's folder, another folder or a bucket.
 //!
 //! ```no_run
@@ -42,10 +42,12 @@ mod files;
 mod mirror;
 mod query;
 mod source;
+mod sum;
 mod time;
 
 pub use error::{Error, Result};
 pub use files::Snapshot;
-pub use query::{Group, Query, Sum};
+pub use query::{Group, Query};
 pub use source::History;
+pub use sum::Sum;
 pub use time::{DAY, HOUR, period_name};

@@ -3,10 +3,11 @@
 use crate::column::Column;
 use crate::error::{Error, Result};
 use crate::files;
+use crate::sum::{Figures, Part, Sum};
 use crate::time::{DAY, unix_ms};
 use moso_parquet::Entry;
 use moso_proto::JobState;
-use moso_proto::history::column;
+use moso_proto::history::{ATTEMPTS, column};
 use parquet::file::reader::{FileReader, SerializedFileReader};
 use std::collections::HashMap;
 use std::fs::File;
@@ -19,7 +20,8 @@ const TABLE_MAX: usize = 2 << 20;
 /// Maximum number of groups in an answer: a few hundred MB of memory.
 const GROUPS_MAX: usize = 500_000;
 
-/// Which jobs to sum up, and by what. The default sums up all jobs of the last seven days as one group.
+/// Which jobs and attempts to sum up, and by what. Each counts with its own values: an attempt that failed at one queue
+/// is in that queue's group, wherever its job ended. The default sums up all of the last seven days as one group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Query {
@@ -34,30 +36,6 @@ pub struct Query {
 
 /// The values of a query's columns, and the sum of the jobs that have them.
 pub type Group = (Vec<String>, Sum);
-
-/// The jobs of a group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Sum {
-    /// Number of jobs.
-    pub jobs: u64,
-    /// Number of jobs that succeeded.
-    pub finished: u64,
-    /// Time that they waited for a worker, ms.
-    pub wait_ms: u64,
-    /// Time that their last attempts took, ms.
-    pub run_ms: u64,
-    /// CPU time of their last attempts, ms.
-    pub cpu_ms: u64,
-    /// Memory that they asked for, times the time that they ran, MiB s.
-    pub memory_mib_s: u64,
-    /// When the first of them ended, Unix ms.
-    pub first_ms: u64,
-    /// When the last of them ended, Unix ms.
-    pub last_ms: u64,
-    /// The id of the last one.
-    pub last_job: u64,
-}
 
 type Sums = HashMap<Vec<String>, Sum>;
 
@@ -123,7 +101,7 @@ impl Query {
         let work = || {
             let mut sums = Sums::new();
             while let Some(day) = days.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let of_day = files::read_day(day, |files| self.sum_day(day, files, from_ms))?;
+                let of_day = self.sum_day(day, from_ms)?;
                 of_day.into_iter().for_each(|(group, sum)| sums.entry(group).or_default().add(&sum));
                 check_size(&sums)?;
             }
@@ -142,7 +120,7 @@ impl Query {
             Result::Ok(())
         })?;
         let mut groups: Vec<Group> = total.into_iter().collect();
-        groups.sort_by(|(a, x), (b, y)| y.jobs.cmp(&x.jobs).then_with(|| a.cmp(b)));
+        groups.sort_by(|(a, x), (b, y)| (y.jobs, y.attempts).cmp(&(x.jobs, x.attempts)).then_with(|| a.cmp(b)));
         Ok(groups)
     }
 
@@ -151,72 +129,68 @@ impl Query {
         unix_ms(SystemTime::now()).saturating_sub(u64::try_from(self.since.as_millis()).unwrap_or(u64::MAX))
     }
 
-    fn sum_day(&self, day: &Path, files: &[Entry], from_ms: u64) -> Result<Sums> {
-        let mut sums = Sums::new();
-        for path in files.iter().map(|file| day.join(&file.name)) {
-            self.add_file(&path, from_ms, &mut sums).map_err(|error| match error {
-                Error::Damaged(why) => Error::Damaged(format!("{}: {why}", path.display())),
-                error => error,
+    fn sum_day(&self, day: &Path, from_ms: u64) -> Result<Sums> {
+        let attempts = day.join(ATTEMPTS);
+        let (mut sums, mut known) = files::read_day(&attempts, |files| {
+            let (mut sums, mut known) = (Sums::new(), Vec::new());
+            each_group(&attempts, files, |part| {
+                known.extend(part.column(column::JOB)?.rows.into_iter().zip(part.column(column::ATTEMPT)?.rows));
+                self.add_group(part, None, from_ms, &mut sums)
             })?;
-        }
+            Ok((sums, known))
+        })?;
+        // Each row group is sorted, of which only the stable sort makes use.
+        known.sort();
+        let of_jobs = files::read_day(day, |files| {
+            let mut sums = Sums::new();
+            each_group(day, files, |part| self.add_group(part, Some(&known), from_ms, &mut sums)).map(|()| sums)
+        })?;
+        of_jobs.into_iter().for_each(|(group, sum)| sums.entry(group).or_default().add(&sum));
         Ok(sums)
     }
 
-    fn add_file(&self, path: &Path, from_ms: u64, sums: &mut Sums) -> Result<()> {
-        let file = File::open(path).map_err(Error::io(path.display()))?;
-        let reader = SerializedFileReader::new(file).map_err(Error::damaged)?;
-        let schema = reader.metadata().file_metadata().schema_descr_ptr();
-        for number in 0..reader.num_row_groups() {
-            let group = reader.get_row_group(number).map_err(Error::damaged)?;
-            self.add_group(|name| Column::read(&*group, &schema, name), from_ms, sums)?;
-            check_size(sums)?;
-        }
-        Ok(())
-    }
-
-    fn add_group(&self, read: impl Fn(&str) -> Result<Column>, from_ms: u64, sums: &mut Sums) -> Result<()> {
-        let ended = read(column::ENDED)?;
+    /// `known`: these are rows of jobs, and the day has rows for these attempts, as sorted pairs of job and number.
+    fn add_group(&self, part: &Part<'_>, known: Option<&[(i64, i64)]>, from_ms: u64, sums: &mut Sums) -> Result<()> {
+        let ended = part.column(column::ENDED)?;
         let mut rows: Vec<usize> = (0..ended.rows.len()).filter(|&at| ended.rows[at] >= from_ms as i64).collect();
         for (name, value) in &self.only {
-            let column = read(name)?;
+            let column = part.column(name)?;
             let wanted = column.number_of(value)?;
             rows.retain(|&at| Some(column.rows[at]) == wanted);
         }
         if rows.is_empty() {
             return Ok(());
         }
-        let by = self.by.iter().map(|name| read(name)).collect::<Result<Vec<_>>>()?;
-        let (state, job, wait, run, cpu, memory) = (
-            read(column::STATE)?,
-            read(column::JOB)?,
-            read(column::WAIT_MS)?,
-            read(column::RUN_MS)?,
-            read(column::CPU_MS)?,
-            read(column::MEMORY_MIB)?,
-        );
-        let finished = state.number_of(JobState::Finished.name())?;
+        let by = self.by.iter().map(|name| part.column(name)).collect::<Result<Vec<_>>>()?;
+        let figures = Figures::read(part, ended.rows)?;
         let (groups, examples) = alike(&by, &rows);
         let mut found = vec![Sum::default(); examples.len()];
         for (&at, group) in rows.iter().zip(groups) {
-            let ended_ms = ended.rows[at] as u64;
-            found[group].add(&Sum {
-                jobs: 1,
-                finished: u64::from(Some(state.rows[at]) == finished),
-                wait_ms: wait.rows[at] as u64,
-                run_ms: run.rows[at] as u64,
-                cpu_ms: cpu.rows[at] as u64,
-                memory_mib_s: (memory.rows[at] as u64).saturating_mul(run.rows[at] as u64) / 1_000,
-                first_ms: ended_ms,
-                last_ms: ended_ms,
-                last_job: job.rows[at] as u64,
-            });
+            found[group].add(&known.map_or_else(|| figures.attempt(at), |known| figures.job(at, known)));
         }
         for (sum, example) in found.iter().zip(examples) {
             let group = by.iter().map(|column| column.text(column.rows[example])).collect();
             sums.entry(group).or_default().add(sum);
         }
-        Ok(())
+        check_size(sums)
     }
+}
+
+/// Calls `f` with each row group of these files.
+fn each_group(folder: &Path, files: &[Entry], mut f: impl FnMut(&Part<'_>) -> Result<()>) -> Result<()> {
+    let mut read = |path: &Path| {
+        let file = File::open(path).map_err(Error::io(path.display()))?;
+        let reader = SerializedFileReader::new(file).map_err(Error::damaged)?;
+        let schema = reader.metadata().file_metadata().schema_descr();
+        (0..reader.num_row_groups())
+            .try_for_each(|number| f(&Part { group: &*reader.get_row_group(number).map_err(Error::damaged)?, schema }))
+    };
+    files.iter().map(|file| folder.join(&file.name)).try_for_each(|path| {
+        read(&path).map_err(|error| match error {
+            Error::Damaged(why) => Error::Damaged(format!("{}: {why}", path.display())),
+            error => error,
+        })
+    })
 }
 
 fn check_size(sums: &Sums) -> Result<()> {
@@ -262,20 +236,4 @@ fn alike(by: &[Column], rows: &[usize]) -> (Vec<usize>, Vec<usize>) {
         }
     }
     (groups, examples)
-}
-
-impl Sum {
-    /// Adds the jobs of another group.
-    pub fn add(&mut self, more: &Sum) {
-        self.first_ms = if self.jobs == 0 { more.first_ms } else { self.first_ms.min(more.first_ms) };
-        if more.last_ms >= self.last_ms {
-            (self.last_ms, self.last_job) = (more.last_ms, more.last_job);
-        }
-        self.jobs += more.jobs;
-        self.finished += more.finished;
-        self.wait_ms += more.wait_ms;
-        self.run_ms += more.run_ms;
-        self.cpu_ms += more.cpu_ms;
-        self.memory_mib_s += more.memory_mib_s;
-    }
 }

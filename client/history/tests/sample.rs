@@ -23,8 +23,15 @@ fn jobs_are_grouped() {
 }
 
 #[test]
+fn the_rows_of_jobs_stand_for_their_last_attempts() {
+    let (_, sum) = Query::default().since(Duration::MAX).run(&sample()).unwrap().remove(0);
+    assert_eq!((sum.attempts, sum.failed_attempts, sum.failures), (6, 2, 2));
+    assert_eq!((sum.run_ms, sum.core_ms), (sum.last_run_ms, sum.last_run_ms));
+}
+
+#[test]
 fn each_value_that_a_group_shows_selects_its_jobs() {
-    for column in ["day", "hour", "state", "task", "exit_code", "error", "group"] {
+    for column in ["day", "hour", "state", "task", "exit_code", "error", "group", "machine", "counted"] {
         for (value, count) in jobs(Query::by([column])).unwrap() {
             assert_eq!(
                 jobs(Query::default().only(column, &value)).unwrap(),

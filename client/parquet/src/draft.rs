@@ -8,7 +8,8 @@
 use crate::access;
 use crate::error::at;
 use crate::file::Writer;
-use crate::listing::{Listing, days, is_gone};
+use crate::listing::{Listing, folders, is_gone};
+use crate::row::Table;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ impl Draft {
         let tag = format!("{:08x}", RandomState::new().hash_one(node) as u32);
         let name = format!(".{tag}.unfinished-{node}");
         let file = access::create_file(&day.join(&name))?;
-        Ok((Draft { day: day.to_owned(), name, tag }, Writer::new(file)?))
+        Ok((Draft { day: day.to_owned(), name, tag }, Writer::new(file, Table::of(day))?))
     }
 
     /// Returns the day's files. If [`publish`](Self::publish) succeeds, no other was published in between.
@@ -90,7 +91,7 @@ pub(crate) fn remove<'a>(day: &Path, names: impl IntoIterator<Item = &'a String>
 /// If the folder cannot be read or changed.
 pub fn remove_unfinished(folder: &Path, node: u32) -> io::Result<()> {
     let own = format!(".unfinished-{node}");
-    for day in days(folder, 0).map_err(at(folder))? {
+    for day in folders(folder, 0).map_err(at(folder))? {
         remove(&day, Listing::once(&day)?.drafts.iter().filter(|name| name.ends_with(&own)))?;
     }
     Ok(())

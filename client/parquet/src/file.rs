@@ -2,7 +2,7 @@
 
 use crate::error::at;
 use crate::row::Column::{self, Measure, Number, Text, Time};
-use crate::row::{COLUMNS, Key, Row, TEXTS};
+use crate::row::{Key, Row, Table, key};
 use moso_proto::history::column;
 use parquet::basic::{Compression, Encoding};
 use parquet::column::reader::get_typed_column_reader;
@@ -17,31 +17,29 @@ use std::fs::File;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 /// Maximum rows in a row group, which is in memory until it is written.
 const GROUP_ROWS: usize = 50_000;
 /// Maximum strings passed to the writer at a time.
 const TEXTS_AT_ONCE: usize = 1_024;
 
-static SCHEMA: LazyLock<Arc<parquet::schema::types::Type>> = LazyLock::new(schema);
-
 /// Called after each small piece of work. It may sleep, or end the work with an error.
 pub type Pace<'a> = &'a mut dyn FnMut() -> io::Result<()>;
 
-fn schema() -> Arc<parquet::schema::types::Type> {
+fn schema(table: Table) -> Arc<parquet::schema::types::Type> {
     let field = |(name, column): &(&str, Column)| match column {
         Number(_) | Measure(_) => format!("REQUIRED INT64 {name};"),
         Time(_) => format!("OPTIONAL INT64 {name} (TIMESTAMP(MILLIS,true));"),
         Text(_) => format!("REQUIRED BYTE_ARRAY {name} (STRING);"),
     };
-    let fields: String = COLUMNS.iter().map(field).collect();
+    let fields: String = table.columns().iter().map(field).collect();
     Arc::new(parse_message_type(&format!("message job {{ {fields} }}")).expect("the schema is valid"))
 }
 
-fn properties() -> Arc<WriterProperties> {
+fn properties(table: Table) -> Arc<WriterProperties> {
     let mut properties = WriterProperties::builder().set_compression(Compression::SNAPPY);
-    for (name, _) in COLUMNS.iter().filter(|(_, column)| matches!(column, Time(_) | Measure(_))) {
+    for (name, _) in table.columns().iter().filter(|(_, column)| matches!(column, Time(_) | Measure(_))) {
         let column = ColumnPath::from(*name);
         properties = properties.set_column_dictionary_enabled(column.clone(), false);
         properties = properties.set_column_encoding(column, Encoding::DELTA_BINARY_PACKED);
@@ -65,13 +63,14 @@ fn of_parquet(error: ParquetError) -> io::Error {
 /// A file that is being written.
 pub(crate) struct Writer {
     file: SerializedFileWriter<File>,
+    table: Table,
     group: Vec<Row>,
 }
 
 impl Writer {
-    pub fn new(file: File) -> io::Result<Writer> {
-        let file = SerializedFileWriter::new(file, SCHEMA.clone(), properties()).map_err(of_parquet)?;
-        Ok(Writer { file, group: Vec::new() })
+    pub fn new(file: File, table: Table) -> io::Result<Writer> {
+        let file = SerializedFileWriter::new(file, schema(table), properties(table)).map_err(of_parquet)?;
+        Ok(Writer { file, table, group: Vec::new() })
     }
 
     pub fn extend(&mut self, rows: impl IntoIterator<Item = Row>, pace: Pace) -> io::Result<()> {
@@ -105,7 +104,7 @@ impl Writer {
         self.group.sort_unstable_by_key(Row::key);
         let (rows, mut group) = (&self.group, self.file.next_row_group().map_err(of_parquet)?);
         let (mut number, mut text) = (0, 0);
-        for (_, column) in &COLUMNS {
+        for (_, column) in self.table.columns() {
             let mut out = group.next_column().map_err(of_parquet)?.expect("the schema has these columns");
             if let Text(_) = column {
                 for some in rows.chunks(TEXTS_AT_ONCE) {
@@ -158,12 +157,12 @@ impl Reader {
     /// # Errors
     /// If the file cannot be read, is damaged, or has other columns, which a copy would lose.
     pub fn rows(&self, group: usize, pace: Pace) -> io::Result<Vec<Row>> {
-        if self.file.metadata().file_metadata().schema().get_fields() != SCHEMA.get_fields() {
+        if self.file.metadata().file_metadata().schema().get_fields() != schema(self.table()).get_fields() {
             let why = "its columns are not those that this version of moso writes";
             return Err(at(&self.path)(io::Error::new(io::ErrorKind::InvalidData, why)));
         }
         let (mut numbers, mut texts) = (Vec::new(), Vec::new());
-        for (name, column) in &COLUMNS {
+        for (name, column) in self.table().columns() {
             match column {
                 Text(_) => texts.push(self.values::<ByteArrayType>(group, name)?),
                 _ => numbers.push(self.values::<Int64Type>(group, name)?),
@@ -173,17 +172,30 @@ impl Reader {
         let mut rows: Vec<Row> = Vec::with_capacity(numbers[0].len());
         for row in 0..numbers[0].len() {
             let texts = match rows.last() {
-                Some(last) if (0..TEXTS).all(|at| last.texts[at] == texts[at][row]) => last.texts.clone(),
-                _ => Arc::new(std::array::from_fn(|at| texts[at][row].clone())),
+                Some(last) if texts.iter().zip(&*last.texts).all(|(texts, last)| texts[row] == *last) => {
+                    last.texts.clone()
+                }
+                _ => Arc::new(std::array::from_fn(|at| {
+                    texts.get(at).map_or_else(|| "".into(), |texts| texts[row].clone())
+                })),
             };
-            rows.push(Row { numbers: std::array::from_fn(|at| numbers[at][row]), texts });
+            rows.push(Row {
+                numbers: std::array::from_fn(|at| numbers.get(at).map_or(0, |numbers| numbers[row])),
+                texts,
+            });
         }
         Ok(rows)
     }
 
     pub(crate) fn keys(&self, group: usize) -> io::Result<Vec<Key>> {
-        let jobs = self.values::<Int64Type>(group, column::JOB)?;
-        Ok(jobs.into_iter().zip(self.values::<Int64Type>(group, column::ENDED)?).collect())
+        let read = |name| self.values::<Int64Type>(group, name);
+        let (jobs, ended, attempts) = (read(column::JOB)?, read(column::ENDED)?, read(column::ATTEMPT)?);
+        let late = if self.table() == Table::Attempts { read(column::LATE)? } else { vec![0; jobs.len()] };
+        Ok((0..jobs.len()).map(|at| key(jobs[at], ended[at], attempts[at], late[at])).collect())
+    }
+
+    fn table(&self) -> Table {
+        self.path.parent().map_or(Table::Jobs, Table::of)
     }
 
     /// A value for each row; the default where there is none.

@@ -9,9 +9,10 @@
 //!   merging-5be0c1d4.parquet         no Parquet: parts are being replaced
 //!   .5be0c1d4.unfinished-2           node 2 writes this file
 //!   .5be0c1d4.claim                  this file is about to get its name
+//!   _attempts/                       the same kinds of files, with a row for each attempt
 //! ```
 //!
-//! **The files are the only record of what is written.** A job's id and the time of its end name a row, and a writer
+//! **The files are the only record of what is written.** A job's id, its attempt and the time of the end name a row, and a writer
 //! adds the rows that no file of the day has. So it may be given any row any number of times, by any number of nodes,
 //! and nothing depends on a clock, a term or a cursor that a restore could make wrong.
 //!
@@ -35,6 +36,6 @@ pub use access::prepare;
 pub use day::{Day, Layout, Loss};
 pub use draft::remove_unfinished;
 pub use file::{Pace, Reader};
-pub use listing::{Entry, Kind, Listing, days, read_day};
+pub use listing::{Entry, Kind, Listing, days, folders, read_day};
 pub use merge::{finish_merge, merge};
 pub use row::Row;

@@ -1,7 +1,7 @@
 //! The names of a day's files, and which of them count.
 
 use crate::error::at;
-use moso_proto::history::{DAY_PREFIX, EXTENSION, day_folder, shard_file};
+use moso_proto::history::{self, DAY_PREFIX, EXTENSION, day_folder, shard_file};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -188,6 +188,14 @@ pub fn days(folder: &Path, from_ms: u64) -> io::Result<Vec<PathBuf>> {
     let first = day_folder(from_ms);
     let days = names(folder)?.into_iter().filter(|name| name.starts_with(DAY_PREFIX) && *name >= first);
     Ok(days.map(|name| folder.join(name)).collect())
+}
+
+/// Like [`days`], each followed by the folder of its attempts, which need not exist. This crate takes both for days.
+///
+/// # Errors
+/// If the folder cannot be read.
+pub fn folders(folder: &Path, from_ms: u64) -> io::Result<Vec<PathBuf>> {
+    Ok(days(folder, from_ms)?.into_iter().flat_map(|day| [day.clone(), day.join(history::ATTEMPTS)]).collect())
 }
 
 /// Calls `read` with a day's files. If it fails and one of them has gone meanwhile, it is called again with those that

@@ -1,9 +1,10 @@
 //! The columns of the history, and the values that a job has in them.
 
-use moso_proto::history::column;
+use moso_proto::history::{ATTEMPTS, column};
 use moso_proto::id::SEQ_BITS;
 use moso_proto::v1::JobView;
 use parquet::data_type::ByteArray;
+use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) enum Column {
@@ -17,7 +18,28 @@ pub(crate) enum Column {
 }
 use Column::{Measure, Number, Text, Time};
 
-pub(crate) const COLUMNS: [(&str, Column); 27] = [
+/// Which rows a file has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Table {
+    Jobs,
+    Attempts,
+}
+
+impl Table {
+    /// The table of the files in a folder.
+    pub fn of(folder: &Path) -> Table {
+        if folder.ends_with(ATTEMPTS) { Table::Attempts } else { Table::Jobs }
+    }
+
+    pub fn columns(self) -> &'static [(&'static str, Column)] {
+        if self == Table::Jobs { &COLUMNS[..JOB_COLUMNS] } else { &COLUMNS }
+    }
+}
+
+/// The other columns are only in the files of attempts.
+const JOB_COLUMNS: usize = 27;
+
+const COLUMNS: [(&str, Column); 31] = [
     (column::JOB, Measure(|job| job.job_id as i64)),
     (column::TASK, Number(|job| job.task_id as i64)),
     (column::STATE, Text(|job| &job.state)),
@@ -45,6 +67,10 @@ pub(crate) const COLUMNS: [(&str, Column); 27] = [
     (column::ERROR_SOURCE, Text(|job| job.errors.first().map_or("", |error| &error.source))),
     (column::ERROR_CODE, Number(|job| job.errors.first().map_or(0, |error| error.code.into()))),
     (column::ERROR, Text(|job| job.errors.first().map_or("", |error| &error.text))),
+    (column::MACHINE, Text(|job| job.attempts.last().map_or("", |attempt| &attempt.machine))),
+    (column::LOG_URL, Text(|job| job.attempts.last().map_or("", |attempt| &attempt.log_url))),
+    (column::COUNTED, Number(|job| job.attempts.last().is_some_and(|attempt| attempt.counted).into())),
+    (column::LATE, Number(|job| job.attempts.last().is_some_and(|attempt| attempt.late).into())),
 ];
 
 fn between(from_ms: u64, to_ms: u64) -> i64 {
@@ -52,15 +78,21 @@ fn between(from_ms: u64, to_ms: u64) -> i64 {
 }
 
 /// Number of columns of texts.
-pub(crate) const TEXTS: usize = 10;
+pub(crate) const TEXTS: usize = 12;
 /// Positions among the other columns.
 const JOB: usize = 0;
+const ATTEMPT: usize = 3;
 const ENDED: usize = 10;
+const LATE: usize = 18;
 
-/// What names a row: the job's id, and the time of its end.
-pub(crate) type Key = (i64, i64);
+/// What names a row: see [`Row::key`].
+pub(crate) type Key = (i64, i64, i64);
 
-/// One end of a job. It takes about 150 bytes, plus its texts if they differ from those of the row before it.
+pub(crate) fn key(job: i64, ended: i64, attempt: i64, late: i64) -> Key {
+    (job, ended, attempt << 1 | late)
+}
+
+/// One end of a job or of an attempt. It takes about 170 bytes, plus its texts if they differ from those of the row before it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
     pub(crate) numbers: [i64; COLUMNS.len() - TEXTS],
@@ -68,7 +100,8 @@ pub struct Row {
 }
 
 impl Row {
-    /// Appends the row of a job that has ended.
+    /// Appends the row of a job that has ended. For the row of an attempt, the view is that of the job as the attempt has
+    /// left it, with that one in `attempts`.
     pub fn push(rows: &mut Vec<Row>, job: &JobView) {
         let mut numbers = COLUMNS.iter().filter_map(|(_, column)| match column {
             Number(get) | Measure(get) => Some(get(job)),
@@ -88,9 +121,9 @@ impl Row {
         rows.push(Row { numbers: std::array::from_fn(|_| numbers.next().unwrap_or_default()), texts });
     }
 
-    /// The job's id, and the Unix time of its end in ms.
-    pub fn key(&self) -> (i64, i64) {
-        (self.numbers[JOB], self.numbers[ENDED])
+    /// The job's id, the Unix time of the end in ms, and a number that tells the job's ends in one ms apart.
+    pub fn key(&self) -> (i64, i64, i64) {
+        key(self.numbers[JOB], self.numbers[ENDED], self.numbers[ATTEMPT], self.numbers[LATE])
     }
 
     pub(crate) fn shard(&self) -> u16 {

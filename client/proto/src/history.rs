@@ -1,7 +1,8 @@
 //! The layout of the history: Parquet files with a row for each end of a job, which nodes write and `moso-history`
 //! reads.
 //!
-//! There is a folder for each day (UTC), such as `day=2030-01-31`. `moso-parquet` describes the files in it.
+//! There is a folder for each day (UTC), such as `day=2030-01-31`. `moso-parquet` describes the files in it. Its
+//! folder [`ATTEMPTS`] has files of the same kinds, with a row for each attempt that ended on that day.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -10,6 +11,8 @@ const DATE_MS_MAX: u64 = 253_402_300_799_000;
 
 /// Prefix of the names of the days' folders.
 pub const DAY_PREFIX: &str = "day=";
+/// The folder in a day's folder that has its attempts. Readers of whole folders, such as pandas, skip names like this.
+pub const ATTEMPTS: &str = "_attempts";
 /// Extension of the files.
 pub const EXTENSION: &str = "parquet";
 
@@ -24,7 +27,8 @@ pub fn shard_file(shard: u16) -> String {
     format!("shard-{shard}.{EXTENSION}")
 }
 
-/// The names of the columns. Times are UTC timestamps in ms, and null if the job never got that far.
+/// The names of the columns. Times are UTC timestamps in ms, and null if the job never got that far. A row of
+/// an attempt has the values that its job would have had if it had ended then, and four more.
 pub mod column {
     /// The job's id.
     pub const JOB: &str = "job";
@@ -80,6 +84,15 @@ pub mod column {
     pub const ERROR_CODE: &str = "error_code";
     /// Text of the first error.
     pub const ERROR: &str = "error";
+    /// Of attempts: the host's part of the worker's name.
+    pub const MACHINE: &str = "machine";
+    /// Of attempts: the address of the log.
+    pub const LOG_URL: &str = "log_url";
+    /// Of attempts: 1 if it used up one of the job's attempts, 0 after a fault of the site.
+    pub const COUNTED: &str = "counted";
+    /// Of attempts: 1 in the second row of one whose result came after it was taken for lost. That row has no waiting or
+    /// run time, and only the CPU time that the first one lacks.
+    pub const LATE: &str = "late";
 }
 
 #[cfg(test)]

@@ -7,6 +7,11 @@ pub const BODY_TYPE: &str = "panda";
 /// considers a pilot lost after this time.
 pub const LEASE_MS: u32 = 3 * 3_600_000;
 
+/// The address of a pilot's log, which its id begins with: `URL|PR|VERSION`. Empty if it has none.
+pub fn log_url(pilot_id: &str) -> &str {
+    pilot_id.split('|').next().filter(|url| url.contains("://")).unwrap_or_default()
+}
+
 /// The pilot's error codes that moso's own workers report too, so that one table of retry rules serves both.
 pub mod error {
     /// An input file could not be read. By the default rules, this does not use up an attempt.

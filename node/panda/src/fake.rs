@@ -154,7 +154,7 @@ impl Node for FakeNode {
     async fn lease(&self, _: LeaseRequest) -> Result<Vec<v1::Lease>, Fault> {
         beyond()
     }
-    async fn heartbeat(&self, _: JobId, _: u32, _: u8, _: Used) -> Option<Heartbeat> {
+    async fn heartbeat(&self, _: JobId, _: u32, _: u8, _: Used, _: &str) -> Option<Heartbeat> {
         Some(Heartbeat::Held)
     }
     async fn result(&self, shard: u16, _: JobResult) -> Result<bool, Fault> {

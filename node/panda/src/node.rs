@@ -137,9 +137,9 @@ pub trait Node: moso_uploads::Host {
     /// Leases jobs without waiting for new ones. Releases the jobs if the future is dropped.
     async fn lease(&self, request: LeaseRequest) -> Result<Vec<v1::Lease>, Fault>;
 
-    /// Extends the lease of an attempt, and records the resources that it has used. `None`: the shard has no leader
-    /// that answers.
-    async fn heartbeat(&self, job: JobId, attempt: u32, phase: u8, used: Used) -> Option<Heartbeat>;
+    /// Extends the lease of an attempt, and records the resources that it has used and the address of its log. `None`:
+    /// the shard has no leader that answers.
+    async fn heartbeat(&self, job: JobId, attempt: u32, phase: u8, used: Used, log_url: &str) -> Option<Heartbeat>;
 
     /// Ends an attempt. `false`: the shard's leader did not accept the result.
     async fn result(&self, shard: u16, result: JobResult) -> Result<bool, Fault>;

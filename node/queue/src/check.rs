@@ -20,6 +20,9 @@ pub fn check(machine: &Machine) -> Result<(), String> {
     check_dependencies(machine)?;
     check_classes(machine)?;
     check_holders(machine)?;
+    if let Some(seq) = machine.logged.keys().find(|seq| machine.job(**seq).is_none()) {
+        return Err(format!("job {seq} has progress, but is not live"));
+    }
     check_totals(machine)
 }
 
@@ -49,6 +52,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
             counters: _,
             queue_use: _,
             jumps: _,
+            logged: _,
             by_owner,
             due_workflows,
             due_notices,
@@ -69,6 +73,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     same("counter", memory.counters.values(), loaded.counters.values())?;
     same("use of a queue", memory.queue_use.values(), loaded.queue_use.values())?;
     same("jump", memory.jumps.values(), loaded.jumps.values())?;
+    same("progress", memory.logged.values(), loaded.logged.values())?;
     same("session", memory.holders.iter(), loaded.holders.iter())
 }
 

@@ -6,7 +6,7 @@ mod workflow;
 use crate::blob::BlobChange;
 use crate::class::ClassKey;
 use crate::error::Refusal;
-use crate::job::{EndedJob, Report};
+use crate::job::{EndedJob, Progress, Report};
 use crate::plan::{Plan, Step, Then};
 use crate::task::{EndedTask, RetryPolicy};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use moso_proto::{Code, JobState};
 use serde::{Deserialize, Serialize};
 
 pub use crate::entry::{EntryBuilder, read_entry};
-pub use encoding::{encode_submit, has_results, is_submission, set_content};
+pub use encoding::{encode_submit, has_results, is_action, is_submission, set_content};
 pub use workflow::{Amend, EndedAs, StepChange, SubmitWorkflow, Update, WorkflowOptions};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -194,6 +194,8 @@ pub enum Command {
         /// Job, attempt, and 1 for starting or 2 for running.
         jobs: Vec<(u64, u32, u8)>,
     },
+    /// Records what workers have said about running attempts, so that it outlasts them and the leader.
+    Progress(Vec<Progress>),
     /// Handles jobs whose time has come: start times, retries and expiry dates.
     Wake {
         /// Jobs, and array tasks by their own number.
@@ -235,7 +237,7 @@ pub enum Command {
 /// The verdict on a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ResultStatus {
-    /// It was recorded, or changes nothing because it came late, for an attempt already counted as lost.
+    /// It was recorded, or changes nothing for the job because it came late, for an attempt already counted as lost.
     Accepted,
     Refused(Code),
 }

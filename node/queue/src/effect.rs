@@ -51,6 +51,8 @@ pub struct Effects {
     /// Jobs and arrays that ended without success: number and time. They may run again, so their bodies are kept.
     pub bodies_kept: Vec<(u64, u64)>,
     pub changes: Vec<Change>,
+    /// [Attempts](crate::job::Attempt) that have ended: number of the job, end time, record.
+    pub attempts: Vec<(u64, u64, Bytes)>,
     /// Ended jobs: number, end time, record. If the record is empty, the job runs again, and its record is deleted.
     pub ended_jobs: Vec<(u64, u64, Bytes)>,
     /// The same for tasks.
@@ -117,6 +119,7 @@ impl Effects {
         self.bodies_dropped.clear();
         self.bodies_kept.clear();
         self.changes.clear();
+        self.attempts.clear();
         self.ended_jobs.clear();
         self.ended_tasks.clear();
         self.submissions.clear();

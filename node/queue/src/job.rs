@@ -1,5 +1,9 @@
 //! The record of a live job, which is small. The body is stored separately.
 
+mod attempt;
+
+pub use attempt::{Attempt, Progress};
+
 use crate::class::ClassId;
 use crate::codec::{Get, Put};
 use crate::error::Error;
@@ -154,7 +158,7 @@ pub struct Job {
     pub last_attempt: u32,
     /// Number of jobs for which it still waits.
     pub unmet: u32,
-    /// A lease ends this long after its last heartbeat.
+    /// A lease ends this long after its last heartbeat. In the archive, 0 says that the record stands for no attempt.
     pub ttl_ms: u32,
     /// The session's lease request that led to the last lease; wraps around.
     pub request: u32,
@@ -297,8 +301,7 @@ pub struct StepOf {
 /// A class, shared with the table of live jobs.
 pub type ClassKeyRef = std::sync::Arc<crate::class::ClassKey>;
 
-/// Resources that a running attempt has used so far, for display. Only the shard's leader knows them, and they are
-/// never stored.
+/// Resources that a running attempt has used so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Used {
     pub cpu_ms: u64,

@@ -25,6 +25,8 @@ pub const DETAILS_BYTES_MAX: usize = 256 * 1024;
 pub const ERRORS_MAX: usize = 8;
 /// Maximum bytes of an error's text or of a reason.
 pub const TEXT_BYTES_MAX: usize = 1024;
+/// Maximum bytes of the address of a log. Harvester's have about 150.
+pub const LOG_URL_BYTES_MAX: usize = 512;
 /// Maximum number of results in one command.
 pub const RESULTS_MAX: usize = 4_096;
 /// Maximum number of jobs in one lease.

@@ -8,6 +8,7 @@
 //!                 04                            the shard's further counters
 //!                 05 | queue                    the last day on which a task of a queue ended
 //!                 06                            the jumps of the shard's time
+//!                 07 | seq                      progress of a job's attempt
 //! workflows       10 | seq                      ended job
 //!                 11 | step | n u32             end time and number of the n-th job of a step that finished
 //!                 12 | seq                      ended workflow
@@ -56,10 +57,11 @@ pub(crate) const USAGE: u8 = 3;
 pub(crate) const COUNTERS: u8 = 4;
 pub(crate) const QUEUE_USE: u8 = 5;
 pub(crate) const JUMPS: u8 = 6;
+pub(crate) const PROGRESS: u8 = 7;
 
 /// The rows that [`Machine::load_row`](crate::Machine::load_row) needs.
 pub fn loaded() -> Range<Vec<u8>> {
-    vec![WORKFLOW]..vec![JUMPS + 1]
+    vec![WORKFLOW]..vec![PROGRESS + 1]
 }
 
 pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {

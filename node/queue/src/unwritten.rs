@@ -22,6 +22,8 @@ pub enum Record<'a> {
     Body(u64, Option<&'a Bytes>),
     /// A row of the status log, and its position in this write.
     Change(u32, &'a Change),
+    /// An attempt that has ended: number of its job, end time, record.
+    Attempt(u64, u64, &'a [u8]),
     /// A body to keep although its job or array has ended: number, end time.
     Kept(u64, u64),
     /// An ended job: number, end time, record. An empty record deletes the stored one, with what was kept of the job.
@@ -60,6 +62,7 @@ struct Rows {
     bodies_dropped: Vec<u64>,
     bodies_kept: Vec<(u64, u64)>,
     changes: Vec<Change>,
+    attempts: Vec<(u64, u64, Bytes)>,
     ended_jobs: Vec<(u64, u64, Bytes)>,
     ended_tasks: Vec<(u64, u64, Bytes)>,
     submissions: Vec<([u8; 16], [u8; 16])>,
@@ -101,6 +104,7 @@ impl Unwritten {
         }
         rows.bodies_kept.append(&mut effects.bodies_kept);
         rows.changes.append(&mut effects.changes);
+        rows.attempts.append(&mut effects.attempts);
         if effects.jump.is_some_and(|jump| jump.to_ms < jump.from_ms) {
             rows.eras.push((rows.ended_jobs.len(), rows.ended_tasks.len()));
         }
@@ -131,7 +135,7 @@ impl Unwritten {
 
     /// Records that wait for the archive.
     pub fn ended(&self) -> usize {
-        self.rows.ended_jobs.len() + self.rows.ended_tasks.len()
+        self.rows.ended_jobs.len() + self.rows.ended_tasks.len() + self.rows.attempts.len()
     }
 
     /// Takes all changes up to the machine's current state. The caller must keep the changes until they are stored, and
@@ -183,6 +187,11 @@ impl Changes {
         &self.rows.ended_tasks
     }
 
+    /// The same for the attempts that have a record of their own.
+    pub fn attempts(&self) -> &[(u64, u64, Bytes)] {
+        &self.rows.attempts
+    }
+
     /// Positions and numbers of the tasks or jobs that ended, in that order.
     pub fn order(&self, tasks: bool) -> Vec<(Position, u64)> {
         let ended = if tasks { self.ended_tasks() } else { self.ended_jobs() };
@@ -197,13 +206,20 @@ impl Changes {
 
     /// Number of live and ended jobs and tasks, and of rows.
     pub fn count(&self) -> usize {
-        let Rows { ended_jobs, ended_tasks, keyed, .. } = &self.rows;
-        self.jobs.records.len() + self.tasks.records.len() + ended_jobs.len() + ended_tasks.len() + keyed.len()
+        let Rows { ended_jobs, ended_tasks, attempts, keyed, .. } = &self.rows;
+        let ended = ended_jobs.len() + ended_tasks.len() + attempts.len();
+        self.jobs.records.len() + self.tasks.records.len() + ended + keyed.len()
     }
 
     /// About how large the records are with their keys.
     pub fn bytes(&self) -> usize {
-        let ended = self.rows.ended_jobs.iter().chain(&self.rows.ended_tasks).map(|(.., record)| record);
+        let ended = self
+            .rows
+            .ended_jobs
+            .iter()
+            .chain(&self.rows.ended_tasks)
+            .chain(&self.rows.attempts)
+            .map(|(.., record)| record);
         let large: usize = ended.chain(self.bodies.iter().map(|(_, body)| body)).map(Bytes::len).sum();
         let keyed: usize = self.rows.keyed.iter().map(Row::bytes).sum();
         large + keyed + self.jobs.bytes.len() + self.tasks.bytes.len() + 64 * self.count()
@@ -219,6 +235,7 @@ impl Changes {
         unique(rows.bodies_dropped.clone()).for_each(|seq| put(Record::Body(seq, None)));
         self.bodies.iter().for_each(|(seq, body)| put(Record::Body(seq, Some(body))));
         rows.changes.iter().zip(0..).for_each(|(change, n)| put(Record::Change(n, change)));
+        rows.attempts.iter().for_each(|(seq, time, record)| put(Record::Attempt(*seq, *time, record)));
         rows.ended_jobs.iter().for_each(|(seq, time, record)| put(Record::EndedJob(*seq, *time, record)));
         rows.ended_tasks.iter().for_each(|(seq, time, record)| put(Record::EndedTask(*seq, *time, record)));
         rows.bodies_kept.iter().for_each(|&(seq, time)| put(Record::Kept(seq, time)));

@@ -5,6 +5,7 @@ mod clock;
 mod leading;
 pub mod leases;
 mod periodic;
+mod progress;
 mod settlements;
 pub mod timeouts;
 
@@ -18,11 +19,10 @@ use moso_proto::level::AGAIN;
 use moso_proto::{Code, JobState};
 use moso_queue::command::{Command, EntryBuilder, Reply, ResultStatus, is_submission};
 use moso_queue::effect::{Jump, Signal};
-use moso_queue::job::Used;
 use moso_queue::limits::ENTRY_COMMANDS_MAX;
 use moso_queue::ready::Popped;
 use moso_queue::unwritten::Changes;
-use moso_queue::{ClassId, Effects, Job, Machine, ReadyIndex, Unwritten};
+use moso_queue::{ClassId, Effects, Machine, ReadyIndex, Unwritten};
 use std::ops::Range;
 use std::sync::Arc;
 use timeouts::TimeoutTable;
@@ -347,17 +347,6 @@ impl<T> Core<Jobs, T> {
                 kept >= jobs.leases_of(session) as usize || leading.settlements.note(session, request, held);
         }
         Some(reply)
-    }
-
-    /// Records the resource usage of running jobs, after their [`heartbeat`](Self::heartbeat).
-    pub fn measured(&mut self, session: u64, measured: &[(u64, u32, Used)]) {
-        let jobs = &mut self.machine.jobs;
-        for &(seq, attempt, used) in measured {
-            let held = |job: &Job| job.attempt == attempt && (session == 0 || job.session == session);
-            if jobs.job(seq).is_some_and(held) {
-                jobs.set_used(seq, used);
-            }
-        }
     }
 
     /// Records what holds up the jobs of a heartbeat. Those that `waits` does not name go on.

@@ -102,6 +102,12 @@ pub const CLOCK_BEHIND_MS: u64 = 3_600_000;
 /// A clock that says less was never set, Unix ms: the year 2020.
 pub const CLOCK_MIN_MS: u64 = 1_577_836_800_000;
 
+/// Interval at which the progress of an attempt is logged, ms. So much of its CPU time may be missing if its worker and
+/// then its shard's leader fail. Shorter attempts cost nothing.
+pub const PROGRESS_EVERY_MS: u64 = 3_600_000;
+/// Maximum number of attempts whose progress is in one command: 140 KiB with the longest addresses of logs.
+pub const PROGRESS_JOBS_MAX: usize = 256;
+
 const _: () = {
     assert!(ENTRY_BYTES_MAX >= moso_queue::limits::ENTRY_BYTES_MAX);
     assert!(MESSAGE_BYTES_MAX > APPEND_BYTES_MAX);

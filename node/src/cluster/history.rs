@@ -1,4 +1,4 @@
-//! Writes the ended jobs of the shards led here to the history, if the configuration file names a folder for it.
+//! Writes the ended jobs and attempts of the shards led here to the history, if the configuration file names a folder for it.
 //!
 //! Jobs come from the shards as they end. Where that may have missed some, as before this node led a shard, the archive
 //! is read too. `moso-parquet` drops those that the folder has already.
@@ -59,7 +59,7 @@ async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Re
         let Some((collected, collecting)) = collect.await else { return };
         writer = collected;
         let mut stores = BTreeMap::new();
-        for shard in writer.archive.shards() {
+        for shard in writer.unread_shards() {
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|stopping| *stopping) => break,

@@ -126,18 +126,25 @@ pub struct HeartbeatCall {
     /// What holds up jobs in `beats`.
     #[serde(skip)]
     pub waits: Vec<(u64, u32, String)>,
+    /// The address of the log of a pilot's job, which is the only one in `measured`.
+    #[serde(skip)]
+    pub log_url: String,
 }
 
 impl HeartbeatCall {
-    /// The resource usage and the waits are encoded last, where older nodes ignore them.
+    /// The resource usage, the waits and the log are encoded last, where older nodes ignore them.
     pub fn pack(&self) -> Bytes {
-        if self.waits.is_empty() { pack(&(self, &self.measured)) } else { pack(&(self, &self.measured, &self.waits)) }
+        match (self.waits.is_empty(), self.log_url.is_empty()) {
+            (true, true) => pack(&(self, &self.measured)),
+            (false, true) => pack(&(self, &self.measured, &self.waits)),
+            (_, false) => pack(&(self, &self.measured, &self.waits, &self.log_url)),
+        }
     }
 
     pub fn unpack(bytes: &[u8]) -> Result<Self, Fault> {
-        let (call, rest) = postcard::take_from_bytes(bytes).map_err(unreadable)?;
-        let (measured, waits) = if rest.is_empty() { Default::default() } else { unpack_with(rest)? };
-        Ok(HeartbeatCall { measured, waits, ..call })
+        let (call, mut rest) = postcard::take_from_bytes(bytes).map_err(unreadable)?;
+        let (measured, waits, log_url) = (appended(&mut rest)?, appended(&mut rest)?, appended(&mut rest)?);
+        Ok(HeartbeatCall { measured, waits, log_url, ..call })
     }
 }
 
@@ -150,6 +157,14 @@ pub fn pack<T: Serialize>(value: &T) -> Bytes {
 
 pub fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
     postcard::from_bytes(bytes).map_err(unreadable)
+}
+
+/// Takes the next field that newer nodes append to a message, if it is there.
+fn appended<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> Result<T, Fault> {
+    let (value, after) =
+        if rest.is_empty() { (T::default(), *rest) } else { postcard::take_from_bytes(rest).map_err(unreadable)? };
+    *rest = after;
+    Ok(value)
 }
 
 /// Decodes a message, and the fields that newer nodes append to it.

@@ -1,5 +1,6 @@
 //! Converts jobs and tasks, live or archived, to the API's messages.
 
+pub mod attempts;
 mod tasks;
 
 pub use tasks::{ended_task, live_task};
@@ -107,7 +108,8 @@ pub fn live_job(machine: &Machine, job: &Job, meta: &MetaView) -> v1::JobView {
     }
     if job.state.is_leased() {
         view.worker = machine.worker(job.session).to_owned();
-        Used { cpu_ms: view.cpu_ms, memory_peak_kib: view.memory_peak_kib } = machine.jobs().used(job);
+        let progress = machine.progress(job).unwrap_or_default();
+        Used { cpu_ms: view.cpu_ms, memory_peak_kib: view.memory_peak_kib } = progress.used;
         view.waits = machine.jobs().waits(job).to_owned();
     }
     if let Some(task) = machine.task(job.task) {

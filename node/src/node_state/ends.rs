@@ -20,13 +20,17 @@ pub fn include(places: &mut Places, day_and_shard: (u16, u16), seqs: Range<u64>)
     *place = place.start.min(seqs.start)..place.end.max(seqs.end);
 }
 
+/// Shard, number and the position in [`Taken::bytes`] of each record.
+type Records = Vec<(u16, u64, Range<usize>)>;
+
 #[derive(Default)]
 pub struct Taken {
-    /// Shard, number and the position in `bytes` of each record.
-    pub jobs: Vec<(u16, u64, Range<usize>)>,
+    pub jobs: Records,
+    /// The same for attempts.
+    pub attempts: Records,
     /// Copies, because a record may hold on to a far larger buffer.
     pub bytes: Vec<u8>,
-    /// Where the jobs are for which there was no room.
+    /// Where the jobs and attempts are for which there was no room.
     pub missed: Places,
     /// Shards that this node has begun to lead, so that their earlier ends were not passed on.
     pub begun: BTreeSet<u16>,
@@ -49,13 +53,24 @@ impl Ends {
     /// Takes the number, time and record of each job. Does nothing until the first [`take`](Self::take), and so on a
     /// node without a history.
     pub fn add(&self, shard: u16, ended: &[(u64, u64, Bytes)]) {
+        self.add_to(|taken| &mut taken.jobs, shard, ended);
+    }
+
+    /// The same for attempts.
+    pub fn add_attempts(&self, shard: u16, ended: &[(u64, u64, Bytes)]) {
+        if !ended.is_empty() {
+            self.add_to(|taken| &mut taken.attempts, shard, ended);
+        }
+    }
+
+    fn add_to(&self, list: fn(&mut Taken) -> &mut Records, shard: u16, ended: &[(u64, u64, Bytes)]) {
         let (true, taken) = &mut *self.waiting.lock() else { return };
         // Empty records belong to jobs that are rerun.
         for (seq, time_ms, record) in ended.iter().filter(|(.., record)| !record.is_empty()) {
             let place = taken.bytes.len()..taken.bytes.len() + record.len();
             if place.end <= BYTES_MAX {
                 taken.bytes.extend_from_slice(record);
-                taken.jobs.push((shard, *seq, place));
+                list(taken).push((shard, *seq, place));
             } else {
                 include(&mut taken.missed, (day_of(*time_ms), shard), *seq..seq + 1);
             }

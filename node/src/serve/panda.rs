@@ -213,14 +213,15 @@ impl Node for ThisNode {
         Ok(lease(&self.dispatcher, request).await?.delivered())
     }
 
-    async fn heartbeat(&self, job: JobId, attempt: u32, phase: u8, used: Used) -> Option<Heartbeat> {
-        let measured = Vec::from_iter((used != Used::default()).then_some((job.seq(), attempt, used)));
+    async fn heartbeat(&self, job: JobId, attempt: u32, phase: u8, used: Used, log_url: &str) -> Option<Heartbeat> {
+        let measured = vec![(job.seq(), attempt, used)];
         let call = HeartbeatCall {
             session: 0,
             beats: vec![(job.seq(), attempt, phase)],
             settled: None,
             measured,
             waits: Vec::new(),
+            log_url: log_url.to_owned(),
         };
         let (lost, kill, _) = self.router.heartbeat(job.shard()?.0, call).await?;
         Some(match (lost.is_empty(), kill.is_empty()) {

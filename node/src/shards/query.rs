@@ -1,6 +1,7 @@
 //! Queries to a shard led here: live jobs and tasks, confirmed by a quorum, followed by archived ones.
 
 mod archive;
+mod attempts;
 mod blobs;
 mod ended;
 mod extend;
@@ -71,6 +72,8 @@ pub enum From {
     Ended(Option<(u16, u64)>),
     #[default]
     Start,
+    /// In a list of the attempts from `first_day` on: at this day and job.
+    Attempts { first_day: u16, day: u16, seq: u64 },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -234,6 +237,11 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
     match query {
         QueryCall::Job { seq, body } => Ok(asked.job(seq, body).await?.encode_to_vec().into()),
         QueryCall::Task { seq } => Ok(asked.task(seq).await?.encode_to_vec().into()),
+        QueryCall::Jobs { filter, from: From::Attempts { first_day, day, seq }, limit } => {
+            written(local, shard).await?;
+            let archive = asked.archive()?;
+            Ok(pack(&on_disk(move || archive.attempts_page(&filter, first_day, (day, seq), limit)).await?))
+        }
         QueryCall::Jobs { filter, from, limit } if filter.by_id && !filter.jobs.is_empty() => {
             Ok(pack(&asked.jobs_by_id(filter, from, limit).await?))
         }
@@ -290,8 +298,9 @@ impl ShardQuery<'_> {
 
     async fn job(&self, seq: u64, body: bool) -> Result<v1::JobView, Fault> {
         let (shard, meta, archive) = (ShardId(self.shard), self.meta.clone(), self.archive()?);
+        let clock = self.local.node_state.clock;
         let found = on_reactor(self.local, self.shard, move |s| {
-            let live = s.machine.job(seq).map(|job| views::live_job(s.machine, job, &meta));
+            let live = s.machine.job(seq).map(|job| attempts::live_job(s.machine, job, &meta, clock));
             let unmade = || {
                 let task = s.machine.task_of(seq).filter(|t| t.array)?;
                 let position = task.position(seq)?;
@@ -324,6 +333,7 @@ impl ShardQuery<'_> {
                 view.body = archive.store.body(at).map_err(error::Error::into_fault)?.unwrap_or_default();
             }
             archive.add_log(&mut view, seq)?;
+            archive.add_attempts(&mut view, seq)?;
             Ok(view)
         })
         .await
@@ -363,6 +373,7 @@ impl ShardQuery<'_> {
             match self.job(seq, false).await {
                 Ok(mut view) if filter.view(&view, &self.meta) => {
                     view.details.clear();
+                    view.attempts.clear();
                     page.items.push(view.encode_to_vec());
                 }
                 Ok(_) => {}
@@ -379,6 +390,7 @@ impl ShardQuery<'_> {
         let with_ended = filter.wants_ended();
         let after = match from {
             From::Ended(after) => after,
+            From::Attempts { .. } => return Err(Fault::new(Code::Invalid, "tasks have no attempts: list jobs")),
             From::Live(_) | From::Start => {
                 let start = if let From::Live(seq) = from { seq } else { 0 };
                 let (filter, meta) = (filter.clone(), self.meta.clone());

@@ -12,6 +12,7 @@
 //!        01 … and above          the machine's rows (`moso_queue::rows`)
 //! hist   day u16 | seq u64 | index u64 | n u32     n-th row of the status log made by the entry at index
 //!        day u16 | FF … FF or FF … FE | time u64 | n u32   numbers of jobs or tasks that ended then, in order
+//!        day u16 | FF … FD | seq u64 | n u32       attempt of a job (`moso_queue::job::Attempt`)
 //! arch   day u16 | kind u8 | seq u64               kind 0: ended job, 1: ended task
 //!        day u16 | kind u8 | seq u64 | 00          a pack of them that ends with this one (`state/packs.rs`)
 //! ```
@@ -97,6 +98,9 @@ pub fn history_row(key: &[u8]) -> Option<(u64, u32)> {
 pub fn order_key(day: u16, kind: EndedKind, time_ms: u64, n: u32) -> [u8; HISTORY_KEY_BYTES] {
     history_key(day, u64::MAX - kind as u64, time_ms, n)
 }
+
+/// The number under which the status log has attempts.
+pub const ATTEMPTS: u64 = u64::MAX - 2;
 
 /// Whether the number in a key of the status log is that of [`order_key`].
 pub fn is_order(seq: u64) -> bool {

@@ -16,6 +16,7 @@ use rocksdb::{
 use std::path::{Path, PathBuf};
 
 mod archive;
+mod attempts;
 mod batch;
 mod checkpoint;
 mod offline;

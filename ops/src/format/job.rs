@@ -3,7 +3,7 @@
 use super::text::{self, fields};
 use bytes::Bytes;
 use moso_proto::JobState;
-use moso_proto::v1::{JobView, Needs};
+use moso_proto::v1::{Attempt, JobView, Needs};
 use serde_json::{Value, json};
 
 /// The job as JSON, with output and body as text instead of lists of numbers.
@@ -14,6 +14,9 @@ pub fn to_json(job: &JobView) -> Value {
     value["output"] = lossy(&job.output);
     value["body"] = lossy(&job.body);
     value["details"] = serde_json::from_slice(&job.details).unwrap_or_default();
+    for (at, attempt) in job.attempts.iter().enumerate() {
+        value["attempts"][at]["output"] = lossy(&attempt.output);
+    }
     if !has_exit_code(job) {
         value["exit_code"] = Value::Null;
     }
@@ -59,12 +62,29 @@ pub fn details(job: &JobView) -> String {
         ("leased", &text::time(job.leased_ms)),
         ("started", &text::time(job.started_ms)),
         ("ended", &text::time(job.ended_ms)),
+        ("heartbeat", &text::time(job.heartbeat_ms)),
         ("ran for", &ran_for(job)),
         ("CPU time", &text::span_ms(job.cpu_ms)),
         ("memory peak", &memory(job.memory_peak_kib)),
         ("worker", &job.worker),
+        ("log", &job.log_url),
         ("exit code", &if has_exit_code(job) { job.exit_code.to_string() } else { String::new() }),
     ])
+}
+
+/// How an attempt ended: its errors, or else the reason for its state.
+pub fn outcome(attempt: &Attempt) -> String {
+    let errors = attempt.errors.iter().map(|error| format!("{} {}: {}", error.source, error.code, error.text));
+    let errors: Vec<_> = errors.map(|error| error.trim_end_matches(": ").to_owned()).collect();
+    let why = if errors.is_empty() { attempt.reason.clone() } else { errors.join("; ") };
+    let late = if attempt.late { "(reported after it was taken for lost)" } else { "" };
+    let parts = [why.as_str(), late, if attempt.counted { "" } else { "(not counted)" }];
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")
+}
+
+/// Whether a browser can open the address of a log. Workers may report any text as that.
+pub fn is_web(url: &str) -> bool {
+    url.starts_with("https://") || url.starts_with("http://")
 }
 
 fn ran_for(job: &JobView) -> String {
@@ -80,7 +100,7 @@ fn has_exit_code(job: &JobView) -> bool {
     job.state == JobState::Finished.name() || job.exit_code != 0
 }
 
-fn memory(kib: u64) -> String {
+pub fn memory(kib: u64) -> String {
     match kib {
         0 => String::new(),
         kib => text::bytes(kib.saturating_mul(1024)),

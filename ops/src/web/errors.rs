@@ -41,9 +41,10 @@ impl Deref for Failures {
     }
 }
 
-/// Failed jobs that have something in common.
+/// Failures that have something in common.
 #[derive(Serialize)]
 pub struct Failure {
+    /// Attempts that failed, and jobs that failed while they waited.
     pub jobs: u64,
     /// The latest.
     pub error: String,
@@ -59,7 +60,7 @@ pub struct Failure {
 }
 
 impl Visit<'_> {
-    /// The jobs that failed in this time, if there is a history, or else the newest failed jobs.
+    /// The failures in this time, if there is a history, or else the newest failed jobs.
     pub async fn failed(&self, selector: &Selector, since: Duration) -> Result<(Failures, bool), PageError> {
         if let Some(mut only) = columns(selector) {
             only.push(("state".into(), "failed".into()));
@@ -78,7 +79,7 @@ impl Visit<'_> {
             let error = job.errors.into_iter().next().unwrap_or_default();
             let (first_ms, last_ms, last_job) = (job.ended_ms, job.ended_ms, job.job_id);
             let mut sum = Sum::default();
-            (sum.jobs, sum.first_ms, sum.last_ms, sum.last_job) = (1, first_ms, last_ms, last_job);
+            (sum.failures, sum.first_ms, sum.last_ms, sum.last_job) = (1, first_ms, last_ms, last_job);
             Failed::of(&[error.source, error.code.to_string(), job.queue, job.owner, error.text], sum)
         });
         Ok((Failures::Newest(failed.collect()), false))
@@ -113,12 +114,12 @@ fn group<'a>(
     let failure = |(key, mut group): (&str, Vec<&Failed>)| {
         let mut sum = Sum::default();
         group.iter().for_each(|failed| sum.add(&failed.sum));
-        group.sort_by_key(|failed| Reverse(failed.sum.jobs));
+        group.sort_by_key(|failed| Reverse(failed.sum.failures));
         let latest = group.iter().max_by_key(|failed| failed.sum.last_ms);
         let mut filter = of(key.to_owned());
         filter.selector.states = vec![JobState::Failed.to_string()];
         Failure {
-            jobs: sum.jobs,
+            jobs: sum.failures,
             error: latest.map(|failed| failed.error()).unwrap_or_default(),
             queues: distinct(group.iter().map(|failed| &failed.queue)),
             owners: distinct(group.iter().map(|failed| &failed.owner)),
@@ -157,6 +158,16 @@ pub struct Errors {
     errors: Vec<Failure>,
     queues: Vec<Failure>,
     owners: Vec<Failure>,
+    machines: Vec<Machine>,
+}
+
+/// A machine at which attempts have failed.
+#[derive(Serialize)]
+struct Machine {
+    name: String,
+    queue: String,
+    attempts: u64,
+    failed: u64,
 }
 
 pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Errors, PageError> {
@@ -178,10 +189,27 @@ pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Errors, PageEr
         queues,
         owners,
         complete,
+        machines: if complete && error.is_empty() { machines(visit, &selector, time).await? } else { Vec::new() },
         chart: if complete && error.is_empty() { chart(visit, &selector, time).await? } else { None },
         line: Filter { selector, error }.to_string(),
         since: since.to_owned(),
     })
+}
+
+/// The machines with the most failed attempts.
+async fn machines(visit: &Visit<'_>, selector: &Selector, since: Duration) -> Result<Vec<Machine>, PageError> {
+    let query = Query::by(["machine", "queue"]).only_all(columns(selector).unwrap_or_default()).since(since);
+    let Some(groups) = visit.history_sums(&query).await? else { return Ok(Vec::new()) };
+    let mut failing: Vec<_> =
+        groups.iter().filter(|(group, sum)| !group[0].is_empty() && sum.failed_attempts > 0).collect();
+    failing.sort_by_key(|(_, sum)| Reverse(sum.failed_attempts));
+    let machine = |(group, sum): &(Vec<String>, Sum)| Machine {
+        name: group[0].clone(),
+        queue: group[1].clone(),
+        attempts: sum.attempts,
+        failed: sum.failed_attempts,
+    };
+    Ok(failing.into_iter().take(PLACES).map(machine).collect())
 }
 
 /// A chart of the errors over time.
@@ -191,7 +219,7 @@ async fn chart(visit: &Visit<'_>, selector: &Selector, since: Duration) -> Resul
     only.push(("state".into(), "failed".into()));
     let groups =
         visit.history_sums(&Query::by(by).only_all(only).since(since)).await?.filter(|groups| !groups.is_empty());
-    Ok(groups.map(|groups| history::draw("Failed jobs by error".into(), &groups, since, |sum| sum.jobs as f64)))
+    Ok(groups.map(|groups| history::draw("Failures by error".into(), &groups, since, |sum| sum.failures as f64)))
 }
 
 #[cfg(test)]
@@ -202,7 +230,7 @@ mod tests {
     fn errors_are_grouped_by_what_they_have_in_common() {
         let failed = |code: i32, text: &str, queue: &str, last_ms| {
             let mut sum = Sum::default();
-            (sum.jobs, sum.first_ms, sum.last_ms, sum.last_job) = (2, last_ms - 5, last_ms, last_ms);
+            (sum.failures, sum.first_ms, sum.last_ms, sum.last_job) = (2, last_ms - 5, last_ms, last_ms);
             Failed::of(&["exe".into(), code.to_string(), queue.into(), "ann".into(), text.into()], sum)
         };
         let all = [failed(1, "no file 7", "A", 10), failed(1, "no file 8", "B", 20), failed(2, "", "A", 30)];

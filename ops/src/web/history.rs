@@ -21,15 +21,18 @@ const ROWS: usize = 200;
 
 /// What can be shown: its name, what it is, and how it follows from a sum.
 pub type Figure = (&'static str, &'static str, fn(&Sum) -> f64);
-pub const FIGURES: [Figure; 4] = [
+pub const FIGURES: [Figure; 7] = [
     ("jobs", "Ended jobs", |sum| sum.jobs as f64),
     ("unsuccessful", "Jobs without success", |sum| (sum.jobs - sum.finished) as f64),
     ("run_hours", "Hours that jobs ran", |sum| sum.run_ms as f64 / 3_600_000.0),
+    ("core_hours", "Core hours", |sum| sum.core_ms as f64 / 3_600_000.0),
+    ("attempts", "Attempts", |sum| sum.attempts as f64),
+    ("failed_attempts", "Failed attempts", |sum| sum.failed_attempts as f64),
     ("cpu_hours", "CPU hours", |sum| sum.cpu_ms as f64 / 3_600_000.0),
 ];
 
 /// Columns to choose from. The address may name others.
-const COLUMNS: [&str; 15] = [
+const COLUMNS: [&str; 16] = [
     "state",
     "queue",
     "owner",
@@ -42,6 +45,7 @@ const COLUMNS: [&str; 15] = [
     "exit_code",
     "reason",
     "worker",
+    "machine",
     "task",
     "cores",
     "attempt",

@@ -34,9 +34,10 @@ impl Groups {
         Groups { at_ms, groups, failed: OnceLock::new() }
     }
 
-    /// The groups as failed jobs, if the query was by [`COLUMNS`].
+    /// The groups as failures, if the query was by [`COLUMNS`].
     pub fn failed(&self) -> &[Failed] {
-        self.failed.get_or_init(|| self.groups.iter().map(|(group, sum)| Failed::of(group, *sum)).collect())
+        let failed = self.groups.iter().filter(|(_, sum)| sum.failures > 0);
+        self.failed.get_or_init(|| failed.map(|(group, sum)| Failed::of(group, *sum)).collect())
     }
 }
 
@@ -154,8 +155,8 @@ impl Visit<'_> {
     /// `None`: there is no history on this machine.
     pub async fn history_sums(&self, query: &Query) -> Result<Option<Arc<Groups>>, PageError> {
         let mut columns = query.by.iter().chain(query.only.iter().map(|(column, _)| column));
-        if !self.own && columns.any(|column| column == "error") {
-            let text = "the texts of errors are for their jobs' owners: use error_source and error_code";
+        if !self.own && columns.any(|column| column == "error" || column == "log_url") {
+            let text = "the texts of errors and the addresses of logs are for their jobs' owners: use error_source and error_code";
             return Err(PageError::new(StatusCode::FORBIDDEN, text));
         }
         let (wide, wanted) = widened(query);

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::BytesMut;
 use moso_data::{JobFiles, LogStore};
 use moso_proto::JobState;
-use moso_proto::v1::{Explanation, JobView, ListRequest, StatusChange};
+use moso_proto::v1::{Explanation, JobView, ListRequest, Selector, StatusChange};
 use serde::{Serialize, Serializer};
 use std::io;
 use tokio::fs::File;
@@ -44,7 +44,10 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Jobs, PageErro
     let filter = ask.filter()?;
     let line = filter.to_string();
     if !filter.error.is_empty() {
+        let retried = visit.retried_after(&filter).await?;
         let mut jobs = visit.with_error(filter).await?;
+        let listed: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
+        jobs.extend(retried.into_iter().filter(|job| !listed.contains(&job.job_id)));
         jobs.truncate(ROWS);
         return Ok(Jobs { line, jobs, next: String::new(), searched: true });
     }
@@ -62,6 +65,18 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Jobs, PageErro
 }
 
 impl Visit<'_> {
+    /// For each queue and user, the job whose attempt last failed with an error within a day, whatever followed.
+    async fn retried_after(&self, filter: &Filter) -> Result<Vec<JobView>, PageError> {
+        let (failed, _) = self.failed(&filter.selector, moso_history::DAY).await?;
+        let alike = failed.iter().filter(|failed| failed.pattern == filter.error || failed.code == filter.error);
+        let jobs: Vec<u64> = alike.map(|failed| failed.sum.last_job).take(ROWS).collect();
+        if jobs.is_empty() || filter.selector.states.iter().any(|state| state != JobState::Failed.name()) {
+            return Ok(Vec::new());
+        }
+        let selector = Some(Selector { jobs, ..Selector::default() });
+        Ok(self.list_jobs(ListRequest { selector, limit: ROWS as u32, cursor: String::new() }).await?.jobs)
+    }
+
     /// The newest jobs that failed with an error.
     pub async fn with_error(&self, filter: Filter) -> Result<Vec<JobView>, PageError> {
         let Filter { mut selector, error } = filter;
@@ -168,6 +183,11 @@ pub struct Span<'a> {
 }
 
 impl JobPage {
+    /// All that is kept of an attempt. Below feature level 8, only the job's log tells of earlier ones.
+    fn kept(&self, attempt: &Attempt) -> Option<&moso_proto::v1::Attempt> {
+        self.job.attempts.iter().find(|kept| kept.number == attempt.number)
+    }
+
     fn notes(&self) -> Vec<String> {
         moso_data::outputs::Outputs::decode(&self.job.details).notes
     }

@@ -44,17 +44,25 @@ struct Row {
     day: Option<Ended>,
 }
 
-/// Jobs that have ended.
+/// Jobs and attempts that have ended.
 #[derive(Serialize)]
 struct Ended {
     jobs: u64,
     finished: u64,
     mean_wait_ms: u64,
+    attempts: u64,
+    failed_attempts: u64,
 }
 
 impl Ended {
     fn of(sum: &Sum) -> Ended {
-        Ended { jobs: sum.jobs, finished: sum.finished, mean_wait_ms: sum.wait_ms / sum.jobs.max(1) }
+        let Sum { jobs, finished, attempts, failed_attempts, .. } = *sum;
+        Ended { jobs, finished, attempts, failed_attempts, mean_wait_ms: sum.wait_ms / sum.jobs.max(1) }
+    }
+
+    /// The attempts that failed, in percent.
+    fn failed(&self) -> u64 {
+        self.failed_attempts * 100 / self.attempts.max(1)
     }
 
     /// The jobs that did not finish, in percent.

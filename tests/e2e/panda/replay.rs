@@ -231,7 +231,7 @@ impl<'a> Replay<'a> {
             ["jobStatus", "attemptNr", "pilotErrorCode", "transExitCode", "computingSite", "prodSourceLabel", "pilotID"]
         {
             let Some(recorded) = wanted(name).filter(|value| value != "null") else { continue };
-            // A pilot's updates are not stored while the job runs.
+            // While the job runs, only the address of the log is kept of the pilot's id.
             if name == "pilotID" && state.as_deref() == Some("running") {
                 continue;
             }

@@ -34,7 +34,7 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
         Command::Plan { .. } => {
             consequence || (from.is_none() && matches!(to, Waiting | Defined | Throttled | Activated))
         }
-        Command::Prune { .. } | Command::Level(_) | Command::Extend(_) => false,
+        Command::Prune { .. } | Command::Progress(_) | Command::Level(_) | Command::Extend(_) => false,
         Command::SubmitWorkflow(_) | Command::Update(_) | Command::Blobs(_) => false,
     }
 }

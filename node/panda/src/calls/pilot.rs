@@ -23,7 +23,7 @@ use moso_queue::Fault;
 use moso_queue::codec::cut;
 use moso_queue::command::{JobResult, Outcome};
 use moso_queue::filter::WorkerOffer;
-use moso_queue::job::{Report, Used};
+use moso_queue::job::Report;
 use moso_queue::limits::TEXT_BYTES_MAX;
 use moso_queue::rights::{Principal, Queues};
 use serde_json::{Value, json};
@@ -205,13 +205,12 @@ impl PandaService {
         if self.view().debug_command(id.0).is_some() {
             self.keep_debug_output(id.0, args).await;
         }
-        let used = report::used(args);
         match report::last_word(&state, args) {
             "finished" => self.end(shard.0, id, attempt, Outcome::Finished, args).await,
             "failed" => {
                 // The heartbeat tells whether the job was killed. If so, it ends cancelled and the pilot is told once
                 // more.
-                let killed = self.beat(shard.0, id, attempt, 0, used).await? == KILL;
+                let killed = self.beat(shard.0, id, attempt, 0, args).await? == KILL;
                 let of_task = self.client_task(id).await?;
                 let again = killed || report::may_retry(args) || of_task.is_some();
                 let outcome = if again { Outcome::Failed } else { Outcome::FailedForGood };
@@ -223,16 +222,17 @@ impl PandaService {
                 }
                 Ok(if killed && command == NO_COMMAND { KILL.into() } else { command })
             }
-            "starting" => self.beat(shard.0, id, attempt, 1, used).await,
+            "starting" => self.beat(shard.0, id, attempt, 1, args).await,
             // While the pilot stores outputs, it still has the job and goes on reporting.
-            _ => self.beat(shard.0, id, attempt, 2, used).await,
+            _ => self.beat(shard.0, id, attempt, 2, args).await,
         }
     }
 
-    async fn beat(&self, shard: u16, id: JobId, attempt: u32, phase: u8, used: Used) -> Result<String, Fault> {
+    async fn beat(&self, shard: u16, id: JobId, attempt: u32, phase: u8, args: &Args) -> Result<String, Fault> {
+        let (used, log_url) = (report::used(args), report::log_url(args));
         let deadline = Instant::now() + LEADER_TIME;
         loop {
-            match self.node.heartbeat(id, attempt, phase, used).await {
+            match self.node.heartbeat(id, attempt, phase, used, &log_url).await {
                 Some(Heartbeat::Held) => return Ok(self.view().debug_command(id.0).unwrap_or(NO_COMMAND).to_owned()),
                 Some(Heartbeat::Kill) => return Ok(KILL.to_owned()),
                 // A new leader may not have applied the lease yet, so only a confirmed read proves that it is gone.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use moso_proto::v1::JobView;
 use moso_queue::codec::cut;
 use moso_queue::job::{Report, Used};
-use moso_queue::limits::{DETAILS_BYTES_MAX, OUTPUT_BYTES_MAX, TEXT_BYTES_MAX};
+use moso_queue::limits::{DETAILS_BYTES_MAX, LOG_URL_BYTES_MAX, OUTPUT_BYTES_MAX, TEXT_BYTES_MAX};
 use serde_json::{Map, Value};
 
 /// Arguments that the old calls name differently, beyond writing them in camel case.
@@ -53,6 +53,12 @@ pub fn used(args: &Args) -> Used {
         cpu_ms: time::seconds(args.get("cpu_consumption_time")),
         memory_peak_kib: memory.unwrap_or(0).unsigned_abs(),
     }
+}
+
+/// The address of the pilot's log. Empty if the update has none, or one that is too long.
+pub fn log_url(args: &Args) -> String {
+    let id = args.loose_text("pilot_id");
+    Some(moso_proto::pilot::log_url(&id)).filter(|url| url.len() <= LOG_URL_BYTES_MAX).unwrap_or_default().to_owned()
 }
 
 /// The state that an update reports. A pilot may end with `holding`: its last update has an end time, and no other

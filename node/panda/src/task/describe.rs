@@ -7,10 +7,10 @@ use crate::job::report;
 use crate::job::spec::Spec;
 use crate::legacy::LegacyTask;
 use crate::service::PandaService;
-use moso_proto::v1::JobView;
+use moso_proto::v1::{Attempt, ErrorPair, JobView};
 use moso_proto::{Code, JobId, TaskId};
 use moso_queue::Fault;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use std::sync::LazyLock;
 
 /// Fields of a job, and their names in the pilot's report: the same in snake case, with three exceptions.
@@ -46,10 +46,13 @@ pub fn row(view: &JobView, spec: Option<Spec>, debug: Option<(String, String)>) 
             row.insert((*name).to_owned(), value.clone());
         }
     }
-    if view.ended_ms == 0 && view.cpu_ms > 0 {
+    if !view.log_url.is_empty() && !report.contains_key("pilot_id") {
+        row.insert("pilotID".into(), view.log_url.clone().into());
+    }
+    if view.cpu_ms > 0 && !report.contains_key("cpu_consumption_time") {
         row.insert("cpuConsumptionTime".into(), (view.cpu_ms / 1_000).into());
     }
-    if view.ended_ms == 0 && view.memory_peak_kib > 0 {
+    if report.is_empty() && view.memory_peak_kib > 0 {
         row.insert("maxPSS".into(), view.memory_peak_kib.into());
     }
     if let Some((_, stdout)) = &debug {
@@ -63,18 +66,43 @@ pub fn row(view: &JobView, spec: Option<Spec>, debug: Option<(String, String)>) 
         // PanDA returns this field as a string.
         row.insert("transExitCode".into(), view.exit_code.to_string().into());
     }
-    for error in &view.errors {
+    set_errors(&view.errors, &mut row);
+    row.insert("attempts".into(), view.attempts.iter().map(attempt).collect());
+    if let Some(metadata) = report.get("meta_data") {
+        let text = metadata.as_str().map_or_else(|| metadata.to_string(), str::to_owned);
+        row.insert("metadata".into(), text.into());
+    }
+    row.insert("Files".into(), files(&spec, &report).into());
+    row.into()
+}
+
+fn set_errors(errors: &[ErrorPair], row: &mut Map<String, Value>) {
+    for error in errors {
         let name = SOURCES.iter().find(|(name, reported)| error.source == *reported || error.source == *name);
         if let Some((name, _)) = name {
             row.insert(format!("{name}ErrorCode"), error.code.into());
             row.insert(format!("{name}ErrorDiag"), error.text.clone().into());
         }
     }
-    if let Some(metadata) = report.get("meta_data") {
-        let text = metadata.as_str().map_or_else(|| metadata.to_string(), str::to_owned);
-        row.insert("metadata".into(), text.into());
-    }
-    row.insert("Files".into(), files(&spec, &report).into());
+}
+
+/// An attempt, with the names of a job's fields: in PanDA, each is a job of its own.
+fn attempt(attempt: &Attempt) -> Value {
+    let mut row = Map::new();
+    set_errors(&attempt.errors, &mut row);
+    let fields = [
+        ("attemptNr", json!(attempt.number)),
+        ("jobStatus", json!(attempt.state)),
+        ("computingSite", json!(attempt.queue)),
+        ("modificationHost", json!(attempt.machine)),
+        ("startTime", time::value(attempt.started_ms.max(attempt.leased_ms))),
+        ("endTime", time::value(attempt.ended_ms)),
+        ("transExitCode", json!((attempt.ended_ms > 0).then(|| attempt.exit_code.to_string()))),
+        ("cpuConsumptionTime", json!(attempt.cpu_ms / 1_000)),
+        ("maxPSS", json!(attempt.memory_peak_kib)),
+        ("pilotID", json!(attempt.log_url)),
+    ];
+    row.extend(fields.map(|(name, value)| (name.to_owned(), value)));
     row.into()
 }
 
@@ -93,7 +121,7 @@ fn set_known(view: &JobView, row: &mut Map<String, Value>, debug: Option<String>
     set("attemptNr", view.attempt.into());
     set("maxAttempt", view.max_attempts.into());
     set("creationTime", time::value(view.created_ms));
-    set("modificationTime", time::value(changed.unwrap_or(0)));
+    set("modificationTime", time::value(changed.unwrap_or(0).max(view.heartbeat_ms)));
     set("stateChangeTime", time::value(changed.unwrap_or(0)));
     set("startTime", time::value(if view.started_ms > 0 { view.started_ms } else { view.leased_ms }));
     set("endTime", time::value(view.ended_ms));

@@ -37,6 +37,7 @@ const UPDATE: u8 = 18;
 const BLOBS: u8 = 19;
 /// A change of blobs that stores a chunk. Only this is refused when the disk is nearly full.
 const CHUNK: u8 = 20;
+const PROGRESS: u8 = 23;
 
 impl Command {
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -117,6 +118,7 @@ impl Command {
                 out.put_u32(*level);
             }
             Command::SubmitWorkflow(submit) => submit.encode(out),
+            Command::Progress(all) => put_value(out, PROGRESS, all),
             Command::Update(update) => put_value(out, UPDATE, update),
             Command::Blobs(change) => put_value(out, if change.chunk.is_some() { CHUNK } else { BLOBS }, change),
         }
@@ -159,6 +161,7 @@ impl Command {
             PLAN => Command::Plan { task: get.u64()?, step: Step::decode(&mut get)? },
             LEVEL => Command::Level(get.u32()?),
             SUBMIT_WORKFLOW => Command::SubmitWorkflow(Box::new(SubmitWorkflow::decode(&mut get)?)),
+            PROGRESS => Command::Progress(decode_value(&get.bytes()?, "command")?),
             UPDATE => Command::Update(decode_value(&get.bytes()?, "command")?),
             kind @ (BLOBS | CHUNK) => match decode_value::<Box<BlobChange>>(&get.bytes()?, "command")? {
                 change if change.chunk.is_some() == (kind == CHUNK) => Command::Blobs(change),
@@ -184,6 +187,10 @@ pub fn is_submission(encoded: &[u8]) -> bool {
 
 pub fn has_results(encoded: &[u8]) -> bool {
     encoded.first() == Some(&RESULTS)
+}
+
+pub fn is_action(encoded: &[u8]) -> bool {
+    encoded.first() == Some(&ACT)
 }
 
 pub fn encode_submit(submit: &Submit, out: &mut Vec<u8>) {

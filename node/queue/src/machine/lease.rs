@@ -115,6 +115,7 @@ impl Machine {
         if job.kill != 0 {
             return self.end_job(seq, JobState::Cancelled, Reason::Killed, report, effects);
         }
+        let last_attempt = job.last_attempt;
         let (for_good, job) = match then {
             Some(Then::Stop) => (true, job),
             Some(Then::Free) => (for_good, self.not_counted(job)),
@@ -137,8 +138,7 @@ impl Machine {
             return self.end_job(seq, state, reason, report, effects);
         }
         let wait = if given_back { 0 } else { task.retry.wait_ms(seq, job.attempt) };
-        let text = report.errors.first().map_or("", |(_, _, text)| text).to_owned();
-        self.log_attempt(&job, reason, &text, effects);
+        self.log_attempt(&job, reason, job.last_attempt == last_attempt, &report, effects);
         self.holders.release(job.session);
         self.prepare_next(&job, then, given_back, &report, effects);
         let ready_ms = self.now_ms.saturating_add(wait);

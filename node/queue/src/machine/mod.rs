@@ -9,6 +9,7 @@
 
 mod act;
 mod amend;
+mod attempts;
 mod blobs;
 mod counters;
 mod extend;
@@ -27,11 +28,13 @@ mod workflow;
 use crate::command::{Command, Reply, read_entry};
 use crate::effect::{Change, Effects, Signal};
 use crate::error::Error;
-use crate::job::{EndedJob, Job, Reason, Report, StepOf, Used};
+use crate::job::{EndedJob, Job, Progress, Reason, Report, StepOf};
 use crate::notice::Notices;
 use crate::plan::{Sample, Stage};
 use crate::rows::{self, Row};
-use crate::tables::{ClassTable, Counters, Holders, QueueUse, Records, Slots, Submissions, Tasks, Usage, Volatile};
+use crate::tables::{
+    ClassTable, Counters, Holders, Logged, QueueUse, Records, Slots, Submissions, Tasks, Usage, Volatile,
+};
 use crate::task::{EndedTask, Task};
 use crate::time::Jumps;
 use crate::workflow::Workflow;
@@ -72,6 +75,7 @@ pub struct Machine {
     pub(crate) counters: Records<Counters>,
     pub(crate) queue_use: Records<QueueUse>,
     pub(crate) jumps: Records<Jumps>,
+    pub(crate) logged: Records<Logged>,
     /// Indexes of live workflows and notifications. Loading rebuilds them.
     pub(crate) by_owner: BTreeSet<(Arc<str>, u64)>,
     pub(crate) due_workflows: BTreeSet<u64>,
@@ -103,6 +107,7 @@ impl Machine {
             counters: Records::default(),
             queue_use: Records::default(),
             jumps: Records::default(),
+            logged: Records::default(),
             by_owner: BTreeSet::new(),
             due_workflows: BTreeSet::new(),
             due_notices: BTreeSet::new(),
@@ -131,6 +136,7 @@ impl Machine {
         self.counters.take_marks(effects);
         self.queue_use.take_marks(effects);
         self.jumps.take_marks(effects);
+        self.logged.take_marks(effects);
         Ok(())
     }
 
@@ -145,6 +151,7 @@ impl Machine {
             Command::Expire { jobs } => self.expire(&jobs, effects),
             Command::Unheld { session, jobs } => self.unheld(session, &jobs, effects),
             Command::Phase { jobs } => self.phase(&jobs, effects),
+            Command::Progress(all) => self.log_progress(all),
             Command::Wake { jobs } => self.wake(&jobs, effects),
             Command::TimeOut { jobs, fail, code } => self.time_out(&jobs, fail, code, effects),
             Command::Act { action, targets, actor } => self.act(&action, &targets, &actor, effects),
@@ -197,8 +204,8 @@ impl Machine {
         self.jobs.for_each_volatile(f);
     }
     /// Records what a job's current attempt has used so far. That is volatile too.
-    pub fn set_used(&mut self, seq: u64, used: Used) {
-        self.jobs.set_used(seq, used);
+    pub fn set_progress(&mut self, progress: Progress) {
+        self.jobs.set_progress(progress);
     }
     /// Records what holds up a job's current attempt. Empty: nothing. That is volatile too.
     pub fn set_waits(&mut self, seq: u64, text: String) {
@@ -255,6 +262,7 @@ impl Machine {
             + self.classes.memory_bytes()
             + self.known.len() * 64
             + self.holders.len() * 96
+            + self.logged.len() * 192
             + (self.workflows.len() + self.notices.len()) * 512
     }
 
@@ -291,7 +299,7 @@ impl Machine {
         let tables = [self.workflows.digest(), self.notices.digest(), self.usage.digest(), self.counters.digest()];
         tables
             .into_iter()
-            .chain([self.queue_use.digest(), self.jumps.digest()])
+            .chain([self.queue_use.digest(), self.jumps.digest(), self.logged.digest()])
             .fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)
     }
 
@@ -359,7 +367,8 @@ impl Machine {
             }
         }
         let worker: Box<str> = self.worker(job.session).into();
-        if job.state.is_leased() {
+        let was_leased = job.state.is_leased();
+        if was_leased {
             self.holders.release(job.session);
         } else if job.state == JobState::Activated {
             effects.unready += 1;
@@ -389,7 +398,8 @@ impl Machine {
         job.state = state;
         job.reason = reason;
         job.changed_ms = self.now_ms;
-        let ended = EndedJob { job, key, created_ms, ended_ms: self.now_ms, worker, report, step };
+        let mut ended = EndedJob { job, key, created_ms, ended_ms: self.now_ms, worker, report, step };
+        self.keep_last(&mut ended, was_leased, effects);
         let record = effects.record(|out| ended.encode(out));
         if step.is_some() {
             effects.rows.push(Row::Put(rows::ended_job(seq), record.clone()));
@@ -504,9 +514,12 @@ impl Machine {
         effects.ended_tasks.push((seq, self.now_ms, record));
     }
 
-    /// Writes an attempt that did not end the job to the status log, because the job's record loses these times.
-    fn log_attempt(&self, job: &Job, reason: Reason, text: &str, effects: &mut Effects) {
+    /// Keeps an attempt that did not end the job, and writes it to the status log. `is_counted`: it has used up one of
+    /// the job's attempts.
+    fn log_attempt(&mut self, job: &Job, reason: Reason, is_counted: bool, report: &Report, effects: &mut Effects) {
+        let text = report.errors.first().map_or("", |(_, _, text)| text);
         self.log_end(job, self.worker(job.session), (self.now_ms, JobState::Failed, reason), text, effects);
+        self.keep_attempt(job, (reason, is_counted), report, effects);
     }
 
     /// Writes the last attempt of a job to the status log: its times, and how it ended.

@@ -5,7 +5,7 @@ use super::act::Tally;
 use crate::command::{ActRefusal, Amend, Reply, Rerun};
 use crate::effect::Effects;
 use crate::error::Refusal;
-use crate::job::{EndedJob, Job, Reason};
+use crate::job::{Attempt, EndedJob, Job, Reason};
 use crate::limits::{ATTEMPTS_MAX, LIVE_JOBS_MAX};
 use crate::plan::Stage;
 use crate::rows::{self, Row};
@@ -16,6 +16,7 @@ use moso_proto::{Code, JobState, level};
 impl Machine {
     pub(super) fn rerun(&mut self, rerun: Rerun, effects: &mut Effects) -> Reply {
         let Rerun { round, task, ended, mut jobs, attempts, actor, amend } = rerun;
+        let lasts: Vec<_> = jobs.iter().map(|(job, _)| job.has_attempt().then(|| Attempt::of(job.clone()))).collect();
         for (job, _) in &mut jobs {
             job.go_home();
             amend.iter().for_each(|amend| amend.apply_to(job));
@@ -49,10 +50,13 @@ impl Machine {
         }
         let mut tally = Tally::default();
         let mut back = Vec::with_capacity(jobs.len());
-        for (job, body) in jobs {
+        for ((job, body), last) in jobs.into_iter().zip(lasts) {
             let seq = job.job.seq;
             match self.bring_back(task, job, body, attempts, effects) {
-                true => back.push(seq),
+                true => {
+                    self.keep_earlier(last, effects);
+                    back.push(seq);
+                }
                 false => tally.refuse(ActRefusal::Ended, 1, seq),
             }
         }

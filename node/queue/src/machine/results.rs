@@ -49,6 +49,9 @@ impl Machine {
         match result.outcome {
             Outcome::Finished if waits && self.merges_all(task) => return ResultStatus::Refused(Code::StaleAttempt),
             Outcome::Finished if leased || waits => {
+                if waits {
+                    self.keep_late(seq, JobState::Finished, &report, effects);
+                }
                 self.end_job(seq, JobState::Finished, Reason::None, report, effects);
             }
             Outcome::Failed | Outcome::FailedForGood | Outcome::Cancelled if leased => {
@@ -62,8 +65,9 @@ impl Machine {
                 self.jobs.edit(seq).expect("guarded").last_attempt = (last + 1).min(ATTEMPTS_MAX);
                 self.end_attempt(seq, Reason::Released, report, false, None, effects);
             }
-            // The attempt was already counted as lost, so a late failure changes nothing.
-            _ if waits => {}
+            // The attempt was already counted as lost, so a late failure changes nothing for the job.
+            Outcome::Released if waits => self.keep_late(seq, JobState::Closed, &report, effects),
+            _ if waits => self.keep_late(seq, JobState::Failed, &report, effects),
             _ => return ResultStatus::Refused(Code::WrongState),
         }
         ResultStatus::Accepted

@@ -9,6 +9,7 @@
 mod classes;
 mod counters;
 mod holders;
+mod logged;
 mod records;
 mod slots;
 mod submissions;
@@ -17,6 +18,7 @@ mod tasks;
 pub use classes::{Class, ClassTable};
 pub(crate) use counters::{Counters, QueueUse, Usage};
 pub(crate) use holders::Holders;
+pub(crate) use logged::Logged;
 pub(crate) use records::{Records, Stored};
 pub use slots::{Slots, Volatile};
 pub(crate) use submissions::{Known, Submissions};

@@ -3,7 +3,7 @@
 
 use super::Marks;
 use crate::effect::Effects;
-use crate::job::{Job, Used};
+use crate::job::{Job, Progress};
 use crate::machine::Loading;
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ pub struct Slots {
     jobs: Slab,
     free: Vec<u32>,
     pages: BTreeMap<u64, Box<Page>>,
-    /// Volatile: attempts, and what they have used.
-    used: BTreeMap<u64, (u32, Used)>,
+    /// Volatile: what workers have said about attempts.
+    progress: BTreeMap<u64, Progress>,
     /// Volatile: attempts, and what holds them up.
     waits: BTreeMap<u64, (u32, String)>,
     marks: Marks<u64>,
@@ -170,23 +170,22 @@ impl Slots {
             self.pages.remove(&number);
         }
         self.free.push(slot);
-        self.used.remove(&seq);
+        self.progress.remove(&seq);
         self.waits.remove(&seq);
         self.marks.add(seq);
         Some(self.jobs[slot as usize].clone())
     }
 
     /// Records what a job's current attempt has used so far.
-    pub(crate) fn set_used(&mut self, seq: u64, used: Used) {
-        if let Some(attempt) = self.get(seq).filter(|job| job.state.is_leased()).map(|job| job.attempt) {
-            self.used.insert(seq, (attempt, used));
+    pub(crate) fn set_progress(&mut self, progress: Progress) {
+        if self.get(progress.seq).is_some_and(|job| job.state.is_leased() && job.attempt == progress.attempt) {
+            self.progress.entry(progress.seq).or_default().update(progress);
         }
     }
 
-    /// Resources that a running job has used so far, as far as this replica knows.
-    pub fn used(&self, job: &Job) -> Used {
-        let said = self.used.get(&job.seq).filter(|(attempt, _)| job.state.is_leased() && *attempt == job.attempt);
-        said.map(|(_, used)| *used).unwrap_or_default()
+    /// What the worker of a running job has said to this replica.
+    pub fn progress(&self, job: &Job) -> Option<&Progress> {
+        self.progress.get(&job.seq).filter(|progress| job.state.is_leased() && progress.attempt == job.attempt)
     }
 
     pub(crate) fn set_waits(&mut self, seq: u64, text: String) {
@@ -238,7 +237,7 @@ impl Slots {
         self.jobs.capacity() * size_of::<Job>()
             + self.free.capacity() * 4
             + self.pages.len() * (size_of::<Page>() + 32)
-            + self.used.len() * 48
+            + self.progress.len() * 128
             + self.waits.len() * crate::limits::TEXT_BYTES_MAX
     }
 

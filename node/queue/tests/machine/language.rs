@@ -115,7 +115,17 @@ pub enum Command {
         #[arg(key, optional)]
         memory: u64,
         #[arg(key, optional)]
+        cpu: u64,
+        #[arg(key, optional)]
         error: Option<String>,
+    },
+    /// progress 2 cpu=500 log=https://logs/2: what the leader has heard of a running attempt
+    Progress {
+        job: u64,
+        #[arg(key, optional)]
+        cpu: u64,
+        #[arg(key, optional)]
+        log: Option<String>,
     },
     /// expire 2 attempt=1
     Expire {
@@ -276,6 +286,13 @@ impl Command {
                 let jobs = jobs.iter().map(|&seq| (seq, attempt_of(machine, seq, *attempt))).collect();
                 command::Command::Unheld { session: session.unwrap_or(7), jobs }
             }
+            Command::Progress { job, cpu, log } => command::Command::Progress(vec![moso_queue::job::Progress {
+                seq: *job,
+                attempt: attempt_of(machine, *job, None),
+                used: moso_queue::job::Used { cpu_ms: *cpu, memory_peak_kib: 0 },
+                heartbeat_ms: now_ms,
+                log_url: log.clone().unwrap_or_default().into(),
+            }]),
             Command::Expire { jobs, attempt } => {
                 let jobs = jobs.iter().map(|&seq| (seq, attempt_of(machine, seq, *attempt))).collect();
                 command::Command::Expire { jobs }
@@ -315,7 +332,7 @@ impl Command {
     }
 
     fn results(&self, machine: &Machine) -> Result<command::Command, Box<dyn Error>> {
-        let Command::Result { outcome, jobs, attempt, session, exit, then, error, memory } = self else {
+        let Command::Result { outcome, jobs, attempt, session, exit, then, error, memory, cpu } = self else {
             unreachable!()
         };
         let outcome = match outcome.as_str() {
@@ -331,6 +348,7 @@ impl Command {
             exit_code: *exit,
             errors: error.iter().map(|text| ("exe".into(), *exit, text.as_str().into())).collect(),
             memory_peak_kib: memory * 1024,
+            cpu_ms: *cpu,
             ..Report::default()
         };
         let report = (report != Report::default()).then(|| Box::new(report));

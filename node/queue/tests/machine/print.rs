@@ -189,6 +189,15 @@ fn archive(effects: &Effects) -> String {
         let ended = EndedTask::decode(*seq, record.clone()).unwrap();
         writeln!(out, "archive {}", task_line(&ended.task)).unwrap();
     }
+    for (seq, _, record) in &effects.attempts {
+        let kept = moso_queue::job::Attempt::decode(*seq, record.clone()).unwrap();
+        let EndedJob { job, key, worker, report, .. } = &kept.end;
+        let (state, queue, cpu_ms) = (format!("{}{}", job.state, why(job.reason)), key.queue, report.cpu_ms);
+        write!(out, "attempt {seq}#{}: {state} at queue {queue} by {worker}, cpu {cpu_ms}", job.attempt).unwrap();
+        kept.late_after_cpu_ms.iter().for_each(|earlier| write!(out, ", late after cpu {earlier}").unwrap());
+        let counted = if kept.is_counted { "" } else { ", not counted" };
+        writeln!(out, "{}", format!("{counted} {}", kept.log_url).trim_end()).unwrap();
+    }
     for change in &effects.changes {
         let (seq, attempt, at) = (change.seq, change.attempt, time(change.time_ms));
         write!(out, "log job {seq} at {at}: {}{} #{attempt}", change.state, why(change.reason)).unwrap();

@@ -333,6 +333,9 @@ pub fn command() -> impl Strategy<Value = Command> {
         1 => (SESSIONS, vec((SEQS, 0..4u32), 0..4)).prop_map(|(session, jobs)| Command::Unheld { session, jobs }),
         2 => (SESSIONS, vec(result, 0..4)).prop_map(|(session, results)| Command::Results { session, results }),
         1 => vec((SEQS, 0..4u32), 0..4).prop_map(|jobs| Command::Expire { jobs }),
+        1 => (SEQS, 0..4u32, any::<u64>(), text()).prop_map(|(seq, attempt, heartbeat_ms, log_url)| {
+            Command::Progress(vec![moso_queue::job::Progress { seq, attempt, heartbeat_ms, log_url, ..Default::default() }])
+        }),
         1 => vec((SEQS, 0..4u32, 0..4u8), 0..4).prop_map(|jobs| Command::Phase { jobs }),
         2 => seqs().prop_map(|jobs| Command::Wake { jobs }),
         1 => (vec((SEQS, state(), 0..30_000u64), 0..4), any::<bool>(), any::<u8>())

@@ -50,6 +50,7 @@ impl<T> Core<Jobs, T> {
         let Some(leading) = leading else { return };
         let expired = leading.leases.expired(jobs, now_ms, policy.expiry);
         self.machine.reserve(&expired);
+        self.log_progress(expired.iter().map(|&(seq, _)| seq));
         for jobs in expired.chunks(COMMAND_JOBS_MAX) {
             self.propose(&Command::Expire { jobs: jobs.to_vec() }, None);
         }
@@ -126,6 +127,7 @@ impl<T> Core<Jobs, T> {
         leading.sweep_from = if seen < part { 0 } else { last + 1 };
         leading.sweep_arrays_from = policy.timeouts.check_arrays(jobs, leading.sweep_arrays_from, time_ms, &mut late);
         late.sort_by_key(|l| (l.fail, l.code, l.seq));
+        self.log_progress(late.iter().map(|l| l.seq));
         for group in late.chunk_by(|a, b| (a.fail, a.code) == (b.fail, b.code)) {
             for jobs in group.chunks(COMMAND_JOBS_MAX) {
                 let jobs = jobs.iter().map(|l| (l.seq, l.state, l.changed_ms)).collect();

@@ -17,7 +17,7 @@ use moso_proto::level::{AGAIN, FIRST};
 use moso_proto::object::{Timeout, TimeoutAction, TimeoutSince, Timeouts};
 use moso_proto::{JobState, ShardId};
 use moso_queue::command::{Action, Command, JobResult, Outcome, Reply, ResultStatus, Submit, SubmitJob, Target};
-use moso_queue::job::Used;
+use moso_queue::job::{Progress, Used};
 use moso_queue::limits::LEASE_JOBS_MAX;
 use moso_queue::ready::{Popped, Wanted};
 use moso_queue::{ClassKey, Machine};
@@ -202,9 +202,10 @@ fn what_a_running_attempt_has_used_is_known_until_it_ends() {
     let seq = one.submit(1, 0);
     one.lease(5, 1);
     let used = Used { cpu_ms: 2_000, memory_peak_kib: 300 };
-    let knows = |one: &One| one.core.state().job(seq).map(|job| one.core.state().jobs().used(job));
+    let knows =
+        |one: &One| one.core.state().job(seq).map(|job| one.core.state().progress(job).unwrap_or_default().used);
     for (session, attempt, known) in [(6, 1, Used::default()), (5, 2, Used::default()), (5, 1, used)] {
-        one.core.measured(session, &[(seq, attempt, used)]);
+        one.core.measured(session, [Progress { seq, attempt, used, ..Progress::default() }]);
         assert_eq!(knows(&one), Some(known), "session {session}, attempt {attempt}");
     }
     one.result(5, (seq, 1), Outcome::Released);

@@ -16,7 +16,18 @@ const PAGE_JOBS: usize = 1_000;
 type Page = Vec<(u64, Bytes)>;
 pub type Stores = BTreeMap<u16, Arc<StateStore>>;
 
-/// What is still to be read.
+/// A kind of record in the archive, and of row in the history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Table {
+    Attempts,
+    Jobs,
+}
+
+impl Table {
+    pub const ALL: [Table; 2] = [Table::Attempts, Table::Jobs];
+}
+
+/// What is still to be read of a table.
 #[derive(Default)]
 pub struct Unread {
     /// Shards of which all days are.
@@ -40,17 +51,21 @@ impl Unread {
 
     /// The next numbers and records in one of these stores, with their shard; the last days first. `None`: there are no
     /// more.
-    pub fn next_page(&mut self, stores: &Stores) -> Result<Option<(u16, Page)>> {
+    pub fn next_page(&mut self, table: Table, stores: &Stores) -> Result<Option<(u16, Page)>> {
         for (&shard, store) in stores {
             if self.whole.contains(&shard) {
-                days(store)?.into_iter().for_each(|day| include(&mut self.places, (day, shard), 0..u64::MAX));
+                let days = if table == Table::Jobs { days(store) } else { store.attempt_days(0..=u16::MAX) };
+                days?.into_iter().for_each(|day| include(&mut self.places, (day, shard), 0..u64::MAX));
                 self.whole.remove(&shard);
             }
         }
         let last = |places: &Places| places.keys().rev().find(|(_, shard)| stores.contains_key(shard)).copied();
         let Some(place) = last(&self.begun).max(last(&self.places)) else { return Ok(None) };
         let seqs = self.begun.remove(&place).or_else(|| self.places.remove(&place)).unwrap_or_default();
-        let page = page(&stores[&place.1], place.0, &seqs);
+        let page = match table {
+            Table::Attempts => stores[&place.1].first_attempts(place.0, seqs.clone(), PAGE_JOBS),
+            Table::Jobs => page(&stores[&place.1], place.0, &seqs),
+        };
         match &page {
             Ok(page) if page.len() < PAGE_JOBS => {}
             Ok(page) => drop(self.begun.insert(place, page[page.len() - 1].0 + 1..seqs.end)),

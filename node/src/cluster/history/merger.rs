@@ -51,7 +51,7 @@ impl Merger {
         let open = self.folder.join(day_folder(wall_ms.saturating_sub(SETTLED_MS)));
         if self.surveyed.as_ref().is_none_or(|(at_ms, first)| mono_ms >= at_ms + SURVEY_MS || *first != open) {
             // If the folder fails, the writer says so.
-            for day in moso_parquet::days(&self.folder, 0).unwrap_or_default() {
+            for day in moso_parquet::folders(&self.folder, 0).unwrap_or_default() {
                 self.days.entry(day).or_default();
             }
             self.surveyed = Some((mono_ms, open.clone()));

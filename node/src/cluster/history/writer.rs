@@ -1,6 +1,6 @@
 //! Collects ended jobs, and decides when they are worth a file.
 
-use super::archive::{Stores, Unread};
+use super::archive::{Stores, Table, Unread};
 use super::pace::Pacer;
 use crate::model::clock::day_of;
 use crate::model::error::damaged_record;
@@ -9,12 +9,12 @@ use crate::node_state::NodeState;
 use crate::node_state::ends::{Taken, include};
 use bytes::Bytes;
 use moso_parquet::{Day, Layout, Row};
-use moso_proto::history::day_folder;
+use moso_proto::history::{ATTEMPTS, day_folder};
 use moso_proto::{ShardId, level};
-use moso_queue::job::EndedJob;
+use moso_queue::job::{Attempt, EndedJob};
 use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::DAY_MS;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -53,11 +53,12 @@ pub struct Writer {
     folder: PathBuf,
     node_state: Arc<NodeState>,
     is_prepared: bool,
-    pub archive: Unread,
-    /// Jobs that may be new, by day.
-    waiting: BTreeMap<u16, Vec<Row>>,
-    /// The one written last comes last.
-    watched: Vec<(u16, Day)>,
+    /// For each table.
+    archive: [Unread; 2],
+    /// Rows that may be new, by day.
+    waiting: BTreeMap<(u16, Table), Vec<Row>>,
+    /// Days with the files of each table. The one written last comes last.
+    watched: Vec<(u16, [Day; 2])>,
     allowance: Allowance,
 }
 
@@ -65,6 +66,11 @@ impl Writer {
     pub fn new(folder: PathBuf, node_state: Arc<NodeState>) -> Writer {
         let (archive, waiting, watched, allowance) = Default::default();
         Writer { folder, node_state, is_prepared: false, archive, waiting, watched, allowance }
+    }
+
+    /// The shards whose archives are still to be read.
+    pub fn unread_shards(&self) -> BTreeSet<u16> {
+        self.archive.iter().flat_map(Unread::shards).collect()
     }
 
     /// Takes the jobs that have ended, and notes what must be read from the archive.
@@ -80,51 +86,48 @@ impl Writer {
         if meta.version() == 0 || self.waiting() >= WAITING_MAX {
             return self;
         }
-        let Taken { jobs, bytes, missed, begun } = self.node_state.ends.take();
-        self.archive.whole.extend(begun);
-        missed.into_iter().for_each(|(place, seqs)| include(&mut self.archive.places, place, seqs));
-        let bytes = Bytes::from(bytes);
-        for (shard, seq, place) in jobs {
-            self.push(shard, (seq, bytes.slice(place)), &meta);
+        let Taken { jobs, attempts, bytes, missed, begun } = self.node_state.ends.take();
+        for unread in &mut self.archive {
+            unread.whole.extend(&begun);
+            missed.iter().for_each(|(place, seqs)| include(&mut unread.places, *place, seqs.clone()));
+        }
+        let (bytes, attempts) = (Bytes::from(bytes), attempts.into_iter().map(|record| (Table::Attempts, record)));
+        for (table, (shard, seq, place)) in attempts.chain(jobs.into_iter().map(|record| (Table::Jobs, record))) {
+            self.push(table, shard, (seq, bytes.slice(place)), &meta);
             if pacer.pause().is_err() {
                 break;
             }
         }
         self.look_for_losses();
         let node_state = &self.node_state;
-        self.archive.retain(|shard| node_state.leader(shard) == Some(node_state.node));
+        self.archive
+            .iter_mut()
+            .for_each(|unread| unread.retain(|shard| node_state.leader(shard) == Some(node_state.node)));
         self
     }
 
     /// Reads on in the archive, and writes what is due.
     pub fn write(mut self, stores: Stores, is_last: bool, pacer: &mut Pacer) -> Writer {
         let meta = self.node_state.meta.load_full();
-        let most = WAITING_MAX.min(self.waiting() + FILE_JOBS);
-        while self.waiting() < most && !pacer.is_stopping() && pacer.pause().is_ok() {
-            match self.archive.next_page(&stores) {
-                Ok(Some((shard, page))) => page.into_iter().for_each(|job| self.push(shard, job, &meta)),
-                Ok(None) => break,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot read the archive for the history; will retry");
-                    break;
-                }
-            }
-        }
+        Table::ALL.into_iter().for_each(|table| self.read(table, &stores, &meta, pacer));
         drop(stores);
         // Older nodes may share the folder until the cluster has this level.
         let layout = if meta.level() >= level::STEPS { Layout::Parts } else { Layout::Shards };
         let now_ms = self.node_state.clock.mono_ms();
         if is_last || self.waiting() >= FILE_JOBS || self.allowance.allows(now_ms) {
-            for (day, mut rows) in std::mem::take(&mut self.waiting) {
-                match self.day(day).add(&mut rows, layout, &mut || pacer.pause()) {
+            let mut days = BTreeSet::new();
+            for ((day, table), mut rows) in std::mem::take(&mut self.waiting) {
+                match self.day(day)[table as usize].add(&mut rows, layout, &mut || pacer.pause()) {
                     Ok(0) => {}
                     Ok(bytes) => {
                         metrics::counter!("moso_history_written_bytes_total").increment(bytes);
-                        self.allowance.spend(now_ms);
+                        if days.insert(day) {
+                            self.allowance.spend(now_ms);
+                        }
                     }
                     Err(error) => {
                         tracing::warn!(%error, "cannot write the history; will retry");
-                        self.waiting.insert(day, rows);
+                        self.waiting.insert((day, table), rows);
                     }
                 }
             }
@@ -134,24 +137,62 @@ impl Writer {
         self
     }
 
-    fn waiting(&self) -> usize {
-        self.waiting.values().map(Vec::len).sum()
-    }
-
-    fn push(&mut self, shard: u16, (seq, record): (u64, Bytes), meta: &MetaView) {
-        match EndedJob::decode(seq, record) {
-            Ok(ended) => {
-                let rows = self.waiting.entry(day_of(ended.ended_ms)).or_default();
-                Row::push(rows, &views::ended_job(ShardId(shard), &ended, meta));
+    fn read(&mut self, table: Table, stores: &Stores, meta: &MetaView, pacer: &mut Pacer) {
+        let most = WAITING_MAX.min(self.waiting() + FILE_JOBS);
+        while self.waiting() < most && !pacer.is_stopping() && pacer.pause().is_ok() {
+            match self.archive[table as usize].next_page(table, stores) {
+                Ok(Some((shard, page))) => page.into_iter().for_each(|record| self.push(table, shard, record, meta)),
+                Ok(None) => break,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read the archive for the history; will retry");
+                    break;
+                }
             }
-            Err(error) => tracing::error!(error = %damaged_record(shard, seq, &error), "the history lacks a job"),
         }
     }
 
-    fn day(&mut self, day: u16) -> &mut Day {
+    /// The rows that wait for the table that has more.
+    fn waiting(&self) -> usize {
+        let of = |table| self.waiting.iter().filter(|((_, of), _)| *of == table).map(|(_, rows)| rows.len()).sum();
+        usize::max(of(Table::Attempts), of(Table::Jobs))
+    }
+
+    fn push(&mut self, table: Table, shard: u16, (seq, record): (u64, Bytes), meta: &MetaView) {
+        let pushed = match table {
+            Table::Attempts => Attempt::decode(seq, record).map(|attempt| self.push_attempt(shard, &attempt, meta)),
+            Table::Jobs => EndedJob::decode(seq, record).map(|ended| self.push_job(shard, &ended, meta)),
+        };
+        if let Err(error) = pushed {
+            tracing::error!(error = %damaged_record(shard, seq, &error), "the history lacks a row");
+        }
+    }
+
+    fn push_job(&mut self, shard: u16, ended: &EndedJob, meta: &MetaView) {
+        let (day, mut view) = (day_of(ended.ended_ms), views::ended_job(ShardId(shard), ended, meta));
+        Row::push(self.waiting.entry((day, Table::Jobs)).or_default(), &view);
+        if ended.has_attempt() && meta.level() >= level::PLACEMENT {
+            view.attempts = vec![views::attempts::last(&view, meta)];
+            Row::push(self.waiting.entry((day, Table::Attempts)).or_default(), &view);
+        }
+    }
+
+    fn push_attempt(&mut self, shard: u16, attempt: &Attempt, meta: &MetaView) {
+        let mut view = views::attempts::job_after(ShardId(shard), attempt, meta);
+        if let Some(cpu_ms) = attempt.late_after_cpu_ms {
+            // Rows never change, so this one has only what the row of the loss lacks.
+            (view.ready_ms, view.leased_ms, view.started_ms) = (0, 0, 0);
+            view.cpu_ms = view.cpu_ms.saturating_sub(cpu_ms);
+        }
+        Row::push(self.waiting.entry((day_of(view.ended_ms), Table::Attempts)).or_default(), &view);
+    }
+
+    fn day(&mut self, day: u16) -> &mut [Day; 2] {
         let files = match self.watched.iter().position(|(watched, _)| *watched == day) {
             Some(at) => self.watched.remove(at).1,
-            None => Day::new(self.folder.join(day_folder(u64::from(day) * DAY_MS)), self.node_state.node),
+            None => {
+                let jobs = self.folder.join(day_folder(u64::from(day) * DAY_MS));
+                [jobs.join(ATTEMPTS), jobs].map(|folder| Day::new(folder, self.node_state.node))
+            }
         };
         // Old days from the archive must not displace the one on which jobs end now.
         let today = day_of(self.node_state.clock.wall_ms());
@@ -165,7 +206,7 @@ impl Writer {
     fn look_for_losses(&mut self) {
         for (day, files) in &mut self.watched {
             // If the folder fails, the next write says so.
-            for loss in files.losses().unwrap_or_default() {
+            for loss in files.iter_mut().flat_map(|files| files.losses().unwrap_or_default()) {
                 if let Some(error) = &loss.damage {
                     tracing::error!(
                         error,
@@ -174,7 +215,7 @@ impl Writer {
                 }
                 let led = self.node_state.led_here().map(|slot| slot.shard);
                 for shard in led.filter(|shard| loss.shard.is_none_or(|lost| lost == *shard)) {
-                    include(&mut self.archive.places, (*day, shard), 0..u64::MAX);
+                    self.archive.iter_mut().for_each(|unread| include(&mut unread.places, (*day, shard), 0..u64::MAX));
                 }
             }
         }

@@ -29,6 +29,7 @@ fn shown(command: &Command) -> Value {
         }
         Command::Unheld { session, jobs } => json!({ "unheld": jobs, "session": session }),
         Command::Expire { jobs } => json!({ "expire": jobs }),
+        Command::Progress(all) => json!({ "progress": all }),
         Command::Phase { jobs } => json!({ "phase": jobs }),
         Command::Wake { jobs } => json!({ "wake": jobs }),
         Command::TimeOut { jobs, fail, code } => {

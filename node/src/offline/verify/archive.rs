@@ -9,7 +9,7 @@ use crate::store::StateStore;
 use crate::store::keys::EndedKind;
 use bytes::Bytes;
 use moso_queue::Machine;
-use moso_queue::job::EndedJob;
+use moso_queue::job::{Attempt, EndedJob};
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::task::{EndedTask, Task};
 use std::collections::BTreeSet;
@@ -103,6 +103,14 @@ fn verify_rows(store: &StateStore, machine: &Machine, report: &mut Report<'_>) -
         }
         Ok(())
     })?;
+    for day in store.attempt_days(0..=u16::MAX)? {
+        let mut damage = None;
+        store.attempts(day, 0..u64::MAX, |seq, record| {
+            damage = Attempt::decode(seq, record).err().map(|error| damaged_record(shard, seq, &error));
+            damage.is_none()
+        })?;
+        damage.map_or(Ok(()), Err)?;
+    }
     name_some(
         shard,
         &misplaced,

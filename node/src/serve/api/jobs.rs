@@ -167,11 +167,14 @@ impl JobsApi {
             return newest::list(&self.router, scope, of, limit).await;
         }
         let (mut shard, mut from) = read_cursor(&request.cursor)?;
+        if matches!(from, From::Attempts { .. }) && self.meta().level() < level::PLACEMENT {
+            return Err(invalid("attempts are kept only once all nodes are upgraded"));
+        }
         let mut items: Vec<Vec<u8>> = Vec::new();
         let mut bytes = 0;
         while let Some((&next, filter)) = scope.filters.range(shard..).next() {
             if next != shard {
-                (shard, from) = (next, From::Start);
+                (shard, from) = (next, from.start());
             }
             let page: Page =
                 unpack(&self.router.query(shard, &list_call(of, filter, from, limit - items.len())).await?)?;
@@ -181,8 +184,8 @@ impl JobsApi {
             match page.next {
                 Some(next) if full => return Ok((items, write_cursor(shard, next))),
                 Some(next) => from = next,
-                None if full => return Ok((items, write_cursor(shard + 1, From::Start))),
-                None => (shard, from) = (shard + 1, From::Start),
+                None if full => return Ok((items, write_cursor(shard + 1, from.start()))),
+                None => (shard, from) = (shard + 1, from.start()),
             }
         }
         Ok((items, String::new()))
@@ -379,6 +382,11 @@ fn hide(job: &mut v1::JobView) {
     job.details = Bytes::new();
     job.body = Bytes::new();
     job.waits.clear();
+    job.log_url.clear();
+    for attempt in &mut job.attempts {
+        (attempt.output, attempt.log_url) = Default::default();
+        attempt.errors.iter_mut().for_each(|error| error.text.clear());
+    }
     job.errors.iter_mut().for_each(|error| error.text.clear());
 }
 

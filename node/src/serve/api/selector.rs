@@ -97,6 +97,7 @@ pub fn write_cursor(shard: u16, from: From) -> String {
         From::Live(seq) => format!("{shard}.l.{seq}"),
         From::Ended(None) => format!("{shard}.f"),
         From::Ended(Some((day, seq))) => format!("{shard}.e.{day}.{seq}"),
+        From::Attempts { first_day, day, seq } => format!("{shard}.a.{first_day}.{day}.{seq}"),
     }
 }
 
@@ -106,6 +107,9 @@ pub fn read_cursor(text: &str) -> Result<(u16, From), Fault> {
         return Ok((1, From::Start));
     }
     let bad = || invalid(format!("{text:?} is not a cursor of an earlier page"));
+    if let Some(time_ms) = text.strip_prefix("attempts.") {
+        return Ok((1, From::attempts_since(time_ms.parse().map_err(|_| bad())?)));
+    }
     let mut parts = text.split('.');
     let mut number = || parts.next().ok_or_else(bad);
     let shard = number()?.parse().map_err(|_| bad())?;
@@ -116,6 +120,10 @@ pub fn read_cursor(text: &str) -> Result<(u16, From), Fault> {
         "e" => {
             let day = number()?.parse().map_err(|_| bad())?;
             From::Ended(Some((day, number()?.parse().map_err(|_| bad())?)))
+        }
+        "a" => {
+            let (first_day, day) = (number()?.parse().map_err(|_| bad())?, number()?.parse().map_err(|_| bad())?);
+            From::Attempts { first_day, day, seq: number()?.parse().map_err(|_| bad())? }
         }
         _ => return Err(bad()),
     };
@@ -139,7 +147,9 @@ mod tests {
 
     #[test]
     fn cursors_are_read_back_and_other_texts_refused() {
-        for from in [From::Start, From::Live(7), From::Ended(None), From::Ended(Some((3, 9)))] {
+        for from in
+            [From::Start, From::Live(7), From::Ended(None), From::Ended(Some((3, 9))), From::attempts_since(1 << 40)]
+        {
             assert_eq!(read_cursor(&write_cursor(12, from)).unwrap(), (12, from));
         }
         for text in ["x", "1", "1.q", "1.l", "1.l.x", "1.e.99999999.1"] {

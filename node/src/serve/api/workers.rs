@@ -370,7 +370,12 @@ impl Session {
                     (
                         shard,
                         jobs,
-                        router.heartbeat(shard, HeartbeatCall { session, beats, settled, measured, waits }).await,
+                        router
+                            .heartbeat(
+                                shard,
+                                HeartbeatCall { session, beats, settled, measured, waits, log_url: String::new() },
+                            )
+                            .await,
                     )
                 }
             });

@@ -16,6 +16,7 @@ use crate::node_state::request::{CommandReply, JobRequest, LeaseFor, LeaseReply,
 use crate::shards::snapshot::Loaded;
 use moso_proto::{level, setting};
 use moso_queue::command::{Command, JobResult, Reply, is_submission};
+use moso_queue::job::{Progress, Used};
 use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::ready::Popped;
@@ -227,10 +228,12 @@ impl Group<JobShard> {
             }
             Request::Command { bytes, reply } => {
                 let bytes = rules::add_to(bytes, self.core().state(), &cx.node_state.meta.load());
+                self.raft.core().log_progress_before(&bytes);
                 self.command(&bytes, reply, now);
             }
             Request::Query(query) => self.raft.read(query),
             Request::Own(JobRequest::Result { result, reply }) => {
+                self.complete(&result);
                 let bytes = self.as_its_session(*result);
                 let bytes = rules::add_to(bytes.into(), self.core().state(), &cx.node_state.meta.load());
                 self.command(&bytes, reply, now);
@@ -251,10 +254,10 @@ impl Group<JobShard> {
                 let _ = reply.send(self.core().sure(now_ms).then(|| self.collect(&call, now_ms)).flatten());
             }
             Request::Own(JobRequest::Heartbeat { call, reply }) => {
-                let HeartbeatCall { session, beats, settled, measured, waits } = call;
+                let HeartbeatCall { session, beats, settled, measured, waits, log_url } = call;
                 let answer = self.raft.core().heartbeat(session, &beats, settled, cx.clock.mono_ms());
                 if answer.is_some() {
-                    self.raft.core().measured(session, &measured);
+                    self.measured(session, measured, &log_url, cx.clock.wall_ms());
                     self.raft.core().waiting(session, &beats, waits);
                 }
                 let _ = reply.send(answer);
@@ -289,6 +292,24 @@ impl Group<JobShard> {
         let job = self.core().state().job(result.seq).filter(|job| job.attempt == result.attempt);
         let session = job.map_or(0, |job| job.session);
         Command::Results { session, results: vec![result] }.to_bytes()
+    }
+
+    fn measured(&mut self, session: u64, all: Vec<(u64, u32, Used)>, log_url: &str, heartbeat_ms: u64) {
+        let progress = |(seq, attempt, used)| Progress { seq, attempt, used, heartbeat_ms, log_url: log_url.into() };
+        self.raft.core().measured(session, all.into_iter().map(progress));
+    }
+
+    /// Logs what a pilot has said before, if its result leaves some of that out.
+    fn complete(&mut self, result: &JobResult) {
+        let jobs = self.core().state();
+        let Some(said) = jobs.job(result.seq).and_then(|job| jobs.jobs().progress(job)) else { return };
+        let is_whole = result.report.as_ref().is_some_and(|report| {
+            let has_log = said.log_url.is_empty() || String::from_utf8_lossy(&report.details).contains(&*said.log_url);
+            has_log && (report.cpu_ms > 0 || said.used.cpu_ms == 0)
+        });
+        if !is_whole {
+            self.raft.core().log_progress([result.seq]);
+        }
     }
 
     /// Leases the jobs that may run at the same time. Returns the others.

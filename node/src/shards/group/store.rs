@@ -38,6 +38,11 @@ pub trait Records: Machine<Changes: Send> + 'static {
     fn ended_jobs(_changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
         &[]
     }
+
+    /// The same for attempts.
+    fn attempts(_changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
+        &[]
+    }
 }
 
 impl Records for Jobs {
@@ -51,6 +56,10 @@ impl Records for Jobs {
 
     fn ended_jobs(changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
         changes.ended_jobs()
+    }
+
+    fn attempts(changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
+        changes.attempts()
     }
 
     fn put(write: &Write<Self>, batch: &mut StateBatch<'_>) {
@@ -163,6 +172,7 @@ impl<M: Records> Store<M> for GroupStore {
     fn write(&mut self, write: Write<M>) {
         if let Some((shard, ends)) = &self.ends {
             ends.add(*shard, M::ended_jobs(&write.changes));
+            ends.add_attempts(*shard, M::attempts(&write.changes));
         }
         self.ends.take_if(|_| !self.leads);
         let quick = M::count(&write.changes) <= QUICK_RECORDS && write.log_bytes <= QUICK_BYTES;
@@ -245,6 +255,7 @@ pub fn put(batch: &mut StateBatch<'_>, record: Record<'_>, position: Position) {
             let row = crate::model::views::encode_change(change);
             batch.put_history(day_of(change.time_ms), change.seq, position.index, n, &row);
         }
+        Record::Attempt(seq, time_ms, bytes) => batch.put_attempt(day_of(time_ms), seq, bytes),
         Record::Kept(seq, time_ms) => batch.keep_body(day_of(time_ms), seq),
         Record::EndedJob(seq, time_ms, bytes) => batch.put_ended_job(day_of(time_ms), seq, bytes),
         Record::EndedTask(seq, time_ms, bytes) => batch.put_ended_task(day_of(time_ms), seq, bytes),

@@ -6,7 +6,7 @@ use crate::cli::output::{Output, Table};
 use crate::format::text;
 use anyhow::{Context, Result};
 use clap::Subcommand;
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use moso_client::{Client, Code};
 use moso_proto::JobState;
 use moso_proto::object::{self as types, kind::RULES};
@@ -14,6 +14,7 @@ use moso_proto::rules::{Failure, FaultRule, FaultThen};
 use moso_proto::v1::JobView;
 use moso_proto::v1::Selector;
 use serde_json::json;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -31,11 +32,11 @@ pub enum Rules {
     },
     /// Return to the rules that a new cluster has.
     Reset,
-    /// Show how many failed jobs each rule would have matched. Changes nothing.
+    /// Show how many failed attempts each rule would have matched. Changes nothing.
     Test {
         /// Rules to try out. Default: those of the cluster.
         file: Option<PathBuf>,
-        /// Only jobs that ended within this time.
+        /// Only attempts that ended within this time.
         #[arg(long, default_value = "1d", value_parser = input::duration)]
         since: Duration,
     },
@@ -73,10 +74,13 @@ async fn test(client: &Client, out: &Output, rules: types::Rules, since: Duratio
     let from_ms = text::now_ms().saturating_sub(since.as_millis() as u64);
     let mut matches = vec![Matches::default(); rules.rows.len()];
     let (mut failed, mut decided) = (0, 0);
-    let mut failures =
-        client.stream_jobs(Selector { states: vec![JobState::Failed.to_string()], ..Selector::default() });
+    let selector = Selector { states: vec![JobState::Failed.to_string()], ..Selector::default() };
+    let mut failures = client.stream_attempts(selector.clone(), from_ms).chain(client.stream_jobs(selector));
+    // The last attempt of a job may be in both lists.
+    let mut seen = HashSet::new();
     while let Some(job) = failures.try_next().await? {
-        if job.ended_ms >= from_ms {
+        let is_late = job.attempts.iter().any(|attempt| attempt.late);
+        if job.ended_ms >= from_ms && !is_late && seen.insert((job.job_id, job.attempt, job.ended_ms)) {
             let (then, matching) = rules.judge(&failure(&job));
             (failed, decided) = (failed + 1, decided + u64::from(then.is_some()));
             matching.into_iter().for_each(|row| matches[row] = (matches[row].0 + 1, job.job_id));
@@ -85,11 +89,11 @@ async fn test(client: &Client, out: &Output, rules: types::Rules, since: Duratio
     let rows = rules.rows.iter().zip(&matches);
     let rows: Vec<_> = rows.map(|(rule, (jobs, job))| json!({ "rule": rule, "jobs": jobs, "example": job })).collect();
     out.show(&json!({ "failed": failed, "decided": decided, "rules": rows }), |_| {
-        let mut table = Table::new(["RULE", "JOBS", "EXAMPLE", "THEN"]);
+        let mut table = Table::new(["RULE", "ATTEMPTS", "EXAMPLE", "THEN"]);
         for (rule, (jobs, example)) in rules.rows.iter().zip(&matches) {
             table.row([&rule.name, jobs, &text::some(*example), &then(rule)]);
         }
-        format!("{}\nA rule decides for {decided} of {failed} failed jobs.\n", table.render())
+        format!("{}\nA rule decides for {decided} of {failed} failed attempts.\n", table.render())
     })
 }
 

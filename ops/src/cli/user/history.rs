@@ -6,15 +6,15 @@ use crate::cli::{connect, input};
 use anyhow::{Result, bail};
 use clap::Args;
 use moso_client::Discovery;
-use moso_history::Query;
-use std::path::{Path, PathBuf};
+use moso_history::{Query, Snapshot};
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::process::Command;
 
 /// Groups that are shown by default: about a screen.
 const GROUPS: usize = 30;
 
-/// Sum up the jobs that ended, also those that the cluster has forgotten.
+/// Sum up the jobs and attempts that ended, also those that the cluster has forgotten.
 ///
 /// The files can also be read by DuckDB (`read_parquet('FOLDER/*/*.parquet')`) and pandas (`read_parquet('FOLDER')`).
 #[derive(Debug, Args)]
@@ -38,7 +38,7 @@ pub struct History {
     /// Folder of the history, or s3://BUCKET/KEY. Default: that of the cluster, if it is on this machine.
     #[arg(long, env = "MOSO_HISTORY")]
     folder: Option<PathBuf>,
-    /// Answer this query in SQL about the table `jobs` instead. Needs DuckDB's program `duckdb`.
+    /// Answer this query in SQL about the tables `jobs` and `attempts` instead. Needs DuckDB's program `duckdb`.
     #[arg(long = "query", value_name = "SQL", conflicts_with_all = ["by", "only", "since", "limit"])]
     sql: Option<String>,
     /// Add the jobs that a bucket lacks to it instead, such as s3://BUCKET/history.
@@ -59,7 +59,7 @@ impl History {
             (Some(bucket), _) => self.copy(&history, bucket, out).await,
             // DuckDB would look for a bucket at Amazon, and fails if a file changes while it reads.
             (_, Some(sql)) => tokio::select! {
-                answered = async { self.ask_duckdb(history.snapshot().await?.folder(), sql, out).await } => answered,
+                answered = async { self.ask_duckdb(&history.snapshot().await?, sql, out).await } => answered,
                 // Ending at once would leave the temporary copies behind.
                 _ = tokio::signal::ctrl_c() => bail!("interrupted"),
             },
@@ -102,8 +102,7 @@ impl History {
         }
     }
 
-    async fn ask_duckdb(&self, folder: &Path, sql: &str, out: &Output) -> Result<()> {
-        let files = folder.join("*/*.parquet").to_string_lossy().replace('\'', "''");
+    async fn ask_duckdb(&self, snapshot: &Snapshot, sql: &str, out: &Output) -> Result<()> {
         let format = if self.csv {
             "-csv"
         } else if out.is_json() {
@@ -111,7 +110,7 @@ impl History {
         } else {
             "-box"
         };
-        let view = format!("CREATE VIEW jobs AS SELECT * FROM read_parquet('{files}', union_by_name = true)");
+        let view = snapshot.views();
         let program = Command::new("duckdb").args([format, "-cmd", &view, "-c", sql]).kill_on_drop(true).status().await;
         let ended = program.map_err(|error| {
             Usage(format!("cannot start duckdb, which answers SQL ({error}): install it, or use --by and --where"))

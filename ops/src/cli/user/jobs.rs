@@ -2,7 +2,7 @@
 
 use crate::cli::output::{Output, Table};
 use crate::cli::{input, last};
-use crate::format::job::{details, last_change, reason, to_json};
+use crate::format::job::{details, last_change, memory, outcome, reason, to_json};
 use crate::format::task::awaited_outputs;
 use crate::format::text;
 use anyhow::Result;
@@ -12,7 +12,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use moso_client::{Client, Code};
 use moso_data::outputs::Outputs;
 use moso_proto::JobState;
-use moso_proto::v1::{Explanation, JobView, ListRequest, Selector, TaskView};
+use moso_proto::v1::{Attempt, Explanation, JobView, ListRequest, Selector, TaskView};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -226,6 +226,7 @@ fn show(job: &JobView) -> String {
     for note in Outputs::decode(&job.details).notes {
         shown += &format!("note       {note}\n");
     }
+    shown += &attempts(job);
     if !job.log.is_empty() {
         let mut table = Table::new(["TIME", "STATE", "TRY", "BY", "REASON"]);
         for change in &job.log {
@@ -240,6 +241,30 @@ fn show(job: &JobView) -> String {
         }
     }
     shown
+}
+
+/// A table of the job's attempts, unless its own fields tell all.
+fn attempts(job: &JobView) -> String {
+    if job.attempts.iter().all(|attempt| (attempt.number, attempt.ended_ms) == (job.attempt, job.ended_ms)) {
+        return String::new();
+    }
+    let mut table = Table::new(["TRY", "STATE", "QUEUE", "MACHINE", "TOOK", "CPU", "MEMORY", "LOG", "OUTCOME"]);
+    for attempt in &job.attempts {
+        let Attempt { number, state, queue, machine, log_url, .. } = attempt;
+        let (took, cpu) = (text::between_ms(attempt.leased_ms, attempt.ended_ms), text::span_ms(attempt.cpu_ms));
+        table.row([
+            number,
+            state,
+            queue,
+            machine,
+            &took,
+            &cpu,
+            &memory(attempt.memory_peak_kib),
+            log_url,
+            &outcome(attempt),
+        ]);
+    }
+    format!("\n{}", table.render())
 }
 
 /// Pretty-prints JSON; anything else stays as it is.

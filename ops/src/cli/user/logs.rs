@@ -3,6 +3,7 @@
 use crate::cli::exit::Usage;
 use crate::cli::output::Output;
 use crate::cli::{input, last};
+use crate::format::job::is_web;
 use anyhow::Result;
 use clap::Args;
 use moso_client::Client;
@@ -23,27 +24,28 @@ impl Logs {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let job = client.job(last::job(client, self.job)?).await?;
         let attempt = self.attempt.unwrap_or(job.attempt);
-        let stores = LogStore::of_job(client, &job).await?;
-        let log = match LogStore::open_any(&stores, &job, attempt).await {
-            // The job may have run at a queue that keeps no logs.
-            Err(error) if attempt == job.attempt && !job.output.is_empty() => {
-                eprintln!("moso: this is only the end of the output: {error}");
-                return out.raw(&job.output);
-            }
-            log => log?,
-        };
-        match log {
-            Some(mut log) => {
-                io::copy(&mut log, &mut io::stdout().lock())?;
-                Ok(())
-            }
-            None if attempt == job.attempt => {
-                eprintln!(
-                    "moso: only the end of the output is kept, unless the queue has a tag such as logs:file:/data/logs"
-                );
-                out.raw(&job.output)
-            }
-            None => Err(Usage(format!("queue {} keeps no logs of earlier attempts", job.queue)).into()),
+        if attempt > job.attempt || self.attempt == Some(0) {
+            return Err(
+                Usage(format!("job {} has no attempt {attempt}: it has had {}", job.job_id, job.attempt)).into()
+            );
         }
+        let kept = job.attempts.iter().find(|kept| kept.number == attempt);
+        let is_last = attempt == job.attempt && !job.output.is_empty();
+        let output =
+            if is_last { job.output.clone() } else { kept.map(|kept| kept.output.clone()).unwrap_or_default() };
+        let url = kept.map_or("", |kept| &kept.log_url);
+        let stores = LogStore::of_job(client, &job).await?;
+        match LogStore::open_any(&stores, &job, attempt).await {
+            Ok(Some(mut log)) => return Ok(io::copy(&mut log, &mut io::stdout().lock()).map(drop)?),
+            _ if is_web(url) => eprintln!("moso: the whole log is at {}", url.escape_debug()),
+            // The job may have run at a queue that keeps no logs.
+            Err(error) if !output.is_empty() => eprintln!("moso: this is only the end of the output: {error}"),
+            Err(error) => return Err(error.into()),
+            Ok(None) if attempt == job.attempt || kept.is_some() => eprintln!(
+                "moso: only the end of the output is kept, unless the queue has a tag such as logs:file:/data/logs"
+            ),
+            Ok(None) => return Err(Usage(format!("nothing is kept of attempt {attempt} of job {}", job.job_id)).into()),
+        }
+        out.raw(&output)
     }
 }

@@ -1,0 +1,148 @@
+//! Keeps the attempts that the records of ended jobs do not tell of.
+
+use super::Machine;
+use crate::command::Reply;
+use crate::effect::Effects;
+use crate::job::{Attempt, EndedJob, Job, Progress, Reason, Report, StepOf};
+use crate::tables::Logged;
+use moso_proto::{JobState, level};
+use std::sync::Arc;
+
+impl Machine {
+    /// What the worker of a running job has last said, as far as this replica knows.
+    pub fn progress(&self, job: &Job) -> Option<Progress> {
+        let logged = self.logged_progress(job).filter(|_| job.state.is_leased()).cloned();
+        logged.into_iter().chain(self.jobs.progress(job).cloned()).reduce(|mut progress, later| {
+            progress.update(later);
+            progress
+        })
+    }
+
+    /// The part of that which all replicas know.
+    pub fn logged_progress(&self, job: &Job) -> Option<&Progress> {
+        self.logged.get(&job.seq).map(|logged| &logged.progress).filter(|progress| progress.attempt == job.attempt)
+    }
+
+    pub(super) fn log_progress(&mut self, all: Vec<Progress>) -> Reply {
+        for later in all {
+            let runs = |job: &&Job| job.state.is_leased() && job.attempt == later.attempt;
+            if let Some(job) = self.jobs.get(later.seq).filter(runs).filter(|_| self.level >= level::PLACEMENT) {
+                let mut progress = self.logged_progress(job).cloned().unwrap_or_default();
+                progress.update(later);
+                self.logged.insert(Logged { progress, lost_at: None });
+            }
+        }
+        Reply::Done
+    }
+
+    /// Keeps an attempt after which the job goes on. It is called while the job still has its lease.
+    pub(super) fn keep_attempt(
+        &mut self,
+        job: &Job,
+        (reason, is_counted): (Reason, bool),
+        report: &Report,
+        effects: &mut Effects,
+    ) {
+        if self.level < level::PLACEMENT {
+            return;
+        }
+        let given_back = matches!(reason, Reason::Released | Reason::Unheld);
+        let state = if given_back { JobState::Closed } else { JobState::Failed };
+        let progress = self.take_progress(job);
+        let attempt = with_progress(self.end_of(job, (state, reason), report), &progress);
+        let EndedJob { key, worker, report, .. } = &attempt.end;
+        // After `Unheld` too: the worker may have read the lease just after it said that it holds no more.
+        if !matches!(reason, Reason::WorkerFailed | Reason::Released) {
+            self.logged.insert(Logged { progress, lost_at: Some((key.queue, worker.clone())) });
+        }
+        let has_run = job.started_ms > 0 || report.started_ms > 0 || report.cpu_ms > 0;
+        if has_run || !given_back {
+            keep(&Attempt { is_counted: is_counted && !given_back, ..attempt }, effects);
+        }
+    }
+
+    /// Keeps a result that comes while the job waits for its next attempt. The repeat of a failure changes nothing.
+    pub(super) fn keep_late(&mut self, seq: u64, state: JobState, report: &Report, effects: &mut Effects) {
+        let job = self.jobs.get(seq).expect("the caller holds a live job");
+        let was_lost = self.logged_progress(job).is_some();
+        if self.level < level::PLACEMENT || !(was_lost || state == JobState::Finished) {
+            return;
+        }
+        let reason = match state {
+            JobState::Finished => Reason::None,
+            JobState::Closed => Reason::Released,
+            _ => Reason::WorkerFailed,
+        };
+        let mut end = self.end_of(job, (state, reason), report);
+        let Logged { progress, lost_at } = self.logged.remove(&seq).filter(|_| was_lost).unwrap_or_default();
+        if let Some((queue, worker)) = lost_at {
+            (Arc::make_mut(&mut end.key).queue, end.worker) = (queue, worker);
+        }
+        let late_after_cpu_ms = Some(progress.used.cpu_ms);
+        keep(&Attempt { late_after_cpu_ms, is_counted: false, ..with_progress(end, &progress) }, effects);
+    }
+
+    /// Completes the record of a job that ends, and keeps its attempt if that record cannot stand for it.
+    #[inline]
+    pub(super) fn keep_last(&mut self, end: &mut EndedJob, was_leased: bool, effects: &mut Effects) {
+        let is_plain = was_leased && end.job.leased_ms >= end.job.ready_ms && !self.logged.contains_key(&end.job.seq);
+        if is_plain || self.level < level::PLACEMENT {
+            return;
+        }
+        let progress = self.take_progress(&end.job);
+        if was_leased {
+            let attempt = with_progress(end.clone(), &progress);
+            end.report.clone_from(&attempt.end.report);
+            if progress.heartbeat_ms == 0 && end.job.leased_ms >= end.job.ready_ms {
+                return;
+            }
+            keep(&attempt, effects);
+        }
+        end.job.ttl_ms = 0;
+    }
+
+    /// Keeps the last attempt of a job that runs again, and so loses its record.
+    pub(super) fn keep_earlier(&self, last: Option<Attempt>, effects: &mut Effects) {
+        last.filter(|_| self.level >= level::PLACEMENT).iter().for_each(|attempt| keep(attempt, effects));
+    }
+
+    fn take_progress(&mut self, job: &Job) -> Progress {
+        let logged = self.logged.remove(&job.seq).map(|logged| logged.progress);
+        let none = || Progress { seq: job.seq, attempt: job.attempt, ..Progress::default() };
+        logged.filter(|progress| progress.attempt == job.attempt).unwrap_or_else(none)
+    }
+
+    /// The record that a live job would have if it ended now.
+    fn end_of(&self, job: &Job, (state, reason): (JobState, Reason), report: &Report) -> EndedJob {
+        let task = &self.tasks[&job.task];
+        let mut job = Job { state, reason, changed_ms: self.now_ms, ..job.clone() };
+        for time_ms in [&mut job.ready_ms, &mut job.leased_ms, &mut job.started_ms] {
+            *time_ms = self.jumps().caught_up_ms(*time_ms);
+        }
+        EndedJob {
+            key: self.classes.get(job.class).key.clone(),
+            created_ms: task.created_ms,
+            ended_ms: self.now_ms,
+            worker: self.worker(job.session).into(),
+            report: report.clone(),
+            step: task.role.map(|role| StepOf { workflow: self.number_of(task), role }),
+            job,
+        }
+    }
+}
+
+/// An attempt whose report is completed by what its worker had said before.
+fn with_progress(mut end: EndedJob, progress: &Progress) -> Attempt {
+    let Report { cpu_ms, memory_peak_kib, .. } = &mut end.report;
+    for (reported, earlier) in [(cpu_ms, progress.used.cpu_ms), (memory_peak_kib, progress.used.memory_peak_kib)] {
+        if *reported == 0 {
+            *reported = earlier;
+        }
+    }
+    Attempt { heartbeat_ms: progress.heartbeat_ms, log_url: progress.log_url.clone(), ..Attempt::of(end) }
+}
+
+fn keep(attempt: &Attempt, effects: &mut Effects) {
+    let record = effects.record(|out| attempt.encode(out));
+    effects.attempts.push((attempt.end.job.seq, attempt.end.ended_ms, record));
+}

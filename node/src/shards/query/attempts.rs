@@ -1,0 +1,134 @@
+//! Reads attempts from a shard's store: those of a job, and those of all jobs.
+
+use super::archive::Archive;
+use super::{Filter, From, Page, STEP_BYTES, damaged};
+use crate::model::clock::{Clock, day_of};
+use crate::model::error::Error;
+use crate::model::views::{self, attempts};
+use moso_proto::{JobState, v1};
+use moso_queue::job::Attempt;
+use moso_queue::meta::MetaView;
+use moso_queue::{Fault, Job, Machine};
+use prost::Message as _;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+/// Of a job's attempts, so many of the latest come with their output and all their errors. A view must fit in a frame
+/// between nodes.
+const WHOLE_ATTEMPTS: u32 = 100;
+/// Records examined for one page.
+const STEP_ATTEMPTS: usize = 200;
+
+/// A live job, with what the worker of its running attempt has last said.
+pub(super) fn live_job(machine: &Machine, job: &Job, meta: &MetaView, clock: Clock) -> v1::JobView {
+    let mut view = views::live_job(machine, job, meta);
+    if let Some(progress) = machine.progress(job) {
+        (view.heartbeat_ms, view.log_url) = (progress.heartbeat_ms, progress.log_url.into());
+    } else if job.state.is_leased() && job.phase > 0 {
+        // Only a heartbeat sets the phase.
+        view.heartbeat_ms = clock.wall_ms().saturating_sub(clock.mono_ms().saturating_sub(job.beat_ms));
+    }
+    view
+}
+
+impl Archive {
+    pub fn add_attempts(&self, view: &mut v1::JobView, seq: u64) -> Result<(), Fault> {
+        let (mut all, mut damage) = (BTreeMap::new(), None);
+        let days = day_of(view.created_ms)..=u16::MAX;
+        let days = if view.attempt == 0 { Ok(Vec::new()) } else { self.store.attempt_days(days) };
+        for day in days.map_err(Error::into_fault)? {
+            let read = self.store.attempts(day, seq..seq + 1, |seq, record| {
+                match Attempt::decode(seq, record) {
+                    Ok(attempt) => self.include(&mut all, &attempt, view.attempt),
+                    Err(error) => damage = Some(damaged(error)),
+                }
+                true
+            });
+            read.map_err(Error::into_fault)?;
+        }
+        damage.map_or(Ok(()), Err)?;
+        let is_leased = view.state.parse().is_ok_and(JobState::is_leased);
+        let has_ended = view.ended_ms > 0 && view.leased_ms >= view.ready_ms.max(1);
+        if is_leased || has_ended || view.state == JobState::Finished.name() {
+            all.entry(view.attempt).or_insert_with(|| attempts::last(view, &self.meta));
+        }
+        if let Some(last) = all.get_mut(&view.attempt) {
+            view.log_url.clone_from(&last.log_url);
+            if last.output == view.output {
+                last.output.clear();
+            }
+        }
+        view.attempts = all.into_values().collect();
+        Ok(())
+    }
+
+    fn include(&self, all: &mut BTreeMap<u32, v1::Attempt>, attempt: &Attempt, latest: u32) {
+        let mut attempt = attempts::job_after(self.shard, attempt, &self.meta).attempts.remove(0);
+        if attempt.number + WHOLE_ATTEMPTS < latest {
+            attempt.output = Default::default();
+            attempt.errors.truncate(1);
+        }
+        match all.entry(attempt.number) {
+            Entry::Vacant(place) => drop(place.insert(attempt)),
+            // A late result says how the attempt really ended.
+            Entry::Occupied(mut known) if attempt.late => {
+                drop(known.insert(v1::Attempt { counted: known.get().counted, ..attempt }));
+            }
+            Entry::Occupied(_) => {}
+        }
+    }
+
+    /// A page of the matching attempts that have a record of their own, from a day and a job on.
+    pub fn attempts_page(
+        &self,
+        filter: &Filter,
+        first_day: u16,
+        (day, seq): (u16, u64),
+        limit: usize,
+    ) -> Result<Page, Fault> {
+        let mut page = Page::default();
+        let days = self.store.attempt_days(day..=u16::MAX).map_err(Error::into_fault)?;
+        for of_day in days {
+            let jobs = if of_day == day { seq } else { 0 }..u64::MAX;
+            let records =
+                self.store.first_attempts(of_day, jobs, limit.min(STEP_ATTEMPTS)).map_err(Error::into_fault)?;
+            let mut bytes = 0;
+            for of_job in records.chunk_by(|a, b| a.0 == b.0) {
+                for (seq, record) in of_job {
+                    let attempt = Attempt::decode(*seq, record.clone()).map_err(damaged)?;
+                    let mut view = attempts::job_after(self.shard, &attempt, &self.meta);
+                    let (end, task) = (&attempt.end, moso_proto::TaskId(view.task_id).seq());
+                    let is_named = !filter.by_id || filter.tasks.contains(&task) || filter.jobs.contains(seq);
+                    if is_named && filter.state(end.job.state) && filter.class(&end.key, end.job.home) {
+                        (view.output, view.attempts[0].output) = Default::default();
+                        view.attempts[0].errors.clear();
+                        bytes += page.items.push_mut(view.encode_to_vec()).len();
+                    }
+                }
+                page.next = Some(From::Attempts { first_day, day: of_day, seq: of_job[0].0 + 1 });
+                if bytes >= STEP_BYTES {
+                    break;
+                }
+            }
+            if page.next.is_some() {
+                break;
+            }
+        }
+        Ok(page)
+    }
+}
+
+impl From {
+    /// The start of a list of the attempts from the day of this Unix time on.
+    pub fn attempts_since(time_ms: u64) -> From {
+        From::Attempts { first_day: day_of(time_ms), day: day_of(time_ms), seq: 0 }
+    }
+
+    /// Where the same list starts in the next shard.
+    pub fn start(self) -> From {
+        match self {
+            From::Attempts { first_day, .. } => From::Attempts { first_day, day: first_day, seq: 0 },
+            _ => From::Start,
+        }
+    }
+}
