@@ -5,7 +5,7 @@ use crate::find::search;
 use crate::location::Input;
 use crate::manifest::{self, Manifest};
 use crate::{check, locality, steps, storage, watch};
-use moso_client::v1::{AmendRequest, ExtendRequest, SubmitReply, TaskView};
+use moso_client::v1::{AmendRequest, ExtendRequest, InputSizes, SubmitReply, TaskView};
 use moso_client::{Client, Code, StagedCommand};
 use moso_proto::object::kind::QUEUE;
 use moso_proto::step::Role;
@@ -176,7 +176,9 @@ impl Extension {
             Some((job, attempt)) => self.client.put_job_file(job, attempt, longer).await?,
             None => self.client.put_file(longer).await?,
         };
-        Ok(Some(Extended { reply: self.extend(&task, staged, jobs.count - first, stored.name).await?, files, bytes }))
+        let inputs = Some(InputSizes::of_added(first, || jobs.copied(first))).filter(|sizes| sizes.largest_mib() > 0);
+        let added = ExtendRequest { jobs: jobs.count - first, inputs, ..ExtendRequest::default() };
+        Ok(Some(Extended { reply: self.extend(&task, staged, added, stored.name).await?, files, bytes }))
     }
 
     /// The files that the task lacks, and that a watch can take now. `is_last`: it was told to stop.
@@ -200,7 +202,13 @@ impl Extension {
     }
 
     /// Adds jobs, and gives all jobs the longer manifest. `before`: the body whose manifest it continues.
-    async fn extend(&self, task: &TaskView, before: StagedCommand, jobs: u32, manifest: String) -> Result<SubmitReply> {
+    async fn extend(
+        &self,
+        task: &TaskView,
+        before: StagedCommand,
+        added: ExtendRequest,
+        manifest: String,
+    ) -> Result<SubmitReply> {
         // Read again, because the command may have been changed while the files were listed.
         let (mut body, stored) = steps::work_body(&self.client, task, self.watch.map(|(job, _)| job)).await?;
         // If the manifest has changed too, the cluster refuses this as a conflict.
@@ -210,14 +218,13 @@ impl Extension {
         let is_plain = task.steps.is_empty();
         let request = ExtendRequest {
             task_id: self.task,
-            jobs,
             from: task.jobs,
             replaces,
             watch_job_id,
             watch_attempt,
             body: body.encode(),
             files: body.manifest.into_iter().chain(body.bundle).filter(|_| !is_plain).collect(),
-            ..ExtendRequest::default()
+            ..added
         };
         let reply = self.client.extend(request).await?;
         if is_plain {

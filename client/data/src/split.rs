@@ -169,6 +169,14 @@ impl Jobs {
         self.count += 1;
     }
 
+    /// The bytes that workers copy for each job from position `first` on. Files that they see are read in place.
+    pub fn copied(&self, first: u32) -> impl Iterator<Item = u64> {
+        let copied = |files: &[Input]| {
+            files.iter().filter(|input| !input.is_path()).fold(0_u64, |sum, input| sum.saturating_add(input.bytes))
+        };
+        (first..self.count).map(move |index| copied(self.files(index)))
+    }
+
     /// The input files of a job.
     pub fn files(&self, index: u32) -> &[Input] {
         self.ranges.get(index as usize).map_or(&[], |job| &self.inputs[job.clone()])

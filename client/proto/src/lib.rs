@@ -29,6 +29,8 @@ pub mod setting;
 #[cfg(feature = "messages")]
 pub mod shape;
 pub mod shards;
+#[cfg(feature = "messages")]
+mod sizes;
 pub mod split;
 pub mod state;
 pub mod step;

@@ -100,7 +100,7 @@ impl Default for Rules {
             row("storage", &storage, FaultThen::Free),
             row("batch system", &[1200, 1201, 1202, 1379], FaultThen::Free),
             row("machine", &[1098, 1199, 1309, 1318, 1327, 1332, 1344, 1348, 1377], FaultThen::Free),
-            FaultRule { dry_run: true, ..row("memory", &[1212, 1223, 1235], memory) },
+            FaultRule { source: String::new(), ..row("memory", &crate::pilot::error::NO_MEMORY, memory) },
             missing,
         ];
         Rules { rows }

@@ -125,6 +125,57 @@ pub const FEATURE_LEVEL: Schema = Schema {
     since: level::LEVELS,
 };
 
+/// Number of scouts of PanDA's tasks.
+pub const PANDA_SCOUTS: Schema = Schema {
+    name: "panda_scouts",
+    unit: "jobs",
+    min: 0,
+    max: 100,
+    default: 10,
+    doc: "jobs that run first in a larger task of PanDA; 0: none",
+    since: level::PLACEMENT,
+};
+/// Default memory of PanDA's tasks.
+pub const PANDA_MEMORY_MIB: Schema = Schema {
+    name: "panda_memory_mib",
+    unit: "MiB",
+    min: 1,
+    max: 1_000_000,
+    default: 2_000,
+    doc: "memory for each core if a task of PanDA does not say, until its scouts have run",
+    since: level::PLACEMENT,
+};
+/// Default number of attempts in PanDA's tasks.
+pub const PANDA_ATTEMPTS: Schema = Schema {
+    name: "panda_attempts",
+    unit: "attempts",
+    min: 1,
+    max: 100,
+    default: 3,
+    doc: "attempts of each job if a task of PanDA does not say",
+    since: level::PLACEMENT,
+};
+/// Default limit on the input of a job in PanDA's tasks.
+pub const PANDA_INPUT_MIB: Schema = Schema {
+    name: "panda_input_mib",
+    unit: "MiB",
+    min: 0,
+    max: 100_000_000,
+    default: 10_240,
+    doc: "largest input of a job if a task of PanDA names neither files, events nor size for each; 0: no limit",
+    since: level::PLACEMENT,
+};
+/// Speed of a core, by which the CPU time of PanDA's tasks becomes a run time.
+pub const PANDA_CORE_POWER: Schema = Schema {
+    name: "panda_core_power",
+    unit: "HS06",
+    min: 1,
+    max: 1_000,
+    default: 10,
+    doc: "speed of a core, by which the cpuTime of a task of PanDA becomes a run time",
+    since: level::PLACEMENT,
+};
+
 /// Maximum length of the audit log.
 pub const AUDIT_ENTRIES_MAX: Schema = Schema {
     name: "audit_entries_max",
@@ -212,7 +263,8 @@ pub const DELETE_BY_DATE: Schema = Schema {
 
 /// All settings. [`ALL`] cannot grow, because its length is part of its type.
 pub fn all() -> impl Iterator<Item = &'static Schema> {
-    ALL.iter().chain([&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB, &TASK_WAIT_S, &DELETE_BY_DATE])
+    let of_panda = [&PANDA_SCOUTS, &PANDA_MEMORY_MIB, &PANDA_ATTEMPTS, &PANDA_INPUT_MIB, &PANDA_CORE_POWER];
+    ALL.iter().chain(of_panda).chain([&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB, &TASK_WAIT_S, &DELETE_BY_DATE])
 }
 
 /// The settings of version 0.2. See [`all`].

@@ -10,7 +10,7 @@ use moso_data::outputs::Outputs;
 use moso_data::storage::rucio;
 use moso_data::{Error, Extension, Location, LogStore};
 use moso_proto::object::Queue;
-use moso_proto::pilot::error::{NOT_RUN, STAGE_IN, STAGE_OUT, WALL_TIME};
+use moso_proto::pilot::error::{NOT_RUN, OUT_OF_MEMORY, STAGE_IN, STAGE_OUT, WALL_TIME};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::io;
@@ -128,7 +128,8 @@ impl Host {
     }
 
     async fn run_staged(&self, job: &Job, stage: &Stage<'_>) -> Attempt {
-        let ended = self.run_process(job, stage).await.map_err(|error| {
+        let (ended, disk_kib) = stage.measure(Box::pin(self.run_process(job, stage))).await;
+        let ended = ended.map_err(|error| {
             let Command { argv, cwd, .. } = &stage.command;
             let folder = cwd.as_ref().map(|folder| format!(" in {folder}")).unwrap_or_default();
             JobOutcome::failed("worker", NOT_RUN, format!("cannot start {}{folder}: {error}", argv[0]))
@@ -137,7 +138,7 @@ impl Host {
         if ended_with_worker(&ended, self.stopping.clone()).await {
             return Ok(JobOutcome::released());
         }
-        let outcome = outcome(&ended);
+        let outcome = outcome(&ended).disk_peak(disk_kib);
         if outcome.outcome() != Outcome::Finished {
             return Ok(outcome);
         }
@@ -147,7 +148,7 @@ impl Host {
                     outputs.notes.extend(ended.left.clone());
                     Ok(if outputs == Outputs::default() { outcome } else { outcome.details(outputs.encode()) })
                 }
-                Err(failure) => Err(with_usage(failure, &ended)),
+                Err(failure) => Err(with_usage(failure, &ended).disk_peak(disk_kib)),
             },
             _ = job.stopped_at_once() => Ok(JobOutcome::cancelled()),
         }
@@ -207,6 +208,12 @@ fn outcome(ended: &Ended) -> JobOutcome {
         }
         // A job that was asked to end, and did so successfully, has done its work.
         Cause::Exited | Cause::Stopped(Stop::SoftKilled) if ended.exit_code == 0 => JobOutcome::finished(),
+        Cause::Exited if ended.lacked_memory => JobOutcome::failed(
+            "worker",
+            OUT_OF_MEMORY,
+            "killed for a lack of memory",
+        )
+        .error("exe", ended.exit_code, why(ended)),
         Cause::Exited => JobOutcome::failed("exe", ended.exit_code, why(ended)),
         Cause::WallTime => JobOutcome::failed("worker", WALL_TIME, "exceeded its wall time").error(
             "exe",
@@ -243,6 +250,7 @@ mod tests {
             memory_peak_kib: 2_048,
             left: None,
             is_cut: false,
+            lacked_memory: false,
         }
     }
 
@@ -276,6 +284,8 @@ mod tests {
         assert_eq!(of(Cause::Stopped(Stop::SoftKilled), 143), Outcome::Cancelled);
         assert_eq!(of(Cause::Stopped(Stop::Killed), 0), Outcome::Cancelled);
         assert_eq!(of(Cause::WallTime, 0), Outcome::Failed);
+        let killed = outcome(&Ended { lacked_memory: true, ..ended(Cause::Exited, 137) });
+        assert_eq!(killed.result().errors.iter().map(|error| error.code).collect::<Vec<_>>(), [OUT_OF_MEMORY, 137]);
         let late = outcome(&ended(Cause::WallTime, 143));
         assert_eq!(late.result().errors[0].code, WALL_TIME);
         assert_eq!(late.result().errors[1].text, "killed by SIGTERM");

@@ -75,6 +75,12 @@ impl JobOutcome {
         self
     }
 
+    /// Sets the most scratch space that the job has used, without its input, in KiB.
+    pub fn disk_peak(mut self, kib: u64) -> Self {
+        self.result.disk_peak_kib = kib;
+        self
+    }
+
     /// Prevents further attempts after a failure.
     pub fn no_retry(mut self) -> Self {
         self.result.no_retry = true;

@@ -203,6 +203,11 @@ impl Job {
         }
     }
 
+    /// How long its last attempt has run until this time.
+    pub fn ran_ms(&self, until_ms: u64) -> u64 {
+        until_ms.saturating_sub(if self.started_ms > 0 { self.started_ms } else { self.leased_ms })
+    }
+
     /// Encodes the record. `worker`: name of the lease's holder.
     pub fn encode(&self, worker: &str, out: &mut Vec<u8>) {
         out.put_u8(if self.home == 0 { FORMAT } else { FORMAT_HOME });
@@ -316,6 +321,8 @@ pub struct Report {
     pub output: Bytes,
     pub cpu_ms: u64,
     pub memory_peak_kib: u64,
+    /// Scratch space without the input; 0: unknown, as always below feature level 8.
+    pub disk_peak_kib: u64,
     /// Start time by the worker's clock; 0: unknown.
     pub started_ms: u64,
     /// Further details as a JSON object, such as a pilot's metadata, output files and measurements. May be empty.
@@ -325,14 +332,19 @@ pub struct Report {
 /// A bit in the number of errors that says that details follow the output. Without details, the encoding is the same as
 /// before they existed.
 const DETAILS: u8 = 0x80;
-const _: () = assert!(crate::limits::ERRORS_MAX < DETAILS as usize);
+/// Likewise for [`Report::disk_peak_kib`], which follows the number.
+const DISK: u8 = 0x20;
+const _: () = assert!(crate::limits::ERRORS_MAX < DISK as usize);
 
 impl fmt::Debug for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { exit_code, errors, output, cpu_ms, memory_peak_kib, started_ms, details } = self;
+        let Report { exit_code, errors, output, cpu_ms, memory_peak_kib, disk_peak_kib, started_ms, details } = self;
         let mut out = f.debug_struct("Report");
         out.field("exit_code", exit_code).field("errors", errors).field("output", output).field("cpu_ms", cpu_ms);
         out.field("memory_peak_kib", memory_peak_kib).field("started_ms", started_ms);
+        if *disk_peak_kib > 0 {
+            out.field("disk_peak_kib", disk_peak_kib);
+        }
         if !details.is_empty() {
             out.field("details", details);
         }
@@ -346,8 +358,12 @@ impl Report {
         out.put_u64(self.cpu_ms);
         out.put_u64(self.memory_peak_kib);
         out.put_u64(self.started_ms);
-        let errors = self.errors.len().min(usize::from(DETAILS - 1));
-        out.put_u8(errors as u8 | if self.details.is_empty() { 0 } else { DETAILS });
+        let errors = self.errors.len().min(usize::from(DISK - 1));
+        let disk = if self.disk_peak_kib > 0 { DISK } else { 0 };
+        out.put_u8(errors as u8 | disk | if self.details.is_empty() { 0 } else { DETAILS });
+        if self.disk_peak_kib > 0 {
+            out.put_u64(self.disk_peak_kib);
+        }
         for (source, code, text) in self.errors.iter().take(errors) {
             out.put_str(source);
             out.put_i32(*code);
@@ -362,14 +378,18 @@ impl Report {
     pub fn decode(get: &mut Get) -> Result<Self, Error> {
         let (exit_code, cpu_ms, memory_peak_kib, started_ms) = (get.i32()?, get.u64()?, get.u64()?, get.u64()?);
         let head = get.u8()?;
-        let errors = (0..head & !DETAILS).map(|_| Ok((get.str()?, get.i32()?, get.str()?)));
+        let disk_peak_kib = if head & DISK != 0 { get.u64()? } else { 0 };
+        if head & DISK != 0 && disk_peak_kib == 0 || head & !(DETAILS | DISK) >= DISK {
+            return Err(get.damaged());
+        }
+        let errors = (0..head & (DISK - 1)).map(|_| Ok((get.str()?, get.i32()?, get.str()?)));
         let errors = errors.collect::<Result<_, Error>>()?;
         let output = get.bytes()?;
         let details = if head & DETAILS != 0 { get.bytes()? } else { Bytes::new() };
         if head & DETAILS != 0 && details.is_empty() {
             return Err(get.damaged());
         }
-        Ok(Report { exit_code, cpu_ms, memory_peak_kib, started_ms, errors, output, details })
+        Ok(Report { exit_code, cpu_ms, memory_peak_kib, disk_peak_kib, started_ms, errors, output, details })
     }
 }
 

@@ -1,11 +1,13 @@
 //! When the jobs of a task may run, and what follows when one fails.
 //!
 //! A task can wait for other tasks, in any shard. It can then run a few jobs first, its *scouts*: if they succeed, the
-//! others follow and ask for as much memory as the scouts needed; if not, the others are closed. The shard's leader
+//! others follow and ask for what the scouts needed; if not, the others are closed. The shard's leader
 //! decides this outside the log, and the log records each [`Step`].
 //!
 //! Later the number of jobs that have finished and failed decides, as the machine counts them: the others are held
 //! after too many failures, and closed once as many have finished as the owner wants.
+
+pub(crate) mod needs;
 
 use crate::codec::{Get, Put};
 use crate::error::Error;
@@ -14,6 +16,8 @@ use crate::task::RestEnd;
 use moso_proto::rules::FaultThen;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
+
+pub use needs::InputSizes;
 
 /// Maximum number of tasks for which one task can wait. The leader polls the state of each.
 pub const AFTER_MAX: usize = 100;
@@ -32,6 +36,8 @@ const MEMORY_RANK_PERCENT: usize = 75;
 const MEMORY_MARGIN_PERCENT: u64 = 10;
 /// Learned memory is a multiple of this, MiB. Otherwise each task would have classes of its own.
 const MEMORY_STEP_MIB: u64 = 64;
+/// A bit in the stage that says that the fields of feature level 8 come last.
+const SIZES: u8 = 0x80;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
@@ -59,6 +65,8 @@ pub struct Sample {
     /// 0: unknown.
     pub memory_kib: u64,
     pub run_ms: u64,
+    /// Without its input; 0: unknown.
+    pub disk_kib: u64,
 }
 
 /// When a task is paused.
@@ -91,6 +99,10 @@ pub struct Plan {
     /// How array jobs without a record had ended when the task was extended. Each item holds for the jobs below its
     /// position.
     pub ended: Vec<(u32, RestEnd)>,
+    /// `None`: input is not added to the disk that the jobs need.
+    pub inputs: Option<InputSizes>,
+    /// The owner has not chosen the memory of the task's class, so scouts may change it.
+    pub default_memory: bool,
 }
 
 /// What follows when an attempt fails in a certain way.
@@ -128,8 +140,7 @@ pub enum Step {
 
 impl Sample {
     pub(crate) fn of(job: &Job, report: &Report, now_ms: u64) -> Self {
-        let since_ms = if job.started_ms > 0 { job.started_ms } else { job.leased_ms };
-        Sample { memory_kib: report.memory_peak_kib, run_ms: now_ms.saturating_sub(since_ms) }
+        Sample { memory_kib: report.memory_peak_kib, run_ms: job.ran_ms(now_ms), disk_kib: report.disk_peak_kib }
     }
 }
 
@@ -201,7 +212,7 @@ impl Plan {
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.put_u8(self.stage as u8);
+        out.put_u8(self.stage as u8 | if self.has_sizes() { SIZES } else { 0 });
         out.put_u8(u8::from(self.after_any));
         out.put_u32(self.scouts);
         out.put_u32(self.after.len() as u32);
@@ -221,10 +232,14 @@ impl Plan {
         let Pause { permille, after, before } = self.pause;
         [self.goal, permille, after, before.0, before.1].into_iter().for_each(|number| out.put_u32(number));
         out.put_str(&self.verdict);
+        if self.has_sizes() {
+            self.encode_sizes(out);
+        }
     }
 
     pub fn decode(get: &mut Get) -> Result<Plan, Error> {
-        let stage = match get.u8()? {
+        let head = get.u8()?;
+        let stage = match head & !SIZES {
             1 => Stage::After,
             2 => Stage::Scouts,
             3 => Stage::Open,
@@ -236,7 +251,8 @@ impl Plan {
         };
         let (after_any, scouts) = (get.bool()?, get.u32()?);
         let after = (0..get.count(8)?).map(|_| get.u64()).collect::<Result<_, _>>()?;
-        let samples = (0..get.count(16)?).map(|_| Ok(Sample { memory_kib: get.u64()?, run_ms: get.u64()? }));
+        let samples =
+            (0..get.count(16)?).map(|_| Ok(Sample { memory_kib: get.u64()?, run_ms: get.u64()?, disk_kib: 0 }));
         let samples = samples.collect::<Result<_, Error>>()?;
         let rules = (0..get.count(8)?).map(|_| {
             let code = match (get.bool()?, get.i32()?) {
@@ -249,8 +265,13 @@ impl Plan {
         let rules = rules.collect::<Result<_, Error>>()?;
         let goal = get.u32()?;
         let pause = Pause { permille: get.u32()?, after: get.u32()?, before: (get.u32()?, get.u32()?) };
-        let (verdict, ended) = (get.str()?, Vec::new());
-        Ok(Plan { stage, after, after_any, scouts, samples, rules, goal, pause, verdict, ended })
+        let verdict = get.str()?;
+        let mut plan =
+            Plan { stage, after, after_any, scouts, samples, rules, goal, pause, verdict, ..Plan::default() };
+        if head & SIZES != 0 {
+            plan.decode_sizes(get)?;
+        }
+        Ok(plan)
     }
 
     /// Encodes [`Plan::ended`], which is in a task's record but not in a submission.
@@ -279,7 +300,7 @@ fn memory_mib(samples: &[Sample]) -> u32 {
     let mut used: Vec<u64> = samples.iter().map(|sample| sample.memory_kib).filter(|&kib| kib > 0).collect();
     used.sort_unstable();
     let Some(&kib) = used.get((used.len() * MEMORY_RANK_PERCENT).div_ceil(100).saturating_sub(1)) else { return 0 };
-    stepped(kib * (100 + MEMORY_MARGIN_PERCENT) / 100)
+    stepped(kib.saturating_mul(100 + MEMORY_MARGIN_PERCENT) / 100)
 }
 
 fn stepped(kib: u64) -> u32 {
@@ -378,7 +399,8 @@ mod tests {
     use super::*;
 
     fn plan(scouts: u32, memory_mib: &[u64]) -> Plan {
-        let samples = memory_mib.iter().map(|mib| Sample { memory_kib: mib * 1024, run_ms: 35_000 }).collect();
+        let samples =
+            memory_mib.iter().map(|mib| Sample { memory_kib: mib * 1024, run_ms: 35_000, disk_kib: 0 }).collect();
         Plan { stage: Stage::Scouts, scouts, samples, ..Plan::default() }
     }
 

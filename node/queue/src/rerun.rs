@@ -114,7 +114,9 @@ impl ArchivedTask {
             };
             let errors: Vec<_> = job.report.errors.iter().take(1).cloned().collect();
             bytes += body.len() + errors.first().map_or(0, |(_, _, text)| text.len()) + 256;
-            rerun.push((EndedJob { report: Report { errors, ..Report::default() }, ..job.clone() }, body));
+            let Report { exit_code, memory_peak_kib, .. } = job.report;
+            let report = Report { errors, exit_code, memory_peak_kib, ..Report::default() };
+            rerun.push((EndedJob { report, ..job.clone() }, body));
         }
         // The bodies of a workflow stay in the store.
         let shared = shared.filter(|_| task.role.is_none()).unwrap_or_default();

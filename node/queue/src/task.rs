@@ -161,7 +161,9 @@ impl Task {
                 // Scouts for all jobs would decide nothing.
                 let scouts = if plan.scouts < jobs { plan.scouts } else { 0 };
                 let (samples, verdict, ended) = Default::default();
-                Box::new(Plan { stage: Stage::After, scouts, samples, verdict, ended, ..*plan })
+                // The machine adds the sizes of inputs to classes.
+                let inputs = plan.inputs.as_ref().map(|_| Default::default());
+                Box::new(Plan { stage: Stage::After, scouts, samples, verdict, ended, inputs, ..*plan })
             }),
         }
     }

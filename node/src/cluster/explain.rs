@@ -156,6 +156,7 @@ fn class_of(job: &JobView, queue: &QueueEntry) -> ClassKey {
         memory_mib: needs.memory_mib,
         disk_mib: needs.disk_mib,
         wall_time_s: needs.wall_time_s,
+        expected_s: needs.expected_s,
         resource_type: (*needs.resource_type).into(),
         tags: needs.tags.iter().map(|tag| (**tag).into()).collect(),
         ..ClassKey::default()

@@ -54,6 +54,7 @@ fn needs(class: &ClassKey) -> v1::Needs {
         memory_mib: class.memory_mib,
         disk_mib: class.disk_mib,
         wall_time_s: class.wall_time_s,
+        expected_s: class.expected_s,
         resource_type: class.resource_type.to_string(),
         tags: class.tags.iter().map(|t| t.to_string()).collect(),
     }
@@ -150,7 +151,8 @@ pub fn ended_job(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobVi
     view.created_ms = ended.created_ms;
     view.ended_ms = ended.ended_ms;
     view.worker = ended.worker.to_string();
-    let Report { exit_code, errors, output, cpu_ms, memory_peak_kib, started_ms, details } = &ended.report;
+    let Report { exit_code, errors, output, cpu_ms, memory_peak_kib, disk_peak_kib, started_ms, details } =
+        &ended.report;
     view.exit_code = *exit_code;
     view.errors = errors
         .iter()
@@ -160,6 +162,7 @@ pub fn ended_job(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobVi
     view.details = details.clone();
     view.cpu_ms = *cpu_ms;
     view.memory_peak_kib = *memory_peak_kib;
+    view.disk_peak_kib = *disk_peak_kib;
     // A heartbeat may have reported the start late. Prefer the worker's own time if it is plausible.
     if view.started_ms == 0 || (view.leased_ms..=view.ended_ms).contains(started_ms) {
         view.started_ms = *started_ms;

@@ -62,6 +62,7 @@ pub fn details(job: &JobView) -> String {
         ("ran for", &ran_for(job)),
         ("CPU time", &text::span_ms(job.cpu_ms)),
         ("memory peak", &memory(job.memory_peak_kib)),
+        ("disk peak", &memory(job.disk_peak_kib)),
         ("worker", &job.worker),
         ("exit code", &if has_exit_code(job) { job.exit_code.to_string() } else { String::new() }),
     ])
@@ -103,6 +104,7 @@ pub fn needs(needs: Option<&Needs>) -> String {
         number(needs.memory_mib, "MiB memory"),
         number(needs.disk_mib, "MiB disk"),
         (!wall_time.is_empty()).then_some(wall_time),
+        (needs.expected_s > 0).then(|| format!("about {}", text::span_ms(u64::from(needs.expected_s) * 1_000))),
         (!needs.resource_type.is_empty()).then(|| needs.resource_type.clone()),
         (!needs.tags.is_empty()).then(|| format!("tags {}", needs.tags.join(" "))),
     ]

@@ -151,6 +151,7 @@ async fn s3_takes_any_key_and_size_and_keeps_what_is_not_mosos() {
     site.rclone(&s3, &["copy", "in", "@/in"]).await;
     let worker = site.worker();
     assert!(site.error_of(task).await.contains("s3://bucket/in/run1: the object was replaced"));
+    assert_eq!(site.cluster.job(task + 1).await.needs.unwrap().disk_mib, 1, "room for the copy of its input");
     assert_eq!(site.moso(&["retry", &task.to_string()]).await.code, Some(0));
     until("the input is read as it is", async || site.path("new/run1").exists()).await;
     assert_eq!(site.read("new/run1"), "RUN1");

@@ -85,7 +85,7 @@ async fn a_retry_changes_parameters_for_good() {
     let more = json!({"task_id": id, "new_parameters": {"ramCount": 4_000}});
     let early = call(&addresses[0], "retry", more.clone()).await;
     assert!(early["message"].as_str().unwrap().contains("has not ended"), "{early}");
-    for (retry, memory) in [(None, 1_000), (Some(more), 4_000), (Some(json!({"task_id": id})), 4_000)] {
+    for (retry, memory) in [(None, 1_000), (Some(more), 4_000), (Some(json!({"task_id": id})), 6_016)] {
         if let Some(retry) = retry {
             let reply = call(&addresses[1], "retry", retry).await;
             assert_eq!(reply["success"], true, "{reply}");

@@ -245,6 +245,11 @@ impl FileTask {
             array = if self.has_manifest() { files.jobs.count } else { array };
             (self.spec.body_type, self.spec.body) = (body.body_type().into(), body.encode());
             self.spec.needs = self.needs(&files.tags);
+            let copies = self.watch.is_some() || files.jobs.inputs.iter().any(|input| !input.is_path());
+            // What the owner has asked for includes the input.
+            if copies && self.spec.needs.iter().all(|needs| needs.disk_mib == 0) {
+                self.plan.inputs = Some(v1::InputSizes::of(|| files.jobs.copied(0)));
+            }
         }
         for (dataset, site) in &files.transfers {
             self.plan.after.push(client.submit(bringing(&self.spec, dataset, site)).await?.task_id);

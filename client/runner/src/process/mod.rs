@@ -4,6 +4,7 @@ mod exit;
 mod family;
 mod group;
 pub mod guard;
+mod oom;
 pub mod orphans;
 mod rest;
 mod usage;
@@ -83,6 +84,8 @@ pub struct Ended {
     pub left: Option<String>,
     /// One of these may have been writing an output.
     pub is_cut: bool,
+    /// It ended by SIGKILL, and the kernel has killed a process for a lack of memory while it ran.
+    pub lacked_memory: bool,
 }
 
 impl Ended {
@@ -231,6 +234,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
     let (mut cause, mut kill_at, mut memory_peak_kib) = (Cause::Exited, None, 0);
     let mut sample = tokio::time::interval_at(started + SAMPLE_FIRST, SAMPLE);
+    let mut kills_before = None;
     tokio::pin!(stop);
     let (exit_code, signal) = loop {
         let first = group.ended()?;
@@ -243,6 +247,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
             possible = exit.possible(), if first.is_none() => possible?,
             () = rest.next_look(), if first.is_some() => {}
             _ = sample.tick() => {
+                kills_before.get_or_insert_with(oom::kills);
                 let (cpu, memory_kib) = usage::of_tree(group.pid.as_raw(), &rest.others);
                 memory_peak_kib = memory_peak_kib.max(memory_kib);
                 on_usage(cpu, memory_peak_kib);
@@ -275,7 +280,19 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         let _ = tokio::time::timeout(DRAIN, printed.drain()).await;
     }
     let (left, is_cut) = rest.end();
-    Ok(Ended { cause, exit_code, signal, output: printed.tail.take(), cpu, memory_peak_kib, left, is_cut })
+    let is_killed = cause == Cause::Exited && exit_code == 128 + Signal::SIGKILL as i32;
+    let lacked_memory = is_killed && kills_before.flatten().is_some_and(|before| oom::kills() > Some(before));
+    Ok(Ended {
+        cause,
+        exit_code,
+        signal,
+        output: printed.tail.take(),
+        cpu,
+        memory_peak_kib,
+        left,
+        is_cut,
+        lacked_memory,
+    })
 }
 
 /// The pipe with the command's output.

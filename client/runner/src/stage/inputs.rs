@@ -14,6 +14,8 @@ use std::time::{Duration, SystemTime};
 pub const OUTAGE_MAX: Duration = Duration::from_secs(6 * 3_600);
 /// Maximum number of inputs of a job that are copied at a time.
 const COPIES_MAX: usize = 4;
+/// Where the copies are, in the job's own folder.
+pub const COPIES: &str = "in";
 
 #[derive(Default)]
 pub struct Inputs {
@@ -62,7 +64,7 @@ impl Inputs {
     pub async fn fetch(&mut self, own: &Path, site: Option<&str>, patience: &Patience) -> Result<PathBuf> {
         let mut copies = Vec::new();
         for (number, input) in self.files.iter().enumerate().filter(|(_, input)| !input.is_path()) {
-            copies.push((number, input.clone(), create(own.join(format!("in/{number}")))?.join(input.name())));
+            copies.push((number, input.clone(), create(own.join(format!("{COPIES}/{number}")))?.join(input.name())));
         }
         let copy = |(number, input, to): (usize, Input, PathBuf)| async move {
             let found = storage::fetch(&input, &to, site, patience).await?;

@@ -4,6 +4,7 @@
 //! and still holds its lease, moves what it wrote there, each file in one step: none is half written, and no late
 //! attempt replaces one.
 
+mod disk;
 mod inputs;
 mod outputs;
 
@@ -81,6 +82,11 @@ impl<'a> Stage<'a> {
     /// The folders in which the job writes its outputs.
     pub fn output_folders(&self) -> impl Iterator<Item = &Path> {
         self.outputs.iter().filter_map(|output| output.written.parent())
+    }
+
+    /// Awaits the job's process. Also returns the most that it has kept in its own folder, KiB; 0: it has none.
+    pub async fn measure<T>(&self, process: impl Future<Output = T>) -> (T, u64) {
+        disk::peak_during(self.folders.first().map(PathBuf::as_path), process).await
     }
 
     /// Puts the job's seed and events into its environment, and returns them by their placeholders.

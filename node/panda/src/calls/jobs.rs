@@ -75,7 +75,7 @@ fn job((common, spec): (&Common, &Spec)) -> v1::JobSpec {
             disk_mib: spec::count(spec, "maxDiskCount"),
             wall_time_s: spec::count(spec, "maxWalltime"),
             resource_type: kind,
-            tags: Vec::new(),
+            ..v1::Needs::default()
         }),
         depends_on: Vec::new(),
     }

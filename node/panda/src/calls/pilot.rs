@@ -12,13 +12,14 @@ use crate::job::body::{self, Body};
 use crate::job::keys::{self, Leased};
 use crate::job::merge;
 use crate::job::report;
-use crate::job::spec::{BODY_TYPE, Role};
+use crate::job::spec::{self, BODY_TYPE, Role};
 use crate::legacy::LegacyTask;
 use crate::limits::{ACQUIRE_JOBS_MAX, BULK_MAX, LEADER_TIME};
 use crate::node::{Heartbeat, LeaseRequest};
 use crate::service::{Call, PandaService};
+use moso_proto::pilot::resized_type;
 use moso_proto::v1::{JobView, Lease};
-use moso_proto::{Code, JobId, JobState, TaskId};
+use moso_proto::{Code, JobId, JobState, TaskId, level};
 use moso_queue::Fault;
 use moso_queue::codec::cut;
 use moso_queue::command::{JobResult, Outcome};
@@ -155,8 +156,14 @@ impl PandaService {
         let mut spec = body.spec(lease.task_id, lease.index, lease.attempt, &call.base);
         // Scouts may have shown what the job needs, it has lacked memory before, or its owner has changed that.
         if let Some(needs) = lease.needs.filter(|needs| needs.memory_mib > 0) {
+            let told = (spec::count(&spec, "coreCount").max(1), spec::count(&spec, "minRamCount"));
+            let kind = resized_type(&spec::text(&spec, "resource_type"), told, (needs.cores, needs.memory_mib));
+            spec.extend(kind.map(|kind| ("resource_type".to_owned(), Value::from(kind))));
             spec.insert("minRamCount".into(), needs.memory_mib.into());
             spec.insert("coreCount".into(), needs.cores.into());
+        }
+        if let Some(needs) = lease.needs.filter(|needs| needs.disk_mib > 0) {
+            spec.insert("maxDiskCount".into(), needs.disk_mib.into());
         }
         match &body {
             Body::Task(task) if task.role == Role::Build => self.let_upload(lease, task, &mut spec).await?,
@@ -287,7 +294,9 @@ impl PandaService {
         outcome: Outcome,
         args: &Args,
     ) -> Result<String, Fault> {
-        let report = Some(Box::new(report::report(args)));
+        // Older nodes could not read the size.
+        let disk_peak_kib = if self.view().level() >= level::PLACEMENT { report::disk_kib(args) } else { 0 };
+        let report = Some(Box::new(Report { disk_peak_kib, ..report::report(args) }));
         let result = JobResult { seq: id.seq(), attempt, outcome, report, then: None };
         let deadline = Instant::now() + LEADER_TIME;
         loop {

@@ -19,7 +19,7 @@ const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup v
     nEventsPerFile nEventsPerInputFile coreCount ramCount ramUnit ramCountUnit baseRamCount memory workDiskCount \
     workDiskUnit outDiskCount outDiskUnit walltime maxWalltime maxAttempt maxFailure disableAutoRetry noLoopingCheck loopingCheck \
     useSecrets noWaitParent buildSpec mergeOutput mergeSpec nFilesPerMergeJob nMaxFilesPerMergeJob skipScout retryRamMax goal \
-    reuseSecOnDemand";
+    reuseSecOnDemand cpuTime cpuTimeUnit cpuEfficiency baseWalltime";
 
 /// Parameters without effect on the result, and why.
 const IDLE: [(&str, &str); 10] = [
@@ -27,7 +27,7 @@ const IDLE: [(&str, &str); 10] = [
     ("noEmail", "moso sends no e-mail"),
     ("respectSplitRule", "scouts are split like the other jobs"),
     ("messageDriven pushStatusChanges ddmBackEnd noAutoPause", "about PanDA's own daemons"),
-    ("cpuTime cpuTimeUnit cpuEfficiency baseWalltime ioIntensity ioIntensityUnit", "estimates for PanDA's brokerage"),
+    ("ioIntensity ioIntensityUnit", "estimates for PanDA's brokerage"),
     (
         "maxCoreCount retryRamOffset retryRamStep",
         "a job gets the cores that the task asks for, and half as much memory again if it lacked some",
@@ -128,6 +128,7 @@ fn check_units(params: &Params) -> Result<(), Refusal> {
     for (unit, known) in [
         ("ramUnit", &["MB"][..]),
         ("ramCountUnit", &["MB"]),
+        ("cpuTimeUnit", &["HS06sPerEvent", "mHS06sPerEvent"]),
         ("workDiskUnit", &["MB", "kB"]),
         ("outDiskUnit", &["MB", "kB"]),
     ] {

@@ -23,11 +23,12 @@ pub const WRAPPER: &str = "/trf/user/runGen-00-00-02";
 
 /// The rule by which a task is split into jobs, and the number of jobs.
 pub fn split_task(params: &Params) -> Result<(SplitRule, u32), Refusal> {
-    split_with(params, true)
+    split_with(params, true, 0)
 }
 
 /// Like [`split_task`]. `keeps_apart`: no node is so old that it would not know where samples begin.
-pub fn split_with(params: &Params, keeps_apart: bool) -> Result<(SplitRule, u32), Refusal> {
+/// `input_bytes`: the limit for a job whose size the task leaves open; 0: none.
+pub fn split_with(params: &Params, keeps_apart: bool, input_bytes: u64) -> Result<(SplitRule, u32), Refusal> {
     let files = split::chosen(params)?;
     let dataset = primary(params).map(|item| spec::text(item, "dataset"));
     if files.is_empty()
@@ -42,6 +43,7 @@ pub fn split_with(params: &Params, keeps_apart: bool) -> Result<(SplitRule, u32)
         }));
     }
     let mut split_rule = SplitRule::of(params, &files)?;
+    split_rule.limit(params, &files, input_bytes);
     split_rule.keep_apart(params, if keeps_apart { &files } else { &[] }, 0);
     let (count, max) = (split_rule.jobs(&files), moso_queue::limits::ARRAY_JOBS_MAX);
     let Some(count) = u32::try_from(count).ok().filter(|&count| count <= max) else {

@@ -8,6 +8,7 @@ pub mod fields;
 pub mod generate;
 pub mod keys;
 pub mod merge;
+pub mod needs;
 pub mod params;
 pub mod plan;
 pub mod progress;

@@ -2,12 +2,10 @@
 
 use crate::http::args::whole;
 use crate::job::spec;
+use moso_proto::pilot::MEMORY_MIB;
 use moso_proto::pool;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
-
-/// Memory for each core if a task does not say, MiB: PanDA's default.
-const MEMORY_MIB: u32 = 2_000;
 
 pub type Params = Map<String, Value>;
 
@@ -158,12 +156,12 @@ pub fn wall_time_s(params: &Params) -> u32 {
 }
 
 /// Attempts for each job: PanDA counts attempts and failures, and stops at whichever limit comes first.
-pub fn attempts(params: &Params) -> u32 {
+pub fn attempts(params: &Params, default: u32) -> u32 {
     if params.get("disableAutoRetry").is_some_and(|value| *value != false && *value != 0) {
         return 1;
     }
     let given = ["maxAttempt", "maxFailure"].iter().map(|name| spec::count(params, name)).filter(|&count| count > 0);
-    given.min().unwrap_or(3).min(moso_queue::limits::ATTEMPTS_MAX)
+    given.min().unwrap_or(default).min(moso_queue::limits::ATTEMPTS_MAX)
 }
 
 pub fn label(params: &Params) -> String {

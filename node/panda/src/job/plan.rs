@@ -1,26 +1,26 @@
 //! When the jobs of a client's task run, and what follows when one fails: PanDA's defaults for users' tasks.
 
+use crate::job::body::TaskBody;
+use crate::job::needs::{self, Defaults};
 use crate::job::params::{self, Params, positive};
 use crate::job::spec::{self, Role};
+use moso_proto::pilot::error::NO_MEMORY;
 use moso_proto::v1::retry_rule::Then;
 use moso_proto::v1::{MoreMemory, Plan, RetryRule};
 
-/// Number of scouts: the jobs that run first in a larger task.
-const SCOUTS: u32 = 10;
 /// A task is paused once this many of its jobs have ended, and this part of them has failed, in thousandths.
 const PAUSE_AFTER: u32 = 100;
 const PAUSE_PERMILLE: u32 = 900;
-/// For a job that lacked memory: the increase, and the maximum for each core, MiB.
+/// A job that lacked memory gets this percentage of it.
 const MEMORY_PERCENT: u32 = 150;
-const MEMORY_MAX_MIB: u32 = 8_000;
-/// Codes of jobs that lacked memory: the pilot's, and the exit code of a process that the system has killed.
-const NO_MEMORY: [i32; 4] = [1_212, 1_223, 1_235, 137];
+/// The exit code of a process that the system has killed, most often for its memory.
+const KILLED: i32 = 137;
 /// Codes of builds whose command has failed: the pilot's, and exit codes that the pilot mistakes for errors of its own
 /// tools. What does not compile will not compile the next time.
 const NOT_BUILT: [i32; 3] = [1_305, 2, 3];
 
 /// `untried`: the number of the jobs, or 0 if some jobs of the task have finished before.
-pub fn of(params: &Params, role: Role, untried: u32) -> Plan {
+pub fn of(params: &Params, role: Role, untried: u32, defaults: &Defaults) -> Plan {
     let rules = |codes: &[i32], then| {
         codes.iter().map(|code| RetryRule { code: Some(*code), then: Some(then), ..RetryRule::default() }).collect()
     };
@@ -28,18 +28,27 @@ pub fn of(params: &Params, role: Role, untried: u32) -> Plan {
         return Plan { rules: rules(&NOT_BUILT, Then::Stop(true)), ..Plan::default() };
     }
     let fixed = ["ramUnit", "ramCountUnit"].iter().any(|unit| spec::text(params, unit).ends_with("Fixed"));
-    let most_mib = positive(params, "retryRamMax").and_then(|mib| u32::try_from(mib).ok()).unwrap_or(MEMORY_MAX_MIB);
-    let memory = MoreMemory { percent: MEMORY_PERCENT, most_mib: most_mib.saturating_mul(params::cores(params)) };
+    let most_mib = positive(params, "retryRamMax").and_then(|mib| u32::try_from(mib).ok()).unwrap_or(0);
+    // Without a rule of its own, a task with fixed memory would get more by the cluster's.
+    let most_mib = if fixed { defaults.memory_mib(params) } else { most_mib.saturating_mul(params::cores(params)) };
+    let memory = MoreMemory { percent: MEMORY_PERCENT, most_mib };
     let skips = params.get("skipScout").is_some_and(|skip| *skip != false);
-    let scouts = if untried > SCOUTS && !skips { SCOUTS } else { 0 };
-    let codes = if fixed { &[][..] } else { &NO_MEMORY };
+    let scouts = if untried > defaults.scouts && !skips { defaults.scouts } else { 0 };
+    // A pilot negates the code of an error that another attempt may avoid.
+    let codes = [&NO_MEMORY[..], &NO_MEMORY.map(|code| -code), &[KILLED]].concat();
     let goal_permille = if untried > 0 { goal(params) } else { 0 };
-    Plan { scouts, rules: rules(codes, Then::Memory(memory)), goal_permille, ..Plan::default() }
+    Plan { scouts, rules: rules(&codes, Then::Memory(memory)), goal_permille, ..Plan::default() }
 }
 
 /// The plan of the work of a task with steps.
-pub fn of_work(params: &Params, jobs: u32) -> Plan {
-    Plan { pause_permille: PAUSE_PERMILLE, pause_after: PAUSE_AFTER, ..of(params, Role::Work, jobs) }
+pub fn of_work(body: &TaskBody, jobs: u32, defaults: &Defaults) -> Plan {
+    Plan {
+        pause_permille: PAUSE_PERMILLE,
+        pause_after: PAUSE_AFTER,
+        inputs: needs::inputs(body, 0),
+        default_memory: !params::says_memory(&body.params),
+        ..of(&body.params, Role::Work, jobs, defaults)
+    }
 }
 
 /// The share of the jobs that must finish, in thousandths; 0: all. Clients give a percentage.
@@ -56,9 +65,16 @@ mod tests {
 
     #[test]
     fn a_plan_has_pandas_defaults() {
+        let of = |params: &Params, role, untried| of(params, role, untried, &Defaults::default());
         for (params, role, untried, scouts, first) in [
-            (json!({"coreCount": 2}), Role::Work, 11, 10, Then::Memory(MoreMemory { percent: 150, most_mib: 16_000 })),
-            (json!({"skipScout": true}), Role::Work, 11, 0, Then::Memory(MoreMemory { percent: 150, most_mib: 8_000 })),
+            (
+                json!({"coreCount": 2, "retryRamMax": 8_000}),
+                Role::Work,
+                11,
+                10,
+                Then::Memory(MoreMemory { percent: 150, most_mib: 16_000 }),
+            ),
+            (json!({"skipScout": true}), Role::Work, 11, 0, Then::Memory(MoreMemory { percent: 150, most_mib: 0 })),
             (json!({}), Role::Build, 11, 0, Then::Stop(true)),
             (json!({"retryRamMax": 5}), Role::Work, 10, 0, Then::Memory(MoreMemory { percent: 150, most_mib: 5 })),
         ] {
@@ -77,6 +93,7 @@ mod tests {
             );
         }
         let fixed = json!({"ramUnit": "MBPerCoreFixed"});
-        assert_eq!(of(fixed.as_object().unwrap(), Role::Work, 1), Plan::default());
+        let kept = Then::Memory(MoreMemory { percent: 150, most_mib: 2_000 });
+        assert_eq!(of(fixed.as_object().unwrap(), Role::Work, 1).rules[0].then, Some(kept));
     }
 }

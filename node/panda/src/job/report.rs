@@ -5,6 +5,7 @@ use crate::http::time;
 use crate::job::params;
 use crate::job::spec;
 use bytes::Bytes;
+use moso_proto::pilot::error::NO_MEMORY;
 use moso_proto::v1::JobView;
 use moso_queue::codec::cut;
 use moso_queue::job::{Report, Used};
@@ -82,7 +83,17 @@ pub fn report(args: &Args) -> Report {
         memory_peak_kib,
         started_ms: args.get("start_time").and_then(time::read).unwrap_or(0),
         details: details(args),
+        ..Report::default()
     }
+}
+
+/// The disk that the job has used without its input: `workDirSize` of its metrics, and the outputs, which that omits.
+pub fn disk_kib(args: &Args) -> u64 {
+    let metrics = args.loose_text("job_metrics");
+    let work = metrics.split_whitespace().find_map(|entry| entry.strip_prefix("workDirSize=")?.parse::<u64>().ok());
+    let written = files(args, 0);
+    let sizes = outputs(&written).filter_map(|(_, file)| params::positive(file, "fsize"));
+    sizes.fold(work.unwrap_or(0), u64::saturating_add).div_ceil(1_024)
 }
 
 /// The errors whose code is not zero.
@@ -133,11 +144,11 @@ fn write(map: &Map<String, Value>) -> Vec<u8> {
     serde_json::to_vec(map).expect("it was read from JSON")
 }
 
-/// Whether to retry a failed job that has no task: the pilot asks for it with a negative code, or the machine was at
-/// fault.
+/// Whether to retry a failed job that has no task: the pilot asks for it with a negative code, the machine was at
+/// fault, or more memory may help.
 pub fn may_retry(args: &Args) -> bool {
     let code = args.loose("pilot_error_code").unwrap_or(0);
-    code < 0 || matches!(code, 1_200 | 1_201 | 1_213)
+    code < 0 || matches!(code, 1_200 | 1_201 | 1_213) || NO_MEMORY.map(i64::from).contains(&code)
 }
 
 /// The report of outputs in an update of this job, as [`outputs`] reads it.

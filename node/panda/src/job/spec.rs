@@ -5,7 +5,7 @@ use moso_proto::step;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub use moso_proto::pilot::BODY_TYPE;
+pub use moso_proto::pilot::{BODY_TYPE, resource_type};
 
 /// The fields of a job by PanDA's names, without those that are not set. `Files` is the list of its files.
 pub type Spec = Map<String, Value>;
@@ -107,16 +107,6 @@ pub fn label(spec: &Spec) -> String {
         _ if text(spec, "processingType").starts_with("gangarobot") => "gangarobot".to_owned(),
         label if label.is_empty() => "user".to_owned(),
         label => label,
-    }
-}
-
-/// PanDA's resource type for a job with these needs.
-pub fn resource_type(cores: u32, memory_mib: u32) -> &'static str {
-    match (cores > 1, memory_mib / cores.max(1) > 2_000) {
-        (false, false) => "SCORE",
-        (false, true) => "SCORE_HIMEM",
-        (true, false) => "MCORE",
-        (true, true) => "MCORE_HIMEM",
     }
 }
 

@@ -57,7 +57,7 @@ fn events_of(file: &Value) -> Option<u64> {
     }
 }
 
-fn bytes_of(file: &Value) -> Option<u64> {
+pub fn bytes_of(file: &Value) -> Option<u64> {
     file.get("fsize")?.as_u64()
 }
 
@@ -138,6 +138,15 @@ impl SplitRule {
         Ok(SplitRule { files, events_in, bytes, ..SplitRule::default() })
     }
 
+    /// Limits the input that pilots copy for a job, unless the task says how much each job gets.
+    pub fn limit(&mut self, params: &Params, files: &[&Value], bytes: u64) {
+        let is_open =
+            ["nFilesPerJob", "nEventsPerJob", "nGBPerJob"].iter().all(|name| positive(params, name).is_none());
+        if is_open && self.files > 1 && primary(params).is_some() && files.iter().any(|file| bytes_of(file).is_some()) {
+            self.bytes = bytes;
+        }
+    }
+
     /// Lets no job get files of two datasets, unless the task allows that, and gives each file that no site has a job of
     /// its own. The files before `from` have their jobs already.
     pub fn keep_apart(&mut self, params: &Params, files: &[&Value], from: usize) {
@@ -199,6 +208,28 @@ impl SplitRule {
             self.rule().jobs(self.sizes(part)).map(move |job| at + job.files.start..at + job.files.end)
         });
         jobs.take(jobs_max).collect()
+    }
+
+    /// The files and the number of events of each job, in order.
+    pub fn job_inputs<'a>(&self, files: &'a [&'a Value]) -> impl Iterator<Item = JobInput<'a>> {
+        self.parts(files).flat_map(move |(at, part)| {
+            self.rule().jobs(self.sizes(part)).map(move |Portion { files: own, skip, first, events, .. }| JobInput {
+                at: at + own.start,
+                files: part.get(own).unwrap_or_default(),
+                skip,
+                first,
+                events,
+            })
+        })
+    }
+
+    /// The most events of a job. 0: unknown.
+    pub fn events_max(&self, files: &[&Value]) -> u64 {
+        match self.files {
+            0 => self.sizes(files).map(|(_, events)| events.min(self.events)).max(),
+            _ => self.job_inputs(files).map(|job| job.events).max(),
+        }
+        .unwrap_or(0)
     }
 
     /// What the job at `position` works on. Empty for a position beyond the last job.

@@ -2,8 +2,8 @@
 
 use crate::http::reply::Done;
 use crate::job::body::{Body, TaskBody};
-use crate::job::generate;
 use crate::job::merge;
+use crate::job::needs::{self, Defaults};
 use crate::job::params::{self, Params, is_set};
 use crate::job::spec::{self, BODY_TYPE, Role};
 use moso_proto::object::LIMIT;
@@ -31,19 +31,6 @@ pub fn example(work: &TaskBody, role: Role) -> TaskBody {
     TaskBody { inputs: body.follows.then(|| vec!["input".into()]), ..body }
 }
 
-/// What each job of a step needs.
-pub fn needs(body: &TaskBody) -> v1::Needs {
-    let (cores, memory_mib) = (params::cores(&body.params), params::memory_mib(&body.params));
-    v1::Needs {
-        cores,
-        memory_mib,
-        disk_mib: generate::disk_mib(body),
-        wall_time_s: params::wall_time_s(&body.params),
-        resource_type: spec::resource_type(cores, memory_mib).into(),
-        ..v1::Needs::default()
-    }
-}
-
 /// The encoded body. `short`: what stands for its parameters, if they are kept apart.
 pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
     let TaskBody { user, site, positions, split_rule, .. } = body;
@@ -55,9 +42,10 @@ pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
 pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1::Plan) -> v1::TaskSpec {
     let params = &body.params;
     let (label, group) = (spec::label(params), spec::text(params, "workingGroup"));
-    let mut needs = needs(body);
-    // Jobs whose owner does not say how much they need ask for what the scouts needed.
-    if plan.scouts > 0 && !params::says_memory(params) {
+    let defaults = Defaults::of(view);
+    let mut needs = needs::of(body, &defaults);
+    // With older nodes, scouts teach only a task that names no memory.
+    if plan.scouts > 0 && !plan.default_memory && !params::says_memory(params) {
         needs.memory_mib = 0;
     }
     let limit = format!("{LIMIT}{}", spec::text(params, "framework"));
@@ -72,7 +60,10 @@ pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1:
         group,
         priority: params::priority(params),
         needs: Some(needs),
-        retry: Some(v1::RetryPolicy { max_attempts: params::attempts(params), ..v1::RetryPolicy::default() }),
+        retry: Some(v1::RetryPolicy {
+            max_attempts: params::attempts(params, defaults.attempts),
+            ..v1::RetryPolicy::default()
+        }),
         body_type: BODY_TYPE.into(),
         body: encode(body, short),
         label,

@@ -6,6 +6,7 @@ use crate::http::reply::{Refusal, Reply};
 use crate::job::body::TaskBody;
 use crate::job::build;
 use crate::job::check::check_placeholders;
+use crate::job::needs::Defaults;
 use crate::job::params::{self, Params, queue_of};
 use crate::job::plan;
 use crate::job::spec::{self, Role};
@@ -76,7 +77,8 @@ async fn start(
         let jobs = task.size(params, &part);
         let plan = match service.view().level() >= level::PLANS || !after.is_empty() {
             true => {
-                v1::Plan { after, after_any, ..plan::of(params, part.role, if jobs == task.jobs { jobs } else { 0 }) }
+                let untried = if jobs == task.jobs { jobs } else { 0 };
+                v1::Plan { after, after_any, ..plan::of(params, part.role, untried, &Defaults::of(&service.view())) }
             }
             false => v1::Plan::default(),
         };

@@ -3,6 +3,7 @@
 use super::Submit;
 use crate::class::ClassKey;
 use crate::notice::Notices;
+use crate::plan::InputSizes;
 use crate::workflow::{Outputs, Role, Workflow};
 use bytes::Bytes;
 use moso_proto::TaskState;
@@ -55,6 +56,8 @@ pub struct Amend {
     pub ends_watch: bool,
     /// A follower reads what its parent writes after its end. Unlike a retry, this forgives nothing.
     pub follows_on: bool,
+    /// Of the jobs that an extension adds.
+    pub inputs: Option<InputSizes>,
 }
 
 /// Empty texts and zeros change nothing.
@@ -72,6 +75,7 @@ pub struct StepChange {
     pub memory_mib: u32,
     pub disk_mib: u32,
     pub wall_time_s: u32,
+    pub expected_s: u32,
     pub resource_type: Box<str>,
     /// A build step whose jobs have all finished gets another one.
     pub again: bool,
@@ -87,13 +91,14 @@ impl StepChange {
     /// Sets share, group, label and needs.
     pub(crate) fn apply(&self, key: &mut ClassKey) {
         key.share = self.share.unwrap_or(key.share);
+        let or = |new: u32, old: u32| if new > 0 { new } else { old };
+        key.resize(or(self.cores, key.cores), or(self.memory_mib, key.memory_mib));
         for (old, new) in [
-            (&mut key.cores, self.cores),
-            (&mut key.memory_mib, self.memory_mib),
+            (&mut key.expected_s, self.expected_s),
             (&mut key.disk_mib, self.disk_mib),
             (&mut key.wall_time_s, self.wall_time_s),
         ] {
-            *old = if new > 0 { new } else { *old };
+            *old = or(new, *old);
         }
         if let Some(group) = &self.group {
             key.group = (**group).into();

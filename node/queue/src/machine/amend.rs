@@ -46,6 +46,7 @@ impl Machine {
 
     /// `seq`: the number of a plain task, or of any step of a workflow.
     pub(super) fn amend(&mut self, seq: u64, amend: Amend, actor: &str, effects: &mut Effects) {
+        amend.inputs.iter().for_each(|inputs| self.add_inputs(seq, inputs, effects));
         for change in &amend.steps {
             let step = match self.workflow_of(seq) {
                 Some(workflow) => workflow.step(change.role()),
@@ -91,6 +92,7 @@ impl Machine {
         if step.array && !change.body.is_empty() {
             self.replace_body(seq, change.body.clone(), effects);
         }
+        self.keep_needs(seq, change);
         // A retry of many jobs takes many commands, each with this change. Only the first must look at every job.
         let jobs = |machine: &Machine| machine.jobs_of(seq).map(|job| job.seq).collect::<Vec<u64>>();
         self.reclass_task(seq, |key| change.apply(key), effects);

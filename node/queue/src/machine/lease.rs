@@ -176,7 +176,8 @@ impl Machine {
             _ if given_back => key.avoid,
             _ => 0,
         };
-        if job.home == 0 && avoid == key.avoid && !matches!(then, Some(Then::Memory { .. })) {
+        let more = self.more_for(job, then, report);
+        if job.home == 0 && avoid == key.avoid && more.is_none() {
             return;
         }
         let next = |key: &mut ClassKey| {
@@ -184,8 +185,7 @@ impl Machine {
             if job.home != 0 {
                 key.queue = job.home;
             }
-            key.memory_mib =
-                then.map_or(key.memory_mib, |then| then.memory_mib(key.memory_mib, report.memory_peak_kib));
+            more.iter().for_each(|more| more(key));
         };
         if self.reclass(job.seq, next, effects) {
             self.jobs.edit(job.seq).expect("the caller holds a live job").home = 0;

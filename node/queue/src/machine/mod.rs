@@ -14,6 +14,7 @@ mod counters;
 mod extend;
 mod lease;
 mod load;
+mod needs;
 mod notices;
 mod plan;
 mod reclass;
@@ -376,7 +377,10 @@ impl Machine {
         if let Some(plan) = task.plan.as_mut().filter(|plan| matches!(plan.stage, Stage::After | Stage::Scouts)) {
             effects.scouted.push(task.seq);
             if state == JobState::Finished && job.seq - task.seq <= u64::from(plan.scouts) {
-                plan.samples.push(Sample::of(&job, &report, self.now_ms));
+                let (sample, usual) = (Sample::of(&job, &report, self.now_ms), &self.classes.get(task.class).key);
+                let is_scaled = self.level >= moso_proto::level::PLACEMENT;
+                let sample = if is_scaled { sample.scaled(plan, usual, &key) } else { sample };
+                plan.samples.push(sample);
             }
         }
         match state {

@@ -23,7 +23,10 @@ impl Machine {
             }
             Step::Go { memory_mib, verdict } => {
                 plan.verdict = verdict;
-                self.ask_for(task_seq, memory_mib, effects);
+                match self.level >= level::PLACEMENT {
+                    true => self.learn(task_seq, memory_mib, effects),
+                    false => self.ask_for(task_seq, memory_mib, effects),
+                }
                 self.open(task_seq, effects);
             }
             Step::Stop { verdict } => {
@@ -162,7 +165,7 @@ impl Machine {
         }
     }
 
-    /// Sets the memory of the task's waiting jobs, except where their owner has specified it.
+    /// Below feature level 8: sets the memory of the task's waiting jobs, except where their owner has specified it.
     fn ask_for(&mut self, task_seq: u64, memory_mib: u32, effects: &mut Effects) {
         if memory_mib == 0 {
             return;

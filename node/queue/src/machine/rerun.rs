@@ -16,6 +16,7 @@ use moso_proto::{Code, JobState, level};
 impl Machine {
     pub(super) fn rerun(&mut self, rerun: Rerun, effects: &mut Effects) -> Reply {
         let Rerun { round, task, ended, mut jobs, attempts, actor, amend } = rerun;
+        self.more_for_rerun(task, ended.as_ref().map(|ended| &ended.0), &mut jobs);
         for (job, _) in &mut jobs {
             job.go_home();
             amend.iter().for_each(|amend| amend.apply_to(job));

@@ -139,6 +139,7 @@ impl Machine {
         let jobs = submit.count();
         let room = if submit.array > 0 && self.level >= level::GROWTH { room(self.next_seq, jobs) } else { 0 };
         let seq = self.add_submitted(&submit, deps, room, effects);
+        submit.plan.iter().flat_map(|plan| &plan.inputs).for_each(|inputs| self.add_inputs(seq, inputs, effects));
         if submit.plan.as_ref().is_some_and(|plan| plan.after.is_empty()) {
             self.open(seq, effects);
         }

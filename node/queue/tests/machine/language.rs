@@ -7,7 +7,7 @@ use crate::scripts::START_MS;
 use moso_proto::JobState;
 use moso_queue::command::{self, Action, JobResult, Outcome, Submit, SubmitJob, Target};
 use moso_queue::job::Report;
-use moso_queue::plan::{Pause, Plan, Rule, Step, Then};
+use moso_queue::plan::{InputSizes, Pause, Plan, Rule, Step, Then};
 use moso_queue::task::RetryPolicy;
 use moso_queue::{ClassKey, Machine};
 use std::collections::BTreeMap;
@@ -75,7 +75,7 @@ pub enum Command {
     },
     /// submit jobs=3 depends="1<0,2<1" (job 1 waits for job 0, ...); submit array=10 attempts=5 scouts=2 after=7,8
     /// on=137:200 (after exit code 137, twice the memory) on=2:stop on=3:free on=4:elsewhere goal=950 pause=300
-    /// pause_after=10
+    /// pause_after=10 memory=2000 default_memory=true disk=100 expected=60 type=SCORE input=5000 larger=3:9000
     Submit(#[arg(key, many, optional)] BTreeMap<String, String>),
     /// lease 2 3 session=7 ttl=60s worker=w7
     Lease {
@@ -114,6 +114,11 @@ pub enum Command {
         then: Option<String>,
         #[arg(key, optional)]
         memory: u64,
+        #[arg(key, optional)]
+        disk: u64,
+        /// The pilot's error code.
+        #[arg(key, optional)]
+        pilot: Option<i32>,
         #[arg(key, optional)]
         error: Option<String>,
     },
@@ -315,7 +320,7 @@ impl Command {
     }
 
     fn results(&self, machine: &Machine) -> Result<command::Command, Box<dyn Error>> {
-        let Command::Result { outcome, jobs, attempt, session, exit, then, error, memory } = self else {
+        let Command::Result { outcome, jobs, attempt, session, exit, then, error, memory, disk, pilot } = self else {
             unreachable!()
         };
         let outcome = match outcome.as_str() {
@@ -327,10 +332,12 @@ impl Command {
             other => return Err(format!("no outcome {other}").into()),
         };
         let held_by = jobs.first().and_then(|&seq| machine.job(seq)).map_or(7, |job| job.session);
+        let of_pilot = pilot.map(|code| ("pilot".into(), code, "".into()));
         let report = Report {
             exit_code: *exit,
-            errors: error.iter().map(|text| ("exe".into(), *exit, text.as_str().into())).collect(),
+            errors: error.iter().map(|text| ("exe".into(), *exit, text.as_str().into())).chain(of_pilot).collect(),
             memory_peak_kib: memory * 1024,
+            disk_peak_kib: disk * 1024,
             ..Report::default()
         };
         let report = (report != Report::default()).then(|| Box::new(report));
@@ -385,7 +392,13 @@ fn plan(fields: &mut Fields) -> Result<Option<Box<Plan>>, Box<dyn Error>> {
         fields.take("after", List::default())?.0.iter().map(|id| id.parse()).collect::<Result<Vec<u64>, _>>()?;
     let pause = Pause { permille: fields.take("pause", 0)?, after: fields.take("pause_after", 0)?, ..Pause::default() };
     let (scouts, goal) = (fields.take("scouts", 0)?, fields.take("goal", 0)?);
-    let plan = Plan { after, scouts, rules, goal, pause, ..Plan::default() };
+    let mut inputs = fields.maybe("input")?.map(|usual_mib| InputSizes { usual_mib, larger: Vec::new() });
+    for job in fields.take("larger", List::default())?.0 {
+        let (position, mib) = job.split_once(':').ok_or("larger=position:MiB,...")?;
+        inputs.get_or_insert_default().larger.push((position.parse()?, mib.parse()?));
+    }
+    let default_memory = fields.take("default_memory", false)?;
+    let plan = Plan { after, scouts, rules, goal, pause, inputs, default_memory, ..Plan::default() };
     Ok((plan != Plan::default()).then(|| Box::new(plan)))
 }
 
@@ -400,6 +413,10 @@ pub fn submit(mut fields: Fields, now_ms: u64, number: u64) -> Result<Submit, Bo
             owner: fields.take("owner", "ann".to_owned())?.into(),
             label: fields.take("label", "managed".to_owned())?.into(),
             cores: 1,
+            memory_mib: fields.take("memory", 0)?,
+            disk_mib: fields.take("disk", 0)?,
+            expected_s: fields.take("expected", 0)?,
+            resource_type: fields.take("type", String::new())?.into(),
             ..ClassKey::default()
         },
         priority: fields.take("priority", 0)?,

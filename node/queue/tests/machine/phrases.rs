@@ -49,7 +49,7 @@ impl Fields {
         Ok(self.take(name, List::default())?.0.into_iter().map(Into::into).collect())
     }
 
-    fn maybe<T: std::str::FromStr<Err: Error + 'static>>(&mut self, name: &str) -> Built<Option<T>> {
+    pub fn maybe<T: std::str::FromStr<Err: Error + 'static>>(&mut self, name: &str) -> Built<Option<T>> {
         Ok(self.0.remove(name).map(|text| text.parse()).transpose()?)
     }
 }
@@ -159,6 +159,7 @@ fn amend(fields: &mut Fields) -> Built<Amend> {
         queue: fields.take("queue", 0)?,
         priority: fields.maybe("priority")?,
         memory_mib: fields.take("memory", 0)?,
+        disk_mib: fields.take("disk", 0)?,
         again: fields.take("again", false)?,
         ..StepChange::default()
     };

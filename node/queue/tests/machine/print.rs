@@ -116,7 +116,10 @@ fn class_line(machine: &Machine, id: ClassId) -> String {
         None => format!("class {}: gone", id.0),
         Some(class) => {
             let key = &class.key;
-            let memory = if key.memory_mib > 0 { format!(" memory {}", key.memory_mib) } else { String::new() };
+            let needs = [("memory", key.memory_mib), ("disk", key.disk_mib), ("expected", key.expected_s)];
+            let needs = needs.iter().filter(|(_, value)| *value > 0).map(|(name, value)| format!(" {name} {value}"));
+            let kind = (!key.resource_type.is_empty()).then(|| format!(" {}", key.resource_type));
+            let memory: String = needs.chain(kind).collect();
             let (queue, owner, label, cores) = (key.queue, &key.owner, &key.label, key.cores);
             let avoid = if key.avoid > 0 { format!(", next not at {}", key.avoid) } else { String::new() };
             format!("class {}: queue {queue} owner {owner} label {label} cores {cores}{memory}{avoid}", id.0)

@@ -13,7 +13,7 @@ use moso_queue::command::{
 };
 use moso_queue::job::{EndedJob, Job, Report};
 use moso_queue::machine::Machine;
-use moso_queue::plan::{Pause, Plan, Rule, Step, Then};
+use moso_queue::plan::{InputSizes, Pause, Plan, Rule, Step, Then};
 use moso_queue::task::{EndedTask, RetryPolicy};
 use proptest::collection::vec;
 use proptest::option;
@@ -222,11 +222,14 @@ fn then() -> impl Strategy<Value = Then> {
 
 fn plan() -> impl Strategy<Value = Plan> {
     let rule = (option::of(-2..2i32), text(), then()).prop_map(|(code, text, then)| Rule { code, text, then });
+    let inputs =
+        (0..3u32, vec((0..6u32, 0..9u32), 0..3)).prop_map(|(usual_mib, larger)| InputSizes { usual_mib, larger });
+    let sizes = (option::of(inputs), any::<bool>());
     let parts = || prop::sample::select(vec![0, 0, 300, 700]);
-    (vec(1..3u64, 0..2), any::<bool>(), 0..4u32, vec(rule, 0..2), (parts(), parts(), 0..4u32)).prop_map(
-        |(after, after_any, scouts, rules, (goal, permille, count))| {
+    (vec(1..3u64, 0..2), any::<bool>(), 0..4u32, vec(rule, 0..2), (parts(), parts(), 0..4u32), sizes).prop_map(
+        |(after, after_any, scouts, rules, (goal, permille, count), (inputs, default_memory))| {
             let pause = Pause { permille, after: count, before: (0, 0) };
-            Plan { after, after_any, scouts, rules, goal, pause, ..Plan::default() }
+            Plan { after, after_any, scouts, rules, goal, pause, inputs, default_memory, ..Plan::default() }
         },
     )
 }
@@ -253,7 +256,14 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
 fn report() -> impl Strategy<Value = Option<Box<Report>>> {
     let report = (any::<i32>(), vec((text(), any::<i32>(), text()), 0..2), vec(any::<u8>(), 0..5), any::<u64>());
     option::of(report.prop_map(|(exit_code, errors, output, cpu_ms)| {
-        Box::new(Report { exit_code, errors, output: output.into(), cpu_ms, ..Report::default() })
+        Box::new(Report {
+            exit_code,
+            errors,
+            output: output.into(),
+            cpu_ms,
+            disk_peak_kib: cpu_ms % 3,
+            ..Report::default()
+        })
     }))
 }
 

@@ -7,7 +7,7 @@ use moso_queue::limits::{
     ARRAY_JOBS_MAX, ATTEMPTS_MAX, CORES_MAX, NAME_BYTES_MAX, PARENTS_MAX, PRIORITY_MAX, SUBMISSION_BYTES_MAX,
     SUBMISSION_EDGES_MAX, SUBMISSION_JOBS_MAX, TAGS_MAX, WALL_TIME_S_MAX,
 };
-use moso_queue::plan::{AFTER_MAX, PAUSE_AFTER, Pause, Plan, RULES_MAX, Rule, SCOUTS_MAX, Then};
+use moso_queue::plan::{AFTER_MAX, InputSizes, PAUSE_AFTER, Pause, Plan, RULES_MAX, Rule, SCOUTS_MAX, Then};
 use moso_queue::task::RetryPolicy;
 use moso_queue::{ClassKey, Fault};
 use std::sync::Arc;
@@ -42,6 +42,9 @@ pub fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
     if needs.wall_time_s > WALL_TIME_S_MAX {
         return Err(invalid(format!("wall_time_s {} is above {WALL_TIME_S_MAX} s", needs.wall_time_s)));
     }
+    if needs.expected_s > WALL_TIME_S_MAX {
+        return Err(invalid(format!("expected_s {} is above {WALL_TIME_S_MAX} s", needs.expected_s)));
+    }
     if needs.tags.len() > TAGS_MAX {
         return Err(too_large(format!("{} tags are given, at most {TAGS_MAX} are allowed", needs.tags.len())));
     }
@@ -54,6 +57,7 @@ pub fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
         memory_mib: needs.memory_mib,
         disk_mib: needs.disk_mib,
         wall_time_s: needs.wall_time_s,
+        expected_s: needs.expected_s,
         resource_type: name("resource_type", &needs.resource_type)?.into(),
         tags,
         ..base.clone()
@@ -151,7 +155,8 @@ pub fn submit(request: v1::SubmitRequest, queue: u32, share: u32, body_bytes_max
 
 /// Checks and converts a plan. `None`: the plan has no conditions.
 pub fn plan(plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
-    let v1::Plan { mut after, after_any, scouts, rules, goal_permille: goal, pause_permille, pause_after } = plan;
+    let v1::Plan { mut after, after_any, scouts, rules, goal_permille: goal, pause_permille, pause_after, .. } = plan;
+    let (inputs, default_memory) = (plan.inputs.map(input_sizes).transpose()?, plan.default_memory);
     after.sort_unstable();
     after.dedup();
     for (field, count, max) in [
@@ -174,9 +179,26 @@ pub fn plan(plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
         0 => Pause::default(),
         permille => Pause { permille, after: after_jobs, ..Pause::default() },
     };
-    let plan = Plan { after, after_any, scouts, rules, goal, pause, ..Plan::default() };
+    let plan = Plan { after, after_any, scouts, rules, goal, pause, inputs, default_memory, ..Plan::default() };
     let idle = Plan { after_any, ..Plan::default() };
     Ok((plan != idle).then(|| Box::new(plan)))
+}
+
+pub fn input_sizes(sizes: v1::InputSizes) -> Result<InputSizes, Fault> {
+    let (jobs, count, max) = (sizes.jobs.len(), sizes.mib.len(), v1::InputSizes::JOBS_MAX);
+    if jobs != count || jobs > max {
+        return Err(invalid(format!(
+            "inputs lists {jobs} jobs and {count} sizes: give a size for each of at most {max}"
+        )));
+    }
+    Ok(InputSizes { usual_mib: sizes.usual_mib, larger: sizes.jobs.into_iter().zip(sizes.mib).collect() })
+}
+
+/// Leaves out the estimates that older nodes could not read, as these nodes do with a request themselves.
+pub fn without_estimates(request: &mut v1::SubmitRequest, plan: &mut v1::Plan) {
+    (plan.inputs, plan.default_memory) = (None, false);
+    let of_jobs = request.jobs.iter_mut().flat_map(|job| &mut job.needs);
+    request.task.iter_mut().flat_map(|task| &mut task.needs).chain(of_jobs).for_each(|needs| needs.expected_s = 0);
 }
 
 fn rule(rule: v1::RetryRule) -> Result<Rule, Fault> {

@@ -136,6 +136,7 @@ pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
         output: result.output,
         cpu_ms: result.cpu_ms,
         memory_peak_kib: result.memory_peak_kib,
+        disk_peak_kib: result.disk_peak_kib,
         started_ms: result.started_ms,
         details: result.details,
     };

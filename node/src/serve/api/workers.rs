@@ -402,7 +402,10 @@ impl Session {
         }
         let mut ack = v1::ResultAck::default();
         let mut valid: Vec<(u16, JobResult)> = Vec::with_capacity(results.len());
-        for result in results {
+        let keeps_disk = self.api.router.node_state.meta.load().level() >= moso_proto::level::PLACEMENT;
+        for mut result in results {
+            // Older nodes could not read it.
+            result.disk_peak_kib *= u64::from(keeps_disk);
             let id = JobId(result.job_id);
             match (id.shard().filter(|s| usize::from(s.0) <= self.api.router.node_state.shards.len()), read(result)) {
                 (Some(shard), Ok(result)) => valid.push((shard.0, result)),

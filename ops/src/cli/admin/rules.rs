@@ -130,6 +130,6 @@ mod tests {
         let job = JobView { queue: "CERN".into(), errors: vec![error], ..JobView::default() };
         let rules = types::Rules::default();
         assert_eq!(rules.judge(&failure(&job)), (Some(FaultThen::Free), vec![0]));
-        assert!(table(&rules).contains("only counted: 150 % of the memory"));
+        assert!(table(&rules).contains("150 % of the memory"));
     }
 }

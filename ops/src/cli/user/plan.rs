@@ -49,6 +49,7 @@ impl PlanArgs {
             goal_permille: self.goal.unwrap_or(0),
             pause_permille: self.pause_on.unwrap_or(0),
             pause_after: self.pause_after.unwrap_or(0),
+            ..Plan::default()
         })
     }
 }

@@ -67,7 +67,7 @@ pub struct Submit {
     /// Memory of each job, such as 2G or 500M.
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
     memory: u32,
-    /// Scratch space of each job, such as 20G.
+    /// Scratch space of each job, such as 20G. Default: the size of the input that is copied for it.
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
     disk: u32,
     /// Maximum run time of each job, such as 2h.
@@ -201,6 +201,7 @@ impl Submit {
                 wall_time_s: self.wall_time.unwrap_or(0),
                 resource_type: self.resource_type,
                 tags: self.tags.into_iter().chain(self.uses.iter().map(|name| format!("{LIMIT}{name}"))).collect(),
+                ..Needs::default()
             }),
             retry: (retry != RetryPolicy::default()).then_some(retry),
             not_before_ms: self.not_before.unwrap_or(0),

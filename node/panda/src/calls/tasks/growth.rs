@@ -6,6 +6,7 @@ use crate::calls::tasks::steered;
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
 use crate::job::generate;
+use crate::job::needs;
 use crate::job::params::{self, Params, primary};
 use crate::job::secondary::Stream;
 use crate::job::split;
@@ -94,10 +95,18 @@ pub async fn add_files(
         stream.check(&body.params, jobs - 1, &rule.job_input(&files, jobs - 1))?;
     }
     body.split_rule = Some(rule);
+    let inputs = needs::inputs(&body, task.jobs);
     let v1::AmendRequest { steps, files, .. } = changes(service, task, &old, body, true).await?;
     let (submission_id, jobs) = (service.submission_id().to_vec().into(), jobs.saturating_sub(task.jobs));
-    let request =
-        v1::ExtendRequest { submission_id, task_id: task.id, jobs, from: task.jobs, files, ..Default::default() };
+    let request = v1::ExtendRequest {
+        submission_id,
+        task_id: task.id,
+        jobs,
+        from: task.jobs,
+        files,
+        inputs,
+        ..Default::default()
+    };
     service.node.extend(&call.caller, request, steps).await?;
     Ok(added)
 }

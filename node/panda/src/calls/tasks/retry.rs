@@ -5,6 +5,7 @@ use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
 use crate::job::check::{self, check_placeholders};
 use crate::job::merge;
+use crate::job::needs::{self, Defaults};
 use crate::job::params::{self, Params, queue_of};
 use crate::job::spec::{self, Role};
 use crate::job::steps;
@@ -135,7 +136,9 @@ pub async fn changes(
     let queue = Some(queue_of(params)).filter(|queue| *queue != queue_of(&old.params));
     let priority = Some(params::priority(params)).filter(|priority| *priority != params::priority(&old.params));
     let (short, is_built) = (service.shorten(params, &task.user).await?, service.has_library(task.id, params).await?);
-    (request.files, request.attempts) = (service.files_of_task(params, &short).await?, params::attempts(params));
+    let defaults = Defaults::of(&service.view());
+    request.files = service.files_of_task(params, &short).await?;
+    request.attempts = params::attempts(params, defaults.attempts);
     new.site = queue.clone().unwrap_or(new.site);
     for role in steps::roles(&new.params) {
         check_placeholders(&steps::example(&new, role))?;
@@ -154,8 +157,7 @@ pub async fn changes(
             body: steps::encode(&body, role.is_work().then_some(&short)),
             queue: queue.clone().unwrap_or_default(),
             priority,
-            // Otherwise what the scouts and earlier attempts have shown still holds.
-            needs: Some(steps::needs(&body)).filter(|needs| *needs != steps::needs(&before)),
+            needs: needs::changed(&before, &body, &defaults),
             again: role == Role::Build && !is_built && will_run,
         });
     }

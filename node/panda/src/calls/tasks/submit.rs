@@ -6,6 +6,7 @@ use crate::job::body::TaskBody;
 use crate::job::check::{self, check_placeholders};
 use crate::job::generate;
 use crate::job::merge;
+use crate::job::needs::{self, Defaults};
 use crate::job::params::{self, Params, queue_of};
 use crate::job::plan;
 use crate::job::progress::Progress;
@@ -109,14 +110,16 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
         catalogue.check_storages(&params).await?;
         catalogue.make_containers(&params).await?;
     }
+    let defaults = Defaults::of(&service.view());
     let (split_rule, jobs) = match follows {
         true => (SplitRule::by_files(&params), 0),
-        false => generate::split_with(&params, service.node.has_steps().await)?,
+        false => generate::split_with(&params, service.node.has_steps().await, defaults.input_bytes)?,
     };
     let host = |url: &str| url.split("://").nth(1).unwrap_or_default().trim_end_matches('/').to_owned();
     let here = host(&spec::text(&params, "sourceURL")) == host(&call.base);
     let (user, split_rule) = (user.to_owned(), Some(split_rule));
     let body = TaskBody { params, user, site, here, split_rule, follows, ..TaskBody::default() };
+    notes.extend(needs::note(&body, &defaults));
     let waits = body.params.get("noWaitParent").is_none_or(|value| *value != true);
     let after = parent.iter().filter(|_| waits).flat_map(ClientTask::selected).collect();
     Ok(Prepared { body, jobs, parent: parent.map(|parent| parent.id), after, notes })
@@ -131,14 +134,15 @@ async fn submit_new(
     let (Prepared { body, jobs, .. }, params) = (&task, &task.body.params);
     steps::roles(params).try_for_each(|role| check_placeholders(&steps::example(body, role)))?;
     let (short, view) = (service.shorten(params, &body.user).await?, service.view());
+    let defaults = Defaults::of(&view);
     let step = |role: Role| {
-        let plan = plan::of(params, role, 0);
+        let plan = plan::of(params, role, 0, &defaults);
         let v1::TaskSpec { body, needs, retry, label, .. } =
             steps::spec(&view, &body.clone().of_step(role), None, &plan);
         let step = v1::StepSpec { body, needs, retry, label, rules: plan.rules, ..v1::StepSpec::default() };
         steps::roles(params).any(|has| has == role).then_some(step)
     };
-    let plan = v1::Plan { after: task.after.clone(), after_any: true, ..plan::of_work(params, *jobs) };
+    let plan = v1::Plan { after: task.after.clone(), after_any: true, ..plan::of_work(body, *jobs, &defaults) };
     let (submission_id, spec) =
         (service.submission_id().to_vec().into(), steps::spec(&view, body, Some(&short), &plan));
     let jobs_per_job = body.split_rule.as_ref().map_or(1, SplitRule::files_per_job);

@@ -102,7 +102,7 @@ fn needs_are_those_of_panda() {
         (json!({"maxAttempt": 10, "disableAutoRetry": 1}), (2_000, 0, 0, 1)),
     ] {
         let task = params(task);
-        let found = (memory_mib(&task), disk_mib(&body(&task).0), wall_time_s(&task), attempts(&task));
+        let found = (memory_mib(&task), disk_mib(&body(&task).0), wall_time_s(&task), attempts(&task, 3));
         assert_eq!(found, expected, "{task:?}");
     }
 }

@@ -155,6 +155,7 @@ impl Machine {
         if let Some(plan) = task.plan.as_mut().filter(|_| blocked) {
             plan.stage = Stage::Blocked;
         }
+        step.plan.iter().flat_map(|plan| &plan.inputs).for_each(|inputs| self.add_inputs(seq, inputs, effects));
         if opens {
             self.open(seq, effects);
         }

@@ -140,6 +140,7 @@ impl JobsApi {
             memory_mib: checked.memory_mib,
             disk_mib: checked.disk_mib,
             wall_time_s: checked.wall_time_s,
+            expected_s: checked.expected_s,
             resource_type: (*checked.resource_type).into(),
             again,
             group: group.map(|group| check::name("group", &group).map(Into::into)).transpose()?,

@@ -76,6 +76,8 @@ impl JobsApi {
         self.check_shard_capacity(ShardId(shard), &meta)?;
         let files = self.new_files(who, &view, ShardId(shard), files, of_panda.is_some()).await?;
         let mut amend = Amend { files, replaces: replaced(&view, &replaces), by_watch, ..Amend::default() };
+        amend.inputs =
+            request.inputs.filter(|_| meta.level() >= level::PLACEMENT).map(check::input_sizes).transpose()?;
         for change in of_panda.unwrap_or_default() {
             amend.steps.push(self.step_change(who, &view, change).await?);
         }

@@ -57,8 +57,14 @@ impl JobsApi {
         &self,
         who: &Principal,
         mut request: v1::SubmitRequest,
-        plan: v1::Plan,
+        mut plan: v1::Plan,
     ) -> Result<(Submit, (OwnedSemaphorePermit, Held)), Fault> {
+        if plan.inputs.is_some() && !request.jobs.is_empty() {
+            return Err(invalid("only an array has sizes of inputs: add them to the disk of each job instead"));
+        }
+        if self.meta().level() < level::PLACEMENT {
+            check::without_estimates(&mut request, &mut plan);
+        }
         let plan = self.plan(plan).await?;
         let jobs = request.array.max(u32::try_from(request.jobs.len()).unwrap_or(u32::MAX));
         self.own(who, &mut request, jobs)?;

@@ -1,0 +1,187 @@
+//! What the jobs of a client's task need: from its parameters, its input, and the cluster's defaults.
+
+use crate::job::body::TaskBody;
+use crate::job::generate;
+use crate::job::params::{self, Params, name_of, primary};
+use crate::job::secondary::Stream;
+use crate::job::spec;
+use crate::job::split::{self, JobInput, bytes_of};
+use moso_proto::v1::{InputSizes, Needs};
+use moso_proto::{pilot, setting};
+use moso_queue::limits::WALL_TIME_S_MAX;
+use moso_queue::meta::MetaView;
+use serde_json::Value;
+
+/// Disk for the output of a job with input if the task does not say, bytes: PanDA's minimum.
+const OUTPUT_BYTES: u64 = 512 << 20;
+/// The part of its cores that a job uses if the task does not say, percent: PanDA's default.
+const CPU_EFFICIENCY: f64 = 90.0;
+
+/// What holds for a task that does not say otherwise.
+#[derive(Clone, Copy, Debug)]
+pub struct Defaults {
+    pub scouts: u32,
+    /// For each core.
+    pub memory_mib: u32,
+    pub attempts: u32,
+    /// Of a job.
+    pub input_bytes: u64,
+    /// HS06 of a core.
+    pub core_power: u32,
+}
+
+impl Defaults {
+    pub fn of(view: &MetaView) -> Defaults {
+        Defaults::by(|schema| view.setting(schema))
+    }
+
+    fn by(value: impl Fn(&setting::Schema) -> u64) -> Defaults {
+        let small = |schema| u32::try_from(value(schema)).unwrap_or(u32::MAX);
+        Defaults {
+            scouts: small(&setting::PANDA_SCOUTS),
+            memory_mib: small(&setting::PANDA_MEMORY_MIB),
+            attempts: small(&setting::PANDA_ATTEMPTS),
+            input_bytes: value(&setting::PANDA_INPUT_MIB) << 20,
+            core_power: small(&setting::PANDA_CORE_POWER),
+        }
+    }
+
+    /// Memory for each job, MiB.
+    pub fn memory_mib(&self, params: &Params) -> u32 {
+        match params::says_memory(params) {
+            true => params::memory_mib(params),
+            false => self.memory_mib.saturating_mul(params::cores(params)),
+        }
+    }
+}
+
+impl Default for Defaults {
+    fn default() -> Self {
+        Defaults::by(|schema| schema.default)
+    }
+}
+
+/// What each job of a step needs. The disk is without the input, which the cluster adds.
+pub fn of(body: &TaskBody, defaults: &Defaults) -> Needs {
+    let (cores, memory_mib) = (params::cores(&body.params), defaults.memory_mib(&body.params));
+    Needs {
+        cores,
+        memory_mib,
+        disk_mib: generate::disk_mib(body),
+        wall_time_s: params::wall_time_s(&body.params),
+        expected_s: expected_s(body, defaults),
+        resource_type: pilot::resource_type(cores, memory_mib).into(),
+        ..Needs::default()
+    }
+}
+
+/// The needs that new parameters change. For the others, what scouts and earlier attempts have shown still holds.
+pub fn changed(before: &TaskBody, after: &TaskBody, defaults: &Defaults) -> Option<Needs> {
+    let (old, new) = (of(before, defaults), of(after, defaults));
+    let changed = |old: u32, new: u32| if old == new { 0 } else { new };
+    let is_said_now = params::says_memory(&after.params) && !params::says_memory(&before.params);
+    let needs = Needs {
+        cores: changed(old.cores, new.cores),
+        memory_mib: if is_said_now { new.memory_mib } else { changed(old.memory_mib, new.memory_mib) },
+        disk_mib: match changed(old.disk_mib, new.disk_mib) {
+            0 => 0,
+            mib => mib.saturating_add(inputs(after, 0).map_or(0, |inputs| inputs.largest_mib())),
+        },
+        wall_time_s: changed(old.wall_time_s, new.wall_time_s),
+        expected_s: changed(old.expected_s, new.expected_s),
+        ..Needs::default()
+    };
+    (needs != Needs::default()).then_some(needs)
+}
+
+/// The run time of the job with the most events, by PanDA's formula, s. 0: unknown.
+fn expected_s(body: &TaskBody, defaults: &Defaults) -> u32 {
+    let params = &body.params;
+    let number = |name: &str| spec::text(params, name).trim().parse::<f64>().ok().filter(|number| *number > 0.0);
+    let (Some(cpu_time), Some(rule)) = (number("cpuTime"), &body.split_rule) else { return 0 };
+    let events = rule.events_max(&split::chosen(params).unwrap_or_default());
+    if events == 0 {
+        return 0;
+    }
+    let unit = if spec::text(params, "cpuTimeUnit").starts_with('m') { 0.001 } else { 1.0 };
+    let efficiency = number("cpuEfficiency").unwrap_or(CPU_EFFICIENCY) / 100.0;
+    let power = f64::from(params::cores(params)) * f64::from(defaults.core_power) * efficiency;
+    let seconds = cpu_time * unit * events as f64 / power + number("baseWalltime").unwrap_or(0.0);
+    (seconds.ceil() as u32).min(WALL_TIME_S_MAX)
+}
+
+/// The input that pilots copy for the jobs from position `first` on. `None`: no sizes are known, or the payload reads
+/// its files from where they are.
+pub fn inputs(body: &TaskBody, first: u32) -> Option<InputSizes> {
+    let (params, rule) = (&body.params, body.split_rule.as_ref().filter(|_| !body.follows)?);
+    let (files, streams) = (split::chosen(params).ok()?, Stream::all(params).ok()?);
+    let is_copied = primary(params).is_some();
+    let secondary = streams.iter().flat_map(|stream| &stream.all);
+    files.iter().filter(|_| is_copied).chain(secondary).find_map(|file| bytes_of(file))?;
+    let sum = |files: &[&Value]| files.iter().filter_map(|file| bytes_of(file)).fold(0, u64::saturating_add);
+    let output = if generate::disk_mib(body) == 0 { OUTPUT_BYTES } else { 0 };
+    let of_job = |(position, own): (u32, JobInput<'_>)| {
+        let secondary = streams.iter().map(|stream| sum(&stream.files(position, &own)));
+        secondary.chain(is_copied.then(|| sum(own.files))).fold(output, u64::saturating_add)
+    };
+    let bytes = || (0..).zip(rule.job_inputs(&files)).skip(first as usize).map(of_job);
+    Some(if first == 0 { InputSizes::of(bytes) } else { InputSizes::of_added(first, bytes) })
+}
+
+/// Tells the owner about jobs that may have too much input for most pilots.
+pub fn note(body: &TaskBody, defaults: &Defaults) -> Option<String> {
+    let (limit_mib, largest_mib) = (defaults.input_bytes >> 20, inputs(body, 0)?.largest_mib());
+    if limit_mib == 0 || u64::from(largest_mib) <= limit_mib + (OUTPUT_BYTES >> 20) {
+        return None;
+    }
+    let files = split::chosen(&body.params).ok()?;
+    let file =
+        files.iter().max_by_key(|file| bytes_of(file)).filter(|file| bytes_of(file) > Some(defaults.input_bytes));
+    let why = match file {
+        Some(file) => format!("the file {} alone is larger than that", name_of(file)),
+        None => "give each job fewer files if none comes".to_owned(),
+    };
+    Some(format!(
+        "the largest job needs {largest_mib} MiB of disk for its input, and waits for a pilot that has so much. The usual \
+         limit is {limit_mib} MiB: {why}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn body(params: &Value) -> TaskBody {
+        let params = params.as_object().unwrap().clone();
+        let (rule, _) = generate::split_with(&params, true, Defaults::default().input_bytes).unwrap();
+        TaskBody { params, split_rule: Some(rule), ..TaskBody::default() }
+    }
+
+    #[test]
+    fn run_time_is_computed_as_in_panda() {
+        // Expected: 90 HS06 s for each of 1,000 events, on cores of 10 HS06 that are used to 90 %.
+        for (more, expected_s) in [
+            (json!({}), 10_000),
+            (json!({"coreCount": 4, "baseWalltime": 600}), 3_100),
+            (json!({"cpuEfficiency": "50", "cpuTimeUnit": "mHS06sPerEventFixed"}), 18),
+            (json!({"cpuTime": 0, "baseWalltime": 600}), 0),
+            (json!({"pfnList": ["a"], "nEvents": null, "nEventsPerJob": null}), 0),
+            (json!({"pfnList": ["a^10", "b^80"], "nFilesPerJob": 2, "nEvents": null, "nEventsPerJob": null}), 900),
+        ] {
+            let mut params = json!({"cpuTime": 90, "nEvents": 2_500, "nEventsPerJob": 1_000});
+            params.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            assert_eq!(of(&body(&params), &Defaults::default()).expected_s, expected_s, "{more}");
+        }
+    }
+
+    #[test]
+    fn secondary_input_counts_and_files_that_are_not_copied_do_not() {
+        let files = |gib: &[u64]| gib.iter().map(|gib| json!({"lfn": "f", "fsize": gib << 30})).collect::<Vec<_>>();
+        let input = |gib: &[u64]| json!({"param_type": "input", "dataset": "d", "files": files(gib), "reusable": true});
+        let both = json!({"workDiskCount": 9, "jobParameters": [input(&[2, 2, 2]), input(&[1, 5])]});
+        let sizes = InputSizes { usual_mib: 3 << 10, jobs: vec![1], mib: vec![7 << 10] };
+        assert_eq!(inputs(&body(&both), 0), Some(sizes));
+        assert_eq!(inputs(&body(&json!({"pfnList": files(&[2])})), 0), None);
+    }
+}
