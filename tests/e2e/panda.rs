@@ -3,7 +3,7 @@
 mod client;
 mod client_replay;
 mod doors;
-mod files;
+pub mod files;
 mod harvester;
 mod harvester_replay;
 mod jobs;
@@ -13,7 +13,7 @@ mod options;
 mod pilot;
 mod readme;
 mod replay;
-mod rucio;
+pub mod rucio;
 mod server;
 mod tasks;
 mod transcript;
@@ -30,7 +30,7 @@ use tokio::process::Command;
 const QUEUE: &str = "MOCK_Q";
 
 /// A queue for pilots, which send a heartbeat every half hour. They are lost after three hours.
-fn pilots() -> Queue {
+pub fn pilots() -> Queue {
     Queue { lease_ttl_ms: 3 * 3_600_000, heartbeat_ms: 30 * 60_000, ..Queue::default() }
 }
 

@@ -5,8 +5,9 @@ use crate::find::search;
 use crate::location::Input;
 use crate::manifest::{self, Manifest};
 use crate::{check, locality, steps, storage, watch};
-use moso_client::v1::{AmendRequest, ExtendRequest, SubmitReply, TaskView};
+use moso_client::v1::{AmendRequest, ExtendRequest, Near, SubmitReply, TaskView};
 use moso_client::{Client, Code, StagedCommand};
+use moso_proto::object::Queue;
 use moso_proto::object::kind::QUEUE;
 use moso_proto::step::Role;
 use std::collections::BTreeSet;
@@ -166,17 +167,25 @@ impl Extension {
         if new.is_empty() {
             return Ok(None);
         }
-        self.check_reach(&task, &manifest, &new).await?;
+        let queues = self.client.find_objects(QUEUE).await?;
+        self.check_reach(&task, &manifest, &new, &queues).await?;
         let (first, files, bytes) = (jobs.count, new.len() as u64, new.iter().map(|input| input.bytes).sum());
         jobs.add(new, source.rule)?;
         let jobs = Arc::new(jobs);
         check::work(&staged, &jobs, first, manifest.targets()).await?;
+        // Only a cluster that has older nodes makes a plain task of one with files.
+        let sites = if task.steps.is_empty() { Vec::new() } else { locality::sites(&queues, &task.queue) };
+        let near = locality::near_of(&locality::prefer(&sites, (&jobs, first), None, false).await?);
         let longer = manifest::write(&jobs, manifest.targets().clone(), Some(source.clone()));
         let stored = match self.watch {
             Some((job, attempt)) => self.client.put_job_file(job, attempt, longer).await?,
             None => self.client.put_file(longer).await?,
         };
-        Ok(Some(Extended { reply: self.extend(&task, staged, jobs.count - first, stored.name).await?, files, bytes }))
+        Ok(Some(Extended {
+            reply: self.extend(&task, staged, (jobs.count - first, near), stored.name).await?,
+            files,
+            bytes,
+        }))
     }
 
     /// The files that the task lacks, and that a watch can take now. `is_last`: it was told to stop.
@@ -200,7 +209,13 @@ impl Extension {
     }
 
     /// Adds jobs, and gives all jobs the longer manifest. `before`: the body whose manifest it continues.
-    async fn extend(&self, task: &TaskView, before: StagedCommand, jobs: u32, manifest: String) -> Result<SubmitReply> {
+    async fn extend(
+        &self,
+        task: &TaskView,
+        before: StagedCommand,
+        (jobs, near): (u32, Vec<Near>),
+        manifest: String,
+    ) -> Result<SubmitReply> {
         // Read again, because the command may have been changed while the files were listed.
         let (mut body, stored) = steps::work_body(&self.client, task, self.watch.map(|(job, _)| job)).await?;
         // If the manifest has changed too, the cluster refuses this as a conflict.
@@ -213,6 +228,7 @@ impl Extension {
             jobs,
             from: task.jobs,
             replaces,
+            near,
             watch_job_id,
             watch_attempt,
             body: body.encode(),
@@ -249,11 +265,17 @@ impl Extension {
     }
 
     /// Refuses new files that the task's workers may not see, or whose outputs have no place any more.
-    async fn check_reach(&self, task: &TaskView, manifest: &Manifest, new: &[Input]) -> Result<()> {
+    async fn check_reach(
+        &self,
+        task: &TaskView,
+        manifest: &Manifest,
+        new: &[Input],
+        queues: &[(String, Queue)],
+    ) -> Result<()> {
         check_writable(task, manifest)?;
         let job = self.watch.map(|(job, _)| job).or(steps::watch_job(task)).unwrap_or(task.first_job_id);
         let needs = self.client.job(job).await?.needs.unwrap_or_default().tags;
-        let tags = locality::tags(&self.client.find_objects(QUEUE).await?, new, manifest.targets().of_work())?;
+        let tags = locality::tags(queues, new, manifest.targets().of_work())?;
         match tags.iter().find(|tag| !needs.contains(tag)) {
             Some(tag) => refuse!("workers of this task may not see {tag}: submit a new task for these files"),
             None => Ok(()),

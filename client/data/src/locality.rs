@@ -4,12 +4,19 @@
 
 use crate::error::{Result, refuse};
 use crate::location::{Input, Location};
+use crate::split::Jobs;
 use crate::storage::{Patience, rucio};
 use crate::target::Target;
-use moso_proto::object::Queue;
-use moso_proto::pool::{is_pool, near};
+use moso_client::v1;
+use moso_proto::object::{Queue, QueueState};
+use moso_proto::pool::is_pool;
+use moso_rucio::near::{self, Preference, Site};
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::SystemTime;
+
+/// Number of files whose storages are asked for again if Rucio fails.
+const CALL_FILES: usize = 1_000;
 
 /// The folder that a tag names.
 pub fn folder_of_tag(tag: &str) -> Option<&Path> {
@@ -60,28 +67,59 @@ fn tags_for<'a>(queues: &[(String, Queue)], paths: impl Iterator<Item = &'a Path
     Ok(tags)
 }
 
-/// Restricts a task's pool to the queues whose site holds all of a dataset. If there is none, takes the site with most
-/// of the files, and returns it: the dataset must be copied there.
-pub(crate) async fn restrict_to_sites(
-    pool: &mut String,
-    queues: &[(String, Queue)],
-    dataset: &Location,
-) -> Result<Option<String>> {
-    let sites = || queues.iter().filter_map(|(name, queue)| Some((name.as_str(), queue.rse()?)));
-    let known = Patience::brief().retry(|| rucio::sites(dataset)).await?;
-    let complete: Vec<&str> = known.iter().filter(|site| site.files == site.of).map(|site| &*site.site).collect();
-    let (mut found, mut lacking) = (near(sites(), pool, &complete), None);
-    if found.as_ref().is_some_and(Vec::is_empty) {
-        let files = |site: &str| known.iter().find(|known| known.site == site).map_or(0, |known| known.files);
-        let in_pool = sites().filter(|site| near([*site], pool, &[site.1]) != Some(Vec::new()));
-        // A queue that does not name its site may be anywhere.
-        let Some((_, site)) = in_pool.max_by_key(|(_, site)| files(site)) else { return Ok(None) };
-        (found, lacking) = (near(sites(), pool, &[site]), Some(site.to_owned()));
+/// The queues of a pool, or a single queue, with their storages.
+pub(crate) fn sites(queues: &[(String, Queue)], pool: &str) -> Vec<Site> {
+    let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
+    let site = |(name, queue): &(String, Queue)| {
+        let is_open =
+            matches!(queue.state, QueueState::Online | QueueState::Standby) || (1..=now_ms).contains(&queue.until_ms);
+        Site::new(name, queue, [], is_open)
+    };
+    near::in_pool(queues.iter().filter(|(name, _)| !is_pool(name)).map(site), pool)
+}
+
+/// What the jobs from position `first` on prefer. `dataset`: the only place where their files were found, if there is one.
+pub(crate) async fn prefer(
+    sites: &[Site],
+    (jobs, first): (&Jobs, u32),
+    dataset: Option<&Location>,
+    may_bring: bool,
+) -> Result<Preference> {
+    let ranges = jobs.ranges.get(first as usize..).unwrap_or_default();
+    let start = ranges.first().map_or(jobs.inputs.len(), |files| files.start);
+    let files = &jobs.inputs[start..];
+    if sites.iter().all(|site| site.storages.is_empty()) || !files.iter().any(Input::is_in_rucio) {
+        return Ok(Preference::default());
     }
-    if let Some(near) = found.filter(|_| is_pool(pool)) {
-        *pool = near.join(",");
+    // Most datasets are whole wherever they are, which spares Rucio a look at each file.
+    let whole = match dataset {
+        Some(dataset) => Patience::brief().retry(|| rucio::whole(dataset)).await?,
+        None => None,
+    };
+    let mut each = Vec::new();
+    for files in files.chunks(CALL_FILES).filter(|_| whole.is_none()) {
+        each.extend(Patience::brief().retry(|| rucio::storages(files)).await?);
+    }
+    let of_file = |at: usize| whole.as_deref().unwrap_or_else(|| &each[at]);
+    let storages: Vec<&[String]> = std::iter::repeat_n(&[][..], start).chain((0..files.len()).map(of_file)).collect();
+    Ok(near::prefer(sites, ranges, &storages, may_bring))
+}
+
+/// Those of the datasets that a storage lacks files of, each with that storage.
+pub(crate) async fn transfers(datasets: Vec<Location>, storage: &str) -> Result<Vec<(Location, String)>> {
+    let mut lacking = Vec::new();
+    for dataset in datasets {
+        let known = Patience::brief().retry(|| rucio::sites(&dataset)).await?;
+        if !known.iter().any(|site| site.site == storage && site.files == site.of) {
+            lacking.push((dataset, storage.to_owned()));
+        }
     }
     Ok(lacking)
+}
+
+/// The preferences as the API takes them.
+pub(crate) fn near_of(preference: &Preference) -> Vec<v1::Near> {
+    preference.runs.iter().cloned().map(|(jobs, storages)| v1::Near { jobs, storages }).collect()
 }
 
 #[cfg(test)]

@@ -143,6 +143,10 @@ impl Input {
         Input { path: path.into(), bytes, events: None, stamp: Stamp::default(), sample: 0 }
     }
 
+    pub(crate) fn is_in_rucio(&self) -> bool {
+        self.path.starts_with(RUCIO)
+    }
+
     /// An object in a bucket, as it is in this version.
     pub(crate) fn of_version(path: impl Into<String>, bytes: u64, version: u64) -> Input {
         Input { stamp: Stamp { identity: version, ..Stamp::default() }, ..Input::new(path, bytes) }

@@ -16,8 +16,13 @@ pub(crate) async fn with_key(client: &Client, owner: &str, key: &str) -> Result<
     }))
 }
 
-/// Submits a task in one call, unless the cluster has older nodes and can take it in several.
-pub(crate) async fn send(client: &Client, task: TaskSubmission) -> Result<SubmitReply> {
+/// Submits a task in one call, unless the cluster has older nodes and can take it in several. These know no
+/// preferences, so the task then runs only at `near_queues`.
+pub(crate) async fn send(
+    client: &Client,
+    mut task: TaskSubmission,
+    near_queues: Option<String>,
+) -> Result<SubmitReply> {
     let needs_steps = task.build.is_some()
         || task.merge.is_some()
         || task.watch.is_some()
@@ -28,6 +33,9 @@ pub(crate) async fn send(client: &Client, task: TaskSubmission) -> Result<Submit
             Err(error) if !needs_steps && error.code() == Some(Code::WrongState) => {}
             reply => return Ok(reply?),
         }
+    }
+    if let Some((spec, queues)) = task.work.as_mut().and_then(|work| work.task.as_mut()).zip(near_queues) {
+        spec.queue = queues;
     }
     send_plain(client, task).await
 }

@@ -4,6 +4,13 @@
 use std::borrow::Cow;
 use wildmatch::WildMatch;
 
+/// Maximum number of different sets of storages that the jobs of a task prefer. Each is a class of jobs in its shard.
+pub const NEAR_GROUPS_MAX: usize = 128;
+/// Maximum number of ranges of a task's jobs with different preferences. They are in the task's record.
+pub const NEAR_RANGES_MAX: usize = 2_000;
+/// Maximum number of storages that a job prefers. Their names are in its record once it has ended.
+pub const NEAR_STORAGES_MAX: usize = 20;
+
 /// Characters that only names of pools have.
 const SPECIAL: [char; 4] = ['*', '?', ',', '!'];
 

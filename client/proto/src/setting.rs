@@ -199,6 +199,17 @@ pub const TASK_WAIT_S: Schema = Schema {
     since: level::STEPS,
 };
 
+/// How long the jobs of a PanDA task wait for a transfer that does not advance.
+pub const TRANSFER_WAIT_S: Schema = Schema {
+    name: "transfer_wait_s",
+    unit: "s",
+    min: 1,
+    max: 2_592_000,
+    default: 43_200,
+    doc: "if none of the input that is brought for a PanDA task arrives for this long, its jobs read it from afar",
+    since: level::PLACEMENT,
+};
+
 /// Whether what is kept for a time is deleted by the calendar, and so also by a wrong clock.
 pub const DELETE_BY_DATE: Schema = Schema {
     name: "delete_by_date",
@@ -212,7 +223,9 @@ pub const DELETE_BY_DATE: Schema = Schema {
 
 /// All settings. [`ALL`] cannot grow, because its length is part of its type.
 pub fn all() -> impl Iterator<Item = &'static Schema> {
-    ALL.iter().chain([&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB, &TASK_WAIT_S, &DELETE_BY_DATE])
+    ALL.iter()
+        .chain([&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB, &TASK_WAIT_S, &DELETE_BY_DATE])
+        .chain([&TRANSFER_WAIT_S])
 }
 
 /// The settings of version 0.2. See [`all`].

@@ -7,16 +7,19 @@ pub mod credentials;
 mod datasets;
 mod error;
 mod login;
+pub mod near;
 mod replicas;
 mod rules;
 mod settings;
 mod tls;
+mod transfers;
 
 pub use datasets::{Attachment, File, Replica, Site};
 pub use error::{Error, Result, is_outage};
-pub use replicas::{Address, Protocol, Replicas};
+pub use replicas::{Address, FileName, Protocol, Replicas};
 pub use rules::Rule;
 pub use settings::Settings;
+pub use transfers::Arrival;
 
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, Response, Url};

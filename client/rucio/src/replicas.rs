@@ -7,6 +7,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Maximum number of names in one call, as in Rucio's own client.
+pub(crate) const NAMES_MAX: usize = 1_000;
+
+/// Scope and name.
+pub type FileName = (String, String);
+
 /// The copies of a file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -44,7 +50,34 @@ pub struct Protocol {
     domains: Value,
 }
 
+pub(crate) fn dids(names: &[FileName]) -> Value {
+    names.iter().map(|(scope, name)| json!({ "scope": scope, "name": name })).collect()
+}
+
 impl Rucio {
+    /// The state of each copy of these files, or of the files in these datasets, by storage.
+    pub(crate) async fn states(&self, names: &[FileName]) -> Result<BTreeMap<FileName, BTreeMap<String, String>>> {
+        let mut all = BTreeMap::new();
+        for names in names.chunks(NAMES_MAX) {
+            let body = json!({ "dids": dids(names), "all_states": true, "ignore_availability": true });
+            let url = self.address(&["replicas", "list"], &[])?;
+            let found: Vec<Replicas> = match self.lines(Method::POST, url, Some(&body)).await {
+                Err(error) if error.is_missing() => Vec::new(),
+                found => found?,
+            };
+            all.extend(found.into_iter().map(|file| ((file.scope, file.name), file.states)));
+        }
+        Ok(all)
+    }
+
+    /// The storages that have each of these files, or of the files in these datasets.
+    pub async fn storages(&self, names: &[FileName]) -> Result<BTreeMap<FileName, Vec<String>>> {
+        let having = |states: BTreeMap<String, String>| {
+            states.into_iter().filter(|(_, state)| state == "AVAILABLE").map(|(storage, _)| storage).collect()
+        };
+        Ok(self.states(names).await?.into_iter().map(|(file, states)| (file, having(states))).collect())
+    }
+
     async fn replicas(&self, scope: &str, name: &str, mut options: Value) -> Result<Vec<Replicas>> {
         options["dids"] = json!([{ "scope": scope, "name": name }]);
         match self.lines(Method::POST, self.address(&["replicas", "list"], &[])?, Some(&options)).await {

@@ -6,7 +6,6 @@ use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 /// The comment by which moso knows its rules for outputs.
 const FOR_OUTPUTS: &str = "keeps the outputs of a moso task";
@@ -34,11 +33,6 @@ impl Rucio {
         self.get(&["dids", scope, name, "rules"], &[]).await
     }
 
-    /// Lets Rucio copy a dataset to a site and keep it there for some time. The rule may exist already.
-    pub async fn bring(&self, scope: &str, name: &str, rse: &str, keep: Duration) -> Result<()> {
-        self.add_rule(scope, name, json!({ "rse_expression": rse, "lifetime": keep.as_secs() })).await
-    }
-
     /// Makes sure that a rule keeps the files of a dataset which are written at this site. One rule names all such
     /// sites, so that each file stays where it is. A lasting rule of somebody else does as well.
     pub async fn keep(&self, scope: &str, name: &str, rse: &str) -> Result<()> {
@@ -60,14 +54,19 @@ impl Rucio {
     }
 
     async fn add_rule(&self, scope: &str, name: &str, mut rule: Value) -> Result<()> {
-        rule["account"] = match self.settings.find("account") {
+        rule["account"] = self.account().await?;
+        (rule["dids"], rule["copies"]) = (json!([{ "scope": scope, "name": name }]), 1.into());
+        self.make(&["rules", ""], &rule).await
+    }
+
+    /// The account that new rules belong to.
+    pub(crate) async fn account(&self) -> Result<Value> {
+        Ok(match self.settings.find("account") {
             Some(account) => account.into(),
             None => {
                 let url = self.address(&["accounts", "whoami"], &[])?;
                 self.call(Method::GET, url, None).await?.json::<Value>().await?["account"].take()
             }
-        };
-        (rule["dids"], rule["copies"]) = (json!([{ "scope": scope, "name": name }]), 1.into());
-        self.make(&["rules", ""], &rule).await
+        })
     }
 }

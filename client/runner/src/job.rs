@@ -60,7 +60,9 @@ pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
             Box::pin(close(&job, [vec![dataset], also_closes].concat())).await
         }
         Ok(StagedCommand { watches: Some(rest_s), .. }) => Box::pin(look(&job, &host.cache.client, rest_s)).await,
-        Ok(StagedCommand { brings: Some((dataset, site)), .. }) => bring(&dataset, &site).await,
+        Ok(StagedCommand { brings: Some((dataset, site)), .. }) => {
+            Box::pin(bring(&job, &host.cache.client, &dataset, &site)).await
+        }
         Ok(staged) => host.run_command(&job, staged).await,
         Err(error) => Err(JobOutcome::failed("worker", NOT_RUN, error.to_string()).no_retry()),
     };
@@ -104,10 +106,19 @@ async fn look(job: &Job, client: &Client, rest_s: u32) -> Attempt {
     Ok(JobOutcome::finished().output(format!("{} new files\n", added.map_or(0, |added| added.files))))
 }
 
-async fn bring(dataset: &str, site: &str) -> Attempt {
-    let brought = async { rucio::bring(&dataset.parse::<Location>()?, site).await }.await;
-    brought.map_err(|error| JobOutcome::failed("worker", STAGE_IN, error.to_string()))?;
-    Ok(JobOutcome::finished())
+/// Fails while files are on their way. The jobs that wait for it read what does not come from where it is.
+async fn bring(job: &Job, client: &moso_client::Client, dataset: &str, site: &str) -> Attempt {
+    let brought = async {
+        let queues = client.find_objects(moso_client::proto::object::kind::QUEUE).await?;
+        rucio::bring_within(&dataset.parse::<Location>()?, site, &queues).await
+    };
+    let missing = match brought.await {
+        Ok(missing) => missing,
+        Err(error) if job.attempt >= rucio::ARRIVAL_CHECKS_MAX => Some(error.to_string()),
+        Err(error) => return Err(JobOutcome::failed("worker", STAGE_IN, error.to_string())),
+    };
+    let output = missing.map(|why| format!("{why}\nthe jobs read the other files from where they are\n"));
+    Ok(JobOutcome::finished().output(output.unwrap_or_default()))
 }
 
 impl Host {

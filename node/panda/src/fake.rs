@@ -118,6 +118,12 @@ impl Node for FakeNode {
     async fn registered(&self, _: TaskId, _: Registration) -> Result<(), Fault> {
         beyond()
     }
+    async fn undelivered(&self) -> Vec<crate::Undelivered> {
+        Vec::new()
+    }
+    async fn delivered(&self, _: TaskId, _: moso_queue::task::near::Transfer) -> Result<(), Fault> {
+        beyond()
+    }
     async fn act(&self, _: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {
         self.acts.lock().unwrap().push((request.selector.unwrap().tasks, request.action.unwrap()));
         Ok(v1::ActReply::default())

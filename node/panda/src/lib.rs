@@ -36,7 +36,7 @@ mod rucio;
 mod service;
 mod task;
 
-pub use node::{ClassCounts, Heartbeat, LeaseRequest, Node, TaskExtras, Unregistered};
+pub use node::{ClassCounts, Heartbeat, LeaseRequest, Node, TaskExtras, Undelivered, Unregistered};
 pub use service::PandaService;
 
 use axum::body::Body;

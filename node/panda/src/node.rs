@@ -11,9 +11,11 @@ use moso_queue::filter::WorkerOffer;
 use moso_queue::job::Used;
 use moso_queue::meta::Object;
 use moso_queue::rights::Principal;
+use moso_queue::task::near::{Near, Transfer};
 use moso_queue::workflow::Registration;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Live jobs by state, of each queue (by number), resource type and label.
 pub type ClassCounts = Vec<(u32, String, String, Vec<(JobState, u32)>)>;
@@ -51,6 +53,19 @@ pub struct TaskExtras {
     pub shares_key: bool,
     /// It may keep files of other users, since anybody who knows the name of an upload can fetch it.
     pub any_files: bool,
+    /// The storage to which input is brought; empty: none.
+    pub brings_to: String,
+}
+
+/// A task whose jobs wait for input that must be brought.
+#[derive(Clone, Debug)]
+pub struct Undelivered {
+    pub task: TaskId,
+    /// Its queue or pool.
+    pub queue: u32,
+    pub near: Near,
+    /// For how long nothing has arrived.
+    pub idle: Duration,
 }
 
 /// A task whose outputs must be registered, or whose datasets must be closed.
@@ -119,6 +134,11 @@ pub trait Node: moso_uploads::Host {
     async fn unregistered(&self) -> Vec<Unregistered>;
 
     async fn registered(&self, task: TaskId, done: Registration) -> Result<(), Fault>;
+
+    /// What there is to bring in the shards that this node leads.
+    async fn undelivered(&self) -> Vec<Undelivered>;
+
+    async fn delivered(&self, task: TaskId, done: Transfer) -> Result<(), Fault>;
 
     async fn act(&self, caller: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault>;
 

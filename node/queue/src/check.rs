@@ -200,7 +200,7 @@ fn check_workflows(machine: &Machine) -> Result<(), String> {
         if workflow.merge.as_ref().is_some_and(|merge| merge.batches.taken > steps.readable(steps.work)) {
             return fail("it merges outputs that are not there");
         }
-        if machine.due_workflows.contains(&workflow.seq) != (workflow.follows() || steps.needs_registration()) {
+        if machine.due_workflows.contains(&workflow.seq) != steps.is_due() {
             return fail("its leader is wrongly told whether there is something to do");
         }
     }
@@ -260,8 +260,10 @@ fn check_classes(machine: &Machine) -> Result<(), String> {
         counts.entry(job.class.0).or_insert([0; STATES])[job.state as usize] += 1;
     }
     for task in machine.tasks.values() {
-        *refs.entry(task.class.0).or_default() += 1;
-        counts.entry(task.class.0).or_insert([0; STATES])[task.rest_state as usize] += task.rest_len();
+        for (class, jobs) in task.rest_by_class() {
+            *refs.entry(class.0).or_default() += 1;
+            counts.entry(class.0).or_insert([0; STATES])[task.rest_state as usize] += jobs;
+        }
     }
     for (id, class) in machine.classes.iter() {
         if refs.remove(&id.0).unwrap_or(0) != machine.classes.refs(id) {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::entry::{EntryBuilder, read_entry};
 pub use encoding::{encode_submit, has_results, is_submission, set_content};
-pub use workflow::{Amend, EndedAs, StepChange, SubmitWorkflow, Update, WorkflowOptions};
+pub use workflow::{Amend, EndedAs, Input, StepChange, SubmitWorkflow, Update, WorkflowOptions};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SubmitJob {

@@ -54,6 +54,8 @@ pub enum Reason {
     EarlierStep = 20,
     /// An earlier step of its task has not succeeded.
     StepFailed = 21,
+    /// Waits until input has been copied to a storage.
+    Transfer = 22,
 }
 
 /// Final state and sub-status of a job that is killed before it runs, as in PanDA's killJob.
@@ -91,13 +93,14 @@ impl Reason {
             Reason::GoalReached => "the goal of its task was reached without it",
             Reason::EarlierStep => "waits for an earlier step of its task",
             Reason::StepFailed => "an earlier step of its task did not succeed",
+            Reason::Transfer => "waits for input that is on its way",
         }
     }
 
     /// The reason with this stored number.
     pub fn from_number(number: u8) -> Option<Self> {
         use Reason::*;
-        const ALL: [Reason; 22] = [
+        const ALL: [Reason; 23] = [
             None,
             Parents,
             NotBefore,
@@ -120,6 +123,7 @@ impl Reason {
             GoalReached,
             EarlierStep,
             StepFailed,
+            Transfer,
         ];
         ALL.get(usize::from(number)).copied()
     }

@@ -10,6 +10,7 @@
 //! rerun.rs     which ended jobs run again, and the command for them
 //! unwritten.rs changes that are not in the store yet
 //! job.rs task.rs class.rs   the records; rest.rs array jobs without one; dependencies.rs between jobs
+//! task/near.rs the storages that an array's jobs prefer, and input that is brought to one
 //! tables/      the records in memory; changing one marks it for writing
 //! plan.rs      when the jobs of a task may run, and what follows when one fails
 //! workflow/    a task with steps; notice.rs whom to tell about a task; blob.rs files that the shard keeps

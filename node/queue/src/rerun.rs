@@ -50,7 +50,7 @@ impl ArchivedTask {
             let ended_ms = record.rest_end_of(at)?.time_ms;
             let job = record.unmade(record.first() + u64::from(at));
             let ((worker, report), created_ms) = (Default::default(), record.created_ms);
-            Some((at, EndedJob { job, key: key.clone(), created_ms, ended_ms, worker, report, step: of }))
+            Some((at, EndedJob { job, key: record.key_at(at, key), created_ms, ended_ms, worker, report, step: of }))
         }));
         jobs.retain(|_, job| job.job.state != JobState::Finished);
         ArchivedTask { round, task, step, lives, jobs }

@@ -104,7 +104,7 @@ impl Task {
                 _ if self.stage() == Some(Stage::Reached) => Reason::GoalReached,
                 _ => Reason::Expired,
             },
-            ..Job::new(seq, self.seq, self.class, state, changed_ms)
+            ..Job::new(seq, self.seq, self.class_at(position), state, changed_ms)
         }
     }
 

@@ -1,8 +1,10 @@
 //! A task, or a step of a [workflow](crate::workflow): what its jobs have in common, its array jobs without a
 //! record, and the number of jobs in each state.
 
+pub mod near;
+
 use crate::class::ClassId;
-use crate::codec::{Get, Put};
+use crate::codec::{Get, Put, decode_value, encode_value};
 use crate::command::Submit;
 use crate::dependencies::{Dependencies, get_pairs, put_pairs};
 use crate::error::Error;
@@ -14,6 +16,7 @@ use crate::workflow::{EndedWorkflow, Role};
 use bytes::Bytes;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
+use near::Near;
 
 pub use crate::rest::RestEnd;
 
@@ -113,6 +116,8 @@ pub struct Task {
     pub plan: Option<Box<Plan>>,
     /// Set if this is a step of a workflow: an array with a plan, which may be empty, and stays until all steps end.
     pub role: Option<Role>,
+    /// `None`: no job of the array prefers a storage.
+    pub near: Option<Box<Near>>,
 }
 
 const FORMAT: u8 = 1;
@@ -122,6 +127,9 @@ const FORMAT_PLAN: u8 = 2;
 const FORMAT_ROOM: u8 = 3;
 /// Also has a [`Task::role`].
 const FORMAT_STEP: u8 = 4;
+/// Bits that say that a task has dependencies, and that [`Task::near`] follows.
+const DEPS: u8 = 1;
+const NEAR: u8 = 2;
 
 // Most tasks have one job, so a task costs about as much as two jobs. It must not grow by accident.
 const _: () = assert!(size_of::<Task>() <= 256);
@@ -148,6 +156,7 @@ impl Task {
             array,
             room,
             role: None,
+            near: None,
             rest: if array && jobs > 0 { vec![(0, jobs)] } else { Vec::new() },
             rest_state: match submit.plan {
                 Some(_) => JobState::Waiting,
@@ -230,9 +239,10 @@ impl Task {
         self.plan.iter_mut().for_each(|plan| plan.pause.before = before);
     }
 
-    /// Why the plan does not let the job at this position run yet.
+    /// Why the plan, or input that is on its way, does not let the job at this position run yet.
     pub fn closed(&self, position: u32) -> Option<Reason> {
-        self.plan.as_ref()?.closed(position)
+        let awaits_input = || self.awaits_input_from().is_some_and(|first| position >= first);
+        self.plan.as_ref()?.closed(position).or_else(|| awaits_input().then_some(Reason::Transfer))
     }
 
     /// Whether the task waits for other tasks.
@@ -337,7 +347,8 @@ impl Task {
             Some(end) => end.encode(out),
         }
         put_pairs(out, &self.rest);
-        out.put_u8(u8::from(self.deps.is_some()));
+        out.put_u8(if self.deps.is_some() { DEPS } else { 0 } | if self.near.is_some() { NEAR } else { 0 });
+        self.near.iter().for_each(|near| out.put_bytes(&encode_value(near)));
         if self.room > 0 {
             out.put_u8(self.room);
             out.put_u8(u8::from(self.plan.is_some()));
@@ -394,7 +405,7 @@ impl Task {
             state => Some(RestEnd::decode(state, &mut get)?),
         };
         let rest = get_pairs(&mut get)?;
-        let deps = get.bool()?.then(Box::<Dependencies>::default);
+        let (deps, near) = decode_extras(&mut get)?;
         let (room, plan, role) = decode_plan(format, &mut get)?;
         get.end()?;
         let task = Task {
@@ -421,6 +432,7 @@ impl Task {
             deps,
             plan,
             role,
+            near,
         };
         if task.is_sound() { Ok(task) } else { Err(get.damaged()) }
     }
@@ -436,6 +448,7 @@ impl Task {
             && (self.room == 0 || 1 << self.room >= self.jobs)
             && (self.role.is_none() || self.array && self.plan.is_some() && self.deps.is_none())
             && (self.role.is_some() || self.stage() != Some(Stage::Blocked))
+            && self.near.as_ref().is_none_or(|near| self.array && near.is_sound(self.jobs))
             && ranges_fit(&self.rest, self.jobs)
             && self.counts.iter().map(|&n| u64::from(n)).sum::<u64>() <= u64::from(self.jobs)
     }
@@ -444,8 +457,21 @@ impl Task {
     pub fn memory_bytes(&self) -> usize {
         let (deps, plan) =
             (self.deps.as_ref().map_or(0, |d| d.memory_bytes()), self.plan.as_ref().map_or(0, |p| p.memory_bytes()));
-        size_of::<Task>() + self.name.len() + self.body_type.len() + deps + plan
+        let near = self.near.as_ref().map_or(0, |near| near.memory_bytes());
+        size_of::<Task>() + self.name.len() + self.body_type.len() + deps + plan + near
     }
+}
+
+/// Dependencies, which are left empty, and [`Task::near`].
+type Extras = (Option<Box<Dependencies>>, Option<Box<Near>>);
+
+fn decode_extras(get: &mut Get) -> Result<Extras, Error> {
+    let has = get.u8()?;
+    if has > DEPS | NEAR {
+        return Err(get.damaged());
+    }
+    let near = if has & NEAR != 0 { Some(decode_value(&get.bytes()?, "task record")?) } else { None };
+    Ok(((has & DEPS != 0).then(Box::default), near))
 }
 
 /// The end of a record: [`Task::room`], plan and role.

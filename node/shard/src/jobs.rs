@@ -202,7 +202,7 @@ impl Events {
             }
         }
         let arrays = effects.ready_arrays.iter().filter_map(|&seq| jobs.task(seq));
-        self.ready.extend(arrays.map(|task| task.class));
+        self.ready.extend(arrays.flat_map(|task| task.classes()));
     }
 }
 

@@ -22,7 +22,7 @@ use prost::Message as _;
 use std::cmp::Reverse;
 
 /// Reasons for which a job waits because of its task's plan.
-const PLANNED: [Reason; 2] = [Reason::AfterTasks, Reason::Scouts];
+const PLANNED: [Reason; 3] = [Reason::AfterTasks, Reason::Scouts, Reason::Transfer];
 /// Maximum queues of a pool whose workers are looked up concurrently.
 const QUEUES_AT_ONCE: usize = 32;
 
@@ -74,18 +74,20 @@ pub async fn why_waiting(task: &TaskView, dispatcher: &Dispatcher) -> Option<Str
 }
 
 /// The conditions of the task's plan that hold the job back. The task's verdict has the details.
-async fn plan_gates(job: &JobView, dispatcher: &Dispatcher) -> [Gate; 2] {
+async fn plan_gates(job: &JobView, dispatcher: &Dispatcher) -> Vec<Gate> {
     let why = if PLANNED.iter().any(|reason| job.reason == reason.text()) {
         let task = successors::task(dispatcher.router(), successors::locate(job.task_id)).await;
         task.map_or_else(|fault| fault.message, |task| task.verdict)
     } else {
         String::new()
     };
-    let names = ["tasks before it", "scouts"];
-    std::array::from_fn(|at| {
-        let passed = job.reason != PLANNED[at].text();
-        gate(names[at], passed, if passed { String::new() } else { why.clone() })
-    })
+    let gates = ["tasks before it", "scouts", "input"].into_iter().zip(PLANNED).filter_map(|(name, reason)| {
+        let passed = job.reason != reason.text();
+        // Few jobs have their input brought.
+        (!passed || reason != Reason::Transfer)
+            .then(|| gate(name, passed, if passed { String::new() } else { why.clone() }))
+    });
+    gates.collect()
 }
 
 /// The conditions that must hold before a queue's workers can lease the job.

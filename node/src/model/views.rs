@@ -9,7 +9,7 @@ use moso_proto::{JobState, ShardId, v1};
 use moso_queue::class::ClassKey;
 use moso_queue::codec::{Get, Put};
 use moso_queue::effect::Change;
-use moso_queue::job::{EndedJob, Job, Reason, Report, StepOf, Used};
+use moso_queue::job::{ClassKeyRef, EndedJob, Job, Reason, Report, StepOf, Used};
 use moso_queue::meta::MetaView;
 use moso_queue::task::Task;
 use moso_queue::{Error, Machine};
@@ -133,10 +133,11 @@ pub fn live_unmade_job(machine: &Machine, task: &Task, seq: u64, meta: &MetaView
 pub fn unmade_job(
     shard: ShardId,
     (number, task): (u64, &Task),
-    class: &ClassKey,
+    class: &ClassKeyRef,
     seq: u64,
     meta: &MetaView,
 ) -> v1::JobView {
+    let class = &task.key_at((seq - task.first()) as u32, class);
     v1::JobView {
         created_ms: task.created_ms,
         ended_ms: task.rest_end_of((seq - task.first()) as u32).map_or(0, |end| end.time_ms),

@@ -12,7 +12,7 @@ use crate::shards::query::{self, Batch, MetaQueryCall, QueryCall, on_reactor};
 use axum::extract::ConnectInfo;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
-use moso_panda::{ClassCounts, Heartbeat, LeaseRequest, Node, TaskExtras, Unregistered};
+use moso_panda::{ClassCounts, Heartbeat, LeaseRequest, Node, TaskExtras, Undelivered, Unregistered};
 use moso_proto::object::kind;
 use moso_proto::step::Role;
 use moso_proto::v1::Resources;
@@ -21,6 +21,7 @@ use moso_queue::command::{JobResult, Reply, ResultStatus, Update};
 use moso_queue::job::Used;
 use moso_queue::meta::{MetaView, Object};
 use moso_queue::rights::Principal;
+use moso_queue::task::near::Transfer;
 use moso_queue::workflow::{Registration, Steps};
 use moso_queue::{Fault, Machine, Task};
 use moso_uploads::Host as _;
@@ -82,6 +83,15 @@ fn unregistered(machine: &Machine) -> Vec<Unregistered> {
         let range = |step: &Task| Some((step.role?, steps.registered(step)..step.finished()));
         let task = TaskId::new(machine.shard(), steps.work.seq);
         Unregistered { task, steps: steps.iter().filter_map(range).collect(), is_over: steps.is_over() }
+    });
+    due.collect()
+}
+
+fn undelivered(machine: &Machine, now_ms: u64) -> Vec<Undelivered> {
+    let due = machine.due_workflows().filter(Steps::needs_transfer).filter_map(|Steps { work, .. }| {
+        let idle = Duration::from_millis(machine.jumps().passed_ms(work.transfer()?.since_ms, now_ms));
+        let (task, queue) = (TaskId::new(machine.shard(), work.seq), machine.classes().get(work.class).key.queue);
+        Some(Undelivered { task, queue, near: work.near.as_deref()?.clone(), idle })
     });
     due.collect()
 }
@@ -169,6 +179,17 @@ impl Node for ThisNode {
     async fn registered(&self, task: TaskId, done: Registration) -> Result<(), Fault> {
         let ((shard, task), Registration { jobs, closed, error, refused, .. }) = (locate(task.0), done);
         self.router.update(shard, Update::Registered { task, jobs, closed, error, refused }).await
+    }
+
+    async fn undelivered(&self) -> Vec<Undelivered> {
+        let (shards, now_ms) = (self.node_state().with_effects(), self.now_ms());
+        let asked = shards.map(|shard| on_reactor(&self.router.local, shard, move |s| undelivered(s.machine, now_ms)));
+        futures::future::join_all(asked).await.into_iter().flatten().flatten().collect()
+    }
+
+    async fn delivered(&self, task: TaskId, done: Transfer) -> Result<(), Fault> {
+        let ((shard, task), Transfer { waits_from, files, note, .. }) = (locate(task.0), done);
+        self.router.update(shard, Update::Arrived { task, waits_from, files, note }).await
     }
 
     async fn act(&self, caller: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {

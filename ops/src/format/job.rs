@@ -47,6 +47,7 @@ pub fn details(job: &JobView) -> String {
         ("attempt", &format!("{} of {}", job.attempt, job.max_attempts)),
         ("queue", &job.queue),
         ("failed at", &job.avoids),
+        ("input at", &job.near.join(", ")),
         ("owner", &job.owner),
         ("group", &job.group),
         ("share", &job.share),

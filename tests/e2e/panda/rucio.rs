@@ -25,8 +25,8 @@ const LOCAL: &str = "import socket\n\n\nclass Local(socket.socket):\n    def con
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A cluster that knows Rucio, with queues at its two sites.
-struct Grid {
-    cluster: Cluster,
+pub struct Grid {
+    pub cluster: Cluster,
     rucio: Program,
     port: u16,
     folder: TempDir,
@@ -34,7 +34,7 @@ struct Grid {
 }
 
 impl Grid {
-    async fn start() -> Grid {
+    pub async fn start() -> Grid {
         let (folder, python) = (tempfile::tempdir().unwrap(), stores().await);
         let (rucio, port) = server(&python, &["rucio", folder.path().join("rucio").to_str().unwrap()]).await;
         std::fs::write(folder.path().join("sitecustomize.py"), LOCAL).unwrap();
@@ -61,7 +61,7 @@ impl Grid {
     }
 
     /// Runs Python code with Rucio's client. Returns the value of its variable `out`.
-    async fn python(&self, code: &str) -> Value {
+    pub async fn python(&self, code: &str) -> Value {
         let code =
             format!("import json\nfrom rucio.client import Client\nc = Client()\n{code}\nprint(json.dumps(out))\n");
         let mut command = Command::new(&self.python);
@@ -72,7 +72,7 @@ impl Grid {
     }
 
     /// Uploads files to CERN: `0` to `3`, each with its number.
-    async fn upload(&self, set: &str) {
+    pub async fn upload(&self, set: &str) {
         let code = format!(
             "from rucio.client.uploadclient import UploadClient\nitems = []\nfor n in range(4):\n    \
              open(f'{set}.{{n}}', 'w').write(f'{{n}}\\n')\n    \
@@ -116,7 +116,7 @@ async fn prun_reads_writes_and_merges_datasets() {
     let more =
         [&noise[..], &["--inDS", "user.mock.run7", "--nFilesPerJob", "2", "--noBuild", "--mergeOutput"]].concat();
     let task = venv.prun(&addresses[0], "user.mock.sums", command, &more).await;
-    assert_eq!(grid.cluster.task(task).await.queue, "Q_CERN", "the jobs go where the files are");
+    assert_eq!(grid.cluster.job(task + 1).await.near, ["CERN"], "the jobs go where the files are");
     offered(&addresses, &["Q_CERN"], 2).await;
     let arguments = || Arguments::with_rucio(&addresses[1], ("Q_CERN", "CERN"), (grid.port, grid.env()));
     let pilots = [start(arguments(), &grid.cluster).await, start(arguments(), &grid.cluster).await];
@@ -129,7 +129,9 @@ async fn prun_reads_writes_and_merges_datasets() {
         steps.iter().find(|step| step.step == "merge" && step.jobs > 0).map(|step| step.first_job_id)
     })
     .await;
-    let merger = start(arguments(), &grid.cluster).await;
+    // This pilot must read from afar.
+    let far = Arguments::with_rucio(&addresses[1], ("Q_BNL", "BNL"), (grid.port, grid.env()));
+    let merger = start(far, &grid.cluster).await;
     merger.ends(&grid.cluster, merge, &["finished"]).await;
     until("the task is done", async || task_status(&addresses[2], task).await["status"] == "done").await;
     let name = format!("user.mock.{task}._000001.out.txt");

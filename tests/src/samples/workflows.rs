@@ -29,6 +29,7 @@ fn submit() -> Command {
         parent: Some((2 << 40 | 1, 2, false)),
         registers: true,
         quota: 9,
+        input: moso_queue::command::Input { near: vec![(1, "CERN".into())], brought_to: "CERN".into() },
     };
     Command::SubmitWorkflow(Box::new(SubmitWorkflow {
         work: step(3),
@@ -71,6 +72,7 @@ pub(super) fn samples() -> Vec<(&'static str, Vec<u8>)> {
             "command/update-notified",
             update(Update::Notified { task: 1, address, event: 2, state, is_final: true, error }),
         ),
+        ("command/update-arrived", update(Update::Arrived { task: 1, waits_from: Some(1), files: 2, note: "".into() })),
         ("command/update-stalled", update(Update::Stalled { task: 1 })),
         ("record/workflow", moso_queue::codec::encode_value(workflow)),
         ("record/notices", moso_queue::codec::encode_value(machine.notices(1).expect("the task has a target"))),

@@ -17,8 +17,6 @@ use std::time::Duration;
 
 /// The priority that `moso submit` gives by default.
 const PRIORITY: i32 = 1_000;
-/// Maximum number of times that a job checks whether a dataset has arrived, at most ten minutes apart.
-const ARRIVAL_CHECKS_MAX: u32 = 100;
 
 /// A task whose jobs run a command over files. See the [crate's example](crate).
 ///
@@ -256,7 +254,7 @@ impl FileTask {
         task.work = Some(SubmitRequest { task: Some(self.spec.clone()), array, ..SubmitRequest::default() });
         task.plan = (self.plan != Plan::default()).then_some(self.plan);
         (task.key, task.notify) = (self.key.unwrap_or_default(), self.notify);
-        let reply = submission::send(client, task).await?;
+        let reply = submission::send(client, task, files.near_queues).await?;
         let (inputs, transfers) = (&files.jobs.inputs, files.transfers);
         Ok(Submitted {
             reply,
@@ -317,6 +315,7 @@ impl FileTask {
                 .watch
                 .map(|every| v1::Watch { step: Some(steps::watching(tags, every_s(every))), every_s: every_s(every) }),
             close: steps::closing(datasets.map(Location::to_string).collect::<BTreeSet<_>>().into_iter()),
+            near: files.near.clone(),
             files: work.manifest.iter().chain(&work.bundle).cloned().collect(),
             build: self.build.as_ref().map(|command| step(steps::build_body(work, command), &no_tags)),
             merge: merge.map(|(merge, merged)| v1::Merge {
@@ -341,7 +340,7 @@ fn bringing(task: &TaskSpec, dataset: &Location, site: &str) -> Submission {
     let mut body = StagedCommand::default();
     body.brings = Some((dataset.to_string(), site.to_owned()));
     let retry = RetryPolicy {
-        max_attempts: ARRIVAL_CHECKS_MAX,
+        max_attempts: storage::rucio::ARRIVAL_CHECKS_MAX,
         backoff_initial_ms: 5_000,
         backoff_ceiling_ms: 600_000,
         ..RetryPolicy::default()

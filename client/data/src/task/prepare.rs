@@ -10,8 +10,9 @@ use crate::split::Jobs;
 use crate::steps::Merge;
 use crate::target::{Target, Targets};
 use crate::{bundle, check, locality, placeholders, stamp, storage, watch};
-use moso_client::{Client, Command, StagedCommand};
+use moso_client::{Client, Command, StagedCommand, v1};
 use moso_proto::object::kind::QUEUE;
+use moso_rucio::near::Site;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,6 +31,9 @@ pub(super) struct Files {
     pub tags: BTreeSet<String>,
     pub merge_tags: BTreeSet<String>,
     pub transfers: Vec<(Location, String)>,
+    pub near: Vec<v1::Near>,
+    /// Where the task runs in a cluster that knows no preferences.
+    pub near_queues: Option<String>,
 }
 
 impl FileTask {
@@ -68,12 +72,7 @@ impl FileTask {
     }
 
     /// Stores the manifest and the bundle in the cluster, and names them in the body.
-    pub(super) async fn store(
-        &mut self,
-        client: &Client,
-        body: &mut StagedCommand,
-        parent: Option<u64>,
-    ) -> Result<Files> {
+    pub(super) async fn store(&self, client: &Client, body: &mut StagedCommand, parent: Option<u64>) -> Result<Files> {
         let mut files = Files::default();
         let paths = self.sent.clone();
         let bundle = blocking(move || (!paths.is_empty()).then(|| bundle::pack(&paths)).transpose()).await?;
@@ -95,9 +94,9 @@ impl FileTask {
         Ok(files)
     }
 
-    /// Finds and checks the files, sends the task to the queues that reach them, and creates the folders for outputs.
+    /// Finds and checks the files and the queues that reach them, and creates the folders for outputs.
     async fn prepare(
-        &mut self,
+        &self,
         client: &Client,
         body: &mut StagedCommand,
         parent: Option<u64>,
@@ -133,13 +132,7 @@ impl FileTask {
         }
         if parent.is_none() {
             files.jobs = jobs;
-            for word in self.inputs.iter().filter(|word| !word.starts_with('@') && self.watch.is_none()) {
-                if let dataset @ Location::Rucio { .. } = word.parse()?
-                    && let Some(site) = locality::restrict_to_sites(&mut self.spec.queue, &queues, &dataset).await?
-                {
-                    files.transfers.push((dataset, site));
-                }
-            }
+            self.locate(&locality::sites(&queues, &self.spec.queue), &mut files).await?;
         }
         files.targets = targets;
         files.targets.of_work().for_each(Target::warn_if_like_a_file);
@@ -147,6 +140,20 @@ impl FileTask {
             storage::prepare(folder).await?;
         }
         Ok(files)
+    }
+
+    /// Finds the storages that have the input of each job, and the datasets that must be copied to one.
+    async fn locate(&self, sites: &[Site], files: &mut Files) -> Result<()> {
+        let named = self.inputs.iter().filter(|word| !word.starts_with('@')).filter_map(|word| word.parse().ok());
+        let datasets: Vec<Location> = named.filter(|place| matches!(place, Location::Rucio { .. })).collect();
+        let only = datasets.first().filter(|_| self.inputs.len() == 1);
+        let may_bring = !datasets.is_empty() && self.watch.is_none();
+        let preference = locality::prefer(sites, (&files.jobs, 0), only, may_bring).await?;
+        if let Some(storage) = &preference.bring_to {
+            files.transfers = locality::transfers(datasets, storage).await?;
+        }
+        (files.near, files.near_queues) = (locality::near_of(&preference), preference.as_pool(sites));
+        Ok(())
     }
 
     /// Whether the inputs of two jobs may have the same name, without that being known at the submission.

@@ -102,6 +102,7 @@ pub struct Prepared {
     pub after: Vec<u64>,
     /// What its owner must be told about its inputs.
     pub notes: Vec<String>,
+    pub preference: moso_rucio::near::Preference,
 }
 
 /// Prefix of objects that find a user's file by size and checksum, or keep the name of a task. No file may have such a

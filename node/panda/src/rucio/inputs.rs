@@ -1,16 +1,13 @@
 //! The input files of a task, which Rucio knows if the task does not list them.
 
 use crate::http::reply::Refusal;
-use crate::job::params::{Params, is_input, items, scope_and_name};
+use crate::job::params::{Params, is_input, items, name_of, scope_and_name};
 use crate::job::spec;
 use crate::job::split::LOST;
 use crate::rucio::outputs::Catalogue;
-use moso_rucio::{File, Rucio};
+use moso_rucio::{File, FileName, Rucio, near};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The number of input files that each site has.
-pub type Files = BTreeMap<String, u64>;
 
 /// Maximum number of input files that no site has, and of the names in a note.
 const LOST_MAX: usize = 1_000;
@@ -19,8 +16,31 @@ const NAMES_MAX: usize = 10;
 /// What was learnt while the inputs of a task were listed.
 #[derive(Default)]
 pub struct Listed {
-    pub at_sites: Files,
+    /// Where the files of each dataset are, by its name.
+    spread: BTreeMap<String, Spread>,
     pub notes: Vec<String>,
+}
+
+enum Spread {
+    /// These storages have all files, and no other has any.
+    Whole(Vec<String>),
+    ByFile(BTreeMap<FileName, Vec<String>>),
+}
+
+impl Listed {
+    /// The storages that have an input file. None if the task has listed the file itself.
+    pub fn storages(&self, file: &Value) -> &[String] {
+        match file.get("dataset").and_then(Value::as_str).and_then(|set| self.spread.get(set)) {
+            Some(Spread::Whole(storages)) => storages,
+            Some(Spread::ByFile(files)) => files.get(&file_name(file)).map_or(&[], Vec::as_slice),
+            None => &[],
+        }
+    }
+}
+
+/// Scope and name of a file that Rucio has listed.
+pub fn file_name(file: &Value) -> FileName {
+    (file.get("scope").and_then(Value::as_str).unwrap_or_default().to_owned(), name_of(file))
 }
 
 impl From<moso_rucio::Error> for Refusal {
@@ -120,15 +140,15 @@ impl Catalogue {
                 // Datasets can share files.
                 found.retain(|file| seen.insert((file.scope.clone(), file.name.clone())));
                 let sites = self.rucio.sites(&scope, &name).await?;
-                sites.iter().for_each(|site| *listed.at_sites.entry(site.rse.clone()).or_default() += site.files().0);
-                let is_whole = found.is_empty() || sites.iter().any(|site| site.files().0 == site.files().1);
-                let stored = if is_whole { None } else { Some(self.rucio.stored(&scope, &name).await?) };
+                let spread = match near::whole(&sites) {
+                    Some(storages) => Spread::Whole(storages),
+                    None => Spread::ByFile(self.rucio.storages(&[(scope, name.clone())]).await?),
+                };
+                listed.spread.insert(name.clone(), spread);
                 for file in found {
-                    let is_lost =
-                        stored.as_ref().is_some_and(|all| !all.contains(&(file.scope.clone(), file.name.clone())));
-                    lost.extend(is_lost.then(|| file.name.clone()));
                     let mut entry = entry(file, &name);
-                    if is_lost {
+                    if listed.storages(&entry).is_empty() {
+                        lost.push(name_of(&entry));
                         entry[LOST] = true.into();
                     }
                     files.push(entry);

@@ -1,9 +1,12 @@
 //! The storages of queues, and the queues that are near a task's input.
 
-use crate::rucio::inputs::Files;
+use crate::job::body::TaskBody;
+use crate::job::split;
+use crate::rucio::inputs::Listed;
 use crate::service::PandaService;
-use moso_proto::pool::{self, Patterns};
+use moso_proto::v1;
 use moso_queue::meta::{MetaView, QueueEntry};
+use moso_rucio::near::{self, Preference, Site};
 use serde_json::Value;
 
 /// The storage in the data of a queue for which the operator has named none.
@@ -34,20 +37,26 @@ impl PandaService {
         named.or_else(own).unwrap_or_default().to_owned()
     }
 
-    /// Restricts a pool to the queues whose storage has the most input files. The pool is unchanged if no queue has
-    /// any.
-    pub fn near(&self, site: String, files: &Files) -> String {
-        let view = self.view();
-        let listed = Patterns::new(&pool::name_of(&site));
-        let queues = view.queues().filter(|queue| !queue.is_pool() && listed.have(&queue.name));
-        let count = |queue: &QueueEntry| {
-            let read = ["pr", "read_lan"].into_iter();
-            let named = read.flat_map(|activity| storages(&view, &queue.name, activity));
-            named.chain(queue.queue.rse()).filter_map(|storage| files.get(storage)).max().copied().unwrap_or(0)
+    /// The queues of a pool, or a single queue, with the storages that they read from.
+    pub fn sites(&self, pool: &str) -> Vec<Site> {
+        let (view, now_ms) = (self.view(), self.now_ms());
+        let site = |queue: &QueueEntry| {
+            let read = ["pr", "read_lan"].into_iter().flat_map(|activity| storages(&view, &queue.name, activity));
+            Site::new(&queue.name, &queue.queue, read, queue.is_open(now_ms))
         };
-        let counts: Vec<(&str, u64)> = queues.map(|queue| (queue.name.as_str(), count(queue))).collect();
-        let most = counts.iter().map(|(_, count)| *count).max().filter(|&most| most > 0 && pool::is_pool(&site));
-        let Some(most) = most else { return site };
-        counts.iter().filter(|(_, count)| *count == most).map(|(queue, _)| *queue).collect::<Vec<_>>().join(",")
+        near::in_pool(view.queues().map(site), pool)
     }
+
+    /// What the jobs of a task prefer, from the one at position `first` on.
+    pub fn prefer(&self, pool: &str, body: &TaskBody, listed: &Listed, first: u32, may_bring: bool) -> Preference {
+        let files = split::chosen(&body.params).unwrap_or_default();
+        let jobs = body.split_rule.as_ref().map(|rule| rule.files_of_jobs(&files, usize::MAX)).unwrap_or_default();
+        let storages: Vec<&[String]> = files.iter().map(|file| listed.storages(file)).collect();
+        near::prefer(&self.sites(pool), jobs.get(first as usize..).unwrap_or_default(), &storages, may_bring)
+    }
+}
+
+/// The preferences as the API takes them.
+pub fn near_of(preference: &Preference) -> Vec<v1::Near> {
+    preference.runs.iter().cloned().map(|(jobs, storages)| v1::Near { jobs, storages }).collect()
 }

@@ -3,6 +3,7 @@
 pub mod describe;
 pub mod follow;
 mod registration;
+mod transfer;
 mod written;
 
 use crate::http::reply::{Refusal, Reply};

@@ -151,7 +151,7 @@ impl PandaService {
         Ok(is_merged.then(|| Duration::from_secs(days * 86_400)))
     }
 
-    async fn body_of(&self, inputs: &Inputs) -> Result<Body, Fault> {
+    pub(super) async fn body_of(&self, inputs: &Inputs) -> Result<Body, Fault> {
         let foreign =
             || Fault::new(Code::Invalid, format!("task {} was not submitted through PanDA's API", inputs.task_id));
         self.body(&inputs.body).await?.ok_or_else(foreign)

@@ -72,8 +72,10 @@ impl PandaService {
 
     /// Registers outputs, and closes datasets of tasks that have ended, until `stopping`.
     pub(crate) async fn keep_catalogue(&self, stopping: watch::Receiver<bool>) {
-        let Some(catalogue) = &self.catalogue else { return self.register_tasks(stopping).await };
-        let (tasks, legacy) = (self.register_tasks(stopping.clone()), self.complete_tasks(catalogue, stopping.clone()));
-        tokio::join!(catalogue.deliver(stopping), tasks, legacy);
+        let tasks =
+            async { tokio::join!(self.register_tasks(stopping.clone()), self.bring_inputs(stopping.clone())).0 };
+        let Some(catalogue) = &self.catalogue else { return tasks.await };
+        let legacy = self.complete_tasks(catalogue, stopping.clone());
+        tokio::join!(catalogue.deliver(stopping.clone()), tasks, legacy);
     }
 }

@@ -3,6 +3,7 @@
 use super::Submit;
 use crate::class::ClassKey;
 use crate::notice::Notices;
+use crate::task::near::Run;
 use crate::workflow::{Outputs, Role, Workflow};
 use bytes::Bytes;
 use moso_proto::TaskState;
@@ -38,6 +39,16 @@ pub struct WorkflowOptions {
     pub registers: bool,
     /// Maximum number of the owner's workflows in this shard.
     pub quota: u64,
+    pub input: Input,
+}
+
+/// Where the input of a workflow's work is.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Input {
+    /// What its jobs prefer, from the first on.
+    pub near: Vec<Run>,
+    /// The storage of its [`Transfer`](crate::task::near::Transfer); empty: it has none.
+    pub brought_to: Box<str>,
 }
 
 /// Changes a task's jobs, including those that it gets later.
@@ -55,6 +66,8 @@ pub struct Amend {
     pub ends_watch: bool,
     /// A follower reads what its parent writes after its end. Unlike a retry, this forgives nothing.
     pub follows_on: bool,
+    /// What the jobs of an extension prefer.
+    pub near: Vec<Run>,
 }
 
 /// Empty texts and zeros change nothing.
@@ -122,6 +135,8 @@ pub enum Update {
     Notified { task: u64, address: Box<str>, event: u32, state: TaskState, is_final: bool, error: Box<str> },
     /// No job of a task has run for long, and its targets must be told.
     Stalled { task: u64 },
+    /// Input has come this far, as in [`Transfer`](crate::task::near::Transfer).
+    Arrived { task: u64, waits_from: Option<u32>, files: u32, note: Box<str> },
 }
 
 /// How a task has ended.

@@ -229,6 +229,12 @@ impl Machine {
                 // A release of these jobs also skips the scouts.
                 (plan.stage, plan.verdict) = (Stage::Scouts, "released by hand".into());
                 self.open(task_seq, effects);
+                self.note_arrival(
+                    task_seq,
+                    (None, 0),
+                    "its jobs were released before their input had arrived".into(),
+                    effects,
+                );
             }
             Action::Release => {
                 let task = self.tasks.edit(task_seq).expect("just looked at");
@@ -263,10 +269,12 @@ impl Machine {
         if old != new && self.level >= level::AGAIN {
             task.rest_end = Some(RestEnd { state: new, code: 0, time_ms: self.now_ms });
         }
-        let class = self.classes.counts_mut(task.class);
-        for counts in [&mut task.counts, class] {
-            counts[old as usize] -= count;
-            counts[new as usize] += count;
+        task.counts[old as usize] -= count;
+        task.counts[new as usize] += count;
+        for (class, jobs) in task.rest_by_class() {
+            let counts = self.classes.counts_mut(class);
+            counts[old as usize] -= jobs;
+            counts[new as usize] += jobs;
         }
         if old == JobState::Activated {
             effects.unready += u64::from(count);

@@ -41,6 +41,7 @@ impl Machine {
             self.resume_workflow(task);
             self.grow(task, jobs, reopens, effects)
         };
+        amend.iter().for_each(|amend| self.prefer(task, (first - task - 1) as u32, &amend.near, effects));
         amend.into_iter().for_each(|amend| self.amend(task, *amend, "moso", effects));
         self.remember(submission, Known { task: first - 1, jobs, content });
         Reply::Submitted { task: first - 1, jobs, repeated: false }

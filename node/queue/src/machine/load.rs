@@ -130,17 +130,19 @@ impl Machine {
         let mut task = Task::decode_with_body(seq, bytes, body)?;
         let damaged = Error::Damaged { what: "task record", at: 0 };
         let end = task.first().saturating_add(u64::from(task.jobs));
-        if self.classes.find(task.class).is_none()
+        if task.classes().any(|class| self.classes.find(class).is_none())
             || end > self.next_seq
             || self.tasks.contains_key(&seq)
             || task.ended() + task.rest_len() > task.jobs
         {
             return Err(damaged);
         }
-        self.classes.retain(task.class);
         let rest = task.rest_len();
         task.counts[task.rest_state as usize] += rest;
-        self.classes.counts_mut(task.class)[task.rest_state as usize] += rest;
+        for (class, jobs) in task.rest_by_class() {
+            self.classes.retain(class);
+            self.classes.counts_mut(class)[task.rest_state as usize] += jobs;
+        }
         self.unmade += u64::from(rest);
         self.task_bytes += task.memory_bytes();
         self.tasks.load(task, LOADING);

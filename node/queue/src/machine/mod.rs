@@ -14,6 +14,7 @@ mod counters;
 mod extend;
 mod lease;
 mod load;
+mod near;
 mod notices;
 mod plan;
 mod reclass;
@@ -467,7 +468,9 @@ impl Machine {
         let count = task.rest_len();
         task.counts[task.rest_state as usize] -= count;
         task.counts[state as usize] += count;
-        self.classes.counts_mut(task.class)[task.rest_state as usize] -= count;
+        for (class, jobs) in task.rest_by_class() {
+            self.classes.counts_mut(class)[task.rest_state as usize] -= jobs;
+        }
         let key = &self.classes.get(task.class).key;
         effects.outcomes.push((key.queue, key.share, state, count));
         if task.rest_state == JobState::Activated {
@@ -490,7 +493,7 @@ impl Machine {
         self.task_bytes -= task.memory_bytes();
         task.ended_ms = self.now_ms;
         let key = self.classes.get(task.class).key.clone();
-        self.classes.release(task.class);
+        task.classes().for_each(|class| self.classes.release(class));
         // This is an array's body, or the dependencies, which are also in the archive.
         if task.array && (task.counts[JobState::Finished as usize] < task.jobs || task.spare() > 0) {
             effects.bodies_kept.push((seq, self.now_ms));

@@ -70,6 +70,8 @@ impl Machine {
             for scout in first..first + u64::from(scouts) {
                 self.materialise(task_seq, scout, effects);
             }
+        } else if task.awaits_input_from().is_some() {
+            self.start_arrived(task_seq, effects);
         } else if array && task.rest_state == JobState::Waiting {
             self.start_rest(task_seq, effects);
         }
@@ -138,7 +140,7 @@ impl Machine {
     }
 
     /// Jobs with a record that wait because of the task's plan.
-    fn gated(&self, task_seq: u64, reason: Reason) -> impl Iterator<Item = u64> {
+    pub(super) fn gated(&self, task_seq: u64, reason: Reason) -> impl Iterator<Item = u64> {
         let jobs = self.jobs_of(task_seq);
         jobs.filter(move |job| job.state == JobState::Waiting && job.reason == reason).map(|job| job.seq)
     }

@@ -30,9 +30,11 @@ impl Machine {
         let (old, state, count) = (task.class, task.rest_state, task.rest_len());
         let Some(new) = self.changed(old, change) else { return false };
         if new != old {
-            self.classes.counts_mut(old)[state as usize] -= count;
-            self.classes.counts_mut(new)[state as usize] += count;
+            let (_, own) = self.tasks[&seq].rest_by_class()[0];
+            self.classes.counts_mut(old)[state as usize] -= own;
+            self.classes.counts_mut(new)[state as usize] += own;
             self.tasks.edit(seq).expect("just looked at").class = new;
+            self.reclass_groups(seq, effects);
             if state == JobState::Activated && count > 0 {
                 effects.unready += u64::from(count);
                 effects.ready_arrays.push(seq);

@@ -184,6 +184,7 @@ impl Machine {
         if task.is_pending() {
             effects.pending.push(task.seq);
         }
+        self.revive_groups(&mut task);
         self.task_bytes += task.memory_bytes();
         self.tasks.insert(task, effects);
     }

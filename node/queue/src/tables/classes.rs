@@ -69,6 +69,11 @@ impl ClassTable {
         self.by_key.len() + new.len() <= CLASSES_MAX
     }
 
+    /// Whether this class exists, or half of the table is free.
+    pub(crate) fn can_spare(&self, key: &ClassKey) -> bool {
+        self.by_key.len() < CLASSES_MAX / 2 || self.by_key.contains_key(key)
+    }
+
     pub(crate) fn retain(&mut self, id: ClassId) {
         self.get_mut(id).refs += 1;
     }

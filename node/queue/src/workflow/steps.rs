@@ -109,6 +109,16 @@ impl<'a> Steps<'a> {
         registration.is_some_and(|registration| !self.is_registered() || self.is_over() && !registration.closed)
     }
 
+    /// Whether the shard's leader must bring input.
+    pub fn needs_transfer(&self) -> bool {
+        self.work.is_live() && self.work.awaits_input_from().is_some()
+    }
+
+    /// Whether the shard's leader has something to do outside the log.
+    pub(crate) fn is_due(&self) -> bool {
+        self.workflow.follows() || self.needs_registration() || self.needs_transfer()
+    }
+
     pub fn has_ended(&self) -> bool {
         self.work.ended_ms > 0
     }

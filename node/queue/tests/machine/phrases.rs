@@ -24,7 +24,7 @@ use moso_proto::TaskState;
 use moso_queue::Machine;
 use moso_queue::blob::{Blob, BlobChange};
 use moso_queue::command::{
-    Action, Amend, Command, Extend, StepChange, Submit, SubmitWorkflow, Update, WorkflowOptions,
+    Action, Amend, Command, Extend, Input, StepChange, Submit, SubmitWorkflow, Update, WorkflowOptions,
 };
 use moso_queue::workflow::{FINISH_CODE, Outputs, Role, fingerprint};
 use std::error::Error;
@@ -47,6 +47,15 @@ impl Fields {
 
     fn texts(&mut self, name: &str) -> Built<Vec<Box<str>>> {
         Ok(self.take(name, List::default())?.0.into_iter().map(Into::into).collect())
+    }
+
+    /// near="2:A,3:A+B,1:": two jobs prefer A, three A or B, and one nothing
+    fn runs(&mut self, name: &str) -> Built<Vec<(u32, Box<str>)>> {
+        let run = |run: &str| -> Built<(u32, Box<str>)> {
+            let (jobs, storages) = run.split_once(':').ok_or("near=jobs:storages,...")?;
+            Ok((jobs.parse()?, storages.replace('+', ",").into()))
+        };
+        self.texts(name)?.iter().map(|text| run(text)).collect()
     }
 
     fn maybe<T: std::str::FromStr<Err: Error + 'static>>(&mut self, name: &str) -> Built<Option<T>> {
@@ -81,6 +90,14 @@ impl Context<'_> {
             "parent" => {
                 let seen = Outputs { jobs: fields.take("jobs", 0)?, last_ms: 0, succeeded: fields.maybe("succeeded")? };
                 update(Update::Parent { task, seen: Some(seen) })
+            }
+            "extend" => {
+                let amend = Some(Box::new(Amend { near: fields.runs("near")?, ..Amend::default() }));
+                let (submission, jobs) = (submission(self.now_ms, self.number), fields.take("jobs", 1)?);
+                Command::Extend(Box::new(Extend { submission, jobs, amend, ..store.extension(machine, task) }))
+            }
+            "arrived" => {
+                update(Update::Arrived { task, waits_from: fields.maybe("waits_from")?, files: 0, note: "".into() })
             }
             "set_back" => update(Update::Parent { task, seen: None }),
             "registered" => {
@@ -122,6 +139,7 @@ impl Context<'_> {
             parent: fields.maybe("parent")?.map(|size| (7, size, any_end)),
             registers: fields.take("registers", false)?,
             quota: fields.take("quota", 100)?,
+            input: Input { near: fields.runs("near")?, brought_to: fields.text("brought_to") },
         };
         let work = submit(fields, self.now_ms, self.number)?;
         let step = Submit { plan: None, max_failed: 0, ..work.clone() };

@@ -118,8 +118,9 @@ fn class_line(machine: &Machine, id: ClassId) -> String {
             let key = &class.key;
             let memory = if key.memory_mib > 0 { format!(" memory {}", key.memory_mib) } else { String::new() };
             let (queue, owner, label, cores) = (key.queue, &key.owner, &key.label, key.cores);
+            let near = if key.near.is_empty() { String::new() } else { format!(", near {}", key.near) };
             let avoid = if key.avoid > 0 { format!(", next not at {}", key.avoid) } else { String::new() };
-            format!("class {}: queue {queue} owner {owner} label {label} cores {cores}{memory}{avoid}", id.0)
+            format!("class {}: queue {queue} owner {owner} label {label} cores {cores}{memory}{avoid}{near}", id.0)
         }
     }
 }

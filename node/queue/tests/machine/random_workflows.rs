@@ -9,8 +9,8 @@ use bytes::Bytes;
 use moso_proto::{JobState, TaskState};
 use moso_queue::blob::{Blob, BlobChange, CHUNK_BYTES};
 use moso_queue::command::{
-    Action, Amend, Command, EndedAs, Extend, JobResult, Outcome, StepChange, Submit, SubmitWorkflow, Target, Update,
-    WorkflowOptions,
+    Action, Amend, Command, EndedAs, Extend, Input, JobResult, Outcome, StepChange, Submit, SubmitWorkflow, Target,
+    Update, WorkflowOptions,
 };
 use moso_queue::workflow::{Outputs, Role, Workflow};
 use moso_queue::{Machine, Task};
@@ -40,6 +40,8 @@ pub enum On {
     Notify(bool, Vec<Box<str>>),
     Notified(bool),
     Stalled,
+    /// The first job that still waits for its input.
+    Arrived(Option<u32>),
     Forget,
     /// Puts or deletes the blob with this name.
     Blob(Box<str>, Option<Blob>),
@@ -89,6 +91,7 @@ impl On {
                 update(Update::Notified { task, address, event: notices.events, state, is_final, error: "".into() })
             }
             On::Stalled => update(Update::Stalled { task }),
+            On::Arrived(waits_from) => update(Update::Arrived { task, waits_from, files: 0, note: "".into() }),
             On::Forget => store.forget(machine, step.created_ms + 5_000),
             On::Blob(name, blob) => {
                 let blob = blob.map(|blob| Blob { name: name.clone(), ..blob });
@@ -136,15 +139,33 @@ fn names() -> impl Strategy<Value = Vec<Box<str>>> {
     vec(name(), 0..3)
 }
 
+/// Preferences, also for more jobs than there are.
+fn near() -> impl Strategy<Value = Vec<(u32, Box<str>)>> {
+    vec((0..4u32, "[ab]?".prop_map(Into::into)), 0..4)
+}
+
 /// Its steps have plans that the API would refuse, too. Boxed, because so large a strategy overflows the stack.
 pub fn workflow() -> BoxedStrategy<SubmitWorkflow> {
     let array = || (submit(), 1..6u32).prop_map(|(submit, array)| Submit { array, jobs: Vec::new(), ..submit }).boxed();
     let parent = option::weighted(0.4, (0..3u64, 0..3u32, any::<bool>()));
     let keys = (option::of(name()), option::weighted(0.2, SEQS), text(), names(), names());
-    let options = (keys, (0..3u32, any::<bool>()), parent, prop::bool::weighted(0.3), 2..9u64).prop_map(
-        |((key, unique_below, note, files, notify), merge, parent, registers, quota)| {
+    let input = (near(), "a?").prop_map(|(near, to)| Input { near, brought_to: to.into() }).boxed();
+    let options = (keys, (0..3u32, any::<bool>()), parent, prop::bool::weighted(0.3), 2..9u64, input).prop_map(
+        |((key, unique_below, note, files, notify), merge, parent, registers, quota, input)| {
             let key = key.unwrap_or_default();
-            WorkflowOptions { key, unique_below, note, files, notify, merge, watch_s: 0, parent, registers, quota }
+            WorkflowOptions {
+                key,
+                unique_below,
+                note,
+                files,
+                notify,
+                merge,
+                watch_s: 0,
+                parent,
+                registers,
+                quota,
+                input,
+            }
         },
     );
     let others =
@@ -180,8 +201,9 @@ pub fn amend() -> impl Strategy<Value = Amend> {
             ..StepChange::default()
         },
     );
-    (vec(change, 0..3), option::of(names()), option::of(text()), any::<bool>())
-        .prop_map(|(steps, files, note, ends_watch)| Amend { steps, files, note, ends_watch, ..Amend::default() })
+    (vec(change, 0..3), option::of(names()), option::of(text()), any::<bool>(), near()).prop_map(
+        |(steps, files, note, ends_watch, near)| Amend { steps, files, note, ends_watch, near, ..Amend::default() },
+    )
 }
 
 fn blob() -> impl Strategy<Value = Blob> {
@@ -249,6 +271,7 @@ pub fn on() -> impl Strategy<Value = On> {
         1 => (prop::bool::weighted(0.2), names()).prop_map(|(stop, add)| On::Notify(stop, add)),
         2 => any::<bool>().prop_map(On::Notified),
         1 => Just(On::Stalled),
+        4 => option::weighted(0.7, 0..6u32).prop_map(On::Arrived),
         1 => Just(On::Forget),
         1 => (name(), option::of(blob())).prop_map(|(name, blob)| On::Blob(name, blob)),
     ]

@@ -9,7 +9,7 @@ use moso_proto::JobState;
 use moso_queue::limits::{COMMAND_JOBS_MAX, EXPIRY_DOUBT_MS, START_DOUBT_MS};
 use moso_queue::plan::{Stage, Step};
 use moso_queue::ready::Popped;
-use moso_queue::{Effects, Machine, ReadyIndex};
+use moso_queue::{Effects, Machine, ReadyIndex, Task};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -24,7 +24,8 @@ pub struct Wait {
     pub any: bool,
 }
 
-/// An array whose jobs are added to the index in batches.
+/// A group of an array, whose jobs are added to the index in batches. Each has its own, because the workers of one group
+/// may be away while those of another ask.
 #[derive(Debug)]
 struct Feed {
     /// First position that was not added to the index.
@@ -40,7 +41,8 @@ pub struct Leading {
     pub leases: LeaseTable,
     /// Jobs and tasks to wake, by wall-clock time.
     timers: BTreeMap<u64, Vec<u64>>,
-    feeds: BTreeMap<u64, Feed>,
+    /// By task and group.
+    feeds: BTreeMap<(u64, usize), Feed>,
     /// Phases reported by workers but not proposed yet.
     pub phases: Vec<(u64, u32, u8)>,
     /// Reports of held leases that are not compared yet.
@@ -124,9 +126,14 @@ impl Leading {
         }
         self.feeds.clear();
         for task in machine.tasks_from(0).filter(|t| t.array && t.rest_state == JobState::Activated) {
-            self.feeds.insert(task.seq, Feed { next: 0, outstanding: 0 });
+            self.start_feeds(task);
         }
         self.feed(machine);
+    }
+
+    fn start_feeds(&mut self, task: &Task) {
+        let groups = 0..task.classes().count();
+        self.feeds.extend(groups.map(|group| ((task.seq, group), Feed { next: 0, outstanding: 0 })));
     }
 
     /// Rebuilds the ready index if it has more stale entries than live ones, or lacks jobs that are no longer in doubt.
@@ -167,8 +174,8 @@ impl Leading {
                 self.index.push(seq, class, &machine.classes().get(class).key, priority);
             }
         }
-        for &task in &effects.ready_arrays {
-            self.feeds.insert(task, Feed { next: 0, outstanding: 0 });
+        for task in effects.ready_arrays.iter().filter_map(|&task| machine.task(task)) {
+            self.start_feeds(task);
         }
         for &(time, seq) in &effects.timers {
             self.timer(machine, time, seq);
@@ -196,7 +203,7 @@ impl Leading {
     /// Adds more jobs of an array to the index when few of them are left in it.
     pub fn feed(&mut self, machine: &Machine) {
         let (index, withheld) = (&self.index, &mut self.withheld);
-        self.feeds.retain(|&seq, feed| {
+        self.feeds.retain(|&(seq, group), feed| {
             let Some(task) = machine.task(seq).filter(|t| t.rest_state == JobState::Activated) else {
                 return false;
             };
@@ -207,16 +214,14 @@ impl Leading {
             if feed.outstanding > ARRAY_FEED_LOW {
                 return true;
             }
-            let key = &machine.classes().get(task.class).key;
-            for &(start, end) in &task.rest {
-                if end <= feed.next {
-                    continue;
-                }
-                for position in start.max(feed.next)..end {
+            let Some(class) = task.classes().nth(group) else { return false };
+            let key = &machine.classes().get(class).key;
+            for (_, jobs) in task.rest_from(feed.next).filter(|(of, _)| *of == group) {
+                for position in jobs {
                     if feed.outstanding >= ARRAY_FEED_MAX {
                         return true;
                     }
-                    index.push(task.first() + u64::from(position), task.class, key, task.priority);
+                    index.push(task.first() + u64::from(position), class, key, task.priority);
                     feed.outstanding += 1;
                     feed.next = position + 1;
                 }
@@ -231,7 +236,8 @@ impl Leading {
         // An action may have created a record for the job in the meantime. Count it as removed from the index anyway,
         // or the feed would run dry.
         if !self.feeds.is_empty()
-            && let Some(feed) = machine.task_of(popped.seq).and_then(|task| self.feeds.get_mut(&task.seq))
+            && let Some(task) = machine.task_of(popped.seq)
+            && let Some(feed) = self.feeds.get_mut(&(task.seq, task.group_at((popped.seq - task.first()) as u32)))
         {
             feed.outstanding = feed.outstanding.saturating_sub(1);
         }
@@ -341,9 +347,9 @@ fn reserve(machine: &mut Machine, popped: &Popped) -> bool {
         return false;
     };
     // If its priority has changed, the index has another entry with the new one.
-    task.position(popped.seq).is_some_and(|position| task.is_unmade(position))
+    task.position(popped.seq)
+        .is_some_and(|position| task.is_unmade(position) && task.class_at(position) == popped.class)
         && task.rest_state == JobState::Activated
-        && task.class == popped.class
         && task.priority == popped.priority
 }
 

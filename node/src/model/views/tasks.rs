@@ -91,8 +91,18 @@ fn with_steps(view: v1::TaskView, shard: ShardId, steps: Option<Steps<'_>>) -> v
 /// The reason for the stage of a task's or step's plan, and what the user can do about it.
 fn verdict(task: &Task, id: u64) -> String {
     let Some(plan) = &task.plan else { return String::new() };
+    let transfer = task.transfer().filter(|_| task.is_live());
     match plan.stage {
         Stage::Paused => format!("{}: `moso release --task {id}` goes on", plan.verdict),
+        Stage::Scouts | Stage::Open
+            if let Some(transfer) = transfer.filter(|transfer| transfer.waits_from.is_some()) =>
+        {
+            let note = if transfer.note.is_empty() { "Rucio is being asked" } else { &transfer.note };
+            format!("its input is brought to {}: {note}. `moso release --task {id}` goes on without it", transfer.to)
+        }
+        Stage::Open if let Some(transfer) = transfer.filter(|transfer| !transfer.note.is_empty()) => {
+            transfer.note.to_string()
+        }
         Stage::Scouts => format!(
             "its first {} jobs show whether the others are worth running; {} have finished",
             plan.scouts,

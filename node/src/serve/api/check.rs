@@ -1,6 +1,7 @@
 //! Checks the names, sizes and ranges in a submission. Each refusal names the field, its value and the limit.
 
 use crate::serve::status::invalid;
+use moso_proto::pool::{NEAR_GROUPS_MAX, NEAR_RANGES_MAX, NEAR_STORAGES_MAX};
 use moso_proto::{Code, v1};
 use moso_queue::command::{Submit, SubmitJob};
 use moso_queue::limits::{
@@ -9,8 +10,13 @@ use moso_queue::limits::{
 };
 use moso_queue::plan::{AFTER_MAX, PAUSE_AFTER, Pause, Plan, RULES_MAX, Rule, SCOUTS_MAX, Then};
 use moso_queue::task::RetryPolicy;
+use moso_queue::task::near::Run;
 use moso_queue::{ClassKey, Fault};
+use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// Maximum size of the storages' names in one command, which must fit an entry of the log beside the bodies.
+const NEAR_BYTES_MAX: usize = 2 << 20;
 
 fn too_large(message: String) -> Fault {
     Fault::new(Code::TooLarge, message)
@@ -58,6 +64,31 @@ pub fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
         tags,
         ..base.clone()
     })
+}
+
+/// Checks the preferences of `jobs` new jobs.
+pub fn near(near: Vec<v1::Near>, jobs: u32) -> Result<Vec<Run>, Fault> {
+    let check = |what: &str, count: usize, max: usize| match count <= max {
+        true => Ok(()),
+        false => Err(too_large(format!("near has too many {what}: {count}, the maximum is {max}"))),
+    };
+    check("ranges", near.len(), NEAR_RANGES_MAX)?;
+    let mut runs = Vec::with_capacity(near.len());
+    for v1::Near { jobs, mut storages } in near {
+        storages.sort_unstable();
+        storages.dedup();
+        check("storages for a job", storages.len(), NEAR_STORAGES_MAX)?;
+        if let Some(odd) = storages.iter().find(|storage| storage.is_empty() || storage.contains(',')) {
+            return Err(invalid(format!("{odd:?} in near is not the name of one storage")));
+        }
+        let storages = storages.iter().map(|storage| name("a storage", storage)).collect::<Result<Vec<_>, _>>()?;
+        runs.push((jobs, storages.join(",").into_boxed_str()));
+    }
+    let sets: BTreeSet<&str> = runs.iter().map(|(_, storages)| &**storages).filter(|set| !set.is_empty()).collect();
+    check("sets of storages", sets.len(), NEAR_GROUPS_MAX)?;
+    check("bytes of names", runs.iter().map(|(_, storages)| storages.len()).sum(), NEAR_BYTES_MAX)?;
+    check("jobs", runs.iter().map(|(jobs, _)| *jobs as usize).sum(), jobs as usize)?;
+    Ok(runs)
 }
 
 fn retry(policy: &v1::RetryPolicy) -> Result<RetryPolicy, Fault> {

@@ -144,11 +144,13 @@ pub(super) fn pick_from_task(machine: &Machine, filter: &LeaseFilter, node_state
         .take(filter.max)
         .map(|job| Popped { seq: job.seq, class: job.class, priority: job.priority })
         .collect();
-    if task.rest_state == JobState::Activated && fits(task.class) {
-        let unmade = task.rest.iter().flat_map(|&(a, b)| a..b).take(filter.max - out.len());
+    if task.rest_state == JobState::Activated {
+        let fitting: Vec<bool> = task.classes().map(fits).collect();
+        let unmade = task.rest_from(0).filter(|(group, _)| fitting[*group]).flat_map(|(_, jobs)| jobs);
+        let unmade = unmade.take(filter.max - out.len());
         out.extend(unmade.map(|position| Popped {
             seq: task.first() + u64::from(position),
-            class: task.class,
+            class: task.class_at(position),
             priority: task.priority,
         }));
     }

@@ -74,6 +74,10 @@ fn submit(env: &mut Env, watch: &Watch, shard: u16) -> Vec<Command> {
         parent: parent.map(|parent| (ShardId(other).id(parent), env.rng.random_range(0..=2), env.once_in(2))),
         registers: env.once_in(2),
         quota: WORKFLOWS_MAX,
+        input: moso_queue::command::Input {
+            near: vec![(1, "A".into()), (1, "".into()), (2, "B".into())],
+            brought_to: "".into(),
+        },
     };
     let mut step = || env.once_in(2).then(|| Submit { plan: None, max_failed: 0, ..work.clone() });
     let (build, merge, close) = (step(), step(), step().filter(|_| !options.registers));

@@ -9,15 +9,15 @@ pub(crate) use put::put;
 use super::webdav::Doors;
 use crate::error::{Error, Result, refuse};
 use crate::location::{Input, Location};
-use moso_rucio::{Rucio, Settings};
+use moso_proto::object::Queue;
+use moso_rucio::{Arrival, FileName, Rucio, Settings, near};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
 use tokio::sync::OnceCell;
 
-/// How long Rucio keeps what it has copied for a task.
-const KEPT: Duration = Duration::from_secs(30 * 86_400);
+/// Number of times that a job checks whether a dataset has arrived, at most ten minutes apart: for about 15 hours.
+pub const ARRIVAL_CHECKS_MAX: u32 = 100;
 /// Maximum number of names in one question to Rucio, as its own client asks.
 const NAMES_MAX: usize = 1_000;
 
@@ -46,23 +46,46 @@ pub async fn sites(dataset: &Location) -> Result<Vec<SiteFiles>> {
     Ok(server().await?.sites_of_all(scope, name).await.map_err(failure)?.into_iter().map(count).collect())
 }
 
-/// Has Rucio copy a dataset to a site.
+/// Has Rucio copy a dataset to a site, within the default limit for a site.
 ///
 /// # Errors
 /// Until all files are there, an error that says how far the copy is.
 pub async fn bring(dataset: &Location, site: &str) -> Result<()> {
+    bring_within(dataset, site, &[]).await?.map_or(Ok(()), |stuck| Err(Error::Refused(stuck)))
+}
+
+/// Like [`bring`], within the limit that these queues set for the site. `Some`: why the last files will not come.
+///
+/// # Errors
+/// While further files can come, an error that says how far the copy is.
+pub async fn bring_within(dataset: &Location, site: &str, queues: &[(String, Queue)]) -> Result<Option<String>> {
     let ((scope, name), server) = (parts(dataset)?, server().await?);
-    server.bring(scope, name, site, KEPT).await.map_err(failure)?;
-    let rules = server.rules(scope, name).await.map_err(failure)?;
-    let Some(rule) = rules.into_iter().find(|rule| rule.rse_expression == site) else {
-        refuse!("Rucio has no rule for the copy of {name} to {site}");
-    };
-    if rule.state == "OK" {
-        return Ok(());
+    let files = server.files(scope, name).await.map_err(failure)?;
+    let files: Vec<FileName> = files.into_iter().map(|file| (file.scope, file.name)).collect();
+    let max = near::transfers_max(&crate::locality::sites(queues, "*"), site);
+    let arrivals = server.bring(&files, site, max).await.map_err(failure)?;
+    let text = format!("{name}: {}", Arrival::summary(&arrivals, site, max));
+    match arrivals.iter().all(Arrival::is_settled) {
+        true => Ok(arrivals.iter().any(|arrival| *arrival != Arrival::There).then_some(text)),
+        false => Err(Error::Refused(text)),
     }
-    let all = rule.files_there + rule.files_on_their_way + rule.files_stuck;
-    let why = rule.error.map(|error| format!(": {error}")).unwrap_or_default();
-    refuse!("{} of {all} files of {name} are at {site}, {} are stuck{why}", rule.files_there, rule.files_stuck)
+}
+
+/// The storages that have all files of a dataset, unless another storage has some of them.
+pub(crate) async fn whole(dataset: &Location) -> Result<Option<Vec<String>>> {
+    let (scope, name) = parts(dataset)?;
+    Ok(near::whole(&server().await?.sites_of_all(scope, name).await.map_err(failure)?))
+}
+
+/// The storages that have each of these files. None for a file that is not in Rucio.
+pub(crate) async fn storages(files: &[Input]) -> Result<Vec<Vec<String>>> {
+    let name = |file: &Input| match file.is_in_rucio().then(|| file.path.parse()) {
+        Some(Ok(Location::Rucio { scope, name })) => Some((scope, name)),
+        _ => None,
+    };
+    let names: Vec<FileName> = files.iter().filter_map(name).collect();
+    let mut found = server().await?.storages(&names).await.map_err(failure)?;
+    Ok(files.iter().map(|file| name(file).and_then(|name| found.remove(&name)).unwrap_or_default()).collect())
 }
 
 /// Closes a dataset, which says that it is complete.

@@ -9,9 +9,11 @@ use crate::job::generate;
 use crate::job::params::{self, Params, primary};
 use crate::job::secondary::Stream;
 use crate::job::split;
+use crate::rucio::inputs::Listed;
+use crate::service::queues::near_of;
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
-use moso_proto::v1;
+use moso_proto::{TaskId, v1};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -74,9 +76,10 @@ pub async fn add_files(
     let Some(old) = task.body(service).await?.filter(|body| !body.follows) else { return Ok(0) };
     let Some(mut rule) = old.split_rule.clone() else { return Ok(0) };
     let mut body = TaskBody { params, ..old.clone() };
-    if let Some(catalogue) = &service.catalogue {
-        catalogue.list_inputs(&mut asked, false).await?;
-    }
+    let listed = match &service.catalogue {
+        Some(catalogue) => catalogue.list_inputs(&mut asked, false).await?,
+        None => Listed::default(),
+    };
     let (before, new) = (split::chosen(&body.params)?.len(), missing(&asked, &body.params));
     let all = params::inputs(&body.params).into_iter().cloned().chain(new).collect();
     set_list(&mut body.params, all);
@@ -94,10 +97,12 @@ pub async fn add_files(
         stream.check(&body.params, jobs - 1, &rule.job_input(&files, jobs - 1))?;
     }
     body.split_rule = Some(rule);
+    let pool = service.node.task(TaskId(task.id)).await?.queue;
+    let near = near_of(&service.prefer(&pool, &body, &listed, task.jobs, false));
     let v1::AmendRequest { steps, files, .. } = changes(service, task, &old, body, true).await?;
     let (submission_id, jobs) = (service.submission_id().to_vec().into(), jobs.saturating_sub(task.jobs));
     let request =
-        v1::ExtendRequest { submission_id, task_id: task.id, jobs, from: task.jobs, files, ..Default::default() };
+        v1::ExtendRequest { submission_id, task_id: task.id, jobs, from: task.jobs, files, near, ..Default::default() };
     service.node.extend(&call.caller, request, steps).await?;
     Ok(added)
 }

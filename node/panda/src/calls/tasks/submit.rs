@@ -14,6 +14,8 @@ use crate::job::split::SplitRule;
 use crate::job::steps::{self, Prepared, accepted};
 use crate::legacy::{self, LegacyTask, claim};
 use crate::node::TaskExtras;
+use crate::rucio::inputs::Listed;
+use crate::service::queues::near_of;
 use crate::service::{Call, PandaService};
 use crate::task::follow;
 use crate::task::{ClientTask, Note};
@@ -102,24 +104,29 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
     if follows && parent.as_ref().is_some_and(|parent| parent.legacy().is_some()) {
         return Err(Refusal::new("the parent task is from before the upgrade: submit this task once that has ended"));
     }
-    let (mut site, mut notes) = (queue_of(&params), Vec::new());
+    let (site, mut listed, has_steps) = (queue_of(&params), Listed::default(), service.node.has_steps().await);
     if let Some(catalogue) = &service.catalogue {
-        let listed = catalogue.list_inputs(&mut params, follows).await?;
-        (site, notes) = (service.near(site, &listed.at_sites), listed.notes);
+        listed = catalogue.list_inputs(&mut params, follows).await?;
         catalogue.check_storages(&params).await?;
         catalogue.make_containers(&params).await?;
     }
     let (split_rule, jobs) = match follows {
         true => (SplitRule::by_files(&params), 0),
-        false => generate::split_with(&params, service.node.has_steps().await)?,
+        false => generate::split_with(&params, has_steps)?,
     };
     let host = |url: &str| url.split("://").nth(1).unwrap_or_default().trim_end_matches('/').to_owned();
     let here = host(&spec::text(&params, "sourceURL")) == host(&call.base);
     let (user, split_rule) = (user.to_owned(), Some(split_rule));
-    let body = TaskBody { params, user, site, here, split_rule, follows, ..TaskBody::default() };
+    let mut body = TaskBody { params, user, site, here, split_rule, follows, ..TaskBody::default() };
+    let (preference, mut notes) = (service.prefer(&body.site, &body, &listed, 0, has_steps), listed.notes);
+    if !has_steps && let Some(queues) = preference.as_pool(&service.sites(&body.site)) {
+        body.site = queues;
+    }
+    let brought = |to| format!("input is not at the task's sites: jobs wait until Rucio has copied it to {to}");
+    notes.extend(preference.bring_to.iter().map(brought));
     let waits = body.params.get("noWaitParent").is_none_or(|value| *value != true);
     let after = parent.iter().filter(|_| waits).flat_map(ClientTask::selected).collect();
-    Ok(Prepared { body, jobs, parent: parent.map(|parent| parent.id), after, notes })
+    Ok(Prepared { body, jobs, parent: parent.map(|parent| parent.id), after, notes, preference })
 }
 
 async fn submit_new(
@@ -155,6 +162,7 @@ async fn submit_new(
         }),
         parent: parent.map(|task_id| v1::Parent { task_id, jobs_per_job, any_end: true }),
         key: steps::key(&name),
+        near: near_of(&task.preference),
         files: service.files_of_task(params, &short).await?,
         ..v1::TaskSubmission::default()
     };
@@ -170,6 +178,7 @@ async fn submit_new(
         registers: service.catalogue.is_some(),
         shares_key: !is_unique,
         any_files: true,
+        brings_to: task.preference.bring_to.clone().unwrap_or_default(),
     };
     Ok(service.node.submit_task(&call.caller, submission, extras).await?)
 }

@@ -32,7 +32,7 @@ impl Machine {
         for step in workflow.steps() {
             let step = self.tasks.remove(step).expect("a live workflow has its steps");
             self.task_bytes -= step.memory_bytes();
-            self.classes.release(step.class);
+            step.classes().for_each(|class| self.classes.release(class));
         }
         self.by_owner.remove(&(workflow.owner.clone(), seq));
         self.due_workflows.remove(&seq);

@@ -48,7 +48,7 @@ impl Machine {
         Box::new(self.by_owner.range((owner.clone(), 0)..(owner, below)).rev().map(|&(_, seq)| seq))
     }
 
-    /// The workflows for which the leader has something to do: follow a parent, or register outputs.
+    /// The workflows for which the leader has something to do: follow a parent, bring input, or register outputs.
     pub fn due_workflows(&self) -> impl Iterator<Item = Steps<'_>> {
         self.due_workflows.iter().filter_map(|&seq| self.steps(seq))
     }
@@ -102,7 +102,7 @@ impl Machine {
     }
 
     pub(super) fn index_due(&mut self, seq: u64) {
-        match self.steps(seq).is_some_and(|steps| steps.workflow.follows() || steps.needs_registration()) {
+        match self.steps(seq).is_some_and(|steps| steps.is_due()) {
             true => self.due_workflows.insert(seq),
             false => self.due_workflows.remove(&seq),
         };
@@ -284,6 +284,9 @@ impl Machine {
                 self.touch(task);
             }
             Update::Registered { .. } => {}
+            Update::Arrived { task, waits_from, files, note } => {
+                self.note_arrival(task, (waits_from, files), note, effects)
+            }
             Update::Stalled { task } => self.note_stall(task, effects),
             Update::Forget { round, ended } => return self.forget(round, ended, effects),
             update @ (Update::Notify { .. } | Update::Notified { .. }) => return self.update_notices(update, effects),

@@ -1,6 +1,6 @@
 //! Creates a workflow with all its steps, or nothing.
 
-use crate::command::{Reply, Submit, SubmitWorkflow, WorkflowOptions};
+use crate::command::{Input, Reply, Submit, SubmitWorkflow, WorkflowOptions};
 use crate::effect::Effects;
 use crate::error::Refusal;
 use crate::limits::SEQ_MAX;
@@ -109,14 +109,17 @@ impl Machine {
     /// Returns the record that ties the steps together, and the targets of its notifications.
     fn add_steps(&mut self, submit: SubmitWorkflow, effects: &mut Effects) -> (Workflow, Vec<Box<str>>) {
         let SubmitWorkflow { mut work, build, merge, watch, close, options } = submit;
-        let WorkflowOptions { key, note, files, notify, merge: (size, partial), watch_s, parent, registers, .. } =
-            options;
+        let WorkflowOptions {
+            key, note, files, notify, merge: (size, partial), watch_s, parent, registers, input, ..
+        } = options;
         let (seq, owner, body) = (self.next_seq, work.class.owner.clone(), fingerprint(&work.body));
         let work_room = room(seq, work.array.max(if watch.is_some() { WATCHED_JOBS } else { 0 }));
         work.array = if parent.is_some() { 0 } else { work.array };
         work.plan.iter_mut().filter(|_| watch.is_some()).for_each(|plan| plan.goal = 0);
-        self.add_step(work, Role::Work, work_room, build.is_some(), effects);
-        let mut add = |step, array, role, room| self.add_step(Submit { array, ..step }, role, room, false, effects);
+        self.add_step(work, (Role::Work, work_room), build.is_some(), &input, effects);
+        let mut add = |step, array, role, room| {
+            self.add_step(Submit { array, ..step }, (role, room), false, &Input::default(), effects)
+        };
         let build = build.map(|build| add(build, 1, Role::Build, SMALL_ROOM));
         let merge = merge.map(|merge| {
             let batches = (1_u32 << work_room).checked_div(size).unwrap_or(0) + (1 << SMALL_ROOM);
@@ -139,7 +142,14 @@ impl Machine {
     }
 
     /// Returns the step's number.
-    fn add_step(&mut self, mut step: Submit, role: Role, room: u8, blocked: bool, effects: &mut Effects) -> u64 {
+    fn add_step(
+        &mut self,
+        mut step: Submit,
+        (role, room): (Role, u8),
+        blocked: bool,
+        input: &Input,
+        effects: &mut Effects,
+    ) -> u64 {
         let plan = step.plan.get_or_insert_default();
         if blocked {
             plan.after.clear();
@@ -155,6 +165,8 @@ impl Machine {
         if let Some(plan) = task.plan.as_mut().filter(|_| blocked) {
             plan.stage = Stage::Blocked;
         }
+        self.prefer(seq, 0, &input.near, effects);
+        self.await_input(seq, &input.brought_to);
         if opens {
             self.open(seq, effects);
         }

@@ -48,12 +48,17 @@ impl JobsApi {
         let bytes = request.encode_to_vec();
         let _admitted = self.admit(bytes.len())?;
         let (submission, content) = (check::submission_id(&request.submission_id)?, check::content(&bytes));
-        let v1::ExtendRequest { task_id, jobs, from, body, files, replaces, watch_job_id, watch_attempt, .. } = request;
+        let v1::ExtendRequest { task_id, jobs, from, body, files, replaces, watch_job_id, watch_attempt, near, .. } =
+            request;
+        let near = check::near(near, jobs)?;
         let (shard, task) = self.job_shard(task_id)?;
         let view = self.task(task_id).await?;
         let meta = self.router.meta_with(&[(kind::QUEUE, &view.queue)]).await?;
         if meta.level() < level::GROWTH {
             return Err(Fault::new(Code::Unavailable, "tasks can have more jobs once all nodes are upgraded"));
+        }
+        if !near.is_empty() {
+            self.needs_steps().await?;
         }
         let by_watch = (watch_job_id > 0).then_some((JobId(watch_job_id).seq(), watch_attempt));
         let who = &self.extender(who, &view, watch_job_id).await?;
@@ -75,7 +80,7 @@ impl JobsApi {
         self.check_user_capacity(&meta, &view.owner, jobs.into())?;
         self.check_shard_capacity(ShardId(shard), &meta)?;
         let files = self.new_files(who, &view, ShardId(shard), files, of_panda.is_some()).await?;
-        let mut amend = Amend { files, replaces: replaced(&view, &replaces), by_watch, ..Amend::default() };
+        let mut amend = Amend { files, replaces: replaced(&view, &replaces), by_watch, near, ..Amend::default() };
         for change in of_panda.unwrap_or_default() {
             amend.steps.push(self.step_change(who, &view, change).await?);
         }

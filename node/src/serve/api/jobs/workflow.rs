@@ -10,7 +10,7 @@ use moso_proto::id::{shard_of_name, shard_of_submission};
 use moso_proto::step::Role;
 use moso_proto::{Code, ShardId, setting, v1};
 use moso_queue::Fault;
-use moso_queue::command::{Command, Submit, SubmitWorkflow, WorkflowOptions};
+use moso_queue::command::{Command, Input, Submit, SubmitWorkflow, WorkflowOptions};
 use moso_queue::limits::ARRAY_JOBS_MAX;
 use moso_queue::notice::TARGETS_MAX;
 use moso_queue::rights::Principal;
@@ -48,11 +48,12 @@ impl JobsApi {
     ) -> Result<v1::SubmitReply, Fault> {
         self.needs_steps().await?;
         let content = check::content(&task.encode_to_vec());
-        let v1::TaskSubmission { work, plan, build, merge, parent, key, files, notify, watch, close } = task;
+        let v1::TaskSubmission { work, plan, build, merge, parent, key, files, notify, watch, close, near } = task;
         let (mut request, plan) = (work.unwrap_or_default(), plan.unwrap_or_default());
         if !request.jobs.is_empty() {
             return Err(invalid("the work of a task with steps must be an array, not a list of jobs"));
         }
+        let input = Input { near: check::near(near, request.array)?, brought_to: extras.brings_to.into() };
         let watch_s = watch.as_ref().map_or(Ok(0), |watch| pause_of(watch, &plan))?;
         let expected = match &parent {
             Some(parent) => self.expected_of(who, parent, &request, &plan).await?,
@@ -70,6 +71,7 @@ impl JobsApi {
             merge: merge.as_ref().map_or((0, false), |merge| (merge.jobs_per_job, merge.partial)),
             parent: parent.map(|parent| (parent.task_id, parent.jobs_per_job, parent.any_end)),
             watch_s,
+            input,
             registers: extras.registers,
             quota: self.meta().setting(&setting::USER_TASKS_MAX),
             ..WorkflowOptions::default()
