@@ -11,6 +11,7 @@ use crate::codec::{Get, Put};
 use crate::error::Error;
 use crate::job::{Job, Reason, Report};
 use crate::task::RestEnd;
+use crate::task::near::Near;
 use moso_proto::rules::FaultThen;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
@@ -91,6 +92,8 @@ pub struct Plan {
     /// How array jobs without a record had ended when the task was extended. Each item holds for the jobs below its
     /// position.
     pub ended: Vec<(u32, RestEnd)>,
+    /// Where the jobs of an array prefer to run. Like `ended`, it is only in the task's record.
+    pub near: Option<Box<Near>>,
 }
 
 /// What follows when an attempt fails in a certain way.
@@ -197,6 +200,7 @@ impl Plan {
         size_of::<Plan>()
             + self.scouts as usize * size_of::<Sample>()
             + self.ended.len() * size_of::<(u32, RestEnd)>()
+            + self.near.as_ref().map_or(0, |near| near.memory_bytes())
             + texts
     }
 
@@ -250,7 +254,7 @@ impl Plan {
         let goal = get.u32()?;
         let pause = Pause { permille: get.u32()?, after: get.u32()?, before: (get.u32()?, get.u32()?) };
         let (verdict, ended) = (get.str()?, Vec::new());
-        Ok(Plan { stage, after, after_any, scouts, samples, rules, goal, pause, verdict, ended })
+        Ok(Plan { stage, after, after_any, scouts, samples, rules, goal, pause, verdict, ended, near: None })
     }
 
     /// Encodes [`Plan::ended`], which is in a task's record but not in a submission.

@@ -116,8 +116,6 @@ pub struct Task {
     pub plan: Option<Box<Plan>>,
     /// Set if this is a step of a workflow: an array with a plan, which may be empty, and stays until all steps end.
     pub role: Option<Role>,
-    /// `None`: no job of the array prefers a storage.
-    pub near: Option<Box<Near>>,
 }
 
 const FORMAT: u8 = 1;
@@ -156,7 +154,6 @@ impl Task {
             array,
             room,
             role: None,
-            near: None,
             rest: if array && jobs > 0 { vec![(0, jobs)] } else { Vec::new() },
             rest_state: match submit.plan {
                 Some(_) => JobState::Waiting,
@@ -347,8 +344,8 @@ impl Task {
             Some(end) => end.encode(out),
         }
         put_pairs(out, &self.rest);
-        out.put_u8(if self.deps.is_some() { DEPS } else { 0 } | if self.near.is_some() { NEAR } else { 0 });
-        self.near.iter().for_each(|near| out.put_bytes(&encode_value(near)));
+        out.put_u8(if self.deps.is_some() { DEPS } else { 0 } | if self.near().is_some() { NEAR } else { 0 });
+        self.near().iter().for_each(|near| out.put_bytes(&encode_value(near)));
         if self.room > 0 {
             out.put_u8(self.room);
             out.put_u8(u8::from(self.plan.is_some()));
@@ -406,7 +403,7 @@ impl Task {
         };
         let rest = get_pairs(&mut get)?;
         let (deps, near) = decode_extras(&mut get)?;
-        let (room, plan, role) = decode_plan(format, &mut get)?;
+        let (room, plan, role) = decode_plan(format, near, &mut get)?;
         get.end()?;
         let task = Task {
             seq,
@@ -432,7 +429,6 @@ impl Task {
             deps,
             plan,
             role,
-            near,
         };
         if task.is_sound() { Ok(task) } else { Err(get.damaged()) }
     }
@@ -448,7 +444,7 @@ impl Task {
             && (self.room == 0 || 1 << self.room >= self.jobs)
             && (self.role.is_none() || self.array && self.plan.is_some() && self.deps.is_none())
             && (self.role.is_some() || self.stage() != Some(Stage::Blocked))
-            && self.near.as_ref().is_none_or(|near| self.array && near.is_sound(self.jobs))
+            && self.near().is_none_or(|near| self.array && near.is_sound(self.jobs))
             && ranges_fit(&self.rest, self.jobs)
             && self.counts.iter().map(|&n| u64::from(n)).sum::<u64>() <= u64::from(self.jobs)
     }
@@ -457,8 +453,7 @@ impl Task {
     pub fn memory_bytes(&self) -> usize {
         let (deps, plan) =
             (self.deps.as_ref().map_or(0, |d| d.memory_bytes()), self.plan.as_ref().map_or(0, |p| p.memory_bytes()));
-        let near = self.near.as_ref().map_or(0, |near| near.memory_bytes());
-        size_of::<Task>() + self.name.len() + self.body_type.len() + deps + plan + near
+        size_of::<Task>() + self.name.len() + self.body_type.len() + deps + plan
     }
 }
 
@@ -477,7 +472,7 @@ fn decode_extras(get: &mut Get) -> Result<Extras, Error> {
 /// The end of a record: [`Task::room`], plan and role.
 type Tail = (u8, Option<Box<Plan>>, Option<Role>);
 
-fn decode_plan(format: u8, get: &mut Get) -> Result<Tail, Error> {
+fn decode_plan(format: u8, near: Option<Box<Near>>, get: &mut Get) -> Result<Tail, Error> {
     let room = if format >= FORMAT_ROOM { get.u8()? } else { 0 };
     if format >= FORMAT_ROOM && !(1..=ROOM_MAX).contains(&room) {
         return Err(get.damaged());
@@ -486,6 +481,9 @@ fn decode_plan(format: u8, get: &mut Get) -> Result<Tail, Error> {
     let mut plan = if planned { Some(Box::new(Plan::decode(get)?)) } else { None };
     if let Some(plan) = plan.as_mut().filter(|_| room > 0) {
         plan.decode_ended(get)?;
+    }
+    if near.is_some() {
+        plan.as_mut().ok_or_else(|| get.damaged())?.near = near;
     }
     Ok((room, plan, if format == FORMAT_STEP { Some(get.role()?) } else { None }))
 }

@@ -90,6 +90,7 @@ fn base(shard: ShardId, job: &Job, step: Option<StepOf>, class: &ClassKey, meta:
         leased_ms: job.leased_ms,
         started_ms: job.started_ms,
         session: job.session,
+        near: class.near.split_terminator(',').map(str::to_owned).collect(),
         avoids: if class.avoid == 0 { String::new() } else { queue_name(meta, class.avoid) },
         ..v1::JobView::default()
     }

@@ -91,7 +91,7 @@ fn undelivered(machine: &Machine, now_ms: u64) -> Vec<Undelivered> {
     let due = machine.due_workflows().filter(Steps::needs_transfer).filter_map(|Steps { work, .. }| {
         let idle = Duration::from_millis(machine.jumps().passed_ms(work.transfer()?.since_ms, now_ms));
         let (task, queue) = (TaskId::new(machine.shard(), work.seq), machine.classes().get(work.class).key.queue);
-        Some(Undelivered { task, queue, near: work.near.as_deref()?.clone(), idle })
+        Some(Undelivered { task, queue, near: work.near()?.clone(), idle })
     });
     due.collect()
 }

@@ -75,7 +75,7 @@ impl PandaService {
         let mut new = match open().next().is_some() && !open().any(|site| site.reads_from(&old.to)) {
             true => given_up(old, &format!("none of its open queues is near {} any more", old.to)),
             false => self
-                .look(due, old)
+                .ask_for_next(due, old)
                 .await
                 .unwrap_or_else(|refusal| Transfer { note: refusal.message.into(), ..old.clone() }),
         };
@@ -91,7 +91,7 @@ impl PandaService {
     }
 
     /// Asks for the files of the next jobs, and returns how far they have come.
-    async fn look(&self, due: &Undelivered, old: &Transfer) -> Result<Transfer, Refusal> {
+    async fn ask_for_next(&self, due: &Undelivered, old: &Transfer) -> Result<Transfer, Refusal> {
         let unknown = || Refusal::new(format!("node {} has no `rucio` in its configuration", self.node.number()));
         let rucio = &self.catalogue.as_ref().ok_or_else(unknown)?.rucio;
         let max = near::transfers_max(&self.sites("*"), &old.to);

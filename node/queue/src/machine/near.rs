@@ -19,14 +19,14 @@ impl Machine {
     /// Lets the jobs of a new step wait until the shard's leader has brought their input to this storage.
     pub(super) fn await_input(&mut self, seq: u64, to: &str) {
         let since_ms = self.now_ms;
-        if let Some(near) = self.tasks.edit(seq).and_then(|task| task.near.as_mut()).filter(|_| !to.is_empty()) {
+        if let Some(near) = self.tasks.edit(seq).and_then(|task| task.near_mut()).filter(|_| !to.is_empty()) {
             near.transfer = Some(Transfer { to: to.into(), waits_from: Some(0), since_ms, ..Transfer::default() });
         }
     }
 
     /// Lets the classes of the groups follow a change of the task's own.
     pub(super) fn reclass_groups(&mut self, seq: u64, effects: &mut Effects) {
-        if let Some(near) = self.tasks[&seq].near.as_deref().cloned() {
+        if let Some(near) = self.tasks[&seq].near().cloned() {
             self.regroup(seq, near, effects);
         }
     }
@@ -37,7 +37,7 @@ impl Machine {
         let task = self.tasks.edit(seq).expect("the caller holds a live task");
         let (old, state) = (task.rest_by_class(), task.rest_state);
         self.task_bytes -= task.memory_bytes();
-        task.near = Some(Box::new(near));
+        task.set_near(near);
         self.task_bytes += task.memory_bytes();
         old.iter().for_each(|&(class, jobs)| self.classes.counts_mut(class)[state as usize] -= jobs);
         task.rest_by_class().iter().for_each(|&(class, jobs)| self.classes.counts_mut(class)[state as usize] += jobs);
@@ -58,8 +58,9 @@ impl Machine {
 
     /// Prepares the groups of a task that comes from the archive.
     pub(super) fn revive_groups(&mut self, task: &mut Task) {
-        let Some(near) = &mut task.near else { return };
-        self.intern_groups(task.class, near);
+        let own = task.class;
+        let Some(near) = task.near_mut() else { return };
+        self.intern_groups(own, near);
         near.transfer.iter_mut().for_each(|transfer| transfer.since_ms = self.now_ms);
     }
 

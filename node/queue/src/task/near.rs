@@ -6,6 +6,7 @@
 use super::Task;
 use crate::class::{ClassId, ClassKey};
 use crate::job::ClassKeyRef;
+use crate::plan::{Plan, Stage};
 use moso_proto::pool::{NEAR_GROUPS_MAX, NEAR_RANGES_MAX};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -92,27 +93,41 @@ impl Near {
     }
 
     /// Estimated memory, bytes. Changes only when jobs are added.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let groups: usize = self.groups.iter().map(|group| size_of::<Group>() + group.storages.len()).sum();
         size_of::<Near>() + groups + size_of_val(&self.ranges[..])
     }
 }
 
 impl Task {
+    /// `None`: no job prefers a storage.
+    pub fn near(&self) -> Option<&Near> {
+        self.plan.as_ref()?.near.as_deref()
+    }
+
+    pub(crate) fn near_mut(&mut self) -> Option<&mut Near> {
+        self.plan.as_mut()?.near.as_deref_mut()
+    }
+
+    pub(crate) fn set_near(&mut self, near: Near) {
+        let open = || Box::new(Plan { stage: Stage::Open, ..Plan::default() });
+        self.plan.get_or_insert_with(open).near = Some(Box::new(near));
+    }
+
     /// The classes of the groups, from group 0 on. The task holds a reference to each.
     pub fn classes(&self) -> impl Iterator<Item = ClassId> {
-        let groups = self.near.iter().flat_map(|near| &near.groups);
+        let groups = self.near().into_iter().flat_map(|near| &near.groups);
         std::iter::once(self.class).chain(groups.map(|group| ClassId(group.class)))
     }
 
     /// The group of the job at this position.
     pub fn group_at(&self, position: u32) -> usize {
-        self.near.as_ref().map_or(0, |near| near.group_at(position).0)
+        self.near().map_or(0, |near| near.group_at(position).0)
     }
 
     /// The class of the array job at this position, while it has no record.
     pub fn class_at(&self, position: u32) -> ClassId {
-        match (&self.near, self.group_at(position)) {
+        match (self.near(), self.group_at(position)) {
             (Some(near), group @ 1..) => ClassId(near.groups[group - 1].class),
             _ => self.class,
         }
@@ -120,7 +135,7 @@ impl Task {
 
     /// The key of an array job that never had a record, given that of the task.
     pub fn key_at(&self, position: u32, key: &ClassKeyRef) -> ClassKeyRef {
-        match self.near.as_ref().map_or("", |near| near.storages_at(position)) {
+        match self.near().map_or("", |near| near.storages_at(position)) {
             "" => key.clone(),
             near => ClassKey { near: near.into(), ..ClassKey::clone(key) }.into(),
         }
@@ -132,7 +147,7 @@ impl Task {
         later.iter().flat_map(move |&(start, end)| {
             let mut start = start.max(position);
             std::iter::from_fn(move || {
-                let (group, next) = self.near.as_ref().map_or((0, end), |near| near.group_at(start));
+                let (group, next) = self.near().map_or((0, end), |near| near.group_at(start));
                 let range = start..next.min(end);
                 start = range.end;
                 (!range.is_empty()).then_some((group, range))
@@ -149,7 +164,7 @@ impl Task {
 
     /// The task's groups with further ones, for the jobs from `start` on. They have no classes yet.
     pub(crate) fn near_with(&self, start: u32, runs: &[Run]) -> Near {
-        let old = self.near.as_deref().cloned().unwrap_or_default();
+        let old = self.near().cloned().unwrap_or_default();
         let build = |keeps_all: bool| {
             let mut near = Near { transfer: old.transfer.clone(), ..Near::default() };
             let mut fits = true;
@@ -174,11 +189,11 @@ impl Task {
     }
 
     pub fn transfer(&self) -> Option<&Transfer> {
-        self.near.as_ref()?.transfer.as_ref()
+        self.near()?.transfer.as_ref()
     }
 
     pub(crate) fn transfer_mut(&mut self) -> Option<&mut Transfer> {
-        self.near.as_mut()?.transfer.as_mut()
+        self.near_mut()?.transfer.as_mut()
     }
 
     /// The position from which jobs cannot run, because input is on its way.
@@ -201,7 +216,7 @@ mod tests {
         let ranges = NEAR_RANGES_MAX as u32;
         let mut task = array(ranges + 2);
         let runs: Vec<Run> = (0..ranges).map(|at| (1, ["A", "B"][at as usize % 2].into())).collect();
-        task.near = Some(task.near_with(0, &runs).into());
+        task.set_near(task.near_with(0, &runs));
         let more = [(1, "C".into()), (1, "D".into())];
         assert_eq!(task.near_with(ranges, &more).storages_at(ranges), "");
         assert!(task.take_unmade(0) && task.take_unmade(2));

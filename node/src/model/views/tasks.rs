@@ -4,6 +4,7 @@ use super::{queue_name, share_name};
 use moso_proto::{JobState, ShardId, v1};
 use moso_queue::meta::MetaView;
 use moso_queue::plan::Stage;
+use moso_queue::task::near::Transfer;
 use moso_queue::task::{EndedTask, Task};
 use moso_queue::workflow::{Steps, Stop, WatchEnd};
 use moso_queue::{ClassKey, Machine};
@@ -91,18 +92,8 @@ fn with_steps(view: v1::TaskView, shard: ShardId, steps: Option<Steps<'_>>) -> v
 /// The reason for the stage of a task's or step's plan, and what the user can do about it.
 fn verdict(task: &Task, id: u64) -> String {
     let Some(plan) = &task.plan else { return String::new() };
-    let transfer = task.transfer().filter(|_| task.is_live());
     match plan.stage {
         Stage::Paused => format!("{}: `moso release --task {id}` goes on", plan.verdict),
-        Stage::Scouts | Stage::Open
-            if let Some(transfer) = transfer.filter(|transfer| transfer.waits_from.is_some()) =>
-        {
-            let note = if transfer.note.is_empty() { "Rucio is being asked" } else { &transfer.note };
-            format!("its input is brought to {}: {note}. `moso release --task {id}` goes on without it", transfer.to)
-        }
-        Stage::Open if let Some(transfer) = transfer.filter(|transfer| !transfer.note.is_empty()) => {
-            transfer.note.to_string()
-        }
         Stage::Scouts => format!(
             "its first {} jobs show whether the others are worth running; {} have finished",
             plan.scouts,
@@ -130,8 +121,20 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
         _ if steps.has_ended() && steps.unmerged() > 0 && steps.work.plan.as_ref()?.verdict.is_empty() => {
             format!("the outputs of {} jobs are not merged: `moso retry {id}` runs what is missing", steps.unmerged())
         }
+        _ if let Some(verdict) = transfer_verdict(steps.work, id) => verdict,
         _ => return parent_verdict(steps, id).filter(|_| !steps.work.is_paused()),
     })
+}
+
+/// How far the input that is brought has come, or why the jobs went on without it.
+fn transfer_verdict(work: &Task, id: u64) -> Option<String> {
+    let may_run = work.is_live() && matches!(work.plan.as_ref()?.stage, Stage::Scouts | Stage::Open);
+    let Transfer { to, waits_from, note, .. } = work.transfer().filter(|_| may_run)?;
+    if waits_from.is_none() {
+        return (!note.is_empty()).then(|| note.to_string());
+    }
+    let note = if note.is_empty() { "Rucio is being asked" } else { note };
+    Some(format!("its input is brought to {to}: {note}. `moso release --task {id}` goes on without it"))
 }
 
 fn watch_verdict(steps: Steps<'_>, id: u64) -> String {
