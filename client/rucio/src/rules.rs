@@ -6,6 +6,7 @@ use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// The comment by which moso knows its rules for outputs.
 const FOR_OUTPUTS: &str = "keeps the outputs of a moso task";
@@ -31,6 +32,11 @@ pub struct Rule {
 impl Rucio {
     pub async fn rules(&self, scope: &str, name: &str) -> Result<Vec<Rule>> {
         self.get(&["dids", scope, name, "rules"], &[]).await
+    }
+
+    /// Lets Rucio copy a dataset to a site and keep it there for some time. The rule may exist already.
+    pub async fn bring(&self, scope: &str, name: &str, rse: &str, keep: Duration) -> Result<()> {
+        self.add_rule(scope, name, json!({ "rse_expression": rse, "lifetime": keep.as_secs() })).await
     }
 
     /// Makes sure that a rule keeps the files of a dataset which are written at this site. One rule names all such

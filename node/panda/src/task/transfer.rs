@@ -96,7 +96,7 @@ impl PandaService {
         let rucio = &self.catalogue.as_ref().ok_or_else(unknown)?.rucio;
         let max = near::transfers_max(&self.sites("*"), &old.to);
         let next = self.next_files(due, old, max.saturating_mul(2).clamp(LOOK_FILES.start, LOOK_FILES.end)).await?;
-        let arrivals = rucio.bring(&next.files, &old.to, max).await?;
+        let arrivals = rucio.bring_files(&next.files, &old.to, max).await?;
         let first_missing = arrivals.iter().position(|arrival| !arrival.is_settled());
         let waits_from = first_missing.map(|at| next.jobs[at]).or(next.later);
         let summary = Arrival::summary(&arrivals, &old.to, max);

@@ -63,7 +63,7 @@ pub async fn bring_within(dataset: &Location, site: &str, queues: &[(String, Que
     let files = server.files(scope, name).await.map_err(failure)?;
     let files: Vec<FileName> = files.into_iter().map(|file| (file.scope, file.name)).collect();
     let max = near::transfers_max(&crate::locality::sites(queues, "*"), site);
-    let arrivals = server.bring(&files, site, max).await.map_err(failure)?;
+    let arrivals = server.bring_files(&files, site, max).await.map_err(failure)?;
     let text = format!("{name}: {}", Arrival::summary(&arrivals, site, max));
     match arrivals.iter().all(Arrival::is_settled) {
         true => Ok(arrivals.iter().any(|arrival| *arrival != Arrival::There).then_some(text)),
