@@ -80,7 +80,7 @@ impl Submission {
         let job = |job: &JobSpec| job.body.len() + tags(&job.needs) + 5 * job.depends_on.len() + EACH;
         let task = &self.task;
         let texts = [&task.name, &task.queue, &task.owner, &task.group, &task.share, &task.label, &task.body_type];
-        let texts: usize = texts.into_iter().map(String::len).sum();
+        let texts: usize = texts.into_iter().chain([&task.campaign, &task.processing_type]).map(String::len).sum();
         self.jobs.iter().map(job).sum::<usize>() + texts + tags(&task.needs) + task.body.len() + 4 * EACH
     }
 

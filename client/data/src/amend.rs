@@ -54,6 +54,12 @@ impl Amendment {
         self
     }
 
+    /// Sets the priority.
+    pub fn priority(mut self, priority: i32) -> Self {
+        self.change.priority = Some(priority);
+        self
+    }
+
     /// Changes needs, queue and share of this step only. Default: of all steps.
     pub fn only(mut self, step: Role) -> Self {
         self.only = Some(step);

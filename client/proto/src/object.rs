@@ -1,6 +1,9 @@
 //! The operator's objects, which the meta group stores as JSON: queues, shares, users, time-outs, retry rules,
 //! settings, nodes and the shard table. Unknown fields are refused, so that typing errors do not go unnoticed.
 
+pub mod account;
+pub mod share_rules;
+
 use crate::level;
 pub use crate::rules::Rules;
 pub use crate::shards::ShardTable;
@@ -27,8 +30,13 @@ pub mod kind {
     pub const SHARDS: &str = "shards";
     /// Fields that override those in the queue data for pilots. Named after the queue.
     pub const PANDA_QUEUE: &str = "panda_queue";
+    /// [`super::account::Account`].
+    pub const ACCOUNT: &str = "account";
+    /// [`super::share_rules::ShareRules`]. There is one, named `default`.
+    pub const SHARE_RULES: &str = "share_rules";
     /// The kinds that operators may change.
-    pub const ALL: [&str; 9] = [QUEUE, SHARE, USER, TIMEOUTS, RULES, SETTING, NODE, SHARDS, PANDA_QUEUE];
+    pub const ALL: [&str; 11] =
+        [QUEUE, SHARE, USER, TIMEOUTS, RULES, SETTING, NODE, SHARDS, PANDA_QUEUE, ACCOUNT, SHARE_RULES];
     /// A task of a PanDA client, and the moso tasks with its jobs.
     pub const PANDA_TASK: &str = "panda_task";
     /// The parameters of such a task, stored separately because they are large.
@@ -43,7 +51,7 @@ pub mod kind {
     pub const PANDA_HARVESTER: &str = "panda_harvester";
     /// Who is told when a task ends. Named after the task.
     pub const NOTIFY: &str = "notify";
-    /// How many jobs users have had running lately. There is one, named `default`.
+    /// How many cores users have used lately. There is one, named `default`.
     pub const PAST_USE: &str = "past_use";
     /// The kinds that nodes keep for users, most of them for PanDA's API. They are private and have no history.
     pub const PANDA: [&str; 8] =
@@ -138,14 +146,14 @@ pub const LIMIT: &str = "limit:";
 /// The name of the [`User`] whose limits apply to all users without their own.
 pub const EVERYBODY: &str = "*";
 
-/// Limits of one user. The user `*` sets the default for all others, `group:NAME` the highest priority and the share in
-/// a group, and `label:NAME` the share of jobs with a label.
+/// Limits of one user, or with the name `group:NAME` of all jobs of a group. `label:NAME` has the share of jobs with a
+/// label. Fields that are not set are [inherited](account::Accounts::limits) from the user `*`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct User {
     /// Jobs leased at once (PanDA's CAP_RUNNING_USER_JOBS, 10,000); 0: no limit.
     pub max_running: u64,
-    /// Whether their submissions are refused.
+    /// Whether they may not start jobs.
     pub banned: bool,
     /// Whether all their calls are refused.
     #[serde(skip_serializing_if = "is_default")]
@@ -165,7 +173,7 @@ pub struct User {
     /// Highest priority that they may give their jobs; 0: the default, 1000. Operators may use any.
     #[serde(skip_serializing_if = "is_default")]
     pub max_priority: u32,
-    /// The share of jobs that name none; empty: as for the group, the label or `*`.
+    /// The share of jobs that name none, to which it confines a user; empty: as for the group, the label or `*`.
     #[serde(skip_serializing_if = "is_default")]
     pub share: String,
     /// Jobs that may start in a minute, if this is a limit that jobs share; 0: any number.

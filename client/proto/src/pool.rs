@@ -23,6 +23,7 @@ pub fn name_of(text: &str) -> Cow<'_, str> {
 
 /// The patterns of a pool. `*` stands for any characters, `?` for one, and `!` before a pattern excludes what it
 /// matches.
+#[derive(Debug, PartialEq)]
 pub struct Patterns {
     wanted: Vec<WildMatch>,
     unwanted: Vec<WildMatch>,
@@ -37,6 +38,12 @@ impl Patterns {
             wanted: wanted.into_iter().chain(all).map(WildMatch::new).collect(),
             unwanted: unwanted.into_iter().map(|part| WildMatch::new(&part[1..])).collect(),
         }
+    }
+
+    /// Reads a list as people write it. An empty one matches everything.
+    pub fn of_list(list: &str) -> Self {
+        let parts: Vec<&str> = list.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
+        Patterns::new(&if parts.is_empty() { "*".to_owned() } else { parts.join(",").to_ascii_uppercase() })
     }
 
     /// Whether a queue is in the pool.

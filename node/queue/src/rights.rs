@@ -1,6 +1,9 @@
 //! Decides what a caller may do to a job.
 
-use crate::limits::{PRIORITY_DEFAULT, PRIORITY_MAX};
+pub mod start;
+#[cfg(test)]
+mod start_tests;
+
 use moso_proto::grant::{Grants, Role};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,6 +13,9 @@ use std::sync::Arc;
 const PRODUCTION_KILL_CODES: [u8; 11] = [2, 4, 7, 8, 9, 10, 50, 51, 52, 91, 99];
 /// The label of users' own jobs.
 const LABEL_USER: &str = "user";
+
+/// Why an action leaves jobs alone that the caller may not steer.
+pub const NOT_OWNER: &str = "it belongs to another user";
 
 /// Queues from which a worker may lease jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,16 +101,6 @@ impl Principal {
         self.operator || self.submitter && *self.user == *owner && in_group
     }
 
-    /// The highest priority that the caller may give to jobs of a group. `max_of`: that of a user object; 0: the
-    /// default.
-    pub fn max_priority(&self, group: &str, max_of: impl Fn(&str) -> u32) -> i32 {
-        if self.operator {
-            return PRIORITY_MAX;
-        }
-        let of_group = if group.is_empty() { 0 } else { max_of(&format!("group:{group}")) };
-        i32::try_from(max_of(&self.user).max(of_group)).unwrap_or(PRIORITY_MAX).max(PRIORITY_DEFAULT)
-    }
-
     /// Whether the caller may kill, hold, release or retry a job with this owner and group, and read its secrets.
     pub fn may_steer(&self, owner: &str, group: &str) -> bool {
         self.operator || *self.user == *owner || !group.is_empty() && self.production.contains(group)
@@ -147,22 +143,6 @@ mod tests {
         assert!(anna.may_submit("anna", "") && anna.may_steer("anna", "higgs"));
         assert!(!anna.may_submit("bob", "") && !anna.may_steer("bob", "") && !anna.may_submit("anna", "higgs"));
         assert!(!anna.may_work("CERN"));
-    }
-
-    #[test]
-    fn a_priority_above_the_default_needs_a_right() {
-        let max_of = |name: &str| if name == "anna" || name == "group:higgs" { 3_000 } else { 0 };
-        let operator = Principal { operator: true, ..user("olga") };
-        for (who, group, most) in [
-            (user("anna"), "", 3_000),
-            (user("bob"), "", 1_000),
-            (user("bob"), "higgs", 3_000),
-            (user("bob"), "top", 1_000),
-            (operator, "", 10_000),
-            (Principal::anyone(), "", 10_000),
-        ] {
-            assert_eq!(who.max_priority(group, max_of), most, "{who:?} {group}");
-        }
     }
 
     #[test]

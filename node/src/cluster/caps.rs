@@ -17,8 +17,9 @@ const TRIES: u32 = 4;
 /// Maximum pause between attempts, ms.
 const APART_MS: u64 = 8;
 
-/// When the last collection that found nothing ended. Locked during a collection.
-type Turn = Arc<tokio::sync::Mutex<Option<Instant>>>;
+/// The last collections that found too little, by how much they needed: when they ended, and since when their jobs had
+/// waited. Locked during a collection.
+type Turn = Arc<tokio::sync::Mutex<BTreeMap<u64, (Instant, u64)>>>;
 
 pub struct Collector {
     router: Weak<Router>,
@@ -40,30 +41,39 @@ impl Collector {
     /// Collects quota for a shard led here. Returns whether the shard may lease more jobs now.
     async fn collect(&self, shard: u16, capped: Capped) -> bool {
         let Some(router) = self.router.upgrade() else { return false };
+        let (key, wait) = capped.split();
+        let (needed, since_ms) = wait.map_or((1, 0), |wait| (wait.cores.into(), wait.since_ms));
+        if wait.is_some() && needed > key.cap(&router.node_state.meta.load()) {
+            return false;
+        }
         let turn = {
             let mut turns = self.turns.lock();
-            let is_recent = |turn: &Turn| turn.try_lock().is_ok_and(|at| at.is_some_and(|at| at.elapsed() < PAUSE));
+            let is_recent =
+                |turn: &Turn| turn.try_lock().is_ok_and(|all| all.values().any(|(at, _)| at.elapsed() < PAUSE));
             turns.retain(|_, turn| Arc::strong_count(turn) > 1 || is_recent(turn));
-            turns.entry(capped.clone()).or_default().clone()
+            turns.entry(key).or_default().clone()
         };
-        let mut failed_at = turn.lock().await;
-        if failed_at.is_some_and(|at| at.elapsed() < PAUSE) {
+        let mut failed = turn.lock().await;
+        failed.retain(|_, (at, _)| at.elapsed() < PAUSE);
+        // Jobs that have waited longer may find cores that were kept from the others.
+        if failed.get(&needed).is_some_and(|(_, other_ms)| *other_ms <= since_ms) {
             return false;
         }
         for _ in 0..TRIES {
-            if let Some(free) = attempt(&router, shard, &capped).await {
-                *failed_at = (free == 0).then(Instant::now);
-                return free > 0;
+            match attempt(&router, shard, &capped).await {
+                Some(free) if free >= needed => return true,
+                Some(_) => break,
+                None => {}
             }
             let apart = rand::rng().random_range(1..=APART_MS);
             tokio::time::sleep(Duration::from_millis(apart)).await;
         }
-        *failed_at = Some(Instant::now());
+        failed.insert(needed, (Instant::now(), since_ms));
         false
     }
 }
 
-/// Returns how many more jobs the shard may lease. `None`: another collection got in the way, or a shard has no leader.
+/// Returns how many more jobs or cores the shard may lease. `None`: another collection got in the way, or a shard has no leader.
 async fn attempt(router: &Router, shard: u16, capped: &Capped) -> Option<u64> {
     let node_state = &router.node_state;
     let cap = capped.cap(&node_state.meta.load());

@@ -2,6 +2,8 @@
 //! job itself, [`offer_at`] for its queue, [`Capped`], and [`WorkerOffer::mismatch`] for each worker that recently
 //! asked for work.
 
+mod caps;
+
 use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::successors;
 use crate::model::calls::unpack;
@@ -109,7 +111,7 @@ async fn queue_gates(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher)
             let limit = name.trim_start_matches(LIMIT);
             gate("starts", taken, format!("at most {cap} jobs that use {limit} start in a minute"))
         }
-        cap => cap_gate(cap, is_leased(job), node_state, queue),
+        cap => caps::cap_gate(cap, &class, is_leased(job), node_state, queue),
     }));
     gates.push(gate("workers", is_leased(job) || fitting.best.is_ok(), fitting.text(queue, &class, node_state)));
     if job.state == "activated" {
@@ -192,29 +194,6 @@ fn queue_gate(queue: &QueueEntry, class: &ClassKey, fitting: &Fitting, in_pool: 
         QueueState::Standby => "in standby",
     };
     gate("queue", gives, format!("{} is {state}{}", queue.name, because(&queue.queue.reason)))
-}
-
-fn cap_gate((capped, cap): (Capped, u64), is_leased: bool, node_state: &NodeState, queue: &QueueEntry) -> Gate {
-    let usage = node_state.usage.load();
-    let user = |name| usage.user_leased.get(name).copied().unwrap_or(0);
-    let capped_at = |whose: String, running: u64| {
-        format!("{whose} may run {cap} jobs at once, and runs {running}; an operator can change max_running")
-    };
-    let (name, running, text) = match &capped {
-        Capped::Queue(id) => {
-            let running = usage.queue_leased.get(id).copied().unwrap_or(0);
-            ("queue cap", running, capped_at(format!("queue {}", queue.name), running))
-        }
-        Capped::User(name) | Capped::Starts(name) => match name.strip_prefix(LIMIT) {
-            Some(limit) => {
-                let running = user(name);
-                let text = format!("{running} jobs use {limit}, of at most {cap}; an operator can change that");
-                ("limit", running, text)
-            }
-            None => ("user cap", user(name), capped_at(format!("user {name}"), user(name))),
-        },
-    };
-    gate(name, is_leased || running < cap, text)
 }
 
 /// The workers that asked for work recently.

@@ -216,8 +216,8 @@ fn tell_turns(node_state: &NodeState, peers: &Peers, told: &mut Vec<Turn>) {
         for (queue, _) in index.summaries() {
             let mut least = u64::MAX;
             index.best_classes(queue, &|share| order.rank(share), |class| {
-                let jobs = [&usage.user_leased, &past_usage].map(|jobs| jobs.get(&*class.owner).copied().unwrap_or(0));
-                least = least.min(jobs[0].max(jobs[1]));
+                let past = past_usage.get(&*class.owner).copied().unwrap_or(0);
+                least = least.min(usage.cores(&class.owner).max(past));
             });
             turns.push(Turn { queue, shard: slot.shard, size: size(least) });
         }

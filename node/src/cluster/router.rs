@@ -132,6 +132,8 @@ impl Router {
                 let leased = match &call.capped {
                     Capped::Queue(id) => hints.queue_leased.get(id),
                     Capped::User(name) | Capped::Starts(name) => hints.user_leased.get(name),
+                    // There is no such cap while there are older nodes.
+                    Capped::Cores(_) | Capped::Waiting(..) => return None,
                 };
                 Some(ShardQuota { size: leased.copied().unwrap_or(0), free: 0 })
             }

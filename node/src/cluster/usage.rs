@@ -1,16 +1,18 @@
 //! Users' recent usage, for fair share: a user who has used little gets more turns than others of the same share and
 //! priority.
 //!
-//! The node that leads the meta group averages each user's running jobs; after some hours (`past_use_hours`) a job
+//! The node that leads the meta group averages each user's cores in use; after some hours (`past_use_hours`) a core
 //! counts half as much. It keeps the averages in an object of this group, from which all nodes read them.
 
 use super::router::Router;
+use crate::model::hints::{MORE_CORES, Usage};
 use crate::shards::query::MetaQueryCall;
-use moso_proto::object::LIMIT;
+use moso_proto::object::EVERYBODY;
+use moso_proto::object::account::parent_of;
 use moso_proto::object::kind::PAST_USE;
 use moso_proto::{Code, level, setting};
 use moso_queue::Fault;
-use moso_queue::meta::MetaCommand;
+use moso_queue::meta::{MetaCommand, MetaView};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,19 +35,19 @@ const LEAST: f64 = 0.000_1;
 struct DecayedUsage {
     /// When the averages were written, Unix ms.
     at_ms: u64,
-    /// Average number of running jobs, by user.
+    /// Average number of cores in use, by user.
     users: BTreeMap<String, f64>,
 }
 
 impl DecayedUsage {
     /// The averages, advanced to now. After a long gap between writes, it is unknown what ran meanwhile.
-    fn advanced(mut self, now_ms: u64, running: &BTreeMap<String, u64>, half_life: Duration) -> DecayedUsage {
+    fn advanced(mut self, now_ms: u64, running: &Usage, half_life: Duration) -> DecayedUsage {
         let age = Duration::from_millis(now_ms.saturating_sub(self.at_ms)).min(GAP_MAX);
         let left = |age: Duration| 0.5_f64.powf(age.as_secs_f64() / half_life.as_secs_f64());
         let (old, new) = (left(age), 1.0 - left(age.min(EVERY * 2)));
         self.users.values_mut().for_each(|mean| *mean *= old);
-        for (user, &jobs) in running.iter().filter(|(user, _)| !user.starts_with(LIMIT)) {
-            *self.users.entry(user.clone()).or_default() += jobs as f64 * new;
+        for user in running.user_leased.keys().filter(|name| is_user(name)) {
+            *self.users.entry(user.clone()).or_default() += running.cores(user) as f64 * new;
         }
         let mut users: Vec<_> = self.users.into_iter().filter(|(_, mean)| *mean >= LEAST).collect();
         users.sort_by(|(_, a), (_, b)| b.total_cmp(a));
@@ -53,6 +55,23 @@ impl DecayedUsage {
         let short = |(user, mean): (String, f64)| (user, (mean / LEAST).round() * LEAST);
         DecayedUsage { at_ms: now_ms, users: users.into_iter().map(short).collect() }
     }
+}
+
+fn is_user(name: &str) -> bool {
+    !name.starts_with(MORE_CORES) && parent_of(name) == Some(EVERYBODY)
+}
+
+/// The cores that count against each user. A user's turns are fewer by one more than these, so that is what their factor
+/// multiplies.
+fn counted(mut means: BTreeMap<String, f64>, meta: &MetaView) -> BTreeMap<String, u64> {
+    for user in meta.weighted_users().filter(|name| is_user(name)) {
+        means.entry(user.to_owned()).or_default();
+    }
+    let count = |(user, mean): (String, f64)| {
+        let factor = Some(meta.user(&user).usage_factor).filter(|factor| *factor > 0.0).unwrap_or(1.0);
+        (user, ((1.0 + mean) * factor - 1.0) as u64)
+    };
+    means.into_iter().map(count).filter(|(_, cores)| *cores > 0).collect()
 }
 
 /// Runs until the node stops.
@@ -68,15 +87,15 @@ async fn look(router: &Router) -> Result<(), Fault> {
     let meta = node_state.meta.load_full();
     let hours = meta.setting(&setting::PAST_USE_HOURS);
     if hours == 0 || meta.level() < level::GROWTH {
-        node_state.past_usage.store(Arc::default());
+        node_state.past_usage.store(Arc::new(counted(BTreeMap::new(), &meta)));
         return Ok(());
     }
     let found = router.meta_query(&MetaQueryCall::Get { kind: PAST_USE.into(), name: NAME.into() }).await?;
     let read = |json: &str| serde_json::from_str(json).map_err(|error| Fault::new(Code::Internal, error.to_string()));
     let mut decayed: DecayedUsage = found.first().map_or(Ok(DecayedUsage::default()), |object| read(&object.json))?;
     if node_state.meta_leader.load(Ordering::Relaxed) == node_state.node {
-        let running = &node_state.usage.load().user_leased;
-        let is_idle = decayed.users.is_empty() && running.is_empty();
+        let running = &*node_state.usage.load_full();
+        let is_idle = decayed.users.is_empty() && running.user_leased.is_empty();
         decayed = decayed.advanced(node_state.clock.wall_ms(), running, Duration::from_secs(hours * 3_600));
         if !is_idle {
             let json = serde_json::to_string(&decayed).expect("texts and numbers are JSON");
@@ -85,8 +104,7 @@ async fn look(router: &Router) -> Result<(), Fault> {
             router.meta_command(command.encode().into()).await?;
         }
     }
-    let whole = decayed.users.into_iter().map(|(user, mean)| (user, mean as u64)).filter(|(_, jobs)| *jobs > 0);
-    node_state.past_usage.store(Arc::new(whole.collect()));
+    node_state.past_usage.store(Arc::new(counted(decayed.users, &meta)));
     Ok(())
 }
 
@@ -95,18 +113,36 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_factor_multiplies_what_counts_against_a_user() {
+        let meta = crate::model::caps::tests::view(&[
+            ("account", "ann", r#"{"usage_factor":0.5}"#),
+            ("account", "bob", r#"{"usage_factor":4}"#),
+        ]);
+        let means = [("ann".to_owned(), 9.0), ("eve".to_owned(), 9.5)].into();
+        assert_eq!(counted(means, &meta), [("ann".into(), 4), ("bob".into(), 3), ("eve".into(), 9)].into());
+    }
+
+    #[test]
     fn past_use_counts_half_after_its_half_life() {
-        let running = |jobs: &[(&str, u64)]| jobs.iter().map(|(user, jobs)| ((*user).to_owned(), *jobs)).collect();
+        let running = |jobs: &[(&str, u64, u32)]| {
+            let mut usage = Usage::default();
+            jobs.iter().for_each(|&(user, jobs, cores)| usage.add_leased(user, jobs, cores));
+            usage
+        };
         let hour = Duration::from_secs(3_600);
         let mut decayed = DecayedUsage::default();
         let mut now_ms = 1_700_000_000_000;
         for _ in 0..60 {
-            decayed = decayed.advanced(now_ms, &running(&[("ann", 100), ("limit:x", 9)]), hour);
+            decayed = decayed.advanced(
+                now_ms,
+                &running(&[("ann", 20, 1), ("ann", 10, 8), ("limit:x", 9, 1), ("group:g", 9, 2)]),
+                hour,
+            );
             now_ms += 60_000;
         }
         let ann = decayed.users["ann"];
         assert!((49.0..52.0).contains(&ann) && decayed.users.len() == 1, "{decayed:?}");
-        decayed = decayed.advanced(now_ms + 3_600_000, &running(&[("bob", 1)]), hour);
+        decayed = decayed.advanced(now_ms + 3_600_000, &running(&[("bob", 1, 1)]), hour);
         assert!((decayed.users["ann"] - ann / 2.0).abs() < 1.0 && decayed.users["bob"] < 0.1, "{decayed:?}");
         decayed = decayed.advanced(now_ms + 100 * 3_600_000, &running(&[]), hour);
         assert!((decayed.users["ann"] - ann / 4.0).abs() < 1.0, "{decayed:?}");

@@ -4,13 +4,15 @@
 use super::router::Router;
 use super::successors::locate;
 use crate::model::calls::unpack;
+use crate::model::hints::Usage;
 use crate::shards::query::{QueryCall, WorkflowCall, forget, on_reactor, outdated};
 use futures::future::{join_all, try_join_all};
 use moso_proto::{ShardId, level, setting};
-use moso_queue::Fault;
 use moso_queue::command::{Command, Update};
+use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::workflow::Outputs;
+use moso_queue::{ClassKey, Fault};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,8 +33,8 @@ const SWEEP_MAX: Duration = Duration::from_secs(600);
 /// How long a call waits for a cluster that is about to raise its feature level.
 const LEVEL_WAIT: Duration = Duration::from_secs(3);
 
-/// A workflow's number, and its parent's number with what it has seen of that.
-type Follower = (u64, (u64, Outputs));
+/// A workflow's number, its parent's number with what it has seen of that, and whether it may get more jobs now.
+type Follower = (u64, (u64, Outputs), bool);
 
 /// Runs until the node stops.
 pub async fn follow_parents(router: Arc<Router>) {
@@ -45,12 +47,17 @@ pub async fn follow_parents(router: Arc<Router>) {
 }
 
 async fn follow_in(router: &Router, shard: u16) {
-    let followers = on_reactor(&router.local, shard, |s| {
+    let (meta, usage) = (router.node_state.meta.load_full(), router.node_state.usage.load_full());
+    let followers = on_reactor(&router.local, shard, move |s| {
         let mut by_shard: BTreeMap<u16, Vec<Follower>> = BTreeMap::new();
         for steps in s.machine.due_workflows() {
             if let Some(parent) = steps.workflow.parent.as_ref().filter(|parent| parent.open) {
                 let (other, seq) = locate(parent.task);
-                by_shard.entry(other).or_default().push((steps.work.seq, (seq, parent.seen)));
+                let class = &s.machine.classes().get(steps.work.class).key;
+                // The owner's other live jobs may be waiting for this task, so an idle one always goes on.
+                let is_full = steps.work.is_live() && is_full(class, &meta, &usage);
+                let may_grow = !is_full && !meta.is_banned(&class.owner, &class.group);
+                by_shard.entry(other).or_default().push((steps.work.seq, (seq, parent.seen), may_grow));
             }
         }
         by_shard
@@ -61,12 +68,21 @@ async fn follow_in(router: &Router, shard: u16) {
     join_all(calls.map(|(other, some)| timeout(REPLY_TIMEOUT, tell(router, shard, other, some)))).await;
 }
 
+/// Whether the owner or the group of these jobs has as many live ones as it may.
+fn is_full(class: &ClassKey, meta: &MetaView, usage: &Usage) -> bool {
+    let has_all =
+        |name: &str| usage.user_live.get(name).is_some_and(|live| (1..=*live).contains(&meta.user(name).max_live));
+    has_all(&class.owner) || meta.group_name(&class.group).is_some_and(|group| has_all(&group))
+}
+
 /// Tells followers in `shard` what is new about their parents in `other`.
 async fn tell(router: &Router, shard: u16, other: u16, followers: &[Follower]) -> Result<(), Fault> {
-    let call = WorkflowCall::Outputs(followers.iter().map(|(_, parent)| *parent).collect());
+    let call = WorkflowCall::Outputs(followers.iter().map(|(_, parent, _)| *parent).collect());
     let now: Vec<Option<Outputs>> = unpack(&router.query(other, &QueryCall::Workflow(call)).await?)?;
-    let changed = followers.iter().zip(now).filter(|((_, (_, seen)), now)| *now != Some(*seen));
-    join_all(changed.map(|(&(task, _), seen)| router.update(shard, Update::Parent { task, seen }))).await;
+    let changed = followers.iter().zip(now).filter(|((_, (_, seen), may_grow), now)| {
+        *now != Some(*seen) && (*may_grow || now.is_none_or(|now| now.jobs <= seen.jobs))
+    });
+    join_all(changed.map(|(&(task, ..), seen)| router.update(shard, Update::Parent { task, seen }))).await;
     Ok(())
 }
 

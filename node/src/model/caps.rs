@@ -1,6 +1,7 @@
 //! Caps on running jobs, and how shards divide them: see [`crate::shards::group::quotas`].
 
 use moso_proto::object::LIMIT;
+use moso_proto::object::account::GROUP;
 use moso_queue::ClassKey;
 use moso_queue::meta::MetaView;
 use serde::{Deserialize, Serialize};
@@ -9,10 +10,25 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Capped {
     Queue(u32),
-    /// A user, or a [limit](LIMIT) that jobs share.
+    /// The jobs of a user or `group:NAME`, or a [limit](LIMIT) that jobs share.
     User(String),
     /// A limit that jobs share, applied to the jobs that start within a minute.
     Starts(String),
+    /// The cores of a user or `group:NAME`.
+    Cores(String),
+    /// The same cap, for jobs that wait for it and those that are at least as wide.
+    Waiting(String, Wait),
+}
+
+/// Jobs of one width that a cap on cores holds back in a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Wait {
+    /// Unix ms.
+    pub since_ms: u64,
+    /// Of each job.
+    pub cores: u32,
+    /// The quota that other shards do not use was not enough for them.
+    pub is_overdue: bool,
 }
 
 impl Capped {
@@ -20,12 +36,18 @@ impl Capped {
     pub fn of(queue: u32, class: &ClassKey, meta: &MetaView) -> Vec<(Capped, u64)> {
         let shared = class.tags.iter().filter(|tag| tag.starts_with(LIMIT));
         let starts = shared.clone().map(|name| Capped::Starts(name.to_string()));
-        let names = [&class.owner].into_iter().chain(shared).map(|name| Capped::User(name.to_string())).chain(starts);
+        let names = shared.map(|name| Capped::User(name.to_string())).chain(starts);
+        let group = meta.group_name(&class.group);
+        let of_people = [&*class.owner].into_iter().chain(group.as_deref()).flat_map(|name| {
+            let limits = meta.user(name);
+            let jobs = (limits.max_running > 0).then(|| Capped::User(name.to_owned()));
+            jobs.into_iter().chain((limits.max_cores > 0).then(|| Capped::Cores(name.to_owned())))
+        });
         let with_cap = |capped: Capped| {
             let cap = capped.cap(meta);
             (cap > 0).then_some((capped, cap))
         };
-        [Capped::Queue(queue)].into_iter().chain(names).filter_map(with_cap).collect()
+        [Capped::Queue(queue)].into_iter().chain(of_people).chain(names).filter_map(with_cap).collect()
     }
 
     /// 0: there is no cap.
@@ -35,6 +57,20 @@ impl Capped {
             Capped::User(name) if name.starts_with(LIMIT) => meta.limit(name),
             Capped::User(name) => meta.user(name).max_running,
             Capped::Starts(name) => meta.starts_per_min(name),
+            Capped::Cores(name) | Capped::Waiting(name, _) => meta.user(name).max_cores,
+        }
+    }
+
+    /// How much of the cap a job of this class takes.
+    pub fn cost(&self, class: &ClassKey) -> u64 {
+        if matches!(self, Capped::Cores(_) | Capped::Waiting(..)) { class.cores.max(1).into() } else { 1 }
+    }
+
+    /// The cap itself, and how jobs wait for it if it is one on cores.
+    pub fn split(&self) -> (Capped, Option<Wait>) {
+        match self {
+            Capped::Waiting(name, wait) => (Capped::Cores(name.clone()), Some(*wait)),
+            capped => (capped.clone(), None),
         }
     }
 
@@ -45,7 +81,10 @@ impl Capped {
             Capped::User(name) | Capped::Starts(name) if name.starts_with(LIMIT) => {
                 class.tags.iter().any(|tag| **tag == **name)
             }
-            Capped::User(name) | Capped::Starts(name) => *class.owner == **name,
+            Capped::Waiting(_, wait) if class.cores.max(1) < wait.cores => false,
+            Capped::User(name) | Capped::Starts(name) | Capped::Cores(name) | Capped::Waiting(name, _) => {
+                name.strip_prefix(GROUP).map_or(*class.owner == **name, |group| *class.group == *group)
+            }
         }
     }
 }
@@ -66,7 +105,45 @@ pub struct QuotaCall {
 /// A shard's part of a cap on running jobs.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ShardQuota {
-    /// The quota, which is at least the number of leased jobs.
+    /// The quota, which is at least what leased jobs use, with the cores that are kept for jobs that wait.
     pub size: u64,
     pub free: u64,
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use moso_proto::object::{Node, ShardTable};
+    use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply};
+
+    /// A cluster of the present version with these objects: kind, name and JSON.
+    pub(crate) fn view(objects: &[(&str, &str, &str)]) -> MetaView {
+        let node =
+            Node { api: "h:1".into(), peer: "h:2".into(), http: "h:3".into(), zone: String::new(), drain: false };
+        let shards = ShardTable { replicas: vec![vec![1]], ..ShardTable::default() };
+        let level = format!(r#"{{"value":{}}}"#, moso_proto::level::LEVEL);
+        let level = [("setting", "feature_level", level.as_str())];
+        let puts = level.iter().chain(objects).map(|&(kind, name, json)| {
+            let (kind, name, json) = (kind.into(), name.into(), json.into());
+            MetaCommand::Put { kind, name, json, expected_version: None, author: "op".into() }
+        });
+        let mut machine = MetaMachine::new();
+        let bootstrap = MetaCommand::Bootstrap { cluster: "test".into(), nodes: vec![(1, node)], shards };
+        for command in [bootstrap].into_iter().chain(puts) {
+            let reply = machine.apply(1, &command.encode()).unwrap();
+            assert!(matches!(reply, MetaReply::Ok(_)), "{reply:?}");
+        }
+        MetaView::new(&machine).unwrap()
+    }
+
+    #[test]
+    fn a_job_counts_for_its_owner_and_its_group() {
+        let meta = view(&[("account", "*", r#"{"max_cores":8}"#), ("user", "group:*", r#"{"max_running":3}"#)]);
+        let class = |group: &str| ClassKey { owner: "ann".into(), group: group.into(), cores: 4, ..Default::default() };
+        let (cores, jobs) = (Capped::Cores("ann".into()), Capped::User("group:higgs".into()));
+        assert_eq!(Capped::of(1, &class("higgs"), &meta), [(cores.clone(), 8), (jobs.clone(), 3)]);
+        assert_eq!(Capped::of(1, &class(""), &meta), [(cores.clone(), 8)]);
+        assert!(jobs.counts(&class("higgs")) && !jobs.counts(&class("top")));
+        assert_eq!((cores.cost(&class("")), jobs.cost(&class(""))), (4, 1));
+    }
 }

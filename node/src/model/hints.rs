@@ -47,12 +47,12 @@ pub struct WorkerSignal {
     pub gone: bool,
 }
 
-/// For fair share: how many jobs the least active user runs, among those with a queue's best jobs in a shard.
+/// For fair share: how many cores the least active user has, among those with a queue's best jobs in a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Turn {
     pub queue: u32,
     pub shard: u16,
-    /// Number of base-4 digits of that job count. It is coarse, so that users with similar counts take turns only
+    /// Number of base-4 digits of that count. It is coarse, so that users with similar counts take turns only
     /// within shards.
     pub size: u8,
 }
@@ -128,7 +128,7 @@ pub struct Usage {
     pub queue_leased: BTreeMap<u32, u64>,
     /// Cores of leased jobs by share.
     pub share_cores: BTreeMap<u32, u64>,
-    /// Leased jobs by user.
+    /// Leased jobs by user, `group:NAME` and limit, and under [`MORE_CORES`] what [`Usage::cores`] needs.
     pub user_leased: BTreeMap<String, u64>,
     /// Live jobs of users with a cap on them. Nodes exchange these in a message of their own, because all versions must
     /// be able to read the layout of the fields above.
@@ -136,7 +136,29 @@ pub struct Usage {
     pub user_live: ByUser,
 }
 
+/// Begins the entry with the cores that a name's jobs have beyond one each. All versions must be able to read the layout
+/// of [`Usage`], and no name has a control character.
+pub const MORE_CORES: &str = "\t";
+
 impl Usage {
+    /// Counts leased jobs with this many cores each.
+    pub fn add_leased(&mut self, name: &str, jobs: u64, cores: u32) {
+        *self.user_leased.entry(name.to_owned()).or_default() += jobs;
+        if cores > 1 {
+            *self.user_leased.entry([MORE_CORES, name].concat()).or_default() += jobs * u64::from(cores - 1);
+        }
+    }
+
+    /// Leased jobs of a user, group or limit.
+    pub fn jobs(&self, name: &str) -> u64 {
+        self.user_leased.get(name).copied().unwrap_or(0)
+    }
+
+    /// Cores of the leased jobs of a user or group.
+    pub fn cores(&self, name: &str) -> u64 {
+        self.jobs(name).saturating_add(self.jobs(&[MORE_CORES, name].concat()))
+    }
+
     pub fn add(&mut self, other: &Usage) {
         for (&queue, n) in &other.queue_leased {
             *self.queue_leased.entry(queue).or_default() += n;

@@ -6,7 +6,6 @@
 //! may also be counted twice, but only briefly: after a second only the figures count.
 
 use crate::model::hints::ByUser;
-use moso_queue::meta::MetaView;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -53,11 +52,6 @@ pub enum Over {
     Ever,
 }
 
-/// Whether any user has a cap. If not, nothing is counted or reported.
-pub fn is_any_capped(meta: &MetaView) -> bool {
-    meta.user("*").max_live > 0 || meta.users().any(|entry| entry.user.max_live > 0)
-}
-
 impl LiveJobs {
     /// Takes another node's figures.
     pub fn heard(&self, from: u32, mut jobs: ByUser) {
@@ -72,6 +66,13 @@ impl LiveJobs {
                 let all = sum.entry(user.clone()).or_default();
                 *all = all.saturating_add(*n);
             }
+        }
+    }
+
+    /// Takes back jobs that were just admitted, because another cap has refused them.
+    pub fn withdraw(&self, user: &str, jobs: u64) {
+        if let Some(recent) = self.recent.lock().get_mut(user) {
+            recent.jobs = recent.jobs.saturating_sub(jobs);
         }
     }
 

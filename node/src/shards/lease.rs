@@ -66,7 +66,7 @@ impl LocalShards {
                 None if jobs.is_empty() && filter.task.is_none() => {}
                 None => return Ok(jobs),
                 Some(capped) if self.collect(shard, capped.clone()).await => {}
-                Some(capped @ (Capped::User(_) | Capped::Starts(_))) if filter.task.is_none() => full.push(capped),
+                Some(capped) if !matches!(capped, Capped::Queue(_)) && filter.task.is_none() => full.push(capped),
                 Some(_) => break,
             }
         }

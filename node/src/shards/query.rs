@@ -15,6 +15,7 @@ mod outputs;
 mod pages;
 mod rerun;
 mod right;
+mod start;
 mod targets;
 mod window;
 mod workflows;
@@ -28,6 +29,7 @@ pub use order::{Ends, ends_from};
 pub use outputs::Batch;
 pub use rerun::{Amendment, Force, RerunCall, RerunReply};
 pub use right::{Right, RightfulTargets};
+pub use start::{Startable, Starter};
 pub use workflows::{FindCall, Found, WorkflowCall, forget, kept_since_ms, outdated};
 
 use self::archive::{Archive, array_of};
@@ -141,6 +143,13 @@ pub enum QueryCall {
     },
     Workflow(WorkflowCall),
     Blob(BlobCall),
+    /// Like `RightfulTargets`, for actions that start jobs. Returns [`Startable`].
+    Startable {
+        filter: Filter,
+        starter: Starter,
+        from: u64,
+        limit: usize,
+    },
 }
 
 /// For each class: queue, resource type, label, and live jobs by state.
@@ -267,6 +276,10 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
         QueryCall::Ended(tasks) => Ok(pack(&ended::run(local, shard, tasks).await?)),
         QueryCall::Targets { filter, from, limit } => {
             let find = move |s: ConfirmedState<'_>| targets::find(s.machine, &filter, from, limit, &mut |_| true);
+            Ok(pack(&on_reactor(local, shard, find).await?))
+        }
+        QueryCall::Startable { filter, starter, from, limit } => {
+            let find = move |s: ConfirmedState<'_>| starter.targets(s.machine, &asked.meta, &filter, from, limit);
             Ok(pack(&on_reactor(local, shard, find).await?))
         }
         QueryCall::RightfulTargets { filter, right, from, limit } => {

@@ -2,6 +2,7 @@
 
 pub mod health;
 pub mod job;
+pub mod limits;
 pub mod parse;
 pub mod shares;
 pub mod task;

@@ -3,15 +3,17 @@
 use super::chart::Chart;
 use super::errors::{Failure, by_error};
 use super::{PageError, PageRequest, Visit, show};
+use crate::format::limits::{jobs_of, obstacles};
 use crate::format::shares::{self, Part, parts};
 use crate::format::task as tasks;
 use askama::Template;
 use moso_history::{DAY, Group};
-use moso_proto::object::EVERYBODY;
-use moso_proto::object::{LIMIT, User, kind};
-use moso_proto::v1::{CountRequest, LiveCount, Selector, TaskView};
+use moso_proto::history::column;
+use moso_proto::object::account::{Accounts, GROUP, Limits};
+use moso_proto::object::{EVERYBODY, LIMIT, kind};
+use moso_proto::v1::{CountRequest, LiveCount, TaskView};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Rows in lists.
 const USERS: usize = 200;
@@ -31,23 +33,36 @@ pub struct Users {
 struct Row {
     name: String,
     live: LiveCount,
-    limits: User,
+    limits: Limits,
+    stopped_by: Vec<String>,
+}
+
+async fn accounts(visit: &Visit<'_>) -> Result<Accounts, PageError> {
+    let level = visit.cluster().await?.feature_level;
+    Ok(Accounts::new(visit.objects(kind::USER).await?, visit.objects(kind::ACCOUNT).await?, level))
 }
 
 pub async fn users(visit: &Visit<'_>, ask: &PageRequest) -> Result<Users, PageError> {
     let line = ask.field("q").trim().to_owned();
     let live = visit.count_live(CountRequest { by_owner: true, ..CountRequest::default() }).await?;
-    let mut limits: BTreeMap<String, User> = visit.objects(kind::USER).await?.into_iter().collect();
-    let everybody = limits.remove(EVERYBODY).unwrap_or_default();
-    let mut users: Vec<Row> = Vec::new();
-    for live in live {
-        let limits = limits.remove(&live.owner).unwrap_or_else(|| everybody.clone());
-        users.push(Row { name: live.owner.clone(), live, limits });
-    }
-    users.extend(limits.into_iter().map(|(name, limits)| Row { name, live: LiveCount::default(), limits }));
+    let all = accounts(visit).await?;
+    let with_jobs: BTreeSet<&str> = live.iter().map(|live| live.owner.as_str()).collect();
+    let others = all.names().into_iter().filter(|name| *name != EVERYBODY && !with_jobs.contains(name));
+    let users =
+        live.iter().map(|live| (&*live.owner, live.clone())).chain(others.map(|name| (name, LiveCount::default())));
+    let row =
+        |(name, live): (&str, _)| Row { name: name.to_owned(), live, limits: all.limits(name), stopped_by: Vec::new() };
+    let mut users: Vec<Row> = users.map(row).collect();
     users.retain(|user| !user.name.starts_with(LIMIT) && user.name.to_lowercase().contains(&line.to_lowercase()));
     let more = users.len().saturating_sub(USERS);
     users.truncate(USERS);
+    for row in &mut users {
+        if row.name.starts_with(GROUP) {
+            let count = CountRequest { selector: Some(jobs_of(&row.name)), ..CountRequest::default() };
+            row.live = visit.count_live(count).await?.into_iter().next().unwrap_or_default();
+        }
+        row.stopped_by = obstacles(&row.limits, &row.live);
+    }
     Ok(Users { line, users, more })
 }
 
@@ -57,7 +72,8 @@ pub struct UserPage {
     name: String,
     live: Vec<LiveCount>,
     total: LiveCount,
-    limits: User,
+    limits: Limits,
+    stopped_by: Vec<String>,
     /// Whether these are the default limits, because the user has none of their own.
     common: bool,
     day: Option<Chart>,
@@ -69,29 +85,28 @@ pub async fn user(visit: &Visit<'_>, name: &str) -> Result<UserPage, PageError> 
     if name.is_empty() {
         return Err(PageError::bad_request("name a user, as in /user?name=ann"));
     }
-    let selector = Selector { owner: name.to_owned(), ..Selector::default() };
+    let selector = jobs_of(name);
     let count =
         CountRequest { selector: Some(selector.clone()), by_queue: true, by_share: true, ..CountRequest::default() };
     let (live, (tasks, _)) = tokio::try_join!(visit.count_live(count), visit.newest_tasks(selector.clone(), TASKS))?;
-    let own = visit.object::<User>(kind::USER, name).await?;
-    let common = own.is_none();
-    let limits = match own {
-        Some(limits) => limits,
-        None => visit.object(kind::USER, EVERYBODY).await?.unwrap_or_default(),
-    };
+    let all = accounts(visit).await?;
+    let (limits, common) = (all.limits(name), !all.names().contains(&name));
+    let (by, whose) = name.strip_prefix(GROUP).map_or((column::OWNER, name), |group| (column::GROUP, group));
     let (failed, _) = visit.failed(&selector, DAY).await?;
+    let total = live.iter().fold(LiveCount::default(), |total, more| LiveCount {
+        waiting: total.waiting + more.waiting,
+        ready: total.ready + more.ready,
+        running: total.running + more.running,
+        cores: total.cores + more.cores,
+        ..total
+    });
     Ok(UserPage {
-        total: live.iter().fold(LiveCount::default(), |total, more| LiveCount {
-            waiting: total.waiting + more.waiting,
-            ready: total.ready + more.ready,
-            running: total.running + more.running,
-            cores: total.cores + more.cores,
-            ..total
-        }),
+        stopped_by: obstacles(&limits, &total),
+        total,
         live,
         limits,
         common,
-        day: visit.day(&[("owner".to_owned(), name.to_owned())]).await?,
+        day: visit.day(&[(by.to_owned(), whose.to_owned())]).await?,
         failures: by_error(&*failed, &selector, ERRORS),
         tasks,
         name: name.to_owned(),

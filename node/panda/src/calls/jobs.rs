@@ -12,7 +12,6 @@ use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::codec::cut;
 use moso_queue::limits::{ATTEMPTS_MAX, PRIORITY_MAX, SUBMISSION_JOBS_MAX};
-use moso_queue::meta::MetaView;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -23,6 +22,7 @@ struct Common {
     owner: String,
     group: String,
     label: String,
+    processing_type: String,
     attempts: u32,
 }
 
@@ -34,17 +34,18 @@ impl Common {
             owner: call.owner(named)?,
             group: spec::text(spec, "workingGroup"),
             label: spec::label(spec),
+            processing_type: steps::trait_of(spec, "processingType"),
             attempts: spec::count(spec, "maxAttempt").clamp(1, ATTEMPTS_MAX),
         })
     }
 
-    fn task(&self, name: String, view: &MetaView) -> v1::TaskSpec {
+    fn task(&self, name: String) -> v1::TaskSpec {
         v1::TaskSpec {
             name,
             queue: self.queue.clone(),
             owner: self.owner.clone(),
             group: self.group.clone(),
-            share: steps::share(view, &self.group, &self.label),
+            processing_type: self.processing_type.clone(),
             label: self.label.clone(),
             priority: 1_000,
             retry: Some(v1::RetryPolicy { max_attempts: self.attempts, ..v1::RetryPolicy::default() }),
@@ -121,7 +122,7 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     while start < specs.len() {
         let end = start + common[start..].iter().take_while(|one| **one == common[start]).count();
         let name = spec::text(&specs[start], "jobName");
-        let task = common[start].task(cut(&name, 256).to_owned(), &service.view());
+        let task = common[start].task(cut(&name, 256).to_owned());
         let request = v1::SubmitRequest {
             submission_id: service.submission_id().to_vec().into(),
             task: Some(task),

@@ -89,7 +89,8 @@ pub async fn site_specs(service: &PandaService, _: &Call) -> Reply {
 /// `metaconfig/get_banned_users`.
 pub async fn banned_users(service: &PandaService, _: &Call) -> Reply {
     let view = service.view();
-    let banned = view.users().filter(|entry| entry.user.banned).map(|entry| (entry.name.clone(), false.into()));
+    let banned =
+        view.users().filter(|entry| view.user(&entry.name).banned).map(|entry| (entry.name.clone(), false.into()));
     Ok(Done::with(banned.collect::<Map<String, Value>>()))
 }
 

@@ -69,7 +69,10 @@ const IDLE: [(&str, &str); 5] = [
         "kill_options no_child_retry discard_events disable_staging_mode trigger_job_generation broadcast",
         "a command is for one task, no task waits for events or for files, and pilots hear of a kill with their next update",
     ),
-    ("keep_gshare_priority keep_attempt_nr ignore_hard_exhausted", "a retry keeps share, priority and attempts"),
+    (
+        "keep_gshare_priority keep_attempt_nr ignore_hard_exhausted",
+        "a retry keeps the attempts, and share and priority if the caller has a right to them",
+    ),
     ("full include_status", "rows are always complete"),
 ];
 
@@ -136,7 +139,8 @@ static CALLS: &[Row] = &[
     row("task", "pause", Post, Anyone, run!(tasks::pause)).takes("task_id"),
     row("task", "reactivate", Post, Anyone, run!(retry::retry)).takes("task_id"),
     row("task", "reassign", Post, Anyone, run!(tasks::reassign)).takes("task_id site cloud nucleus mode"),
-    row("task", "reassign_global_share", Post, Anyone, NotServed),
+    row("task", "reassign_global_share", Post, Anyone, run!(tasks::share::reassign))
+        .takes("task_id_list share reassign_running_jobs"),
     row("task", "release", Post, Anyone, run!(tasks::release)).takes("task_id"),
     row("task", "reload_input", Post, Anyone, run!(crate::calls::tasks::growth::reload_input)).takes("task_id"),
     row("task", "resume", Post, Anyone, run!(tasks::resume)).takes("task_id"),

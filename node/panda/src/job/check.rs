@@ -13,7 +13,7 @@ use serde_json::Value;
 const VALUE_BYTES_MAX: usize = 100;
 
 /// Parameters that moso obeys as PanDA does.
-const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup vo prodSourceLabel processingType framework taskPriority \
+const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup vo prodSourceLabel processingType campaign framework taskPriority \
     currentPriority site includedSite excludedSite architecture transUses transHome transPath container_name sourceURL \
     jobParameters log destination noInput pfnList nFiles nFilesPerJob nMaxFilesPerJob nGBPerJob nJobs nEvents nEventsPerJob \
     nEventsPerFile nEventsPerInputFile coreCount ramCount ramUnit ramCountUnit baseRamCount memory workDiskCount \
@@ -23,7 +23,7 @@ const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup v
 
 /// Parameters without effect on the result, and why.
 const IDLE: [(&str, &str); 10] = [
-    ("cliParams osInfo campaign ticketID ticketSystemType reqID taskType", "kept for people to read"),
+    ("cliParams osInfo ticketID ticketSystemType reqID taskType", "kept for people to read"),
     ("noEmail", "moso sends no e-mail"),
     ("respectSplitRule", "scouts are split like the other jobs"),
     ("messageDriven pushStatusChanges ddmBackEnd noAutoPause", "about PanDA's own daemons"),

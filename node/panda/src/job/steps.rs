@@ -10,7 +10,7 @@ use moso_proto::object::LIMIT;
 use moso_proto::v1;
 use moso_queue::codec::cut;
 use moso_queue::limits::NAME_BYTES_MAX;
-use moso_queue::meta::MetaView;
+use moso_queue::meta::{MetaView, Traits};
 use moso_uploads::{Hash, hex};
 use sha2::{Digest as _, Sha256};
 
@@ -68,7 +68,8 @@ pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1:
         name: cut(&spec::text(params, "taskName"), NAME_BYTES_MAX).to_owned(),
         queue: body.site.clone(),
         owner: body.user.clone(),
-        share: share(view, &group, &label),
+        campaign: trait_of(params, "campaign"),
+        processing_type: trait_of(params, "processingType"),
         group,
         priority: params::priority(params),
         needs: Some(needs),
@@ -80,10 +81,16 @@ pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1:
     }
 }
 
-/// The share of a working group's jobs with this label: the one named after the group, or else the label. Empty: none.
-pub fn share(view: &MetaView, group: &str, label: &str) -> String {
-    let share = [group, label].into_iter().find(|name| !name.is_empty() && view.share(name).is_some());
-    share.unwrap_or_default().to_owned()
+/// A parameter as the rules for shares see it.
+pub fn trait_of(params: &Params, name: &str) -> String {
+    cut(&spec::text(params, name), NAME_BYTES_MAX).replace(char::is_control, "")
+}
+
+/// The share that a new task of this user would get.
+pub fn share(view: &MetaView, owner: &str, params: &Params) -> String {
+    let texts = ["workingGroup", "taskName", "campaign", "processingType"].map(|name| trait_of(params, name));
+    let ([group, name, campaign, processing_type], label) = (&texts, &spec::label(params));
+    view.share_of(&Traits { owner, group, label, name, campaign, processing_type, body_type: BODY_TYPE }).to_owned()
 }
 
 pub fn accepted(id: u64) -> Done {

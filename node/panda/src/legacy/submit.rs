@@ -16,6 +16,7 @@ use moso_proto::object::kind;
 use moso_proto::{level, v1};
 use moso_queue::Fault;
 use moso_queue::rights::Principal;
+use moso_queue::rights::start::{Start, Way};
 use moso_uploads::hex;
 
 impl LegacyTask {
@@ -131,6 +132,14 @@ pub async fn rerun(
     // The task stays where it was moved, unless the retry names other sites.
     let site = if queue_of(old) == queue_of(&params) { task.site.clone() } else { queue_of(&params) };
     let mut next = LegacyTask { site, ..task.clone() };
+    let (group, label) = (spec::text(&params, "workingGroup"), spec::label(&params));
+    if group != task.group && !call.caller.may_submit(&call.caller.user, &group) {
+        return Err(Refusal::new(format!("user {} is not in the group {group}", call.caller.user)));
+    }
+    let priority = Some(params::priority(&params));
+    let retry =
+        Start { way: Way::Retry, owner: &task.user, group: &group, label: &label, priority, share: None, queue: None };
+    retry.check(&call.caller, &service.view(), service.now_ms()).map_err(|denied| denied.fault)?;
     // A retry is submitted in the name of the task's owner, although the caller may have no right to submit for that
     // user.
     let trusted = Principal::anyone();

@@ -1,6 +1,8 @@
 //! Validates the names and contents of objects.
 
-use super::{RULES_NAME, SHARDS_NAME, TIMEOUTS_NAME, limits};
+use super::{RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, limits};
+use moso_proto::object::account::{Account, fields_of};
+use moso_proto::object::share_rules::{self, ShareRules};
 use moso_proto::object::{Node, ObjectError, Queue, Rules, Setting, ShardTable, Share, Timeouts, User, kind};
 use moso_proto::rules::FaultThen;
 use moso_proto::{id::SHARD_MAX, level, pool, setting};
@@ -21,6 +23,10 @@ pub(super) fn canonical(object_kind: &str, name: &str, json: &str, level: u32) -
         kind::QUEUE => typed(object_kind, json, check_queue),
         kind::SHARE => typed(object_kind, json, check_share),
         kind::USER => typed(object_kind, json, |_: &User| Ok(())),
+        kind::ACCOUNT if level >= level::PLACEMENT => typed(object_kind, json, |value| check_account(name, value)),
+        kind::SHARE_RULES if level >= level::PLACEMENT => {
+            typed(object_kind, json, |rules| check_share_rules(name, rules))
+        }
         kind::TIMEOUTS => typed(object_kind, json, check_timeouts),
         kind::RULES => typed(object_kind, json, check_rules),
         kind::SETTING => typed(object_kind, json, |value| check_setting(name, value)),
@@ -119,6 +125,27 @@ fn check_share(share: &Share) -> Result<()> {
     // This also refuses NaN.
     require((0.0..=max).contains(&share.target), || {
         format!("target of a share is a number from 0 to {max}, not {}", share.target)
+    })
+}
+
+fn check_account(name: &str, account: &Account) -> Result<()> {
+    let (factor, max) = (account.usage_factor, limits::USAGE_FACTOR_MAX);
+    require((0.0..=max).contains(&factor), || format!("usage_factor is a number from 0 to {max}, not {factor}"))?;
+    let unknown = account.exempt.iter().find(|field| !fields_of(name).contains(&field.as_str()));
+    require(unknown.is_none(), || format!("exempt: {name} has no field {:?}", unknown.map_or("", |field| field)))
+}
+
+fn check_share_rules(name: &str, rules: &ShareRules) -> Result<()> {
+    use limits::*;
+    require(name == share_rules::NAME, || format!("the rules for shares are named {:?}", share_rules::NAME))?;
+    let rows = rules.rows.len();
+    require(rows <= SHARE_RULES_MAX, || format!("at most {SHARE_RULES_MAX} rules for shares, not {rows}"))?;
+    let mut shares = rules.rows.iter().map(|row| &row.share).chain(&rules.restricted);
+    require(shares.all(|share| (1..=NAME_BYTES_MAX).contains(&share.len())), || {
+        format!("the name of a share has 1 to {NAME_BYTES_MAX} bytes")
+    })?;
+    require(rules.restricted.iter().all(|share| share != SHARE_UNDEFINED), || {
+        format!("{SHARE_UNDEFINED:?} cannot be restricted: it takes the jobs that get no other share")
     })
 }
 

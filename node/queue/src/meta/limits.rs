@@ -60,6 +60,10 @@ pub const TAG_BYTES_MAX: usize = 64;
 pub const REASON_BYTES_MAX: usize = 1024;
 /// Maximum target of a share. Sums of targets stay exact enough.
 pub const SHARE_TARGET_MAX: f64 = 1e9;
+/// Maximum number of rules for shares. A submission is compared with every rule.
+pub const SHARE_RULES_MAX: usize = 200;
+/// Maximum factor for a user's usage.
+pub const USAGE_FACTOR_MAX: f64 = 1e3;
 /// Maximum bytes of a node's address or zone. Enough for a DNS name and a port.
 pub const ADDRESS_BYTES_MAX: usize = 300;
 /// Maximum number of replicas of a shard. More would only slow down commits.

@@ -20,7 +20,7 @@ pub use audit::{AuditEntry, AuditEvent};
 pub use command::MetaCommand;
 pub use machine::MetaReply;
 pub use state::MetaMachine;
-pub use view::{MetaView, QueueEntry, ShareEntry, UserEntry};
+pub use view::{MetaView, QueueEntry, ShareEntry, Traits, UserEntry};
 
 use serde::{Deserialize, Serialize};
 

@@ -410,7 +410,7 @@ fn the_view_shows_typed_objects_and_defaults() {
     assert_eq!(view.share_by_id(2).map(|s| (s.name.as_str(), s.target)), Some(("User", 3.0)));
     assert_eq!(view.shares().len(), 2);
     let caps = |name: &str| {
-        let User { max_running, banned, .. } = view.user(name);
+        let User { max_running, banned, .. } = &view.user(name).user;
         (*max_running, *banned)
     };
     assert_eq!((caps("ann"), caps("eve")), ((10_000, false), (0, true)));
@@ -540,7 +540,11 @@ fn jobs_get_the_share_of_their_owner_group_or_label() {
         ("bob", "", "managed", "Production"),
         ("eve", "", "user", "Rest"),
     ] {
-        assert_eq!(view.share_of(owner, group, label), share, "{owner} {group} {label}");
+        assert_eq!(
+            view.share_of(&Traits { owner, group, label, ..Traits::default() }),
+            share,
+            "{owner} {group} {label}"
+        );
     }
 }
 

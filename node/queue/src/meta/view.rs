@@ -1,8 +1,12 @@
 //! What the rest of a node reads of the meta group: typed, immutable, and replaced after each change.
 
-use super::{
-    MetaError, MetaMachine, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, USER_DEFAULT, check,
-};
+mod users;
+
+pub use users::Traits;
+
+use super::{MetaError, MetaMachine, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, check};
+use moso_proto::object::account::Account;
+use moso_proto::object::share_rules::ShareRules;
 use moso_proto::object::{Node, Queue, QueueState, Rules, Setting, ShardTable, Share, Timeouts, User, kind};
 use moso_proto::setting::{self, Schema};
 use moso_proto::{ShardId, pool};
@@ -10,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use users::{AllLimits, Sharing};
 
 /// A queue or [pool] with its number.
 #[derive(Clone, Debug, PartialEq)]
@@ -79,7 +84,10 @@ pub struct MetaView {
     pools: Option<Arc<Pools>>,
     shares: Arc<Named<ShareEntry>>,
     users: Arc<Named<UserEntry>>,
-    user_default: User,
+    accounts: Arc<BTreeMap<String, Account>>,
+    /// `None`: they must be recomputed.
+    limits: Option<Arc<AllLimits>>,
+    sharing: Arc<Sharing>,
     timeouts: Arc<Timeouts>,
     rules: Arc<Rules>,
     settings: BTreeMap<String, u64>,
@@ -176,8 +184,9 @@ impl MetaView {
 
     fn of(self, machine: &MetaMachine) -> MetaView {
         let pools = self.pools.clone().unwrap_or_else(|| Pools::new(&self.queues).into());
+        let limits = Some(self.limits.clone().unwrap_or_else(|| AllLimits::new(&self).into()));
         let (cluster, legacy) = (machine.cluster().to_owned(), LEGACY.map(|kind| machine.list(kind).next().is_some()));
-        MetaView { version: machine.version(), cluster, pools: Some(pools), legacy, ..self }
+        MetaView { version: machine.version(), cluster, pools: Some(pools), limits, legacy, ..self }
     }
 
     /// Whether the meta group may have tasks, uploads or notifications, whichever `kind` names. Otherwise nobody needs to
@@ -188,6 +197,9 @@ impl MetaView {
 
     /// Updates an object; `None`: it was deleted.
     fn put(&mut self, kind: &str, name: &str, object: Option<&Object>) -> Result<(), MetaError> {
+        if [kind::USER, kind::ACCOUNT, kind::SETTING].contains(&kind) {
+            self.limits = None;
+        }
         match kind {
             kind::QUEUE => {
                 let entry = object.map(queue_entry).transpose()?;
@@ -202,10 +214,11 @@ impl MetaView {
             }
             kind::USER => {
                 let entry = object.map(user_entry).transpose()?;
-                if name == USER_DEFAULT {
-                    self.user_default = entry.as_ref().map(|e| e.user.clone()).unwrap_or_default();
-                }
                 Arc::make_mut(&mut self.users).put(name, entry.map(|e| (e.id, e)), |e| e.id);
+            }
+            kind::ACCOUNT => set(Arc::make_mut(&mut self.accounts), name.to_owned(), object.map(typed).transpose()?),
+            kind::SHARE_RULES => {
+                self.sharing = Arc::new(object.map(typed::<ShareRules>).transpose()?.unwrap_or_default().into());
             }
             kind::SETTING => {
                 let setting: Option<Setting> = object.map(typed).transpose()?;
@@ -299,19 +312,6 @@ impl MetaView {
 
     pub fn shares(&self) -> impl ExactSizeIterator<Item = &ShareEntry> {
         self.shares.values()
-    }
-
-    /// The user's own limits, or those of `*`, or none.
-    pub fn user(&self, name: &str) -> &User {
-        self.users.by_name.get(name).map_or(&self.user_default, |entry| &entry.user)
-    }
-
-    /// The share of jobs that name none: the owner's, or else that of the group, the label or everybody. Empty: none.
-    pub fn share_of(&self, owner: &str, group: &str, label: &str) -> &str {
-        let names = [owner, &["group:", group].concat(), &["label:", label].concat()];
-        let own = names.into_iter().filter_map(|name| Some(&self.users.by_name.get(name)?.user));
-        let named = own.chain([&self.user_default]).map(|user| user.share.as_str());
-        named.into_iter().find(|share| !share.is_empty() && self.share(share).is_some()).unwrap_or_default()
     }
 
     /// How many jobs may use a [limit](moso_proto::object::LIMIT) at once; 0: any number.

@@ -9,6 +9,7 @@ use crate::node_state::registry::{Member, WorkerPage};
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
 use crate::shards::query::MetaQueryCall;
+use moso_proto::object::account::fields_of;
 use moso_proto::object::{User, kind};
 use moso_proto::v1::{self, admin_server::Admin};
 use moso_proto::{Code, level, setting};
@@ -16,6 +17,7 @@ use moso_queue::Fault;
 use moso_queue::meta::limits::{JSON_BYTES_MAX, TABLE_BYTES_MAX};
 use moso_queue::meta::{AuditEvent, MetaCommand, Object};
 use moso_queue::rights::Principal;
+use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -67,6 +69,9 @@ impl AdminApi {
             let message = format!("the object has {} bytes, at most {max} are allowed", json.len());
             return Err(Fault::new(Code::TooLarge, message));
         }
+        if !delete && [kind::USER, kind::ACCOUNT].contains(&kind.as_str()) {
+            check_fields(&name, &json)?;
+        }
         let action = if delete { "delete" } else { "put" };
         let event = self.guard.event(&author, action, format!("{kind} {name}"));
         let command = match (self.router.node_state.meta.load().level() >= level::AUDIT, delete) {
@@ -90,6 +95,7 @@ impl AdminApi {
             kind::USER => serde_json::from_str::<User>(json).map_or(level::FIRST, |user| user.since()),
             kind::PANDA_QUEUE => level::PANDA,
             kind::RULES => level::PLANS,
+            kind::ACCOUNT | kind::SHARE_RULES => level::PLACEMENT,
             _ => level::FIRST,
         };
         let now = self.router.node_state.meta.load().level();
@@ -162,6 +168,18 @@ impl AdminApi {
         check::name("name", name)?;
         let objects = self.router.meta_query(&query).await?;
         Ok(v1::ObjectList { objects: objects.into_iter().map(object_view).collect() })
+    }
+}
+
+/// Refuses fields that would have no effect under this name, such as a rate for a label.
+fn check_fields(name: &str, json: &str) -> Result<(), Fault> {
+    // If the JSON is invalid, the meta group refuses it and says why.
+    let fields: Map<String, Value> = serde_json::from_str(json).unwrap_or_default();
+    let unset = [json!(0), json!(0.0), json!(false), json!(""), json!([])];
+    let is_idle = |field: &str| field != "exempt" && !fields_of(name).contains(&field);
+    match fields.iter().find(|(field, value)| is_idle(field) && !unset.contains(value)) {
+        Some((field, _)) => Err(invalid(format!("{name} has no field {field:?}, only {}", fields_of(name).join(", ")))),
+        None => Ok(()),
     }
 }
 

@@ -12,6 +12,9 @@ use moso_queue::task::RetryPolicy;
 use moso_queue::{ClassKey, Fault};
 use std::sync::Arc;
 
+/// The label of jobs that name none.
+pub const LABEL_DEFAULT: &str = "managed";
+
 fn too_large(message: String) -> Fault {
     Fault::new(Code::TooLarge, message)
 }
@@ -90,7 +93,7 @@ pub fn submit(request: v1::SubmitRequest, queue: u32, share: u32, body_bytes_max
     let submission = submission_id(&request.submission_id)?;
     let spec = request.task.ok_or_else(|| invalid("task is missing"))?;
     counts(&request.jobs, request.array)?;
-    let label = if spec.label.is_empty() { "managed" } else { name("label", &spec.label)? };
+    let label = if spec.label.is_empty() { LABEL_DEFAULT } else { name("label", &spec.label)? };
     let base = ClassKey {
         queue,
         share,

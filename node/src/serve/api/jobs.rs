@@ -1,7 +1,7 @@
 //! The API for submitters and other users.
 
+mod admission;
 mod amend;
-mod capacity;
 mod ended;
 mod extend;
 mod find;
@@ -30,7 +30,7 @@ use crate::serve::gate::call::Call;
 use crate::serve::gate::{Gate, Reason};
 use crate::serve::identity::Guard;
 use crate::serve::status::{busy, invalid, status};
-use crate::shards::query::{Filter, From, Page, QueryCall, Right, RightfulTargets, Targets};
+use crate::shards::query::{Filter, From, Page, QueryCall, Right, RightfulTargets, Startable, Starter, Targets};
 use bytes::Bytes;
 use moso_proto::object::kind;
 use moso_proto::v1::{self, jobs_server::Jobs};
@@ -40,6 +40,7 @@ use moso_queue::command::{Action, Command, Reply};
 use moso_queue::limits::{ATTEMPTS_MAX, COMMAND_JOBS_MAX, TEXT_BYTES_MAX};
 use moso_queue::meta::MetaView;
 use moso_queue::rights::Principal;
+use moso_queue::rights::start::{Way, check_priority, check_queue};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -195,13 +196,17 @@ impl JobsApi {
     }
 
     pub(crate) async fn act_request(&self, who: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {
-        let mut action = self.action(request.action).await?;
+        let mut action = self.action(who, request.action).await?;
         let mut selector = request.selector.unwrap_or_default();
         if selector == v1::Selector::default() {
             return Err(invalid(EMPTY));
         }
-        if let Action::Priority(priority) = action {
-            self.guard.may_prefer(who, &selector.group, priority)?;
+        // Older nodes cannot check each job.
+        if let Action::Priority(priority) = action
+            && self.meta().level() < level::PLACEMENT
+        {
+            let checked = check_priority(who, &self.meta(), &who.user, &selector.group, priority);
+            checked.map_err(|denied| self.count_denied(who, denied))?;
         }
         if let Action::Finish(code) = action
             && self.meta().level() < level::AGAIN
@@ -214,8 +219,7 @@ impl JobsApi {
             (action, selector.states) = (Action::Kill(code), waits.map(|state| state.to_string()).collect());
         }
         let actor: Box<str> = check::name("actor", who.name_or(&request.actor))?.into();
-        let right = (!who.is_anyone()).then(|| Right::new(who, kill_code(&action)));
-        let act = Act { right, action, actor, dry_run: request.dry_run };
+        let act = Act { who, action, actor, dry_run: request.dry_run };
         let mut tally = Tally::default();
         self.act_on_all(&selector, &act, &mut tally).await?;
         if tally.forbidden > 0 {
@@ -224,23 +228,41 @@ impl JobsApi {
         if let Some(outcome) = tally.outcome(who).filter(|_| !act.dry_run) {
             self.guard.did(&act.actor, verb(&act.action), selected(&selector), outcome);
         }
-        Ok(tally.reply())
+        tally.check().map(|()| tally.reply())
     }
 
-    async fn action(&self, asked: Option<v1::act_request::Action>) -> Result<Action, Fault> {
+    async fn action(&self, who: &Principal, asked: Option<v1::act_request::Action>) -> Result<Action, Fault> {
         let Some(v1::act_request::Action::Move(v1::Move { queue })) = asked else { return action(asked) };
         self.router.make_pool(&queue).await?;
         let meta = self.router.meta_with(&[(kind::QUEUE, &queue)]).await?;
         if meta.level() < level::PLANS {
             return Err(Fault::new(Code::Unavailable, "jobs can move only once all nodes are upgraded"));
         }
-        Ok(Action::Move(meta.queue(&queue).ok_or_else(|| unknown(kind::QUEUE, &queue))?.id))
+        let queue = meta.queue(&queue).ok_or_else(|| unknown(kind::QUEUE, &queue))?;
+        check_queue(queue, &meta, self.clock.wall_ms()).map_err(|denied| self.count_denied(who, denied))?;
+        Ok(Action::Move(queue.id))
     }
 
     /// The jobs on which the caller may act, from number `from` on.
-    async fn targets(&self, shard: u16, filter: &Filter, from: u64, act: &Act) -> Result<RightfulTargets, Fault> {
+    async fn targets(
+        &self,
+        shard: u16,
+        filter: &Filter,
+        from: u64,
+        act: &Act<'_>,
+        tally: &mut Tally,
+    ) -> Result<RightfulTargets, Fault> {
         let (filter, limit) = (filter.clone(), COMMAND_JOBS_MAX);
-        match act.right.clone() {
+        if let Some(starter) = act.starter().filter(|_| self.meta().level() >= level::PLACEMENT) {
+            let call = QueryCall::Startable { filter, starter, from, limit };
+            let Startable { rightful, denied } = unpack(&self.router.query(shard, &call).await?)?;
+            for (why, jobs, example) in denied.into_iter().filter(|(_, jobs, _)| *jobs > 0) {
+                tally.deny(self.count_denied(act.who, why), jobs, ShardId(shard).id(example));
+            }
+            return Ok(rightful);
+        }
+        // Without authentication, everybody may do everything.
+        match (!act.who.is_anyone()).then(|| Right::new(act.who, kill_code(&act.action))) {
             Some(right) => {
                 let call = QueryCall::RightfulTargets { filter, right, from, limit };
                 unpack(&self.router.query(shard, &call).await?)
@@ -252,7 +274,7 @@ impl JobsApi {
         }
     }
 
-    async fn act_on_all(&self, selector: &v1::Selector, act: &Act, tally: &mut Tally) -> Result<(), Fault> {
+    async fn act_on_all(&self, selector: &v1::Selector, act: &Act<'_>, tally: &mut Tally) -> Result<(), Fault> {
         if *selector == v1::Selector::default() {
             return Ok(());
         }
@@ -262,10 +284,10 @@ impl JobsApi {
         Ok(())
     }
 
-    async fn act_on_shard(&self, shard: u16, filter: Filter, act: &Act, tally: &mut Tally) -> Result<(), Fault> {
+    async fn act_on_shard(&self, shard: u16, filter: Filter, act: &Act<'_>, tally: &mut Tally) -> Result<(), Fault> {
         let mut from = 0;
         loop {
-            let rightful = self.targets(shard, &filter, from, act).await?;
+            let rightful = self.targets(shard, &filter, from, act, tally).await?;
             let mut found: Targets = rightful.targets;
             // An action on jobs in certain states leaves those alone that the task gets later, but a release of held jobs
             // also ends the task's hold.
@@ -322,14 +344,27 @@ fn made(call: Option<Arc<Call>>, page: &Result<(Vec<Vec<u8>>, String), Fault>) {
 
 const EMPTY: &str = "the selector is empty: name jobs, tasks, a queue, an owner, or states";
 
-/// An action and the caller's right to it.
+/// An action and its caller.
 #[derive(Clone)]
-struct Act {
-    /// `None`: without authentication, everybody may do everything.
-    right: Option<Right>,
+struct Act<'a> {
+    who: &'a Principal,
     action: Action,
     actor: Box<str>,
     dry_run: bool,
+}
+
+impl Act<'_> {
+    /// `None`: the action starts no job.
+    fn starter(&self) -> Option<Starter> {
+        let (way, priority) = match self.action {
+            Action::Kill(_) | Action::Finish(_) | Action::Hold(_) => return None,
+            Action::Release => (Way::Release, None),
+            Action::Retry(_) => (Way::Retry, None),
+            Action::Move(_) => (Way::Move, None),
+            Action::Priority(priority) => (Way::Change, Some(priority)),
+        };
+        Some(Starter::new(self.who, way, priority))
+    }
 }
 
 fn kill_code(action: &Action) -> Option<u8> {

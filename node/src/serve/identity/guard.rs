@@ -13,10 +13,10 @@ use crate::node_state::NodeState;
 use crate::node_state::rejections::Rejections;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use moso_proto::Code;
 use moso_proto::grant::Subject;
 use moso_proto::token::{LEEWAY_S, TokenError};
 use moso_proto::v1::LoginOffer;
-use moso_proto::{Code, level};
 use moso_queue::Fault;
 use moso_queue::meta::AuditEvent;
 use moso_queue::rights::Principal;
@@ -301,22 +301,6 @@ impl Guard {
     pub fn may_submit_now(&self, principal: &Principal, jobs: u32) -> std::result::Result<(), Fault> {
         let per_s = self.node_state.meta.load().user(&principal.user).jobs_per_s;
         self.within(&self.submissions, "submitted jobs", principal, per_s, jobs)
-    }
-
-    /// Checks whether a user may give this priority to jobs of a group.
-    ///
-    /// # Errors
-    /// `Forbidden`, with the maximum that the user may use.
-    pub fn may_prefer(&self, principal: &Principal, group: &str, priority: i32) -> std::result::Result<(), Fault> {
-        let meta = self.node_state.meta.load();
-        let most = principal.max_priority(group, |name| meta.user(name).max_priority);
-        // Below this feature level, operators cannot raise the maximum, so it is not enforced.
-        if priority <= most || meta.level() < level::PLANS {
-            return Ok(());
-        }
-        let user = &principal.user;
-        let text = format!("priority {priority} is above {most}, the highest that user {user} may use (max_priority)");
-        Err(self.forbid(principal, "priority", text))
     }
 
     fn within(

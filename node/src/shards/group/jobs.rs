@@ -1,7 +1,7 @@
 //! A shard of jobs: leases, results and heartbeats of its workers, and the state that other threads see.
 
 use super::outcomes::Outcomes;
-use super::picks::{Admitted, leased, leased_under, pick_from_task, ready, ttl_ms, usage, within_caps, within_total};
+use super::picks::{Admitted, leased, pick_from_task, ready, ttl_ms, usage, used_of, within_caps, within_total};
 use super::quotas::ShardQuotas;
 use super::stages::Stages;
 use super::waking::{wake_all_queues, wake_waiting};
@@ -272,8 +272,8 @@ impl Group<JobShard> {
     }
 
     fn collect(&mut self, call: &QuotaCall, now_ms: u64) -> Option<ShardQuota> {
-        let leased = leased_under(self.raft.core_ref().state(), &call.capped);
-        self.kind.quotas.collect(call, now_ms, leased)
+        let used = used_of(self.raft.core_ref().state(), &call.capped);
+        self.kind.quotas.collect(call, now_ms, used)
     }
 
     /// Returns whether the command will be proposed.

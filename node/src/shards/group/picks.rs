@@ -3,7 +3,6 @@
 use crate::model::caps::Capped;
 use crate::model::hints::Usage;
 use crate::node_state::NodeState;
-use crate::node_state::live::is_any_capped;
 use crate::node_state::request::{Body, LeaseFilter, LeasedJob};
 use crate::shards::group::quotas::ShardQuotas;
 use moso_proto::JobState;
@@ -15,7 +14,7 @@ use moso_queue::ready::Popped;
 use moso_queue::{ClassKey, Machine};
 use moso_shard::core::Core;
 use moso_shard::jobs::Jobs;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A leased job as sent to its worker. `None`: the job has ended since.
 pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<LeasedJob> {
@@ -99,16 +98,21 @@ pub(super) fn within_caps(
         let class = machine.classes().find(jobs[0].class).map(|class| &class.key);
         let at = |class: &ClassKey| if queue == 0 { class.queue } else { queue };
         let caps = class.map(|class| Capped::of(at(class), class, meta)).unwrap_or_default();
+        let (cores, mut short) = (class.map_or(1, |class| class.cores.max(1)), None);
         for (capped, cap) in &caps {
-            let free = quotas.free(capped, *cap, now_ms, || leased_under(machine, capped));
+            let free = match capped {
+                Capped::Cores(_) => quotas.free_of_width((capped, *cap), cores, now_ms, || used_of(machine, capped)),
+                _ => quotas.free(capped, *cap, now_ms, || used_of(machine, capped).0),
+            };
             if free < count {
-                (count, admitted.short) = (free, Some(capped.clone()));
+                (count, short) = (free, Some((capped, *cap)));
             }
         }
-        if count > 0 {
-            caps.iter().for_each(|(capped, _)| quotas.take(capped, count, now_ms));
-            admitted.taken.extend(caps.into_iter().map(|(capped, _)| (capped, count)));
+        if let Some(class) = class.filter(|_| count > 0) {
+            caps.iter().for_each(|(capped, _)| quotas.take(capped, count, capped.cost(class), now_ms));
+            admitted.taken.extend(caps.iter().map(|(capped, _)| (capped.clone(), count * capped.cost(class))));
         }
+        admitted.short = short.map(|short| quotas.refused(short, cores, now_ms)).or(admitted.short.take());
         let (allowed, over) = jobs.split_at(count as usize);
         admitted.allowed.extend(allowed);
         admitted.over.extend(over);
@@ -116,10 +120,14 @@ pub(super) fn within_caps(
     admitted
 }
 
-/// Number of leased jobs that count towards a cap.
-pub(super) fn leased_under(machine: &Machine, capped: &Capped) -> u64 {
-    let classes = machine.classes().iter().filter(|(_, class)| capped.counts(&class.key));
-    classes.map(|(_, class)| class.leased()).sum()
+/// How much of a cap the leased jobs use, and the cores of the ready ones that count towards it.
+pub(super) fn used_of(machine: &Machine, capped: &Capped) -> (u64, BTreeSet<u32>) {
+    let (capped, mut used, mut ready) = (capped.split().0, 0, BTreeSet::new());
+    for (_, class) in machine.classes().iter().filter(|(_, class)| capped.counts(&class.key)) {
+        used += class.leased() * capped.cost(&class.key);
+        ready.extend((class.ready() > 0).then_some(class.key.cores.max(1)));
+    }
+    (used, ready)
 }
 
 /// Ready jobs of the wanted task that fit the worker, regardless of their order.
@@ -155,23 +163,25 @@ pub(super) fn pick_from_task(machine: &Machine, filter: &LeaseFilter, node_state
     out
 }
 
-/// Resources used by a shard's leased jobs, and the number of live jobs of each user with a cap on them.
+/// Resources used by a shard's leased jobs, and the number of live jobs of each user and group with a cap on them.
 pub fn usage(machine: &Machine, meta: &MetaView) -> Usage {
     let mut sum = Usage::default();
-    let counts_live = is_any_capped(meta);
+    let (counts_live, counts_cores) = (meta.caps_live_jobs(), meta.level() >= moso_proto::level::PLACEMENT);
     for (_, class) in machine.classes().iter() {
         let leased = class.leased();
+        let group = (leased > 0 || counts_live).then(|| meta.group_name(&class.key.group)).flatten();
+        let people = || [&*class.key.owner].into_iter().chain(group.as_deref());
         if leased > 0 {
             *sum.queue_leased.entry(class.key.queue).or_default() += leased;
             *sum.share_cores.entry(class.key.share).or_default() += leased * u64::from(class.key.cores);
-            for name in [&class.key.owner].into_iter().chain(class.key.tags.iter().filter(|tag| tag.starts_with(LIMIT)))
-            {
-                *sum.user_leased.entry(name.to_string()).or_default() += leased;
-            }
+            // Older nodes would take the entries for cores for users.
+            let cores = if counts_cores { class.key.cores } else { 1 };
+            people().for_each(|name| sum.add_leased(name, leased, cores));
+            class.key.tags.iter().filter(|tag| tag.starts_with(LIMIT)).for_each(|tag| sum.add_leased(tag, leased, 1));
         }
-        if counts_live && meta.user(&class.key.owner).max_live > 0 {
+        for name in people().filter(|name| counts_live && meta.user(name).max_live > 0) {
             let live: u64 = class.counts.iter().map(|&jobs| u64::from(jobs)).sum();
-            *sum.user_live.entry(class.key.owner.to_string()).or_default() += live;
+            *sum.user_live.entry(name.to_owned()).or_default() += live;
         }
     }
     sum
@@ -259,7 +269,7 @@ mod tests {
         let (meta, ann) = (capped("ann", 5), Capped::User("ann".to_owned()));
         let mut quotas = ShardQuotas::default();
         for size in [None, Some(2)] {
-            quotas.collect(&QuotaCall { capped: ann.clone(), cap: 5, ticket: (1, 1), size }, 0, 0);
+            quotas.collect(&QuotaCall { capped: ann.clone(), cap: 5, ticket: (1, 1), size }, 0, Default::default());
         }
         let admitted = within_caps(&machine, &popped, 0, &mut quotas, &meta, 1);
         let of = |jobs: &[Popped], owner: &str| {

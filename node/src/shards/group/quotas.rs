@@ -1,4 +1,4 @@
-//! Enforces the caps on running jobs, of a queue or a user, across all shards.
+//! Enforces the caps on running jobs and their cores, of a queue, a user or a group, across all shards.
 //!
 //! A shard leases only as many jobs as its quota allows, and the quotas of all shards together never exceed the cap. A
 //! shard without free quota collects what others do not use ([`crate::cluster::caps`]): it reads the quotas of all
@@ -9,8 +9,11 @@
 //! It does not know which jobs have started recently, so after a change of leaders slightly more jobs may start in a
 //! minute than a limit allows.
 
+mod turns;
+
 use crate::model::caps::{Capped, QuotaCall, ShardQuota, Ticket};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use turns::Turns;
 
 /// Minimum time between two counts of leased jobs for one cap, ms: a count examines all classes.
 const COUNT_MS: u64 = 10;
@@ -31,6 +34,7 @@ pub struct ShardQuotas {
 #[derive(Default)]
 struct Kept {
     /// The quota: maximum jobs that may be leased here. It was granted under `cap`, and is void once the cap changes.
+    /// Under a cap on cores, this and the next fields count cores.
     size: u64,
     cap: u64,
     /// Jobs leased at the last count, and all taken since.
@@ -42,6 +46,8 @@ struct Kept {
     ticket_ms: u64,
     /// Jobs taken in the last minute, with the time. Only for caps on starts.
     started: VecDeque<(u64, u64)>,
+    /// Only for caps on cores.
+    turns: Turns,
 }
 
 impl Kept {
@@ -84,14 +90,58 @@ impl ShardQuotas {
         kept.free()
     }
 
-    /// Charges jobs whose lease is about to be proposed.
-    pub fn take(&mut self, capped: &Capped, jobs: u64, now_ms: u64) {
+    /// Like [`free`](Self::free), for jobs with this many cores under a cap on cores. `count` also returns the widths of
+    /// the jobs that are ready.
+    pub fn free_of_width(
+        &mut self,
+        (capped, cap): (&Capped, u64),
+        cores: u32,
+        now_ms: u64,
+        count: impl FnOnce() -> (u64, BTreeSet<u32>),
+    ) -> u64 {
+        let wall_ms = self.wall_ms(now_ms);
         let kept = self.quotas.entry(capped.clone()).or_default();
-        kept.used += jobs;
+        if kept.cap != cap {
+            return 0;
+        }
+        let jobs = |kept: &Kept| {
+            let for_others = kept.turns.kept_from(kept.turns.wait_of(cores, wall_ms), wall_ms);
+            kept.free().saturating_sub(for_others) / u64::from(cores)
+        };
+        if jobs(kept) == 0 && now_ms >= kept.counted_ms + COUNT_MS {
+            let (leased, ready) = count();
+            kept.count(cap, leased, now_ms);
+            kept.turns.retain(|cores| u64::from(cores) <= cap && ready.contains(&cores));
+        }
+        jobs(kept)
+    }
+
+    /// Notes that a cap has refused jobs with this many cores. Returns what they are short of.
+    pub fn refused(&mut self, (capped, cap): (&Capped, u64), cores: u32, now_ms: u64) -> Capped {
+        let Capped::Cores(name) = capped else { return capped.clone() };
+        let wall_ms = self.wall_ms(now_ms);
+        let turns = &mut self.quotas.entry(capped.clone()).or_default().turns;
+        // Jobs that can never run must not hold up the others.
+        if u64::from(cores) <= cap {
+            turns.refused(cores, wall_ms);
+        }
+        Capped::Waiting(name.clone(), turns.wait_of(cores, wall_ms))
+    }
+
+    /// Unix time that does not jump while this replica leads, ms.
+    fn wall_ms(&self, now_ms: u64) -> u64 {
+        self.since.0.saturating_add(now_ms.saturating_sub(self.since_ms))
+    }
+
+    /// Charges jobs whose lease is about to be proposed. Each takes `cost` of the cap.
+    pub fn take(&mut self, capped: &Capped, jobs: u64, cost: u64, now_ms: u64) {
+        let kept = self.quotas.entry(capped.clone()).or_default();
+        kept.used += jobs * cost;
         match capped {
             Capped::Starts(_) => kept.started.push_back((now_ms, jobs)),
-            _ => kept.proposed += jobs,
+            _ => kept.proposed += jobs * cost,
         }
+        kept.turns.leased(cost as u32, jobs);
     }
 
     /// Reports that the proposed lease of these jobs was applied or has failed.
@@ -103,22 +153,32 @@ impl ShardQuotas {
         }
     }
 
-    /// Takes part in a collection. `None`: a newer one has begun.
-    pub fn collect(&mut self, call: &QuotaCall, now_ms: u64, leased: u64) -> Option<ShardQuota> {
-        let kept = self.quotas.entry(call.capped.clone()).or_default();
+    /// Takes part in a collection. `ready`: the widths of the jobs that are ready. `None`: a newer one has begun.
+    pub fn collect(
+        &mut self,
+        call: &QuotaCall,
+        now_ms: u64,
+        (leased, ready): (u64, BTreeSet<u32>),
+    ) -> Option<ShardQuota> {
+        let ((capped, wait), wall_ms) = (call.capped.split(), self.wall_ms(now_ms));
+        let kept = self.quotas.entry(capped).or_default();
         let shuts_out = |(ticket, at_ms): (Ticket, u64)| call.ticket < ticket && now_ms < at_ms + TICKET_MS;
         if [(kept.ticket, kept.ticket_ms), (self.since, self.since_ms)].into_iter().any(shuts_out) {
             return None;
         }
         let used = if matches!(call.capped, Capped::Starts(_)) { kept.started(now_ms) } else { leased };
         kept.count(call.cap, used, now_ms);
+        kept.turns.retain(|cores| u64::from(cores) <= call.cap && ready.contains(&cores));
+        let (yields, needed) = wait.map_or((false, 0), |wait| (kept.turns.heard(wait), wait.cores.into()));
         match call.size {
             Some(_) if call.ticket != kept.ticket => return None,
             Some(size) => (kept.size, kept.cap) = (size, call.cap),
-            None => kept.size -= kept.free().div_ceil(2),
+            None if yields => kept.size = 0,
+            None => kept.size -= kept.free().div_ceil(2).max(kept.free().min(needed)),
         }
         (kept.ticket, kept.ticket_ms) = (call.ticket, now_ms);
-        Some(ShardQuota { size: kept.size.max(kept.used), free: kept.free() })
+        let for_others = wait.map_or(0, |wait| kept.turns.kept_from(wait, wall_ms));
+        Some(ShardQuota { size: kept.size.max(kept.used + for_others), free: kept.free().saturating_sub(for_others) })
     }
 }
 
@@ -149,9 +209,9 @@ mod tests {
         let call = |ms| QuotaCall { capped: capped(), cap: CAP, ticket: (ms, 1), size: None };
         let mut quotas = ShardQuotas::default();
         quotas.begin(u64::MAX - 1, 0);
-        assert!(quotas.collect(&call(u64::MAX), 0, 0).is_some());
-        assert!(quotas.collect(&call(1), TICKET_MS - 1, 0).is_none());
-        assert!(quotas.collect(&call(1), TICKET_MS, 0).is_some());
+        assert!(quotas.collect(&call(u64::MAX), 0, (0, BTreeSet::new())).is_some());
+        assert!(quotas.collect(&call(1), TICKET_MS - 1, (0, BTreeSet::new())).is_none());
+        assert!(quotas.collect(&call(1), TICKET_MS, (0, BTreeSet::new())).is_some());
     }
 
     fn capped() -> Capped {
@@ -165,7 +225,7 @@ mod tests {
             let size = at.is_none().then(|| CAP.saturating_sub(self.taken));
             let call = QuotaCall { capped: capped(), cap: CAP, ticket: self.ticket, size };
             let shard = &mut shards[at.unwrap_or(self.shard)];
-            let quota = shard.quotas.collect(&call, now_ms, shard.leased);
+            let quota = shard.quotas.collect(&call, now_ms, (shard.leased, BTreeSet::new()));
             self.taken += quota.filter(|_| at != Some(self.shard)).map_or(0, |quota| quota.size);
             at.is_some() && quota.is_some()
         }
@@ -190,7 +250,7 @@ mod tests {
                     1 if shard.leased > 0 => shard.leased -= 1,
                     2 if now_ms % 50 == 0 => shard.quotas.begin(now_ms, now_ms),
                     3..5 if shard.quotas.free(&capped(), CAP, now_ms, || shard.leased) > 0 => {
-                        shard.quotas.take(&capped(), 1, now_ms);
+                        shard.quotas.take(&capped(), 1, 1, now_ms);
                         shard.quotas.settled(&[(capped(), 1)]);
                         shard.leased += 1;
                     }
@@ -210,17 +270,70 @@ mod tests {
         }
     }
 
+    /// Runs endless jobs of these widths under a cap of 10 cores, each width in its shard. Returns the cores that each has
+    /// got in all.
+    fn compete(widths: &[(usize, u32)], seed: u64) -> Vec<u64> {
+        let (capped, cap, mut rng) = (Capped::Cores("ann".into()), 10, StdRng::seed_from_u64(seed));
+        let mut shards: Vec<ShardQuotas> = (0..3).map(|_| ShardQuotas::default()).collect();
+        // Shard, cores and end.
+        let mut running: Vec<(usize, u64, u64)> = Vec::new();
+        let mut got = vec![0; widths.len()];
+        for now_ms in (20..200_000).step_by(20) {
+            running.retain(|(.., end_ms)| *end_ms > now_ms);
+            let count = |at: usize| {
+                let ready = widths.iter().filter(|(shard, _)| *shard == at).map(|(_, cores)| *cores);
+                (running.iter().filter(|job| job.0 == at).map(|job| job.1).sum(), ready.collect())
+            };
+            let asked = rng.random_range(0..widths.len());
+            let (at, cores) = widths[asked];
+            if shards[at].free_of_width((&capped, cap), cores, now_ms, || count(at)) == 0 {
+                let short = shards[at].refused((&capped, cap), cores, now_ms);
+                if u64::from(cores) > cap {
+                    continue;
+                }
+                let mut call = QuotaCall { capped: short, cap, ticket: (now_ms, 1), size: None };
+                let sizes: Vec<u64> =
+                    (0..3).map(|n| shards[n].collect(&call, now_ms, count(n)).unwrap().size).collect();
+                call.size = Some(cap.saturating_sub(sizes.iter().sum::<u64>() - sizes[at]));
+                if shards[at].collect(&call, now_ms, count(at)).unwrap().free < cores.into() {
+                    continue;
+                }
+            }
+            shards[at].take(&capped, 1, cores.into(), now_ms);
+            shards[at].settled(&[(capped.clone(), cores.into())]);
+            running.push((at, cores.into(), now_ms + rng.random_range(1_000..2_000)));
+            got[asked] += u64::from(cores);
+            assert!(running.iter().map(|job| job.1).sum::<u64>() <= cap, "{widths:?} {seed}");
+        }
+        got
+    }
+
+    #[test]
+    fn neither_wide_nor_narrow_jobs_starve_under_a_cap_on_cores() {
+        // Expected: the cap allows 10 cores for 200 s, which are about 1,330 cores of jobs of 1.5 s.
+        for widths in [&[(0, 1), (0, 8)][..], &[(0, 1), (1, 8)], &[(0, 1), (1, 1), (2, 10)], &[(0, 8), (1, 7), (2, 1)]]
+        {
+            for seed in 0..5 {
+                let got = compete(widths, seed);
+                assert!(got.iter().all(|cores| *cores > 100), "{widths:?} {seed}: {got:?}");
+                assert!(got.iter().sum::<u64>() > 800, "{widths:?} {seed}: {got:?}");
+            }
+        }
+        let got = compete(&[(0, 1), (0, 11)], 0);
+        assert!(got[0] > 1_200 && got[1] == 0, "{got:?}");
+    }
+
     #[test]
     fn no_more_jobs_start_in_a_minute_than_a_limit_allows() {
         let (starts, mut quotas) = (Capped::Starts("limit:db".into()), ShardQuotas::default());
         for size in [None, Some(3)] {
             let call = QuotaCall { capped: starts.clone(), cap: 3, ticket: (1, 1), size };
-            quotas.collect(&call, 0, 99).unwrap();
+            quotas.collect(&call, 0, (99, BTreeSet::new())).unwrap();
         }
         let started = (1..200_000).step_by(1_000).filter(|&now_ms| {
             let free = quotas.free(&starts, 3, now_ms, || 0) > 0;
             if free {
-                quotas.take(&starts, 1, now_ms);
+                quotas.take(&starts, 1, 1, now_ms);
                 quotas.settled(&[(starts.clone(), 1)]);
             }
             free
@@ -235,7 +348,7 @@ mod tests {
         let lend = |quotas: &mut ShardQuotas, cap| {
             for size in [None, Some(cap)] {
                 let call = QuotaCall { capped: capped(), cap, ticket: (cap, 1), size };
-                quotas.collect(&call, 0, 3).unwrap();
+                quotas.collect(&call, 0, (3, BTreeSet::new())).unwrap();
             }
         };
         assert_eq!(quotas.free(&capped(), 5, 0, || 3), 0);

@@ -49,7 +49,7 @@ impl Right {
         let who = self.principal();
         let mut rightful = RightfulTargets::default();
         let (mut foreign, mut forbidden, mut example) = (0, 0, 0);
-        let mut may = |Asked { class, id, jobs }: Asked<'_>| {
+        let mut may = |Asked { class, id, jobs, .. }: Asked<'_>| {
             let allowed = match self.kill {
                 Some(code) => who.may_kill(&class.owner, &class.group, &class.label, code),
                 None => who.may_steer(&class.owner, &class.group),

@@ -8,6 +8,7 @@ use moso_queue::{ClassKey, Machine};
 #[derive(Clone, Copy)]
 pub struct Asked<'a> {
     pub class: &'a ClassKey,
+    pub priority: i32,
     pub id: u64,
     /// Number of jobs: 1, or that of an array's jobs without a record.
     pub jobs: u32,
@@ -36,7 +37,12 @@ pub fn find(
                 return found;
             }
             seen += 1;
-            let rest = |jobs| Asked { class: &machine.classes().get(task.class).key, id: task.seq, jobs };
+            let rest = |jobs| Asked {
+                class: &machine.classes().get(task.class).key,
+                priority: task.priority,
+                id: task.seq,
+                jobs,
+            };
             let whole = rest(0);
             if task.role == Some(Role::Work) && filter.class(whole.class, 0) {
                 // Counts as one job if it is forbidden and has none, so that the caller is told.
@@ -55,7 +61,8 @@ pub fn find(
                 return found;
             }
             seen += 1;
-            let asked = || Asked { class: &machine.classes().get(job.class).key, id: job.seq, jobs: 1 };
+            let asked =
+                || Asked { class: &machine.classes().get(job.class).key, priority: job.priority, id: job.seq, jobs: 1 };
             if filter.job(machine, job) && may(asked()) {
                 found.jobs.push(job.seq);
                 more -= 1;
@@ -71,14 +78,16 @@ fn named(machine: &Machine, filter: &Filter, found: &mut Targets, may: &mut dyn 
         let class = |class| &machine.classes().get(class).key;
         match machine.job(seq) {
             Some(job) if filter.job(machine, job) => {
-                if may(Asked { class: class(job.class), id: seq, jobs: 1 }) {
+                if may(Asked { class: class(job.class), priority: job.priority, id: seq, jobs: 1 }) {
                     found.jobs.push(seq);
                 }
             }
             Some(_) => {}
             // The action creates a record for an array job without one.
             None => match machine.task_of(seq).filter(|t| t.position(seq).is_some_and(|p| t.is_unmade(p))) {
-                Some(task) if may(Asked { class: class(task.class), id: seq, jobs: 1 }) => found.jobs.push(seq),
+                Some(task) if may(Asked { class: class(task.class), priority: task.priority, id: seq, jobs: 1 }) => {
+                    found.jobs.push(seq)
+                }
                 Some(_) => {}
                 None => found.missing.push(seq),
             },

@@ -1,10 +1,13 @@
 //! `moso share import`: shares from PanDA's table GLOBAL_SHARES, saved as CSV.
 
+use super::shares::rules;
 use crate::cli::output::{Output, Table};
 use crate::format::parse;
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use moso_client::Client;
+use moso_proto::level;
+use moso_proto::object::share_rules::{ShareRule, ShareRules};
 use moso_proto::object::{Share, User, kind};
 use serde::Serialize;
 use std::collections::HashMap;
@@ -20,6 +23,13 @@ const RULES: [(&str, Option<&str>); 8] = [
     ("rtype", None),
     ("vo", None),
     ("queue_id", None),
+];
+/// Those of the columns that a rule can have, with its names for them.
+const PATTERNS: [(&str, &str); 4] = [
+    ("prodsourcelabel", "label"),
+    ("workinggroup", "group"),
+    ("campaign", "campaign"),
+    ("processingtype", "processing_type"),
 ];
 /// Maximum depth of the tree of shares.
 const DEPTH_MAX: usize = 10;
@@ -39,6 +49,9 @@ struct Row {
     target: f64,
     /// Users, groups and labels whose jobs belong to the share.
     takes: Vec<String>,
+    /// For conditions that need more than these.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rule: Option<ShareRule>,
     /// Conditions that moso cannot check.
     by_hand: Vec<String>,
 }
@@ -46,7 +59,11 @@ struct Row {
 impl Import {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let cannot = || format!("cannot read {}", self.file.display());
-        let rows = read(&moso_proto::text::read(&self.file).with_context(cannot)?).with_context(cannot)?;
+        let mut rows = read(&moso_proto::text::read(&self.file).with_context(cannot)?).with_context(cannot)?;
+        if client.cluster().await?.feature_level < level::PLACEMENT {
+            // Older nodes know no rules.
+            rows.iter_mut().for_each(|row| row.by_hand.extend(row.rule.take().as_ref().map(rules::conditions)));
+        }
         for row in rows.iter().filter(|_| !self.dry_run) {
             client.put_object(kind::SHARE, &row.share, &Share { target: row.target }, None).await?;
             for name in &row.takes {
@@ -58,10 +75,20 @@ impl Import {
                     .await?;
             }
         }
+        if !self.dry_run && rows.iter().any(|row| row.rule.is_some()) {
+            let replace = |rules: &mut ShareRules| {
+                rules.rows.retain(|rule| rows.iter().all(|row| row.rule.is_none() || row.share != rule.share));
+                rules.rows.extend(rows.iter().filter_map(|row| row.rule.clone()));
+                Ok(())
+            };
+            rules::change(client, replace).await?;
+        }
         out.show(&rows, |rows| {
             let mut table = Table::new(["SHARE", "TARGET", "TAKES JOBS OF", "NAME IT FOR JOBS WITH"]);
-            rows.iter()
-                .for_each(|row| table.row([&row.share, &row.target, &row.takes.join(" "), &row.by_hand.join(" ")]));
+            for row in rows {
+                let takes = row.rule.as_ref().map_or_else(|| row.takes.join(" "), rules::conditions);
+                table.row([&row.share, &row.target, &takes, &row.by_hand.join(" ")]);
+            }
             table.render()
         })
     }
@@ -149,13 +176,33 @@ fn share(row: &HashMap<&str, String>, known: &HashMap<String, &HashMap<&str, Str
     let conditions: Vec<_> = RULES.iter().filter_map(|(column, here)| Some((*column, *here, set(column)?))).collect();
     // PanDA's patterns are regular expressions, often a list of words.
     let is_word = |word: &str| word.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-    let (takes, by_hand) = match conditions[..] {
-        [(_, Some(kind), text)] if text.split('|').all(is_word) => {
-            (text.split('|').map(|word| format!("{kind}{word}")).collect(), Vec::new())
-        }
-        _ => (Vec::new(), conditions.iter().map(|(column, _, text)| format!("{column}={text}")).collect()),
+    let pattern = |(column, _, text): &(&str, _, &String)| {
+        Some((PATTERNS.iter().find(|(known, _)| known == column)?.1.to_owned(), wildcards(text)?))
     };
-    Ok(Row { share: path.join("/"), target, takes, by_hand })
+    let mut found = Row { share: path.join("/"), target, takes: Vec::new(), rule: None, by_hand: Vec::new() };
+    match (&conditions[..], conditions.iter().map(pattern).collect::<Option<Vec<_>>>()) {
+        ([(_, Some(kind), text)], _) if text.split('|').all(is_word) => {
+            found.takes = text.split('|').map(|word| format!("{kind}{word}")).collect();
+        }
+        ([_, ..], Some(patterns)) => found.rule = Some(rules::rule(&found.share, &patterns)?),
+        _ => found.by_hand = conditions.iter().map(|(column, _, text)| format!("{column}={text}")).collect(),
+    }
+    Ok(found)
+}
+
+/// Translates one of PanDA's regular expressions, which match at the start. `None`: it has more than words, `.`, `*`,
+/// `|`, `^` and `$`.
+fn wildcards(expression: &str) -> Option<String> {
+    let one = |part: &str| {
+        let part = part.strip_prefix('^').unwrap_or(part);
+        let (part, rest) = part.strip_suffix('$').map_or((part, "*"), |whole| (whole, ""));
+        // PanDA reads a star by itself as any characters too.
+        let pieces = part.split("\\.").map(|piece| piece.replace(".*", "*").replace('.', "?"));
+        let pattern = format!("{}{rest}", pieces.collect::<Vec<_>>().join(".")).replace("**", "*");
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-:.*?".contains(c);
+        (!part.is_empty() && !part.contains('?') && pattern.chars().all(is_plain)).then_some(pattern)
+    };
+    Some(expression.split('|').map(one).collect::<Option<Vec<_>>>()?.join(","))
 }
 
 #[cfg(test)]
@@ -163,13 +210,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_rule_is_translated_whole_or_named() {
+        assert_eq!(wildcards(r"^mc2.\.x$|data.*|MC*").as_deref(), Some("mc2?.x,data*,MC*"));
+        for conditions in ["(?!mc).*,", "mc?,", "mc,Reco_tf.py"] {
+            let rows = read(&format!("name,value,parent,campaign,transpath\nx,1,,{conditions}\n")).unwrap();
+            assert!(rows[0].rule.is_none() && rows[0].by_hand[0].starts_with("campaign="), "{rows:?}");
+        }
+    }
+
+    #[test]
     fn pandas_shares_are_read_as_people_save_them() {
         let clean = "NAME,VALUE,PARENT,PRODSOURCELABEL,WORKINGGROUP,CAMPAIGN\nProduction,70,GLOBAL,,,\n\
             MC,60,Production,managed|test,,\nHiggs,12.5,Production,,AP_HIGG,\nReprocessing,20,Production,managed,,data26.*\n\
             Analysis,30,GLOBAL,user.*,,\n";
         let rows = read(clean).unwrap();
-        let shown: Vec<_> =
-            rows.iter().map(|row| (&*row.share, row.target, row.takes.join(" "), row.by_hand.join(" "))).collect();
+        let rule = |row: &Row| row.rule.as_ref().map(rules::conditions).unwrap_or_default();
+        let shown: Vec<_> = rows.iter().map(|row| (&*row.share, row.target, row.takes.join(" "), rule(row))).collect();
         let text = |text: &str| text.to_owned();
         assert_eq!(
             shown,
@@ -177,8 +233,8 @@ mod tests {
                 ("Production", 70.0, text(""), text("")),
                 ("Production/MC", 60.0, text("label:managed label:test"), text("")),
                 ("Production/Higgs", 12.5, text("group:AP_HIGG"), text("")),
-                ("Production/Reprocessing", 20.0, text(""), text("prodsourcelabel=managed campaign=data26.*")),
-                ("Analysis", 30.0, text(""), text("prodsourcelabel=user.*")),
+                ("Production/Reprocessing", 20.0, text(""), text("label=managed* campaign=data26*")),
+                ("Analysis", 30.0, text(""), text("label=user*")),
             ]
         );
         let spreadsheet =

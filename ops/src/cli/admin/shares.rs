@@ -1,13 +1,18 @@
 //! `moso share`, `moso shares`: how the cores are divided.
 
+pub mod rules;
+
 use super::import::Import;
 use crate::cli::output::{Output, Table};
-use crate::format::shares::{Targets, count, divide, of, parts, week};
+use crate::format::shares::{Part, Targets, count, divide, of, parts, week};
 use anyhow::Result;
 use clap::Subcommand;
 use moso_client::Client;
 use moso_proto::level;
+use moso_proto::object::account::LABEL;
+use moso_proto::object::share_rules::is_within;
 use moso_proto::object::{Share as Target, kind};
+use moso_proto::v1::LiveCount;
 use serde::Serialize;
 use std::path::Path;
 
@@ -26,6 +31,13 @@ pub enum Share {
     List,
     /// Set shares as in PanDA, from its table GLOBAL_SHARES.
     Import(Import),
+    /// Let only those use a share and its parts who have a right to it, such as by `moso user set ann shares=NAME`.
+    Restrict { name: String },
+    /// Let everybody use a share again who is not assigned to another.
+    Open { name: String },
+    /// Choose the share of tasks by their owner, group, label, name, campaign or processing type.
+    #[command(subcommand)]
+    Rule(rules::Rule),
     /// Remove a share; its jobs then count as jobs of an unknown share.
     Remove { name: String },
 }
@@ -41,10 +53,22 @@ impl Share {
                 client.delete_object(kind::SHARE, &name, None).await?;
             }
             Share::Import(import) => return import.run(client, out).await,
+            Share::Restrict { name } => rules::restrict(client, &name, true).await?,
+            Share::Open { name } => rules::restrict(client, &name, false).await?,
+            Share::Rule(rule) => return rule.run(client, out).await,
             Share::List => {}
         }
         list(client, out).await
     }
+}
+
+#[derive(Serialize)]
+struct Row {
+    #[serde(flatten)]
+    part: Part,
+    /// The users and groups with a right to it. Absent: it is not restricted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    only_for: Option<Vec<String>>,
 }
 
 async fn list(client: &Client, out: &Output) -> Result<()> {
@@ -56,15 +80,35 @@ async fn list(client: &Client, out: &Output) -> Result<()> {
     let week =
         groups.transpose()?.map(|groups| groups.into_iter().map(|(mut group, sum)| (group.remove(0), sum.cpu_ms)));
     let parts = parts(targets, &live, week.map(Iterator::collect));
-    out.show(&parts, |parts| {
-        let mut table = Table::new(["SHARE", "TARGET", "PERCENT", "CORES", "NOW %", "WEEK %", "READY", ""]);
-        for part in parts {
+    let (rules, accounts) = (rules::read(client).await?, super::users::accounts(client).await?);
+    let limits: Vec<_> = accounts.names().into_iter().map(|name| (name, accounts.limits(name))).collect();
+    let row = |part: Part| {
+        let only_for = rules.restriction(&part.name).filter(|_| accounts.level >= level::PLACEMENT).map(|whole| {
+            let opens = |given: &String| is_within(&part.name, given) && is_within(given, whole);
+            let entitled = limits.iter().filter(|(_, has)| has.shares.iter().chain([&has.share]).any(opens));
+            entitled.map(|(name, _)| (*name).to_owned()).filter(|name| !name.starts_with(LABEL)).collect()
+        });
+        Row { part, only_for }
+    };
+    out.show(&parts.into_iter().map(row).collect::<Vec<_>>(), |rows| {
+        let mut table = Table::new(["SHARE", "TARGET", "PERCENT", "CORES", "NOW %", "WEEK %", "READY", "FOR", ""]);
+        for Row { part, only_for } in rows {
             let [percent, now] = [part.percent, part.now].map(|percent| format!("{percent:.1}"));
             let week = part.week.map_or_else(String::new, |week| format!("{week:.1}"));
             let state = if part.is_below() { "below its target" } else { "" };
-            table.row([&part.name, &part.target, &percent, &part.live.cores, &now, &week, &part.live.ready, &state]);
+            let who = match only_for.as_deref() {
+                None => "all".to_owned(),
+                Some([]) => "operators".to_owned(),
+                Some(names @ ([_] | [_, _] | [_, _, _])) => names.join(" "),
+                Some(names) => format!("{} users and groups", names.len()),
+            };
+            let LiveCount { cores, ready, .. } = &part.live;
+            table.row([&part.name, &part.target, &percent, cores, &now, &week, ready, &who, &state]);
         }
-        table.render()
+        match rules.rows.is_empty() {
+            true => table.render(),
+            false => format!("{}\n\n{}", table.render().trim_end(), rules::render(&rules.rows)),
+        }
     })
 }
 

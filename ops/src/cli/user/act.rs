@@ -7,6 +7,7 @@ use crate::cli::input;
 use crate::cli::output::{Output, Table};
 use crate::format::text;
 use anyhow::{Result, bail};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use futures::TryStreamExt as _;
 use moso_client::{Client, Code};
@@ -97,6 +98,9 @@ pub struct Retry {
     /// Number of further attempts, also for jobs that have not ended. Default: ended jobs get as many as at first.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     attempts: Option<u32>,
+    /// Share that the jobs count towards from now on.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "SHARE", help_heading = "Changes")]
+    to_share: Option<String>,
     #[command(flatten)]
     changes: Changes,
 }
@@ -139,7 +143,7 @@ impl Retry {
             dry_run: self.target.dry_run,
             ..AgainRequest::default()
         };
-        let reply = match self.changes.amendment(None)? {
+        let reply = match self.changes.amendment(self.to_share)? {
             Some(amendment) => retry_changed(client, &amendment, request).await?,
             None if has_changed_inputs(client, &request).await => {
                 retry_changed(client, &Amendment::default(), request).await?

@@ -29,6 +29,9 @@ pub struct Changes {
     /// Queue whose workers run the jobs from now on, or several as with `moso submit --queue`.
     #[arg(long, value_name = "QUEUE", value_parser = NonEmptyStringValueParser::new())]
     to: Option<String>,
+    /// Priority of the jobs from now on: -10000 to 10000; higher runs first.
+    #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-10_000..=10_000))]
+    priority: Option<i32>,
     /// Change needs, queue and share of this step only: build, work or merge. Default: of all steps.
     #[arg(long, value_parser = step)]
     step: Option<Role>,
@@ -55,6 +58,7 @@ impl Changes {
         };
         let mut amendment =
             Amendment::default().needs(needs).queue(self.to.unwrap_or_default()).share(share.unwrap_or_default());
+        amendment = self.priority.into_iter().fold(amendment, Amendment::priority);
         if self.step.is_some() && amendment == Amendment::default() {
             let text = "--step says whose needs, queue or share change, but none does; --build and --merge give these \
                         steps new commands";
@@ -96,7 +100,7 @@ pub struct Change {
 impl Change {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let Some(amendment) = self.changes.amendment(self.share)? else {
-            let text = "say what changes: --memory, --wall-time, --cores, --disk, --share, --to, or a command after --";
+            let text = "say what changes: --memory, --wall-time, --cores, --disk, --share, --priority, --to, or a command after --";
             return Err(Usage(text.into()).into());
         };
         let id = last::task(client, self.task)?;

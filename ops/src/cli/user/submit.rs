@@ -58,6 +58,12 @@ pub struct Submit {
     /// Share that the jobs count towards.
     #[arg(long, default_value = "", hide_default_value = true)]
     share: String,
+    /// Campaign that the task is part of. The cluster's rules may choose the share by it.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    campaign: String,
+    /// Kind of work, such as simul. The cluster's rules may choose the share by it.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TYPE")]
+    processing_type: String,
     /// Label (PanDA's prodSourceLabel): managed, user, test, …
     #[arg(long, default_value = "", hide_default_value = true)]
     label: String,
@@ -192,6 +198,8 @@ impl Submit {
             owner: self.owner.unwrap_or_default(),
             group: self.group,
             share: self.share,
+            campaign: self.campaign,
+            processing_type: self.processing_type,
             label: self.label,
             priority: self.priority,
             needs: Some(Needs {

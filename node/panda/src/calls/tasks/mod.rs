@@ -4,6 +4,7 @@ pub mod file_states;
 pub mod growth;
 pub mod repeat;
 pub mod retry;
+pub mod share;
 pub mod submit;
 
 use crate::http::reply::{Done, Refusal, Reply};
@@ -18,15 +19,17 @@ use crate::service::{Call, PandaService};
 use crate::task::describe;
 use crate::task::{ClientTask, JOBS_MAX, known};
 use moso_proto::v1::act_request::Action;
-use moso_proto::{JobId, level, step, v1};
+use moso_proto::{Code, JobId, level, step, v1};
 use moso_queue::Fault;
 use moso_queue::codec::cut;
+use moso_queue::rights::NOT_OWNER;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 /// PanDA's code for a command that does not fit the task's state.
 pub const WRONG_STATE: i64 = 4;
 const NO_PERMISSION: i64 = 3;
+const NOT_YOURS: &str = "Permission denied: not the task owner or no production role";
 /// Kill codes of PanDA: by a command for the task, and for a task that finishes early.
 const KILL: u32 = 50;
 const FINISH: u32 = 55;
@@ -51,7 +54,11 @@ pub async fn act(
     };
     let actor = cut(&call.caller.user, 256).to_owned();
     let request = v1::ActRequest { selector: Some(selector), action: Some(action), dry_run: false, actor };
-    Ok(service.node.act(&call.caller, request).await?.changed)
+    let reply = service.node.act(&call.caller, request).await?;
+    match reply.refused.iter().any(|refusal| refusal.reason == NOT_OWNER) {
+        true => Err(Fault::new(Code::Forbidden, NOT_YOURS)),
+        false => Ok(reply.changed),
+    }
 }
 
 /// The task that the call names, if the caller may control it.
@@ -60,7 +67,7 @@ pub async fn steered(service: &PandaService, call: &Call) -> Result<ClientTask, 
     if task.may_steer(call) {
         return Ok(task);
     }
-    Err(refused(NO_PERMISSION, "Permission denied: not the task owner or no production role"))
+    Err(refused(NO_PERMISSION, NOT_YOURS))
 }
 
 fn registered(command: &str) -> Done {

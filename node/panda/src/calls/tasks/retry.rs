@@ -11,10 +11,11 @@ use crate::job::steps;
 use crate::legacy;
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
+use moso_proto::Code;
 use moso_proto::v1::{self, act_request::Action};
+use moso_queue::Fault;
 use moso_queue::codec::cut;
 use moso_queue::limits::NAME_BYTES_MAX;
-use moso_queue::meta::SHARE_UNDEFINED;
 
 /// PanDA's code for a retry with new parameters.
 const WITH_PARAMETERS: i64 = 3;
@@ -90,6 +91,7 @@ pub async fn rerun(
         Some(task) => legacy::submit::rerun(service, call, task, old, params).await?,
         None => {
             let actor = cut(&call.caller.user, NAME_BYTES_MAX).to_owned();
+            let own = as_submitted(service, task, &params);
             let changed = match task.body(service).await? {
                 // A follower may get more jobs, although it is done.
                 Some(body) if *old != params || task.follows() => {
@@ -100,7 +102,7 @@ pub async fn rerun(
                 _ => v1::AmendRequest::default(),
             };
             let request = v1::AmendRequest { task_id: task.id, retry: true, actor, ..changed };
-            let reply = service.node.amend(&call.caller, request).await?;
+            let reply = amend(service, call, request, own).await?;
             // Users count the jobs that they asked for, not a build or the merging.
             let is_work = |job: &&u64| (task.id + 1..=task.id + u64::from(task.jobs)).contains(*job);
             let others = reply.jobs.iter().filter(|job| !is_work(job)).count() as u64;
@@ -113,6 +115,35 @@ pub async fn rerun(
         }
         jobs => Ok(jobs),
     }
+}
+
+/// Gives each step the share and the priority that a new task with these parameters would get.
+fn as_submitted(service: &PandaService, task: &ClientTask, params: &Params) -> Vec<v1::StepChange> {
+    let (share, priority) = (steps::share(&service.view(), &task.user, params), Some(params::priority(params)));
+    let change =
+        |role: Role| v1::StepChange { step: role.name().into(), share: share.clone(), priority, ..Default::default() };
+    steps::roles(params).map(change).collect()
+}
+
+/// A task keeps the share and the priority that it was given since its submission. If the caller has no right to them, it
+/// gets its `own` again, as in PanDA: `pbook` could not retry it otherwise.
+async fn amend(
+    service: &PandaService,
+    call: &Call,
+    mut request: v1::AmendRequest,
+    own: Vec<v1::StepChange>,
+) -> Result<v1::AgainReply, Fault> {
+    match service.node.amend(&call.caller, request.clone()).await {
+        Err(fault) if fault.code == Code::Forbidden && !call.args.flag("keep_gshare_priority").unwrap_or(false) => {}
+        reply => return reply,
+    }
+    for own in own {
+        match request.steps.iter_mut().find(|change| change.step == own.step) {
+            Some(change) => (change.share, change.priority) = (own.share, own.priority),
+            None => request.steps.push(own),
+        }
+    }
+    service.node.amend(&call.caller, request).await
 }
 
 fn reject(why: &str) -> Refusal {
@@ -137,16 +168,15 @@ pub async fn changes(
     let (short, is_built) = (service.shorten(params, &task.user).await?, service.has_library(task.id, params).await?);
     (request.files, request.attempts) = (service.files_of_task(params, &short).await?, params::attempts(params));
     new.site = queue.clone().unwrap_or(new.site);
+    let [old_share, share] = [&old.params, &new.params].map(|params| steps::share(&service.view(), &task.user, params));
     for role in steps::roles(&new.params) {
         check_placeholders(&steps::example(&new, role))?;
         let (before, body) = (old.clone().of_step(role), new.clone().of_step(role));
-        let (old_label, label) = (spec::label(&before.params), spec::label(&body.params));
+        let label = spec::label(&body.params);
         let group = Some(spec::text(&new.params, "workingGroup")).filter(|group| *group != task.group);
-        let share = steps::share(&service.view(), group.as_ref().unwrap_or(&task.group), &label);
-        let share = if share.is_empty() { SHARE_UNDEFINED.to_owned() } else { share };
         request.steps.push(v1::StepChange {
             // Otherwise the task stays in the share to which it was moved.
-            share: if group.is_some() || label != old_label { share } else { String::new() },
+            share: if group.is_some() || share != old_share { share.clone() } else { String::new() },
             group,
             label,
             jobs_per_job: if role == Role::Merge { merge::share(&new.params) } else { 0 },

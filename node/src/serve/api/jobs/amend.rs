@@ -1,6 +1,7 @@
 //! Changes the command or the needs of a task, and retries it with the change.
 
 use super::JobsApi;
+use super::admission::start_of;
 use super::rerun::{Done, FAILED};
 use crate::cluster::router::unknown;
 use crate::serve::api::check;
@@ -12,7 +13,9 @@ use moso_proto::{Code, ShardId, setting, v1};
 use moso_queue::command::{Amend, StepChange};
 use moso_queue::limits::ATTEMPTS_MAX;
 use moso_queue::rights::Principal;
+use moso_queue::rights::start::{Start, Way, max_priority};
 use moso_queue::{ClassKey, Fault};
+use std::collections::BTreeSet;
 
 /// What a change expects the body of a task's work to be. The shard knows that only for a task with steps.
 pub(super) fn replaced(task: &v1::TaskView, body: &[u8]) -> Option<u64> {
@@ -39,16 +42,12 @@ impl JobsApi {
                 "attempts are for a retry, and must be at most {ATTEMPTS_MAX}, not {attempts}"
             )));
         }
-        if self.meta().user(&task.owner).banned {
-            return Err(Fault::new(Code::Forbidden, format!("user {} may not submit", task.owner)));
-        }
         if ends_watch && task.steps.iter().all(|step| step.step != Role::Watch.name()) {
             return Err(invalid(format!("task {task_id} does not watch for files")));
         }
-        let mut amend = Amend { replaces: replaced(&task, &replaces), ends_watch, ..Amend::default() };
-        for change in steps {
-            amend.steps.push(self.step_change(who, &task, change).await?);
-        }
+        let way = if retry { Way::Retry } else { Way::Change };
+        let (steps, task) = self.step_changes(who, task, steps, way).await?;
+        let mut amend = Amend { steps, replaces: replaced(&task, &replaces), ends_watch, ..Amend::default() };
         amend.files = self.new_files(who, &task, ShardId(shard), files, any_files).await?;
         let actor = check::name("actor", who.name_or(&actor))?.to_owned();
         let call = RerunCall { task: seq, attempts, actor, ..RerunCall::default() };
@@ -56,6 +55,7 @@ impl JobsApi {
         if retry {
             let all = RerunCall { states: FAILED.into(), ended_ms: 0..u64::MAX, ..call.clone() };
             self.rerun_task(who, &task, all, Some(amend), &mut done).await?;
+            done.tally.check()?;
         } else {
             let amendment = Amendment { amend, force: Force::IfLive };
             self.rerun_step(shard, call.clone(), Some(amendment), &mut done).await?;
@@ -103,12 +103,77 @@ impl JobsApi {
         Ok(Some(kept.into_iter().map(Into::into).collect()))
     }
 
-    /// Makes the checks of a submission.
-    pub(super) async fn step_change(
+    /// Makes the checks of a submission. Also returns the task with the group, label, share and priority that its work
+    /// has afterwards.
+    pub(super) async fn step_changes(
+        &self,
+        who: &Principal,
+        mut task: v1::TaskView,
+        mut asked: Vec<v1::StepChange>,
+        way: Way,
+    ) -> Result<(Vec<StepChange>, v1::TaskView), Fault> {
+        for change in asked.iter().filter(|change| Role::named(&change.step) == Some(Role::Work)) {
+            for (now, new) in [(&mut task.share, &change.share), (&mut task.label, &change.label)] {
+                if !new.is_empty() {
+                    now.clone_from(new);
+                }
+            }
+            task.priority = change.priority.unwrap_or(task.priority);
+        }
+        self.regroup(who, &mut task, &mut asked)?;
+        // A change of nothing but the files must pass too.
+        self.may_start(who, &self.meta(), &Start { priority: None, share: None, ..start_of(&task, way) }, 0)?;
+        let mut changes = Vec::new();
+        for change in asked {
+            changes.push(self.step_change(who, &task, change, way).await?);
+        }
+        Ok((changes, task))
+    }
+
+    /// Gives a new group to the task and all its steps. None of them keeps a share or priority that only the old group
+    /// had a right to.
+    fn regroup(&self, who: &Principal, task: &mut v1::TaskView, asked: &mut Vec<v1::StepChange>) -> Result<(), Fault> {
+        let groups: BTreeSet<String> = asked.iter_mut().filter_map(|change| change.group.take()).collect();
+        if groups.len() > 1 {
+            return Err(invalid("all steps of a task have the same group"));
+        }
+        let Some(group) = groups.into_iter().find(|group| *group != task.group) else { return Ok(()) };
+        let forbid = |text: String| Err(self.guard.forbid(who, "submission", text));
+        if !who.may_submit(&who.user, check::name("group", &group)?) {
+            return forbid(format!("user {} is not in the group {group}", who.user));
+        }
+        // Single jobs may have any priority that the old group allowed.
+        let [old, new] = [&task.group, &group].map(|group| max_priority(&self.meta(), &task.owner, group));
+        if old > new && !who.operator {
+            let (id, from) = (task.task_id, &task.group);
+            return forbid(format!(
+                "task {id} may have priorities that only the group {from} allows: submit a new task"
+            ));
+        }
+        let roles = task.steps.iter().filter_map(|step| Role::named(&step.step)).chain([Role::Work]);
+        for role in roles {
+            if asked.iter().all(|change| Role::named(&change.step) != Some(role)) {
+                asked.push(v1::StepChange { step: role.name().into(), ..v1::StepChange::default() });
+            }
+        }
+        let shared = self.meta().share(&task.share).map(|share| share.name.clone());
+        for change in asked {
+            change.group = Some(group.clone());
+            if change.share.is_empty() {
+                change.share = shared.clone().unwrap_or_default();
+            }
+        }
+        task.group = group;
+        Ok(())
+    }
+
+    /// `task`: as it is after all changes.
+    async fn step_change(
         &self,
         who: &Principal,
         task: &v1::TaskView,
         change: v1::StepChange,
+        way: Way,
     ) -> Result<StepChange, Fault> {
         let v1::StepChange { step, body, queue, share, priority, needs, again, group, label, jobs_per_job } = change;
         let has = |role: &Role| *role == Role::Work || task.steps.iter().any(|step| step.step == role.name());
@@ -121,17 +186,19 @@ impl JobsApi {
         if jobs_per_job > 0 && role != Role::Merge {
             return Err(invalid("only a merge can read another number of outputs"));
         }
-        if let Some(group) = group.as_ref().filter(|group| !who.may_submit(&who.user, group)) {
-            return Err(self.guard.forbid(who, "submission", format!("user {} is not in the group {group}", who.user)));
-        }
         let checked = check::needs(&ClassKey::default(), &needs)?;
         let body_max = self.meta().setting(&setting::BODY_BYTES_MAX) as usize;
         if body.len() > body_max {
             return Err(invalid(format!("the body has {} bytes, the maximum is {body_max}", body.len())));
         }
-        priority
-            .iter()
-            .try_for_each(|&priority| self.guard.may_prefer(who, &task.group, check::priority(priority)?))?;
+        priority.map(check::priority).transpose()?;
+        // Other work must not get what an operator has granted to the present one.
+        let is_other = !body.is_empty() || again || group.is_some() || !queue.is_empty() || needs != Default::default();
+        let start = Start {
+            priority: priority.or(is_other.then_some(task.priority)),
+            share: if share.is_empty() { is_other.then_some(&*task.share) } else { Some(&share) },
+            ..start_of(task, way)
+        };
         let mut change = StepChange {
             role: Some(role),
             body,
@@ -142,20 +209,20 @@ impl JobsApi {
             wall_time_s: checked.wall_time_s,
             resource_type: (*checked.resource_type).into(),
             again,
-            group: group.map(|group| check::name("group", &group).map(Into::into)).transpose()?,
+            group: group.map(Into::into),
             label: check::name("label", &label)?.into(),
             batch: jobs_per_job,
             ..StepChange::default()
         };
-        if !queue.is_empty() {
-            self.router.make_pool(&queue).await?;
-            let meta = self.router.meta_with(&[(kind::QUEUE, &queue)]).await?;
-            let entry = meta.queue(&queue).ok_or_else(|| unknown(kind::QUEUE, &queue))?;
-            self.takes_jobs(&meta, entry, &task.owner)?;
-            change.queue = entry.id;
-        }
+        let mut named = vec![(kind::QUEUE, queue.as_str()), (kind::SHARE, &share)];
+        named.retain(|(_, name)| !name.is_empty());
+        self.router.make_pool(&queue).await?;
+        let meta = self.router.meta_with(&named).await?;
+        let queue = (!queue.is_empty()).then(|| meta.queue(&queue).ok_or_else(|| unknown(kind::QUEUE, &queue)));
+        let queue = queue.transpose()?;
+        self.may_start(who, &meta, &Start { queue, ..start }, 0)?;
+        change.queue = queue.map_or(0, |queue| queue.id);
         if !share.is_empty() {
-            let meta = self.router.meta_with(&[(kind::SHARE, &share)]).await?;
             change.share = Some(meta.share(&share).ok_or_else(|| unknown(kind::SHARE, &share))?.id);
         }
         Ok(change)

@@ -1,6 +1,7 @@
 //! Adds jobs to a task.
 
 use super::JobsApi;
+use super::admission::start_of;
 use super::amend::replaced;
 use crate::cluster::router::unknown;
 use crate::model::calls::unpack;
@@ -14,6 +15,7 @@ use moso_proto::{Code, JobId, ShardId, level, setting, v1};
 use moso_queue::Fault;
 use moso_queue::command::{Amend, Command, Extend, Reply};
 use moso_queue::rights::Principal;
+use moso_queue::rights::start::{Start, Way};
 use prost::Message as _;
 use serde_json::{Map, Value};
 
@@ -70,15 +72,16 @@ impl JobsApi {
             return Err(invalid(format!("the body has {} bytes, the maximum is {body_max}", body.len())));
         }
         let queue = meta.queue(&view.queue).ok_or_else(|| unknown(kind::QUEUE, &view.queue))?;
-        self.takes_jobs(&meta, queue, &view.owner)?;
-        self.guard.may_submit_now(who, jobs)?;
-        self.check_user_capacity(&meta, &view.owner, jobs.into())?;
+        let (steps, view) = self.step_changes(who, view, of_panda.clone().unwrap_or_default(), Way::Extend).await?;
+        let mut start = Start { queue: Some(queue), ..start_of(&view, Way::Extend) };
+        if by_watch.is_some() {
+            // The files to come belong to the task that was accepted, also if an operator has preferred it since.
+            (start.priority, start.share) = (None, None);
+        }
+        self.may_start(who, &meta, &start, jobs)?;
         self.check_shard_capacity(ShardId(shard), &meta)?;
         let files = self.new_files(who, &view, ShardId(shard), files, of_panda.is_some()).await?;
-        let mut amend = Amend { files, replaces: replaced(&view, &replaces), by_watch, ..Amend::default() };
-        for change in of_panda.unwrap_or_default() {
-            amend.steps.push(self.step_change(who, &view, change).await?);
-        }
+        let amend = Amend { steps, files, replaces: replaced(&view, &replaces), by_watch, ..Amend::default() };
         let amend = (amend != Amend::default()).then(|| Box::new(amend));
         let extend = Extend { submission, content, task, from, jobs, body, amend, ..Extend::default() };
         let command = Command::Extend(Box::new(extend)).to_bytes();
@@ -104,7 +107,8 @@ impl JobsApi {
                 return Err(invalid(format!("job {watch_job} does not watch for task {id}")));
             }
             if !who.is_anyone() && who.may_work(&job.queue) {
-                return Ok(Principal { user: owner.as_str().into(), submitter: true, ..Principal::default() });
+                let (user, groups) = (owner.as_str().into(), [task.group.as_str().into()].into());
+                return Ok(Principal { user, groups, submitter: true, ..Principal::default() });
             }
         }
         if !who.is_anyone() && !who.may_steer(owner, &task.group) {

@@ -39,7 +39,7 @@ impl JobsApi {
         let (follower, (shard, task)) = (self.task(id).await?, self.job_shard(id)?);
         let is_closed = follower.steps.iter().any(|step| step.step == Role::Close.name() && step.jobs > 0);
         let goes_on = follower.stopped_by.is_empty() && (follower.ended_ms == 0 || follower.succeeded);
-        if !goes_on || is_closed || self.meta().user(&follower.owner).banned {
+        if !goes_on || is_closed || self.meta().is_banned(&follower.owner, &follower.group) {
             return Ok(false);
         }
         let call = RerunCall { task, actor: "moso".into(), ..RerunCall::default() };

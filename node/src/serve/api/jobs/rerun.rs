@@ -1,5 +1,6 @@
 //! Reruns jobs that ended without success, task by task.
 
+use super::admission::start_of;
 use super::tally::{ENDED, Tally};
 use super::{Act, EMPTY, JobsApi, PAGE_MAX, decode_all, selected};
 use crate::model::calls::unpack;
@@ -7,12 +8,13 @@ use crate::model::views::DELETED_QUEUE;
 use crate::serve::api::check;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::shards::query::{Amendment, Force, QueryCall, RerunCall, RerunReply, Right, WorkflowCall};
+use crate::shards::query::{Amendment, Force, QueryCall, RerunCall, RerunReply, WorkflowCall};
 use moso_proto::step::Role;
 use moso_proto::{Code, JobId, JobState, ShardId, level, v1};
 use moso_queue::command::{Action, Amend};
 use moso_queue::limits::ATTEMPTS_MAX;
 use moso_queue::rights::Principal;
+use moso_queue::rights::start::Way;
 use moso_queue::{Fault, Reason};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,8 +65,7 @@ impl JobsApi {
             return Err(Fault::new(Code::Unavailable, "ended jobs can run again once all nodes are upgraded"));
         }
         let actor: Box<str> = check::name("actor", who.name_or(&actor))?.into();
-        let right = (!who.is_anyone()).then(|| Right::new(who, None));
-        let act = Act { right, action: Action::Retry(attempts), actor: actor.clone(), dry_run };
+        let act = Act { who, action: Action::Retry(attempts), actor: actor.clone(), dry_run };
         let mut done = Done::default();
         if error.is_none() && from_ms == 0 && to_ms == 0 {
             self.rerun_live(&selector, &act, &mut done).await?;
@@ -84,7 +85,7 @@ impl JobsApi {
         if let Some(outcome) = done.tally.outcome(who).filter(|_| !dry_run) {
             self.guard.did(&act.actor, "retry", selected(&selector), outcome);
         }
-        Ok(done.reply())
+        done.tally.check().map(|()| done.reply())
     }
 
     async fn rerun_ended(
@@ -119,7 +120,7 @@ impl JobsApi {
 
     /// Gives more attempts to jobs that have not ended. With 0, jobs that wait for their next attempt become ready at
     /// once.
-    async fn rerun_live(&self, selector: &v1::Selector, act: &Act, done: &mut Done) -> Result<(), Fault> {
+    async fn rerun_live(&self, selector: &v1::Selector, act: &Act<'_>, done: &mut Done) -> Result<(), Fault> {
         let defined = JobState::Defined.name().to_owned();
         if act.action != Action::Retry(0) {
             return self.act_on_all(selector, act, &mut done.tally).await;
@@ -152,13 +153,24 @@ impl JobsApi {
         for &id in &selector.jobs {
             match self.job(id, false).await {
                 Ok(job) if job.state == JobState::Finished.name() => refuse(FINISHED, id),
-                Ok(v1::JobView { task_id, owner, group, step, index, .. }) => {
+                Ok(v1::JobView { task_id, owner, group, label, share, priority, step, index, .. }) => {
                     // Each step is retried like a plain task, in the order in which they run.
                     // Older nodes tell no position.
                     let first_job_id = if step.is_empty() { task_id + 1 } else { id - u64::from(index) };
-                    let task = v1::TaskView { task_id, owner, group, first_job_id, ..v1::TaskView::default() };
+                    let task = v1::TaskView {
+                        task_id,
+                        owner,
+                        group,
+                        label,
+                        share,
+                        first_job_id,
+                        priority,
+                        ..Default::default()
+                    };
                     let step = (task_id, Role::named(&step));
-                    tasks.entry(step).or_insert((task, BTreeSet::new())).1.insert(JobId(id).seq());
+                    let (task, jobs) = tasks.entry(step).or_insert((task, BTreeSet::new()));
+                    task.priority = task.priority.max(priority);
+                    jobs.insert(JobId(id).seq());
                 }
                 Err(fault) if fault.code == Code::NotFound => refuse(UNKNOWN, id),
                 Err(fault) => return Err(fault),
@@ -177,7 +189,30 @@ impl JobsApi {
         Ok(tasks.into_values().collect())
     }
 
+    /// Refuses a retry of these steps that the caller may not make. Otherwise it would be a way around every limit.
+    async fn may_rerun(
+        &self,
+        who: &Principal,
+        task: &v1::TaskView,
+        steps: &[v1::StepView],
+        call: &RerunCall,
+    ) -> Result<(), Fault> {
+        let (meta, (shard, _)) = (self.meta(), self.job_shard(task.task_id)?);
+        let start = start_of(task, Way::Retry);
+        self.may_start(who, &meta, &start, 0)?;
+        if call.dry_run || !Self::counts_jobs(who, &meta, &start) {
+            return Ok(());
+        }
+        let mut would = Done::default();
+        for step in steps {
+            let call = RerunCall { task: JobId(step.first_job_id).seq() - 1, dry_run: true, ..call.clone() };
+            self.rerun_step(shard, call, None, &mut would).await?;
+        }
+        self.may_start(who, &meta, &start, u32::try_from(would.tally.changed).unwrap_or(u32::MAX))
+    }
+
     /// Reruns jobs of a task, step by step. With `amend`, the task also changes, and a workflow goes on in any case.
+    /// `task` has the group, share and priority with which the jobs will run.
     pub(super) async fn rerun_task(
         &self,
         who: &Principal,
@@ -207,8 +242,17 @@ impl JobsApi {
             return Err(Fault::new(Code::NotFound, text));
         }
         let (shard, seq) = self.job_shard(task.task_id)?;
+        match self.may_rerun(who, task, &steps, &call).await {
+            // The other tasks of the call may pass.
+            Err(fault) if matches!(fault.code, Code::Forbidden | Code::TooLarge) => {
+                let counts = steps.iter().flat_map(|step| &step.counts).filter(|count| failed(count));
+                let jobs = counts.map(|count| u64::from(count.jobs)).sum::<u64>().max(call.jobs.len() as u64);
+                done.tally.deny(fault, jobs.max(1), task.task_id);
+                return Ok(());
+            }
+            checked => checked?,
+        }
         if !call.dry_run {
-            self.check_user_capacity(&self.meta(), &task.owner, 1)?;
             self.check_shard_capacity(ShardId(shard), &self.meta())?;
         }
         // A task that was named by its jobs has not been read.

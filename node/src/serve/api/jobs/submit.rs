@@ -14,9 +14,10 @@ use moso_proto::pool::is_pool;
 use moso_proto::{Code, ShardId, level, setting, v1};
 use moso_queue::Fault;
 use moso_queue::command::{Reply, Submit};
-use moso_queue::meta::{MetaView, QueueEntry, SHARE_UNDEFINED};
+use moso_queue::meta::Traits;
 use moso_queue::plan::Plan;
 use moso_queue::rights::Principal;
+use moso_queue::rights::start::{Start, Way};
 use prost::Message as _;
 use std::collections::BTreeSet;
 use tokio::sync::OwnedSemaphorePermit;
@@ -61,22 +62,34 @@ impl JobsApi {
     ) -> Result<(Submit, (OwnedSemaphorePermit, Held)), Fault> {
         let plan = self.plan(plan).await?;
         let jobs = request.array.max(u32::try_from(request.jobs.len()).unwrap_or(u32::MAX));
-        self.own(who, &mut request, jobs)?;
+        if let Some(spec) = request.task.as_mut().filter(|spec| spec.owner.is_empty()) {
+            spec.owner = who.user.to_string();
+        }
         let admitted = self.admit(request.encoded_len())?;
         let spec = request.task.as_ref().ok_or_else(|| invalid("task is missing"))?;
         check::submission_id(&request.submission_id)?;
+        let v1::TaskSpec { owner, group, name, campaign, processing_type, body_type, .. } = spec;
+        let label = if spec.label.is_empty() { check::LABEL_DEFAULT } else { &spec.label };
+        let texts = [("owner", owner), ("group", group), ("name", name), ("label", &spec.label)];
+        for (field, text) in texts.into_iter().chain([("campaign", campaign), ("processing_type", processing_type)]) {
+            check::name(field, text)?;
+        }
+        let priorities = request.jobs.iter().map(|job| job.priority.unwrap_or(spec.priority));
+        let priority = priorities.max().or(Some(spec.priority));
+        let start = Start { way: Way::Submit, owner, group, label, priority, share: None, queue: None };
         self.know_limits(&request).await?;
         if is_pool(&spec.queue) {
+            // Nobody may leave a pool behind who may not submit.
+            self.may_start(who, &self.meta(), &start, 0)?;
             Box::pin(self.router.make_pool(&spec.queue)).await?;
         }
         // Not an `ArcSwap` guard: a thread has only a few fast ones, and many submissions wait at once.
         let known = self.router.node_state.meta.load_full();
-        let named = [&spec.share, known.share_of(&spec.owner, &spec.group, &spec.label)];
-        let share_name = named.into_iter().find(|share| !share.is_empty()).unwrap_or(SHARE_UNDEFINED);
+        let traits = Traits { owner, group, label, name, campaign, processing_type, body_type };
+        let share_name = if spec.share.is_empty() { known.share_of(&traits) } else { &spec.share };
         let meta = self.router.meta_with(&[(kind::QUEUE, &spec.queue), (kind::SHARE, share_name)]).await?;
         let queue = meta.queue(&spec.queue).ok_or_else(|| unknown(kind::QUEUE, &spec.queue))?;
-        self.takes_jobs(&meta, queue, &spec.owner)?;
-        self.check_user_capacity(&meta, &spec.owner, jobs.into())?;
+        self.may_start(who, &meta, &Start { share: Some(share_name), queue: Some(queue), ..start }, jobs)?;
         let share = meta.share(share_name).ok_or_else(|| unknown(kind::SHARE, share_name))?;
         let body_max = meta.setting(&setting::BODY_BYTES_MAX) as usize;
         Ok((Submit { plan, ..check::submit(request, queue.id, share.id, body_max)? }, admitted))
@@ -96,18 +109,6 @@ impl JobsApi {
         let counters = &self.router.node_state.counters;
         Counters::add(&counters.submitted, if repeated { 0 } else { jobs.into() });
         Counters::add(&counters.submissions, 1);
-    }
-
-    /// Refuses jobs for a queue that is closed, and those of users who are banned.
-    pub(super) fn takes_jobs(&self, meta: &MetaView, queue: &QueueEntry, owner: &str) -> Result<(), Fault> {
-        if !meta.takes_jobs(queue, self.clock.wall_ms()) {
-            let text = format!("queue {} takes no jobs at the moment: {}", queue.name, queue.queue.reason);
-            return Err(Fault { retry_after_ms: 10_000, ..Fault::new(Code::Unavailable, text) });
-        }
-        match meta.user(owner).banned {
-            true => Err(Fault::new(Code::Forbidden, format!("user {owner} may not submit"))),
-            false => Ok(()),
-        }
     }
 
     /// Refuses jobs that use an undefined limit.
@@ -138,25 +139,5 @@ impl JobsApi {
             Box::pin(successors::read(&self.router, self.job_shard(task)?)).await?;
         }
         Ok(Some(plan))
-    }
-
-    /// Sets the owner of a submission to the caller, or refuses it.
-    fn own(&self, who: &Principal, request: &mut v1::SubmitRequest, jobs: u32) -> Result<(), Fault> {
-        let Some(spec) = request.task.as_mut().filter(|_| !who.is_anyone()) else { return Ok(()) };
-        if spec.owner.is_empty() {
-            spec.owner = who.user.to_string();
-        }
-        let v1::TaskSpec { owner, group, .. } = spec;
-        if !who.may_submit(owner, group) {
-            let why = match (who.submitter, *who.user == **owner) {
-                (false, _) => "they lack the submitter role".to_owned(),
-                (true, false) => format!("only operators may submit for another owner ({owner:?})"),
-                (true, true) => format!("they are not in the group {group:?}"),
-            };
-            return Err(self.guard.forbid(who, "submission", format!("user {} may not submit this: {why}", who.user)));
-        }
-        let highest = request.jobs.iter().filter_map(|job| job.priority).fold(spec.priority, i32::max);
-        self.guard.may_prefer(who, &spec.group, highest)?;
-        self.guard.may_submit_now(who, jobs)
     }
 }

@@ -1,8 +1,10 @@
 //! Counts what an action has changed, and why it left other jobs alone.
 
 use moso_proto::{ShardId, v1};
+use moso_queue::Fault;
 use moso_queue::command::ActRefusal;
-use moso_queue::rights::Principal;
+use moso_queue::rights::{NOT_OWNER, Principal};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// Why an action does not change a job.
@@ -16,18 +18,31 @@ pub struct Tally {
     pub forbidden: u64,
     /// Selected jobs of other users.
     pub foreign: u64,
-    pub refused: BTreeMap<&'static str, (u64, u64)>,
+    pub refused: BTreeMap<Cow<'static, str>, (u64, u64)>,
+    /// The first refusal of jobs that the caller may steer, but not start.
+    denied: Option<Fault>,
 }
 
 impl Tally {
     pub fn refuse(&mut self, reason: &'static str, count: u64, example: u64) {
-        self.refused.entry(reason).or_insert((0, example)).0 += count;
+        self.refused.entry(reason.into()).or_insert((0, example)).0 += count;
     }
 
     pub fn forbid(&mut self, count: u64, example: u64) {
         self.matched += count;
         self.forbidden += count;
-        self.refuse("it belongs to another user", count, example);
+        self.refuse(NOT_OWNER, count, example);
+    }
+
+    pub fn deny(&mut self, fault: Fault, count: u64, example: u64) {
+        self.matched += count;
+        self.refused.entry(fault.message.clone().into()).or_insert((0, example)).0 += count;
+        self.denied.get_or_insert(fault);
+    }
+
+    /// Makes a call fail that has changed nothing because a start was refused.
+    pub fn check(&self) -> Result<(), Fault> {
+        self.denied.clone().filter(|_| self.changed == 0).map_or(Ok(()), Err)
     }
 
     pub fn add(&mut self, shard: u16, changed: u64, refused: Vec<(ActRefusal, u64, u64)>) {

@@ -8,7 +8,7 @@ use crate::shards::query::{Keep, QueryCall, WorkflowCall};
 use moso_panda::TaskExtras;
 use moso_proto::id::{shard_of_name, shard_of_submission};
 use moso_proto::step::Role;
-use moso_proto::{Code, ShardId, setting, v1};
+use moso_proto::{Code, JobState, ShardId, setting, v1};
 use moso_queue::Fault;
 use moso_queue::command::{Command, Submit, SubmitWorkflow, WorkflowOptions};
 use moso_queue::limits::ARRAY_JOBS_MAX;
@@ -54,13 +54,13 @@ impl JobsApi {
             return Err(invalid("the work of a task with steps must be an array, not a list of jobs"));
         }
         let watch_s = watch.as_ref().map_or(Ok(0), |watch| pause_of(watch, &plan))?;
-        let expected = match &parent {
+        let (expected, at_once) = match &parent {
             Some(parent) => self.expected_of(who, parent, &request, &plan).await?,
-            None => request.array,
+            None => (request.array, request.array.max(watch.is_some().into())),
         };
         let spec = request.task.clone().unwrap_or_default();
-        // A follower's jobs do not count towards its owner's limits before they exist.
-        request.array = if parent.is_some() { 1 } else { expected.max(watch.is_some().into()) };
+        // A follower's later jobs do not count towards its owner's limits before they exist.
+        request.array = at_once;
         let (work, _admitted) = self.checked(who, request, plan).await?;
         let mut work = Submit { content, array: expected, ..work };
         let options = WorkflowOptions {
@@ -107,14 +107,14 @@ impl JobsApi {
         })
     }
 
-    /// Checks a task's parent. Returns the number of jobs to reserve numbers for.
+    /// Checks a task's parent. Returns the number of jobs to reserve numbers for, and of those that it gets at once.
     async fn expected_of(
         &self,
         who: &Principal,
         parent: &v1::Parent,
         request: &v1::SubmitRequest,
         plan: &v1::Plan,
-    ) -> Result<u32, Fault> {
+    ) -> Result<(u32, u32), Fault> {
         if request.array > 0 || plan.goal_permille > 0 || plan.scouts > 0 {
             return Err(invalid(
                 "a task that follows another gets its jobs one by one: it has no count, goal or scouts",
@@ -130,9 +130,13 @@ impl JobsApi {
             let text = format!("user {} may not read the outputs of task {id}: it belongs to {}", who.user, view.owner);
             return Err(self.guard.forbid(who, "submission", text));
         }
+        let read = |role: Role| view.steps.iter().find(|step| step.step == role.name());
+        let counts = read(Role::Merge).or(read(Role::Work)).into_iter().flat_map(|step| &step.counts);
+        let finished = counts.filter(|count| count.state == JobState::Finished.name()).map(|count| count.jobs).sum();
         // The parent may double, and this task doubles what is expected.
         let jobs = view.jobs.saturating_mul(2).max(if self.is_watched(view).await { WATCHED_JOBS } else { 0 });
-        Ok(jobs.checked_div(parent.jobs_per_job).unwrap_or(0).clamp(1, ARRAY_JOBS_MAX))
+        let batches = |jobs: u32| jobs.checked_div(parent.jobs_per_job).unwrap_or(0).clamp(1, ARRAY_JOBS_MAX);
+        Ok((batches(jobs), batches(finished)))
     }
 
     /// Whether a task, or one of the first tasks that it follows, watches for files.

@@ -1,0 +1,126 @@
+use super::Principal;
+use super::start::{Check, Start, Way};
+use crate::meta::{MetaCommand, MetaMachine, MetaReply, MetaView, Traits};
+use moso_proto::level;
+use moso_proto::object::{Node, ShardTable, kind};
+
+const SHARES: [&str; 7] = ["Analysis", "Analysis/Express", "Production", "Production/MC", "Test", "Open", "higgs"];
+
+/// A cluster with [`SHARES`] and these objects: kind, name and JSON.
+fn view(level: u32, objects: &[(&str, &str, &str)]) -> MetaView {
+    let node = Node { api: "h:1".into(), peer: "h:2".into(), http: "h:3".into(), zone: String::new(), drain: false };
+    let shards = ShardTable { replicas: vec![vec![1]], ..ShardTable::default() };
+    let level = format!(r#"{{"value":{level}}}"#);
+    let shares = SHARES.map(|share| (kind::SHARE, share, "{}"));
+    let all = [(kind::SETTING, "feature_level", level.as_str())].into_iter().chain(shares).chain(objects.to_vec());
+    let puts = all.map(|(kind, name, json)| {
+        let (kind, name, json) = (kind.into(), name.into(), json.into());
+        MetaCommand::Put { kind, name, json, expected_version: None, author: "op".into() }
+    });
+    let (mut machine, mut view) = (MetaMachine::new(), MetaView::default());
+    let bootstrap = MetaCommand::Bootstrap { cluster: "test".into(), nodes: vec![(1, node)], shards };
+    for command in [bootstrap].into_iter().chain(puts) {
+        let reply = machine.apply(1, &command.encode()).unwrap();
+        assert!(matches!(reply, MetaReply::Ok(_)), "{reply:?}");
+        view = view.follow(&machine).unwrap();
+    }
+    assert_eq!(view, MetaView::new(&machine).unwrap());
+    view
+}
+
+fn user(name: &str) -> Principal {
+    let groups = ["higgs".into(), "top".into()].into();
+    Principal { user: name.into(), groups, submitter: true, ..Principal::default() }
+}
+
+fn start<'a>(owner: &'a str, group: &'a str) -> Start<'a> {
+    Start { way: Way::Submit, owner, group, label: "user", priority: None, share: None, queue: None }
+}
+
+fn failed(start: Start<'_>, who: &Principal, meta: &MetaView) -> Option<Check> {
+    start.check(who, meta, 0).err().map(|denied| denied.check)
+}
+
+#[test]
+fn a_priority_needs_the_right_of_the_user_or_the_group() {
+    let users = [("*", 2_000), ("anna", 3_000), ("low", 500), ("group:higgs", 4_000)];
+    let users = users.map(|(name, most)| (name, format!(r#"{{"max_priority":{most}}}"#)));
+    let meta = view(level::PLACEMENT, &users.each_ref().map(|(name, json)| (kind::USER, *name, json.as_str())));
+    for (owner, group, most) in [("anna", "", 3_000), ("bob", "", 2_000), ("low", "top", 500), ("low", "higgs", 4_000)]
+    {
+        let tried = [most, most + 1].map(|priority| Start { priority: Some(priority), ..start(owner, group) });
+        assert_eq!(tried.map(|start| failed(start, &user(owner), &meta)), [None, Some(Check::Priority)], "{owner}");
+    }
+    assert_eq!(failed(Start { priority: Some(10_000), ..start("low", "") }, &Principal::anyone(), &meta), None);
+}
+
+#[test]
+fn a_share_is_open_until_it_is_restricted_or_the_user_has_another() {
+    let objects = [
+        (kind::SHARE_RULES, "default", r#"{"restricted":["Production","Analysis/Express"]}"#),
+        (kind::USER, "ann", r#"{"share":"Analysis"}"#),
+        (kind::USER, "group:higgs", r#"{"share":"Production/MC"}"#),
+        (kind::ACCOUNT, "tom", r#"{"shares":["Test","Production"]}"#),
+    ];
+    let meta = view(level::PLACEMENT, &objects);
+    for (owner, group, expected) in [
+        ("bob", "", "Analysis Open higgs"),
+        ("ann", "", "Analysis"),
+        ("ann", "higgs", "Analysis Production/MC"),
+        ("tom", "", "Analysis Production Production/MC Test Open higgs"),
+    ] {
+        let may =
+            |share: &&str| failed(Start { share: Some(share), ..start(owner, group) }, &user(owner), &meta).is_none();
+        assert_eq!(SHARES.into_iter().filter(may).collect::<Vec<_>>().join(" "), expected, "{owner} {group}");
+    }
+    let test = Start { share: Some("Test"), ..start("ann", "") };
+    assert_eq!(failed(test, &user("ann"), &view(level::PLACEMENT - 1, &[])), None, "nobody could give the right");
+}
+
+#[test]
+fn a_task_gets_the_first_share_that_it_may_use() {
+    let rules = r#"{"restricted":["Production"],"rows":[
+        {"share":"Production/MC","campaign":"mc2*, !MC21","processing_type":"simul"},
+        {"share":"Gone","name":"*"},
+        {"share":"Open","name":"*.open.*"}]}"#;
+    let objects = [
+        (kind::SHARE_RULES, "default", rules),
+        (kind::ACCOUNT, "group:top", r#"{"shares":["Production"]}"#),
+        (kind::USER, "ann", r#"{"share":"Analysis/Express"}"#),
+        (kind::USER, "*", r#"{"share":"Analysis"}"#),
+    ];
+    let meta = view(level::PLACEMENT, &objects);
+    let simul = Traits { owner: "bob", group: "top", campaign: "MC23a", processing_type: "simul", ..Traits::default() };
+    let panda = Traits { owner: "bob", body_type: "panda", ..Traits::default() };
+    for (task, share) in [
+        (simul, "Production/MC"),
+        (Traits { campaign: "mc21", ..simul }, "Analysis"),
+        (Traits { processing_type: "", name: "user.open.1", ..simul }, "Open"),
+        (Traits { group: "", ..simul }, "Analysis"),
+        (Traits { owner: "ann", name: "user.open.1", group: "", ..simul }, "Analysis/Express"),
+        (Traits { group: "higgs", ..panda }, "higgs"),
+        (Traits { label: "Test", ..panda }, "Analysis"),
+    ] {
+        assert_eq!(meta.share_of(&task), share, "{task:?}");
+    }
+}
+
+#[test]
+fn a_ban_holds_whoever_asks_but_operators_can_move_the_jobs_away() {
+    let banned = r#"{"banned":true}"#;
+    let meta = view(level::PLACEMENT, &[(kind::USER, "eve", banned), (kind::USER, "group:top", banned)]);
+    let manager = |name| Principal { production: ["higgs".into()].into(), ..user(name) };
+    let operator = Principal { operator: true, ..user("olga") };
+    for (way, owner, group, who, expected) in [
+        (Way::Retry, "eve", "higgs", manager("carol"), Some(Check::Ban)),
+        (Way::Retry, "bob", "higgs", manager("eve"), Some(Check::Ban)),
+        (Way::Retry, "bob", "higgs", manager("carol"), None),
+        (Way::Submit, "bob", "higgs", manager("carol"), Some(Check::Role)),
+        (Way::Release, "bob", "top", user("bob"), Some(Check::Ban)),
+        (Way::Release, "eve", "", operator.clone(), Some(Check::Ban)),
+        (Way::Move, "eve", "", operator.clone(), None),
+        (Way::Submit, "limit:seats", "", operator, Some(Check::Role)),
+    ] {
+        assert_eq!(failed(Start { way, ..start(owner, group) }, &who, &meta), expected, "{way:?} {owner} {who:?}");
+    }
+}

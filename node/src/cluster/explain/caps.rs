@@ -1,0 +1,52 @@
+//! Says which cap holds a job back.
+
+use super::gate;
+use crate::model::caps::Capped;
+use crate::node_state::NodeState;
+use moso_proto::object::LIMIT;
+use moso_proto::object::account::GROUP;
+use moso_proto::v1::Gate;
+use moso_queue::ClassKey;
+use moso_queue::meta::QueueEntry;
+
+pub(super) fn cap_gate(
+    (capped, cap): (Capped, u64),
+    class: &ClassKey,
+    is_leased: bool,
+    node_state: &NodeState,
+    queue: &QueueEntry,
+) -> Gate {
+    let (usage, needs) = (node_state.usage.load(), capped.cost(class));
+    let whose = |name: &str| name.strip_prefix(GROUP).map_or(format!("user {name}"), |group| format!("group {group}"));
+    let of_jobs = |whose: String, running: u64| {
+        format!("{whose} may run {cap} jobs at once, and runs {running}; an operator can change max_running")
+    };
+    let (name, used, text) = match &capped {
+        Capped::Queue(id) => {
+            let running = usage.queue_leased.get(id).copied().unwrap_or(0);
+            ("queue cap", running, of_jobs(format!("queue {}", queue.name), running))
+        }
+        Capped::User(name) | Capped::Starts(name) => match (name.strip_prefix(LIMIT), usage.jobs(name)) {
+            (Some(limit), running) => {
+                ("limit", running, format!("{running} jobs use {limit}, of at most {cap}; an operator can change that"))
+            }
+            (None, running) if name.starts_with(GROUP) => ("group cap", running, of_jobs(whose(name), running)),
+            (None, running) => ("user cap", running, of_jobs(whose(name), running)),
+        },
+        Capped::Cores(name) | Capped::Waiting(name, _) => {
+            let (whose, used) = (whose(name), usage.cores(name));
+            let text = match needs > cap {
+                true => format!(
+                    "it needs {needs} cores, and {whose} may use only {cap} at once, so it never starts; `moso task \
+                     change --cores` changes the job, and an operator can change max_cores"
+                ),
+                false => format!(
+                    "{whose} may use {cap} cores at once, and uses {used}; it needs {needs}, and takes turns with jobs \
+                     that need more or fewer. An operator can change max_cores"
+                ),
+            };
+            (if name.starts_with(GROUP) { "group cores" } else { "user cores" }, used, text)
+        }
+    };
+    gate(name, is_leased || used + needs <= cap, text)
+}

@@ -1,0 +1,106 @@
+//! `moso share rule`, `restrict` and `open`: which share a task gets, and who may use one.
+
+use crate::cli::exit::Usage;
+use crate::cli::input;
+use crate::cli::output::{Output, Table};
+use anyhow::{Result, bail};
+use clap::Subcommand;
+use moso_client::Client;
+use moso_proto::object::share_rules::{NAME, ShareRule, ShareRules, TEST};
+use moso_proto::object::{Share, kind};
+
+#[derive(Debug, Subcommand)]
+pub enum Rule {
+    /// Give a share to new tasks that name none and match all the patterns. The first matching rule applies.
+    Add {
+        share: String,
+        /// owner, group, label, name, campaign or processing_type, with patterns such as 'mc23*,!mc23x'.
+        #[arg(required = true, value_parser = input::assignment, value_name = "KEY=PATTERNS")]
+        patterns: Vec<(String, String)>,
+        /// The rule's number, from 1. Default: it comes last.
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
+        at: Option<u32>,
+    },
+    /// Remove the rule with this number.
+    Remove { number: usize },
+    /// List the rules in their order.
+    List,
+}
+
+pub async fn read(client: &Client) -> Result<ShareRules> {
+    Ok(client.find_object(kind::SHARE_RULES, NAME).await?.map(|(rules, _)| rules).unwrap_or_default())
+}
+
+pub async fn change(client: &Client, change: impl Fn(&mut ShareRules) -> Result<()>) -> Result<ShareRules> {
+    client.change_or_create_object(kind::SHARE_RULES, NAME, change).await
+}
+
+impl Rule {
+    pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
+        let rules = match self {
+            Rule::List => read(client).await?,
+            Rule::Add { share, patterns, at } => {
+                let rule = rule(&share, &patterns)?;
+                client.require_object::<Share>(kind::SHARE, &share).await?;
+                let add = |rules: &mut ShareRules| {
+                    rules.rows.retain(|other| *other != rule);
+                    let at = at.map_or(usize::MAX, |at| at as usize - 1).min(rules.rows.len());
+                    rules.rows.insert(at, rule.clone());
+                    Ok(())
+                };
+                change(client, add).await?
+            }
+            Rule::Remove { number } => {
+                let remove = |rules: &mut ShareRules| {
+                    if !(1..=rules.rows.len()).contains(&number) {
+                        bail!("there is no rule {number}: `moso share rule list` shows all {}", rules.rows.len());
+                    }
+                    rules.rows.remove(number - 1);
+                    Ok(())
+                };
+                change(client, remove).await?
+            }
+        };
+        out.show(&rules.rows, |rows| if rows.is_empty() { "there are no rules".to_owned() } else { render(rows) })
+    }
+}
+
+pub fn rule(share: &str, patterns: &[(String, String)]) -> Result<ShareRule> {
+    let mut rule = ShareRule::default();
+    let keys = rule.patterns().map(|(key, _)| key);
+    if let Some((key, _)) = patterns.iter().find(|(key, list)| !keys.contains(&key.as_str()) || list.trim().is_empty())
+    {
+        return Err(Usage(format!("{key}: expected one of {} with a pattern", keys.join(", "))).into());
+    }
+    rule.share = share.to_owned();
+    super::super::fields::assign(&rule, patterns)
+}
+
+/// The rule's patterns as `moso share rule add` takes them.
+pub fn conditions(rule: &ShareRule) -> String {
+    let set = rule.patterns().into_iter().filter(|(_, list)| !list.is_empty());
+    set.map(|(key, list)| format!("{key}={list}")).collect::<Vec<_>>().join(" ")
+}
+
+pub fn render(rows: &[ShareRule]) -> String {
+    let mut table = Table::new(["RULE", "SHARE", "TAKES TASKS WITH"]);
+    rows.iter().zip(1..).for_each(|(row, number): (_, u32)| table.row([&number, &row.share, &conditions(row)]));
+    table.render()
+}
+
+pub async fn restrict(client: &Client, share: &str, is_restricted: bool) -> Result<()> {
+    if is_restricted {
+        client.require_object::<Share>(kind::SHARE, share).await?;
+    }
+    let set = |rules: &mut ShareRules| {
+        rules.restricted.retain(|other| other != share);
+        match rules.restriction(share) {
+            _ if is_restricted => rules.restricted.push(share.to_owned()),
+            Some(TEST) => bail!("{TEST} always needs a right; `moso user set '*' shares={share}` gives it to all"),
+            Some(whole) => bail!("{share} is a part of {whole}, which is restricted: open that one"),
+            None => {}
+        }
+        Ok(())
+    };
+    change(client, set).await.map(drop)
+}

@@ -1,0 +1,58 @@
+//! The limits of users and groups, and what they hold back.
+
+use super::text;
+use moso_proto::object::account::{GROUP, Limits};
+use moso_proto::v1::{LiveCount, Selector};
+
+/// Selects the jobs of a user, or of `group:NAME`.
+pub fn jobs_of(name: &str) -> Selector {
+    match name.strip_prefix(GROUP) {
+        Some(group) => Selector { group: group.to_owned(), ..Selector::default() },
+        None => Selector { owner: name.to_owned(), ..Selector::default() },
+    }
+}
+
+/// What keeps the jobs of a user or group from being submitted or run, apart from the lack of workers.
+pub fn obstacles(limits: &Limits, live: &LiveCount) -> Vec<String> {
+    let all = live.running + live.ready + live.waiting;
+    let of = |cap: u64, field: &str| format!("of at most {cap} ({field})");
+    // The next job is probably as wide as those that run.
+    let next = live.cores.div_ceil(live.running.max(1)).max(1);
+    [
+        (limits.locked, "they are locked and may do nothing".to_owned()),
+        (limits.banned, "they are banned and may not submit".to_owned()),
+        (
+            limits.max_running > 0 && live.running >= limits.max_running && live.ready > 0,
+            format!("{} jobs run, {}", live.running, of(limits.max_running, "max_running")),
+        ),
+        (
+            limits.max_cores > 0 && live.cores + next > limits.max_cores && live.ready > 0,
+            format!("they use {}, {}", text::cores(live.cores), of(limits.max_cores, "max_cores")),
+        ),
+        (
+            limits.max_live > 0 && all >= limits.max_live,
+            format!("they have {all} jobs, {}", of(limits.max_live, "max_live")),
+        ),
+    ]
+    .into_iter()
+    .filter_map(|(holds, reason)| holds.then_some(reason))
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_stops_a_user_is_named() {
+        let mut limits = Limits::default();
+        (limits.user.max_running, limits.user.max_live, limits.max_cores) = (5, 9, 20);
+        let live = |running, ready, cores| LiveCount { running, ready, cores, ..LiveCount::default() };
+        assert_eq!(obstacles(&limits, &live(4, 1, 4)), Vec::<String>::new());
+        assert_eq!(obstacles(&limits, &live(5, 1, 5)), ["5 jobs run, of at most 5 (max_running)"]);
+        assert_eq!(obstacles(&limits, &live(2, 1, 16)), ["they use 16 cores, of at most 20 (max_cores)"]);
+        assert_eq!(obstacles(&limits, &live(5, 4, 5)).len(), 2);
+        limits.user.banned = true;
+        assert!(obstacles(&limits, &live(0, 0, 0))[0].contains("banned"));
+    }
+}
