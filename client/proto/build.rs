@@ -9,8 +9,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 #[cfg(feature = "messages")]
 fn compile() -> Result<(), Box<dyn std::error::Error>> {
-    let names = ["jobs", "tasks", "workers", "admin", "backup", "files", "login"].map(|name| format!("{name}.proto"));
-    let files = protox::compile(names, ["proto"])?;
+    let names = ["jobs", "tasks", "workers", "admin", "sites", "backup", "files", "login"];
+    let files = protox::compile(names.map(|name| format!("{name}.proto")), ["proto"])?;
     let mut config = prost_build_driver::configure()
         .build_client(cfg!(feature = "client"))
         .build_server(cfg!(feature = "server"))
@@ -45,6 +45,8 @@ fn compile() -> Result<(), Box<dyn std::error::Error>> {
         "CountReply",
         "WorkerView",
         "WorkerList",
+        "BatchJob",
+        "Consequence",
     ] {
         config = config.type_attribute(format!(".moso.v1.{view}"), "#[derive(serde::Serialize)]");
     }

@@ -81,6 +81,7 @@ mod query;
 mod retry;
 mod session;
 mod settings;
+mod sites;
 mod staged;
 mod status;
 mod submissions;

@@ -157,7 +157,7 @@ async fn lists_of_queues_are_checked_and_are_no_queues() {
 #[tokio::test]
 async fn pilots_get_the_jobs_of_pools() {
     let cluster = cluster().await;
-    cluster.submit_array(task("*"), 3).await;
+    cluster.submit_array(TaskSpec { body_type: "panda".into(), ..task("*") }, 3).await;
     let address = &cluster.nodes.panda_addrs()[0];
     let stats = async || get(address, "/api/v1/statistics/active_job_stats_by_site").await.json();
     until("the jobs are counted where they may run", async || {

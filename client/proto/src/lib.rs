@@ -6,6 +6,8 @@
 #![warn(missing_docs)]
 
 pub mod backup;
+#[cfg(feature = "messages")]
+mod batch_job;
 #[cfg(feature = "tokens")]
 pub mod certificate;
 pub mod code;
@@ -21,6 +23,7 @@ pub mod level;
 pub mod object;
 pub mod pilot;
 pub mod pool;
+pub mod queue_data;
 #[cfg(feature = "messages")]
 mod resources;
 pub mod rules;

@@ -95,6 +95,14 @@ pub struct Queue {
 }
 
 impl Queue {
+    /// The queue as it is at `now_ms`: online and without a reason, once `until_ms` has passed.
+    pub fn at(self, now_ms: u64) -> Queue {
+        match (1..=now_ms).contains(&self.until_ms) {
+            true => Queue { state: QueueState::Online, reason: String::new(), until_ms: 0, ..self },
+            false => self,
+        }
+    }
+
     /// The site whose storage its workers use, as the tag `rse:NAME` says.
     pub fn rse(&self) -> Option<&str> {
         self.tags.iter().find_map(|tag| tag.strip_prefix("rse:"))
@@ -211,7 +219,8 @@ pub enum TimeoutSince {
     Creation,
 }
 
-/// A row of the time-out table. The first row that matches a job's state, label and queue applies.
+/// A row of the time-out table. Of the rows that match a job's state, label and queue, the first
+/// [by precedence](Timeouts::by_precedence) applies.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timeout {
@@ -237,7 +246,7 @@ pub struct Timeout {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timeouts {
-    /// Rows in order of precedence. Those with different [`TimeoutSince`] apply independently.
+    /// The rows. Those with different [`TimeoutSince`] apply independently.
     pub rows: Vec<Timeout>,
 }
 
@@ -297,6 +306,12 @@ impl Timeouts {
         if self.rows.contains(&founding[0]) {
             self.rows.retain(|row| row.action == TimeoutAction::Fail || !founding.contains(row));
         }
+        self
+    }
+
+    /// The rows in order of precedence: those of a queue first, then those of a label. Others keep their order.
+    pub fn by_precedence(mut self) -> Self {
+        self.rows.sort_by_key(|row| (row.queue.is_empty(), row.label.is_empty()));
         self
     }
 }

@@ -107,6 +107,10 @@ impl Shape for v1::AmendRequest {
         &[list(&[2], 100, "steps"), list(&[2, 6, 6], 1_000, "tags"), list(&[3], 1_000, "files")];
 }
 
+impl Shape for v1::DryRunRequest {
+    const LISTS: &'static [List] = &[list(&[1], 10_000, "changes")];
+}
+
 // Clients read it before they trust the node.
 impl Shape for v1::LoginOffer {
     const LISTS: &'static [List] =
@@ -123,6 +127,7 @@ without_lists! {
     SubmitReply SubmitAnswers JobView JobList TaskView TaskList Explanation ActReply AgainReply NodeFrame Object
     ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList
     NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest LoginOfferRequest
+    DryRunReply BatchJobRequest JobIds
 }
 
 /// The first list of `M` that has too many items. Malformed messages are scanned up to the first error; decoding

@@ -1,6 +1,6 @@
 //! PanDA's API at a node that keeps legacy tasks and objects in memory, for tests.
 
-use crate::node::{ClassCounts, Heartbeat, LeaseRequest, Node, TaskExtras, Unregistered};
+use crate::node::{Heartbeat, KnownWorker, LeaseRequest, Node, QueueJobs, TaskExtras, Unregistered};
 use crate::service::PandaService;
 use async_trait::async_trait;
 use axum::body::{Body, to_bytes};
@@ -19,9 +19,10 @@ use moso_queue::command::JobResult;
 use moso_queue::job::Used;
 use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply, MetaView, Object};
 use moso_queue::rights::Principal;
+use moso_queue::rows::batch;
 use moso_queue::workflow::Registration;
 use moso_uploads::{Chunk, ChunkReply, ChunkRequest, Chunks, Host, Sandboxes, Uploads};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -148,7 +149,13 @@ impl Node for FakeNode {
         let job = |(job_id, state): (u64, &str)| v1::JobView { job_id, state: state.into(), ..v1::JobView::default() };
         Ok(v1::JobList { jobs: (task + 1..).zip(states).map(job).collect(), ..v1::JobList::default() })
     }
-    async fn counts(&self) -> Result<ClassCounts, Fault> {
+    async fn counts(&self) -> Result<Vec<QueueJobs>, Fault> {
+        beyond()
+    }
+    async fn batch_workers(&self, _: BTreeSet<String>) -> Result<BTreeMap<String, KnownWorker>, Fault> {
+        beyond()
+    }
+    async fn put_batch_jobs(&self, _: Vec<(batch::Key, v1::BatchJob)>) -> Result<(), Fault> {
         beyond()
     }
     async fn lease(&self, _: LeaseRequest) -> Result<Vec<v1::Lease>, Fault> {

@@ -17,8 +17,8 @@
 //! | `calls` | the handlers |
 //!
 //! Nothing is kept on one node alone. A job's specification is its body, and the pilot's final report is part of its
-//! archive record. Tasks and uploads are in the data shards. Secrets, debug commands and Harvesters' reports are objects of
-//! the meta group.
+//! archive record. Tasks, uploads and Harvesters' workers are in the data shards. Secrets, debug commands and Harvesters'
+//! statistics are objects of the meta group.
 //!
 //! `README.md` lists the calls and how moso differs from PanDA.
 
@@ -36,7 +36,7 @@ mod rucio;
 mod service;
 mod task;
 
-pub use node::{ClassCounts, Heartbeat, LeaseRequest, Node, TaskExtras, Unregistered};
+pub use node::{Heartbeat, KnownWorker, LeaseRequest, Node, QueueJobs, TaskExtras, Unregistered};
 pub use service::PandaService;
 
 use axum::body::Body;

@@ -26,6 +26,8 @@ pub const BULK_MAX: usize = 2_000;
 /// How long a pilot's update waits for the leader of the job's shard, so that the pilot's own timeout of 120 s is not
 /// reached.
 pub const LEADER_TIME: Duration = Duration::from_secs(45);
+/// Maximum age of the counts of jobs from which Harvester's workers are derived.
+pub const COUNTS_AGE_MAX: Duration = Duration::from_secs(10);
 /// Maximum size of a debug command's stored output. The end is kept.
 pub const DEBUG_BYTES_MAX: usize = 32 << 10;
 /// Maximum length of a debug command.

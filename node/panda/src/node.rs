@@ -5,18 +5,57 @@ use axum::http::request::Parts;
 use moso_proto::step::Role;
 use moso_proto::v1;
 use moso_proto::{JobId, JobState, TaskId};
-use moso_queue::Fault;
 use moso_queue::command::JobResult;
 use moso_queue::filter::WorkerOffer;
 use moso_queue::job::Used;
 use moso_queue::meta::Object;
 use moso_queue::rights::Principal;
+use moso_queue::rows::batch;
 use moso_queue::workflow::Registration;
+use moso_queue::{ClassKey, Fault};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Live jobs by state, of each queue (by number), resource type and label.
-pub type ClassCounts = Vec<(u32, String, String, Vec<(JobState, u32)>)>;
+/// Live jobs of a queue that are alike for Harvester, including the queue's part of its pools' jobs.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QueueJobs {
+    pub queue: u32,
+    pub share: u32,
+    pub resource_type: String,
+    pub label: String,
+    pub cores: u32,
+    /// 0 unless they have no resource type.
+    pub memory_mib: u32,
+    /// Whether the queue's pilots could run them.
+    pub can_run: bool,
+    pub states: BTreeMap<JobState, u64>,
+}
+
+impl QueueJobs {
+    /// No jobs yet, of this class.
+    pub fn like(class: &ClassKey, can_run: bool) -> Self {
+        QueueJobs {
+            queue: class.queue,
+            share: class.share,
+            resource_type: class.resource_type.to_string(),
+            label: class.label.to_string(),
+            cores: class.cores,
+            memory_mib: if class.resource_type.is_empty() { class.memory_mib } else { 0 },
+            can_run,
+            states: BTreeMap::new(),
+        }
+    }
+}
+
+/// What the cluster knows of one of Harvester's workers.
+#[derive(Clone, Debug, Default)]
+pub struct KnownWorker {
+    /// Harvester's last report.
+    pub report: Option<v1::BatchJob>,
+    /// The jobs and attempts that its pilot has asked for.
+    pub attempts: Vec<(u64, u32)>,
+}
 
 /// A pilot's request for jobs.
 #[derive(Clone, Debug)]
@@ -132,7 +171,13 @@ pub trait Node: moso_uploads::Host {
     async fn list_jobs(&self, request: v1::ListRequest) -> Result<v1::JobList, Fault>;
 
     /// Live jobs of all shards.
-    async fn counts(&self) -> Result<ClassCounts, Fault>;
+    async fn counts(&self) -> Result<Vec<QueueJobs>, Fault>;
+
+    /// What is known of the workers with these names.
+    async fn batch_workers(&self, names: BTreeSet<String>) -> Result<BTreeMap<String, KnownWorker>, Fault>;
+
+    /// Writes rows about batch jobs, each in its shard.
+    async fn put_batch_jobs(&self, rows: Vec<(batch::Key, v1::BatchJob)>) -> Result<(), Fault>;
 
     /// Leases jobs without waiting for new ones. Releases the jobs if the future is dropped.
     async fn lease(&self, request: LeaseRequest) -> Result<Vec<v1::Lease>, Fault>;

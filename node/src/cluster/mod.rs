@@ -1,8 +1,11 @@
 //! Routing of requests to nodes and shards, and the information that nodes exchange for it.
 
+mod batch_jobs;
 mod blobs;
 pub mod caps;
+pub mod demand;
 pub mod dispatch;
+mod dry_run;
 pub mod explain;
 pub mod hints;
 pub mod history;

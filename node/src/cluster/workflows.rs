@@ -4,7 +4,7 @@
 use super::router::Router;
 use super::successors::locate;
 use crate::model::calls::unpack;
-use crate::shards::query::{QueryCall, WorkflowCall, forget, on_reactor, outdated};
+use crate::shards::query::{QueryCall, WorkflowCall, forget, on_reactor, outdated, sweep_batch_jobs};
 use futures::future::{join_all, try_join_all};
 use moso_proto::{ShardId, level, setting};
 use moso_queue::Fault;
@@ -92,6 +92,7 @@ pub async fn clean_up(router: Arc<Router>, upload_life: Duration) {
                     // The next search must see what this one has changed.
                     on_reactor(&router.local, shard, |_| ()).await?;
                 }
+                while sweep_batch_jobs(&router.local, shard, meta.setting(&setting::ARCHIVE_DAYS) * DAY_MS).await? {}
                 Ok::<(), Fault>(())
             };
             if let Err(fault) = swept.await {

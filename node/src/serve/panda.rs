@@ -1,53 +1,36 @@
 //! What PanDA's API (`moso-panda`) needs of this node.
 
+use crate::cluster::demand;
 use crate::cluster::dispatch::{Ask, Dispatcher, Leases};
 use crate::cluster::successors::locate;
-use crate::model::calls::{HeartbeatCall, unpack};
+use crate::model::calls::HeartbeatCall;
 use crate::net::tls::Caller;
 use crate::node_state::Counters;
 use crate::serve::api::jobs::{NEWEST, PAGE_MAX, decode_all};
 use crate::serve::api::selector::Of;
 use crate::serve::host::ThisNode;
-use crate::shards::query::{self, Batch, MetaQueryCall, QueryCall, on_reactor};
+use crate::shards::query::{Batch, MetaQueryCall, on_reactor};
 use axum::extract::ConnectInfo;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
-use moso_panda::{ClassCounts, Heartbeat, LeaseRequest, Node, TaskExtras, Unregistered};
+use moso_panda::{Heartbeat, KnownWorker, LeaseRequest, Node, QueueJobs, TaskExtras, Unregistered};
 use moso_proto::object::kind;
 use moso_proto::step::Role;
 use moso_proto::v1::Resources;
 use moso_proto::{Code, JobId, TaskId, TaskState, v1};
 use moso_queue::command::{JobResult, Reply, ResultStatus, Update};
 use moso_queue::job::Used;
-use moso_queue::meta::{MetaView, Object};
+use moso_queue::meta::Object;
 use moso_queue::rights::Principal;
+use moso_queue::rows::batch;
 use moso_queue::workflow::{Registration, Steps};
 use moso_queue::{Fault, Machine, Task};
 use moso_uploads::Host as _;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// Divides the jobs of each pool evenly among its open queues, so that Harvester sends pilots to all of them, but not
-/// too many. The queues that get the remainder change each minute, in case one queue's pilots never start.
-fn divided(counts: ClassCounts, meta: &MetaView, now_ms: u64) -> ClassCounts {
-    let mut all = ClassCounts::new();
-    for (queue, resource_type, label, states) in counts {
-        if meta.queue_by_id(queue).is_none_or(|queue| !queue.is_pool()) {
-            all.push((queue, resource_type, label, states));
-            continue;
-        }
-        let open: Vec<u32> = meta.queues_of(queue).filter(|q| q.is_open(now_ms)).map(|q| q.id).collect();
-        for (at, &queue) in open.iter().enumerate() {
-            let odd = (at as u64 + now_ms / 60_000) % open.len() as u64;
-            let part = |jobs: u32| ((u64::from(jobs) + odd) / open.len() as u64) as u32;
-            let states = states.iter().map(|&(state, jobs)| (state, part(jobs))).filter(|(_, jobs)| *jobs > 0);
-            all.push((queue, resource_type.clone(), label.clone(), states.collect()));
-        }
-    }
-    all
-}
 
 /// Leases jobs from as many shards as needed: one lease request returns jobs of a single shard.
 async fn lease(dispatcher: &Dispatcher, request: LeaseRequest) -> Result<Leases, Fault> {
@@ -195,13 +178,16 @@ impl Node for ThisNode {
         Ok(v1::JobList { jobs: decode_all(items)?, cursor })
     }
 
-    async fn counts(&self) -> Result<ClassCounts, Fault> {
-        let shards = self.node_state().shards.iter().map(|slot| self.router.query(slot.shard, &QueryCall::Counts));
-        let mut all = ClassCounts::new();
-        for bytes in futures::future::join_all(shards).await {
-            all.extend(unpack::<query::ClassCounts>(&bytes?)?);
-        }
-        Ok(divided(all, &self.view(), self.now_ms()))
+    async fn counts(&self) -> Result<Vec<QueueJobs>, Fault> {
+        Ok(demand::by_queue(&self.router.live_classes().await?, &self.view(), self.now_ms()))
+    }
+
+    async fn batch_workers(&self, names: BTreeSet<String>) -> Result<BTreeMap<String, KnownWorker>, Fault> {
+        self.router.batch_workers(names).await
+    }
+
+    async fn put_batch_jobs(&self, rows: Vec<(batch::Key, v1::BatchJob)>) -> Result<(), Fault> {
+        self.router.put_batch_jobs(rows).await
     }
 
     async fn lease(&self, request: LeaseRequest) -> Result<Vec<v1::Lease>, Fault> {

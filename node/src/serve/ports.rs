@@ -18,6 +18,7 @@ use crate::serve::api::caller::identify;
 use crate::serve::api::files::FilesApi;
 use crate::serve::api::jobs::JobsApi;
 use crate::serve::api::login::{LoginApi, mark_public};
+use crate::serve::api::sites::SitesApi;
 use crate::serve::api::workers::WorkersApi;
 use crate::serve::backup::BackupsApi;
 use crate::serve::gate::call::CallLayer;
@@ -37,6 +38,7 @@ use moso_proto::v1::backups_server::BackupsServer;
 use moso_proto::v1::files_server::FilesServer;
 use moso_proto::v1::jobs_server::JobsServer;
 use moso_proto::v1::login_server::LoginServer;
+use moso_proto::v1::sites_server::SitesServer;
 use moso_proto::v1::tasks_server::TasksServer;
 use moso_proto::v1::workers_server::WorkersServer;
 use moso_rucio::Rucio;
@@ -192,6 +194,7 @@ async fn serve_api(
     let workers = WorkersServer::new(workers)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
+    let sites = SitesServer::new(SitesApi { router: router.clone(), guard: guard.clone() });
     let admin = AdminServer::new(AdminApi::new(router, guard.clone(), info));
     // Its request is empty, and callers without credentials may send no more.
     let login = LoginServer::new(LoginApi(guard.clone())).max_decoding_message_size(CALL_HEAD_BYTES as usize);
@@ -211,6 +214,7 @@ async fn serve_api(
         .add_service(tasks)
         .add_service(workers)
         .add_service(admin)
+        .add_service(sites)
         .add_service(login)
         .add_service(BackupsServer::new(backups))
         .add_service(FilesServer::new(files))

@@ -1,7 +1,9 @@
 //! Queries to a shard led here: live jobs and tasks, confirmed by a quorum, followed by archived ones.
 
 mod archive;
+mod batch_jobs;
 mod blobs;
+mod classes;
 mod ended;
 mod extend;
 mod filter;
@@ -19,7 +21,9 @@ mod targets;
 mod window;
 mod workflows;
 
+pub use batch_jobs::{BATCH_JOB_ATTEMPTS_MAX, BatchCall, StoredWorker, decode_batch_job, sweep_batch_jobs};
 pub use blobs::{BlobCall, Keep, expired_blobs};
+pub use classes::Classes;
 pub use ended::Ended;
 pub use filter::Filter;
 pub use live::{By, Counts, Group, add};
@@ -141,6 +145,15 @@ pub enum QueryCall {
     },
     Workflow(WorkflowCall),
     Blob(BlobCall),
+    Batch(BatchCall),
+    /// Counts live jobs by what decides where they can run. Returns [`Classes`].
+    Classes,
+    /// Counts some of the jobs that this table would time out. Returns what
+    /// [`count_late`](moso_shard::jobs::timeouts::TimeoutTable::count_late) does.
+    Late {
+        table: moso_proto::object::Timeouts,
+        from: u64,
+    },
 }
 
 /// For each class: queue, resource type, label, and live jobs by state.
@@ -256,6 +269,12 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
         QueryCall::Rerun(call) => Ok(pack(&rerun::run(local, shard, call, None).await?)),
         QueryCall::Workflow(call) => Box::pin(workflows::run(asked, call)).await,
         QueryCall::Blob(call) => Box::pin(blobs::run(local, shard, call)).await,
+        QueryCall::Batch(call) => Box::pin(batch_jobs::run(local, shard, call)).await,
+        QueryCall::Classes => Ok(pack(&on_reactor(local, shard, |s| classes::count(s.machine)).await?)),
+        QueryCall::Late { table, from } => {
+            let count = classes::late(&table, &asked.meta, (from, local.node_state.clock.wall_ms()));
+            Ok(pack(&on_reactor(local, shard, count).await?))
+        }
         QueryCall::Extend(command) => match Command::decode(command.into()) {
             Ok(Command::Extend(extend)) => Ok(pack(&extend::run(local, shard, *extend).await?)),
             _ => Err(Fault::new(Code::Internal, "another node sent a command that is not an extension")),
@@ -323,6 +342,7 @@ impl ShardQuery<'_> {
                 };
                 view.body = archive.store.body(at).map_err(error::Error::into_fault)?.unwrap_or_default();
             }
+            view.batch_jobs = batch_jobs::of_job(&archive.store, view.job_id)?;
             archive.add_log(&mut view, seq)?;
             Ok(view)
         })
@@ -363,6 +383,7 @@ impl ShardQuery<'_> {
             match self.job(seq, false).await {
                 Ok(mut view) if filter.view(&view, &self.meta) => {
                     view.details.clear();
+                    view.batch_jobs.clear();
                     page.items.push(view.encode_to_vec());
                 }
                 Ok(_) => {}

@@ -1,5 +1,6 @@
 //! What both the command and the pages print and parse.
 
+pub mod batch_job;
 pub mod health;
 pub mod job;
 pub mod parse;

@@ -14,7 +14,7 @@ use rand::{RngCore, SeedableRng, rngs::SmallRng};
 use std::time::Instant;
 
 const SESSION: &str = "/moso.v1.Workers/Session";
-const METHODS: [&str; 27] = [
+const METHODS: [&str; 29] = [
     "Jobs/Submit",
     "Jobs/SubmitStream",
     "Jobs/Extend",
@@ -41,6 +41,8 @@ const METHODS: [&str; 27] = [
     "Admin/History",
     "Admin/Cluster",
     "Admin/ListWorkers",
+    "Sites/DryRun",
+    "Sites/FindByBatchJob",
     "Backups/Backup",
 ];
 const GRPC: &str = "application/grpc";

@@ -1,11 +1,13 @@
 //! Harvester's calls. One object for each Harvester holds its last heartbeat, its highest worker number, its statistics
-//! by queue, and commands for it. Single workers are not stored, since each job names its own.
+//! by queue, and commands for it. Single workers are [followed](super::batch_jobs) in the data shards.
 
 use crate::http::args::Args;
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::http::time;
 use crate::service::{Call, PandaService};
 use moso_proto::object::kind;
+use moso_queue::Fault;
+use moso_queue::meta::QueueEntry;
 use serde_json::{Map, Value, json};
 
 /// Maximum number of workers in one report.
@@ -18,6 +20,10 @@ const STATISTICS_LIFE_MS: u64 = 4 * 3_600_000;
 const QUEUES_MAX: usize = 500;
 /// Maximum size of the statistics of one queue, bytes.
 const STATISTICS_BYTES_MAX: usize = 4 << 10;
+
+/// The key of the queues whose last statistics have not led to a command. Harvester submits what a command says, and only its
+/// next statistics show these workers. So each report is answered once.
+const UNANSWERED: &str = "unanswered";
 
 fn id(args: &Args) -> Result<&str, Refusal> {
     let id = args.text("harvester_id")?;
@@ -81,7 +87,7 @@ pub async fn update_workers(service: &PandaService, call: &Call) -> Reply {
         };
         service.change(kind::PANDA_HARVESTER, id, id, raise).await?;
     }
-    Ok(Done::with(workers.iter().map(|worker| number(worker).is_some()).collect::<Vec<_>>()))
+    Ok(Done::with(service.follow_workers(&call.caller, id, workers).await?))
 }
 
 /// `harvester/report_worker_statistics`.
@@ -96,17 +102,28 @@ pub async fn report_worker_statistics(service: &PandaService, call: &Call) -> Re
     }
     let figures: Map<String, Value> = serde_json::from_str(text)
         .map_err(|error| Refusal::new(format!("Type error: 'statistics' must be JSON of an object: {error}")))?;
+    // The number of the queue's new workers depends on them.
+    if !call.caller.may_work(&queue) {
+        return Err(Refusal::new(format!(
+            "{} may not report workers of {queue}: that needs the role worker:{queue}",
+            call.caller.user
+        )));
+    }
     let now_ms = service.now_ms();
     let set = |map: &mut Map<String, Value>| {
         let all = map_at(map, "statistics");
         if all.len() >= QUEUES_MAX && !all.contains_key(&queue) {
-            return;
+            return false;
         }
         all.insert(queue.clone(), figures.clone().into());
         map_at(map, "reported_ms").insert(queue.clone(), now_ms.into());
+        map_at(map, UNANSWERED).insert(queue.clone(), true.into());
+        true
     };
-    service.change(kind::PANDA_HARVESTER, id, id, set).await?;
-    Ok(Done::says("OK"))
+    match service.change(kind::PANDA_HARVESTER, id, id, set).await? {
+        true => Ok(Done::says("OK")),
+        false => Err(Refusal::new(format!("{id} has statistics of {QUEUES_MAX} queues, which is the maximum"))),
+    }
 }
 
 /// `harvester/get_worker_statistics`.
@@ -135,22 +152,72 @@ pub async fn acquire_commands(service: &PandaService, call: &Call) -> Reply {
     let id = id(&call.args)?;
     let max = call.args.opt_int("n_commands")?.unwrap_or(1).clamp(0, COMMANDS_MAX as i64) as usize;
     let kept = service.object(kind::PANDA_HARVESTER, id).await?.unwrap_or_default();
-    let none = |map: &Map<String, Value>| map.get("commands").and_then(Value::as_array).is_none_or(Vec::is_empty);
-    if none(&kept.map) || max == 0 {
+    // An operator's commands do not wait for shards without a leader.
+    let orders = orders(service, id, &kept.map, max).await.unwrap_or_else(|fault| {
+        tracing::debug!(harvester = id, fault = %fault.message, "cannot count the jobs that need workers");
+        Vec::new()
+    });
+    let none = kept.map.get("commands").and_then(Value::as_array).is_none_or(Vec::is_empty);
+    if none && orders.is_empty() || max == 0 {
         return Ok(Done::with(Vec::<Value>::new()));
     }
     let take = |map: &mut Map<String, Value>| {
-        let commands = map.get_mut("commands").and_then(Value::as_array_mut);
-        let Some(commands) = commands else { return Vec::new() };
-        let taken: Vec<Value> = commands.iter().take(max).cloned().collect();
-        let mut position = 0;
-        commands.retain(|command| {
-            position += 1;
-            position > max || command["ack_requested"] == 1
-        });
+        let mut taken = Vec::new();
+        if let Some(commands) = map.get_mut("commands").and_then(Value::as_array_mut) {
+            taken.extend(commands.iter().take(max).cloned());
+            let mut position = 0;
+            commands.retain(|command| {
+                position += 1;
+                position > max || command["ack_requested"] == 1
+            });
+        }
+        for (queue, params) in &orders {
+            if taken.len() < max && map_at(map, UNANSWERED).remove(queue).is_some() {
+                taken.push(command(service, &format!("SET_N_WORKERS_JOBTYPE:{queue}"), params));
+            }
+        }
         taken
     };
     Ok(Done::with(service.change(kind::PANDA_HARVESTER, id, id, take).await?))
+}
+
+fn command(service: &PandaService, name: &str, params: &Value) -> Value {
+    json!({
+        "command_id": rand::random_range(1..i64::from(i32::MAX)), "command": name, "params": params,
+        "ack_requested": 0, "creation_date": time::text(service.now_ms()),
+    })
+}
+
+/// The new workers of at most `max` queues whose statistics this Harvester has reported since it was last told.
+async fn orders(
+    service: &PandaService,
+    id: &str,
+    own: &Map<String, Value>,
+    max: usize,
+) -> Result<Vec<(String, Value)>, Fault> {
+    let (view, since_ms) = (service.view(), service.now_ms().saturating_sub(STATISTICS_LIFE_MS));
+    let unanswered = own.get(UNANSWERED).and_then(Value::as_object).into_iter().flat_map(Map::keys);
+    let mut queues: Vec<_> = unanswered.filter_map(|name| view.queue(name)).collect();
+    queues.retain(|queue| service.streams_to(id, queue));
+    if queues.is_empty() {
+        return Ok(Vec::new());
+    }
+    let jobs = service.recent_counts().await?;
+    let order = |all: &Map<String, Value>, queue: &QueueEntry| {
+        let reports = all.get(&queue.name)?.as_object()?;
+        let others = reports.iter().filter(|(other, _)| *other != id && service.streams_to(other, queue));
+        let others: Vec<&Value> = others.map(|(_, figures)| figures).collect();
+        Some((queue.name.clone(), service.orders(&jobs, queue, reports.get(id)?, &others)?))
+    };
+    // The other Harvesters can only lower the numbers, so they are read only if there is something to do.
+    let alone = statistics([(id.to_owned(), own.clone())].into_iter(), since_ms);
+    queues.retain(|queue| order(&alone, queue).is_some());
+    if queues.is_empty() {
+        return Ok(Vec::new());
+    }
+    let all = service.objects(kind::PANDA_HARVESTER).await?.into_iter().map(|(id, kept)| (id, kept.map));
+    let all = statistics(all, since_ms);
+    Ok(queues.into_iter().filter_map(|queue| order(&all, queue)).take(max).collect())
 }
 
 /// `harvester/acknowledge_commands`.
@@ -183,10 +250,7 @@ pub async fn add_sweep_command(service: &PandaService, call: &Call) -> Reply {
         if kept.map.get("statistics").is_none_or(|figures| figures.get(&queue).is_none()) {
             continue;
         }
-        let command = json!({
-            "command_id": rand::random_range(1..i64::from(i32::MAX)), "command": "KILL_WORKERS", "params": params,
-            "ack_requested": 0, "creation_date": time::text(service.now_ms()),
-        });
+        let command = command(service, "KILL_WORKERS", &params);
         let add = |map: &mut Map<String, Value>| {
             let commands = map.entry("commands").or_insert_with(|| json!([]));
             if let Some(commands) = commands.as_array_mut().filter(|commands| commands.len() < COMMANDS_MAX) {

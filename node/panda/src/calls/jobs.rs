@@ -1,5 +1,6 @@
 //! The calls of module `job`.
 
+use crate::calls::pilot::state_of;
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::Body;
 use crate::job::spec::{self, ABORTED, BODY_TYPE, Spec};
@@ -7,14 +8,20 @@ use crate::job::steps;
 use crate::limits::BULK_MAX;
 use crate::service::{Call, PandaService};
 use crate::task::describe;
-use moso_proto::JobId;
-use moso_proto::v1;
+use moso_proto::{JobId, TaskId, pool, v1};
 use moso_queue::Fault;
 use moso_queue::codec::cut;
+use moso_queue::command::{JobResult, Outcome};
+use moso_queue::job::Report;
 use moso_queue::limits::{ATTEMPTS_MAX, PRIORITY_MAX, SUBMISSION_JOBS_MAX};
 use moso_queue::meta::MetaView;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+
+/// The attempts of a job that names no maximum, as in PanDA.
+const ATTEMPTS: u32 = 3;
+/// PanDA's error for an attempt that was ended to run the job elsewhere.
+const REASSIGNED: i32 = 105;
 
 /// What the jobs of a moso task have in common.
 #[derive(Clone, PartialEq)]
@@ -34,7 +41,10 @@ impl Common {
             owner: call.owner(named)?,
             group: spec::text(spec, "workingGroup"),
             label: spec::label(spec),
-            attempts: spec::count(spec, "maxAttempt").clamp(1, ATTEMPTS_MAX),
+            attempts: match spec.get("maxAttempt").and_then(crate::http::args::whole) {
+                Some(attempts) => attempts.clamp(1, ATTEMPTS_MAX.into()) as u32,
+                None => ATTEMPTS,
+            },
         })
     }
 
@@ -200,10 +210,52 @@ pub async fn kill_one(service: &PandaService, call: &Call, id: u64, code: u32) -
     Ok(true)
 }
 
-/// `job/reassign`: a kill with PanDA's code 51.
+/// `job/reassign`: puts jobs back among those that wait for a queue. PanDA closes them and makes new ones.
 pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
-    for id in call.args.ids("job_ids", BULK_MAX)? {
-        kill_one(service, call, id, 51).await?;
+    let ids = call.args.ids("job_ids", BULK_MAX)?;
+    let mut jobs = Vec::with_capacity(ids.len());
+    for id in ids {
+        let refused = |why: &str| Refusal::new(format!("job {id} {why}: no job was reassigned"));
+        match service.look(JobId(id)).await? {
+            None => return Err(refused("does not exist")),
+            Some(job) if !call.caller.may_steer(&job.owner, &job.group) => return Err(refused("is not yours")),
+            Some(job) => jobs.push(job),
+        }
     }
-    Ok(Done::default())
+    // Jobs end at any moment, so these do not refuse the call.
+    let (ended, live): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|job| job.ended_ms > 0);
+    if let ([], [job, ..]) = (&live[..], &ended[..]) {
+        return Err(Refusal::new(format!("job {} has ended as {}: retry its task", job.job_id, job.state)));
+    }
+    for job in &live {
+        reassign_one(service, call, job).await?;
+    }
+    Ok(match ended.first() {
+        Some(job) => Done::says(format!("{} of the jobs have ended and stay so, such as {}", ended.len(), job.job_id)),
+        None => Done::default(),
+    })
+}
+
+async fn reassign_one(service: &PandaService, call: &Call, job: &v1::JobView) -> Result<(), Fault> {
+    let (id, queue) = (JobId(job.job_id), service.node.task(TaskId(job.task_id)).await?.queue);
+    if pool::is_pool(&queue) && queue != job.queue {
+        let request = v1::ActRequest {
+            selector: Some(v1::Selector { jobs: vec![id.0], ..v1::Selector::default() }),
+            action: Some(v1::act_request::Action::Move(v1::Move { queue })),
+            dry_run: false,
+            actor: cut(&call.caller.user, 256).to_owned(),
+        };
+        service.node.act(&call.caller, request).await?;
+    }
+    // The attempt does not count. Its pilot is told `tobekilled` with its next update.
+    if let Some(shard) = id.shard().filter(|_| state_of(job).is_leased()) {
+        let errors = vec![("taskBuffer".into(), REASSIGNED, "reassigned".into())];
+        let report = Report { errors, cpu_ms: job.cpu_ms, memory_peak_kib: job.memory_peak_kib, ..Report::default() };
+        let (seq, attempt, report) = (id.seq(), job.attempt, Some(Box::new(report)));
+        service
+            .node
+            .result(shard.0, JobResult { seq, attempt, outcome: Outcome::Released, report, then: None })
+            .await?;
+    }
+    Ok(())
 }

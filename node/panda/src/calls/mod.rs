@@ -1,7 +1,9 @@
 //! The handlers of the calls. `v1` and `old` have a row for each.
 
+pub mod batch_jobs;
 pub mod creds;
 pub mod debug;
+pub mod demand;
 pub mod files;
 pub mod harvester;
 pub mod jobs;

@@ -40,6 +40,8 @@ const NO_COMMAND: &str = "NULL";
 const KILL: &str = "tobekilled";
 /// The states a pilot may report.
 const STATES: [&str; 6] = ["starting", "running", "holding", "transferring", "finished", "failed"];
+/// The argument by which Harvester names itself when it sends updates in bulk.
+const IN_BULK: &str = "harvester_id";
 /// Time between attempts to reach a shard's leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -119,6 +121,7 @@ impl PandaService {
                 leases = self.node.lease(request).await?;
             }
         }
+        self.note_leases(call, &queue.name, &leases).await;
         let endpoint = self.default_storage(&wanted.site);
         let mut jobs = Vec::with_capacity(leases.len());
         for lease in &leases {
@@ -200,6 +203,10 @@ impl PandaService {
             return Ok(KILL.into());
         };
         if !self.may_report(caller, id).await? {
+            return Ok(KILL.into());
+        }
+        // What Harvester passes on in bulk has its own batch id, not the pilot's.
+        if args.get(IN_BULK).is_none() && !self.note_update((id, attempt), args).await {
             return Ok(KILL.into());
         }
         if self.view().debug_command(id.0).is_some() {
@@ -363,7 +370,10 @@ pub async fn update_jobs_bulk(service: &PandaService, call: &Call) -> Reply {
     }
     let each = list.into_iter().map(|one| async move {
         let reply = match one {
-            Value::Object(map) => update(service, &call.caller, &Args { map, texts: false }).await,
+            Value::Object(mut map) => {
+                map.extend(call.args.get(IN_BULK).map(|harvester| (IN_BULK.to_owned(), harvester.clone())));
+                update(service, &call.caller, &Args { map, texts: false }).await
+            }
             _ => Err(Refusal::new("Type error: 'job_list' must be of type list of dict.")),
         };
         let mut value = envelope(reply);

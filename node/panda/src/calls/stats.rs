@@ -3,9 +3,11 @@
 use crate::calls::statics;
 use crate::calls::worker;
 use crate::http::reply::{Done, Reply};
+use crate::node::QueueJobs;
 use crate::service::{Call, PandaService};
 use moso_proto::JobState;
 use moso_queue::Fault;
+use moso_queue::meta::SHARE_UNDEFINED;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -22,21 +24,27 @@ const SHOWN: [JobState; 8] = [
 ];
 
 type States = BTreeMap<&'static str, u64>;
-/// States of the jobs of a queue, by resource type and label.
+/// States of the jobs of a queue, by two names.
 type Classes = BTreeMap<String, BTreeMap<String, States>>;
 
-/// Counts live jobs by queue. Queues without jobs are there too.
+/// Counts live jobs by queue, resource type and label. Queues without jobs are there too.
 async fn count(service: &PandaService) -> Result<BTreeMap<String, Classes>, Fault> {
+    count_by(service, |jobs, resource_type| (resource_type, jobs.label.clone())).await
+}
+
+/// Counts live jobs by queue, and by the two names that `names` makes of them and their resource type.
+async fn count_by(
+    service: &PandaService,
+    names: impl Fn(&QueueJobs, String) -> (String, String),
+) -> Result<BTreeMap<String, Classes>, Fault> {
     let view = service.view();
     let mut out: BTreeMap<_, _> = view.queues().map(|queue| (queue.name.clone(), Classes::new())).collect();
-    for (queue, resource_type, label, counts) in service.node.counts().await? {
-        let Some(queue) = view.queue_by_id(queue) else { continue };
-        let kind = if resource_type.is_empty() { "Undefined".to_owned() } else { resource_type };
-        let of_kind = out.entry(queue.name.clone()).or_default().entry(kind).or_default();
-        let states = of_kind.entry(label).or_default();
-        for (state, jobs) in counts {
-            *states.entry(state.name()).or_default() += u64::from(jobs);
-        }
+    for jobs in service.node.counts().await? {
+        let Some(queue) = view.queue_by_id(jobs.queue) else { continue };
+        let kind = if jobs.resource_type.is_empty() { "Undefined" } else { &jobs.resource_type };
+        let (first, second) = names(&jobs, kind.to_owned());
+        let states = out.entry(queue.name.clone()).or_default().entry(first).or_default().entry(second).or_default();
+        jobs.states.iter().for_each(|(state, jobs)| *states.entry(state.name()).or_default() += jobs);
     }
     Ok(out)
 }
@@ -70,6 +78,17 @@ pub async fn by_site_and_resource_type(service: &PandaService, _: &Call) -> Repl
     };
     let sites = count(service).await?.into_iter();
     Ok(Done::with(sites.map(|(site, classes)| (site, kinds(classes))).collect::<Map<_, _>>()))
+}
+
+/// `statistics/job_stats_by_site_share_and_resource_type`.
+pub async fn by_site_share_and_resource_type(service: &PandaService, _: &Call) -> Reply {
+    let view = service.view();
+    let share = |id| view.share_by_id(id).map_or(SHARE_UNDEFINED, |share| &share.name).to_owned();
+    let mut sites = count_by(service, |jobs, resource_type| (share(jobs.share), resource_type)).await?;
+    for states in sites.values_mut().flat_map(BTreeMap::values_mut).flat_map(BTreeMap::values_mut) {
+        *states = sum(std::iter::once(&*states));
+    }
+    Ok(Done::with(json!(sites)))
 }
 
 /// `statistics/job_stats_by_cloud`: all queues are in the same cloud.

@@ -180,7 +180,14 @@ static CALLS: &[Row] = &[
     row("statistics", "job_stats_by_cloud", Get, Anyone, run!(stats::by_cloud)).takes(""),
     row("statistics", "job_stats_by_site_and_resource_type", Get, Anyone, run!(stats::by_site_and_resource_type))
         .takes(""),
-    row("statistics", "job_stats_by_site_share_and_resource_type", Get, Anyone, NotServed),
+    row(
+        "statistics",
+        "job_stats_by_site_share_and_resource_type",
+        Get,
+        Anyone,
+        run!(stats::by_site_share_and_resource_type),
+    )
+    .takes(""),
     row("statistics", "production_job_stats_by_cloud_and_processing_type", Get, Anyone, NotServed),
     row("system", "get_attributes", Get, Anyone, run!(attributes)),
     row("system", "get_user_attributes", Get, Anyone, run!(attributes)),

@@ -15,3 +15,8 @@ pub fn number(job: u64, attempt: u32) -> u64 {
 pub fn job_id(number: u64) -> u64 {
     number % EARLIER
 }
+
+/// The attempt, from a number that a pilot was given.
+pub fn attempt(number: u64) -> u32 {
+    (number / EARLIER) as u32 + 1
+}

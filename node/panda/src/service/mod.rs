@@ -9,7 +9,7 @@ use crate::http::body::{self, BadBody};
 use crate::http::caller;
 use crate::http::reply::{self, Refusal, text};
 use crate::job::params::Params;
-use crate::node::Node;
+use crate::node::{Node, QueueJobs};
 use crate::rucio::outputs::Catalogue;
 use axum::body::Body;
 use axum::extract::Request;
@@ -40,6 +40,8 @@ pub struct PandaService {
     pub(crate) last_params: Mutex<Option<(String, Params)>>,
     /// Jobs given to pilots by this node.
     pub(crate) sent: AtomicU64,
+    /// The last counts of live jobs for Harvesters, and until when they may be used.
+    pub(crate) counted: tokio::sync::Mutex<Option<(tokio::time::Instant, Arc<Vec<QueueJobs>>)>>,
     bodies: body::Reader,
 }
 
@@ -86,6 +88,7 @@ impl PandaService {
             catalogue: rucio.map(Catalogue::new),
             last_params: Mutex::new(None),
             sent: AtomicU64::new(0),
+            counted: Default::default(),
         }
     }
 

@@ -3,13 +3,9 @@
 use crate::rucio::inputs::Files;
 use crate::service::PandaService;
 use moso_proto::pool::{self, Patterns};
+use moso_proto::queue_data::local_storage;
 use moso_queue::meta::{MetaView, QueueEntry};
 use serde_json::Value;
-
-/// The storage in the data of a queue for which the operator has named none.
-pub fn local_storage(queue: &str) -> String {
-    format!("{queue}_DATADISK")
-}
 
 /// The storages that the operator's data of a queue name for an activity.
 fn storages<'a>(view: &'a MetaView, queue: &str, activity: &str) -> impl Iterator<Item = &'a str> {

@@ -10,7 +10,7 @@ use crate::service::PandaService;
 use moso_proto::v1::JobView;
 use moso_proto::{Code, JobId, TaskId};
 use moso_queue::Fault;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use std::sync::LazyLock;
 
 /// Fields of a job, and their names in the pilot's report: the same in snake case, with three exceptions.
@@ -56,12 +56,17 @@ pub fn row(view: &JobView, spec: Option<Spec>, debug: Option<(String, String)>) 
         row.insert("debugOutput".into(), stdout.clone().into());
     }
     set_known(view, &mut row, debug.map(|(command, _)| command));
+    set_place(view, &mut row);
     if view.ended_ms > 0 {
         for (name, _) in SOURCES {
             row.insert(format!("{name}ErrorCode"), 0.into());
         }
         // PanDA returns this field as a string.
         row.insert("transExitCode".into(), view.exit_code.to_string().into());
+    }
+    if let Some(code) = task_buffer_code(view) {
+        row.insert("taskBufferErrorCode".into(), code.into());
+        row.insert("taskBufferErrorDiag".into(), view.reason.clone().into());
     }
     for error in &view.errors {
         let name = SOURCES.iter().find(|(name, reported)| error.source == *reported || error.source == *name);
@@ -122,7 +127,43 @@ fn set_known(view: &JobView, row: &mut Map<String, Value>, debug: Option<String>
 
 /// Whether the job was killed and its pilot has yet to stop it.
 pub fn is_to_be_killed(view: &JobView) -> bool {
-    view.ended_ms == 0 && view.reason.starts_with("kill code")
+    view.ended_ms == 0 && kill_code(view).is_some()
+}
+
+/// The code with which the job was killed, which ends its reason.
+fn kill_code(view: &JobView) -> Option<u8> {
+    let (before, code) = view.reason.rsplit_once(" code ")?;
+    code.parse().ok().filter(|_| before.ends_with("kill") || before.ends_with("killed with"))
+}
+
+/// PanDA's error for a job that was cancelled or closed.
+fn task_buffer_code(view: &JobView) -> Option<i32> {
+    matches!(view.state.as_str(), "cancelled" | "closed").then(|| match kill_code(view) {
+        Some(2 | 4) => 102,
+        Some(3) => 103,
+        Some(8) => 105,
+        None if view.reason.starts_with("expired") => 102,
+        _ => 100,
+    })
+}
+
+/// Sets where the last attempt runs or ran, unless its final report has said so.
+fn set_place(view: &JobView, row: &mut Map<String, Value>) {
+    let batch = view.batch_jobs.last().filter(|batch| batch.attempt == view.attempt && !view.worker.is_empty());
+    let batch = batch.cloned().unwrap_or_default();
+    let asker = view.worker.split([' ', '/']).next().unwrap_or_default();
+    let scheduler = if batch.harvester.is_empty() { String::new() } else { format!("harvester-{}", batch.harvester) };
+    for (name, value) in [
+        ("modificationHost", json!(if batch.host.is_empty() { asker } else { &batch.host })),
+        ("computingElement", json!(batch.computing_element)),
+        ("schedulerID", json!(scheduler)),
+        ("batchID", json!(batch.id())),
+        ("nEvents", json!(batch.events)),
+    ] {
+        if value != "" && value != 0 && row.get(name).is_none_or(Value::is_null) {
+            row.insert(name.to_owned(), value);
+        }
+    }
 }
 
 /// The files of the specification, updated from the report, and those that only the report has.

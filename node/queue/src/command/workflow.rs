@@ -122,6 +122,8 @@ pub enum Update {
     Notified { task: u64, address: Box<str>, event: u32, state: TaskState, is_final: bool, error: Box<str> },
     /// No job of a task has run for long, and its targets must be told.
     Stalled { task: u64 },
+    /// Records or forgets what is known of the batch jobs in which pilots run.
+    BatchJobs(crate::rows::batch::Change),
 }
 
 /// How a task has ended.

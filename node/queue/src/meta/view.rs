@@ -1,5 +1,7 @@
 //! What the rest of a node reads of the meta group: typed, immutable, and replaced after each change.
 
+mod changed;
+
 use super::{
     MetaError, MetaMachine, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, USER_DEFAULT, check,
 };

@@ -1,5 +1,5 @@
-//! The timeout table, prepared for lookups by state, label and queue. The first matching row applies, separately for
-//! the time since the last change of state, and since the job became ready or started.
+//! The timeout table, prepared for lookups by state, label and queue. The matching row that comes first by precedence
+//! applies, separately for the time since the last change of state, and since the job became ready or started.
 
 use crate::limits::SWEEP_JOBS_MIN;
 use moso_proto::JobState;
@@ -7,7 +7,11 @@ use moso_proto::level::AGAIN;
 use moso_proto::object::{Timeout, TimeoutAction, TimeoutSince, Timeouts};
 use moso_proto::state::STATES;
 use moso_queue::limits::COMMAND_JOBS_MAX;
-use moso_queue::{ClassKey, Job, Machine};
+use moso_queue::{ClassKey, Job, Machine, Task};
+use std::collections::BTreeMap;
+
+/// Numbers of jobs that have timed out, by queue, state, and whether they fail instead of being closed.
+pub type Late = BTreeMap<(u32, JobState, bool), u64>;
 
 #[derive(Clone, Debug)]
 struct Row {
@@ -43,7 +47,7 @@ impl TimeoutTable {
     /// Prepares the table. `queue` returns the number of a named queue; rows of unknown queues match nothing.
     pub fn new(table: &Timeouts, queue: impl Fn(&str) -> Option<u32>) -> Self {
         let mut rows = vec![Vec::new(); STATES];
-        for row in &table.rows {
+        for row in &table.clone().by_precedence().rows {
             let Timeout { state, label, queue: name, limit_s, since, action, code } = row;
             let number = if name.is_empty() { None } else { Some(queue(name).unwrap_or(u32::MAX)) };
             rows[*state as usize].push(Row {
@@ -84,12 +88,7 @@ impl TimeoutTable {
                 return task.seq;
             }
             let (state, changed_ms) = (task.rest_state, task.rest_since_ms());
-            let begun_ms = task.created_ms.max(task.not_before_ms).min(changed_ms);
-            let class = &machine.classes().get(task.class).key;
-            if task.rest.is_empty() || changed_ms > now_ms {
-                continue;
-            }
-            if let Some((fail, code)) = self.late(machine, class, state, (changed_ms, begun_ms), now_ms) {
+            if let Some((fail, code)) = self.late_rest(machine, task, now_ms) {
                 let jobs = task.rest.iter().flat_map(|&(start, end)| start..end).take(COMMAND_JOBS_MAX);
                 let jobs = jobs.map(|position| task.first() + u64::from(position));
                 late.extend(jobs.map(|seq| TimedOut { seq, state, changed_ms, fail, code }));
@@ -99,6 +98,38 @@ impl TimeoutTable {
             }
         }
         0
+    }
+
+    /// Counts what has timed out among at most `max` jobs and as many tasks from the number `from` on. Also returns where to
+    /// continue.
+    pub fn count_late(&self, machine: &Machine, (from, max): (u64, usize), now_ms: u64) -> (Late, Option<u64>) {
+        let next = [
+            machine.jobs().from(from).nth(max).map(|job| job.seq),
+            machine.tasks_from(from).nth(max).map(|task| task.seq),
+        ];
+        let next = next.into_iter().flatten().min();
+        let (mut late, end) = (Late::new(), next.unwrap_or(u64::MAX));
+        let mut add = |class, state, fail, jobs: u32| {
+            *late.entry((machine.classes().get(class).key.queue, state, fail)).or_default() += u64::from(jobs);
+        };
+        for job in machine.jobs().from(from).take_while(|job| job.seq < end) {
+            self.check(machine, job, now_ms).into_iter().for_each(|found| add(job.class, job.state, found.fail, 1));
+        }
+        for task in machine.tasks_from(from).take_while(|task| task.seq < end) {
+            let found = self.late_rest(machine, task, now_ms);
+            found.into_iter().for_each(|(fail, _)| add(task.class, task.rest_state, fail, task.rest_len()));
+        }
+        (late, next)
+    }
+
+    /// The timeout, if any, for the jobs of an array that have no record.
+    fn late_rest(&self, machine: &Machine, task: &Task, now_ms: u64) -> Option<(bool, u8)> {
+        let changed_ms = task.rest_since_ms();
+        if task.rest.is_empty() || changed_ms > now_ms {
+            return None;
+        }
+        let begun_ms = task.created_ms.max(task.not_before_ms).min(changed_ms);
+        self.late(machine, &machine.classes().get(task.class).key, task.rest_state, (changed_ms, begun_ms), now_ms)
     }
 
     /// The timeout, if any, for a job of this class, given when it last changed state and when it became ready or

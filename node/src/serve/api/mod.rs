@@ -9,6 +9,7 @@ pub mod frames;
 pub mod jobs;
 pub mod login;
 pub mod selector;
+pub mod sites;
 mod submissions;
 mod tasks;
 pub mod workers;

@@ -43,6 +43,7 @@ impl Kind {
             "Session" => Kind { share: share::RUNNING, bytes: STREAM_BYTES, stream: true, ..question },
             "ListJobs" | "ListTasks" | "ListEnded" | "ListObjects" | "ListWorkers" | "CountLive" | "History"
             | "Cluster" | "FindTasks" | "GetInputs" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
+            "DryRun" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
             _ => question,
         }
     }

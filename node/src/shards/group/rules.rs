@@ -17,7 +17,7 @@ pub fn add_to(command: Bytes, jobs: &Machine, meta: &MetaView) -> Bytes {
     // A command that cannot be decoded is refused when it is applied.
     let Ok(Command::Results { session, mut results }) = Command::decode(command.clone()) else { return command };
     for result in results.iter_mut().filter(|result| result.outcome == Outcome::Failed) {
-        result.then = then(result, jobs, meta);
+        result.then = then(result, jobs, meta).or(result.then);
     }
     match results.iter().any(|result| result.then.is_some()) {
         true => Command::Results { session, results }.to_bytes().into(),

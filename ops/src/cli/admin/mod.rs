@@ -5,6 +5,7 @@ pub mod backup;
 pub mod ca;
 mod cluster;
 pub mod doctor;
+mod dry_run;
 mod fields;
 mod import;
 pub mod members;

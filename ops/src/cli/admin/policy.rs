@@ -1,14 +1,17 @@
 //! `moso limit`, `moso timeouts`: how many jobs may use something at once, and for how long.
 
+use super::dry_run::{self, Consequences};
 use crate::cli::input;
 use crate::cli::output::{Output, Table};
 use crate::format::text;
 use anyhow::Result;
-use clap::{Subcommand, ValueEnum};
-use moso_client::Client;
+use clap::{Args, Subcommand, ValueEnum};
+use moso_client::{Client, Code, Error};
 use moso_proto::JobState;
 use moso_proto::object::{self as types, LIMIT, TimeoutAction, TimeoutSince, kind};
+use moso_proto::pool::{is_pool, name_of};
 use serde_json::json;
+use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub enum Limit {
@@ -85,31 +88,43 @@ pub enum Action {
 
 #[derive(Debug, Subcommand)]
 pub enum Timeouts {
-    /// Show the table; the first matching row applies.
+    /// Show the table. The first matching row applies: a queue's own rows come first, then those of a label.
     Show,
-    /// Change the row for a state, label and queue, or add one at the top.
+    /// Change the row for a state, label and queue, or add one.
     Set {
-        /// Job state, such as `activated`.
-        state: JobState,
+        #[command(flatten)]
+        row: RowKey,
         /// Maximum time, such as 12h; 0s: no limit.
-        #[arg(value_parser = input::duration)]
-        limit: std::time::Duration,
-        /// Only for jobs with this label.
-        #[arg(long, default_value = "")]
-        label: String,
-        /// Only for jobs in this queue.
-        #[arg(long, default_value = "")]
-        queue: String,
-        /// Count the time from the last change of state, or from when the job became ready or started (creation).
-        #[arg(long, value_enum, default_value_t = Since::Change)]
-        since: Since,
+        #[arg(value_parser = limit)]
+        limit: Duration,
         /// Close the job, or fail its attempt. Default: unchanged; close for a new row.
         #[arg(long, value_enum)]
         action: Option<Action>,
-        /// Code recorded with the job. Default: unchanged; 2 for a new row.
+        /// Code recorded with the job, at most 255. Default: unchanged; 2 for a new row.
         #[arg(long)]
-        code: Option<u32>,
+        code: Option<u8>,
     },
+    /// Remove the row for a state, label and queue.
+    Remove(RowKey),
+}
+
+/// The row that a command changes.
+#[derive(Debug, Args)]
+pub struct RowKey {
+    /// Job state, such as `activated`.
+    state: JobState,
+    /// Only for jobs with this label.
+    #[arg(long, default_value = "")]
+    label: String,
+    /// Only for jobs in this queue.
+    #[arg(long, default_value = "")]
+    queue: String,
+    /// Count the time from the last change of state, or from when the job became ready or started (creation).
+    #[arg(long, value_enum, default_value_t = Since::Change)]
+    since: Since,
+    /// Only show the table as it would be, and the jobs that would time out at once.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// Name of the only object of this kind.
@@ -117,65 +132,80 @@ const TIMEOUTS: &str = "default";
 /// PanDA's kill code for a timeout.
 const CODE: u32 = 2;
 
-impl Timeouts {
-    pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let table = match self {
-            Timeouts::Show => client
-                .find_object(kind::TIMEOUTS, TIMEOUTS)
-                .await?
-                .map_or_else(types::Timeouts::default, |(table, _): (types::Timeouts, _)| table.in_force()),
-            set => {
-                client
-                    .change_or_create_object::<_, anyhow::Error>(
-                        kind::TIMEOUTS,
-                        TIMEOUTS,
-                        |table: &mut types::Timeouts| {
-                            *table = std::mem::take(table).in_force();
-                            set.apply(table);
-                            Ok(())
-                        },
-                    )
-                    .await?
-            }
-        };
-        out.show(&table, render)
+/// Less than a second would be stored as no limit.
+fn limit(text: &str) -> Result<Duration, String> {
+    let limit = input::duration(text)?;
+    if limit.is_zero() || limit.as_secs() > 0 {
+        Ok(limit)
+    } else {
+        Err("must be at least 1s, or 0s for no limit".into())
     }
+}
 
-    /// Changes the matching row, or inserts a new one at the top.
-    fn apply(&self, table: &mut types::Timeouts) {
-        let Timeouts::Set { state, limit, label, queue, since, action, code } = self else {
-            return;
-        };
-        let since = match since {
+impl RowKey {
+    /// The row as it is added, without a limit.
+    fn row(&self) -> types::Timeout {
+        let since = match self.since {
             Since::Change => TimeoutSince::Change,
             Since::Creation => TimeoutSince::Creation,
         };
-        let is_same = |row: &&mut types::Timeout| {
-            row.state == *state && row.label == *label && row.queue == *queue && row.since == since
-        };
-        let row = match table.rows.iter_mut().find(is_same) {
-            Some(row) => row,
-            None => {
-                let row = types::Timeout {
-                    state: *state,
-                    label: label.clone(),
-                    queue: queue.clone(),
-                    limit_s: 0,
-                    since,
-                    action: TimeoutAction::Close,
-                    code: CODE,
-                };
-                table.rows.insert(0, row);
-                &mut table.rows[0]
-            }
-        };
-        row.limit_s = limit.as_secs();
-        match action {
-            Some(Action::Close) => row.action = TimeoutAction::Close,
-            Some(Action::Fail) => row.action = TimeoutAction::Fail,
-            None => {}
+        let (state, label, queue) = (self.state, self.label.clone(), name_of(&self.queue).into_owned());
+        types::Timeout { state, label, queue, limit_s: 0, since, action: TimeoutAction::Close, code: CODE }
+    }
+
+    fn position(&self, table: &types::Timeouts) -> Option<usize> {
+        let key = |row: &types::Timeout| (row.state, row.label.clone(), name_of(&row.queue).into_owned(), row.since);
+        let own = key(&self.row());
+        table.rows.iter().position(|row| key(row) == own)
+    }
+}
+
+impl Timeouts {
+    pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
+        let stored = client.find_object::<types::Timeouts>(kind::TIMEOUTS, TIMEOUTS).await?;
+        let mut table = stored.unwrap_or_default().0.in_force().by_precedence();
+        let (Timeouts::Set { row, .. } | Timeouts::Remove(row)) = &self else { return out.show(&table, render) };
+        // A pool exists only while it has jobs, but a row for a queue that does not is a typing error.
+        if matches!(self, Timeouts::Set { .. }) && !row.queue.is_empty() && !is_pool(&row.queue) {
+            client.require_object::<types::Queue>(kind::QUEUE, &row.queue).await?;
         }
-        row.code = code.unwrap_or(row.code);
+        if !row.dry_run {
+            let changed = client.change_or_create_object(kind::TIMEOUTS, TIMEOUTS, |table| self.apply(table)).await?;
+            return out.show(&changed, render);
+        }
+        self.apply(&mut table)?;
+        let consequences = Consequences::of(client, vec![dry_run::put(kind::TIMEOUTS, TIMEOUTS, &table)?]).await?;
+        let all = json!({"dry_run": true, "rows": table.rows, "consequences": consequences});
+        out.show(&all, |_| render(&table) + &consequences.render())
+    }
+
+    /// Changes, adds or removes a row. The rows are stored by precedence, because older nodes take the first that matches.
+    fn apply(&self, table: &mut types::Timeouts) -> Result<()> {
+        *table = std::mem::take(table).in_force();
+        match self {
+            Timeouts::Show => {}
+            Timeouts::Remove(row) => {
+                let message =
+                    "no time-out has this state, --label, --queue and --since: see `moso timeouts show`".into();
+                table.rows.remove(row.position(table).ok_or(Error::Refused { code: Code::NotFound, message })?);
+            }
+            Timeouts::Set { row, limit, action, code } => {
+                let at = row.position(table).unwrap_or_else(|| {
+                    table.rows.insert(0, row.row());
+                    0
+                });
+                let row = &mut table.rows[at];
+                row.limit_s = limit.as_secs();
+                match action {
+                    Some(Action::Close) => row.action = TimeoutAction::Close,
+                    Some(Action::Fail) => row.action = TimeoutAction::Fail,
+                    None => {}
+                }
+                row.code = code.map_or(row.code, u32::from);
+            }
+        }
+        *table = std::mem::take(table).by_precedence();
+        Ok(())
     }
 }
 
@@ -202,18 +232,11 @@ fn render(timeouts: &types::Timeouts) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     fn set(label: &str, hours: u64) -> Timeouts {
-        Timeouts::Set {
-            state: JobState::Activated,
-            limit: Duration::from_secs(hours * 3600),
-            label: label.into(),
-            queue: String::new(),
-            since: Since::Change,
-            action: None,
-            code: None,
-        }
+        let (label, queue) = (label.into(), String::new());
+        let row = RowKey { state: JobState::Activated, label, queue, since: Since::Change, dry_run: false };
+        Timeouts::Set { row, limit: Duration::from_secs(hours * 3600), action: None, code: None }
     }
 
     #[test]
@@ -222,7 +245,7 @@ mod tests {
         assert!(table.rows.iter().all(|row| row.action == TimeoutAction::Fail), "waiting is no reason to close a job");
         let rows = table.rows.len();
         for (label, hours, added) in [("user", 1, 1), ("test", 1, 2), ("test", 2, 2)] {
-            set(label, hours).apply(&mut table);
+            set(label, hours).apply(&mut table).unwrap();
             assert_eq!(table.rows.len(), rows + added);
             let row = &table.rows[0];
             assert_eq!((row.label.as_str(), row.limit_s, row.code), (label, hours * 3600, CODE));

@@ -1,44 +1,77 @@
 //! `moso queue`.
 
-use super::fields as object_fields;
+mod cric;
+mod edit;
+mod import;
+mod site;
+mod values;
+
+use super::dry_run::Consequences;
 use crate::cli::exit::Usage;
 use crate::cli::input;
 use crate::cli::output::{Output, Table};
 use crate::format::text;
 use crate::format::text::fields;
 use anyhow::{Result, bail};
-use clap::Subcommand;
-use moso_client::{Client, Code};
+use clap::{Args, Subcommand};
+use moso_client::{Client, Code, Error};
 use moso_proto::JobState;
-use moso_proto::object::{Queue as Object, QueueState, kind::QUEUE};
+use moso_proto::object::kind::{PANDA_QUEUE, QUEUE};
+use moso_proto::object::{Queue as Object, QueueState};
 use moso_proto::pool::{is_pool, name_of};
 use moso_proto::v1::{ListRequest, Selector};
 use serde::Serialize;
+use serde_json::{Value, json};
+use site::Site;
 use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub enum Queue {
     /// Create a queue.
     Create {
-        name: String,
+        #[command(flatten)]
+        target: Target,
         /// Fields, as for `set`.
         #[arg(value_parser = input::assignment, value_name = "KEY=VALUE")]
         fields: Vec<(String, String)>,
+        /// Allow fields for pilots that moso does not know.
+        #[arg(long)]
+        new_field: bool,
     },
     /// List queues with the number of jobs in them.
     List,
-    /// Show a queue's fields.
-    Show { name: String },
-    /// Change fields: state, reason, until_ms, lease_ttl_ms, heartbeat_ms, max_running, max_memory_mib,
-    /// max_wall_time_s, tags. Durations may be written as 10m or 2h.
-    Set {
+    /// Show a queue's fields, and those that are set in the data that PanDA's pilots read.
+    Show {
         name: String,
+        /// Show all that pilots read, with the defaults.
+        #[arg(long)]
+        all: bool,
+    },
+    /// Change fields: state, reason, until_ms, lease_ttl_ms, heartbeat_ms, max_running, max_memory_mib,
+    /// max_wall_time_s, tags; or those that pilots read, such as corecount, maxrss, catchall or astorages.read_lan.
+    /// Durations may be written as 10m or 2h, sizes as 16G.
+    Set {
+        #[command(flatten)]
+        target: Target,
         #[arg(required = true, value_parser = input::assignment, value_name = "KEY=VALUE")]
         fields: Vec<(String, String)>,
+        /// Allow fields for pilots that moso does not know.
+        #[arg(long)]
+        new_field: bool,
     },
+    /// Return fields to their defaults, or to their imported values.
+    Unset {
+        #[command(flatten)]
+        target: Target,
+        #[arg(required = true, value_name = "KEY")]
+        fields: Vec<String>,
+    },
+    /// Create and update queues from CRIC's JSON. What operators have set stays.
+    Import(import::Import),
     /// Stop giving jobs to workers. Submissions are still accepted, and running jobs continue.
     Pause {
-        name: String,
+        #[command(flatten)]
+        target: Target,
         /// Resume automatically after this time.
         #[arg(long = "for", value_parser = input::duration, value_name = "TIME")]
         time: Option<Duration>,
@@ -47,16 +80,26 @@ pub enum Queue {
         reason: String,
     },
     /// Accept submissions and give out jobs again.
-    Resume { name: String },
+    Resume(Target),
     /// Refuse new submissions; jobs already submitted still run.
     Drain {
-        name: String,
+        #[command(flatten)]
+        target: Target,
         /// Reason, shown to people.
         #[arg(long, default_value = "")]
         reason: String,
     },
     /// Remove a queue, or a list of queues to which somebody submitted, that has no jobs left.
-    Remove { name: String },
+    Remove(Target),
+}
+
+/// The queue that a command changes.
+#[derive(Debug, Args)]
+pub struct Target {
+    name: String,
+    /// Only show what would change, and what that would mean for jobs.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 #[derive(Serialize)]
@@ -71,69 +114,101 @@ struct Row {
 
 impl Queue {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let (name, queue) = match self {
-            Queue::List => return list(client, out).await,
-            Queue::Remove { name } => return remove(client, &name_of(&name), out).await,
-            Queue::Show { name } => {
-                let (queue, _) = client.require_object(QUEUE, &name).await?;
-                (name, queue)
-            }
-            Queue::Create { name, fields } => {
-                if name.is_empty() {
+        match self {
+            Queue::List => list(client, out).await,
+            Queue::Import(import) => import.run(client, out).await,
+            Queue::Remove(target) => remove(client, &name_of(&target.name), target.dry_run, out).await,
+            Queue::Show { name, all } => print(existing(&Site::read(client, &name).await?)?, all, out),
+            Queue::Create { target, fields, new_field } => {
+                let create = |site: &Site| match &site.name {
+                    name if site.exists() => {
+                        bail!("queue {name} exists already; `moso queue set {name} KEY=VALUE` changes it")
+                    }
+                    _ => edit::set(site, &fields, new_field),
+                };
+                if target.name.is_empty() {
                     return Err(Usage("a queue needs a name".into()).into());
                 }
-                let queue = object_fields::assign(&Object::default(), &fields)?;
-                let created = client.put_object(QUEUE, &name, &queue, Some(0)).await;
-                if created.as_ref().is_err_and(|error| error.code() == Some(Code::VersionMismatch))
-                    && client.find_object::<Object>(QUEUE, &name).await?.is_some()
-                {
-                    bail!("queue {name} exists already; `moso queue set {name} KEY=VALUE` changes it");
-                }
-                created?;
-                (name, queue)
+                target.change(client, out, create).await
             }
-            Queue::Set { name, fields } => {
-                let queue = client
-                    .change_object::<_, anyhow::Error>(QUEUE, &name, |queue: &mut Object| {
-                        *queue = object_fields::assign(queue, &fields)?;
-                        Ok(())
-                    })
-                    .await?;
-                (name, queue)
+            Queue::Set { target, fields, new_field } => {
+                target.change(client, out, |site| edit::set(existing(site)?, &fields, new_field)).await
             }
-            Queue::Pause { name, time, reason } => {
+            Queue::Unset { target, fields } => {
+                target.change(client, out, |site| edit::unset(existing(site)?, &fields)).await
+            }
+            Queue::Pause { target, time, reason } => {
                 let until = time.map_or(0, |t| text::now_ms().saturating_add(t.as_millis() as u64));
-                let queue = client.set_queue_state(&name, QueueState::Paused, until, &reason).await?;
-                (name, queue)
+                target.change(client, out, |site| in_state(site, QueueState::Paused, until, &reason)).await
             }
-            Queue::Resume { name } => {
-                let queue = client.set_queue_state(&name, QueueState::Online, 0, "").await?;
-                (name, queue)
+            Queue::Resume(target) => target.change(client, out, |site| in_state(site, QueueState::Online, 0, "")).await,
+            Queue::Drain { target, reason } => {
+                target.change(client, out, |site| in_state(site, QueueState::Brokeroff, 0, &reason)).await
             }
-            Queue::Drain { name, reason } => {
-                let queue = client.set_queue_state(&name, QueueState::Brokeroff, 0, &reason).await?;
-                (name, queue)
-            }
-        };
-        out.show(&queue, |queue| show(&name, queue))
+        }
     }
 }
 
-async fn remove(client: &Client, name: &str, out: &Output) -> Result<()> {
+impl Target {
+    async fn change(&self, client: &Client, out: &Output, change: impl Fn(&Site) -> Result<Site>) -> Result<()> {
+        let before = Site::read(client, &self.name).await?;
+        if !self.dry_run {
+            return print(&before.change(client, change).await?, false, out);
+        }
+        let after = change(&before)?;
+        let (changes, consequences) = (after.changes(&before), Consequences::of(client, after.puts()?.into()).await?);
+        let mut table = Table::new(["FIELD", "NOW", "THEN"]);
+        changes.iter().for_each(|one| table.row([&text::plain(&one.field), &shown(&one.from), &shown(&one.to)]));
+        let said = match (before.exists(), changes.is_empty()) {
+            (true, true) => "No field would change.\n".to_owned(),
+            (true, false) => table.render(),
+            (false, true) => format!("{} would be created.\n", self.name),
+            (false, false) => format!("{} would be created.\n{}", self.name, table.render()),
+        };
+        let all = json!({"dry_run": true, "queue": self.name, "changes": changes, "consequences": consequences});
+        out.show(&all, |_| said + &consequences.render())
+    }
+}
+
+fn existing(site: &Site) -> Result<&Site> {
+    let missing = || Error::Refused { code: Code::NotFound, message: format!("no queue is named {:?}", site.name) };
+    Ok(Some(site).filter(|site| site.exists()).ok_or_else(missing)?)
+}
+
+fn in_state(site: &Site, state: QueueState, until_ms: u64, reason: &str) -> Result<Site> {
+    let mut site = existing(site)?.clone();
+    (site.queue.state, site.queue.until_ms, site.queue.reason) = (state, until_ms, reason.to_owned());
+    Ok(site)
+}
+
+async fn remove(client: &Client, name: &str, dry_run: bool, out: &Output) -> Result<()> {
     let live = JobState::ALL.into_iter().filter(|state| !state.is_final()).map(|state| state.to_string());
     let selector = Selector { queue: name.to_owned(), states: live.collect(), ..Selector::default() };
     let request = ListRequest { selector: Some(selector), limit: 1, ..ListRequest::default() };
     if let Some(job) = client.list_jobs(request).await?.jobs.first() {
         bail!("{name} still has jobs, such as {}: end them, or move them to another queue", job.job_id);
     }
+    let site = Site::read(client, name).await?;
+    if dry_run {
+        // For the jobs of its pools, a queue that is gone is like one that is offline.
+        let puts = if is_pool(name) { Vec::new() } else { in_state(&site, QueueState::Offline, 0, "")?.puts()?.into() };
+        let consequences = Consequences::of(client, puts).await?;
+        let all = json!({"dry_run": true, "queue": name, "consequences": consequences});
+        return out.show(&all, |_| format!("{name} would be removed.\n{}", consequences.render()));
+    }
     client.delete_object(QUEUE, name, None).await?;
+    // A later queue of this name must not inherit them.
+    if !site.stored_data().is_empty() {
+        client.delete_object(PANDA_QUEUE, name, None).await?;
+    }
     list(client, out).await
 }
 
 async fn list(client: &Client, out: &Output) -> Result<()> {
     let queues = client.find_objects::<Object>(QUEUE).await?;
     let counts = client.cluster().await?.queues;
-    let row = |(name, queue)| {
+    let row = |(name, queue): (String, Object)| {
+        let queue = queue.at(text::now_ms());
         let count = counts.iter().find(|count| count.queue == name);
         let count = count.cloned().unwrap_or_default();
         Row { name, queue, ready: count.ready, leased: count.leased, waiting_workers: count.waiting_workers }
@@ -160,6 +235,33 @@ async fn list(client: &Client, out: &Output) -> Result<()> {
         }
         text
     })
+}
+
+/// Prints a queue with the data that are set for its pilots. `all`: with the defaults too.
+fn print(site: &Site, all: bool, out: &Output) -> Result<()> {
+    let data = if is_pool(&site.name) { Default::default() } else { site.pilot_data() };
+    let mut table = Table::new(["PILOTS READ", "FROM", "VALUE"]);
+    for (field, value) in data.iter().filter(|(field, _)| all || site.data.contains_key(*field)) {
+        let from = match site.data.contains_key(field) {
+            true if site.is_imported(field) => "import",
+            true => "operator",
+            false => "default",
+        };
+        table.row([&text::plain(field), &from, &shown(value)]);
+    }
+    let table = if all || !site.data.is_empty() { format!("\n{}", table.render()) } else { String::new() };
+    let mut fields = json!(site.queue);
+    fields["pilot_data"] = data.into();
+    out.show(&fields, |_| show(&site.name, &site.queue) + &table)
+}
+
+/// A value for people.
+fn shown(value: &Value) -> String {
+    match value {
+        Value::Null => "none".to_owned(),
+        Value::String(text) if !text.is_empty() => text::plain(text),
+        value => text::plain(&value.to_string()),
+    }
 }
 
 fn show(name: &str, queue: &Object) -> String {

@@ -1,14 +1,16 @@
 //! `moso settings`.
 
+use super::dry_run::NOTHING_CHANGED;
 use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table};
 use crate::format::text;
 use crate::format::text::fields;
-use anyhow::Result;
+use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::Client;
 use moso_proto::object::{Setting, kind::SETTING};
 use moso_proto::setting::{self, Schema};
+use moso_proto::view::{Cluster, ShardView};
 use serde_json::json;
 
 #[derive(Debug, Subcommand)]
@@ -18,7 +20,13 @@ pub enum Settings {
     /// Show a setting: value, range, meaning.
     Get { name: String },
     /// Change a setting.
-    Set { name: String, value: u64 },
+    Set {
+        name: String,
+        value: u64,
+        /// Only show what would change, and what that would mean for what exists now.
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Show the earlier values of a setting, newest first.
     History { name: String },
 }
@@ -28,9 +36,12 @@ impl Settings {
         match self {
             Settings::List => list(client, out).await,
             Settings::Get { name } => get(client, out, schema(&name)?).await,
-            Settings::Set { name, value } => {
+            Settings::Set { name, value, dry_run } => {
                 let schema = schema(&name)?;
                 check(schema, value)?;
+                if dry_run {
+                    return try_out(client, out, schema, value).await;
+                }
                 let setting = Setting { value };
                 client.put_object(SETTING, schema.name, &setting, None).await?;
                 get(client, out, schema).await
@@ -52,6 +63,54 @@ fn check(schema: &Schema, value: u64) -> Result<()> {
     match (*min..=*max).contains(&value) {
         true => Ok(()),
         false => Err(Usage(format!("{name} must be {min} to {max} {unit}, not {value}")).into()),
+    }
+}
+
+async fn try_out(client: &Client, out: &Output, schema: &Schema, value: u64) -> Result<()> {
+    let Schema { name, unit, .. } = *schema;
+    if name == setting::FEATURE_LEVEL.name {
+        bail!("the cluster raises the feature level itself, once all nodes know it");
+    }
+    let now = client.find_object::<Setting>(SETTING, name).await?.map_or(schema.default, |(setting, _)| setting.value);
+    let effect = if now == value { None } else { effect(&client.cluster().await?, name, (now, value)) };
+    let all = json!({"dry_run": true, "name": name, "from": now, "to": value, "consequence": effect});
+    out.show(&all, |_| {
+        let (now, then, effect) = (format!("{now} {unit}"), format!("{value} {unit}"), effect.unwrap_or_default());
+        let rows =
+            fields([("setting", &name), ("meaning", &schema.doc), ("now", &now), ("then", &then), ("effect", &effect)]);
+        format!("{rows}\n{NOTHING_CHANGED}")
+    })
+}
+
+/// What another value does to what exists now. `None`: nothing that can be known beforehand.
+fn effect(cluster: &Cluster, name: &str, (now, value): (u64, u64)) -> Option<String> {
+    let deleted = |what: &str| {
+        let time = text::time(text::now_ms().saturating_sub(value * 86_400_000));
+        (value < now).then(|| format!("{what} before about {time} would be deleted for good"))
+    };
+    let shards = |is: &dyn Fn(&ShardView) -> bool| {
+        format!("{} of {} shards", cluster.shards.iter().filter(|shard| is(shard)).count(), cluster.shards.len())
+    };
+    match name {
+        "archive_days" => deleted("jobs that ended"),
+        "task_days" => deleted("tasks with steps or files that ended"),
+        "audit_days" => deleted("entries of the audit log from"),
+        "audit_entries_max" => {
+            (value < now).then(|| format!("all but the newest {value} entries would be deleted for good"))
+        }
+        "shard_jobs_max" => {
+            Some(format!("{} would refuse submissions; no job ends", shards(&|shard| shard.live >= value)))
+        }
+        "replicas" if value > cluster.nodes.len() as u64 => {
+            Some(format!("the cluster has only {} nodes", cluster.nodes.len()))
+        }
+        "replicas" if value > 0 => {
+            Some(format!("{} would change their replicas", shards(&|shard| shard.replicas.len() as u64 != value)))
+        }
+        "body_bytes_max" | "user_tasks_max" | "user_files_mib" => {
+            Some("only on new submissions and uploads".to_owned())
+        }
+        _ => None,
     }
 }
 

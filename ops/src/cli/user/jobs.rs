@@ -86,6 +86,9 @@ impl Filter {
 pub struct Jobs {
     #[command(flatten)]
     filter: Filter,
+    /// Only jobs that PanDA's pilots ran in this batch job: its batch id, or Harvester's worker, such as CERN_central_A/812.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["jobs", "tasks"])]
+    batch_job: Option<String>,
     /// List at most this many jobs. Default: 100, or all if they are only counted.
     #[arg(long)]
     limit: Option<u32>,
@@ -95,7 +98,14 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
+    pub async fn run(mut self, client: &Client, out: &Output) -> Result<()> {
+        if let Some(name) = &self.batch_job {
+            self.filter.jobs = client.find_by_batch_job(name.trim()).await?.into_iter().map(|id| id..=id).collect();
+            if self.filter.jobs.is_empty() {
+                let message = format!("no job is known to have run in the batch job {name:?}");
+                return Err(moso_client::Error::Refused { code: Code::NotFound, message }.into());
+            }
+        }
         if self.count {
             return self.count(client, out).await;
         }
@@ -232,6 +242,9 @@ fn show(job: &JobView) -> String {
             table.row([&text::time(change.time_ms), &change.state, &change.attempt, &change.who, &change.reason]);
         }
         shown += &format!("\n{}", table.render());
+    }
+    for batch in &job.batch_jobs {
+        shown += &format!("\nbatch job of attempt {}:\n{}", batch.attempt, crate::format::batch_job::details(batch));
     }
     let details = pretty(&job.details);
     for (name, bytes) in [("report", &details), ("output", &job.output), ("body", &job.body)] {

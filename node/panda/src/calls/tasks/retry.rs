@@ -11,6 +11,7 @@ use crate::job::steps;
 use crate::legacy;
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
+use moso_proto::pool;
 use moso_proto::v1::{self, act_request::Action};
 use moso_queue::codec::cut;
 use moso_queue::limits::NAME_BYTES_MAX;
@@ -43,7 +44,23 @@ pub async fn retry(service: &PandaService, call: &Call) -> Reply {
         return Err(refused(WRONG_STATE, text));
     }
     check::check(&new)?;
+    if ["site", "includedSite", "excludedSite"].iter().any(|name| new.contains_key(*name)) {
+        check_excluded(task.params(service).await?.into_iter().chain(new.clone()).collect())?;
+    }
     task.alone(service, retry_with(service, call, new)).await
+}
+
+/// Refuses parameters that exclude the only site that they name.
+fn check_excluded(mut params: Params) -> Result<(), Refusal> {
+    let site = queue_of(&params);
+    params.retain(|name, _| name == "excludedSite");
+    if pool::is_pool(&site) || pool::Patterns::new(&queue_of(&params)).have(&site) {
+        return Ok(());
+    }
+    let text = format!(
+        "command rejected: the task runs only at {site}, which excludedSite excludes: name other sites with --site, or '*' for any"
+    );
+    Err(refused(WRONG_STATE, text))
 }
 
 async fn retry_with(service: &PandaService, call: &Call, new: Params) -> Reply {
@@ -132,7 +149,8 @@ pub async fn changes(
         return Err(reject("a retry cannot add a build, leave out one that has failed, or add or remove the merging"));
     }
     // The task stays where it was moved, unless the retry names other sites.
-    let queue = Some(queue_of(params)).filter(|queue| *queue != queue_of(&old.params));
+    let excludes_others = params.get("excludedSite") != old.params.get("excludedSite");
+    let queue = Some(queue_of(params)).filter(|queue| excludes_others || *queue != queue_of(&old.params));
     let priority = Some(params::priority(params)).filter(|priority| *priority != params::priority(&old.params));
     let (short, is_built) = (service.shorten(params, &task.user).await?, service.has_library(task.id, params).await?);
     (request.files, request.attempts) = (service.files_of_task(params, &short).await?, params::attempts(params));

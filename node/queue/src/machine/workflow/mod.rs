@@ -285,6 +285,7 @@ impl Machine {
             }
             Update::Registered { .. } => {}
             Update::Stalled { task } => self.note_stall(task, effects),
+            Update::BatchJobs(change) => change.write(self.now_ms, &mut effects.rows),
             Update::Forget { round, ended } => return self.forget(round, ended, effects),
             update @ (Update::Notify { .. } | Update::Notified { .. }) => return self.update_notices(update, effects),
         }

@@ -1,0 +1,160 @@
+//! Reads and writes what a shard led here knows of [batch jobs](moso_queue::rows::batch). Every call may be repeated.
+
+use super::archive::ALL_DAYS;
+use super::{damaged, kept_since_ms, on_disk, on_reactor, store_of, written};
+use crate::model::calls::pack;
+use crate::model::error::Error;
+use crate::shards::local::LocalShards;
+use crate::store::keys::EndedKind;
+use crate::store::state::StateStore;
+use bytes::Bytes;
+use moso_proto::{Code, JobId, v1};
+use moso_queue::codec::decode_value;
+use moso_queue::command::{Command, Update};
+use moso_queue::limits::ATTEMPTS_MAX;
+use moso_queue::meta::limits::DAY_MS;
+use moso_queue::rows::batch::{self, Change, Checked, Key};
+use moso_queue::{Fault, rows};
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of attempts of one worker that are followed, and of the jobs that one shard finds by a name.
+pub const BATCH_JOB_ATTEMPTS_MAX: usize = 10_000;
+/// Rows that one step of the clean-up looks at.
+const SWEEP_ROWS: usize = 1_000;
+/// How long a worker is remembered whose end nobody reports, ms. No batch system lets a job run longer.
+const WORKER_LIFE_MS: u64 = 30 * DAY_MS;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum BatchCall {
+    /// Returns a [`StoredWorker`] for each name.
+    Workers(Vec<String>),
+    /// Writes the rows that differ from the stored ones.
+    Put(Vec<(Key, Bytes)>),
+    /// Returns the ids of the jobs with this worker or batch id.
+    Find(String),
+}
+
+/// A worker's last report, and the jobs and attempts that it has taken.
+pub type StoredWorker = (Option<Bytes>, Vec<(u64, u32)>);
+
+pub fn decode_batch_job(bytes: Bytes) -> Result<v1::BatchJob, Fault> {
+    v1::BatchJob::decode(bytes).map_err(unreadable)
+}
+
+fn unreadable(error: prost::DecodeError) -> Fault {
+    Fault::new(Code::Internal, format!("the record of a batch job is damaged: {error}"))
+}
+
+fn get(store: &StateStore, key: &Key) -> Result<Option<Bytes>, Fault> {
+    store.keyed(&key.bytes()).map_err(Error::into_fault)
+}
+
+/// The batch jobs of a job's attempts, in their order.
+pub(super) fn of_job(store: &StateStore, job: u64) -> Result<Vec<v1::BatchJob>, Fault> {
+    let rows = store.first_keyed(batch::of_job(job), 3 * ATTEMPTS_MAX as usize).map_err(Error::into_fault)?;
+    let mut all = Vec::new();
+    // The keys of an attempt differ only in their last byte, the source.
+    for sources in rows.chunk_by(|(a, _), (b, _)| a[..a.len() - 1] == b[..b.len() - 1]) {
+        let mut merged = v1::BatchJob::default();
+        sources.iter().try_for_each(|(_, value)| merged.merge(value.clone())).map_err(unreadable)?;
+        all.push(merged);
+    }
+    Ok(all)
+}
+
+pub(super) async fn run(local: &LocalShards, shard: u16, call: BatchCall) -> Result<Bytes, Fault> {
+    let store = store_of(local, shard)?;
+    written(local, shard).await?;
+    match call {
+        BatchCall::Workers(names) => {
+            let one = move |name: String| {
+                let took = store.last_keyed(batch::taken_by(&name), BATCH_JOB_ATTEMPTS_MAX);
+                let took = took.map_err(Error::into_fault)?.into_iter().map(|(key, _)| batch::attempt_of(&key));
+                Ok((get(&store, &Key::Worker(name.into()))?, took.collect()))
+            };
+            Ok(pack::<Vec<StoredWorker>>(&on_disk(move || names.into_iter().map(one).collect()).await?))
+        }
+        BatchCall::Put(rows) => {
+            propose(local, shard, on_disk(move || differences(&store, rows)).await?).await?;
+            Ok(Bytes::new())
+        }
+        BatchCall::Find(name) => {
+            let read = move || store.first_keyed(batch::jobs_named(&name), BATCH_JOB_ATTEMPTS_MAX + 1);
+            let rows = on_disk(move || read().map_err(Error::into_fault)).await?;
+            Ok(pack(&rows.iter().map(|(key, _)| rows::last_number(key)).collect::<Vec<u64>>()))
+        }
+    }
+}
+
+fn differences(store: &StateStore, rows: Vec<(Key, Bytes)>) -> Result<Change, Fault> {
+    let mut change = Change::default();
+    for (key, value) in rows {
+        match get(store, &key)? {
+            None => change.add.push((key, value)),
+            Some(stored) if stored != value => change.replace.push((key, value)),
+            Some(_) => {}
+        }
+    }
+    Ok(change)
+}
+
+async fn propose(local: &LocalShards, shard: u16, change: Change) -> Result<(), Fault> {
+    if change != Change::default() {
+        local.command(shard, Command::Update(Box::new(Update::BatchJobs(change))).to_bytes().into()).await?;
+    }
+    Ok(())
+}
+
+/// Looks at some of the rows that nobody has looked at for `span_ms`, and deletes those that are no longer needed. `true`:
+/// there may be more.
+pub async fn sweep_batch_jobs(local: &LocalShards, shard: u16, span_ms: u64) -> Result<bool, Fault> {
+    let (store, before_ms) = (store_of(local, shard)?, kept_since_ms(local, shard, span_ms).await?);
+    let reader = store.clone();
+    let due = on_disk(move || {
+        let rows = reader.first_keyed(batch::checked_before(before_ms), SWEEP_ROWS).map_err(Error::into_fault)?;
+        rows.iter().map(|(_, row)| decode_value(row, "row of a batch job").map_err(damaged)).collect()
+    });
+    let due: Vec<Checked> = due.await?;
+    if due.is_empty() {
+        return Ok(false);
+    }
+    let (more, oldest_ms) = (due.len() == SWEEP_ROWS, kept_since_ms(local, shard, WORKER_LIFE_MS).await?);
+    // Live jobs first: one that ends in between is in the archive by then.
+    let due = on_reactor(local, shard, move |s| {
+        let is_live = |row: &Checked| job_of(&row.key).is_some_and(|job| s.machine.job(job.seq()).is_some());
+        due.into_iter().map(|row| (is_live(&row), row)).collect::<Vec<_>>()
+    });
+    let due = due.await?;
+    let change = on_disk(move || {
+        let mut change = Change::default();
+        for (is_live, row) in due {
+            let is_needed = is_live || is_needed(&store, &row, oldest_ms)?;
+            if is_needed { &mut change.keep } else { &mut change.delete }.push(row);
+        }
+        Ok(change)
+    });
+    propose(local, shard, change.await?).await?;
+    Ok(more)
+}
+
+/// The job of this shard with which a row stays.
+fn job_of(key: &Key) -> Option<JobId> {
+    match *key {
+        Key::Attempt { job, .. } | Key::Named { job, .. } => Some(JobId(job)),
+        Key::Worker(_) | Key::Took { .. } => None,
+    }
+}
+
+/// Whether the archive has a row's job, or its worker may still be running.
+fn is_needed(store: &StateStore, row: &Checked, oldest_ms: u64) -> Result<bool, Fault> {
+    match &row.key {
+        Key::Worker(worker) | Key::Took { worker, .. } => {
+            let report = get(store, &Key::Worker(worker.clone()))?.map(decode_batch_job).transpose()?;
+            Ok(row.since_ms >= oldest_ms && report.is_some_and(|report| !report.has_ended()))
+        }
+        Key::Attempt { job, .. } | Key::Named { job, .. } => {
+            Ok(store.ended(EndedKind::Job, JobId(*job).seq(), ALL_DAYS).map_err(Error::into_fault)?.is_some())
+        }
+    }
+}
