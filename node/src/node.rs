@@ -162,6 +162,7 @@ pub async fn run(
     background.spawn(crate::cluster::messages::run(router.clone()));
     background.spawn(crate::cluster::workflows::follow_parents(router.clone()));
     background.spawn(crate::cluster::workflows::clean_up(router.clone(), Duration::from_secs(config.panda_upload_s)));
+    background.spawn(crate::cluster::exclusions::run(router.clone()));
     background.spawn(crate::cluster::usage::run(router.clone()));
     background.spawn(reloads.run(config.clone(), node_state.clone(), security.clone()));
     background.spawn(refresh(security));

@@ -3,12 +3,12 @@
 //! without locks.
 
 mod clocks;
-mod elsewhere;
 pub mod ends;
 pub mod inbox;
 pub mod live;
 pub mod offers;
 pub mod parked;
+pub mod places;
 pub mod registry;
 pub mod rejections;
 pub mod request;
@@ -42,7 +42,7 @@ use moso_queue::ready::Popped;
 use moso_queue::share::ShareOrder;
 use moso_shard::objects::Objects;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use tokio::sync::Notify;
@@ -167,8 +167,7 @@ pub struct NodeState {
     /// Queues and pools that have work, and possibly some that no longer do.
     pub busy: SkipSet<u32>,
     pub offers: Offers,
-    /// Queues whose workers have asked any node for work recently.
-    pub served: ArcSwap<BTreeSet<u32>>,
+    pub places: places::KnownPlaces,
     /// The shards in which users are due for their fair share.
     pub turns: Turns,
     /// Each user's recent average of running jobs.
@@ -209,7 +208,7 @@ impl NodeState {
             parked: Default::default(),
             busy: Default::default(),
             offers: Default::default(),
-            served: Default::default(),
+            places: Default::default(),
             turns: Default::default(),
             past_usage: Default::default(),
             registry: Default::default(),

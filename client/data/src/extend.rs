@@ -5,8 +5,9 @@ use crate::find::search;
 use crate::location::Input;
 use crate::manifest::{self, Manifest};
 use crate::{check, locality, steps, storage, watch};
-use moso_client::v1::{AmendRequest, ExtendRequest, SubmitReply, TaskView};
+use moso_client::v1::{AmendRequest, ExtendRequest, InputSizes, SubmitReply, TaskView};
 use moso_client::{Client, Code, StagedCommand};
+use moso_proto::object::Queue;
 use moso_proto::object::kind::QUEUE;
 use moso_proto::step::Role;
 use std::collections::BTreeSet;
@@ -166,17 +167,23 @@ impl Extension {
         if new.is_empty() {
             return Ok(None);
         }
-        self.check_reach(&task, &manifest, &new).await?;
+        let queues = self.client.find_objects(QUEUE).await?;
+        self.check_reach(&task, &manifest, &new, &queues).await?;
         let (first, files, bytes) = (jobs.count, new.len() as u64, new.iter().map(|input| input.bytes).sum());
         jobs.add(new, source.rule)?;
         let jobs = Arc::new(jobs);
         check::work(&staged, &jobs, first, manifest.targets()).await?;
+        // Only a cluster that has older nodes makes a plain task of one with files.
+        let sites = if task.steps.is_empty() { Vec::new() } else { locality::sites(&queues, &task.queue) };
+        let near = locality::near_of(&locality::prefer(&sites, (&jobs, first), None, false).await?);
         let longer = manifest::write(&jobs, manifest.targets().clone(), Some(source.clone()));
         let stored = match self.watch {
             Some((job, attempt)) => self.client.put_job_file(job, attempt, longer).await?,
             None => self.client.put_file(longer).await?,
         };
-        Ok(Some(Extended { reply: self.extend(&task, staged, jobs.count - first, stored.name).await?, files, bytes }))
+        let inputs = Some(InputSizes::of_added(first, || jobs.copied(first))).filter(|sizes| sizes.largest_mib() > 0);
+        let added = ExtendRequest { jobs: jobs.count - first, inputs, near, ..ExtendRequest::default() };
+        Ok(Some(Extended { reply: self.extend(&task, staged, added, stored.name).await?, files, bytes }))
     }
 
     /// The files that the task lacks, and that a watch can take now. `is_last`: it was told to stop.
@@ -200,7 +207,13 @@ impl Extension {
     }
 
     /// Adds jobs, and gives all jobs the longer manifest. `before`: the body whose manifest it continues.
-    async fn extend(&self, task: &TaskView, before: StagedCommand, jobs: u32, manifest: String) -> Result<SubmitReply> {
+    async fn extend(
+        &self,
+        task: &TaskView,
+        before: StagedCommand,
+        added: ExtendRequest,
+        manifest: String,
+    ) -> Result<SubmitReply> {
         // Read again, because the command may have been changed while the files were listed.
         let (mut body, stored) = steps::work_body(&self.client, task, self.watch.map(|(job, _)| job)).await?;
         // If the manifest has changed too, the cluster refuses this as a conflict.
@@ -210,14 +223,13 @@ impl Extension {
         let is_plain = task.steps.is_empty();
         let request = ExtendRequest {
             task_id: self.task,
-            jobs,
             from: task.jobs,
             replaces,
             watch_job_id,
             watch_attempt,
             body: body.encode(),
             files: body.manifest.into_iter().chain(body.bundle).filter(|_| !is_plain).collect(),
-            ..ExtendRequest::default()
+            ..added
         };
         let reply = self.client.extend(request).await?;
         if is_plain {
@@ -249,11 +261,17 @@ impl Extension {
     }
 
     /// Refuses new files that the task's workers may not see, or whose outputs have no place any more.
-    async fn check_reach(&self, task: &TaskView, manifest: &Manifest, new: &[Input]) -> Result<()> {
+    async fn check_reach(
+        &self,
+        task: &TaskView,
+        manifest: &Manifest,
+        new: &[Input],
+        queues: &[(String, Queue)],
+    ) -> Result<()> {
         check_writable(task, manifest)?;
         let job = self.watch.map(|(job, _)| job).or(steps::watch_job(task)).unwrap_or(task.first_job_id);
         let needs = self.client.job(job).await?.needs.unwrap_or_default().tags;
-        let tags = locality::tags(&self.client.find_objects(QUEUE).await?, new, manifest.targets().of_work())?;
+        let tags = locality::tags(queues, new, manifest.targets().of_work())?;
         match tags.iter().find(|tag| !needs.contains(tag)) {
             Some(tag) => refuse!("workers of this task may not see {tag}: submit a new task for these files"),
             None => Ok(()),

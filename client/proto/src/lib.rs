@@ -6,6 +6,8 @@
 #![warn(missing_docs)]
 
 pub mod backup;
+#[cfg(feature = "messages")]
+mod batch_job;
 #[cfg(feature = "tokens")]
 pub mod certificate;
 pub mod code;
@@ -13,6 +15,7 @@ pub mod code;
 pub mod codec;
 #[cfg(any(feature = "client", feature = "server"))]
 pub mod corked;
+pub mod exclusion;
 pub mod grant;
 pub mod health;
 pub mod history;
@@ -21,6 +24,7 @@ pub mod level;
 pub mod object;
 pub mod pilot;
 pub mod pool;
+pub mod queue_data;
 #[cfg(feature = "messages")]
 mod resources;
 pub mod rules;
@@ -29,6 +33,8 @@ pub mod setting;
 #[cfg(feature = "messages")]
 pub mod shape;
 pub mod shards;
+#[cfg(feature = "messages")]
+mod sizes;
 pub mod split;
 pub mod state;
 pub mod step;

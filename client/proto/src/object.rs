@@ -1,6 +1,9 @@
 //! The operator's objects, which the meta group stores as JSON: queues, shares, users, time-outs, retry rules,
 //! settings, nodes and the shard table. Unknown fields are refused, so that typing errors do not go unnoticed.
 
+pub mod account;
+pub mod share_rules;
+
 use crate::level;
 pub use crate::rules::Rules;
 pub use crate::shards::ShardTable;
@@ -27,8 +30,18 @@ pub mod kind {
     pub const SHARDS: &str = "shards";
     /// Fields that override those in the queue data for pilots. Named after the queue.
     pub const PANDA_QUEUE: &str = "panda_queue";
-    /// The kinds that operators may change.
+    /// [`super::account::Account`].
+    pub const ACCOUNT: &str = "account";
+    /// [`super::share_rules::ShareRules`]. There is one, named `default`.
+    pub const SHARE_RULES: &str = "share_rules";
+    /// The kinds that operators may change in version 0.2. See [`all`].
     pub const ALL: [&str; 9] = [QUEUE, SHARE, USER, TIMEOUTS, RULES, SETTING, NODE, SHARDS, PANDA_QUEUE];
+
+    /// The kinds that operators may change. [`ALL`] cannot grow, because its length is part of its type.
+    pub fn all() -> Vec<&'static str> {
+        [&ALL[..], &[ACCOUNT, SHARE_RULES, crate::exclusion::KIND]].concat()
+    }
+
     /// A task of a PanDA client, and the moso tasks with its jobs.
     pub const PANDA_TASK: &str = "panda_task";
     /// The parameters of such a task, stored separately because they are large.
@@ -43,7 +56,7 @@ pub mod kind {
     pub const PANDA_HARVESTER: &str = "panda_harvester";
     /// Who is told when a task ends. Named after the task.
     pub const NOTIFY: &str = "notify";
-    /// How many jobs users have had running lately. There is one, named `default`.
+    /// How many cores users have used lately. There is one, named `default`.
     pub const PAST_USE: &str = "past_use";
     /// The kinds that nodes keep for users, most of them for PanDA's API. They are private and have no history.
     pub const PANDA: [&str; 8] =
@@ -95,6 +108,14 @@ pub struct Queue {
 }
 
 impl Queue {
+    /// The queue as it is at `now_ms`: online and without a reason, once `until_ms` has passed.
+    pub fn at(self, now_ms: u64) -> Queue {
+        match (1..=now_ms).contains(&self.until_ms) {
+            true => Queue { state: QueueState::Online, reason: String::new(), until_ms: 0, ..self },
+            false => self,
+        }
+    }
+
     /// The site whose storage its workers use, as the tag `rse:NAME` says.
     pub fn rse(&self) -> Option<&str> {
         self.tags.iter().find_map(|tag| tag.strip_prefix("rse:"))
@@ -138,14 +159,14 @@ pub const LIMIT: &str = "limit:";
 /// The name of the [`User`] whose limits apply to all users without their own.
 pub const EVERYBODY: &str = "*";
 
-/// Limits of one user. The user `*` sets the default for all others, `group:NAME` the highest priority and the share in
-/// a group, and `label:NAME` the share of jobs with a label.
+/// Limits of one user, or with the name `group:NAME` of all jobs of a group. `label:NAME` has the share of jobs with a
+/// label. Fields that are not set are [inherited](account::Accounts::limits) from the user `*`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct User {
     /// Jobs leased at once (PanDA's CAP_RUNNING_USER_JOBS, 10,000); 0: no limit.
     pub max_running: u64,
-    /// Whether their submissions are refused.
+    /// Whether they may not start jobs.
     pub banned: bool,
     /// Whether all their calls are refused.
     #[serde(skip_serializing_if = "is_default")]
@@ -165,7 +186,7 @@ pub struct User {
     /// Highest priority that they may give their jobs; 0: the default, 1000. Operators may use any.
     #[serde(skip_serializing_if = "is_default")]
     pub max_priority: u32,
-    /// The share of jobs that name none; empty: as for the group, the label or `*`.
+    /// The share of jobs that name none, to which it confines a user; empty: as for the group, the label or `*`.
     #[serde(skip_serializing_if = "is_default")]
     pub share: String,
     /// Jobs that may start in a minute, if this is a limit that jobs share; 0: any number.
@@ -211,7 +232,8 @@ pub enum TimeoutSince {
     Creation,
 }
 
-/// A row of the time-out table. The first row that matches a job's state, label and queue applies.
+/// A row of the time-out table. Of the rows that match a job's state, label and queue, the first
+/// [by precedence](Timeouts::by_precedence) applies.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timeout {
@@ -237,7 +259,7 @@ pub struct Timeout {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timeouts {
-    /// Rows in order of precedence. Those with different [`TimeoutSince`] apply independently.
+    /// The rows. Those with different [`TimeoutSince`] apply independently.
     pub rows: Vec<Timeout>,
 }
 
@@ -297,6 +319,12 @@ impl Timeouts {
         if self.rows.contains(&founding[0]) {
             self.rows.retain(|row| row.action == TimeoutAction::Fail || !founding.contains(row));
         }
+        self
+    }
+
+    /// The rows in order of precedence: those of a queue first, then those of a label. Others keep their order.
+    pub fn by_precedence(mut self) -> Self {
+        self.rows.sort_by_key(|row| (row.queue.is_empty(), row.label.is_empty()));
         self
     }
 }

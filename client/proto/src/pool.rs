@@ -4,6 +4,13 @@
 use std::borrow::Cow;
 use wildmatch::WildMatch;
 
+/// Maximum number of different sets of storages that the jobs of a task prefer. Each is a class of jobs in its shard.
+pub const NEAR_GROUPS_MAX: usize = 128;
+/// Maximum number of ranges of a task's jobs with different preferences. They are in the task's record.
+pub const NEAR_RANGES_MAX: usize = 2_000;
+/// Maximum number of storages that a job prefers. Their names are in its record once it has ended.
+pub const NEAR_STORAGES_MAX: usize = 20;
+
 /// Characters that only names of pools have.
 const SPECIAL: [char; 4] = ['*', '?', ',', '!'];
 
@@ -23,6 +30,7 @@ pub fn name_of(text: &str) -> Cow<'_, str> {
 
 /// The patterns of a pool. `*` stands for any characters, `?` for one, and `!` before a pattern excludes what it
 /// matches.
+#[derive(Debug, PartialEq)]
 pub struct Patterns {
     wanted: Vec<WildMatch>,
     unwanted: Vec<WildMatch>,
@@ -37,6 +45,12 @@ impl Patterns {
             wanted: wanted.into_iter().chain(all).map(WildMatch::new).collect(),
             unwanted: unwanted.into_iter().map(|part| WildMatch::new(&part[1..])).collect(),
         }
+    }
+
+    /// Reads a list as people write it. An empty one matches everything.
+    pub fn of_list(list: &str) -> Self {
+        let parts: Vec<&str> = list.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
+        Patterns::new(&if parts.is_empty() { "*".to_owned() } else { parts.join(",").to_ascii_uppercase() })
     }
 
     /// Whether a queue is in the pool.

@@ -31,6 +31,46 @@ pub const SLOPPY_DISPATCH_PERCENT: Schema = Schema {
     doc: "leases that go to the oldest job whatever its share and priority, so that no job starves",
     since: level::FIRST,
 };
+/// How long a job waits for another place than the one where it failed.
+pub const RETRY_ELSEWHERE_S: Schema = Schema {
+    name: "retry_elsewhere_s",
+    unit: "s",
+    min: 0,
+    max: 86_400,
+    default: 60,
+    doc: "how long a job that failed waits for another queue or machine that starts none like it; 0: not at all",
+    since: level::PLACEMENT,
+};
+/// How long a job waits for a queue near its input.
+pub const NEAR_DATA_S: Schema = Schema {
+    name: "near_data_s",
+    unit: "s",
+    min: 0,
+    max: 2_592_000,
+    default: 1_800,
+    doc: "how long a job waits for queues near its input that start none like it; 0: not at all",
+    since: level::PLACEMENT,
+};
+/// Whether the cluster excludes queues and machines.
+pub const EXCLUDE_FAILING: Schema = Schema {
+    name: "exclude_failing",
+    unit: "on or off",
+    min: 0,
+    max: 1,
+    default: 1,
+    doc: "1: queues and machines that fail what others finish get no work; 0: only operators exclude them",
+    since: level::PLACEMENT,
+};
+/// Interval between probes.
+pub const PROBE_EVERY_S: Schema = Schema {
+    name: "probe_every_s",
+    unit: "s",
+    min: 1,
+    max: 86_400,
+    default: 60,
+    doc: "how often a queue or machine that the cluster has excluded gets one job",
+    since: level::PLACEMENT,
+};
 /// Maximum size of the body of a job.
 pub const BODY_BYTES_MAX: Schema = Schema {
     name: "body_bytes_max",
@@ -125,6 +165,57 @@ pub const FEATURE_LEVEL: Schema = Schema {
     since: level::LEVELS,
 };
 
+/// Number of scouts of PanDA's tasks.
+pub const PANDA_SCOUTS: Schema = Schema {
+    name: "panda_scouts",
+    unit: "jobs",
+    min: 0,
+    max: 100,
+    default: 10,
+    doc: "jobs that run first in a larger task of PanDA; 0: none",
+    since: level::PLACEMENT,
+};
+/// Default memory of PanDA's tasks.
+pub const PANDA_MEMORY_MIB: Schema = Schema {
+    name: "panda_memory_mib",
+    unit: "MiB",
+    min: 1,
+    max: 1_000_000,
+    default: 2_000,
+    doc: "memory for each core if a task of PanDA does not say, until its scouts have run",
+    since: level::PLACEMENT,
+};
+/// Default number of attempts in PanDA's tasks.
+pub const PANDA_ATTEMPTS: Schema = Schema {
+    name: "panda_attempts",
+    unit: "attempts",
+    min: 1,
+    max: 100,
+    default: 3,
+    doc: "attempts of each job if a task of PanDA does not say",
+    since: level::PLACEMENT,
+};
+/// Default limit on the input of a job in PanDA's tasks.
+pub const PANDA_INPUT_MIB: Schema = Schema {
+    name: "panda_input_mib",
+    unit: "MiB",
+    min: 0,
+    max: 100_000_000,
+    default: 10_240,
+    doc: "largest input of a job if a task of PanDA names neither files, events nor size for each; 0: no limit",
+    since: level::PLACEMENT,
+};
+/// Speed of a core, by which the CPU time of PanDA's tasks becomes a run time.
+pub const PANDA_CORE_POWER: Schema = Schema {
+    name: "panda_core_power",
+    unit: "HS06",
+    min: 1,
+    max: 1_000,
+    default: 10,
+    doc: "speed of a core, by which the cpuTime of a task of PanDA becomes a run time",
+    since: level::PLACEMENT,
+};
+
 /// Maximum length of the audit log.
 pub const AUDIT_ENTRIES_MAX: Schema = Schema {
     name: "audit_entries_max",
@@ -199,6 +290,17 @@ pub const TASK_WAIT_S: Schema = Schema {
     since: level::STEPS,
 };
 
+/// How long the jobs of a PanDA task wait for a transfer that does not advance.
+pub const TRANSFER_WAIT_S: Schema = Schema {
+    name: "transfer_wait_s",
+    unit: "s",
+    min: 1,
+    max: 2_592_000,
+    default: 43_200,
+    doc: "if none of the input that is brought for a PanDA task arrives for this long, its jobs read it from afar",
+    since: level::PLACEMENT,
+};
+
 /// Whether what is kept for a time is deleted by the calendar, and so also by a wrong clock.
 pub const DELETE_BY_DATE: Schema = Schema {
     name: "delete_by_date",
@@ -212,7 +314,10 @@ pub const DELETE_BY_DATE: Schema = Schema {
 
 /// All settings. [`ALL`] cannot grow, because its length is part of its type.
 pub fn all() -> impl Iterator<Item = &'static Schema> {
-    ALL.iter().chain([&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB, &TASK_WAIT_S, &DELETE_BY_DATE])
+    let of_panda = [&PANDA_SCOUTS, &PANDA_MEMORY_MIB, &PANDA_ATTEMPTS, &PANDA_INPUT_MIB, &PANDA_CORE_POWER];
+    let of_tasks = [&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB, &TASK_WAIT_S, &DELETE_BY_DATE];
+    let of_placement = [&RETRY_ELSEWHERE_S, &NEAR_DATA_S, &TRANSFER_WAIT_S, &EXCLUDE_FAILING, &PROBE_EVERY_S];
+    ALL.iter().chain(of_panda).chain(of_tasks).chain(of_placement)
 }
 
 /// The settings of version 0.2. See [`all`].

@@ -60,14 +60,19 @@ impl Rucio {
     }
 
     async fn add_rule(&self, scope: &str, name: &str, mut rule: Value) -> Result<()> {
-        rule["account"] = match self.settings.find("account") {
+        rule["account"] = self.account().await?;
+        (rule["dids"], rule["copies"]) = (json!([{ "scope": scope, "name": name }]), 1.into());
+        self.make(&["rules", ""], &rule).await
+    }
+
+    /// The account that new rules belong to.
+    pub(crate) async fn account(&self) -> Result<Value> {
+        Ok(match self.settings.find("account") {
             Some(account) => account.into(),
             None => {
                 let url = self.address(&["accounts", "whoami"], &[])?;
                 self.call(Method::GET, url, None).await?.json::<Value>().await?["account"].take()
             }
-        };
-        (rule["dids"], rule["copies"]) = (json!([{ "scope": scope, "name": name }]), 1.into());
-        self.make(&["rules", ""], &rule).await
+        })
     }
 }

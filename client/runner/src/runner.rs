@@ -4,7 +4,7 @@ use crate::cache::TaskCache;
 use crate::job::{self, Event, Host, Listener};
 use crate::process::guard::Guard;
 use moso_client::v1::{LeaseRequest, Resources};
-use moso_client::{Client, Worker, WorkerHandle, WorkerReport, this_machine};
+use moso_client::{Client, StagedCommand, Worker, WorkerHandle, WorkerReport, this_machine};
 use moso_data::locality::folder_of_tag;
 use moso_proto::object::{Queue, kind::QUEUE};
 use std::collections::BTreeMap;
@@ -208,6 +208,8 @@ impl Runner {
         let seen =
             queues.values().flat_map(|queue| &queue.tags).filter(|tag| folder_of_tag(tag).is_some_and(Path::is_dir));
         self.offer.tags.extend(seen.cloned());
+        let body_types = [moso_client::Command::BODY_TYPE, StagedCommand::BODY_TYPE, StagedCommand::STEP_BODY_TYPE];
+        self.offer.body_types = body_types.map(str::to_owned).into();
         let offer =
             LeaseRequest { cores: each.cores, memory_mib: each.memory_mib, disk_mib: each.disk_mib, ..self.offer };
         let name = format!("{}:{}", self.name.unwrap_or_else(host_name), std::process::id());

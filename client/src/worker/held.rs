@@ -3,7 +3,7 @@
 
 use crate::limits::HEARTBEATS_OPEN_MAX;
 use crate::worker::job::{Job, Phase, Progress, Stop};
-use moso_proto::v1::{CommandKind, Heartbeat, HeartbeatReply, JobCommand, Lease, Measures, Resources};
+use moso_proto::v1::{CommandKind, Ending, Heartbeat, HeartbeatReply, JobCommand, Lease, Measures, Resources};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -12,6 +12,8 @@ use tokio::sync::watch;
 
 /// Maximum number of jobs whose waiting one heartbeat reports.
 const WAITS_MAX: usize = 256;
+/// Maximum number of running jobs whose end one lease request reports.
+const ENDINGS_MAX: usize = 256;
 /// Shortest heartbeat interval, whatever a lease asks for.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
 
@@ -19,6 +21,8 @@ struct Entry {
     attempt: u32,
     spare_attempt: bool,
     needs: Resources,
+    /// Probable run time; 0: unknown.
+    run_s: u32,
     ttl: Duration,
     heartbeat: Duration,
     /// When the lease was last known to be valid: when it was granted, or when the last acknowledged heartbeat was
@@ -79,6 +83,19 @@ impl Held {
         self.entries.values().filter(|entry| entry.started_ms > 0).map(|entry| entry.needs)
     }
 
+    /// The first of the running jobs whose end is known.
+    pub fn endings(&self, now_ms: u64) -> Vec<Ending> {
+        let known = self.entries.values().filter(|entry| entry.started_ms > 0 && entry.run_s > 0);
+        let ending = |entry: &Entry| {
+            let ran_s = u32::try_from(now_ms.saturating_sub(entry.started_ms).div_ceil(1_000)).unwrap_or(u32::MAX);
+            Ending { in_s: entry.run_s.saturating_sub(ran_s), frees: Some(entry.needs) }
+        };
+        let mut endings: Vec<Ending> = known.map(ending).collect();
+        endings.sort_unstable_by_key(|ending| ending.in_s);
+        endings.truncate(ENDINGS_MAX);
+        endings
+    }
+
     /// `now_ms` is 0 for a job that does not start yet.
     pub fn insert(&mut self, lease: Lease, now: Instant, now_ms: u64) -> Taken {
         let (id, attempt) = (lease.job_id, lease.attempt);
@@ -98,6 +115,7 @@ impl Held {
             attempt,
             spare_attempt: lease.spare_attempt,
             needs: lease.needs.unwrap_or_default(),
+            run_s: if lease.run_s == 0 { lease.wall_time_s } else { lease.run_s },
             ttl: Duration::from_millis(lease.ttl_ms.into()),
             heartbeat: Duration::from_millis(lease.heartbeat_ms.into()).max(HEARTBEAT_MIN),
             confirmed: now,

@@ -31,7 +31,10 @@ const ROOM_WAIT: Duration = Duration::from_millis(10);
 /// If an empty answer comes faster than this, the node did not wait for jobs. The worker then pauses before the next
 /// request.
 const EMPTY_FAST: Duration = Duration::from_millis(100);
-/// An open request is replaced at most this often when jobs end and the worker has more to offer.
+/// When a job ends, the worker has more to offer than its open request says. It replaces the request once that is as old
+/// as this part of the job's run time, within the two bounds. So neither many requests nor idle cores cost much.
+const OFFER_AGAIN_PART: u32 = 50;
+const OFFER_AGAIN_MIN: Duration = Duration::from_millis(20);
 const OFFER_AGAIN: Duration = Duration::from_secs(1);
 /// Without an answer to a recalled request after this time, the node must have forgotten it.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -335,6 +338,7 @@ where
             disk_mib: each.disk_mib,
             total: (ahead == 0 && left != Resources::default()).then_some(left),
             capacity: (left != Resources::default()).then(|| offer.least(self.worker.machine)),
+            endings: if left == self.worker.machine { Vec::new() } else { self.held.endings(unix_ms()) },
             ..asked.clone()
         }
     }
@@ -468,11 +472,12 @@ where
         let (id, attempt, mut outcome) =
             done.expect("a job's task catches its panics and is aborted only with the worker");
         let ended = self.held.remove(id, attempt).expect("a job is held until its task has ended");
+        let took = Duration::from_millis(unix_ms().saturating_sub(ended.started_ms));
         if self.worker.machine != Resources::default() && self.session.awaits_lease() && !self.asked_ahead {
             self.offers_more = true;
-            self.lease_after = self.lease_after.max(self.asked_at + OFFER_AGAIN);
+            self.lease_after =
+                self.lease_after.max(self.asked_at + (took / OFFER_AGAIN_PART).clamp(OFFER_AGAIN_MIN, OFFER_AGAIN));
         }
-        let took = Duration::from_millis(unix_ms().saturating_sub(ended.started_ms));
         self.prefetch.ended(took, outcome.outcome() == Outcome::Finished && ended.spare_attempt, now);
         if ended.stop == Some(Stop::Lost) {
             self.report.lost += 1;

@@ -3,6 +3,7 @@
 
 use crate::codec::{Get, Put};
 use crate::error::Error;
+use moso_proto::v1::Resources;
 use std::sync::Arc;
 
 /// Number of a class within its shard.
@@ -48,6 +49,18 @@ const MORE: u8 = 0x40;
 const _: () = assert!(crate::limits::TAGS_MAX < MORE as usize);
 
 impl ClassKey {
+    /// The `body_type` of jobs that name none. An empty one means that the type is unknown.
+    pub const UNTYPED: &str = "none";
+
+    /// The storages in `near`.
+    pub fn storages(&self) -> impl Iterator<Item = &str> {
+        self.near.split_terminator(',')
+    }
+
+    pub fn needs(&self) -> Resources {
+        Resources { cores: self.cores, memory_mib: self.memory_mib, disk_mib: self.disk_mib }
+    }
+
     /// How long the jobs will probably run, s; 0: unknown.
     pub fn run_s(&self) -> u32 {
         match (self.expected_s, self.wall_time_s) {

@@ -1,7 +1,10 @@
 //! Matches workers with classes of jobs, using the filters and label sets of PanDA's getJob.
 
 use crate::class::ClassKey;
-use moso_proto::object::{LIMIT, Queue};
+use crate::meta::QueueEntry;
+use moso_proto::object::LIMIT;
+use moso_proto::pilot;
+use moso_proto::v1::Resources;
 
 /// What a worker offers. Zero or empty: unknown, and not checked.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -18,11 +21,15 @@ pub struct WorkerOffer {
     pub label: Box<str>,
     /// Only jobs of this user.
     pub owner: Box<str>,
+    /// The types of body that it can run.
+    pub body_types: Vec<Box<str>>,
 }
 
 /// The first filter that rejects a class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mismatch {
+    /// The worker cannot run this type of body.
+    Body,
     Cores,
     Memory,
     /// Not enough scratch space.
@@ -34,6 +41,10 @@ pub enum Mismatch {
     /// The label is not in the worker's set.
     Label,
     Owner,
+}
+
+fn is_for_pilots(class: &ClassKey) -> bool {
+    *class.body_type == *pilot::BODY_TYPE
 }
 
 /// Whether a worker with this label or set takes jobs with `label`.
@@ -57,28 +68,72 @@ impl WorkerOffer {
         self
     }
 
-    /// What the workers of a queue offer according to its settings. Where the settings say nothing, the offer fits the
-    /// class.
-    pub fn declared(queue: &Queue, class: &ClassKey) -> Self {
-        let mut tags: Vec<Box<str>> = queue.tags.iter().map(|tag| (**tag).into()).collect();
-        if tags.is_empty() {
-            tags = class.tags.iter().map(|tag| (**tag).into()).collect();
+    /// The same offer with other resources.
+    pub fn with(&self, Resources { cores, memory_mib, disk_mib }: Resources) -> Self {
+        WorkerOffer { cores, memory_mib, disk_mib, ..self.clone() }
+    }
+
+    /// What the workers of a queue offer according to its description. Where that says nothing, the offer fits the class.
+    pub fn declared(queue: &QueueEntry, class: &ClassKey) -> Self {
+        let mut offer = WorkerOffer::described(queue, class);
+        if !queue.queue.tags.is_empty() {
+            offer.tags = queue.queue.tags.iter().map(|tag| (**tag).into()).collect();
+            offer.tags.sort_unstable();
         }
-        tags.sort_unstable();
-        let (memory_mib, remaining_s) = (queue.max_memory_mib, queue.max_wall_time_s);
-        WorkerOffer { memory_mib, remaining_s, tags, ..WorkerOffer::default() }
+        let or = |described: u32, own: u32| if described == 0 { own } else { described };
+        offer.memory_mib = or(offer.memory_mib, queue.queue.max_memory_mib);
+        offer.remaining_s = or(offer.remaining_s, queue.queue.max_wall_time_s);
+        // Pilots are told that they have one core, unless an operator says otherwise.
+        offer.cores = or(offer.cores, is_for_pilots(class).into());
+        offer
+    }
+
+    /// What the queue's data allow its pilots. They end a job that takes more.
+    fn described(queue: &QueueEntry, class: &ClassKey) -> Self {
+        let any = WorkerOffer { tags: class.tags.iter().map(|tag| (**tag).into()).collect(), ..WorkerOffer::default() };
+        match is_for_pilots(class) {
+            true => WorkerOffer { remaining_s: queue.site.wall_time_s, ..any.with(queue.site.slot) },
+            false => any,
+        }
+    }
+
+    /// The limits of a queue that hold for a class, whatever this worker offers. Whoever sends a job to a queue by name
+    /// may know its workers better than its settings do.
+    pub fn limits_at(&self, queue: &QueueEntry, class: &ClassKey) -> Self {
+        if class.queue == queue.id {
+            return WorkerOffer::described(queue, class);
+        }
+        let mut limits = WorkerOffer::declared(queue, class);
+        if self.resource_type.starts_with("MCORE") && queue.site.slot.cores == 0 {
+            limits.cores = 0;
+        }
+        limits
+    }
+
+    /// Like [`mismatch`](Self::mismatch), for a worker of this queue.
+    pub fn mismatch_at(&self, queue: &QueueEntry, class: &ClassKey) -> Option<Mismatch> {
+        let (is_own, is_for_pilots) = (class.queue == queue.id, is_for_pilots(class));
+        // Few programs can run a pilot's job, so one that names no types gets those only that were sent to it.
+        if is_for_pilots && !is_own && self.body_types.is_empty() {
+            return Some(Mismatch::Body);
+        }
+        let limited = || (is_for_pilots || !is_own).then(|| self.limits_at(queue, class).mismatch(class))?;
+        self.mismatch(class).or_else(limited)
     }
 
     /// Applies all filters in PanDA's order. `None`: the worker fits.
     pub fn mismatch(&self, class: &ClassKey) -> Option<Mismatch> {
         let over = |offer: u32, need: u32| offer != 0 && need > offer;
-        if over(self.cores, class.cores) {
+        let is_unknown = self.body_types.is_empty() || class.body_type.is_empty();
+        if !is_unknown && !self.body_types.iter().any(|known| **known == *class.body_type) {
+            Some(Mismatch::Body)
+        } else if over(self.cores, class.cores) {
             Some(Mismatch::Cores)
         } else if over(self.memory_mib, class.memory_mib) {
             Some(Mismatch::Memory)
         } else if over(self.disk_mib, class.disk_mib) {
             Some(Mismatch::Disk)
-        } else if over(self.remaining_s, class.wall_time_s) {
+        } else if over(self.remaining_s, class.run_s()) {
             Some(Mismatch::Time)
         } else if !self.resource_type.is_empty()
             && !class.resource_type.is_empty()
@@ -141,6 +196,40 @@ mod tests {
         offer.resource_type = "MCORE".into();
         offer.owner = "bob".into();
         assert_eq!(offer.mismatch(&class()), Some(Mismatch::Owner));
+    }
+
+    #[test]
+    fn a_job_goes_only_to_a_worker_that_can_run_its_body() {
+        let queue = QueueEntry { id: 1, ..QueueEntry::default() };
+        let runs = |types: &[&str], body_type: &str, sent_to| {
+            let offer = WorkerOffer { body_types: types.iter().map(|&t| t.into()).collect(), ..WorkerOffer::default() };
+            let class = ClassKey { queue: sent_to, body_type: body_type.into(), ..ClassKey::default() };
+            offer.mismatch_at(&queue, &class).is_none()
+        };
+        assert!(runs(&["panda"], "panda", 2) && runs(&["a", "command"], "command", 1));
+        assert!(!runs(&["panda"], "command", 1) && !runs(&["command"], "panda", 1));
+        assert!(!runs(&["panda"], ClassKey::UNTYPED, 1));
+        assert!(runs(&["panda"], "", 1), "older versions stored no type in the class");
+        assert!(runs(&[], "command", 2) && runs(&[], "panda", 1) && !runs(&[], "panda", 2));
+    }
+
+    #[test]
+    fn pilots_get_no_more_than_their_queue_has() {
+        let pilot = WorkerOffer { body_types: vec!["panda".into()], ..WorkerOffer::default() };
+        let job = |queue| ClassKey { queue, cores: 8, disk_mib: 900, body_type: "panda".into(), ..ClassKey::default() };
+        let plain = QueueEntry { id: 1, ..QueueEntry::default() };
+        assert_eq!([1, 2].map(|to| pilot.mismatch_at(&plain, &job(to))), [None, Some(Mismatch::Cores)]);
+        let wide = WorkerOffer { resource_type: "MCORE".into(), ..pilot.clone() };
+        assert_eq!(wide.mismatch_at(&plain, &job(2)), None);
+        for (data, expected) in [
+            (r#"{"corecount": 8}"#, None),
+            (r#"{"corecount": "4"}"#, Some(Mismatch::Cores)),
+            (r#"{"corecount": 8, "maxwdir": 800, "maxtime": null}"#, Some(Mismatch::Disk)),
+        ] {
+            let site = crate::meta::Site::new(&serde_json::from_str(data).unwrap()).into();
+            let queue = QueueEntry { site, ..plain.clone() };
+            assert_eq!([1, 2].map(|to| wide.mismatch_at(&queue, &job(to))), [expected; 2], "{data}");
+        }
     }
 
     #[test]

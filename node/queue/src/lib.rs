@@ -10,6 +10,7 @@
 //! rerun.rs     which ended jobs run again, and the command for them
 //! unwritten.rs changes that are not in the store yet
 //! job.rs task.rs class.rs   the records; rest.rs array jobs without one; dependencies.rs between jobs
+//! task/near.rs the storages that an array's jobs prefer, and input that is brought to one
 //! tables/      the records in memory; changing one marks it for writing
 //! plan.rs      when the jobs of a task may run, and what follows when one fails
 //! workflow/    a task with steps; notice.rs whom to tell about a task; blob.rs files that the shard keeps
@@ -17,6 +18,7 @@
 //! rows.rs      what is on disk only: ended workflows, results of their jobs, indexes, blobs
 //! ready.rs     the leader's lock-free index: queue -> share -> priority -> class -> FIFO
 //! filter.rs    matches workers with classes (PanDA's getJob filters); share.rs the order of shares
+//! placement/   where jobs prefer to run, which places fail them, and room for wide jobs
 //! meta/        the meta group's state machine: queues, shares, users, settings, nodes
 //! rights.rs    who may do what to a job; fault.rs why a request was refused
 //! check.rs     checks all invariants, for tests and `moso-node verify`
@@ -41,6 +43,7 @@ pub mod limits;
 pub mod machine;
 pub mod meta;
 pub mod notice;
+pub mod placement;
 pub mod plan;
 pub mod ready;
 mod rerun;

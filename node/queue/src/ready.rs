@@ -7,7 +7,7 @@
 //! the index when there are many. It is dropped when the node loses the leadership.
 //!
 //! Within a shard the order is strictly by share rank and priority. Among jobs of equal priority, users take turns,
-//! however many jobs each has; whoever has used little lately has more turns. Each user's classes take turns by the age
+//! by cores, however many jobs each has; whoever has used little lately has more turns. Each user's classes take turns by the age
 //! of their first job, and a class is FIFO. Each entry takes about 8 bytes.
 //!
 //! Why no entry is lost or taken twice, even without locks:
@@ -25,8 +25,8 @@ use super::sync::{ArcSwap, AtomicBool, AtomicI64, AtomicU64, Ordering, SegQueue,
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// Jobs taken from a class before another one of equal priority has its turn.
-const TURN_JOBS: usize = 8;
+/// Cores given to a class before another one of equal priority has its turn.
+const TURN_CORES: u64 = 8;
 /// Maximum weight of a job, so that no user starves.
 const WEIGHT_MAX: u64 = 1_000;
 
@@ -42,7 +42,9 @@ pub struct Popped {
 
 pub struct Wanted<'a> {
     /// Whether the worker fits a class, and jobs of it may run.
-    pub fits: &'a dyn Fn(&ClassKey) -> bool,
+    pub fits: &'a dyn Fn(&ReadyClass) -> bool,
+    /// Called when jobs of a class were taken.
+    pub took: &'a dyn Fn(&ReadyClass),
     /// Rank of a share. The lowest comes first.
     pub rank: &'a dyn Fn(u32) -> u32,
     /// Cores that a share may get before the next one has its turn. Cores that no share claims are open to every share.
@@ -53,6 +55,51 @@ pub struct Wanted<'a> {
     pub by_age: bool,
     /// Largest number of jobs to take.
     pub max: usize,
+    /// Largest number of cores of all these jobs.
+    pub cores: u64,
+}
+
+impl Wanted<'_> {
+    /// Up to `max` jobs of any class. All shares and owners are equal.
+    pub fn any(max: usize) -> Self {
+        let (by_age, cores) = (false, u64::MAX);
+        Wanted { fits: &|_| true, took: &|_| (), rank: &|_| 0, room: &|_| u64::MAX, weight: &|_| 1, by_age, max, cores }
+    }
+}
+
+/// The jobs that a request has taken, and what it can still take.
+struct Taking<'a> {
+    wanted: &'a Wanted<'a>,
+    out: &'a mut Vec<Popped>,
+    jobs: usize,
+    cores: u64,
+}
+
+impl Taking<'_> {
+    fn is_full(&self) -> bool {
+        self.jobs == 0 || self.cores == 0
+    }
+
+    /// How many jobs of a class to take in one turn. Without others that wait for theirs, as many as fit.
+    fn turn(&self, class: &ReadyClass, is_alone: bool) -> usize {
+        let most = if is_alone { self.cores } else { self.cores.min(TURN_CORES.max(class.width())) };
+        self.jobs.min(usize::try_from(most / class.width()).unwrap_or(usize::MAX))
+    }
+
+    /// Takes up to `max` jobs, and returns their number.
+    fn take(&mut self, class: &ReadyClass, max: usize) -> usize {
+        let before = self.out.len();
+        let seqs = std::iter::from_fn(|| class.pop()).take(max);
+        self.out.extend(seqs.map(|seq| Popped { seq, class: class.id, priority: class.priority }));
+        let count = self.out.len() - before;
+        class.queued.fetch_sub(count as i64, Ordering::Relaxed);
+        self.jobs -= count;
+        self.cores -= count as u64 * class.width();
+        if count > 0 {
+            (self.wanted.took)(class);
+        }
+        count
+    }
 }
 
 /// A queue's ready jobs, for the hints between nodes.
@@ -63,7 +110,8 @@ pub struct Summary {
     pub top_priority: i32,
 }
 
-struct Class {
+/// The ready jobs of one class and priority.
+pub struct ReadyClass {
     id: ClassId,
     key: Arc<ClassKey>,
     priority: i32,
@@ -75,12 +123,60 @@ struct Class {
     queued: Arc<AtomicI64>,
     /// The last number taken, which is close to that of the first job. Orders classes by age.
     head: AtomicU64,
-    /// Weighted number of the owner's jobs taken at this level, on the scale of [`Level::taken`]. All classes of the
+    /// Weighted cores of the owner's jobs taken at this level, on the scale of [`Level::taken`]. All classes of the
     /// owner share this counter.
     taken: Arc<AtomicU64>,
+    /// Since when the jobs are left for places that they prefer, plus 1; 0: they are not.
+    left_ms: AtomicU64,
 }
 
-impl Class {
+impl std::ops::Deref for ReadyClass {
+    type Target = ClassKey;
+
+    fn deref(&self) -> &ClassKey {
+        &self.key
+    }
+}
+
+impl ReadyClass {
+    pub fn priority(&self) -> i32 {
+        self.priority
+    }
+
+    /// Number of its entries, including outdated ones.
+    pub fn jobs(&self) -> u64 {
+        self.len.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Notes that a worker leaves the jobs for places that they prefer. Returns for how long workers have done so, ms.
+    pub fn leave(&self, now_ms: u64) -> u64 {
+        match self.left_ms.load(Ordering::Relaxed) {
+            0 => {
+                self.left_ms.store(now_ms + 1, Ordering::Relaxed);
+                0
+            }
+            since_ms => (now_ms + 1).saturating_sub(since_ms),
+        }
+    }
+
+    pub fn is_left(&self) -> bool {
+        self.left_ms.load(Ordering::Relaxed) != 0
+    }
+
+    /// Begins the wait for preferred places anew.
+    pub fn wait_anew(&self) {
+        self.left_ms.store(0, Ordering::Relaxed);
+    }
+
+    fn width(&self) -> u64 {
+        self.key.cores.max(1).into()
+    }
+
+    /// The lowest comes first among the classes of a level whose virtual time is `least`.
+    fn order(&self, least: u64) -> (u64, u64) {
+        (self.taken.load(Ordering::Relaxed).max(least), self.head.load(Ordering::Relaxed))
+    }
+
     fn pop(&self) -> Option<u64> {
         let seq = self.returned.pop().or_else(|| self.fifo.pop())?;
         self.len.fetch_sub(1, Ordering::Relaxed);
@@ -101,7 +197,7 @@ impl Class {
 
 #[derive(Default)]
 struct Level {
-    classes: ArcSwap<Vec<Arc<Class>>>,
+    classes: ArcSwap<Vec<Arc<ReadyClass>>>,
     /// Virtual time of fair queuing: the counter of the owner who had the last turn, before that turn. An owner who is
     /// behind, having come later or fitted no worker, continues from here and so cannot save up turns.
     taken: AtomicU64,
@@ -154,6 +250,9 @@ impl ReadyIndex {
         queue.len.fetch_add(1, Ordering::Relaxed);
         if class.len.fetch_add(1, Ordering::Relaxed) <= 0 {
             class.head.store(seq, Ordering::Relaxed);
+            if !at_head {
+                class.wait_anew();
+            }
         }
         if at_head {
             class.returned.push(seq);
@@ -169,25 +268,40 @@ impl ReadyIndex {
 
     /// The same for several queues, whose jobs compete as if they were in one.
     pub fn pop_any(&self, queues: &[u32], wanted: &Wanted<'_>, out: &mut Vec<Popped>) {
+        let lanes = self.lanes(queues, wanted.rank);
+        let mut taking = Taking { wanted, out, jobs: wanted.max, cores: wanted.cores };
+        if wanted.by_age {
+            pop_by_age(&lanes, &mut taking);
+        }
+        let shares: Vec<_> = lanes.chunk_by(|a, b| a.share == b.share).collect();
+        if wanted.max > 1 && shares.len() > 1 {
+            shares.iter().for_each(|lanes| pop_share(lanes, (wanted.room)(lanes[0].share), &mut taking));
+        }
+        shares.iter().for_each(|lanes| pop_share(lanes, u64::MAX, &mut taking));
+    }
+
+    /// The class whose turn it is among those that fit. Takes nothing.
+    pub fn first(&self, queues: &[u32], wanted: &Wanted<'_>) -> Option<Arc<ReadyClass>> {
+        let lanes = self.lanes(queues, wanted.rank);
+        lanes.chunk_by(|a, b| a.share == b.share).flat_map(by_priority).find_map(|levels| {
+            let least = virtual_time(&levels);
+            let classes = levels.iter().flat_map(|level| level.classes.load().to_vec());
+            classes.filter(|class| class.has() && (wanted.fits)(class)).min_by_key(|class| class.order(least))
+        })
+    }
+
+    /// The lanes of these queues, the best share first.
+    fn lanes(&self, queues: &[u32], rank: &dyn Fn(u32) -> u32) -> Vec<Arc<Lane>> {
         if self.closed.load(Ordering::Acquire) {
-            return;
+            return Vec::new();
         }
         let queues = queues.iter().filter_map(|&queue| self.queue(queue));
         let queues = queues.filter(|queue| queue.len.load(Ordering::Relaxed) > 0);
         let mut lanes: Vec<Arc<Lane>> = queues.flat_map(|queue| queue.lanes.load().to_vec()).collect();
         if lanes.len() > 1 {
-            lanes.sort_by_key(|lane| ((wanted.rank)(lane.share), lane.share));
+            lanes.sort_by_key(|lane| (rank(lane.share), lane.share));
         }
-        let before = out.len();
-        if wanted.by_age {
-            pop_by_age(&lanes, wanted, out, before);
-        }
-        let full = before + wanted.max;
-        let shares: Vec<_> = lanes.chunk_by(|a, b| a.share == b.share).collect();
-        if wanted.max > 1 && shares.len() > 1 {
-            shares.iter().for_each(|lanes| pop_share(lanes, wanted, (wanted.room)(lanes[0].share), out, full));
-        }
-        shares.iter().for_each(|lanes| pop_share(lanes, wanted, u64::MAX, out, full));
+        lanes
     }
 
     pub fn is_empty(&self, queue: u32) -> bool {
@@ -278,7 +392,7 @@ impl Lane {
 }
 
 impl Level {
-    fn class(&self, id: ClassId, key: &Arc<ClassKey>, priority: i32, queued: &Arc<AtomicI64>) -> Arc<Class> {
+    fn class(&self, id: ClassId, key: &Arc<ClassKey>, priority: i32, queued: &Arc<AtomicI64>) -> Arc<ReadyClass> {
         let classes = self.classes.load();
         let at = classes.partition_point(|c| c.id < id);
         // When a class is gone, its number may be reused for other needs, so compare the keys.
@@ -287,7 +401,7 @@ impl Level {
             return class.clone();
         }
         let same_owner = classes.iter().find(|class| class.key.owner == key.owner);
-        let class = Arc::new(Class {
+        let class = Arc::new(ReadyClass {
             taken: same_owner.map(|class| class.taken.clone()).unwrap_or_default(),
             id,
             key: key.clone(),
@@ -297,6 +411,7 @@ impl Level {
             len: AtomicI64::new(0),
             queued: queued.clone(),
             head: AtomicU64::new(0),
+            left_ms: AtomicU64::new(0),
         });
         let mut classes = Vec::clone(&classes);
         classes.insert(at, class.clone());
@@ -307,7 +422,7 @@ impl Level {
     /// Removes empty classes. `true`: none are left.
     fn drop_empty(&self) -> bool {
         let classes = self.classes.load();
-        let left: Vec<Arc<Class>> = classes.iter().filter(|c| !c.is_empty()).cloned().collect();
+        let left: Vec<Arc<ReadyClass>> = classes.iter().filter(|c| !c.is_empty()).cloned().collect();
         if !left.is_empty() && left.len() < classes.len() {
             self.classes.store(Arc::new(left));
             return false;
@@ -316,54 +431,55 @@ impl Level {
     }
 }
 
-impl Class {
-    fn take(&self, max: usize, out: &mut Vec<Popped>) -> usize {
-        let before = out.len();
-        while out.len() - before < max {
-            let Some(seq) = self.pop() else { break };
-            out.push(Popped { seq, class: self.id, priority: self.priority });
-        }
-        self.queued.fetch_sub((out.len() - before) as i64, Ordering::Relaxed);
-        out.len() - before
-    }
-}
-
-/// Takes jobs of a share from the lanes of several queues, until they have `cores` or there are `full`.
-fn pop_share(lanes: &[Arc<Lane>], wanted: &Wanted<'_>, mut cores: u64, out: &mut Vec<Popped>, full: usize) {
+/// The levels of a share's lanes in several queues, grouped by priority, the highest first.
+fn by_priority(lanes: &[Arc<Lane>]) -> impl Iterator<Item = Vec<Arc<Level>>> {
     let mut levels: Vec<_> = lanes.iter().map(|lane| lane.levels.iter().peekable()).collect();
-    while out.len() < full
-        && cores > 0
-        && let Some(top) = levels.iter_mut().filter_map(|next| next.peek().map(|level| *level.key())).min()
-    {
+    std::iter::from_fn(move || {
+        let top = levels.iter_mut().filter_map(|next| next.peek().map(|level| *level.key())).min()?;
         let equal = levels.iter_mut().filter_map(|next| next.next_if(|level| *level.key() == top));
-        pop_equal(&equal.map(|level| level.value().clone()).collect::<Vec<_>>(), wanted, &mut cores, out, full);
+        Some(equal.map(|level| level.value().clone()).collect())
+    })
+}
+
+fn virtual_time(levels: &[Arc<Level>]) -> u64 {
+    levels.iter().map(|level| level.taken.load(Ordering::Relaxed)).max().unwrap_or(0)
+}
+
+/// Takes jobs of a share from the lanes of several queues, until they have `cores`.
+fn pop_share(lanes: &[Arc<Lane>], mut cores: u64, taking: &mut Taking<'_>) {
+    let mut priorities = by_priority(lanes);
+    while !taking.is_full()
+        && cores > 0
+        && let Some(levels) = priorities.next()
+    {
+        pop_equal(&levels, &mut cores, taking);
     }
 }
 
-/// Takes jobs until they have all `cores` or there are `full`, from the levels of several queues with equal share and
-/// priority. Owners take turns.
-fn pop_equal(levels: &[Arc<Level>], wanted: &Wanted<'_>, cores: &mut u64, out: &mut Vec<Popped>, full: usize) {
+/// Takes jobs until they have all `cores`, from the levels of several queues with equal share and priority. Owners take
+/// turns.
+fn pop_equal(levels: &[Arc<Level>], cores: &mut u64, taking: &mut Taking<'_>) {
+    let wanted = taking.wanted;
     let classes: Vec<_> = levels.iter().map(|level| level.classes.load()).collect();
     let classes = classes.iter().flat_map(|classes| classes.iter());
-    let mut fitting: Vec<&Arc<Class>> = classes.filter(|c| c.has() && (wanted.fits)(&c.key)).collect();
-    while out.len() < full && *cores > 0 {
-        let least = levels.iter().map(|level| level.taken.load(Ordering::Relaxed)).max().unwrap_or(0);
-        let order = |c: &Class| (c.taken.load(Ordering::Relaxed).max(least), c.head.load(Ordering::Relaxed));
-        let next = fitting.iter().enumerate().map(|(at, class)| (order(class), at)).min();
+    let mut fitting: Vec<&Arc<ReadyClass>> = classes.filter(|c| c.has() && (wanted.fits)(c)).collect();
+    while !taking.is_full() && *cores > 0 {
+        fitting.retain(|class| class.width() <= taking.cores);
+        let least = virtual_time(levels);
+        let next = fitting.iter().enumerate().map(|(at, class)| (class.order(least), at)).min();
         let Some(((taken, _), at)) = next else { return };
         let class = fitting[at];
-        let each = u64::from(class.key.cores.max(1));
-        let room = (full - out.len()).min(usize::try_from(cores.div_ceil(each)).unwrap_or(usize::MAX));
-        let turn = if fitting.len() == 1 { room } else { room.min(TURN_JOBS) };
+        let room = usize::try_from(cores.div_ceil(class.width())).unwrap_or(usize::MAX);
+        let turn = taking.turn(class, fitting.len() == 1).min(room);
         for level in levels {
             level.taken.fetch_max(taken, Ordering::Relaxed);
         }
         // Counted first, so that threads that take jobs at the same time choose other owners.
-        let weight = (wanted.weight)(&class.key.owner).clamp(1, WEIGHT_MAX);
+        let weight = (wanted.weight)(&class.key.owner).clamp(1, WEIGHT_MAX) * class.width();
         class.taken.fetch_max(taken, Ordering::Relaxed);
         class.taken.fetch_add(turn as u64 * weight, Ordering::Relaxed);
-        let popped = class.take(turn, out);
-        *cores = cores.saturating_sub(popped as u64 * each);
+        let popped = taking.take(class, turn);
+        *cores = cores.saturating_sub(popped as u64 * class.width());
         class.taken.fetch_sub((turn - popped) as u64 * weight, Ordering::Relaxed);
         if levels.len() > 1 {
             // An owner gets no extra turns for having jobs in several queues.
@@ -379,20 +495,19 @@ fn pop_equal(levels: &[Arc<Level>], wanted: &Wanted<'_>, cores: &mut u64, out: &
 }
 
 /// Takes jobs from the classes with the oldest first jobs, of all shares and priorities.
-fn pop_by_age(lanes: &[Arc<Lane>], wanted: &Wanted<'_>, out: &mut Vec<Popped>, before: usize) {
-    let mut classes: Vec<Arc<Class>> = Vec::new();
+fn pop_by_age(lanes: &[Arc<Lane>], taking: &mut Taking<'_>) {
+    let mut classes: Vec<Arc<ReadyClass>> = Vec::new();
     for lane in lanes {
         for level in lane.levels.iter() {
             let found = level.value().classes.load();
-            classes.extend(found.iter().filter(|c| c.has() && (wanted.fits)(&c.key)).cloned());
+            classes.extend(found.iter().filter(|c| c.has() && (taking.wanted.fits)(c)).cloned());
         }
     }
-    while out.len() - before < wanted.max && !classes.is_empty() {
-        let (at, class) =
-            classes.iter().enumerate().min_by_key(|(_, c)| c.head.load(Ordering::Relaxed)).expect("there is a class");
-        let room = wanted.max - (out.len() - before);
-        let turn = if classes.len() == 1 { room } else { room.min(TURN_JOBS) };
-        if class.take(turn, out) < turn || !class.has() {
+    while !taking.is_full()
+        && let Some((at, class)) = classes.iter().enumerate().min_by_key(|(_, c)| c.head.load(Ordering::Relaxed))
+    {
+        let turn = taking.turn(class, classes.len() == 1);
+        if turn == 0 || taking.take(class, turn) < turn || !class.has() {
             classes.swap_remove(at);
         }
     }

@@ -1,8 +1,10 @@
 //! A task, or a step of a [workflow](crate::workflow): what its jobs have in common, its array jobs without a
 //! record, and the number of jobs in each state.
 
+pub mod near;
+
 use crate::class::ClassId;
-use crate::codec::{Get, Put};
+use crate::codec::{Get, Put, decode_value, encode_value};
 use crate::command::Submit;
 use crate::dependencies::{Dependencies, get_pairs, put_pairs};
 use crate::error::Error;
@@ -14,6 +16,7 @@ use crate::workflow::{EndedWorkflow, Role};
 use bytes::Bytes;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
+use near::Near;
 
 pub use crate::rest::RestEnd;
 
@@ -122,6 +125,9 @@ const FORMAT_PLAN: u8 = 2;
 const FORMAT_ROOM: u8 = 3;
 /// Also has a [`Task::role`].
 const FORMAT_STEP: u8 = 4;
+/// Bits that say that a task has dependencies, and that [`Task::near`] follows.
+const DEPS: u8 = 1;
+const NEAR: u8 = 2;
 
 // Most tasks have one job, so a task costs about as much as two jobs. It must not grow by accident.
 const _: () = assert!(size_of::<Task>() <= 256);
@@ -161,7 +167,9 @@ impl Task {
                 // Scouts for all jobs would decide nothing.
                 let scouts = if plan.scouts < jobs { plan.scouts } else { 0 };
                 let (samples, verdict, ended) = Default::default();
-                Box::new(Plan { stage: Stage::After, scouts, samples, verdict, ended, ..*plan })
+                // The machine adds the sizes of inputs to classes.
+                let inputs = plan.inputs.as_ref().map(|_| Default::default());
+                Box::new(Plan { stage: Stage::After, scouts, samples, verdict, ended, inputs, ..*plan })
             }),
         }
     }
@@ -230,9 +238,10 @@ impl Task {
         self.plan.iter_mut().for_each(|plan| plan.pause.before = before);
     }
 
-    /// Why the plan does not let the job at this position run yet.
+    /// Why the plan, or input that is on its way, does not let the job at this position run yet.
     pub fn closed(&self, position: u32) -> Option<Reason> {
-        self.plan.as_ref()?.closed(position)
+        let awaits_input = || self.awaits_input_from().is_some_and(|first| position >= first);
+        self.plan.as_ref()?.closed(position).or_else(|| awaits_input().then_some(Reason::Transfer))
     }
 
     /// Whether the task waits for other tasks.
@@ -337,7 +346,8 @@ impl Task {
             Some(end) => end.encode(out),
         }
         put_pairs(out, &self.rest);
-        out.put_u8(u8::from(self.deps.is_some()));
+        out.put_u8(if self.deps.is_some() { DEPS } else { 0 } | if self.near().is_some() { NEAR } else { 0 });
+        self.near().iter().for_each(|near| out.put_bytes(&encode_value(near)));
         if self.room > 0 {
             out.put_u8(self.room);
             out.put_u8(u8::from(self.plan.is_some()));
@@ -394,8 +404,8 @@ impl Task {
             state => Some(RestEnd::decode(state, &mut get)?),
         };
         let rest = get_pairs(&mut get)?;
-        let deps = get.bool()?.then(Box::<Dependencies>::default);
-        let (room, plan, role) = decode_plan(format, &mut get)?;
+        let (deps, near) = decode_extras(&mut get)?;
+        let (room, plan, role) = decode_plan(format, near, &mut get)?;
         get.end()?;
         let task = Task {
             seq,
@@ -436,6 +446,7 @@ impl Task {
             && (self.room == 0 || 1 << self.room >= self.jobs)
             && (self.role.is_none() || self.array && self.plan.is_some() && self.deps.is_none())
             && (self.role.is_some() || self.stage() != Some(Stage::Blocked))
+            && self.near().is_none_or(|near| self.array && near.is_sound(self.jobs))
             && ranges_fit(&self.rest, self.jobs)
             && self.counts.iter().map(|&n| u64::from(n)).sum::<u64>() <= u64::from(self.jobs)
     }
@@ -448,10 +459,22 @@ impl Task {
     }
 }
 
+/// Dependencies, which are left empty, and [`Task::near`].
+type Extras = (Option<Box<Dependencies>>, Option<Box<Near>>);
+
+fn decode_extras(get: &mut Get) -> Result<Extras, Error> {
+    let has = get.u8()?;
+    if has > DEPS | NEAR {
+        return Err(get.damaged());
+    }
+    let near = if has & NEAR != 0 { Some(decode_value(&get.bytes()?, "task record")?) } else { None };
+    Ok(((has & DEPS != 0).then(Box::default), near))
+}
+
 /// The end of a record: [`Task::room`], plan and role.
 type Tail = (u8, Option<Box<Plan>>, Option<Role>);
 
-fn decode_plan(format: u8, get: &mut Get) -> Result<Tail, Error> {
+fn decode_plan(format: u8, near: Option<Box<Near>>, get: &mut Get) -> Result<Tail, Error> {
     let room = if format >= FORMAT_ROOM { get.u8()? } else { 0 };
     if format >= FORMAT_ROOM && !(1..=ROOM_MAX).contains(&room) {
         return Err(get.damaged());
@@ -460,6 +483,9 @@ fn decode_plan(format: u8, get: &mut Get) -> Result<Tail, Error> {
     let mut plan = if planned { Some(Box::new(Plan::decode(get)?)) } else { None };
     if let Some(plan) = plan.as_mut().filter(|_| room > 0) {
         plan.decode_ended(get)?;
+    }
+    if near.is_some() {
+        plan.as_mut().ok_or_else(|| get.damaged())?.near = near;
     }
     Ok((room, plan, if format == FORMAT_STEP { Some(get.role()?) } else { None }))
 }

@@ -5,25 +5,33 @@
 //! order is share and priority, then users take turns ([`moso_queue::ready`]).
 
 mod choice;
+mod probe;
+pub mod room;
 
 use crate::cluster::hints::hint;
 use crate::cluster::router::Router;
-use crate::model::calls::{LeaseAsk, call, pack, unpack};
+use crate::model::calls::{LeaseAsk, MoreAsked, ShardLeases, call, pack, unpack};
 use crate::model::hints::QueueHint;
 use crate::node_state::offers::Workers;
 use crate::node_state::parked::ParkGuard;
+use crate::node_state::places::machine;
 use crate::node_state::request::release;
 use crate::node_state::waiting::WaitGuard;
 use crate::node_state::{NodeState, ShardSlot};
 use crate::shards::local::COMMAND_TIMEOUT;
 use choice::{Candidate, Demand, Draw, choose, merge};
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use moso_proto::exclusion::State;
 use moso_proto::v1::Resources;
+use moso_proto::worker::machine_of;
 use moso_proto::{Code, JobId, TaskId, setting, v1};
 use moso_queue::Fault;
 use moso_queue::filter::WorkerOffer;
+use moso_queue::placement::Place;
+use moso_queue::placement::room::Passed;
 use prost::Message as _;
 use rand::Rng;
+use room::{Balances, Room, Search};
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::pin::pin;
@@ -63,6 +71,8 @@ pub struct Ask {
     pub worker: Arc<str>,
     /// How long to wait for work.
     pub wait: Duration,
+    /// `None`: the worker has not said how large its machine is.
+    pub room: Option<Room>,
 }
 
 impl Ask {
@@ -77,6 +87,7 @@ impl Ask {
             request: self.request,
             worker: self.worker.clone(),
             offer: (&self.offer).into(),
+            more: MoreAsked::default(),
         }
     }
 }
@@ -84,6 +95,7 @@ impl Ask {
 pub struct Dispatcher {
     router: Arc<Router>,
     demand: Demand,
+    balances: Balances,
 }
 
 /// Leases on their way to a worker. If this is dropped before they are [delivered](Leases::delivered), they go back to
@@ -108,11 +120,13 @@ struct Look {
     leased: Leased,
     /// There was work, but none of it fits the worker.
     unfit: bool,
+    /// The worker keeps room for a job, so it takes none from its other queues.
+    keeps_room: bool,
 }
 
 impl Dispatcher {
     pub fn new(router: Arc<Router>) -> Self {
-        Dispatcher { router, demand: Demand::default() }
+        Dispatcher { router, demand: Demand::default(), balances: Balances::default() }
     }
 
     pub(super) fn router(&self) -> &Router {
@@ -153,7 +167,7 @@ impl Dispatcher {
             let now = Instant::now();
             let found = look.as_ref().is_ok_and(|look| !look.leased.leases.is_empty());
             let unfit = match look {
-                Ok(Look { leased, unfit }) if !found && !leased.unsettled && now < deadline => unfit,
+                Ok(Look { leased, unfit, .. }) if !found && !leased.unsettled && now < deadline => unfit,
                 ended => {
                     // This request may have been woken for work that it leaves behind.
                     let sources: Vec<u32> = guards.into_iter().map(|(source, _)| source).collect();
@@ -255,47 +269,80 @@ impl Dispatcher {
             if !queue.gives_leases(self.node_state().clock.wall_ms()) {
                 continue;
             }
-            if let Some(task) = ask.task {
-                let leases = self.ask_shard(shard_of(task, self.node_state())?, number, false, ask).await;
-                if look.found(leases)? {
-                    return Ok(look);
-                }
-                continue;
+            let decided = meta.exclusion(&queue.name, machine_of(&ask.worker), self.node_state().clock.wall_ms());
+            if let Some((name, exclusion)) = decided.filter(|(_, decided)| decided.state != State::Included) {
+                self.probe(number, name, exclusion, ask, &mut look).await?;
+            } else if let Some(task) = ask.task {
+                let shard = shard_of(task, self.node_state())?;
+                look.found(self.ask_shard(shard, ask.of(number, false), ask).await.map(|(leases, _)| leases))?;
+            } else {
+                let by_age = rand::rng().random_range(0..100) < meta.setting(&setting::SLOPPY_DISPATCH_PERCENT);
+                self.try_queue(ask.of(number, by_age), ask, &mut look).await?;
             }
-            let mut candidates = self.candidates(&self.sources(number));
-            if candidates.is_empty() {
-                continue;
-            }
-            look.unfit = true;
-            let by_age = rand::rng().random_range(0..100) < meta.setting(&setting::SLOPPY_DISPATCH_PERCENT);
-            let now_ms = self.node_state().clock.mono_ms();
-            let (slack, mut asked) = (self.demand.recent(number, now_ms), 0);
-            while asked < SHARDS_ASKED {
-                // The last choice may be any shard: if the best ones have nothing that fits, the others must have their
-                // turn.
-                let draw = match by_age {
-                    _ if asked + 1 == SHARDS_ASKED => Draw::Any,
-                    true => Draw::ByAge,
-                    false => Draw::Best,
-                };
-                let Some(candidate) = choose(&mut candidates, self.node_state().node, draw, slack) else { break };
-                if candidate.leader != self.node_state().node {
-                    asked += 1;
-                }
-                let leases = self.ask_shard(candidate.shard, number, by_age, ask).await;
-                if look.found(leases)? {
-                    self.demand.note(number, look.leased.leases.len(), now_ms);
-                    return Ok(look);
-                }
+            if !look.leased.leases.is_empty() || look.keeps_room {
+                break;
             }
         }
         Ok(look)
     }
 
+    async fn try_queue(&self, asked: LeaseAsk, ask: &Ask, look: &mut Look) -> Result<(), Fault> {
+        let mut candidates = self.candidates(&self.sources(asked.queue));
+        look.unfit |= !candidates.is_empty();
+        let Some(mut search) = Search::new(&self.balances, self.node_state(), asked.queue, ask, &candidates) else {
+            return self.try_shards(&mut candidates, &asked, ask, None, look).await;
+        };
+        for mut shards in search.rounds(candidates) {
+            if look.leased.leases.is_empty() {
+                search.next_round();
+                self.try_shards(&mut shards, &asked, ask, Some(&mut search), look).await?;
+            }
+        }
+        look.keeps_room = search.end(&look.leased.leases);
+        Ok(())
+    }
+
+    /// Asks shards until one has jobs for the worker.
+    async fn try_shards(
+        &self,
+        candidates: &mut Vec<Candidate>,
+        asked: &LeaseAsk,
+        ask: &Ask,
+        mut search: Option<&mut Search<'_>>,
+        look: &mut Look,
+    ) -> Result<(), Fault> {
+        let (node, now_ms) = (self.node_state().node, self.node_state().clock.mono_ms());
+        let (slack, mut far) = (self.demand.recent(asked.queue, now_ms), 0);
+        while far < SHARDS_ASKED && !search.as_ref().is_some_and(|search| search.is_round_over()) {
+            // The last choice may be any shard: if the best ones have nothing that fits, the others must have their turn.
+            let draw = match asked.by_age {
+                _ if far + 1 == SHARDS_ASKED => Draw::Any,
+                true => Draw::ByAge,
+                false => Draw::Best,
+            };
+            let Some(Candidate { shard, leader, .. }) = choose(candidates, node, draw, slack) else { break };
+            far += usize::from(leader != node);
+            let more = MoreAsked { room: search.as_ref().map(|search| search.ask(shard)), probe: None };
+            let answer = self.ask_shard(shard, LeaseAsk { more, ..asked.clone() }, ask).await;
+            if let (Some(search), Ok((_, Some(passed)))) = (&mut search, &answer) {
+                search.passed(shard, *passed);
+            }
+            if look.found(answer.map(|(leases, _)| leases))? {
+                self.demand.note(asked.queue, look.leased.leases.len(), now_ms);
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Records what a worker offered when it asked for work.
-    pub fn offered(&self, queues: &[u32], offer: &WorkerOffer) {
-        let now_ms = self.node_state().clock.mono_ms();
-        queues.iter().for_each(|&queue| self.node_state().offers.note(queue, offer, now_ms));
+    pub fn offered(&self, queues: &[u32], worker: &str, offer: &WorkerOffer) {
+        let (node_state, machine) = (self.node_state(), machine(worker));
+        let now_ms = node_state.clock.mono_ms();
+        for &queue in queues {
+            node_state.offers.note(queue, offer, now_ms);
+            node_state.places.asked(&Place { queue, machine: machine.clone() }, offer, now_ms);
+        }
     }
 
     /// Whether some shard seems to have work for a queue. If not, there is no point in asking without waiting.
@@ -369,24 +416,24 @@ impl Dispatcher {
         }
     }
 
-    async fn ask_shard(&self, shard: u16, queue: u32, by_age: bool, ask: &Ask) -> Result<Leases, Fault> {
-        let passed = ask.of(queue, by_age);
+    async fn ask_shard(&self, shard: u16, asked: LeaseAsk, ask: &Ask) -> Result<(Leases, Option<Passed>), Fault> {
         let (session, router) = (ask.session, Arc::downgrade(&self.router));
         let leader = self.node_state().shard(shard).map_or(0, ShardSlot::leader);
         if leader == self.node_state().node {
-            let leases = self.router.local.lease(shard, passed, ask.total).await?;
-            return Ok(Leases { leases, session, router });
+            let (leases, passed) = self.router.local.lease(shard, asked, ask.total).await?;
+            return Ok((Leases { leases, session, router }, passed));
         }
         if leader == 0 {
             return Err(Fault::busy(shard));
         }
-        let (asked, body) = (self.router.clone(), passed.pack(ask.total));
+        let (caller, body) = (self.router.clone(), asked.pack(ask.total));
         let call = async move {
-            let body = asked.call(leader, shard, call::LEASE, body).await?;
-            let reply = v1::LeaseReply::decode(body).map_err(|e| {
+            let body = caller.call(leader, shard, call::LEASE, body).await?;
+            let reply = ShardLeases::decode(body).map_err(|e| {
                 Fault::new(Code::Internal, format!("node {leader} sent a lease reply that cannot be read: {e}"))
             })?;
-            Ok(Leases { leases: reply.leases, session, router })
+            let passed = reply.passed.and_then(|passed| unpack(&passed).ok());
+            Ok((Leases { leases: reply.leases, session, router }, passed))
         };
         // Run the call in a task, which outlives this future: if the future is dropped, the reply still arrives, and
         // its leases are returned.

@@ -2,6 +2,9 @@
 //! job itself, [`offer_at`] for its queue, [`Capped`], and [`WorkerOffer::mismatch`] for each worker that recently
 //! asked for work.
 
+mod caps;
+mod places;
+
 use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::successors;
 use crate::model::calls::unpack;
@@ -11,10 +14,10 @@ use crate::node_state::NodeState;
 use crate::node_state::offers::{Workers, offer_at};
 use crate::shards::query::{self, Filter, Page, QueryCall};
 use futures::stream::{self, StreamExt as _};
-use moso_proto::JobState;
 use moso_proto::object::{LIMIT, QueueState};
 use moso_proto::pool::is_pool;
 use moso_proto::v1::{Explanation, Gate, JobView, TaskView};
+use moso_proto::{JobState, pilot};
 use moso_queue::filter::{Mismatch, WorkerOffer};
 use moso_queue::meta::{MetaView, QueueEntry};
 use moso_queue::{ClassKey, Reason};
@@ -22,7 +25,7 @@ use prost::Message as _;
 use std::cmp::Reverse;
 
 /// Reasons for which a job waits because of its task's plan.
-const PLANNED: [Reason; 2] = [Reason::AfterTasks, Reason::Scouts];
+const PLANNED: [Reason; 3] = [Reason::AfterTasks, Reason::Scouts, Reason::Transfer];
 /// Maximum queues of a pool whose workers are looked up concurrently.
 const QUEUES_AT_ONCE: usize = 32;
 
@@ -41,7 +44,9 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
     let verdict = match gates.iter().chain(of_queue.iter().filter(|_| !enough)).find(|gate| !gate.passed) {
         _ if is_leased(job) => format!("it is leased to worker {}, attempt {}", job.worker, job.attempt),
         Some(gate) => gate.detail.clone(),
-        None if !job.avoids.is_empty() && !has_another(job, &meta, node_state) => returns(job),
+        None if is_pool(&job.queue) && places::returns(job, node_state) => {
+            format!("it failed at {}, and runs there again: no other queue can take it now", job.avoids)
+        }
         None => "it is ready for the next worker that has room for it".to_owned(),
     };
     gates.extend(of_queue);
@@ -74,32 +79,32 @@ pub async fn why_waiting(task: &TaskView, dispatcher: &Dispatcher) -> Option<Str
 }
 
 /// The conditions of the task's plan that hold the job back. The task's verdict has the details.
-async fn plan_gates(job: &JobView, dispatcher: &Dispatcher) -> [Gate; 2] {
+async fn plan_gates(job: &JobView, dispatcher: &Dispatcher) -> Vec<Gate> {
     let why = if PLANNED.iter().any(|reason| job.reason == reason.text()) {
         let task = successors::task(dispatcher.router(), successors::locate(job.task_id)).await;
         task.map_or_else(|fault| fault.message, |task| task.verdict)
     } else {
         String::new()
     };
-    let names = ["tasks before it", "scouts"];
-    std::array::from_fn(|at| {
-        let passed = job.reason != PLANNED[at].text();
-        gate(names[at], passed, if passed { String::new() } else { why.clone() })
-    })
+    let gates = ["tasks before it", "scouts", "input"].into_iter().zip(PLANNED).filter_map(|(name, reason)| {
+        let passed = job.reason != reason.text();
+        // Few jobs have their input brought.
+        (!passed || reason != Reason::Transfer)
+            .then(|| gate(name, passed, if passed { String::new() } else { why.clone() }))
+    });
+    gates.collect()
 }
 
 /// The conditions that must hold before a queue's workers can lease the job.
 async fn queue_gates(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher) -> (Vec<Gate>, Fitting) {
     let node_state = dispatcher.node_state();
     let (meta, now_ms) = (node_state.meta.load_full(), node_state.clock.wall_ms());
-    let class = class_of(job, queue);
+    let class = class_of(job, &meta);
     let workers = dispatcher.workers(queue.id).await;
-    let fitting = Fitting::new(&workers, queue, &class, is_pool(&job.queue), now_ms);
+    let fitting = Fitting::new(&workers, queue, &class, now_ms);
     let mut gates = vec![queue_gate(queue, &class, &fitting, is_pool(&job.queue), now_ms)];
-    if job.avoids == queue.name && job.queue != queue.name {
-        let leaves = has_another(job, &meta, node_state);
-        let next = || format!("it failed at {}, so another queue takes it next", queue.name);
-        gates.push(gate("elsewhere", !leaves, if leaves { next() } else { returns(job) }));
+    if !is_leased(job) {
+        gates.extend(places::gates(&class, queue, node_state));
     }
     let caps = Capped::of(queue.id, &class, &meta);
     // A fitting worker is waiting, so it would have the job unless the limit on starts prevented that.
@@ -109,7 +114,7 @@ async fn queue_gates(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher)
             let limit = name.trim_start_matches(LIMIT);
             gate("starts", taken, format!("at most {cap} jobs that use {limit} start in a minute"))
         }
-        cap => cap_gate(cap, is_leased(job), node_state, queue),
+        cap => caps::cap_gate(cap, &class, is_leased(job), node_state, queue),
     }));
     gates.push(gate("workers", is_leased(job) || fitting.best.is_ok(), fitting.text(queue, &class, node_state)));
     if job.state == "activated" {
@@ -135,20 +140,14 @@ async fn pool_gates(job: &JobView, pool: &QueueEntry, meta: &MetaView, dispatche
     found.into_iter().map(|(.., gate)| gate).collect()
 }
 
-/// Whether a job that should not run again where it failed can run at another queue.
-fn has_another(job: &JobView, meta: &MetaView, node_state: &NodeState) -> bool {
-    let queues = meta.queue(&job.queue).zip(meta.queue(&job.avoids));
-    queues.is_some_and(|(own, failed)| node_state.has_another(&ClassKey { avoid: failed.id, ..class_of(job, own) }))
-}
-
-fn returns(job: &JobView) -> String {
-    format!("it failed at {}, and runs there again: no other queue can take it now", job.avoids)
-}
-
-fn class_of(job: &JobView, queue: &QueueEntry) -> ClassKey {
+fn class_of(job: &JobView, meta: &MetaView) -> ClassKey {
+    let id = |name: &str| meta.queue(name).map_or(0, |queue| queue.id);
     let needs = job.needs.clone().unwrap_or_default();
     ClassKey {
-        queue: queue.id,
+        queue: id(&job.queue),
+        avoid: id(&job.avoids),
+        near: job.near.join(",").into(),
+        body_type: if job.body_type.is_empty() { ClassKey::UNTYPED } else { &job.body_type }.into(),
         owner: (*job.owner).into(),
         group: (*job.group).into(),
         label: (*job.label).into(),
@@ -156,6 +155,7 @@ fn class_of(job: &JobView, queue: &QueueEntry) -> ClassKey {
         memory_mib: needs.memory_mib,
         disk_mib: needs.disk_mib,
         wall_time_s: needs.wall_time_s,
+        expected_s: needs.expected_s,
         resource_type: (*needs.resource_type).into(),
         tags: needs.tags.iter().map(|tag| (**tag).into()).collect(),
         ..ClassKey::default()
@@ -194,29 +194,6 @@ fn queue_gate(queue: &QueueEntry, class: &ClassKey, fitting: &Fitting, in_pool: 
     gate("queue", gives, format!("{} is {state}{}", queue.name, because(&queue.queue.reason)))
 }
 
-fn cap_gate((capped, cap): (Capped, u64), is_leased: bool, node_state: &NodeState, queue: &QueueEntry) -> Gate {
-    let usage = node_state.usage.load();
-    let user = |name| usage.user_leased.get(name).copied().unwrap_or(0);
-    let capped_at = |whose: String, running: u64| {
-        format!("{whose} may run {cap} jobs at once, and runs {running}; an operator can change max_running")
-    };
-    let (name, running, text) = match &capped {
-        Capped::Queue(id) => {
-            let running = usage.queue_leased.get(id).copied().unwrap_or(0);
-            ("queue cap", running, capped_at(format!("queue {}", queue.name), running))
-        }
-        Capped::User(name) | Capped::Starts(name) => match name.strip_prefix(LIMIT) {
-            Some(limit) => {
-                let running = user(name);
-                let text = format!("{running} jobs use {limit}, of at most {cap}; an operator can change that");
-                ("limit", running, text)
-            }
-            None => ("user cap", user(name), capped_at(format!("user {name}"), user(name))),
-        },
-    };
-    gate(name, is_leased || running < cap, text)
-}
-
 /// The workers that asked for work recently.
 struct Fitting {
     waiting: u64,
@@ -227,17 +204,27 @@ struct Fitting {
 }
 
 impl Fitting {
-    fn new(workers: &[Workers], queue: &QueueEntry, class: &ClassKey, in_pool: bool, now_ms: u64) -> Self {
+    fn new(workers: &[Workers], queue: &QueueEntry, class: &ClassKey, now_ms: u64) -> Self {
         let seen = workers.iter().flat_map(|workers| &workers.offers);
         let seen = seen.filter_map(|(offer, age_ms)| Some((offer_at(queue, offer.clone().into(), now_ms)?, *age_ms)));
         let mut seen: Vec<(WorkerOffer, u64)> = seen.collect();
         // The resources that the operator declared for the queue's workers.
-        let declared = WorkerOffer::declared(&queue.queue, class);
-        if (seen.is_empty() || in_pool) && !declared.fits(class) {
+        let declared = WorkerOffer::declared(queue, class);
+        if seen.is_empty() && !declared.fits(class) {
             seen = vec![(declared, 0)];
         }
-        let latest = seen.iter().filter(|(offer, _)| offer.fits(class)).map(|(_, age_ms)| *age_ms).min();
-        let failed = || seen.iter().filter_map(|(offer, _)| offer.mismatch(class)).max_by_key(|filter| *filter as u8);
+        for (offer, _) in &mut seen {
+            let limits = offer.limits_at(queue, class);
+            if offer.mismatch_at(queue, class) != Some(Mismatch::Body) && !limits.fits(class) {
+                *offer = WorkerOffer { body_types: offer.body_types.clone(), ..limits };
+            }
+        }
+        let mismatch = |(offer, _): &(WorkerOffer, u64)| match offer.mismatch(class) {
+            None => offer.mismatch_at(queue, class),
+            found => found,
+        };
+        let latest = seen.iter().filter(|offer| mismatch(offer).is_none()).map(|(_, age_ms)| *age_ms).min();
+        let failed = || seen.iter().filter_map(mismatch).max_by_key(|filter| *filter as u8);
         Fitting {
             waiting: workers.iter().map(|workers| workers.waiting).sum(),
             best: latest.ok_or_else(failed),
@@ -264,6 +251,8 @@ impl Fitting {
             offers.map(value).max().unwrap_or(0)
         };
         let needs = match failed {
+            Mismatch::Body if *class.body_type == *pilot::BODY_TYPE => "is a pilot, which PanDA's jobs need".to_owned(),
+            Mismatch::Body => format!("runs bodies of the type {:?}", class.body_type),
             Mismatch::Cores => format!("offers {} cores; the largest has {}", class.cores, most(|o| o.cores)),
             Mismatch::Memory => {
                 let most = grouped(most(|o| o.memory_mib));
@@ -275,7 +264,7 @@ impl Fitting {
             }
             Mismatch::Time => {
                 let most = grouped(most(|o| o.remaining_s));
-                format!("runs for another {} s; the longest for {most}", grouped(class.wall_time_s))
+                format!("runs for another {} s; the longest for {most}", grouped(class.run_s()))
             }
             Mismatch::ResourceType => format!("takes jobs of the type {}", class.resource_type),
             Mismatch::Tags => format!("offers all the tags {}", class.tags.join(", ")),

@@ -199,8 +199,6 @@ fn tell_waiting(node_state: &NodeState, peers: &Peers, told: &mut bool) {
     let mut served: BTreeMap<u32, u64> = asked.into_iter().map(|queue| (queue, 0)).collect();
     served.extend(node_state.waiting.waiting());
     let waiting: Vec<(u32, u64)> = served.iter().map(|(queue, waiting)| (*queue, *waiting)).collect();
-    node_state.offers.add_waiting(&mut served, |node| peers.is_up(node));
-    node_state.served.store(Arc::new(served.into_keys().collect()));
     if std::mem::replace(told, !waiting.is_empty()) || *told {
         let frame = HintFrame::Waiting(waiting).encode();
         node_state.hints.load().keys().for_each(|&to| peers.send_hints(to, frame.clone()));
@@ -216,8 +214,8 @@ fn tell_turns(node_state: &NodeState, peers: &Peers, told: &mut Vec<Turn>) {
         for (queue, _) in index.summaries() {
             let mut least = u64::MAX;
             index.best_classes(queue, &|share| order.rank(share), |class| {
-                let jobs = [&usage.user_leased, &past_usage].map(|jobs| jobs.get(&*class.owner).copied().unwrap_or(0));
-                least = least.min(jobs[0].max(jobs[1]));
+                let past = past_usage.get(&*class.owner).copied().unwrap_or(0);
+                least = least.min(usage.cores(&class.owner).max(past));
             });
             turns.push(Turn { queue, shard: slot.shard, size: size(least) });
         }

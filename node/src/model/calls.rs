@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use moso_proto::Code;
-use moso_proto::v1::Resources;
+use moso_proto::v1::{Lease, Resources};
 use moso_queue::Fault;
 use moso_queue::filter::WorkerOffer;
 use moso_queue::job::Used;
+use moso_queue::placement::room::RoomAsk;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -22,18 +23,51 @@ pub struct LeaseAsk {
     pub request: u32,
     pub worker: Arc<str>,
     pub offer: Offer,
+    #[serde(skip)]
+    pub more: MoreAsked,
+}
+
+/// The part of a lease request that older nodes ignore.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct MoreAsked {
+    pub room: Option<RoomAsk>,
+    pub probe: Option<Probe>,
+}
+
+/// Which jobs a queue or machine gets although it is excluded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Probe {
+    /// One that loses nothing if it fails there.
+    Spare,
+    Any,
+}
+
+/// A shard's reply to a [`LeaseAsk`]. Older nodes send and read it as a `v1::LeaseReply`.
+#[derive(prost::Message)]
+pub struct ShardLeases {
+    #[prost(message, repeated, tag = "2")]
+    pub leases: Vec<Lease>,
+    /// A packed [`Passed`](moso_queue::placement::room::Passed).
+    #[prost(bytes = "bytes", optional, tag = "100")]
+    pub passed: Option<Bytes>,
 }
 
 impl LeaseAsk {
     /// `total`: maximum resources of all leased jobs together. It is encoded last, where older nodes ignore it.
     pub fn pack(&self, total: Resources) -> Bytes {
-        pack(&(self, total))
+        let has_more = self.more.room.is_some() || self.more.probe.is_some();
+        if has_more { pack(&(self, total, self.more)) } else { pack(&(self, total)) }
     }
 
     pub fn unpack(bytes: &[u8]) -> Result<(Self, Resources), Fault> {
-        unpack_with(bytes)
+        let (ask, rest) = postcard::take_from_bytes(bytes).map_err(unreadable)?;
+        let (total, more) = if rest.is_empty() { Default::default() } else { unpack_with(rest)? };
+        Ok((LeaseAsk { more, ..ask }, total))
     }
 }
+
+/// Begins the tags of an [`Offer`] that are body types. It sorts first, no job can ask for it, and so older nodes ignore it.
+const BODY_TYPE: char = '\u{1}';
 
 /// The wire form of a [`WorkerOffer`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -47,10 +81,11 @@ pub struct Offer {
 
 impl From<&WorkerOffer> for Offer {
     fn from(offer: &WorkerOffer) -> Self {
+        let body_types = offer.body_types.iter().map(|name| format!("{BODY_TYPE}{name}"));
         Offer {
             numbers: [offer.cores, offer.memory_mib, offer.disk_mib, offer.remaining_s],
             resource_type: offer.resource_type.to_string(),
-            tags: offer.tags.iter().map(|t| t.to_string()).collect(),
+            tags: body_types.chain(offer.tags.iter().map(|t| t.to_string())).collect(),
             label: offer.label.to_string(),
             owner: offer.owner.to_string(),
         }
@@ -60,13 +95,15 @@ impl From<&WorkerOffer> for Offer {
 impl From<Offer> for WorkerOffer {
     fn from(offer: Offer) -> Self {
         let [cores, memory_mib, disk_mib, remaining_s] = offer.numbers;
+        let (body_types, tags): (Vec<_>, Vec<_>) = offer.tags.into_iter().partition(|tag| tag.starts_with(BODY_TYPE));
         WorkerOffer {
             cores,
             memory_mib,
             disk_mib,
             remaining_s,
             resource_type: offer.resource_type.into(),
-            tags: offer.tags.into_iter().map(Into::into).collect(),
+            tags: tags.into_iter().map(Into::into).collect(),
+            body_types: body_types.iter().map(|tag| tag[1..].into()).collect(),
             label: offer.label.into(),
             owner: offer.owner.into(),
         }

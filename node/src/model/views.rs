@@ -10,7 +10,7 @@ use moso_proto::{JobState, ShardId, v1};
 use moso_queue::class::ClassKey;
 use moso_queue::codec::{Get, Put};
 use moso_queue::effect::Change;
-use moso_queue::job::{EndedJob, Job, Reason, Report, StepOf, Used};
+use moso_queue::job::{ClassKeyRef, EndedJob, Job, Reason, Report, StepOf, Used};
 use moso_queue::meta::MetaView;
 use moso_queue::task::Task;
 use moso_queue::{Error, Machine};
@@ -55,6 +55,7 @@ fn needs(class: &ClassKey) -> v1::Needs {
         memory_mib: class.memory_mib,
         disk_mib: class.disk_mib,
         wall_time_s: class.wall_time_s,
+        expected_s: class.expected_s,
         resource_type: class.resource_type.to_string(),
         tags: class.tags.iter().map(|t| t.to_string()).collect(),
     }
@@ -92,6 +93,7 @@ fn base(shard: ShardId, job: &Job, step: Option<StepOf>, class: &ClassKey, meta:
         started_ms: job.started_ms,
         session: job.session,
         avoids: if class.avoid == 0 { String::new() } else { queue_name(meta, class.avoid) },
+        near: class.storages().map(str::to_owned).collect(),
         ..v1::JobView::default()
     }
 }
@@ -135,10 +137,11 @@ pub fn live_unmade_job(machine: &Machine, task: &Task, seq: u64, meta: &MetaView
 pub fn unmade_job(
     shard: ShardId,
     (number, task): (u64, &Task),
-    class: &ClassKey,
+    class: &ClassKeyRef,
     seq: u64,
     meta: &MetaView,
 ) -> v1::JobView {
+    let class = &task.key_at((seq - task.first()) as u32, class);
     v1::JobView {
         created_ms: task.created_ms,
         ended_ms: task.rest_end_of((seq - task.first()) as u32).map_or(0, |end| end.time_ms),
@@ -152,7 +155,8 @@ pub fn ended_job(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobVi
     view.created_ms = ended.created_ms;
     view.ended_ms = ended.ended_ms;
     view.worker = ended.worker.to_string();
-    let Report { exit_code, errors, output, cpu_ms, memory_peak_kib, started_ms, details } = &ended.report;
+    let Report { exit_code, errors, output, cpu_ms, memory_peak_kib, disk_peak_kib, started_ms, details } =
+        &ended.report;
     view.exit_code = *exit_code;
     view.errors = errors
         .iter()
@@ -162,6 +166,7 @@ pub fn ended_job(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobVi
     view.details = details.clone();
     view.cpu_ms = *cpu_ms;
     view.memory_peak_kib = *memory_peak_kib;
+    view.disk_peak_kib = *disk_peak_kib;
     // A heartbeat may have reported the start late. Prefer the worker's own time if it is plausible.
     if view.started_ms == 0 || (view.leased_ms..=view.ended_ms).contains(started_ms) {
         view.started_ms = *started_ms;

@@ -90,7 +90,7 @@ fn covers(large: &WorkerOffer, small: &WorkerOffer) -> bool {
     let same = |offer: &WorkerOffer| (offer.resource_type.clone(), offer.label.clone(), offer.owner.clone());
     numbers(large).iter().zip(numbers(small)).all(|(large, small)| *large >= small)
         && same(large) == same(small)
-        && large.tags == small.tags
+        && (&large.tags, &large.body_types) == (&small.tags, &small.body_types)
 }
 
 #[cfg(test)]

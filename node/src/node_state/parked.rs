@@ -134,11 +134,30 @@ mod tests {
     }
 
     fn wanted(request: &ParkedRequest) -> Option<(LeaseFilter, LeaseFor)> {
-        let queue = QueueEntry { id: 1, name: "q".to_owned(), queue: Default::default() };
-        let filter =
-            LeaseFilter { queue, sources: vec![], task: None, by_age: false, offer: Default::default(), max: 1 };
+        let queue = QueueEntry { id: 1, name: "q".to_owned(), ..QueueEntry::default() };
+        let filter = LeaseFilter {
+            queue,
+            sources: vec![],
+            task: None,
+            by_age: false,
+            offer: Default::default(),
+            max: 1,
+            place: moso_queue::placement::Place::new(1, ""),
+            more: Default::default(),
+        };
         let session = request.ask.session;
-        Some((filter, LeaseFor { session, worker: "w".into(), ttl_ms: 0, request: 1, total: request.total, queue: 1 }))
+        Some((
+            filter,
+            LeaseFor {
+                session,
+                worker: "w".into(),
+                ttl_ms: 0,
+                request: 1,
+                total: request.total,
+                queue: 1,
+                spare_only: false,
+            },
+        ))
     }
 
     #[tokio::test]

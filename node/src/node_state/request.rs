@@ -1,7 +1,8 @@
 //! Requests to a shard's reactor. Each has a channel for the reply. If the reactor drops it, the node is stopping.
 
-use crate::model::calls::HeartbeatCall;
+use crate::model::calls::{HeartbeatCall, MoreAsked};
 use crate::model::caps::{Capped, QuotaCall, ShardQuota};
+use crate::node_state::NodeState;
 use crate::node_state::inbox::Inbox;
 use crate::store::state::StateStore;
 use bytes::Bytes;
@@ -9,6 +10,8 @@ use moso_proto::v1::Resources;
 use moso_queue::command::{Command, JobResult, Outcome, Reply, is_submission};
 use moso_queue::filter::WorkerOffer;
 use moso_queue::meta::{Object, QueueEntry};
+use moso_queue::placement::Place;
+use moso_queue::placement::preference::Better;
 use moso_queue::ready::Popped;
 use moso_queue::{ClassKey, Fault, Machine};
 use moso_shard::jobs::{HeartbeatReply, Jobs, Wait};
@@ -40,6 +43,8 @@ pub struct LeasedJob {
     pub body_type: Arc<str>,
     /// Maximum run time, s; 0: unlimited.
     pub wall_time_s: u32,
+    /// Probable run time, s; 0: unknown.
+    pub run_s: u32,
     pub needs: Resources,
     pub queue: u32,
 }
@@ -142,6 +147,8 @@ pub struct LeaseFor {
     pub total: Resources,
     /// The leasing worker's queue. The jobs move to it; 0 leaves them where they are.
     pub queue: u32,
+    /// Only jobs that lose nothing if this attempt fails.
+    pub spare_only: bool,
 }
 
 /// Which jobs a worker takes.
@@ -156,14 +163,20 @@ pub struct LeaseFilter {
     pub by_age: bool,
     pub offer: WorkerOffer,
     pub max: usize,
+    /// Where the worker is.
+    pub place: Place,
+    pub more: MoreAsked,
 }
 
 impl LeaseFilter {
-    /// Whether jobs of this class fit the worker. Jobs of pools must also fit the resources that the queue declares for
-    /// its workers.
+    /// Whether jobs of this class fit the worker and the limits of its queue.
     pub fn fits(&self, class: &ClassKey) -> bool {
-        let declared = || WorkerOffer::declared(&self.queue.queue, class);
-        self.offer.fits(class) && (class.queue == self.queue.id || declared().fits(class))
+        self.offer.mismatch_at(&self.queue, class).is_none()
+    }
+
+    /// The place for which the worker leaves jobs of this class. A probe may be any job.
+    pub fn better(&self, class: &ClassKey, node_state: &NodeState) -> Option<Better> {
+        if self.more.probe.is_some() { None } else { node_state.better_place(class, &self.place) }
     }
 }
 
@@ -280,6 +293,7 @@ pub(crate) mod tests {
             spare_attempt: false,
             body_type: "".into(),
             wall_time_s: 0,
+            run_s: 0,
             needs,
             queue: 1,
         }

@@ -1,7 +1,7 @@
 //! Handles what other nodes send: Raft messages for the reactors, calls for the leaders on this node, and hints.
 
 use crate::cluster::hints;
-use crate::model::calls::{FAULT, HeartbeatCall, LeaseAsk, OK, call, pack, unpack};
+use crate::model::calls::{FAULT, HeartbeatCall, LeaseAsk, OK, ShardLeases, call, pack, unpack};
 use crate::model::hints::HintFrame;
 use crate::net::peer::PeerHandler;
 use crate::node_state::rejections::Rejections;
@@ -12,7 +12,7 @@ use crate::shards::mailbox::{Mailbox, reactor_of};
 use crate::shards::query;
 use crate::shards::snapshot::receiver::Receiver;
 use bytes::Bytes;
-use moso_proto::{Code, v1};
+use moso_proto::Code;
 use moso_queue::command::{JobResult, is_submission};
 use moso_queue::{Command, Fault};
 use moso_shard::wire;
@@ -97,6 +97,8 @@ impl PeerHandler for Handler {
             Some(HintFrame::Live(jobs)) => node_state.live.heard(from, jobs),
             Some(HintFrame::Waiting(requests)) => node_state.offers.heard(from, requests),
             Some(HintFrame::Turns(turns)) => node_state.turns.heard(from, turns),
+            Some(HintFrame::Places(seen)) => node_state.places.heard(from, seen, node_state.clock.mono_ms()),
+            Some(HintFrame::Probed(name)) => node_state.places.probed(name, node_state.clock.mono_ms()),
             None => metrics::counter!("moso_hints_malformed_total").increment(1),
         }
     }
@@ -117,8 +119,8 @@ impl Calls {
             }
             call::LEASE => {
                 let (ask, total) = LeaseAsk::unpack(&body)?;
-                let leases = self.local.lease(shard, ask, total).await?;
-                Ok(v1::LeaseReply { leases, ..v1::LeaseReply::default() }.encode_to_vec().into())
+                let (leases, passed) = self.local.lease(shard, ask, total).await?;
+                Ok(ShardLeases { leases, passed: passed.as_ref().map(pack) }.encode_to_vec().into())
             }
             call::QUOTA => Ok(pack(&self.local.quota(shard, unpack(&body)?).await)),
             call::WORKERS => Ok(pack(&self.local.node_state.workers(unpack(&body)?))),

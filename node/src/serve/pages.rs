@@ -17,6 +17,7 @@ use axum::routing::get;
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusHandle;
 use moso_proto::Code;
+use moso_proto::exclusion;
 use moso_queue::Fault;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -219,6 +220,17 @@ fn of_queues(page: &mut String, node_state: &NodeState) {
     rows("moso_queue_ready_jobs", "jobs that wait for a worker", "queue", ready, &queue);
     rows("moso_queue_leased_jobs", "jobs that workers have", "queue", usage.queue_leased, &queue);
     rows("moso_share_leased_cores", "cores of jobs that workers have", "share", usage.share_cores, &share);
+    // Only one node shows them, so that sums count them once.
+    let (is_shown, now_ms) = (node_state.leader(0) == Some(node_state.node), node_state.clock.wall_ms());
+    let (mut whole, mut machines) = (BTreeMap::new(), BTreeMap::new());
+    let failing =
+        meta.exclusions().iter().filter(|(_, e)| is_shown && e.state == exclusion::State::Failing && e.holds(now_ms));
+    for (queue, machine) in failing.map(|(name, _)| exclusion::split(name)) {
+        let counts = if machine.is_empty() { &mut whole } else { &mut machines };
+        meta.queue(queue).into_iter().for_each(|queue| *counts.entry(queue.id).or_default() += 1);
+    }
+    rows("moso_queue_excluded", "1 if the queue fails jobs that others finish", "queue", whole, &queue);
+    rows("moso_queue_excluded_machines", "machines that fail jobs that others finish", "queue", machines, &queue);
 }
 
 /// Adds a metric in Prometheus' text format. The exporter would show a shard forever, also once it has moved, and has

@@ -1,57 +1,41 @@
 //! What PanDA's API (`moso-panda`) needs of this node.
 
+use crate::cluster::demand;
 use crate::cluster::dispatch::{Ask, Dispatcher, Leases};
 use crate::cluster::successors::locate;
-use crate::model::calls::{HeartbeatCall, unpack};
+use crate::model::calls::HeartbeatCall;
 use crate::net::tls::Caller;
 use crate::node_state::Counters;
 use crate::serve::api::jobs::{NEWEST, PAGE_MAX, decode_all};
 use crate::serve::api::selector::Of;
 use crate::serve::host::ThisNode;
-use crate::shards::query::{self, Batch, MetaQueryCall, QueryCall, on_reactor};
+use crate::shards::query::{Batch, MetaQueryCall, on_reactor};
 use axum::extract::ConnectInfo;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
-use moso_panda::{ClassCounts, Heartbeat, LeaseRequest, Node, TaskExtras, Unregistered};
+use moso_panda::{Heartbeat, KnownWorker, LeaseRequest, Node, QueueJobs, TaskExtras, Undelivered, Unregistered};
 use moso_proto::object::kind;
 use moso_proto::step::Role;
 use moso_proto::v1::Resources;
 use moso_proto::{Code, JobId, TaskId, TaskState, v1};
 use moso_queue::command::{JobResult, Reply, ResultStatus, Update};
 use moso_queue::job::Used;
-use moso_queue::meta::{MetaView, Object};
+use moso_queue::meta::Object;
 use moso_queue::rights::Principal;
+use moso_queue::rows::batch;
+use moso_queue::task::near::Transfer;
 use moso_queue::workflow::{Registration, Steps};
 use moso_queue::{Fault, Machine, Task};
 use moso_uploads::Host as _;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Divides the jobs of each pool evenly among its open queues, so that Harvester sends pilots to all of them, but not
-/// too many. The queues that get the remainder change each minute, in case one queue's pilots never start.
-fn divided(counts: ClassCounts, meta: &MetaView, now_ms: u64) -> ClassCounts {
-    let mut all = ClassCounts::new();
-    for (queue, resource_type, label, states) in counts {
-        if meta.queue_by_id(queue).is_none_or(|queue| !queue.is_pool()) {
-            all.push((queue, resource_type, label, states));
-            continue;
-        }
-        let open: Vec<u32> = meta.queues_of(queue).filter(|q| q.is_open(now_ms)).map(|q| q.id).collect();
-        for (at, &queue) in open.iter().enumerate() {
-            let odd = (at as u64 + now_ms / 60_000) % open.len() as u64;
-            let part = |jobs: u32| ((u64::from(jobs) + odd) / open.len() as u64) as u32;
-            let states = states.iter().map(|&(state, jobs)| (state, part(jobs))).filter(|(_, jobs)| *jobs > 0);
-            all.push((queue, resource_type.clone(), label.clone(), states.collect()));
-        }
-    }
-    all
-}
-
 /// Leases jobs from as many shards as needed: one lease request returns jobs of a single shard.
 async fn lease(dispatcher: &Dispatcher, request: LeaseRequest) -> Result<Leases, Fault> {
-    dispatcher.offered(&[request.queue], &request.offer);
+    dispatcher.offered(&[request.queue], &request.worker, &request.offer);
     let mut ask = Ask {
         queues: vec![request.queue],
         max: request.max,
@@ -62,6 +46,7 @@ async fn lease(dispatcher: &Dispatcher, request: LeaseRequest) -> Result<Leases,
         request: 1,
         worker: request.worker,
         wait: Duration::ZERO,
+        room: None,
     };
     let mut leases = Leases::default();
     while leases.len() < request.max {
@@ -82,6 +67,15 @@ fn unregistered(machine: &Machine) -> Vec<Unregistered> {
         let range = |step: &Task| Some((step.role?, steps.registered(step)..step.finished()));
         let task = TaskId::new(machine.shard(), steps.work.seq);
         Unregistered { task, steps: steps.iter().filter_map(range).collect(), is_over: steps.is_over() }
+    });
+    due.collect()
+}
+
+fn undelivered(machine: &Machine, now_ms: u64) -> Vec<Undelivered> {
+    let due = machine.due_workflows().filter(Steps::needs_transfer).filter_map(|Steps { work, .. }| {
+        let idle = Duration::from_millis(machine.jumps().passed_ms(work.transfer()?.since_ms, now_ms));
+        let (task, queue) = (TaskId::new(machine.shard(), work.seq), machine.classes().get(work.class).key.queue);
+        Some(Undelivered { task, queue, near: work.near()?.clone(), idle })
     });
     due.collect()
 }
@@ -171,6 +165,17 @@ impl Node for ThisNode {
         self.router.update(shard, Update::Registered { task, jobs, closed, error, refused }).await
     }
 
+    async fn undelivered(&self) -> Vec<Undelivered> {
+        let (shards, now_ms) = (self.node_state().with_effects(), self.now_ms());
+        let asked = shards.map(|shard| on_reactor(&self.router.local, shard, move |s| undelivered(s.machine, now_ms)));
+        futures::future::join_all(asked).await.into_iter().flatten().flatten().collect()
+    }
+
+    async fn delivered(&self, task: TaskId, done: Transfer) -> Result<(), Fault> {
+        let ((shard, task), Transfer { waits_from, files, note, .. }) = (locate(task.0), done);
+        self.router.update(shard, Update::Arrived { task, waits_from, files, note }).await
+    }
+
     async fn act(&self, caller: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {
         self.jobs.act_request(caller, request).await
     }
@@ -195,19 +200,22 @@ impl Node for ThisNode {
         Ok(v1::JobList { jobs: decode_all(items)?, cursor })
     }
 
-    async fn counts(&self) -> Result<ClassCounts, Fault> {
-        let shards = self.node_state().shards.iter().map(|slot| self.router.query(slot.shard, &QueryCall::Counts));
-        let mut all = ClassCounts::new();
-        for bytes in futures::future::join_all(shards).await {
-            all.extend(unpack::<query::ClassCounts>(&bytes?)?);
-        }
-        Ok(divided(all, &self.view(), self.now_ms()))
+    async fn counts(&self) -> Result<Vec<QueueJobs>, Fault> {
+        Ok(demand::by_queue(&self.router.live_classes().await?, &self.view(), self.now_ms()))
+    }
+
+    async fn batch_workers(&self, names: BTreeSet<String>) -> Result<BTreeMap<String, KnownWorker>, Fault> {
+        self.router.batch_workers(names).await
+    }
+
+    async fn put_batch_jobs(&self, rows: Vec<(batch::Key, v1::BatchJob)>) -> Result<(), Fault> {
+        self.router.put_batch_jobs(rows).await
     }
 
     async fn lease(&self, request: LeaseRequest) -> Result<Vec<v1::Lease>, Fault> {
         // Most requests find an empty queue, so this case must be cheap.
         if request.task.is_none() && !self.dispatcher.has_work(request.queue) {
-            self.dispatcher.offered(&[request.queue], &request.offer);
+            self.dispatcher.offered(&[request.queue], &request.worker, &request.offer);
             return Ok(Vec::new());
         }
         Ok(lease(&self.dispatcher, request).await?.delivered())

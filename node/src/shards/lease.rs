@@ -1,9 +1,11 @@
 //! Leases from shards led here: takes jobs from the ready index, commits their lease, and adds their bodies.
 
-use crate::model::calls::LeaseAsk;
+use crate::model::calls::{LeaseAsk, Probe};
 use crate::model::caps::{Capped, QuotaCall, ShardQuota};
 use crate::model::error::Error;
+use crate::model::hints::rank_of;
 use crate::node_state::offers::offer_at;
+use crate::node_state::places::machine;
 use crate::node_state::request::{Body, JobRequest, LeaseFilter, LeaseFor, LeaseReply, LeasedJob, LeasedJobs, Request};
 use crate::node_state::{Counters, NodeState};
 use crate::shards::local::{COMMAND_TIMEOUT, LocalShards, in_time};
@@ -14,7 +16,10 @@ use moso_proto::{ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::limits::LEASE_JOBS_MAX;
 use moso_queue::meta::QueueEntry;
-use moso_queue::ready::{Popped, Wanted};
+use moso_queue::placement::Place;
+use moso_queue::placement::preference::Why;
+use moso_queue::placement::room::{Passed, Shelf};
+use moso_queue::ready::{Popped, ReadyClass, Wanted};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
@@ -27,13 +32,23 @@ const BODIES_STEP: usize = 32;
 const STALE_TRIES: usize = 100;
 
 impl LocalShards {
-    /// Leases jobs. If the future is dropped, they return to the shard.
-    pub async fn lease(&self, shard: u16, ask: LeaseAsk, total: Resources) -> Result<Vec<v1::Lease>, Fault> {
-        let Some((mut filter, to)) = filter(&self.node_state, ask, total) else { return Ok(Vec::new()) };
+    /// Leases jobs, and says for which one the worker should keep room. If the future is dropped, they return to the
+    /// shard.
+    pub async fn lease(
+        &self,
+        shard: u16,
+        ask: LeaseAsk,
+        total: Resources,
+    ) -> Result<(Vec<v1::Lease>, Option<Passed>), Fault> {
+        let Some((mut filter, to)) = filter(&self.node_state, ask, total) else { return Ok(Default::default()) };
         let body_bytes = self.body_bytes.load(Ordering::Relaxed).max(1);
         filter.max = filter.max.min((BODIES_BYTES_MAX / body_bytes).max(1));
-        let jobs = self.lease_jobs(shard, &filter, to).await?;
-        self.hand_out(shard, jobs, &filter.queue)
+        let mut passed = None;
+        let jobs = self.lease_jobs(shard, &filter, to, &mut passed).await?;
+        if !jobs.is_empty() && self.node_state.places.has_failures() {
+            self.node_state.places.change_health(|health| health.started(&filter.place, jobs.len() as u32));
+        }
+        Ok((self.hand_out(shard, jobs, &filter.queue)?, passed))
     }
 
     /// Converts leased jobs to the leases that their worker gets.
@@ -46,7 +61,13 @@ impl LocalShards {
     }
 
     /// Tries again if the jobs found are no longer ready, or if more quota can be collected under a cap.
-    async fn lease_jobs(&self, shard: u16, filter: &LeaseFilter, to: LeaseFor) -> Result<LeasedJobs, Fault> {
+    async fn lease_jobs(
+        &self,
+        shard: u16,
+        filter: &LeaseFilter,
+        to: LeaseFor,
+        passed: &mut Option<Passed>,
+    ) -> Result<LeasedJobs, Fault> {
         let mut full = Vec::new();
         for _ in 0..STALE_TRIES {
             let mut jobs = match filter.task {
@@ -55,7 +76,8 @@ impl LocalShards {
                     self.ask(shard, to.clone(), |to, reply| JobRequest::LeaseTask { filter, to, reply }).await?
                 }
                 None => {
-                    let popped = self.pop(shard, filter, &full);
+                    let popped;
+                    (popped, *passed) = self.pop(shard, filter, to.total, &full);
                     if popped.is_empty() {
                         break;
                     }
@@ -63,10 +85,10 @@ impl LocalShards {
                 }
             };
             match jobs.short.take() {
-                None if jobs.is_empty() && filter.task.is_none() => {}
+                None if jobs.is_empty() && filter.task.is_none() && !to.spare_only => {}
                 None => return Ok(jobs),
                 Some(capped) if self.collect(shard, capped.clone()).await => {}
-                Some(capped @ (Capped::User(_) | Capped::Starts(_))) if filter.task.is_none() => full.push(capped),
+                Some(capped) if !matches!(capped, Capped::Queue(_)) && filter.task.is_none() => full.push(capped),
                 Some(_) => break,
             }
         }
@@ -100,29 +122,58 @@ impl LocalShards {
     }
 
     /// Takes jobs from the ready index, but none that count towards the caps in `full`.
-    fn pop(&self, shard: u16, filter: &LeaseFilter, full: &[Capped]) -> Vec<Popped> {
-        let Some(index) = self.node_state.shard(shard).and_then(|s| s.index.load_full()) else { return Vec::new() };
-        let (order, past_usage) = (self.node_state.order.load(), self.node_state.past_usage.load());
+    fn pop(
+        &self,
+        shard: u16,
+        filter: &LeaseFilter,
+        total: Resources,
+        full: &[Capped],
+    ) -> (Vec<Popped>, Option<Passed>) {
+        let node_state = &*self.node_state;
+        let Some(index) = node_state.shard(shard).and_then(|s| s.index.load_full()) else { return Default::default() };
+        let (order, past_usage) = (node_state.order.load(), node_state.past_usage.load());
+        let may_start = |class: &ReadyClass| {
+            !full.iter().any(|capped| capped.counts(class))
+                && filter
+                    .better(class, node_state)
+                    .is_none_or(|to| class.leave(node_state.clock.mono_ms()) >= to.wait_ms)
+        };
         let wanted = Wanted {
-            fits: &|class| {
-                let full = full.iter().any(|capped| capped.counts(class));
-                filter.fits(class) && !full && !self.node_state.leaves(class, filter.queue.id)
+            fits: &|class| filter.fits(class) && may_start(class),
+            took: &|class| {
+                // Once the wait is over, all jobs may go where they do not prefer, but only one to a suspect place.
+                if class.is_left() && filter.better(class, node_state).is_none_or(|to| to.why == Why::Suspect) {
+                    class.wait_anew();
+                }
             },
             rank: &|share| order.rank(share),
             room: &|share| order.room(share, filter.max as u64),
             weight: &|owner| past_usage.get(owner).map_or(1, |jobs| 1 + jobs),
             by_age: filter.by_age,
-            max: filter.max,
+            max: if node_state.is_suspect(&filter.place) { 1 } else { filter.max },
+            cores: if total.cores == 0 { u64::MAX } else { total.cores.into() },
         };
         let mut sources = filter.sources.clone();
         sources.retain(|&source| !index.is_empty(source));
         let mut popped = Vec::with_capacity(filter.max.min(128));
-        index.pop_any(&sources, &wanted, &mut popped);
+        let passed = match &filter.more.room {
+            Some(room) => {
+                let machine = filter.offer.with(room.machine);
+                let fits_machine =
+                    &|class: &ReadyClass| machine.mismatch_at(&filter.queue, class).is_none() && may_start(class);
+                let rank = &|class: &ReadyClass| rank_of(order.rank(class.share), class.priority());
+                Shelf { index: &index, queues: &sources, wanted: &wanted, fits_machine, rank }.pop(room, &mut popped)
+            }
+            None => {
+                index.pop_any(&sources, &wanted, &mut popped);
+                None
+            }
+        };
         sources
             .iter()
             .filter(|&&source| index.is_empty(source))
             .for_each(|&source| self.node_state.updates.emptied(shard, source));
-        popped
+        (popped, passed)
     }
 
     /// Adds the bodies, which only this node is sure to have. Jobs whose bodies do not fit in one reply or cannot be
@@ -163,6 +214,10 @@ pub fn filter(node_state: &NodeState, ask: LeaseAsk, total: Resources) -> Option
     let queue = meta.queue_by_id(ask.queue)?;
     let offer = offer_at(queue, ask.offer.into(), now_ms)?;
     let sources = meta.sources(queue.id, now_ms);
+    let place = Place { queue: queue.id, machine: machine(&ask.worker) };
+    if ask.more.probe.is_none() && meta.is_excluded(&queue.name, &place.machine, now_ms) {
+        return None;
+    }
     let to = LeaseFor {
         session: ask.session,
         worker: ask.worker,
@@ -170,9 +225,22 @@ pub fn filter(node_state: &NodeState, ask: LeaseAsk, total: Resources) -> Option
         request: ask.request,
         total,
         queue: if sources.len() > 1 { queue.id } else { 0 },
+        spare_only: ask.more.probe == Some(Probe::Spare),
     };
     let max = (ask.max as usize).min(LEASE_JOBS_MAX);
-    Some((LeaseFilter { queue: queue.clone(), sources, task: ask.task, by_age: ask.by_age, offer, max }, to))
+    Some((
+        LeaseFilter {
+            queue: queue.clone(),
+            sources,
+            task: ask.task,
+            by_age: ask.by_age,
+            offer,
+            max,
+            place,
+            more: ask.more,
+        },
+        to,
+    ))
 }
 
 /// The bodies of `jobs`, in the same order.
@@ -200,6 +268,7 @@ fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry) -> v1::Le
         body_type: job.body_type.to_string(),
         wall_time_s: job.wall_time_s,
         queue: queue.name.clone(),
+        run_s: job.run_s,
         needs: Some(job.needs),
         task_id: ShardId(shard).id(job.task),
         index: job.index,
@@ -225,6 +294,7 @@ mod tests {
                 request: 1,
                 total: Resources::default(),
                 queue: 0,
+                spare_only: false,
             };
             let mut asking =
                 Box::pin(shards.ask(1, to, |to, reply| JobRequest::Lease { popped: Vec::new(), to, reply }));

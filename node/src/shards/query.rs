@@ -2,7 +2,9 @@
 
 mod archive;
 mod attempts;
+mod batch_jobs;
 mod blobs;
+mod classes;
 mod ended;
 mod extend;
 mod filter;
@@ -16,11 +18,14 @@ mod outputs;
 mod pages;
 mod rerun;
 mod right;
+mod start;
 mod targets;
 mod window;
 mod workflows;
 
+pub use batch_jobs::{BATCH_JOB_ATTEMPTS_MAX, BatchCall, StoredWorker, decode_batch_job, sweep_batch_jobs};
 pub use blobs::{BlobCall, Keep, expired_blobs};
+pub use classes::Classes;
 pub use ended::Ended;
 pub use filter::Filter;
 pub use live::{By, Counts, Group, add};
@@ -29,6 +34,7 @@ pub use order::{Ends, ends_from};
 pub use outputs::Batch;
 pub use rerun::{Amendment, Force, RerunCall, RerunReply};
 pub use right::{Right, RightfulTargets};
+pub use start::{Startable, Starter};
 pub use workflows::{FindCall, Found, WorkflowCall, forget, kept_since_ms, outdated};
 
 use self::archive::{Archive, array_of};
@@ -144,6 +150,22 @@ pub enum QueryCall {
     },
     Workflow(WorkflowCall),
     Blob(BlobCall),
+    /// Like `RightfulTargets`, for actions that start jobs. Returns [`Startable`].
+    Startable {
+        filter: Filter,
+        starter: Starter,
+        from: u64,
+        limit: usize,
+    },
+    Batch(BatchCall),
+    /// Counts live jobs by what decides where they can run. Returns [`Classes`].
+    Classes,
+    /// Counts some of the jobs that this table would time out. Returns what
+    /// [`count_late`](moso_shard::jobs::timeouts::TimeoutTable::count_late) does.
+    Late {
+        table: moso_proto::object::Timeouts,
+        from: u64,
+    },
 }
 
 /// For each class: queue, resource type, label, and live jobs by state.
@@ -264,6 +286,12 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
         QueryCall::Rerun(call) => Ok(pack(&rerun::run(local, shard, call, None).await?)),
         QueryCall::Workflow(call) => Box::pin(workflows::run(asked, call)).await,
         QueryCall::Blob(call) => Box::pin(blobs::run(local, shard, call)).await,
+        QueryCall::Batch(call) => Box::pin(batch_jobs::run(local, shard, call)).await,
+        QueryCall::Classes => Ok(pack(&on_reactor(local, shard, |s| classes::count(s.machine)).await?)),
+        QueryCall::Late { table, from } => {
+            let count = classes::late(&table, &asked.meta, (from, local.node_state.clock.wall_ms()));
+            Ok(pack(&on_reactor(local, shard, count).await?))
+        }
         QueryCall::Extend(command) => match Command::decode(command.into()) {
             Ok(Command::Extend(extend)) => Ok(pack(&extend::run(local, shard, *extend).await?)),
             _ => Err(Fault::new(Code::Internal, "another node sent a command that is not an extension")),
@@ -275,6 +303,10 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
         QueryCall::Ended(tasks) => Ok(pack(&ended::run(local, shard, tasks).await?)),
         QueryCall::Targets { filter, from, limit } => {
             let find = move |s: ConfirmedState<'_>| targets::find(s.machine, &filter, from, limit, &mut |_| true);
+            Ok(pack(&on_reactor(local, shard, find).await?))
+        }
+        QueryCall::Startable { filter, starter, from, limit } => {
+            let find = move |s: ConfirmedState<'_>| starter.targets(s.machine, &asked.meta, &filter, from, limit);
             Ok(pack(&on_reactor(local, shard, find).await?))
         }
         QueryCall::RightfulTargets { filter, right, from, limit } => {
@@ -332,6 +364,7 @@ impl ShardQuery<'_> {
                 };
                 view.body = archive.store.body(at).map_err(error::Error::into_fault)?.unwrap_or_default();
             }
+            view.batch_jobs = batch_jobs::of_job(&archive.store, view.job_id)?;
             archive.add_log(&mut view, seq)?;
             archive.add_attempts(&mut view, seq)?;
             Ok(view)
@@ -374,6 +407,7 @@ impl ShardQuery<'_> {
                 Ok(mut view) if filter.view(&view, &self.meta) => {
                     view.details.clear();
                     view.attempts.clear();
+                    view.batch_jobs.clear();
                     page.items.push(view.encode_to_vec());
                 }
                 Ok(_) => {}

@@ -1,7 +1,9 @@
 //! What both the command and the pages print and parse.
 
+pub mod batch_job;
 pub mod health;
 pub mod job;
+pub mod limits;
 pub mod parse;
 pub mod shares;
 pub mod task;

@@ -199,6 +199,8 @@ impl Group {
         let offer = WorkerOffer { cores: *cores, ..WorkerOffer::default() };
         let by_age = env.once_in(10);
         let wanted = Wanted {
+            took: &|_| (),
+            cores: u64::MAX,
             fits: &|class| offer.fits(class),
             rank: &|share| share,
             room: &|_| u64::MAX,

@@ -12,13 +12,14 @@ use crate::job::body::{self, Body};
 use crate::job::keys::{self, Leased};
 use crate::job::merge;
 use crate::job::report;
-use crate::job::spec::{BODY_TYPE, Role};
+use crate::job::spec::{self, BODY_TYPE, Role};
 use crate::legacy::LegacyTask;
 use crate::limits::{ACQUIRE_JOBS_MAX, BULK_MAX, LEADER_TIME};
 use crate::node::{Heartbeat, LeaseRequest};
 use crate::service::{Call, PandaService};
+use moso_proto::pilot::resized_type;
 use moso_proto::v1::{JobView, Lease};
-use moso_proto::{Code, JobId, JobState, TaskId};
+use moso_proto::{Code, JobId, JobState, TaskId, level};
 use moso_queue::Fault;
 use moso_queue::codec::cut;
 use moso_queue::command::{JobResult, Outcome};
@@ -40,6 +41,8 @@ const NO_COMMAND: &str = "NULL";
 const KILL: &str = "tobekilled";
 /// The states a pilot may report.
 const STATES: [&str; 6] = ["starting", "running", "holding", "transferring", "finished", "failed"];
+/// The argument by which Harvester names itself when it sends updates in bulk.
+const IN_BULK: &str = "harvester_id";
 /// Time between attempts to reach a shard's leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -82,6 +85,7 @@ impl Wanted {
                 resource_type: args.loose_name("resource_type").into(),
                 label: label.unwrap_or_else(|| "managed".to_owned()).into(),
                 owner: clean_name(&args.loose_text("prod_user_id")).unwrap_or_default().into(),
+                body_types: vec![BODY_TYPE.into()],
                 ..WorkerOffer::default()
             },
             task: args.loose("task_id").and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0),
@@ -119,6 +123,7 @@ impl PandaService {
                 leases = self.node.lease(request).await?;
             }
         }
+        self.note_leases(call, &queue.name, &leases).await;
         let endpoint = self.default_storage(&wanted.site);
         let mut jobs = Vec::with_capacity(leases.len());
         for lease in &leases {
@@ -155,8 +160,14 @@ impl PandaService {
         let mut spec = body.spec(lease.task_id, lease.index, lease.attempt, &call.base);
         // Scouts may have shown what the job needs, it has lacked memory before, or its owner has changed that.
         if let Some(needs) = lease.needs.filter(|needs| needs.memory_mib > 0) {
+            let told = (spec::count(&spec, "coreCount").max(1), spec::count(&spec, "minRamCount"));
+            let kind = resized_type(&spec::text(&spec, "resource_type"), told, (needs.cores, needs.memory_mib));
+            spec.extend(kind.map(|kind| ("resource_type".to_owned(), Value::from(kind))));
             spec.insert("minRamCount".into(), needs.memory_mib.into());
             spec.insert("coreCount".into(), needs.cores.into());
+        }
+        if let Some(needs) = lease.needs.filter(|needs| needs.disk_mib > 0) {
+            spec.insert("maxDiskCount".into(), needs.disk_mib.into());
         }
         match &body {
             Body::Task(task) if task.role == Role::Build => self.let_upload(lease, task, &mut spec).await?,
@@ -200,6 +211,10 @@ impl PandaService {
             return Ok(KILL.into());
         };
         if !self.may_report(caller, id).await? {
+            return Ok(KILL.into());
+        }
+        // What Harvester passes on in bulk has its own batch id, not the pilot's.
+        if args.get(IN_BULK).is_none() && !self.note_update((id, attempt), args).await {
             return Ok(KILL.into());
         }
         if self.view().debug_command(id.0).is_some() {
@@ -287,7 +302,9 @@ impl PandaService {
         outcome: Outcome,
         args: &Args,
     ) -> Result<String, Fault> {
-        let report = Some(Box::new(report::report(args)));
+        // Older nodes could not read the size.
+        let disk_peak_kib = if self.view().level() >= level::PLACEMENT { report::disk_kib(args) } else { 0 };
+        let report = Some(Box::new(Report { disk_peak_kib, ..report::report(args) }));
         let result = JobResult { seq: id.seq(), attempt, outcome, report, then: None };
         let deadline = Instant::now() + LEADER_TIME;
         loop {
@@ -363,7 +380,10 @@ pub async fn update_jobs_bulk(service: &PandaService, call: &Call) -> Reply {
     }
     let each = list.into_iter().map(|one| async move {
         let reply = match one {
-            Value::Object(map) => update(service, &call.caller, &Args { map, texts: false }).await,
+            Value::Object(mut map) => {
+                map.extend(call.args.get(IN_BULK).map(|harvester| (IN_BULK.to_owned(), harvester.clone())));
+                update(service, &call.caller, &Args { map, texts: false }).await
+            }
             _ => Err(Refusal::new("Type error: 'job_list' must be of type list of dict.")),
         };
         let mut value = envelope(reply);

@@ -13,21 +13,21 @@ use serde_json::Value;
 const VALUE_BYTES_MAX: usize = 100;
 
 /// Parameters that moso obeys as PanDA does.
-const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup vo prodSourceLabel processingType framework taskPriority \
+const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup vo prodSourceLabel processingType campaign framework taskPriority \
     currentPriority site includedSite excludedSite architecture transUses transHome transPath container_name sourceURL \
     jobParameters log destination noInput pfnList nFiles nFilesPerJob nMaxFilesPerJob nGBPerJob nJobs nEvents nEventsPerJob \
     nEventsPerFile nEventsPerInputFile coreCount ramCount ramUnit ramCountUnit baseRamCount memory workDiskCount \
     workDiskUnit outDiskCount outDiskUnit walltime maxWalltime maxAttempt maxFailure disableAutoRetry noLoopingCheck loopingCheck \
     useSecrets noWaitParent buildSpec mergeOutput mergeSpec nFilesPerMergeJob nMaxFilesPerMergeJob skipScout retryRamMax goal \
-    reuseSecOnDemand";
+    reuseSecOnDemand cpuTime cpuTimeUnit cpuEfficiency baseWalltime";
 
 /// Parameters without effect on the result, and why.
 const IDLE: [(&str, &str); 10] = [
-    ("cliParams osInfo campaign ticketID ticketSystemType reqID taskType", "kept for people to read"),
+    ("cliParams osInfo ticketID ticketSystemType reqID taskType", "kept for people to read"),
     ("noEmail", "moso sends no e-mail"),
     ("respectSplitRule", "scouts are split like the other jobs"),
     ("messageDriven pushStatusChanges ddmBackEnd noAutoPause", "about PanDA's own daemons"),
-    ("cpuTime cpuTimeUnit cpuEfficiency baseWalltime ioIntensity ioIntensityUnit", "estimates for PanDA's brokerage"),
+    ("ioIntensity ioIntensityUnit", "estimates for PanDA's brokerage"),
     (
         "maxCoreCount retryRamOffset retryRamStep",
         "a job gets the cores that the task asks for, and half as much memory again if it lacked some",
@@ -128,6 +128,7 @@ fn check_units(params: &Params) -> Result<(), Refusal> {
     for (unit, known) in [
         ("ramUnit", &["MB"][..]),
         ("ramCountUnit", &["MB"]),
+        ("cpuTimeUnit", &["HS06sPerEvent", "mHS06sPerEvent"]),
         ("workDiskUnit", &["MB", "kB"]),
         ("outDiskUnit", &["MB", "kB"]),
     ] {

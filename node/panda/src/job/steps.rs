@@ -2,15 +2,15 @@
 
 use crate::http::reply::Done;
 use crate::job::body::{Body, TaskBody};
-use crate::job::generate;
 use crate::job::merge;
+use crate::job::needs::{self, Defaults};
 use crate::job::params::{self, Params, is_set};
 use crate::job::spec::{self, BODY_TYPE, Role};
 use moso_proto::object::LIMIT;
 use moso_proto::v1;
 use moso_queue::codec::cut;
 use moso_queue::limits::NAME_BYTES_MAX;
-use moso_queue::meta::MetaView;
+use moso_queue::meta::{MetaView, Traits};
 use moso_uploads::{Hash, hex};
 use sha2::{Digest as _, Sha256};
 
@@ -31,19 +31,6 @@ pub fn example(work: &TaskBody, role: Role) -> TaskBody {
     TaskBody { inputs: body.follows.then(|| vec!["input".into()]), ..body }
 }
 
-/// What each job of a step needs.
-pub fn needs(body: &TaskBody) -> v1::Needs {
-    let (cores, memory_mib) = (params::cores(&body.params), params::memory_mib(&body.params));
-    v1::Needs {
-        cores,
-        memory_mib,
-        disk_mib: generate::disk_mib(body),
-        wall_time_s: params::wall_time_s(&body.params),
-        resource_type: spec::resource_type(cores, memory_mib).into(),
-        ..v1::Needs::default()
-    }
-}
-
 /// The encoded body. `short`: what stands for its parameters, if they are kept apart.
 pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
     let TaskBody { user, site, positions, split_rule, .. } = body;
@@ -55,9 +42,10 @@ pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
 pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1::Plan) -> v1::TaskSpec {
     let params = &body.params;
     let (label, group) = (spec::label(params), spec::text(params, "workingGroup"));
-    let mut needs = needs(body);
-    // Jobs whose owner does not say how much they need ask for what the scouts needed.
-    if plan.scouts > 0 && !params::says_memory(params) {
+    let defaults = Defaults::of(view);
+    let mut needs = needs::of(body, &defaults);
+    // With older nodes, scouts teach only a task that names no memory.
+    if plan.scouts > 0 && !plan.default_memory && !params::says_memory(params) {
         needs.memory_mib = 0;
     }
     let limit = format!("{LIMIT}{}", spec::text(params, "framework"));
@@ -68,11 +56,15 @@ pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1:
         name: cut(&spec::text(params, "taskName"), NAME_BYTES_MAX).to_owned(),
         queue: body.site.clone(),
         owner: body.user.clone(),
-        share: share(view, &group, &label),
+        campaign: trait_of(params, "campaign"),
+        processing_type: trait_of(params, "processingType"),
         group,
         priority: params::priority(params),
         needs: Some(needs),
-        retry: Some(v1::RetryPolicy { max_attempts: params::attempts(params), ..v1::RetryPolicy::default() }),
+        retry: Some(v1::RetryPolicy {
+            max_attempts: params::attempts(params, defaults.attempts),
+            ..v1::RetryPolicy::default()
+        }),
         body_type: BODY_TYPE.into(),
         body: encode(body, short),
         label,
@@ -80,10 +72,16 @@ pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1:
     }
 }
 
-/// The share of a working group's jobs with this label: the one named after the group, or else the label. Empty: none.
-pub fn share(view: &MetaView, group: &str, label: &str) -> String {
-    let share = [group, label].into_iter().find(|name| !name.is_empty() && view.share(name).is_some());
-    share.unwrap_or_default().to_owned()
+/// A parameter as the rules for shares see it.
+pub fn trait_of(params: &Params, name: &str) -> String {
+    cut(&spec::text(params, name), NAME_BYTES_MAX).replace(char::is_control, "")
+}
+
+/// The share that a new task of this user would get.
+pub fn share(view: &MetaView, owner: &str, params: &Params) -> String {
+    let texts = ["workingGroup", "taskName", "campaign", "processingType"].map(|name| trait_of(params, name));
+    let ([group, name, campaign, processing_type], label) = (&texts, &spec::label(params));
+    view.share_of(&Traits { owner, group, label, name, campaign, processing_type, body_type: BODY_TYPE }).to_owned()
 }
 
 pub fn accepted(id: u64) -> Done {
@@ -102,6 +100,7 @@ pub struct Prepared {
     pub after: Vec<u64>,
     /// What its owner must be told about its inputs.
     pub notes: Vec<String>,
+    pub preference: moso_rucio::near::Preference,
 }
 
 /// Prefix of objects that find a user's file by size and checksum, or keep the name of a task. No file may have such a

@@ -3,6 +3,8 @@
 use super::Submit;
 use crate::class::ClassKey;
 use crate::notice::Notices;
+use crate::plan::InputSizes;
+use crate::task::near::Run;
 use crate::workflow::{Outputs, Role, Workflow};
 use bytes::Bytes;
 use moso_proto::TaskState;
@@ -38,6 +40,16 @@ pub struct WorkflowOptions {
     pub registers: bool,
     /// Maximum number of the owner's workflows in this shard.
     pub quota: u64,
+    pub input: Input,
+}
+
+/// Where the input of a workflow's work is.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Input {
+    /// What its jobs prefer, from the first on.
+    pub near: Vec<Run>,
+    /// The storage of its [`Transfer`](crate::task::near::Transfer); empty: it has none.
+    pub brought_to: Box<str>,
 }
 
 /// Changes a task's jobs, including those that it gets later.
@@ -55,6 +67,10 @@ pub struct Amend {
     pub ends_watch: bool,
     /// A follower reads what its parent writes after its end. Unlike a retry, this forgives nothing.
     pub follows_on: bool,
+    /// Of the jobs that an extension adds.
+    pub inputs: Option<InputSizes>,
+    /// What the jobs of an extension prefer.
+    pub near: Vec<Run>,
 }
 
 /// Empty texts and zeros change nothing.
@@ -72,6 +88,7 @@ pub struct StepChange {
     pub memory_mib: u32,
     pub disk_mib: u32,
     pub wall_time_s: u32,
+    pub expected_s: u32,
     pub resource_type: Box<str>,
     /// A build step whose jobs have all finished gets another one.
     pub again: bool,
@@ -87,13 +104,14 @@ impl StepChange {
     /// Sets share, group, label and needs.
     pub(crate) fn apply(&self, key: &mut ClassKey) {
         key.share = self.share.unwrap_or(key.share);
+        let or = |new: u32, old: u32| if new > 0 { new } else { old };
+        key.resize(or(self.cores, key.cores), or(self.memory_mib, key.memory_mib));
         for (old, new) in [
-            (&mut key.cores, self.cores),
-            (&mut key.memory_mib, self.memory_mib),
+            (&mut key.expected_s, self.expected_s),
             (&mut key.disk_mib, self.disk_mib),
             (&mut key.wall_time_s, self.wall_time_s),
         ] {
-            *old = if new > 0 { new } else { *old };
+            *old = or(new, *old);
         }
         if let Some(group) = &self.group {
             key.group = (**group).into();
@@ -122,6 +140,10 @@ pub enum Update {
     Notified { task: u64, address: Box<str>, event: u32, state: TaskState, is_final: bool, error: Box<str> },
     /// No job of a task has run for long, and its targets must be told.
     Stalled { task: u64 },
+    /// Input has come this far, as in [`Transfer`](crate::task::near::Transfer).
+    Arrived { task: u64, waits_from: Option<u32>, files: u32, note: Box<str> },
+    /// Records or forgets what is known of the batch jobs in which pilots run.
+    BatchJobs(crate::rows::batch::Change),
 }
 
 /// How a task has ended.

@@ -15,6 +15,8 @@ mod counters;
 mod extend;
 mod lease;
 mod load;
+mod near;
+mod needs;
 mod notices;
 mod plan;
 mod reclass;
@@ -385,7 +387,10 @@ impl Machine {
         if let Some(plan) = task.plan.as_mut().filter(|plan| matches!(plan.stage, Stage::After | Stage::Scouts)) {
             effects.scouted.push(task.seq);
             if state == JobState::Finished && job.seq - task.seq <= u64::from(plan.scouts) {
-                plan.samples.push(Sample::of(&job, &report, self.now_ms));
+                let (sample, usual) = (Sample::of(&job, &report, self.now_ms), &self.classes.get(task.class).key);
+                let is_scaled = self.level >= moso_proto::level::PLACEMENT;
+                let sample = if is_scaled { sample.scaled(plan, usual, &key) } else { sample };
+                plan.samples.push(sample);
             }
         }
         match state {
@@ -477,7 +482,9 @@ impl Machine {
         let count = task.rest_len();
         task.counts[task.rest_state as usize] -= count;
         task.counts[state as usize] += count;
-        self.classes.counts_mut(task.class)[task.rest_state as usize] -= count;
+        for (class, jobs) in task.rest_by_class() {
+            self.classes.counts_mut(class)[task.rest_state as usize] -= jobs;
+        }
         let key = &self.classes.get(task.class).key;
         effects.outcomes.push((key.queue, key.share, state, count));
         if task.rest_state == JobState::Activated {
@@ -500,7 +507,7 @@ impl Machine {
         self.task_bytes -= task.memory_bytes();
         task.ended_ms = self.now_ms;
         let key = self.classes.get(task.class).key.clone();
-        self.classes.release(task.class);
+        task.classes().for_each(|class| self.classes.release(class));
         // This is an array's body, or the dependencies, which are also in the archive.
         if task.array && (task.counts[JobState::Finished as usize] < task.jobs || task.spare() > 0) {
             effects.bodies_kept.push((seq, self.now_ms));

@@ -23,7 +23,10 @@ impl Machine {
             }
             Step::Go { memory_mib, verdict } => {
                 plan.verdict = verdict;
-                self.ask_for(task_seq, memory_mib, effects);
+                match self.level >= level::PLACEMENT {
+                    true => self.learn(task_seq, memory_mib, effects),
+                    false => self.ask_for(task_seq, memory_mib, effects),
+                }
                 self.open(task_seq, effects);
             }
             Step::Stop { verdict } => {
@@ -70,6 +73,8 @@ impl Machine {
             for scout in first..first + u64::from(scouts) {
                 self.materialise(task_seq, scout, effects);
             }
+        } else if task.awaits_input_from().is_some() {
+            self.start_arrived(task_seq, effects);
         } else if array && task.rest_state == JobState::Waiting {
             self.start_rest(task_seq, effects);
         }
@@ -138,7 +143,7 @@ impl Machine {
     }
 
     /// Jobs with a record that wait because of the task's plan.
-    fn gated(&self, task_seq: u64, reason: Reason) -> impl Iterator<Item = u64> {
+    pub(super) fn gated(&self, task_seq: u64, reason: Reason) -> impl Iterator<Item = u64> {
         let jobs = self.jobs_of(task_seq);
         jobs.filter(move |job| job.state == JobState::Waiting && job.reason == reason).map(|job| job.seq)
     }
@@ -162,7 +167,7 @@ impl Machine {
         }
     }
 
-    /// Sets the memory of the task's waiting jobs, except where their owner has specified it.
+    /// Below feature level 8: sets the memory of the task's waiting jobs, except where their owner has specified it.
     fn ask_for(&mut self, task_seq: u64, memory_mib: u32, effects: &mut Effects) {
         if memory_mib == 0 {
             return;

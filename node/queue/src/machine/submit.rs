@@ -47,11 +47,11 @@ impl Machine {
     }
 
     /// Makes the body type a part of the classes, so that only workers that understand it get the jobs.
-    pub(super) fn note_body_type(&self, submit: &mut Submit) {
-        if self.level < level::PLACEMENT || submit.body_type.is_empty() {
+    pub fn note_body_type(&self, submit: &mut Submit) {
+        if self.level < level::PLACEMENT {
             return;
         }
-        submit.class.body_type = (*submit.body_type).into();
+        submit.class.body_type = if submit.body_type.is_empty() { ClassKey::UNTYPED } else { &submit.body_type }.into();
         for class in submit.jobs.iter_mut().filter_map(|job| job.class.as_mut()) {
             class.body_type = submit.class.body_type.clone();
         }
@@ -139,6 +139,7 @@ impl Machine {
         let jobs = submit.count();
         let room = if submit.array > 0 && self.level >= level::GROWTH { room(self.next_seq, jobs) } else { 0 };
         let seq = self.add_submitted(&submit, deps, room, effects);
+        submit.plan.iter().flat_map(|plan| &plan.inputs).for_each(|inputs| self.add_inputs(seq, inputs, effects));
         if submit.plan.as_ref().is_some_and(|plan| plan.after.is_empty()) {
             self.open(seq, effects);
         }
@@ -184,6 +185,7 @@ impl Machine {
         if task.is_pending() {
             effects.pending.push(task.seq);
         }
+        self.revive_groups(&mut task);
         self.task_bytes += task.memory_bytes();
         self.tasks.insert(task, effects);
     }

@@ -104,7 +104,7 @@ impl MetaMachine {
 
     fn delete(&mut self, time_ms: u64, key: Key, expected: Option<u64>, author: String) -> Result<Object, Refusal> {
         self.check_ready(&author)?;
-        if !kind::ALL.contains(&key.0.as_str()) && !kind::PANDA.contains(&key.0.as_str()) {
+        if !kind::all().contains(&key.0.as_str()) && !kind::PANDA.contains(&key.0.as_str()) {
             return Err(ObjectError::Kind(key.0).into());
         }
         let Some(object) = self.object(&key) else {
@@ -193,7 +193,7 @@ impl MetaMachine {
     fn check_space(&self, key: &Key, json_bytes: usize) -> Result<(), Refusal> {
         let old = self.object(key);
         let is_users =
-            !kind::ALL.contains(&key.0.as_str()) && self.setting(&setting::FEATURE_LEVEL) >= level::STEPS.into();
+            !kind::all().contains(&key.0.as_str()) && self.setting(&setting::FEATURE_LEVEL) >= level::STEPS.into();
         if is_users {
             self.check_room(key, json_bytes)?;
         }

@@ -11,6 +11,7 @@ pub mod command;
 pub mod limits;
 pub mod machine;
 pub mod placement;
+mod site;
 pub mod state;
 #[cfg(test)]
 mod tests;
@@ -19,8 +20,9 @@ pub mod view;
 pub use audit::{AuditEntry, AuditEvent};
 pub use command::MetaCommand;
 pub use machine::MetaReply;
+pub use site::Site;
 pub use state::MetaMachine;
-pub use view::{MetaView, QueueEntry, ShareEntry, UserEntry};
+pub use view::{MetaView, QueueEntry, ShareEntry, Traits, UserEntry};
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,14 @@
 //! What the rest of a node reads of the meta group: typed, immutable, and replaced after each change.
 
-use super::{
-    MetaError, MetaMachine, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, USER_DEFAULT, check,
-};
+mod changed;
+mod users;
+
+pub use users::Traits;
+
+use super::{MetaError, MetaMachine, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, Site, TIMEOUTS_NAME, check};
+use moso_proto::exclusion::{self, Exclusion, State};
+use moso_proto::object::account::Account;
+use moso_proto::object::share_rules::ShareRules;
 use moso_proto::object::{Node, Queue, QueueState, Rules, Setting, ShardTable, Share, Timeouts, User, kind};
 use moso_proto::setting::{self, Schema};
 use moso_proto::{ShardId, pool};
@@ -10,17 +16,29 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use users::{AllLimits, Sharing};
 
 /// A queue or [pool] with its number.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct QueueEntry {
     /// Never reused.
     pub id: u32,
     pub name: String,
     pub queue: Queue,
+    pub site: Arc<Site>,
 }
 
 impl QueueEntry {
+    /// The storages from which its jobs read without a transfer.
+    pub fn storages(&self) -> impl Iterator<Item = &str> {
+        let tagged = self.queue.tags.iter().filter_map(|tag| tag.strip_prefix("rse:"));
+        tagged.chain(self.site.storages.iter().map(String::as_str))
+    }
+
+    pub fn reads_from(&self, storage: &str) -> bool {
+        self.storages().any(|own| own == storage)
+    }
+
     pub fn is_pool(&self) -> bool {
         pool::is_pool(&self.name)
     }
@@ -77,9 +95,15 @@ pub struct MetaView {
     queues: Arc<Named<QueueEntry>>,
     /// `None`: it must be recomputed.
     pools: Option<Arc<Pools>>,
+    /// The queues that read from each storage. `None`: it must be recomputed.
+    readers: Option<Arc<BTreeMap<String, Vec<u32>>>>,
+    exclusions: Arc<BTreeMap<String, Exclusion>>,
     shares: Arc<Named<ShareEntry>>,
     users: Arc<Named<UserEntry>>,
-    user_default: User,
+    accounts: Arc<BTreeMap<String, Account>>,
+    /// `None`: they must be recomputed.
+    limits: Option<Arc<AllLimits>>,
+    sharing: Arc<Sharing>,
     timeouts: Arc<Timeouts>,
     rules: Arc<Rules>,
     settings: BTreeMap<String, u64>,
@@ -176,8 +200,10 @@ impl MetaView {
 
     fn of(self, machine: &MetaMachine) -> MetaView {
         let pools = self.pools.clone().unwrap_or_else(|| Pools::new(&self.queues).into());
+        let limits = Some(self.limits.clone().unwrap_or_else(|| AllLimits::new(&self).into()));
         let (cluster, legacy) = (machine.cluster().to_owned(), LEGACY.map(|kind| machine.list(kind).next().is_some()));
-        MetaView { version: machine.version(), cluster, pools: Some(pools), legacy, ..self }
+        let readers = self.readers.clone().or_else(|| Some(readers(&self.queues).into()));
+        MetaView { version: machine.version(), cluster, pools: Some(pools), readers, limits, legacy, ..self }
     }
 
     /// Whether the meta group may have tasks, uploads or notifications, whichever `kind` names. Otherwise nobody needs to
@@ -188,13 +214,16 @@ impl MetaView {
 
     /// Updates an object; `None`: it was deleted.
     fn put(&mut self, kind: &str, name: &str, object: Option<&Object>) -> Result<(), MetaError> {
+        if [kind::USER, kind::ACCOUNT, kind::SETTING].contains(&kind) {
+            self.limits = None;
+        }
         match kind {
             kind::QUEUE => {
                 let entry = object.map(queue_entry).transpose()?;
-                if self.queues.by_name.get(name).map(|before| before.id) != entry.as_ref().map(|entry| entry.id) {
-                    self.pools = None;
-                }
-                Arc::make_mut(&mut self.queues).put(name, entry.map(|e| (e.id, e)), |e| e.id);
+                self.put_queue(name, entry);
+            }
+            exclusion::KIND => {
+                set(Arc::make_mut(&mut self.exclusions), name.to_owned(), object.map(typed).transpose()?)
             }
             kind::SHARE => {
                 let entry = object.map(share_entry).transpose()?;
@@ -202,10 +231,11 @@ impl MetaView {
             }
             kind::USER => {
                 let entry = object.map(user_entry).transpose()?;
-                if name == USER_DEFAULT {
-                    self.user_default = entry.as_ref().map(|e| e.user.clone()).unwrap_or_default();
-                }
                 Arc::make_mut(&mut self.users).put(name, entry.map(|e| (e.id, e)), |e| e.id);
+            }
+            kind::ACCOUNT => set(Arc::make_mut(&mut self.accounts), name.to_owned(), object.map(typed).transpose()?),
+            kind::SHARE_RULES => {
+                self.sharing = Arc::new(object.map(typed::<ShareRules>).transpose()?.unwrap_or_default().into());
             }
             kind::SETTING => {
                 let setting: Option<Setting> = object.map(typed).transpose()?;
@@ -235,10 +265,20 @@ impl MetaView {
             }
             kind::PANDA_QUEUE => {
                 set(Arc::make_mut(&mut self.queue_data), name.to_owned(), object.map(typed).transpose()?);
+                self.put_queue(name, self.queues.by_name.get(name).map(|entry| QueueEntry::clone(entry)));
             }
             _ => {}
         }
         Ok(())
+    }
+
+    fn put_queue(&mut self, name: &str, entry: Option<QueueEntry>) {
+        if self.queues.by_name.get(name).map(|before| before.id) != entry.as_ref().map(|entry| entry.id) {
+            self.pools = None;
+        }
+        self.readers = None;
+        let site = self.queue_data.get(name).map(Site::new).unwrap_or_default().into();
+        Arc::make_mut(&mut self.queues).put(name, entry.map(|e| (e.id, QueueEntry { site, ..e })), |e| e.id);
     }
 
     /// Version of the latest change in this view.
@@ -271,6 +311,41 @@ impl MetaView {
         queues.filter_map(|&queue| self.queue_by_id(queue))
     }
 
+    /// Whether jobs that were sent to this queue or pool may run at `queue`.
+    pub fn is_in(&self, queue: u32, pool: u32) -> bool {
+        let mut pools = self.pools.iter().filter_map(|pools| pools.pools_of.get(&queue)).flatten();
+        queue == pool || pools.any(|&other| other == pool)
+    }
+
+    /// The queues that read from a storage.
+    pub fn readers(&self, storage: &str) -> impl Iterator<Item = &QueueEntry> {
+        let queues = self.readers.as_ref().and_then(|readers| readers.get(storage));
+        queues.into_iter().flatten().filter_map(|&queue| self.queue_by_id(queue))
+    }
+
+    /// All decisions about queues and machines by name, also those that have ended.
+    pub fn exclusions(&self) -> &BTreeMap<String, Exclusion> {
+        &self.exclusions
+    }
+
+    /// The decision that holds for a machine at a queue, and its name. That about the machine comes first.
+    pub fn exclusion(&self, queue: &str, machine: &str, now_ms: u64) -> Option<(&str, &Exclusion)> {
+        if self.exclusions.is_empty() {
+            return None;
+        }
+        let of = |machine| self.exclusions.get_key_value(&exclusion::name(queue, machine));
+        let (whole, own) = (of("").filter(|(_, e)| e.holds(now_ms)), of(machine).filter(|(_, e)| e.holds(now_ms)));
+        // An operator's word on the queue overrules what the cluster has found out about one of its machines.
+        let is_overruled = whole.is_some_and(|(_, whole)| whole.state != State::Failing);
+        let own = own.filter(|(_, own)| own.state != State::Failing || !is_overruled);
+        own.or(whole).map(|(name, exclusion)| (name.as_str(), exclusion))
+    }
+
+    /// Whether a machine at a queue gets no work but probes.
+    pub fn is_excluded(&self, queue: &str, machine: &str, now_ms: u64) -> bool {
+        self.exclusion(queue, machine, now_ms).is_some_and(|(_, exclusion)| exclusion.state != State::Included)
+    }
+
     /// Whether a queue accepts submissions at `now_ms`. A pool does if one of its queues does.
     pub fn takes_jobs(&self, queue: &QueueEntry, now_ms: u64) -> bool {
         match queue.is_pool() {
@@ -299,19 +374,6 @@ impl MetaView {
 
     pub fn shares(&self) -> impl ExactSizeIterator<Item = &ShareEntry> {
         self.shares.values()
-    }
-
-    /// The user's own limits, or those of `*`, or none.
-    pub fn user(&self, name: &str) -> &User {
-        self.users.by_name.get(name).map_or(&self.user_default, |entry| &entry.user)
-    }
-
-    /// The share of jobs that name none: the owner's, or else that of the group, the label or everybody. Empty: none.
-    pub fn share_of(&self, owner: &str, group: &str, label: &str) -> &str {
-        let names = [owner, &["group:", group].concat(), &["label:", label].concat()];
-        let own = names.into_iter().filter_map(|name| Some(&self.users.by_name.get(name)?.user));
-        let named = own.chain([&self.user_default]).map(|user| user.share.as_str());
-        named.into_iter().find(|share| !share.is_empty() && self.share(share).is_some()).unwrap_or_default()
     }
 
     /// How many jobs may use a [limit](moso_proto::object::LIMIT) at once; 0: any number.
@@ -385,7 +447,16 @@ impl MetaView {
 }
 
 fn queue_entry(object: &Object) -> Result<QueueEntry, MetaError> {
-    Ok(QueueEntry { id: object.id, name: object.name.clone(), queue: typed(object)? })
+    Ok(QueueEntry { id: object.id, name: object.name.clone(), queue: typed(object)?, site: Arc::default() })
+}
+
+fn readers(queues: &Named<QueueEntry>) -> BTreeMap<String, Vec<u32>> {
+    let mut readers = BTreeMap::<String, Vec<u32>>::new();
+    for queue in queues.values() {
+        queue.storages().for_each(|storage| readers.entry(storage.to_owned()).or_default().push(queue.id));
+    }
+    readers.values_mut().for_each(Vec::dedup);
+    readers
 }
 
 fn share_entry(object: &Object) -> Result<ShareEntry, MetaError> {

@@ -6,7 +6,7 @@ fn key(queue: u32, share: u32, owner: &str) -> Arc<ClassKey> {
 
 fn pop(index: &ReadyIndex, max: usize, by_age: bool) -> Vec<u64> {
     let mut out = Vec::new();
-    let wanted = Wanted { fits: &|_| true, rank: &|share| share, room: &|_| u64::MAX, weight: &|_| 1, by_age, max };
+    let wanted = Wanted { rank: &|share| share, by_age, ..Wanted::any(max) };
     index.pop(1, &wanted, &mut out);
     out.iter().map(|p| p.seq).collect()
 }
@@ -19,6 +19,8 @@ fn a_request_for_many_jobs_gives_each_share_its_part() {
     (10..19).for_each(|seq| index.push(seq, ClassId(2), &key(2, 4), 0));
     let take = |max| {
         let wanted = Wanted {
+            took: &|_| (),
+            cores: u64::MAX,
             fits: &|_| true,
             rank: &|share| share,
             room: &|share| 3 * u64::from(share),
@@ -73,11 +75,7 @@ fn jobs_of_several_queues_compete_as_in_one() {
     }
     let pop = |max, by_age| {
         let mut out = Vec::new();
-        index.pop_any(
-            &[1, 7, 8],
-            &Wanted { fits: &|_| true, rank: &|share| share, room: &|_| u64::MAX, weight: &|_| 1, by_age, max },
-            &mut out,
-        );
+        index.pop_any(&[1, 7, 8], &Wanted { rank: &|share| share, by_age, ..Wanted::any(max) }, &mut out);
         out.iter().map(|popped| popped.seq).collect::<Vec<_>>()
     };
     assert_eq!(pop(1, true), [1]);
@@ -107,6 +105,8 @@ fn returned_jobs_come_first_and_unfit_classes_stay() {
     index.push(4, ClassId(1), &b, 0);
     let mut out = Vec::new();
     let only_b = Wanted {
+        took: &|_| (),
+        cores: u64::MAX,
         fits: &|k| &*k.owner == "b",
         rank: &|_| 0,
         room: &|_| u64::MAX,
@@ -176,6 +176,8 @@ fn storm(poppers: usize, seed: u64) {
                 while !stop.load(Ordering::Relaxed) {
                     let mut out = Vec::new();
                     let wanted = Wanted {
+                        took: &|_| (),
+                        cores: u64::MAX,
                         fits: &|k| popper > 0 || &*k.owner != "c",
                         rank: &|share| share,
                         room: &|_| u64::MAX,
@@ -204,7 +206,7 @@ fn storm(poppers: usize, seed: u64) {
     // Take what the other threads have left.
     returned.try_iter().for_each(|popped| settle(popped, &index));
     let mut rest = Vec::new();
-    let wanted = Wanted { fits: &|_| true, rank: &|_| 0, room: &|_| u64::MAX, weight: &|_| 1, by_age: false, max: 100 };
+    let wanted = Wanted::any(100);
     loop {
         index.pop(1, &wanted, &mut rest);
         if rest.is_empty() {
@@ -278,6 +280,8 @@ fn a_number_used_again_for_other_needs_is_another_class() {
     index.push(3, ClassId(1), &key(1, 1, "c"), 0);
     let mut out = Vec::new();
     let only_b = Wanted {
+        took: &|_| (),
+        cores: u64::MAX,
         fits: &|k| &*k.owner == "b",
         rank: &|_| 0,
         room: &|_| u64::MAX,
@@ -299,8 +303,16 @@ fn whoever_has_used_little_lately_has_more_turns() {
         index.push(seq, ClassId(class), &key(1, 1, owner), 10);
     }
     let weight = |owner: &str| if owner == "much" { 4 } else { 1 };
-    let wanted =
-        Wanted { fits: &|_| true, rank: &|_| 0, room: &|_| u64::MAX, weight: &weight, by_age: false, max: 200 };
+    let wanted = Wanted {
+        took: &|_| (),
+        cores: u64::MAX,
+        fits: &|_| true,
+        rank: &|_| 0,
+        room: &|_| u64::MAX,
+        weight: &weight,
+        by_age: false,
+        max: 200,
+    };
     let mut out = Vec::new();
     index.pop(1, &wanted, &mut out);
     assert_eq!(out.iter().filter(|popped| popped.class == ClassId(0)).count(), 40);
@@ -322,6 +334,8 @@ fn no_core_stays_free_while_a_job_fits_it() {
         }
         let free = 1 + random(7_000, 5) as u32;
         let wanted = Wanted {
+            took: &|_| (),
+            cores: u64::MAX,
             fits: &|class| class.cores <= free,
             rank: &|share| random(8_000 + u64::from(share), 5) as u32,
             room: &|share| random(8_500 + u64::from(share), 9),

@@ -193,7 +193,7 @@ fn dump_meta(machine: &MetaMachine, printer: &mut Printer<'_>) -> io::Result<()>
     let head =
         Line::new("machine").with("shard", 0).with("cluster", machine.cluster()).with("version", machine.version());
     printer.print(&head)?;
-    for object in kind::ALL.iter().flat_map(|kind| machine.list(kind)) {
+    for object in kind::all().into_iter().flat_map(|kind| machine.list(kind)) {
         let line = Line::new("object")
             .with("shard", 0)
             .with("kind", &*object.kind)

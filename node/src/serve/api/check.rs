@@ -1,16 +1,25 @@
 //! Checks the names, sizes and ranges in a submission. Each refusal names the field, its value and the limit.
 
 use crate::serve::status::invalid;
+use moso_proto::pool::{NEAR_GROUPS_MAX, NEAR_RANGES_MAX, NEAR_STORAGES_MAX};
 use moso_proto::{Code, v1};
 use moso_queue::command::{Submit, SubmitJob};
 use moso_queue::limits::{
     ARRAY_JOBS_MAX, ATTEMPTS_MAX, CORES_MAX, NAME_BYTES_MAX, PARENTS_MAX, PRIORITY_MAX, SUBMISSION_BYTES_MAX,
     SUBMISSION_EDGES_MAX, SUBMISSION_JOBS_MAX, TAGS_MAX, WALL_TIME_S_MAX,
 };
-use moso_queue::plan::{AFTER_MAX, PAUSE_AFTER, Pause, Plan, RULES_MAX, Rule, SCOUTS_MAX, Then};
+use moso_queue::plan::{AFTER_MAX, InputSizes, PAUSE_AFTER, Pause, Plan, RULES_MAX, Rule, SCOUTS_MAX, Then};
 use moso_queue::task::RetryPolicy;
+use moso_queue::task::near::Run;
 use moso_queue::{ClassKey, Fault};
+use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// Maximum size of the storages' names in one command, which must fit an entry of the log beside the bodies.
+const NEAR_BYTES_MAX: usize = 2 << 20;
+
+/// The label of jobs that name none.
+pub const LABEL_DEFAULT: &str = "managed";
 
 fn too_large(message: String) -> Fault {
     Fault::new(Code::TooLarge, message)
@@ -42,6 +51,9 @@ pub fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
     if needs.wall_time_s > WALL_TIME_S_MAX {
         return Err(invalid(format!("wall_time_s {} is above {WALL_TIME_S_MAX} s", needs.wall_time_s)));
     }
+    if needs.expected_s > WALL_TIME_S_MAX {
+        return Err(invalid(format!("expected_s {} is above {WALL_TIME_S_MAX} s", needs.expected_s)));
+    }
     if needs.tags.len() > TAGS_MAX {
         return Err(too_large(format!("{} tags are given, at most {TAGS_MAX} are allowed", needs.tags.len())));
     }
@@ -54,10 +66,36 @@ pub fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
         memory_mib: needs.memory_mib,
         disk_mib: needs.disk_mib,
         wall_time_s: needs.wall_time_s,
+        expected_s: needs.expected_s,
         resource_type: name("resource_type", &needs.resource_type)?.into(),
         tags,
         ..base.clone()
     })
+}
+
+/// Checks the preferences of `jobs` new jobs.
+pub fn near(near: Vec<v1::Near>, jobs: u32) -> Result<Vec<Run>, Fault> {
+    let check = |what: &str, count: usize, max: usize| match count <= max {
+        true => Ok(()),
+        false => Err(too_large(format!("near has too many {what}: {count}, the maximum is {max}"))),
+    };
+    check("ranges", near.len(), NEAR_RANGES_MAX)?;
+    let mut runs = Vec::with_capacity(near.len());
+    for v1::Near { jobs, mut storages } in near {
+        storages.sort_unstable();
+        storages.dedup();
+        check("storages for a job", storages.len(), NEAR_STORAGES_MAX)?;
+        if let Some(odd) = storages.iter().find(|storage| storage.is_empty() || storage.contains(',')) {
+            return Err(invalid(format!("{odd:?} in near is not the name of one storage")));
+        }
+        let storages = storages.iter().map(|storage| name("a storage", storage)).collect::<Result<Vec<_>, _>>()?;
+        runs.push((jobs, storages.join(",").into_boxed_str()));
+    }
+    let sets: BTreeSet<&str> = runs.iter().map(|(_, storages)| &**storages).filter(|set| !set.is_empty()).collect();
+    check("sets of storages", sets.len(), NEAR_GROUPS_MAX)?;
+    check("bytes of names", runs.iter().map(|(_, storages)| storages.len()).sum(), NEAR_BYTES_MAX)?;
+    check("jobs", runs.iter().map(|(jobs, _)| *jobs as usize).sum(), jobs as usize)?;
+    Ok(runs)
 }
 
 fn retry(policy: &v1::RetryPolicy) -> Result<RetryPolicy, Fault> {
@@ -90,7 +128,7 @@ pub fn submit(request: v1::SubmitRequest, queue: u32, share: u32, body_bytes_max
     let submission = submission_id(&request.submission_id)?;
     let spec = request.task.ok_or_else(|| invalid("task is missing"))?;
     counts(&request.jobs, request.array)?;
-    let label = if spec.label.is_empty() { "managed" } else { name("label", &spec.label)? };
+    let label = if spec.label.is_empty() { LABEL_DEFAULT } else { name("label", &spec.label)? };
     let base = ClassKey {
         queue,
         share,
@@ -151,7 +189,8 @@ pub fn submit(request: v1::SubmitRequest, queue: u32, share: u32, body_bytes_max
 
 /// Checks and converts a plan. `None`: the plan has no conditions.
 pub fn plan(plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
-    let v1::Plan { mut after, after_any, scouts, rules, goal_permille: goal, pause_permille, pause_after } = plan;
+    let v1::Plan { mut after, after_any, scouts, rules, goal_permille: goal, pause_permille, pause_after, .. } = plan;
+    let (inputs, default_memory) = (plan.inputs.map(input_sizes).transpose()?, plan.default_memory);
     after.sort_unstable();
     after.dedup();
     for (field, count, max) in [
@@ -174,9 +213,26 @@ pub fn plan(plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
         0 => Pause::default(),
         permille => Pause { permille, after: after_jobs, ..Pause::default() },
     };
-    let plan = Plan { after, after_any, scouts, rules, goal, pause, ..Plan::default() };
+    let plan = Plan { after, after_any, scouts, rules, goal, pause, inputs, default_memory, ..Plan::default() };
     let idle = Plan { after_any, ..Plan::default() };
     Ok((plan != idle).then(|| Box::new(plan)))
+}
+
+pub fn input_sizes(sizes: v1::InputSizes) -> Result<InputSizes, Fault> {
+    let (jobs, count, max) = (sizes.jobs.len(), sizes.mib.len(), v1::InputSizes::JOBS_MAX);
+    if jobs != count || jobs > max {
+        return Err(invalid(format!(
+            "inputs lists {jobs} jobs and {count} sizes: give a size for each of at most {max}"
+        )));
+    }
+    Ok(InputSizes { usual_mib: sizes.usual_mib, larger: sizes.jobs.into_iter().zip(sizes.mib).collect() })
+}
+
+/// Leaves out the estimates that older nodes could not read, as these nodes do with a request themselves.
+pub fn without_estimates(request: &mut v1::SubmitRequest, plan: &mut v1::Plan) {
+    (plan.inputs, plan.default_memory) = (None, false);
+    let of_jobs = request.jobs.iter_mut().flat_map(|job| &mut job.needs);
+    request.task.iter_mut().flat_map(|task| &mut task.needs).chain(of_jobs).for_each(|needs| needs.expected_s = 0);
 }
 
 fn rule(rule: v1::RetryRule) -> Result<Rule, Fault> {

@@ -1,7 +1,7 @@
 //! Leases new jobs to a parked request, in the entry that submits them.
 
 use super::jobs::{JobShard, Waiter};
-use super::picks::{lease_ms, needs};
+use super::picks::lease_ms;
 use super::{Context, Group};
 use crate::model::calls::LeaseAsk;
 use crate::model::caps::Capped;
@@ -36,7 +36,8 @@ impl Group<JobShard> {
             return None;
         }
         let seq = self.raft.core_ref().next_job()?;
-        let Ok(Command::Submit(submit)) = Command::decode(submission.clone()) else { return None };
+        let Ok(Command::Submit(mut submit)) = Command::decode(submission.clone()) else { return None };
+        self.raft.core_ref().state().note_body_type(&mut submit);
         let (class, count) = (common_class(&submit)?, submit.jobs.len());
         let at_once = submit.plan.is_none() && submit.not_before_ms <= cx.clock.wall_ms();
         let index = self.raft.core_ref().index()?;
@@ -46,9 +47,10 @@ impl Group<JobShard> {
         }
         let fits = |queue: u32, request: &ParkedRequest| {
             let (filter, to) = filter(cx.node_state, LeaseAsk { queue, ..request.ask.clone() }, request.total)?;
-            let room = count <= filter.max && have_room(to.total, needs(class), count);
+            let room = count <= filter.max && have_room(to.total, class.needs(), count);
             let fits = room && filter.sources.contains(&class.queue) && filter.fits(class);
-            let free = !cx.node_state.leaves(class, queue) && Capped::of(queue, class, &meta).is_empty();
+            let is_left = cx.node_state.is_suspect(&filter.place) || filter.better(class, cx.node_state).is_some();
+            let free = !is_left && Capped::of(queue, class, &meta).is_empty();
             (fits && free).then_some((filter, to))
         };
         // Unless the jobs wait in a pool, only one of the worker's queues can have them.

@@ -1,7 +1,9 @@
 //! A shard of jobs: leases, results and heartbeats of its workers, and the state that other threads see.
 
 use super::outcomes::Outcomes;
-use super::picks::{Admitted, leased, leased_under, pick_from_task, ready, ttl_ms, usage, within_caps, within_total};
+use super::picks::{
+    Admitted, leased, pick_from_task, ready, ttl_ms, usage, used_of, with_spare_attempt, within_caps, within_total,
+};
 use super::quotas::ShardQuotas;
 use super::stages::Stages;
 use super::waking::{wake_all_queues, wake_waiting};
@@ -227,7 +229,7 @@ impl Group<JobShard> {
                 }
             }
             Request::Command { bytes, reply } => {
-                let bytes = rules::add_to(bytes, self.core().state(), &cx.node_state.meta.load());
+                let bytes = rules::add_to(bytes, self.core().state(), cx.node_state);
                 self.raft.core().log_progress_before(&bytes);
                 self.command(&bytes, reply, now);
             }
@@ -235,7 +237,7 @@ impl Group<JobShard> {
             Request::Own(JobRequest::Result { result, reply }) => {
                 self.complete(&result);
                 let bytes = self.as_its_session(*result);
-                let bytes = rules::add_to(bytes.into(), self.core().state(), &cx.node_state.meta.load());
+                let bytes = rules::add_to(bytes.into(), self.core().state(), cx.node_state);
                 self.command(&bytes, reply, now);
             }
             Request::Own(JobRequest::Lease { popped, to, reply }) => {
@@ -275,8 +277,8 @@ impl Group<JobShard> {
     }
 
     fn collect(&mut self, call: &QuotaCall, now_ms: u64) -> Option<ShardQuota> {
-        let leased = leased_under(self.raft.core_ref().state(), &call.capped);
-        self.kind.quotas.collect(call, now_ms, leased)
+        let used = used_of(self.raft.core_ref().state(), &call.capped);
+        self.kind.quotas.collect(call, now_ms, used)
     }
 
     /// Returns whether the command will be proposed.
@@ -323,7 +325,10 @@ impl Group<JobShard> {
     ) -> Vec<Popped> {
         self.kind.stages.gather(now);
         let (machine, meta) = (self.raft.core_ref().state(), cx.node_state.meta.load());
-        let (fitting, mut left) = within_total(machine, popped, to.total);
+        let (fitting, mut left) = match to.spare_only {
+            true => with_spare_attempt(machine, popped),
+            false => within_total(machine, popped, to.total),
+        };
         let Admitted { allowed, over, taken, short } =
             within_caps(machine, &fitting, to.queue, &mut self.kind.quotas, &meta, cx.clock.mono_ms());
         left.extend(over);

@@ -1,8 +1,10 @@
 //! Applies the operator's retry rules to results before they are proposed. Only the shard's leader knows the queue and
 //! label of every job, and the log records its decisions.
 
+use super::attempts;
+use crate::node_state::NodeState;
 use bytes::Bytes;
-use moso_proto::level::PLANS;
+use moso_proto::level::{PLACEMENT, PLANS};
 use moso_proto::rules::Failure;
 use moso_queue::Machine;
 use moso_queue::command::{Command, JobResult, Outcome, has_results};
@@ -10,14 +12,18 @@ use moso_queue::meta::MetaView;
 use moso_queue::plan::Then;
 
 /// Adds the retry decision to each failed attempt in an encoded command.
-pub fn add_to(command: Bytes, jobs: &Machine, meta: &MetaView) -> Bytes {
-    if !has_results(&command) || jobs.level() < PLANS || meta.rules().rows.is_empty() {
+pub fn add_to(command: Bytes, jobs: &Machine, node_state: &NodeState) -> Bytes {
+    if !has_results(&command) || jobs.level() < PLANS {
         return command;
     }
     // A command that cannot be decoded is refused when it is applied.
     let Ok(Command::Results { session, mut results }) = Command::decode(command.clone()) else { return command };
+    let meta = node_state.meta.load();
     for result in results.iter_mut().filter(|result| result.outcome == Outcome::Failed) {
-        result.then = then(result, jobs, meta);
+        result.then = then(result, jobs, &meta).or(result.then);
+    }
+    if jobs.level() >= PLACEMENT {
+        attempts::observe(session, &mut results, jobs, node_state);
     }
     match results.iter().any(|result| result.then.is_some()) {
         true => Command::Results { session, results }.to_bytes().into(),
@@ -62,9 +68,10 @@ mod tests {
             jobs: vec![SubmitJob::default()],
             ..Submit::default()
         };
+        let node_state = crate::shards::local::tests::leader().0.node_state.clone();
         let mut run = |command: Bytes| {
             let mut entry = EntryBuilder::default();
-            entry.push(&add_to(command, &jobs, &MetaView::default()));
+            entry.push(&add_to(command, &jobs, &node_state));
             jobs.apply(entry.finish(1), &mut Effects::default(), &mut Vec::new()).unwrap();
             jobs.job(2).map(|job| (job.state, job.attempt, job.last_attempt))
         };

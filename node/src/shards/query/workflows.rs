@@ -27,7 +27,7 @@ pub enum WorkflowCall {
     /// Carries out this encoded [`Command::SubmitWorkflow`] unless its key is taken. Returns its [`Reply`].
     SubmitUnique(Bytes),
     /// Returns [`RerunReply`](super::RerunReply).
-    Amend(RerunCall, Amendment),
+    Amend(Box<RerunCall>, Amendment),
     /// What this job reads. Returns a [`Batch`].
     Batch(u64),
     /// Returns an encoded `v1::Inputs`.
@@ -77,7 +77,7 @@ pub(super) async fn run(asked: ShardQuery<'_>, call: WorkflowCall) -> Result<Byt
             Ok(Command::SubmitWorkflow(submit)) => pack(&asked.submit_unique(submit).await?),
             _ => return Err(Fault::new(Code::Internal, "another node sent a command that is not a submission")),
         },
-        WorkflowCall::Amend(call, amendment) => pack(&rerun::run(local, shard, call, Some(amendment)).await?),
+        WorkflowCall::Amend(call, amendment) => pack(&rerun::run(local, shard, *call, Some(amendment)).await?),
         WorkflowCall::Batch(job) => pack(&asked.batch(job).await?),
         WorkflowCall::Finished(batch) => asked.finished(batch).await?.encode_to_vec().into(),
         WorkflowCall::Outputs(seen) => pack(&asked.outputs(seen).await?),

@@ -58,6 +58,12 @@ pub struct Submit {
     /// Share that the jobs count towards.
     #[arg(long, default_value = "", hide_default_value = true)]
     share: String,
+    /// Campaign that the task is part of. The cluster's rules may choose the share by it.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    campaign: String,
+    /// Kind of work, such as simul. The cluster's rules may choose the share by it.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TYPE")]
+    processing_type: String,
     /// Label (PanDA's prodSourceLabel): managed, user, test, …
     #[arg(long, default_value = "", hide_default_value = true)]
     label: String,
@@ -67,7 +73,7 @@ pub struct Submit {
     /// Memory of each job, such as 2G or 500M.
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
     memory: u32,
-    /// Scratch space of each job, such as 20G.
+    /// Scratch space of each job, such as 20G. Default: the size of the input that is copied for it.
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
     disk: u32,
     /// Maximum run time of each job, such as 2h.
@@ -192,6 +198,8 @@ impl Submit {
             owner: self.owner.unwrap_or_default(),
             group: self.group,
             share: self.share,
+            campaign: self.campaign,
+            processing_type: self.processing_type,
             label: self.label,
             priority: self.priority,
             needs: Some(Needs {
@@ -201,6 +209,7 @@ impl Submit {
                 wall_time_s: self.wall_time.unwrap_or(0),
                 resource_type: self.resource_type,
                 tags: self.tags.into_iter().chain(self.uses.iter().map(|name| format!("{LIMIT}{name}"))).collect(),
+                ..Needs::default()
             }),
             retry: (retry != RetryPolicy::default()).then_some(retry),
             not_before_ms: self.not_before.unwrap_or(0),

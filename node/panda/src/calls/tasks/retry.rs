@@ -5,6 +5,7 @@ use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
 use crate::job::check::{self, check_placeholders};
 use crate::job::merge;
+use crate::job::needs::{self, Defaults};
 use crate::job::params::{self, Params, queue_of};
 use crate::job::spec::{self, Role};
 use crate::job::steps;
@@ -12,9 +13,10 @@ use crate::legacy;
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
 use moso_proto::v1::{self, act_request::Action};
+use moso_proto::{Code, pool};
+use moso_queue::Fault;
 use moso_queue::codec::cut;
 use moso_queue::limits::NAME_BYTES_MAX;
-use moso_queue::meta::SHARE_UNDEFINED;
 
 /// PanDA's code for a retry with new parameters.
 const WITH_PARAMETERS: i64 = 3;
@@ -43,7 +45,23 @@ pub async fn retry(service: &PandaService, call: &Call) -> Reply {
         return Err(refused(WRONG_STATE, text));
     }
     check::check(&new)?;
+    if ["site", "includedSite", "excludedSite"].iter().any(|name| new.contains_key(*name)) {
+        check_excluded(task.params(service).await?.into_iter().chain(new.clone()).collect())?;
+    }
     task.alone(service, retry_with(service, call, new)).await
+}
+
+/// Refuses parameters that exclude the only site that they name.
+fn check_excluded(mut params: Params) -> Result<(), Refusal> {
+    let site = queue_of(&params);
+    params.retain(|name, _| name == "excludedSite");
+    if pool::is_pool(&site) || pool::Patterns::new(&queue_of(&params)).have(&site) {
+        return Ok(());
+    }
+    let text = format!(
+        "command rejected: the task runs only at {site}, which excludedSite excludes: name other sites with --site, or '*' for any"
+    );
+    Err(refused(WRONG_STATE, text))
 }
 
 async fn retry_with(service: &PandaService, call: &Call, new: Params) -> Reply {
@@ -90,6 +108,7 @@ pub async fn rerun(
         Some(task) => legacy::submit::rerun(service, call, task, old, params).await?,
         None => {
             let actor = cut(&call.caller.user, NAME_BYTES_MAX).to_owned();
+            let own = as_submitted(service, task, &params);
             let changed = match task.body(service).await? {
                 // A follower may get more jobs, although it is done.
                 Some(body) if *old != params || task.follows() => {
@@ -100,7 +119,7 @@ pub async fn rerun(
                 _ => v1::AmendRequest::default(),
             };
             let request = v1::AmendRequest { task_id: task.id, retry: true, actor, ..changed };
-            let reply = service.node.amend(&call.caller, request).await?;
+            let reply = amend(service, call, request, own).await?;
             // Users count the jobs that they asked for, not a build or the merging.
             let is_work = |job: &&u64| (task.id + 1..=task.id + u64::from(task.jobs)).contains(*job);
             let others = reply.jobs.iter().filter(|job| !is_work(job)).count() as u64;
@@ -113,6 +132,35 @@ pub async fn rerun(
         }
         jobs => Ok(jobs),
     }
+}
+
+/// Gives each step the share and the priority that a new task with these parameters would get.
+fn as_submitted(service: &PandaService, task: &ClientTask, params: &Params) -> Vec<v1::StepChange> {
+    let (share, priority) = (steps::share(&service.view(), &task.user, params), Some(params::priority(params)));
+    let change =
+        |role: Role| v1::StepChange { step: role.name().into(), share: share.clone(), priority, ..Default::default() };
+    steps::roles(params).map(change).collect()
+}
+
+/// A task keeps the share and the priority that it was given since its submission. If the caller has no right to them, it
+/// gets its `own` again, as in PanDA: `pbook` could not retry it otherwise.
+async fn amend(
+    service: &PandaService,
+    call: &Call,
+    mut request: v1::AmendRequest,
+    own: Vec<v1::StepChange>,
+) -> Result<v1::AgainReply, Fault> {
+    match service.node.amend(&call.caller, request.clone()).await {
+        Err(fault) if fault.code == Code::Forbidden && !call.args.flag("keep_gshare_priority").unwrap_or(false) => {}
+        reply => return reply,
+    }
+    for own in own {
+        match request.steps.iter_mut().find(|change| change.step == own.step) {
+            Some(change) => (change.share, change.priority) = (own.share, own.priority),
+            None => request.steps.push(own),
+        }
+    }
+    service.node.amend(&call.caller, request).await
 }
 
 fn reject(why: &str) -> Refusal {
@@ -132,21 +180,23 @@ pub async fn changes(
         return Err(reject("a retry cannot add a build, leave out one that has failed, or add or remove the merging"));
     }
     // The task stays where it was moved, unless the retry names other sites.
-    let queue = Some(queue_of(params)).filter(|queue| *queue != queue_of(&old.params));
+    let excludes_others = params.get("excludedSite") != old.params.get("excludedSite");
+    let queue = Some(queue_of(params)).filter(|queue| excludes_others || *queue != queue_of(&old.params));
     let priority = Some(params::priority(params)).filter(|priority| *priority != params::priority(&old.params));
     let (short, is_built) = (service.shorten(params, &task.user).await?, service.has_library(task.id, params).await?);
-    (request.files, request.attempts) = (service.files_of_task(params, &short).await?, params::attempts(params));
+    let defaults = Defaults::of(&service.view());
+    request.files = service.files_of_task(params, &short).await?;
+    request.attempts = params::attempts(params, defaults.attempts);
     new.site = queue.clone().unwrap_or(new.site);
+    let [old_share, share] = [&old.params, &new.params].map(|params| steps::share(&service.view(), &task.user, params));
     for role in steps::roles(&new.params) {
         check_placeholders(&steps::example(&new, role))?;
         let (before, body) = (old.clone().of_step(role), new.clone().of_step(role));
-        let (old_label, label) = (spec::label(&before.params), spec::label(&body.params));
+        let label = spec::label(&body.params);
         let group = Some(spec::text(&new.params, "workingGroup")).filter(|group| *group != task.group);
-        let share = steps::share(&service.view(), group.as_ref().unwrap_or(&task.group), &label);
-        let share = if share.is_empty() { SHARE_UNDEFINED.to_owned() } else { share };
         request.steps.push(v1::StepChange {
             // Otherwise the task stays in the share to which it was moved.
-            share: if group.is_some() || label != old_label { share } else { String::new() },
+            share: if group.is_some() || share != old_share { share.clone() } else { String::new() },
             group,
             label,
             jobs_per_job: if role == Role::Merge { merge::share(&new.params) } else { 0 },
@@ -154,8 +204,7 @@ pub async fn changes(
             body: steps::encode(&body, role.is_work().then_some(&short)),
             queue: queue.clone().unwrap_or_default(),
             priority,
-            // Otherwise what the scouts and earlier attempts have shown still holds.
-            needs: Some(steps::needs(&body)).filter(|needs| *needs != steps::needs(&before)),
+            needs: needs::changed(&before, &body, &defaults),
             again: role == Role::Build && !is_built && will_run,
         });
     }

@@ -4,6 +4,7 @@
 use super::Session;
 use super::acks::Serving;
 use super::woken::Woken;
+use crate::cluster::dispatch::room::{Room, Wide};
 use crate::cluster::dispatch::{Ask, Leased, Leases};
 use crate::cluster::router::unknown;
 use crate::serve::api::check;
@@ -40,11 +41,12 @@ pub struct Requests {
     /// Locked by the active request, so that it begins only after those that it replaced have ended.
     last: Mutex<Option<Checked>>,
     permits: Semaphore,
+    wide: Arc<parking_lot::Mutex<Option<Wide>>>,
 }
 
 impl Default for Requests {
     fn default() -> Self {
-        Requests { last: Mutex::default(), permits: Semaphore::new(LEASINGS_MAX) }
+        Requests { last: Mutex::default(), permits: Semaphore::new(LEASINGS_MAX), wide: Arc::default() }
     }
 }
 
@@ -153,6 +155,7 @@ impl Session {
         }
         self.api.guard.still_welcome(&self.who)?;
         let number = std::mem::take(&mut request.request_id) as u32;
+        let endings = std::mem::take(&mut request.endings);
         let node_state = &self.api.router.node_state;
         let (version, at_ms) = (node_state.meta.load().version(), node_state.clock.mono_ms());
         last.take_if(|last| last.version != version || at_ms >= last.at_ms + CHECKED_MS || last.request != request);
@@ -161,6 +164,9 @@ impl Session {
             none => none.insert(Checked { ask: Box::pin(self.check(&request)).await?, request, version, at_ms }),
         };
         checked.ask.request = number;
+        if let Some(room) = &mut checked.ask.room {
+            (room.endings, room.listed_ms) = (endings, at_ms);
+        }
         // Polled only while the request waits for work.
         let gone = async {
             drop(serving);
@@ -173,10 +179,10 @@ impl Session {
         if request.queues.is_empty() {
             return Err(invalid("a lease request must name at least one queue"));
         }
-        if request.queues.len() > QUEUES_MAX || request.tags.len() > TAGS_MAX {
+        if request.queues.len() > QUEUES_MAX || request.tags.len().max(request.body_types.len()) > TAGS_MAX {
             return Err(Fault::new(
                 Code::TooLarge,
-                format!("at most {QUEUES_MAX} queues and {TAGS_MAX} tags in one lease request"),
+                format!("at most {QUEUES_MAX} queues, {TAGS_MAX} tags and as many body types in one lease request"),
             ));
         }
         self.may_take(request)?;
@@ -184,9 +190,12 @@ impl Session {
         if let Some(pool) = request.queues.iter().find(|queue| is_pool(queue)) {
             return Err(invalid(format!("a worker belongs to queues, each with its own name, not to {pool:?}")));
         }
-        let mut tags: Vec<Box<str>> =
-            request.tags.iter().map(|t| check::name("a tag", t).map(Box::from)).collect::<Result<_, _>>()?;
-        tags.sort_unstable();
+        let sorted = |what, names: &[String]| {
+            let mut names =
+                names.iter().map(|name| check::name(what, name).map(Box::from)).collect::<Result<Vec<_>, _>>()?;
+            names.sort_unstable();
+            Ok::<_, Fault>(names)
+        };
         let total = request.total.unwrap_or_default();
         let each = v1::Resources { cores: request.cores, memory_mib: request.memory_mib, disk_mib: request.disk_mib };
         let v1::Resources { cores, memory_mib, disk_mib } = each.least(total);
@@ -196,20 +205,14 @@ impl Session {
             disk_mib,
             remaining_s: request.remaining_s,
             resource_type: check::name("resource_type", &request.resource_type)?.into(),
-            tags,
+            tags: sorted("a tag", &request.tags)?,
+            body_types: sorted("a body type", &request.body_types)?,
             label: check::name("label", &request.label)?.into(),
             owner: check::name("owner", &request.owner)?.into(),
         };
-        let capacity = match request.capacity {
-            Some(v1::Resources { cores, memory_mib, disk_mib }) => {
-                WorkerOffer { cores, memory_mib, disk_mib, ..offer.clone() }
-            }
-            None => offer.clone(),
-        };
-        let room =
-            v1::Resources { cores: capacity.cores, memory_mib: capacity.memory_mib, disk_mib: capacity.disk_mib };
-        self.seen.requests(&queues, room);
-        self.api.dispatcher.offered(&queues, &capacity);
+        let machine = request.capacity.unwrap_or(v1::Resources { cores, memory_mib, disk_mib });
+        self.seen.requests(&queues, machine);
+        self.api.dispatcher.offered(&queues, &self.worker, &offer.with(machine));
         Ok(Ask {
             queues,
             max: (request.max_jobs as usize).min(LEASE_JOBS_MAX),
@@ -220,6 +223,7 @@ impl Session {
             request: 0,
             worker: self.worker.clone(),
             wait: Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX),
+            room: request.capacity.map(|machine| Room { machine, wide: self.requests.wide.clone(), ..Room::default() }),
         })
     }
 

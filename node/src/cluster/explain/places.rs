@@ -1,0 +1,80 @@
+//! Explains why a queue leaves a job to others: it is excluded, or the job prefers another place.
+
+use super::{class_of, gate};
+use crate::cluster::exclusions::probe_every_ms;
+use crate::node_state::NodeState;
+use moso_proto::exclusion::{self, Exclusion, State};
+use moso_proto::v1::{Gate, JobView};
+use moso_queue::ClassKey;
+use moso_queue::meta::QueueEntry;
+use moso_queue::placement::Place;
+use moso_queue::placement::preference::{Better, Why};
+
+/// The conditions that hold for the queue as a whole, or for all its machines that have asked for work lately.
+pub fn gates(class: &ClassKey, queue: &QueueEntry, node_state: &NodeState) -> Vec<Gate> {
+    let (meta, now_ms) = (node_state.meta.load(), node_state.clock.wall_ms());
+    let (excluded, working): (Vec<_>, Vec<_>) =
+        places(queue, node_state).into_iter().partition(|place| meta.is_excluded(&queue.name, &place.machine, now_ms));
+    let decided = excluded.first().and_then(|place| meta.exclusion(&queue.name, &place.machine, now_ms));
+    let mut gates = Vec::new();
+    gates.extend(
+        decided.map(|(name, exclusion)| gate("excluded", !working.is_empty(), told(name, exclusion, node_state))),
+    );
+    let left: Option<Vec<Better>> =
+        working.iter().map(|place| node_state.better_place_anywhere(class, place)).collect();
+    if let Some(Better { why, place, wait_ms }) = left.into_iter().flatten().next() {
+        let other = place.and_then(|place| match place.queue == queue.id {
+            true => Some(format!("the machine {}", place.machine)),
+            false => Some(meta.queue_by_id(place.queue)?.name.clone()),
+        });
+        let (other, name) = (other.unwrap_or_else(|| "those that run others like it".to_owned()), &queue.name);
+        let (gate_name, cause) = match why {
+            Why::Suspect => ("failing", format!("jobs keep failing at {name}, so it is left for {other}")),
+            Why::Failed if class.avoid == queue.id && class.queue != queue.id => {
+                ("elsewhere", format!("it failed at {name}, so another queue takes it next"))
+            }
+            Why::Failed => {
+                ("elsewhere", format!("it has failed, as have the last jobs here, so it is left for {other}"))
+            }
+            Why::Far => ("near its input", format!("its input is at {}, so it is left for {other}", class.near)),
+        };
+        gates.push(gate(
+            gate_name,
+            false,
+            format!("{cause}, unless none like it starts there for {} s", wait_ms / 1_000),
+        ));
+    }
+    gates
+}
+
+/// Whether a job runs again at the queue where it has failed.
+pub fn returns(job: &JobView, node_state: &NodeState) -> bool {
+    let meta = node_state.meta.load();
+    let is_open = |queue: &&QueueEntry| queue.is_open(node_state.clock.wall_ms());
+    let failed_at = meta.queue(&job.avoids).filter(is_open);
+    failed_at.is_some_and(|queue| gates(&class_of(job, &meta), queue, node_state).iter().all(|gate| gate.passed))
+}
+
+fn places(queue: &QueueEntry, node_state: &NodeState) -> Vec<Place> {
+    let machines = node_state.machines_at(queue.id);
+    if machines.is_empty() { vec![Place::new(queue.id, "")] } else { machines }
+}
+
+fn told(name: &str, exclusion: &Exclusion, node_state: &NodeState) -> String {
+    let (what, command) = match exclusion::split(name) {
+        (queue, "") => (queue.to_owned(), format!("moso queue include {queue}")),
+        (queue, machine) => {
+            (format!("the machine {machine} at {queue}"), format!("moso queue include {queue} --machine {machine}"))
+        }
+    };
+    let reason = super::because(&exclusion.reason);
+    match exclusion.state {
+        State::Failing => {
+            let every_s = probe_every_ms(exclusion, node_state).div_ceil(1_000);
+            format!(
+                "{what} is excluded{reason}. It gets one job every {every_s} s until one succeeds; `{command}` overrules that"
+            )
+        }
+        _ => format!("an operator has excluded {what}{reason}; `{command}` ends that"),
+    }
+}

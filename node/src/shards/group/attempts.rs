@@ -1,0 +1,101 @@
+//! Tells the node's [`Health`](moso_queue::placement::health::Health) how attempts end, before their results are
+//! proposed, and adds what follows from it: a failure that was the place's fault does not count.
+
+use crate::node_state::NodeState;
+use crate::node_state::places::machine;
+use moso_queue::codec::cut;
+use moso_queue::command::{JobResult, Outcome};
+use moso_queue::placement::Place;
+use moso_queue::placement::health::{Attempt, Circumstances};
+use moso_queue::plan::{Rule, Then};
+use moso_queue::{ClassKey, Job, Machine};
+
+/// Maximum jobs among which a failure looks for those that keep running. The oldest come first, and they are leased first.
+const EXAMINED_MAX: usize = 128;
+/// A job keeps running if it has run this many times as long as one that failed, and this much longer.
+const LONGER_FACTOR: u64 = 3;
+const LONGER_MS: u64 = 2_000;
+const ERROR_BYTES_MAX: usize = 200;
+
+pub fn observe(session: u64, results: &mut [JobResult], jobs: &Machine, node_state: &NodeState) {
+    for result in results {
+        let has_failed = matches!(result.outcome, Outcome::Failed | Outcome::FailedForGood);
+        let has_finished = result.outcome == Outcome::Finished;
+        let matters = || node_state.places.has_failures() || !node_state.meta.load().exclusions().is_empty();
+        if !(has_failed || has_finished && matters()) {
+            continue;
+        }
+        let is_its = |job: &&Job| job.attempt == result.attempt && job.session == session && job.state.is_leased();
+        let Some(job) = jobs.job(result.seq).filter(is_its).filter(|job| job.kill == 0) else { continue };
+        let class = &jobs.classes().get(job.class).key;
+        let attempt = Attempt {
+            job: (jobs.shard().0, job.seq),
+            task: (jobs.shard().0, job.task),
+            owner: class.owner.clone(),
+            place: Place { queue: class.queue, machine: machine(jobs.worker(session)) },
+            leased_ms: job.leased_ms,
+            ended_ms: node_state.clock.wall_ms().max(jobs.now_ms()),
+        };
+        match has_failed {
+            true => result.then = failed(result, job, &attempt, jobs, node_state),
+            false => node_state.finished(&attempt),
+        }
+    }
+}
+
+/// Notes a failure, and returns what follows.
+fn failed(result: &JobResult, job: &Job, attempt: &Attempt, jobs: &Machine, node_state: &NodeState) -> Option<Then> {
+    let task = jobs.task(job.task)?;
+    let rules = task.plan.as_ref().map_or(&[][..], |plan| &plan.rules);
+    let report = result.report.as_deref().cloned().unwrap_or_default();
+    let ruled = Rule::find(rules, &report).or(result.then);
+    if matches!(ruled, Some(Then::Memory { .. })) {
+        return result.then;
+    }
+    let error = match report.errors.first() {
+        Some((source, code, text)) => format!("{source} {code}: {}", cut(text, ERROR_BYTES_MAX)),
+        None => format!("exit code {}", report.exit_code),
+    };
+    let circumstances = Circumstances { error, ..running(job, attempt, jobs, node_state) };
+    node_state.places.change_health(|health| health.failed(attempt, &circumstances));
+
+    let class = &jobs.classes().get(job.class).key;
+    let is_last = job.attempt >= job.last_attempt;
+    let next = || ClassKey {
+        queue: if job.home == 0 { class.queue } else { job.home },
+        avoid: class.queue,
+        ..ClassKey::clone(class)
+    };
+    let has_another = is_last && node_state.better_place(&next(), &attempt.place).is_some_and(|to| to.place.is_some());
+    let (meta, now_ms) = (node_state.meta.load(), node_state.clock.wall_ms());
+    let is_excluded = |place: &Place| {
+        meta.queue_by_id(place.queue).is_some_and(|queue| meta.is_excluded(&queue.name, &place.machine, now_ms))
+    };
+    node_state.places.change_health(|health| {
+        let is_free = ruled == Some(Then::Free) || health.excuse(attempt, &is_excluded, has_another);
+        if !is_free && (is_last || ruled == Some(Then::Stop)) || result.outcome == Outcome::FailedForGood {
+            health.ended(attempt.job);
+        }
+        if is_free { Some(Then::Free) } else { result.then.or(Some(Then::Elsewhere)) }
+    })
+}
+
+/// Where jobs like one that has failed keep running: those of its task, or other single jobs of its owner.
+fn running(job: &Job, attempt: &Attempt, jobs: &Machine, node_state: &NodeState) -> Circumstances {
+    let is_single = |job: &Job| jobs.task(job.task).is_some_and(|task| task.jobs == 1);
+    let is_alone = is_single(job);
+    let took_ms = attempt.ended_ms.saturating_sub(attempt.leased_ms);
+    let before_ms = attempt.ended_ms.saturating_sub(took_ms.saturating_mul(LONGER_FACTOR).saturating_add(LONGER_MS));
+    let others = jobs.jobs().from(if is_alone { 0 } else { job.task }).take(EXAMINED_MAX);
+    let mut found = Circumstances::default();
+    for other in others.filter(|other| other.state.is_leased() && other.leased_ms < before_ms) {
+        let class = &jobs.classes().get(other.class).key;
+        if other.task == job.task || is_alone && class.owner == attempt.owner && is_single(other) {
+            let is_here = class.queue == attempt.place.queue;
+            found.runs_at_other_queue |= !is_here;
+            found.runs_at_other_machine |= is_here && machine(jobs.worker(other.session)) != attempt.place.machine;
+        }
+    }
+    let at_queue = node_state.usage.load().queue_leased.get(&attempt.place.queue).copied().unwrap_or(0);
+    Circumstances { running: at_queue.max(jobs.classes().get(job.class).leased()), ..found }
+}
