@@ -102,6 +102,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than half of the jobs at {{ $labels.queue }} fail."
+      - alert: MosoQueueExcluded
+        expr: max by (queue) (moso_queue_excluded{job="moso"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.queue }} fails jobs that others finish, and gets only probes: `moso queue exclusions` says why."
+      - alert: MosoMachinesExcluded
+        expr: max by (queue) (moso_queue_excluded_machines{job="moso"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Machines at {{ $labels.queue }} fail jobs that others finish: `moso queue exclusions` names them."
       - alert: MosoQueueStarved
         # Only names of pools have one of *?,! in them. Short jobs may begin and end between two scrapes.
         expr: |

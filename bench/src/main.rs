@@ -22,8 +22,8 @@ use args::{Cli, Command};
 use clap::Parser;
 use harness::cluster::until_interrupted;
 use scenarios::{
-    choice, growth, latency, lifecycle, maintenance, overload, pages, panda, plans, replay, running, scale, shares,
-    soak, tasks,
+    broken_sites, choice, growth, latency, lifecycle, maintenance, overload, pages, panda, plans, replay, running,
+    scale, shares, soak, tasks, wide_jobs,
 };
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
@@ -62,6 +62,8 @@ async fn run(cli: &Cli) -> Result<bool> {
         Command::Replay(args) if args.choice => choice::run(common, args).await,
         Command::Replay(args) => replay::run(common, args).await,
         Command::Plans(args) => plans::run(common, args).await,
+        Command::BrokenSites(args) => broken_sites::run(common, args).await,
+        Command::WideJobs(args) => wide_jobs::run(common, args).await,
         Command::Shares(args) => shares::run(common, args).await,
         Command::Pages(args) => pages::run(args).await,
         Command::Panda(args) => panda::run(common, args).await,

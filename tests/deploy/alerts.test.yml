@@ -210,6 +210,25 @@ tests:
           - exp_labels: {severity: warning, queue: A}
             exp_annotations: {summary: "More than half of the jobs at A fail."}
 
+  - name: A is excluded and B comes back soon; a machine of C stays excluded
+    interval: 1m
+    input_series:
+      - {series: 'moso_queue_excluded{job="moso",instance="a",queue="A"}', values: 1x40}
+      - {series: 'moso_queue_excluded{job="moso",instance="a",queue="B"}', values: 1x2 stale}
+      - {series: 'moso_queue_excluded_machines{job="moso",instance="a",queue="C"}', values: 1x40}
+    alert_rule_test:
+      - {alertname: MosoMachinesExcluded, eval_time: 10m, exp_alerts: []}
+      - alertname: MosoQueueExcluded
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, queue: A}
+            exp_annotations: {summary: "A fails jobs that others finish, and gets only probes: `moso queue exclusions` says why."}
+      - alertname: MosoMachinesExcluded
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, queue: C}
+            exp_annotations: {summary: "Machines at C fail jobs that others finish: `moso queue exclusions` names them."}
+
   - name: nothing runs at A; long jobs run at B, in another node's shards; short ones at C; a pool waits for B and C
     interval: 1m
     input_series:

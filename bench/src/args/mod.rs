@@ -3,6 +3,7 @@
 mod fault_kind;
 mod http;
 mod peers;
+mod placement;
 mod sizes;
 
 pub use fault_kind::FaultKind;
@@ -12,6 +13,7 @@ pub use peers::Kind;
 #[cfg(feature = "peers")]
 pub use peers::Part;
 pub use peers::{BareNode, Compare, Peer};
+pub use placement::{BrokenSites, WideJobs};
 pub use sizes::{Axis, Growth, Maintenance, Plans, Shares, Soak, Tasks, name_of};
 
 use clap::{Args, Parser, Subcommand};
@@ -132,6 +134,10 @@ pub enum Command {
     BareNode(BareNode),
     /// Measure the cost of tasks that depend on each other, and how soon jobs leave a queue that closes
     Plans(Plans),
+    /// Replay a trace whose jobs may run anywhere while some sites fail every job, and measure what that wastes
+    BrokenSites(BrokenSites),
+    /// Measure how many cores are used, and how long jobs wait, if some need many cores and the others one
+    WideJobs(WideJobs),
     /// Measure fair share: whether each share of a full grid gets its target, and how soon a new target takes effect
     Shares(Shares),
     /// Play PanDA's pilots: get a job, report it running, report it finished, one HTTP request each

@@ -19,7 +19,7 @@ const GAIN: f64 = 20.0;
 /// Replays the trace twice, and prints how long jobs waited each time.
 pub async fn run(common: &Common, args: &Replay) -> Result<bool> {
     ensure!(common.connect.is_empty(), "--choice closes queues, which is not possible with --connect");
-    let mut workload = replay::workload(common, args)?;
+    let mut workload = replay::workload(common, args.trace.as_deref(), args.jobs)?;
     shuffle(&mut workload, common.seed);
     let workload = Arc::new(workload);
     let (mut ok, mut hours) = (true, [0.0; 2]);
@@ -48,7 +48,8 @@ fn shuffle(workload: &mut Workload, seed: u64) {
     workload.records.iter_mut().zip(sites).for_each(|(record, site)| record.site = site);
 }
 
-fn slots(workload: &Workload, amplify: u32) -> Vec<usize> {
+/// Jobs that each site runs at once.
+pub fn slots(workload: &Workload, amplify: u32) -> Vec<usize> {
     let mut run_s = vec![0.0; workload.sites.len()];
     workload.records.iter().for_each(|record| run_s[usize::from(record.site)] += f64::from(record.run_s));
     let busy = ROOM * f64::from(amplify) / f64::from(workload.span_s().max(1));

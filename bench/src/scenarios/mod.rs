@@ -1,6 +1,7 @@
 //! The commands that measure a moso cluster, one module each. `choice` and `failover` are options of `replay` and
 //! `running`.
 
+pub mod broken_sites;
 pub mod choice;
 mod failover;
 pub mod growth;
@@ -17,3 +18,4 @@ pub mod scale;
 pub mod shares;
 pub mod soak;
 pub mod tasks;
+pub mod wide_jobs;

@@ -18,6 +18,7 @@ use moso_client::Submission;
 use moso_client::v1::{Needs, RetryPolicy, TaskSpec};
 use moso_proto::level;
 use moso_proto::object::{Queue, QueueState};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
@@ -49,16 +50,16 @@ impl Grid {
     }
 }
 
-pub fn workload(common: &Common, args: &Replay) -> Result<Workload> {
-    let Some(path) = &args.trace else {
-        return Ok(workload::draw(args.jobs.unwrap_or(JOBS), common.seed));
+pub fn workload(common: &Common, trace: Option<&Path>, jobs: Option<u32>) -> Result<Workload> {
+    let Some(path) = trace else {
+        return Ok(workload::draw(jobs.unwrap_or(JOBS), common.seed));
     };
     let swf::Trace { mut workload, broken } = swf::read_file(path)?;
     if broken.lines > 0 {
         eprintln!("{} broken lines were skipped:", broken.lines);
         broken.first.iter().for_each(|line| eprintln!("  {line}"));
     }
-    if let Some(jobs) = args.jobs {
+    if let Some(jobs) = jobs {
         workload.truncate(jobs as usize);
     }
     Ok(workload)
@@ -66,7 +67,7 @@ pub fn workload(common: &Common, args: &Replay) -> Result<Workload> {
 
 pub async fn run(common: &Common, args: &Replay) -> Result<bool> {
     // The trace is read before a cluster is started, so that a mistake is reported at once.
-    let workload = Arc::new(workload(common, args)?);
+    let workload = Arc::new(workload(common, args.trace.as_deref(), args.jobs)?);
     let measure = async |target: &Target| command(common, args, target, workload.clone(), None).await;
     report_on(common, &title(args, &workload), measure).await
 }

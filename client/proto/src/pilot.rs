@@ -7,6 +7,9 @@ pub const BODY_TYPE: &str = "panda";
 /// considers a pilot lost after this time.
 pub const LEASE_MS: u32 = 3 * 3_600_000;
 
+/// The source of the errors with which the server ends a pilot's attempt.
+pub const SERVER: &str = "taskBuffer";
+
 /// The address of a pilot's log, which its id begins with: `URL|PR|VERSION`. Empty if it has none.
 pub fn log_url(pilot_id: &str) -> &str {
     pilot_id.split('|').next().filter(|url| url.contains("://")).unwrap_or_default()

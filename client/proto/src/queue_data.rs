@@ -7,12 +7,12 @@ use serde_json::{Map, Value, json};
 /// The key under which that object notes what an import has done. Pilots do not get it.
 pub const IMPORT: &str = "moso_import";
 /// The fields that decide which jobs a queue's pilots get.
-pub const PLACEMENT: [&str; 5] = ["corecount", "maxrss", "maxtime", "maxwdir", "astorages"];
+pub const PLACEMENT: [&str; 6] = ["corecount", "maxrss", "maxtime", "maxwdir", "astorages", "catchall"];
 
 /// How long after its start a pilot may begin further jobs, min.
 const TIME_FLOOR_MIN: u32 = 60;
 /// Default size of a job's work directory, MB: the pilot's own default. It would take 0 for no space at all.
-const WORK_DIR_MB: u32 = 14_336;
+pub const WORK_DIR_MB: u32 = 14_336;
 
 /// What a field holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -65,6 +65,8 @@ pub struct Preference {
     pub runs: Vec<(u32, Vec<String>)>,
     /// The storage that gets the input of the jobs that have none near them. They prefer it.
     pub bring_to: Option<String>,
+    /// The positions of those jobs, as half-open ranges. If there are too many, the last one covers the others too.
+    pub brought: Vec<(u32, u32)>,
 }
 
 impl Preference {
@@ -88,9 +90,17 @@ pub fn prefer(sites: &[Site], jobs: &[Range<usize>], files: &[&[String]], may_br
     let known: BTreeSet<&str> = sites.iter().flat_map(|site| &site.storages).map(String::as_str).collect();
     let destination = destination(sites, files).filter(|_| may_bring);
     let (mut runs, mut bring_to) = (Runs::new(), None);
+    let (mut brought, mut end) = (Vec::<(u32, u32)>::new(), 0);
     for same in jobs.chunk_by(|one, next| one == next) {
+        let start = end;
+        end += same.len() as u32;
         let storages = best(&known, &files[same[0].clone()]).unwrap_or_else(|| {
             bring_to = destination;
+            let is_full = brought.len() == NEAR_RANGES_MAX;
+            match brought.last_mut().filter(|last| last.1 == start || is_full) {
+                Some(last) => last.1 = end,
+                None => brought.extend(destination.map(|_| (start, end))),
+            }
             Vec::from_iter(destination)
         });
         push(&mut runs, same.len() as u32, storages);
@@ -100,7 +110,7 @@ pub fn prefer(sites: &[Site], jobs: &[Range<usize>], files: &[&[String]], may_br
         return Preference::default();
     }
     let owned = |(jobs, storages): (u32, Vec<&str>)| (jobs, storages.into_iter().map(str::to_owned).collect());
-    Preference { runs: runs.into_iter().map(owned).collect(), bring_to: bring_to.map(str::to_owned) }
+    Preference { runs: runs.into_iter().map(owned).collect(), bring_to: bring_to.map(str::to_owned), brought }
 }
 
 fn push<'a>(runs: &mut Runs<'a>, jobs: u32, storages: Vec<&'a str>) {

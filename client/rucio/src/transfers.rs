@@ -64,7 +64,9 @@ impl Rucio {
     /// Has these files copied to a storage in their order, as far as that keeps at most `max` on their way to it. Returns
     /// how far each has come. A repeat asks only for what is still missing.
     pub async fn bring_files(&self, files: &[FileName], storage: &str, max: usize) -> Result<Vec<Arrival>> {
-        let (coming, stuck) = (self.input_rules(storage, "R").await?, self.input_rules(storage, "S").await?);
+        let (coming, mut stuck) = (self.input_rules(storage, "R").await?, self.input_rules(storage, "S").await?);
+        // Rucio suspends a rule that has been stuck for two weeks.
+        stuck.extend(self.input_rules(storage, "U").await?);
         let states = self.states(files).await?;
         let (room, mut asked) = (max.saturating_sub(coming.len()), Vec::new());
         let mut arrival = |file: &FileName| {

@@ -94,6 +94,8 @@ pub struct TaskExtras {
     pub any_files: bool,
     /// The storage to which input is brought; empty: none.
     pub brings_to: String,
+    /// The positions of the jobs that wait for it, as half-open ranges.
+    pub brought: Vec<(u32, u32)>,
 }
 
 /// A task whose jobs wait for input that must be brought.

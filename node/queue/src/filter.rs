@@ -92,7 +92,7 @@ impl WorkerOffer {
     fn described(queue: &QueueEntry, class: &ClassKey) -> Self {
         let any = WorkerOffer { tags: class.tags.iter().map(|tag| (**tag).into()).collect(), ..WorkerOffer::default() };
         match is_for_pilots(class) {
-            true => WorkerOffer { remaining_s: queue.site.wall_time_s, ..any.with(queue.site.slot) },
+            true => WorkerOffer { remaining_s: queue.site.wall_time_s, ..any.with(queue.site.slot_for(class.cores)) },
             false => any,
         }
     }

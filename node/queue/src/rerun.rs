@@ -112,10 +112,10 @@ impl ArchivedTask {
                 gone.push(job.job.seq);
                 continue;
             };
-            let errors: Vec<_> = job.report.errors.iter().take(1).cloned().collect();
-            bytes += body.len() + errors.first().map_or(0, |(_, _, text)| text.len()) + 256;
-            let Report { exit_code, memory_peak_kib, .. } = job.report;
-            let report = Report { errors, exit_code, memory_peak_kib, ..Report::default() };
+            // The job loses its record, so the command has what is kept of its last attempt.
+            let report = Report { details: log_of(&job.report.details), ..job.report.clone() };
+            let errors: usize = report.errors.iter().map(|(source, _, text)| source.len() + text.len()).sum();
+            bytes += body.len() + errors + report.output.len() + report.details.len() + 256;
             rerun.push((EndedJob { report, ..job.clone() }, body));
         }
         // The bodies of a workflow stay in the store.
@@ -126,4 +126,13 @@ impl ArchivedTask {
             Rerun { round: self.round, task: task.seq, ended, jobs: rerun, attempts, actor: actor.into(), amend: None };
         Ok((rerun, count, gone))
     }
+}
+
+/// The part of a report's details that has the address of the log. The whole may have 256 KiB.
+fn log_of(details: &[u8]) -> Bytes {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Log {
+        pilot_id: String,
+    }
+    serde_json::from_slice::<Log>(details).and_then(|log| serde_json::to_vec(&log)).unwrap_or_default().into()
 }

@@ -240,8 +240,7 @@ impl Task {
 
     /// Why the plan, or input that is on its way, does not let the job at this position run yet.
     pub fn closed(&self, position: u32) -> Option<Reason> {
-        let awaits_input = || self.awaits_input_from().is_some_and(|first| position >= first);
-        self.plan.as_ref()?.closed(position).or_else(|| awaits_input().then_some(Reason::Transfer))
+        self.plan.as_ref()?.closed(position).or_else(|| self.awaits_input(position).then_some(Reason::Transfer))
     }
 
     /// Whether the task waits for other tasks.

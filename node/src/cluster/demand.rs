@@ -6,6 +6,7 @@ use crate::node_state::offers::offer_at;
 use crate::shards::query::{ClassCounts, Classes, QueryCall};
 use futures::future::try_join_all;
 use moso_panda::QueueJobs;
+use moso_proto::queue_data::WORK_DIR_MB;
 use moso_proto::{Code, JobState, level, pilot};
 use moso_queue::codec::Get;
 use moso_queue::filter::WorkerOffer;
@@ -15,6 +16,10 @@ use std::collections::BTreeMap;
 
 /// A queue gets a part of its pools' jobs as if it ran this many more than it does, so that an empty one can fill.
 const IDLE_JOBS: u64 = 100;
+
+/// The queues near the input of jobs get this many times as many of them as the others together. These still need some
+/// pilots, to take over if the near ones start nothing.
+const NEAR_FACTOR: u64 = 9;
 
 /// Numbers of jobs by state.
 pub type States = BTreeMap<JobState, u64>;
@@ -49,7 +54,16 @@ impl Router {
 
 /// Whether a queue gives leases, and its description suits these jobs.
 fn could_run(queue: &QueueEntry, class: &ClassKey, now_ms: u64) -> bool {
-    offer_at(queue, WorkerOffer::declared(queue, class), now_ms).is_some_and(|offer| offer.fits(class))
+    let mut offer = WorkerOffer::declared(queue, class);
+    if *class.body_type == *pilot::BODY_TYPE {
+        // As in dispatch: the pilots that Harvester starts for such jobs have their cores.
+        if queue.site.slot.cores == 0 && (class.queue == queue.id || class.resource_type.starts_with("MCORE")) {
+            offer.cores = 0;
+        }
+        // Pilots offer no more than they are told.
+        offer.disk_mib = if offer.disk_mib == 0 { WORK_DIR_MB } else { offer.disk_mib };
+    }
+    offer_at(queue, offer, now_ms).is_some_and(|offer| offer.fits(class))
 }
 
 /// The queues that could run these jobs: their own, or those of their pool.
@@ -68,33 +82,68 @@ pub fn leased(states: &States) -> u64 {
 pub fn by_queue(classes: &LiveClasses, meta: &MetaView, now_ms: u64) -> Vec<QueueJobs> {
     let mut running: BTreeMap<u32, u64> = BTreeMap::new();
     // Jobs that Harvester cannot tell apart are divided together, so that small classes do not all go to one queue.
-    let mut groups: BTreeMap<(Vec<u32>, QueueJobs), States> = BTreeMap::new();
+    let mut groups: BTreeMap<(Vec<(u32, Part)>, QueueJobs), States> = BTreeMap::new();
     for (class, states) in classes {
         *running.entry(class.queue).or_default() += leased(states);
         let is_for_pilots = matches!(&*class.body_type, "" | pilot::BODY_TYPE);
         let mut queues = if is_for_pilots { queues_for(class, meta, now_ms) } else { Vec::new() };
-        if queues.len() > 1 {
-            queues.retain(|&queue| queue != class.avoid);
-        }
         let jobs = QueueJobs::like(class, !queues.is_empty());
         if meta.queue_by_id(class.queue).is_some_and(|queue| !queue.is_pool()) {
             queues = vec![class.queue];
         }
-        let sums = groups.entry((queues, jobs)).or_default();
+        let sums = groups.entry((parts(&queues, class, meta, now_ms), jobs)).or_default();
         states.iter().for_each(|(&state, jobs)| *sums.entry(state).or_default() += jobs);
     }
     let mut all = Vec::new();
     // The queues that get the remainder change each minute, in case one queue's pilots never start.
     for (((queues, jobs), states), turn) in groups.into_iter().zip(now_ms / 60_000..) {
-        let weights: Vec<u64> = queues.iter().map(|queue| IDLE_JOBS + running.get(queue).unwrap_or(&0)).collect();
-        let parts: Vec<_> = states.into_iter().map(|(state, jobs)| (state, divide(jobs, &weights, turn))).collect();
-        for (at, queue) in queues.into_iter().enumerate() {
-            let states = parts.iter().map(|(state, parts)| (*state, parts[at])).filter(|(_, jobs)| *jobs > 0);
+        let weights = weights(&queues, &running);
+        let parts: Vec<_> = states.iter().map(|(state, jobs)| (*state, divide(*jobs, &weights, turn))).collect();
+        for (at, (queue, part)) in queues.into_iter().enumerate() {
+            let of_queue = |(state, parts): &(JobState, Vec<u64>)| match (part, state) {
+                (Part::Probe, JobState::Activated) => (*state, states[state].min(1)),
+                _ => (*state, parts[at]),
+            };
+            let states = parts.iter().map(of_queue).filter(|(_, jobs)| *jobs > 0);
             all.push(QueueJobs { queue, states: states.collect(), ..jobs.clone() });
         }
     }
     all.retain(|jobs| !jobs.states.is_empty());
     all
+}
+
+/// How much of a pool's jobs a queue should expect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Part {
+    Near,
+    Usual,
+    /// It is excluded. It needs a pilot now and then to come back, so one of the others' jobs counts here too.
+    Probe,
+}
+
+fn parts(queues: &[u32], class: &ClassKey, meta: &MetaView, now_ms: u64) -> Vec<(u32, Part)> {
+    let part = |queue: &QueueEntry| match class.storages().any(|storage| queue.reads_from(storage)) {
+        _ if queue.id != class.queue && meta.is_excluded(&queue.name, "", now_ms) => Part::Probe,
+        true => Part::Near,
+        false => Part::Usual,
+    };
+    let mut all: Vec<_> = queues.iter().filter_map(|&id| Some((id, part(meta.queue_by_id(id)?)))).collect();
+    if all.iter().any(|&(queue, part)| queue != class.avoid && part != Part::Probe) {
+        all.retain(|&(queue, _)| queue != class.avoid);
+    }
+    all
+}
+
+fn weights(queues: &[(u32, Part)], running: &BTreeMap<u32, u64>) -> Vec<u64> {
+    let size = |queue: &u32| IDLE_JOBS + running.get(queue).unwrap_or(&0);
+    let total = |of: Part| queues.iter().filter(|(_, part)| *part == of).map(|(queue, _)| size(queue)).sum::<u64>();
+    let factor = (NEAR_FACTOR * total(Part::Usual)).div_ceil(total(Part::Near).max(1)).max(1);
+    let weight = |(queue, part): &(u32, Part)| match part {
+        Part::Near => size(queue) * factor,
+        Part::Usual => size(queue),
+        Part::Probe => 0,
+    };
+    queues.iter().map(weight).collect()
 }
 
 /// Divides jobs in proportion to weights. `turn` decides who gets the remainder.
@@ -104,7 +153,7 @@ fn divide(jobs: u64, weights: &[u64], turn: u64) -> Vec<u64> {
     let (mut weight_so_far, mut given) = (0, 0);
     let part = |&weight: &u64| {
         weight_so_far += u128::from(weight);
-        let so_far = ((u128::from(jobs) * weight_so_far + offset) / total) as u64;
+        let so_far = ((u128::from(jobs) * weight_so_far + offset) / total.max(1)) as u64;
         so_far - std::mem::replace(&mut given, so_far)
     };
     weights.iter().map(part).collect()
@@ -112,7 +161,14 @@ fn divide(jobs: u64, weights: &[u64], turn: u64) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::divide;
+    use super::*;
+
+    #[test]
+    fn most_jobs_are_expected_near_their_input_and_none_at_an_excluded_queue() {
+        let queues = [(1, Part::Near), (2, Part::Usual), (3, Part::Usual), (4, Part::Probe)];
+        assert_eq!(divide(1_000, &weights(&queues, &BTreeMap::new()), 0), [900, 50, 50, 0]);
+        assert_eq!(divide(1_000, &weights(&queues[3..], &BTreeMap::new()), 0), [0]);
+    }
 
     #[test]
     fn no_job_is_lost_or_counted_twice_and_the_remainder_goes_round() {

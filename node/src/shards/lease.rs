@@ -19,7 +19,7 @@ use moso_queue::meta::QueueEntry;
 use moso_queue::placement::Place;
 use moso_queue::placement::preference::Why;
 use moso_queue::placement::room::{Passed, Shelf};
-use moso_queue::ready::{Popped, ReadyClass, Wanted};
+use moso_queue::ready::{Popped, ReadyClass, ReadyIndex, Wanted};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
@@ -28,6 +28,8 @@ use tokio::sync::oneshot;
 const BODIES_BYTES_MAX: usize = 6 << 20;
 /// Maximum bodies read at a time, to limit reads of bodies that do not fit.
 const BODIES_STEP: usize = 32;
+/// Maximum number of full caps that a request looks past for a wide job.
+const FULL_CAPS_MAX: usize = 8;
 /// Maximum immediate retries while all entries taken from the ready index turn out to be stale.
 const STALE_TRIES: usize = 100;
 
@@ -161,6 +163,9 @@ impl LocalShards {
                 let machine = filter.offer.with(room.machine);
                 let fits_machine =
                     &|class: &ReadyClass| machine.mismatch_at(&filter.queue, class).is_none() && may_start(class);
+                let held = full_caps(&index, &sources, &wanted, fits_machine, node_state);
+                let fits_machine =
+                    &|class: &ReadyClass| fits_machine(class) && !held.iter().any(|capped| capped.counts(class));
                 let rank = &|class: &ReadyClass| rank_of(order.rank(class.share), class.priority());
                 Shelf { index: &index, queues: &sources, wanted: &wanted, fits_machine, rank }.pop(room, &mut popped)
             }
@@ -205,6 +210,35 @@ impl LocalShards {
         jobs.delivered(leases.len());
         Ok(leases)
     }
+}
+
+/// The caps that hold back the wide jobs for which a worker would keep room. It still does so against jobs under the same
+/// cap, which would otherwise fill that for ever.
+fn full_caps(
+    index: &ReadyIndex,
+    queues: &[u32],
+    wanted: &Wanted<'_>,
+    fits_machine: &dyn Fn(&ReadyClass) -> bool,
+    node_state: &NodeState,
+) -> Vec<Capped> {
+    let (meta, usage, mut full) = (node_state.meta.load(), node_state.usage.load(), Vec::<Capped>::new());
+    let first = |fits: &dyn Fn(&ReadyClass) -> bool| index.first(queues, &Wanted { fits, ..*wanted });
+    while meta.caps_running_jobs() && full.len() < FULL_CAPS_MAX {
+        let best = first(&|class| fits_machine(class) && !full.iter().any(|capped| capped.counts(class)));
+        let Some(wide) = best.filter(|best| !(wanted.fits)(best)) else { break };
+        let holds = |(capped, cap): &(Capped, u64)| {
+            let used = match capped {
+                Capped::User(name) => usage.jobs(name),
+                Capped::Cores(name) => usage.cores(name),
+                _ => return false,
+            };
+            let others_wait = || first(&|class| !capped.counts(class) && (wanted.fits)(class)).is_some();
+            capped.cost(&wide) > *cap || used + capped.cost(&wide) > *cap && others_wait()
+        };
+        let Some((capped, _)) = Capped::of(0, &wide, &meta).into_iter().find(holds) else { break };
+        full.push(capped);
+    }
+    full
 }
 
 /// The filter and recipient for a lease request. `None`: its queue grants no leases now.

@@ -1,6 +1,7 @@
 //! What both the command and the pages print and parse.
 
 pub mod batch_job;
+pub mod exclusions;
 pub mod health;
 pub mod job;
 pub mod limits;

@@ -3,9 +3,11 @@
 use super::chart::Chart;
 use super::errors::{Failure, by_error};
 use super::{PageError, PageRequest, Visit, show};
+use crate::format::exclusions::Decision;
 use crate::format::{health, task as tasks};
 use askama::Template;
 use moso_history::DAY;
+use moso_proto::exclusion::State;
 use moso_proto::health::Status;
 use moso_proto::pool::is_pool;
 use moso_proto::v1::{AuditEntry, AuditRequest, Selector, TaskView, WorkersRequest};
@@ -17,7 +19,7 @@ use std::cmp::Reverse;
 const TASKS: u32 = 10;
 const ERRORS: usize = 10;
 const QUEUES: usize = 20;
-/// Maximum number of queues without workers that are named one by one.
+/// Maximum number of queues without workers, and of excluded places, that are named one by one.
 const IDLE: usize = 5;
 /// Entries on a page of the audit log.
 const ENTRIES: u32 = 100;
@@ -55,6 +57,7 @@ pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
         let text = format!("{silent} {} silent.", if silent == 1 { "worker fell" } else { "workers fell" });
         problems.push(Problem { text, page: "/workers".into() });
     }
+    problems.extend(failing(super::queues::decisions(visit).await?));
     let mut counts = status.cluster.queues;
     counts.sort_by_key(|queue| Reverse(queue.ready + queue.leased));
     let (pools, mut queues): (Vec<_>, Vec<_>) = counts.into_iter().partition(|queue| is_pool(&queue.queue));
@@ -62,6 +65,16 @@ pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
     queues.truncate(QUEUES);
     let day = visit.day(&[]).await?;
     Ok(Now { problems, day, queues, more_queues, pools, failures: by_error(&*failed, &all, ERRORS), tasks })
+}
+
+/// The queues and machines that the cluster has excluded.
+fn failing(mut all: Vec<Decision>) -> Vec<Problem> {
+    all.retain(|one| one.exclusion.state == State::Failing);
+    let problem = |what: String, page| Problem { text: format!("{what} excluded, because jobs fail there."), page };
+    match all.len() {
+        0..=IDLE => all.iter().map(|one| problem(format!("{} is", one.place()), show::queue(&one.queue))).collect(),
+        many => vec![problem(format!("{many} queues and machines are"), "/queues".into())],
+    }
 }
 
 fn problems(status: &Status) -> Vec<Problem> {

@@ -3,6 +3,7 @@
 use super::chart::Chart;
 use super::errors::{Failure, by_error};
 use super::{PageError, PageRequest, Visit, show};
+use crate::format::exclusions::{self, Decision};
 use crate::format::text;
 use askama::Template;
 use axum::http::StatusCode;
@@ -10,6 +11,7 @@ use axum::http::header::LOCATION;
 use axum::response::{IntoResponse as _, Response};
 use moso_history::{DAY, Query, Sum};
 use moso_proto::JobState;
+use moso_proto::exclusion;
 use moso_proto::object::{Queue, QueueState, kind};
 use moso_proto::pool::is_pool;
 use moso_proto::v1::{CountRequest, Explanation, ListRequest, LiveCount, Selector, WorkerList, WorkersRequest};
@@ -39,6 +41,8 @@ struct Row {
     name: String,
     state: String,
     reason: String,
+    /// What keeps work away from it.
+    excluded: String,
     counts: QueueView,
     /// Jobs that ended in the last day. `None`: there is no history.
     day: Option<Ended>,
@@ -83,17 +87,28 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Queues, PageEr
         let sum = ended.as_ref()?.iter().find(|(group, _)| group[0] == name)?.1;
         Some(Ended::of(&sum))
     };
-    let wanted = line.to_lowercase();
+    let (wanted, decided) = (line.to_lowercase(), decisions(visit).await?);
     let named = objects.into_iter().filter(|(name, _)| !is_pool(name) && name.to_lowercase().contains(&wanted));
     let row = |(name, queue): (String, Queue)| {
         let (state, counts) = (state(&queue), counts.remove(&name).unwrap_or_default());
-        Row { day: day(&name), state, reason: queue.reason, counts, name }
+        Row {
+            day: day(&name),
+            state,
+            reason: queue.reason,
+            excluded: exclusions::summary(&decided, &name),
+            counts,
+            name,
+        }
     };
     let mut queues: Vec<Row> = named.map(row).collect();
     queues.sort_by_key(|row| Reverse(row.counts.ready + row.counts.leased));
     let more = queues.len().saturating_sub(QUEUES);
     queues.truncate(QUEUES);
     Ok(Queues { line, queues, more, pools: pools.into_iter().filter(|pool| pool.ready > 0).collect() })
+}
+
+pub(super) async fn decisions(visit: &Visit<'_>) -> Result<Vec<Decision>, PageError> {
+    Ok(exclusions::current(visit.objects(exclusion::KIND).await?))
 }
 
 /// The current state. A pause with a time limit ends by itself.
@@ -111,6 +126,7 @@ pub struct QueuePage {
     verdict: &'static str,
     state: String,
     settings: Queue,
+    exclusions: Vec<Decision>,
     counts: QueueView,
     day: Option<Chart>,
     ended: Option<Ended>,
@@ -144,8 +160,11 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
     let only = vec![("queue".to_owned(), name.to_owned())];
     let sums = visit.history_sums(&Query::by(["queue"]).only_all(only.clone()).since(DAY)).await?;
     let (failed, _) = visit.failed(&selector, DAY).await?;
+    let exclusions: Vec<Decision> = decisions(visit).await?.into_iter().filter(|one| one.queue == name).collect();
+    let is_excluded = exclusions.iter().any(|one| one.machine.is_empty() && one.excludes());
     Ok(QueuePage {
-        verdict: verdict(&settings, &counts),
+        verdict: if is_excluded { "It is excluded." } else { verdict(&settings, &counts) },
+        exclusions,
         state: state(&settings),
         settings,
         day: visit.day(&only).await?,

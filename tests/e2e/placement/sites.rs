@@ -107,7 +107,7 @@ async fn an_import_follows_its_source_and_keeps_what_operators_have_set() {
     assert_eq!(version(&cluster).await, before);
     says(&cluster, &import, &["299 created, 1 changed"]).await;
     let data = pilots_read(&cluster, "Q1").await;
-    assert_eq!([&data["corecount"], &data["maxtime"], &data["maxwdir"]], [8, 0, 14_336]);
+    assert_eq!([&data["corecount"], &data["maxtime"], &data["maxwdir"]], [8, 0, 100_000_000]);
     assert_eq!((&data["status"], &data["hc_suite"]), (&json!("brokeroff"), &json!(["AFT", "PFT"])));
     let before = version(&cluster).await;
     says(&cluster, &import, &["0 created, 0 changed, 300 unchanged, 0 missing"]).await;

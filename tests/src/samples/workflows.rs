@@ -29,7 +29,11 @@ fn submit() -> Command {
         parent: Some((2 << 40 | 1, 2, false)),
         registers: true,
         quota: 9,
-        input: moso_queue::command::Input { near: vec![(1, "CERN".into())], brought_to: "CERN".into() },
+        input: moso_queue::command::Input {
+            near: vec![(1, "CERN".into())],
+            brought_to: "CERN".into(),
+            brought: vec![(0, 1)],
+        },
     };
     Command::SubmitWorkflow(Box::new(SubmitWorkflow {
         work: step(3),

@@ -6,6 +6,7 @@ use crate::job::spec;
 use crate::node::QueueJobs;
 use crate::service::PandaService;
 use moso_proto::JobState;
+use moso_proto::exclusion::State;
 use moso_queue::Fault;
 use moso_queue::meta::{MetaView, QueueEntry};
 use serde_json::{Map, Value, json};
@@ -21,6 +22,8 @@ const QUEUED_PERCENT: u64 = 40;
 const QUEUED_MIN: u64 = 75;
 /// So many of them may always be added, because those that are queued may be of a type that no job needs.
 const NEW_MIN: u64 = 5;
+/// An excluded queue has so many workers queued, for its probes.
+const PROBE_WORKERS: u64 = 2;
 /// Maximum number of workers in one command. Harvester submits 1,000 in a cycle.
 const NEW_MAX: usize = 20_000;
 /// Counts of jobs are used again for this many times as long as the counting took: Harvesters ask every few seconds.
@@ -184,7 +187,15 @@ impl PandaService {
     ) -> Option<Value> {
         let mut workers = Workers::default();
         others.iter().chain([&statistics]).for_each(|statistics| workers.add(statistics));
-        let (shares, limits) = wanted(jobs, queue, &statics::queue_data(self, queue), &self.view());
+        let view = self.view();
+        let (shares, mut limits) = wanted(jobs, queue, &statics::queue_data(self, queue), &view);
+        if let Some((_, exclusion)) = view.exclusion(&queue.name, "", self.now_ms()) {
+            limits.room = match exclusion.state {
+                State::Included => limits.room,
+                State::Failing => Some(PROBE_WORKERS),
+                _ => Some(0),
+            };
+        }
         let mut new = new_workers(shares, &workers, &limits);
         if new.is_empty() && !has_orders(statistics) {
             return None;

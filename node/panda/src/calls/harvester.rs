@@ -16,6 +16,9 @@ const WORKERS_MAX: usize = 10_000;
 const COMMANDS_MAX: usize = 100;
 /// Maximum age of statistics, ms. Older ones are ignored, as in PanDA.
 const STATISTICS_LIFE_MS: u64 = 4 * 3_600_000;
+/// A Harvester reports every five minutes. One that is silent for this long may be gone, so its workers no longer keep
+/// others from getting orders, ms.
+const OTHERS_LIFE_MS: u64 = 20 * 60_000;
 /// Maximum number of queues in the statistics of one Harvester.
 const QUEUES_MAX: usize = 500;
 /// Maximum size of the statistics of one queue, bytes.
@@ -216,7 +219,10 @@ async fn orders(
         return Ok(Vec::new());
     }
     let all = service.objects(kind::PANDA_HARVESTER).await?.into_iter().map(|(id, kept)| (id, kept.map));
-    let all = statistics(all, since_ms);
+    let mut all = statistics(all, service.now_ms().saturating_sub(OTHERS_LIFE_MS));
+    for (queue, own) in alone {
+        map_at(&mut all, &queue).extend(own.as_object().cloned().unwrap_or_default());
+    }
     Ok(queues.into_iter().filter_map(|queue| order(&all, queue)).take(max).collect())
 }
 

@@ -8,12 +8,13 @@ use crate::job::steps;
 use crate::limits::BULK_MAX;
 use crate::service::{Call, PandaService};
 use crate::task::describe;
-use moso_proto::{JobId, TaskId, pool, v1};
+use moso_proto::{Code, JobId, TaskId, level, pool, v1};
 use moso_queue::Fault;
 use moso_queue::codec::cut;
 use moso_queue::command::{JobResult, Outcome};
 use moso_queue::job::Report;
 use moso_queue::limits::{ATTEMPTS_MAX, PRIORITY_MAX, SUBMISSION_JOBS_MAX};
+use moso_queue::plan::Then;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -239,24 +240,26 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
 
 async fn reassign_one(service: &PandaService, call: &Call, job: &v1::JobView) -> Result<(), Fault> {
     let (id, queue) = (JobId(job.job_id), service.node.task(TaskId(job.task_id)).await?.queue);
-    if pool::is_pool(&queue) && queue != job.queue {
-        let request = v1::ActRequest {
-            selector: Some(v1::Selector { jobs: vec![id.0], ..v1::Selector::default() }),
-            action: Some(v1::act_request::Action::Move(v1::Move { queue })),
-            dry_run: false,
-            actor: cut(&call.caller.user, 256).to_owned(),
-        };
-        service.node.act(&call.caller, request).await?;
-    }
+    // Where there is no pool to go back to, the dry run still refuses those who may not start jobs.
+    let request = v1::ActRequest {
+        dry_run: !pool::is_pool(&queue) || queue == job.queue,
+        selector: Some(v1::Selector { jobs: vec![id.0], ..v1::Selector::default() }),
+        action: Some(v1::act_request::Action::Move(v1::Move { queue })),
+        actor: cut(&call.caller.user, 256).to_owned(),
+    };
+    service.node.act(&call.caller, request).await?;
     // The attempt does not count. Its pilot is told `tobekilled` with its next update.
     if let Some(shard) = id.shard().filter(|_| state_of(job).is_leased()) {
         let errors = vec![("taskBuffer".into(), REASSIGNED, "reassigned".into())];
         let report = Report { errors, cpu_ms: job.cpu_ms, memory_peak_kib: job.memory_peak_kib, ..Report::default() };
         let (seq, attempt, report) = (id.seq(), job.attempt, Some(Box::new(report)));
-        service
-            .node
-            .result(shard.0, JobResult { seq, attempt, outcome: Outcome::Released, report, then: None })
-            .await?;
+        let result = JobResult { seq, attempt, outcome: Outcome::Released, report, then: Some(Then::Elsewhere) };
+        let result = JobResult { then: result.then.filter(|_| service.view().level() >= level::PLACEMENT), ..result };
+        if !service.node.result(shard.0, result).await? && service.holds(id, attempt).await? {
+            let message =
+                format!("job {} was not reassigned, and runs on at {}: try again, or kill it", id.0, job.worker);
+            return Err(Fault::new(Code::WrongState, message));
+        }
     }
     Ok(())
 }

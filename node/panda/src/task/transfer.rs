@@ -119,7 +119,7 @@ impl PandaService {
         let mut taken = 0;
         for (job, own) in (0..).zip(jobs).skip(transfer.waits_from.unwrap_or(0) as usize) {
             // Jobs that share a file follow each other.
-            if due.near.storages_at(job) != &*transfer.to || own.end <= taken {
+            if !transfer.is_for(job) || due.near.storages_at(job) != &*transfer.to || own.end <= taken {
                 continue;
             }
             if next.files.len() >= files_max {

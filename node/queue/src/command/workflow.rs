@@ -50,6 +50,8 @@ pub struct Input {
     pub near: Vec<Run>,
     /// The storage of its [`Transfer`](crate::task::near::Transfer); empty: it has none.
     pub brought_to: Box<str>,
+    /// The jobs that wait for it, as in the transfer.
+    pub brought: Vec<(u32, u32)>,
 }
 
 /// Changes a task's jobs, including those that it gets later.

@@ -8,7 +8,7 @@ use crate::job::EndedJob;
 use crate::rows::{self, Row};
 use crate::workflow::{Role, Workflow, fingerprint};
 use bytes::Bytes;
-use moso_proto::Code;
+use moso_proto::{Code, level};
 use std::sync::Arc;
 
 impl Amend {
@@ -97,8 +97,12 @@ impl Machine {
         let jobs = |machine: &Machine| machine.jobs_of(seq).map(|job| job.seq).collect::<Vec<u64>>();
         self.reclass_task(seq, |key| change.apply(key), effects);
         if self.tasks[&seq].class != class {
+            let of_running = StepChange { cores: 0, group: None, ..change.clone() };
             for job in jobs(self) {
-                self.reclass(job, |key| change.apply(key), effects);
+                // Caps and usage count what a running job has. Its next attempt follows the task.
+                let runs =
+                    self.level >= level::PLACEMENT && self.jobs.get(job).is_some_and(|job| job.state.is_leased());
+                self.reclass(job, |key| if runs { of_running.apply(key) } else { change.apply(key) }, effects);
             }
         }
         let moves = (change.queue > 0 && change.queue != queue).then_some(Action::Move(change.queue));

@@ -5,7 +5,7 @@ use crate::command::Reply;
 use crate::effect::Effects;
 use crate::job::{Attempt, EndedJob, Job, Progress, Reason, Report, StepOf};
 use crate::tables::Logged;
-use moso_proto::{JobState, level};
+use moso_proto::{JobState, level, pilot};
 use std::sync::Arc;
 
 impl Machine {
@@ -48,11 +48,14 @@ impl Machine {
         }
         let given_back = matches!(reason, Reason::Released | Reason::Unheld);
         let state = if given_back { JobState::Closed } else { JobState::Failed };
-        let progress = self.take_progress(job);
+        let mut progress = self.take_progress(job);
         let attempt = with_progress(self.end_of(job, (state, reason), report), &progress);
         let EndedJob { key, worker, report, .. } = &attempt.end;
         // After `Unheld` too: the worker may have read the lease just after it said that it holds no more.
-        if !matches!(reason, Reason::WorkerFailed | Reason::Released) {
+        // Likewise a pilot may still report if the server has ended its attempt.
+        let is_by_server = report.errors.first().is_some_and(|(source, ..)| **source == *pilot::SERVER);
+        if is_by_server || !matches!(reason, Reason::WorkerFailed | Reason::Released) {
+            progress.used.cpu_ms = report.cpu_ms;
             self.logged.insert(Logged { progress, lost_at: Some((key.queue, worker.clone())) });
         }
         let has_run = job.started_ms > 0 || report.started_ms > 0 || report.cpu_ms > 0;

@@ -179,7 +179,12 @@ impl Machine {
             _ => 0,
         };
         let more = self.more_for(job, then, report);
-        if job.home == 0 && avoid == key.avoid && more.is_none() {
+        let task = &self.tasks[&job.task];
+        let of_task = &self.classes.get(task.class).key;
+        let cores = if task.array { of_task.cores } else { key.cores };
+        let is_outdated = self.level >= level::PLACEMENT && (cores, &of_task.group) != (key.cores, &key.group);
+        let group = is_outdated.then(|| of_task.group.clone());
+        if job.home == 0 && avoid == key.avoid && more.is_none() && !is_outdated {
             return;
         }
         let next = |key: &mut ClassKey| {
@@ -188,6 +193,10 @@ impl Machine {
                 key.queue = job.home;
             }
             more.iter().for_each(|more| more(key));
+            if let Some(group) = group {
+                key.group = group;
+                key.resize(cores, key.memory_mib);
+            }
         };
         if self.reclass(job.seq, next, effects) {
             self.jobs.edit(job.seq).expect("the caller holds a live job").home = 0;

@@ -2,10 +2,11 @@
 
 use super::Machine;
 use crate::class::{ClassId, ClassKey};
+use crate::command::Input;
 use crate::effect::Effects;
 use crate::job::Reason;
 use crate::task::Task;
-use crate::task::near::{Near, Run, Transfer};
+use crate::task::near::{EARLY_JOBS_MAX, Near, Run, Transfer};
 use moso_proto::JobState;
 
 impl Machine {
@@ -17,10 +18,11 @@ impl Machine {
     }
 
     /// Lets the jobs of a new step wait until the shard's leader has brought their input to this storage.
-    pub(super) fn await_input(&mut self, seq: u64, to: &str) {
-        let since_ms = self.now_ms;
+    pub(super) fn await_input(&mut self, seq: u64, input: &Input) {
+        let (since_ms, to, jobs) = (self.now_ms, &*input.brought_to, input.brought.clone());
         if let Some(near) = self.tasks.edit(seq).and_then(|task| task.near_mut()).filter(|_| !to.is_empty()) {
-            near.transfer = Some(Transfer { to: to.into(), waits_from: Some(0), since_ms, ..Transfer::default() });
+            near.transfer =
+                Some(Transfer { to: to.into(), jobs, waits_from: Some(0), since_ms, ..Transfer::default() });
         }
     }
 
@@ -93,9 +95,10 @@ impl Machine {
         match task.awaits_input_from() {
             _ if !is_open => {}
             // The jobs without a record have one state, so those that go first need records.
-            Some(end) => {
+            Some(_) => {
                 let (first, rest) = (task.first(), task.rest.iter().flat_map(|&(start, end)| start..end));
-                for position in rest.take_while(|&position| position < end).collect::<Vec<_>>() {
+                let early = rest.take_while(|&position| position < EARLY_JOBS_MAX);
+                for position in early.filter(|&position| !task.awaits_input(position)).collect::<Vec<_>>() {
                     let job = first + u64::from(position);
                     if self.materialise(seq, job, effects) && self.tasks[&seq].rest_state == JobState::Waiting {
                         self.advance(job, Reason::NotBefore, effects);

@@ -5,9 +5,9 @@ use crate::command::{JobResult, Outcome, Reply, ResultStatus};
 use crate::effect::Effects;
 use crate::job::{Job, Reason, Report};
 use crate::limits::ATTEMPTS_MAX;
-use crate::plan::Rule;
+use crate::plan::{Rule, Then};
 use crate::task::Task;
-use moso_proto::{Code, JobState};
+use moso_proto::{Code, JobState, level};
 
 impl Machine {
     pub(super) fn results(&mut self, session: u64, results: Vec<JobResult>, effects: &mut Effects) -> Reply {
@@ -63,7 +63,8 @@ impl Machine {
             Outcome::Released if leased => {
                 // The attempt does not count, so one more is allowed, up to the limit for all jobs.
                 self.jobs.edit(seq).expect("guarded").last_attempt = (last + 1).min(ATTEMPTS_MAX);
-                self.end_attempt(seq, Reason::Released, report, false, None, effects);
+                let then = result.then.filter(|then| *then == Then::Elsewhere && self.level >= level::PLACEMENT);
+                self.end_attempt(seq, Reason::Released, report, false, then, effects);
             }
             // The attempt was already counted as lost, so a late failure changes nothing for the job.
             Outcome::Released if waits => self.keep_late(seq, JobState::Closed, &report, effects),

@@ -14,6 +14,13 @@ pub struct Site {
 }
 
 impl Site {
+    /// What a pilot allows a job with so many cores: its disk is divided among the cores.
+    pub fn slot_for(&self, cores: u32) -> Resources {
+        let all = u64::from(self.slot.cores.max(1));
+        let disk_mib = (u64::from(self.slot.disk_mib) * u64::from(cores).clamp(1, all)).div_ceil(all) as u32;
+        Resources { disk_mib, ..self.slot }
+    }
+
     pub fn new(data: &Map<String, Value>) -> Self {
         // CRIC has some numbers as texts.
         let number = |name: &str| {
@@ -22,10 +29,27 @@ impl Site {
         };
         let read =
             ["pr", "read_lan"].into_iter().filter_map(|activity| data.get("astorages")?.get(activity)?.as_array());
+        let words = data.get("catchall").and_then(Value::as_str).unwrap_or_default();
+        let cores = number("corecount");
+        let whole = |name| number(name).saturating_mul(if words.contains("per_core_attr") { cores.max(1) } else { 1 });
         Site {
-            slot: Resources { cores: number("corecount"), memory_mib: number("maxrss"), disk_mib: number("maxwdir") },
+            slot: Resources { cores, memory_mib: whole("maxrss"), disk_mib: whole("maxwdir") },
             wall_time_s: number("maxtime"),
             storages: read.flatten().filter_map(Value::as_str).map(str::to_owned).collect(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn sizes_may_be_given_for_each_core_and_a_job_gets_its_part_of_the_disk() {
+        let data = json!({"corecount": 8, "maxrss": 2_000, "maxwdir": 20_000, "catchall": "x=1,per_core_attr"});
+        let site = Site::new(data.as_object().unwrap());
+        assert_eq!(site.slot, Resources { cores: 8, memory_mib: 16_000, disk_mib: 160_000 });
+        assert_eq!([0, 1, 4, 9].map(|cores| site.slot_for(cores).disk_mib), [20_000, 20_000, 80_000, 160_000]);
     }
 }

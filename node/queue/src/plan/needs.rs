@@ -9,8 +9,6 @@ use crate::limits::WALL_TIME_S_MAX;
 use moso_proto::pilot::{self, error};
 use serde::{Deserialize, Serialize};
 
-/// This percentage is added to the longest run time and the most disk of the scouts.
-const MARGIN_PERCENT: u64 = 10;
 /// After a pilot has run out of time, the next attempt expects this percentage of the time that the job had.
 const MORE_TIME_PERCENT: u64 = 150;
 /// What follows a lack of memory if no rule of the task says otherwise.
@@ -29,8 +27,15 @@ pub struct InputSizes {
 
 /// Rounds up by at most a sixteenth, so that tasks and jobs of similar sizes share classes.
 pub(crate) fn rounded(value: u64) -> u32 {
-    let step = 1_u64 << value.checked_ilog2().unwrap_or(0).saturating_sub(4);
-    u32::try_from(value.div_ceil(step).saturating_mul(step)).unwrap_or(u32::MAX)
+    u32::try_from(value.div_ceil(step(value)).saturating_mul(step(value))).unwrap_or(u32::MAX)
+}
+
+fn rounded_down(value: u64) -> u32 {
+    u32::try_from(value - value % step(value)).unwrap_or(u32::MAX)
+}
+
+fn step(value: u64) -> u64 {
+    1 << value.checked_ilog2().unwrap_or(0).saturating_sub(4)
 }
 
 fn percent(value: u64, percent: u64) -> u64 {
@@ -143,9 +148,8 @@ pub(crate) struct Learned {
 
 impl Learned {
     pub fn of(plan: &Plan, task: &ClassKey, memory_mib: u32) -> Learned {
-        let most = |value: fn(&Sample) -> u64| {
-            percent(plan.samples.iter().map(value).max().unwrap_or(0), 100 + MARGIN_PERCENT)
-        };
+        // No margin is added: it could rule out every place, also those where the scouts have run.
+        let most = |value: fn(&Sample) -> u64| plan.samples.iter().map(value).max().unwrap_or(0);
         Learned {
             memory_mib,
             run_ms: most(|sample| sample.run_ms),
@@ -163,7 +167,7 @@ impl Learned {
             key.resize(key.cores, self.memory_mib);
         }
         if key.expected_s == 0 {
-            key.expected_s = expected_s(scaled(self.run_ms));
+            key.expected_s = rounded_down(scaled(self.run_ms).div_ceil(1_000)).min(WALL_TIME_S_MAX);
         }
         if key.disk_mib == self.scale.input_mib(key) {
             key.disk_mib = key.disk_mib.saturating_add(rounded(stepped(scaled(self.disk_kib)).into()));

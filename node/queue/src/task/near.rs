@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
 /// Maximum number of jobs that start before all of a task's input has arrived. Each needs a record for that.
-const EARLY_JOBS_MAX: u32 = 100_000;
+pub(crate) const EARLY_JOBS_MAX: u32 = 100_000;
 const _: () = assert!(NEAR_GROUPS_MAX <= u8::MAX as usize);
 
 /// Consecutive jobs: their number, and the value of [`ClassKey::near`] for them.
@@ -34,10 +34,12 @@ pub struct Group {
     pub(crate) class: u32,
 }
 
-/// The shard's leader has Rucio copy the input of the jobs that prefer only the storage `to`.
+/// The shard's leader has Rucio copy the input of some jobs to the storage `to`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Transfer {
     pub to: Box<str>,
+    /// Half-open ranges of their positions, ascending. Empty: all jobs.
+    pub jobs: Vec<(u32, u32)>,
     /// The first job that waits; `None`: the transfer is over.
     pub waits_from: Option<u32>,
     /// How many files of the next jobs have arrived.
@@ -46,6 +48,14 @@ pub struct Transfer {
     pub since_ms: u64,
     /// How far it is, or why jobs went on without it, for people.
     pub note: Box<str>,
+}
+
+impl Transfer {
+    /// Whether it brings the input of the job at this position.
+    pub fn is_for(&self, position: u32) -> bool {
+        let next = self.jobs.get(self.jobs.partition_point(|&(_, end)| end <= position));
+        self.jobs.is_empty() || next.is_some_and(|&(start, _)| start <= position)
+    }
 }
 
 impl Near {
@@ -95,7 +105,10 @@ impl Near {
     /// Estimated memory, bytes. Changes only when jobs are added.
     pub(crate) fn memory_bytes(&self) -> usize {
         let groups: usize = self.groups.iter().map(|group| size_of::<Group>() + group.storages.len()).sum();
-        size_of::<Near>() + groups + size_of_val(&self.ranges[..])
+        size_of::<Near>()
+            + groups
+            + self.transfer.as_ref().map_or(0, |transfer| size_of_val(&transfer.jobs[..]))
+            + size_of_val(&self.ranges[..])
     }
 }
 
@@ -196,7 +209,13 @@ impl Task {
         self.near_mut()?.transfer.as_mut()
     }
 
-    /// The position from which jobs cannot run, because input is on its way.
+    /// Whether the job at this position cannot run, because input is on its way.
+    pub fn awaits_input(&self, position: u32) -> bool {
+        let is_for_it = || position >= EARLY_JOBS_MAX || self.transfer().is_some_and(|all| all.is_for(position));
+        self.awaits_input_from().is_some_and(|first| position >= first && is_for_it())
+    }
+
+    /// The position of the first such job.
     pub fn awaits_input_from(&self) -> Option<u32> {
         self.transfer()?.waits_from.map(|position| position.min(EARLY_JOBS_MAX))
     }

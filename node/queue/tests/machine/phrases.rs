@@ -139,7 +139,11 @@ impl Context<'_> {
             parent: fields.maybe("parent")?.map(|size| (7, size, any_end)),
             registers: fields.take("registers", false)?,
             quota: fields.take("quota", 100)?,
-            input: Input { near: fields.runs("near")?, brought_to: fields.text("brought_to") },
+            input: Input {
+                near: fields.runs("near")?,
+                brought_to: fields.text("brought_to"),
+                brought: fields.maybe("only")?.map(|job: u32| (job, job + 1)).into_iter().collect(),
+            },
         };
         let work = submit(fields, self.now_ms, self.number)?;
         let step = Submit { plan: None, max_failed: 0, ..work.clone() };

@@ -149,7 +149,9 @@ pub fn workflow() -> BoxedStrategy<SubmitWorkflow> {
     let array = || (submit(), 1..6u32).prop_map(|(submit, array)| Submit { array, jobs: Vec::new(), ..submit }).boxed();
     let parent = option::weighted(0.4, (0..3u64, 0..3u32, any::<bool>()));
     let keys = (option::of(name()), option::weighted(0.2, SEQS), text(), names(), names());
-    let input = (near(), "a?").prop_map(|(near, to)| Input { near, brought_to: to.into() }).boxed();
+    let input = (near(), "a?", proptest::sample::subsequence(vec![(0, 1), (2, 4)], 0..=2))
+        .prop_map(|(near, to, brought)| Input { near, brought_to: to.into(), brought })
+        .boxed();
     let options = (keys, (0..3u32, any::<bool>()), parent, prop::bool::weighted(0.3), 2..9u64, input).prop_map(
         |((key, unique_below, note, files, notify), merge, parent, registers, quota, input)| {
             let key = key.unwrap_or_default();

@@ -418,6 +418,9 @@ fn hide(job: &mut v1::JobView) {
     job.body = Bytes::new();
     job.waits.clear();
     job.log_url.clear();
+    for batch in &mut job.batch_jobs {
+        (batch.stdout, batch.stderr, batch.batch_log, batch.message) = Default::default();
+    }
     for attempt in &mut job.attempts {
         (attempt.output, attempt.log_url) = Default::default();
         attempt.errors.iter_mut().for_each(|error| error.text.clear());

@@ -5,8 +5,9 @@ use super::{Filter, From, Page, STEP_BYTES, damaged};
 use crate::model::clock::{Clock, day_of};
 use crate::model::error::Error;
 use crate::model::views::{self, attempts};
+use bytes::Bytes;
 use moso_proto::{JobState, v1};
-use moso_queue::job::Attempt;
+use moso_queue::job::{Attempt, EndedJob};
 use moso_queue::meta::MetaView;
 use moso_queue::{Fault, Job, Machine};
 use prost::Message as _;
@@ -88,10 +89,18 @@ impl Archive {
     ) -> Result<Page, Fault> {
         let mut page = Page::default();
         let days = self.store.attempt_days(day..=u16::MAX).map_err(Error::into_fault)?;
+        let numbers = || filter.jobs.iter().chain(&filter.tasks).copied().filter(|_| filter.by_id);
+        let named = numbers().min().unwrap_or(0)..numbers().max().unwrap_or(0);
+        // The jobs of a task follow each other, so a list of some tasks need not read those of all others.
+        let is_beyond = |seq: u64, record: &Bytes| {
+            let task = |end: EndedJob| end.step.map_or(end.job.task, |step| step.workflow);
+            filter.by_id && Attempt::decode(seq, record.clone()).is_ok_and(|attempt| task(attempt.end) > named.end)
+        };
         for of_day in days {
-            let jobs = if of_day == day { seq } else { 0 }..u64::MAX;
-            let records =
+            let jobs = if of_day == day { seq } else { 0 }.max(named.start)..u64::MAX;
+            let mut records =
                 self.store.first_attempts(of_day, jobs, limit.min(STEP_ATTEMPTS)).map_err(Error::into_fault)?;
+            records.truncate(records.partition_point(|(seq, record)| !is_beyond(*seq, record)));
             let mut bytes = 0;
             for of_job in records.chunk_by(|a, b| a.0 == b.0) {
                 for (seq, record) in of_job {

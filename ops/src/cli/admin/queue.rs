@@ -2,6 +2,7 @@
 
 mod cric;
 mod edit;
+mod exclusions;
 mod import;
 mod site;
 mod values;
@@ -10,6 +11,7 @@ use super::dry_run::Consequences;
 use crate::cli::exit::Usage;
 use crate::cli::input;
 use crate::cli::output::{Output, Table};
+use crate::format::exclusions::{Decision, summary};
 use crate::format::text;
 use crate::format::text::fields;
 use anyhow::{Result, bail};
@@ -89,6 +91,12 @@ pub enum Queue {
         #[arg(long, default_value = "")]
         reason: String,
     },
+    /// List the queues and machines that get no work because jobs fail there, and what operators have decided.
+    Exclusions { name: Option<String> },
+    /// Give a queue, or one of its machines, no more jobs. Running jobs continue.
+    Exclude(exclusions::Place),
+    /// End an exclusion. With --for, the queue or machine gets jobs for that long however they end.
+    Include(exclusions::Place),
     /// Remove a queue, or a list of queues to which somebody submitted, that has no jobs left.
     Remove(Target),
 }
@@ -110,6 +118,9 @@ struct Row {
     ready: u64,
     leased: u64,
     waiting_workers: u64,
+    /// What keeps work away from it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    excluded: String,
 }
 
 impl Queue {
@@ -118,7 +129,10 @@ impl Queue {
             Queue::List => list(client, out).await,
             Queue::Import(import) => import.run(client, out).await,
             Queue::Remove(target) => remove(client, &name_of(&target.name), target.dry_run, out).await,
-            Queue::Show { name, all } => print(existing(&Site::read(client, &name).await?)?, all, out),
+            Queue::Exclusions { name } => exclusions::list(client, name.as_deref(), out).await,
+            Queue::Exclude(place) => place.exclude(client, out).await,
+            Queue::Include(place) => place.include(client, out).await,
+            Queue::Show { name, all } => print(client, existing(&Site::read(client, &name).await?)?, all, out).await,
             Queue::Create { target, fields, new_field } => {
                 let create = |site: &Site| match &site.name {
                     name if site.exists() => {
@@ -153,7 +167,7 @@ impl Target {
     async fn change(&self, client: &Client, out: &Output, change: impl Fn(&Site) -> Result<Site>) -> Result<()> {
         let before = Site::read(client, &self.name).await?;
         if !self.dry_run {
-            return print(&before.change(client, change).await?, false, out);
+            return print(client, &before.change(client, change).await?, false, out).await;
         }
         let after = change(&before)?;
         let (changes, consequences) = (after.changes(&before), Consequences::of(client, after.puts()?.into()).await?);
@@ -206,16 +220,17 @@ async fn remove(client: &Client, name: &str, dry_run: bool, out: &Output) -> Res
 
 async fn list(client: &Client, out: &Output) -> Result<()> {
     let queues = client.find_objects::<Object>(QUEUE).await?;
-    let counts = client.cluster().await?.queues;
+    let (counts, decided) = (client.cluster().await?.queues, exclusions::read(client).await?);
     let row = |(name, queue): (String, Object)| {
         let queue = queue.at(text::now_ms());
         let count = counts.iter().find(|count| count.queue == name);
         let count = count.cloned().unwrap_or_default();
-        Row { name, queue, ready: count.ready, leased: count.leased, waiting_workers: count.waiting_workers }
+        let excluded = summary(&decided, &name);
+        Row { name, queue, ready: count.ready, leased: count.leased, waiting_workers: count.waiting_workers, excluded }
     };
     let rows: Vec<Row> = queues.into_iter().filter(|(name, _)| !is_pool(name)).map(row).collect();
     out.show(&rows, |rows| {
-        let mut table = Table::new(["QUEUE", "STATE", "READY", "LEASED", "WAITING WORKERS", "REASON"]);
+        let mut table = Table::new(["QUEUE", "STATE", "READY", "LEASED", "WAITING WORKERS", "REASON", "EXCLUSIONS"]);
         for row in rows {
             table.row([
                 &row.name,
@@ -224,9 +239,10 @@ async fn list(client: &Client, out: &Output) -> Result<()> {
                 &row.leased,
                 &row.waiting_workers,
                 &row.queue.reason,
+                &text::plain(&row.excluded),
             ]);
         }
-        let mut text = table.render();
+        let mut text = table.without_empty("EXCLUSIONS").render();
         let pools: Vec<_> = counts.iter().filter(|count| is_pool(&count.queue) && count.ready > 0).collect();
         if !pools.is_empty() {
             let mut table = Table::new(["READY FOR ANY OF", "JOBS"]);
@@ -238,7 +254,7 @@ async fn list(client: &Client, out: &Output) -> Result<()> {
 }
 
 /// Prints a queue with the data that are set for its pilots. `all`: with the defaults too.
-fn print(site: &Site, all: bool, out: &Output) -> Result<()> {
+async fn print(client: &Client, site: &Site, all: bool, out: &Output) -> Result<()> {
     let data = if is_pool(&site.name) { Default::default() } else { site.pilot_data() };
     let mut table = Table::new(["PILOTS READ", "FROM", "VALUE"]);
     for (field, value) in data.iter().filter(|(field, _)| all || site.data.contains_key(*field)) {
@@ -252,7 +268,10 @@ fn print(site: &Site, all: bool, out: &Output) -> Result<()> {
     let table = if all || !site.data.is_empty() { format!("\n{}", table.render()) } else { String::new() };
     let mut fields = json!(site.queue);
     fields["pilot_data"] = data.into();
-    out.show(&fields, |_| show(&site.name, &site.queue) + &table)
+    let decided: Vec<Decision> =
+        exclusions::read(client).await?.into_iter().filter(|one| one.queue == site.name).collect();
+    fields["exclusions"] = json!(decided);
+    out.show(&fields, |_| show(&site.name, &site.queue) + &exclusions::told(&decided) + &table)
 }
 
 /// A value for people.

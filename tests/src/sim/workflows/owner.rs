@@ -76,7 +76,7 @@ fn submit(env: &mut Env, watch: &Watch, shard: u16) -> Vec<Command> {
         quota: WORKFLOWS_MAX,
         input: moso_queue::command::Input {
             near: vec![(1, "A".into()), (1, "".into()), (2, "B".into())],
-            brought_to: "".into(),
+            ..Default::default()
         },
     };
     let mut step = || env.once_in(2).then(|| Submit { plan: None, max_failed: 0, ..work.clone() });

@@ -183,6 +183,7 @@ async fn submit_new(
         shares_key: !is_unique,
         any_files: true,
         brings_to: task.preference.bring_to.clone().unwrap_or_default(),
+        brought: task.preference.brought.clone(),
     };
     Ok(service.node.submit_task(&call.caller, submission, extras).await?)
 }

@@ -166,7 +166,7 @@ impl Machine {
             plan.stage = Stage::Blocked;
         }
         self.prefer(seq, 0, &input.near, effects);
-        self.await_input(seq, &input.brought_to);
+        self.await_input(seq, input);
         step.plan.iter().flat_map(|plan| &plan.inputs).for_each(|inputs| self.add_inputs(seq, inputs, effects));
         if opens {
             self.open(seq, effects);

@@ -30,6 +30,7 @@ pub(super) struct AllLimits {
     group: Limits,
     /// Whether anybody has a cap on live jobs.
     caps_live: bool,
+    caps_running: bool,
 }
 
 /// The limits of a view that has no objects yet.
@@ -41,7 +42,8 @@ impl AllLimits {
         let all = Accounts::new(users, BTreeMap::clone(&view.accounts), view.level());
         let by_name: BTreeMap<_, _> = all.names().into_iter().map(|name| (name.to_owned(), all.limits(name))).collect();
         let caps_live = by_name.values().any(|limits| limits.max_live > 0);
-        AllLimits { by_name, user: all.limits(USER_DEFAULT), group: all.limits(EVERY_GROUP), caps_live }
+        let caps_running = by_name.values().any(|limits| limits.max_running > 0 || limits.max_cores > 0);
+        AllLimits { by_name, user: all.limits(USER_DEFAULT), group: all.limits(EVERY_GROUP), caps_live, caps_running }
     }
 }
 
@@ -83,6 +85,11 @@ impl MetaView {
     /// Whether any user or group has a cap on live jobs. If not, these are not counted.
     pub fn caps_live_jobs(&self) -> bool {
         self.all_limits().caps_live
+    }
+
+    /// Whether anybody has a cap on running jobs or on cores.
+    pub fn caps_running_jobs(&self) -> bool {
+        self.all_limits().caps_running
     }
 
     /// The names whose usage counts more or less than once.

@@ -53,7 +53,8 @@ impl JobsApi {
         if !request.jobs.is_empty() {
             return Err(invalid("the work of a task with steps must be an array, not a list of jobs"));
         }
-        let input = Input { near: check::near(near, request.array)?, brought_to: extras.brings_to.into() };
+        let near = check::near(near, request.array)?;
+        let input = Input { near, brought_to: extras.brings_to.into(), brought: extras.brought };
         let watch_s = watch.as_ref().map_or(Ok(0), |watch| pause_of(watch, &plan))?;
         let (expected, at_once) = match &parent {
             Some(parent) => self.expected_of(who, parent, &request, &plan).await?,

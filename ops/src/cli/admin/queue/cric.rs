@@ -12,6 +12,8 @@ use std::time::Duration;
 const BYTES_MAX: usize = 64 << 20;
 const DOWNLOAD_TIME: Duration = Duration::from_secs(120);
 const NAME_BYTES_MAX: usize = 128;
+/// More disk than any job needs, MB.
+const ANY_DISK_MB: u32 = 100_000_000;
 /// The fields that may name a queue which is not listed under its name.
 const NAMES: [&str; 4] = ["nickname", "name", "panda_resource", "siteid"];
 
@@ -118,7 +120,8 @@ fn entry(name: &str, value: Value) -> Result<Entry, String> {
         let field = values::spelled(&field);
         let value = match type_of(&field).map(|kind| values::convert(kind, value.clone())) {
             // Pilots would take 0 for no space at all, but CRIC means that there is no limit.
-            Some(Ok(value)) => value.filter(|value| field != "maxwdir" || *value != 0),
+            Some(Ok(Some(value))) if field == "maxwdir" && value == 0 => Some(ANY_DISK_MB.into()),
+            Some(Ok(value)) => value,
             Some(Err(why)) if PLACEMENT.contains(&&*field) => {
                 return Err(format!("{field} is {:.80}: {why}", value.to_string()));
             }
@@ -130,6 +133,8 @@ fn entry(name: &str, value: Value) -> Result<Entry, String> {
         let near = nearest(field, PLACEMENT.into_iter()).filter(|near| !entry.data.contains_key(*near));
         entry.doubts.extend(near.map(|near| format!("{field:?} has no effect: is it {near}?")));
     }
+    let resource = entry.data.get("panda_resource").and_then(Value::as_str).filter(|other| *other != name);
+    entry.doubts.extend(resource.map(|other| format!("Harvester calls it {other:?}, so it needs that name here")));
     Ok(entry)
 }
 
@@ -143,7 +148,7 @@ mod tests {
         let queue = json!({"nickname": "Q", "corecount": "8", "maxRSS": 16000.0, "maxtime": "", "maxwdir": 0,
             "pledgedcpu": null, "nodes": "many", "is_cvmfs": "True", "catchall": "", "status": "TEST", "state": "ACTIVE",
             "astorages": {"pr": "A, B", "pw": null}, "hc_suite": ["AFT"], "maxtim": 5});
-        let data = json!({"nickname": "Q", "corecount": 8, "maxrss": 16000, "nodes": "many", "is_cvmfs": true,
+        let data = json!({"nickname": "Q", "corecount": 8, "maxrss": 16000, "maxwdir": ANY_DISK_MB, "nodes": "many", "is_cvmfs": true,
             "catchall": "", "astorages": {"pr": ["A", "B"]}, "hc_suite": ["AFT"], "maxtim": 5});
         for form in [json!({"Q": queue, "Q_VIRTUAL": {"is_virtual": true}}), json!([queue]), queue.clone()] {
             let mut entries = read(&form.to_string()).unwrap();

@@ -137,7 +137,7 @@ fn merged(site: &Site, entry: &Entry) -> Site {
         site.data.entry(field).or_insert_with(|| value.clone());
     }
     imported.own.iter_mut().for_each(|(field, value)| *value = entry.data.get(field).cloned().unwrap_or_default());
-    let state = entry.state.unwrap_or_default();
+    let state = entry.state.or(imported.state).unwrap_or_default();
     if has_own_state(&site.queue) {
         // Once the operator has resumed it, it follows the source again.
         imported.state = None;

@@ -1,0 +1,89 @@
+//! Which jobs a worker gets: those that it can run, and wide ones in their turn.
+
+use crate::common::{self, Cluster, until};
+use moso_client::v1::{LeaseRequest, Needs, Resources, TaskSpec};
+use moso_client::{Job, JobOutcome, Worker};
+use moso_proto::object::{User, kind};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+fn needs(cores: u32, wall_time_s: u32) -> Option<Needs> {
+    Some(Needs { cores, wall_time_s, ..Needs::default() })
+}
+
+async fn cluster() -> Cluster {
+    let cluster = Cluster::start().await;
+    cluster.has_steps().await;
+    cluster.queue("Q").await;
+    cluster
+}
+
+/// A worker with four cores. A job with the body `held` runs until it gets a permit, and the others take a moment.
+fn start(cluster: &Cluster, permits: Arc<Semaphore>) -> tokio::task::JoinSet<()> {
+    let worker = Worker::new(&cluster.client).queue("Q").machine(Resources { cores: 4, ..Resources::default() });
+    let run = move |job: Job| {
+        let permits = permits.clone();
+        async move {
+            match job.body == "held" {
+                true => permits.acquire().await.unwrap().forget(),
+                false => tokio::time::sleep(Duration::from_millis(20 + u64::from(job.index % 7) * 13)).await,
+            }
+            JobOutcome::finished()
+        }
+    };
+    [async move { _ = worker.run(run).await.unwrap() }].into_iter().collect()
+}
+
+#[tokio::test]
+async fn a_worker_leaves_the_jobs_whose_body_it_cannot_run() {
+    let cluster = cluster().await;
+    let other = cluster.submit_one(TaskSpec { body_type: "other".into(), priority: 1_001, ..common::task("Q") }).await;
+    let own = cluster.submit_array(TaskSpec { body_type: "own".into(), ..common::task("Q") }, 5).await.task_id;
+    let offer = LeaseRequest { body_types: vec!["own".into()], ..LeaseRequest::default() };
+    let worker = Worker::new(&cluster.client).queue("Q").offer(offer);
+    let working = tokio::spawn(worker.run(|_| async { JobOutcome::finished() }));
+    cluster.ended_task(own).await;
+    assert_eq!(cluster.job(other).await.attempt, 0);
+    working.abort();
+}
+
+#[tokio::test]
+async fn a_wide_job_gets_its_turn_among_narrow_ones_of_equal_priority() {
+    let cluster = cluster().await;
+    let narrow = cluster.submit_array(common::task("Q"), 1_000_000).await.task_id;
+    let _worker = start(&cluster, Arc::new(Semaphore::new(0)));
+    until("narrow jobs run", async || common::counts(&cluster.task(narrow).await).contains_key("finished")).await;
+    let wide = cluster.submit_array(TaskSpec { needs: needs(4, 0), ..common::task("Q") }, 3).await.task_id;
+    cluster.ended_task(wide).await;
+}
+
+#[tokio::test]
+async fn only_short_jobs_fill_the_room_that_is_kept_and_none_is_kept_for_a_capped_job() {
+    let (cluster, permits) = (cluster().await, Arc::new(Semaphore::new(0)));
+    let task =
+        |cores, wall_time_s, priority| TaskSpec { needs: needs(cores, wall_time_s), priority, ..common::task("Q") };
+    let held = cluster.submit_one(TaskSpec { body: "held".into(), ..task(1, 3_600, 1) }).await;
+    let _worker = start(&cluster, permits.clone());
+    until("the first job runs", async || cluster.job(held).await.attempt == 1).await;
+    let wide = cluster.submit_one(task(4, 0, 900)).await;
+    // A node learns of the jobs in other nodes' shards a moment later.
+    let mut number = 0;
+    let long = common::eventually("the worker keeps room", async || {
+        number += 1;
+        let long = cluster.submit_one(task(1, 7_200, 2)).await;
+        cluster.job_in(cluster.submit_one(task(1, 60, 1)).await, "finished").await;
+        (cluster.job(long).await.attempt == 0).then_some(long)
+    })
+    .await;
+    permits.add_permits(1);
+    let (wide, long) = (cluster.job_in(wide, "finished").await, cluster.job_in(long, "finished").await);
+    assert!(wide.leased_ms <= long.leased_ms, "after {number} tries");
+
+    cluster.client.put_object(kind::USER, "capped", &User { max_running: 1, ..User::default() }, None).await.unwrap();
+    let of_capped = |task| TaskSpec { owner: "capped".into(), body: "held".into(), ..task };
+    let held = cluster.submit_one(of_capped(task(1, 0, 1))).await;
+    until("the cap is full", async || cluster.job(held).await.attempt == 1).await;
+    cluster.submit_one(of_capped(task(4, 0, 900))).await;
+    cluster.ended_task(cluster.submit_array(task(1, 0, 1), 50).await.task_id).await;
+}
