@@ -25,6 +25,21 @@ const RENAMED: &[(&str, &str)] = &[
     ("WorkerWord", "WorkerSignal"),
 ];
 
+/// A sample without the parts that come from the program instead of its bytes: the defaults in the meta group's view.
+fn stored(text: &str) -> String {
+    let has_rules = text.contains("kind: \"rules\"");
+    let is_default =
+        |line: &str| line == "        user_default: User {" || line == "        rules: Rules {" && !has_rules;
+    let (mut lines, mut kept) = (text.lines(), Vec::new());
+    while let Some(line) = lines.next() {
+        match is_default(line) {
+            true => _ = lines.find(|line| *line == "        },"),
+            false => kept.push(line),
+        }
+    }
+    kept.join("\n")
+}
+
 /// Returns whether `new` has the lines of `old`, in the same order. Fields may be added, but not removed or changed.
 fn is_part(old: &str, new: &str) -> bool {
     let mut lines = new.lines();
@@ -61,7 +76,7 @@ fn what_each_version_wrote_is_read() {
         for Sample { name, bytes, text } in samples {
             let value = samples::read(&name, &bytes).unwrap_or_else(|error| panic!("{version:?} {name}: {error}"));
             let now = value.text;
-            assert!(is_part(&text, &now), "{version:?} {name} has other values:\n{now}\ninstead of\n{text}");
+            assert!(is_part(&stored(&text), &now), "{version:?} {name} has other values:\n{now}\ninstead of\n{text}");
         }
     }
 }
@@ -74,7 +89,7 @@ fn what_is_written_is_the_newest_version() {
     }
     for Sample { name, bytes, text } in samples::all() {
         let value = samples::read(name, bytes).unwrap();
-        let same = is_part(text, &value.text) && value.bytes.as_ref().unwrap_or(bytes) == bytes;
+        let same = is_part(&stored(text), &value.text) && value.bytes.as_ref().unwrap_or(bytes) == bytes;
         assert!(
             same,
             "{name} is written differently than by the newest version: raise the version of its format, and write a new \

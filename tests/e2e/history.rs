@@ -238,7 +238,7 @@ s3.delete_object(Bucket='bucket', Key='history/day=2020-01-01/shard-1.parquet')"
 
     [(one, 1), (two, 1), (two, 2)].into_iter().for_each(|(folder, attempt)| plant_attempt(folder, attempt));
     assert_eq!([copy(one).await, copy(two).await, copy(one).await], [1, 1, 0]);
-    let sums = run(history(bucket, &["--since", "100000d"])).await.json();
+    let sums = run(history(bucket, &["--since", "36000d"])).await.json();
     assert_eq!([&sums[0]["jobs"], &sums[0]["attempts"], &sums[0]["failed_attempts"]], [151, 153, 2]);
     assert_eq!(count().await, counted(151));
 }

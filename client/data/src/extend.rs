@@ -174,7 +174,7 @@ impl Extension {
         let jobs = Arc::new(jobs);
         check::work(&staged, &jobs, first, manifest.targets()).await?;
         // Only a cluster that has older nodes makes a plain task of one with files.
-        let sites = if task.steps.is_empty() { Vec::new() } else { locality::sites(&queues, &task.queue) };
+        let sites = if task.steps.is_empty() { Vec::new() } else { crate::sites::of(&queues, &task.queue) };
         let near = locality::near_of(&locality::prefer(&sites, (&jobs, first), None, false).await?);
         let longer = manifest::write(&jobs, manifest.targets().clone(), Some(source.clone()));
         let stored = match self.watch {

@@ -91,6 +91,7 @@ mod mend;
 pub mod outputs;
 pub mod overwrite;
 pub mod placeholders;
+mod sites;
 mod split;
 mod stamp;
 mod status;

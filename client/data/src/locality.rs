@@ -8,12 +8,11 @@ use crate::split::Jobs;
 use crate::storage::{Patience, rucio};
 use crate::target::Target;
 use moso_client::v1;
-use moso_proto::object::{Queue, QueueState};
+use moso_proto::object::Queue;
 use moso_proto::pool::is_pool;
 use moso_rucio::near::{self, Preference, Site};
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::SystemTime;
 
 /// Number of files whose storages are asked for again if Rucio fails.
 const CALL_FILES: usize = 1_000;
@@ -65,17 +64,6 @@ fn tags_for<'a>(queues: &[(String, Queue)], paths: impl Iterator<Item = &'a Path
         tags.insert((*tag).clone());
     }
     Ok(tags)
-}
-
-/// The queues of a pool, or a single queue, with their storages.
-pub(crate) fn sites(queues: &[(String, Queue)], pool: &str) -> Vec<Site> {
-    let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
-    let site = |(name, queue): &(String, Queue)| {
-        let is_open =
-            matches!(queue.state, QueueState::Online | QueueState::Standby) || (1..=now_ms).contains(&queue.until_ms);
-        Site::new(name, queue, [], is_open)
-    };
-    near::in_pool(queues.iter().filter(|(name, _)| !is_pool(name)).map(site), pool)
 }
 
 /// What the jobs from position `first` on prefer. `dataset`: the only place where their files were found, if there is one.

@@ -77,9 +77,16 @@ impl Rucio {
         }
     }
 
+    async fn record(&self, scope: &str, name: &str) -> Result<Option<File>> {
+        match self.get(&["dids", scope, name, "meta"], &[]).await {
+            Err(error) if error.is_missing() => Ok(None),
+            found => Ok(found?.pop()),
+        }
+    }
+
     /// The datasets in a container and in those within it, each once and sorted. Anything else stands for itself.
     pub async fn sets_in(&self, scope: &str, name: &str) -> Result<Vec<(String, String)>> {
-        let kind = self.known(scope, &[name.to_owned()]).await?.pop().unwrap_or_default().kind;
+        let kind = self.record(scope, name).await?.unwrap_or_default().kind;
         let (mut next, mut seen, mut sets) =
             (vec![(scope.to_owned(), name.to_owned(), kind)], BTreeSet::new(), Vec::new());
         while let Some((scope, name, kind)) = next.pop() {
@@ -145,7 +152,7 @@ impl Rucio {
 
     /// Whether a dataset takes further files.
     pub async fn is_open(&self, scope: &str, name: &str) -> Result<bool> {
-        Ok(self.known(scope, &[name.to_owned()]).await?.pop().and_then(|set| set.is_open).unwrap_or(true))
+        Ok(self.record(scope, name).await?.and_then(|set| set.is_open).unwrap_or(true))
     }
 
     /// Opens a dataset, or closes it: then it is complete. Returns whether that changed it.

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 /// A queue gets a part of its pools' jobs as if it ran this many more than it does, so that an empty one can fill.
 const IDLE_JOBS: u64 = 100;
 
-/// The queues near the input of jobs get this many times as many of them as the others together. These still need some
+/// Queues far from the input of jobs expect one in this many of them, besides those that the near ones do. They need some
 /// pilots, to take over if the near ones start nothing.
-const NEAR_FACTOR: u64 = 9;
+const FAR_ONE_IN: u64 = 10;
 
 /// Numbers of jobs by state.
 pub type States = BTreeMap<JobState, u64>;
@@ -82,7 +82,7 @@ pub fn leased(states: &States) -> u64 {
 pub fn by_queue(classes: &LiveClasses, meta: &MetaView, now_ms: u64) -> Vec<QueueJobs> {
     let mut running: BTreeMap<u32, u64> = BTreeMap::new();
     // Jobs that Harvester cannot tell apart are divided together, so that small classes do not all go to one queue.
-    let mut groups: BTreeMap<(Vec<(u32, Part)>, QueueJobs), States> = BTreeMap::new();
+    let mut groups: BTreeMap<(Vec<(Part, u32)>, QueueJobs), States> = BTreeMap::new();
     for (class, states) in classes {
         *running.entry(class.queue).or_default() += leased(states);
         let is_for_pilots = matches!(&*class.body_type, "" | pilot::BODY_TYPE);
@@ -97,53 +97,56 @@ pub fn by_queue(classes: &LiveClasses, meta: &MetaView, now_ms: u64) -> Vec<Queu
     let mut all = Vec::new();
     // The queues that get the remainder change each minute, in case one queue's pilots never start.
     for (((queues, jobs), states), turn) in groups.into_iter().zip(now_ms / 60_000..) {
-        let weights = weights(&queues, &running);
-        let parts: Vec<_> = states.iter().map(|(state, jobs)| (*state, divide(*jobs, &weights, turn))).collect();
-        for (at, (queue, part)) in queues.into_iter().enumerate() {
-            let of_queue = |(state, parts): &(JobState, Vec<u64>)| match (part, state) {
-                (Part::Probe, JobState::Activated) => (*state, states[state].min(1)),
-                _ => (*state, parts[at]),
-            };
-            let states = parts.iter().map(of_queue).filter(|(_, jobs)| *jobs > 0);
-            all.push(QueueJobs { queue, states: states.collect(), ..jobs.clone() });
+        for (part, queues) in queues.chunk_by(|a, b| a.0 == b.0).map(|same| (same[0].0, same)) {
+            let weights: Vec<u64> = queues.iter().map(|(_, id)| IDLE_JOBS + running.get(id).unwrap_or(&0)).collect();
+            let divided = |(&state, &jobs): (&JobState, &u64)| (state, part.divide(state, jobs, &weights, turn));
+            let parts: Vec<_> = states.iter().map(divided).collect();
+            for (at, &(_, queue)) in queues.iter().enumerate() {
+                let states = parts.iter().map(|(state, parts)| (*state, parts[at])).filter(|(_, jobs)| *jobs > 0);
+                all.push(QueueJobs { queue, states: states.collect(), ..jobs.clone() });
+            }
         }
     }
     all.retain(|jobs| !jobs.states.is_empty());
     all
 }
 
-/// How much of a pool's jobs a queue should expect.
+/// Which of a pool's jobs a queue should expect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
-    Near,
-    Usual,
-    /// It is excluded. It needs a pilot now and then to come back, so one of the others' jobs counts here too.
+    Whole,
+    /// Other queues are near their input.
+    Far,
+    /// It is excluded, and needs a pilot now and then to come back.
     Probe,
 }
 
-fn parts(queues: &[u32], class: &ClassKey, meta: &MetaView, now_ms: u64) -> Vec<(u32, Part)> {
-    let part = |queue: &QueueEntry| match class.storages().any(|storage| queue.reads_from(storage)) {
-        _ if queue.id != class.queue && meta.is_excluded(&queue.name, "", now_ms) => Part::Probe,
-        true => Part::Near,
-        false => Part::Usual,
-    };
-    let mut all: Vec<_> = queues.iter().filter_map(|&id| Some((id, part(meta.queue_by_id(id)?)))).collect();
-    if all.iter().any(|&(queue, part)| queue != class.avoid && part != Part::Probe) {
-        all.retain(|&(queue, _)| queue != class.avoid);
+impl Part {
+    /// The jobs of each queue that has this part.
+    fn divide(self, state: JobState, jobs: u64, weights: &[u64], turn: u64) -> Vec<u64> {
+        match (self, state) {
+            (Part::Whole, _) => divide(jobs, weights, turn),
+            (Part::Far, JobState::Activated) => divide(jobs.div_ceil(FAR_ONE_IN), weights, turn),
+            (Part::Probe, JobState::Activated) => vec![jobs.min(1); weights.len()],
+            _ => vec![0; weights.len()],
+        }
     }
-    all
 }
 
-fn weights(queues: &[(u32, Part)], running: &BTreeMap<u32, u64>) -> Vec<u64> {
-    let size = |queue: &u32| IDLE_JOBS + running.get(queue).unwrap_or(&0);
-    let total = |of: Part| queues.iter().filter(|(_, part)| *part == of).map(|(queue, _)| size(queue)).sum::<u64>();
-    let factor = (NEAR_FACTOR * total(Part::Usual)).div_ceil(total(Part::Near).max(1)).max(1);
-    let weight = |(queue, part): &(u32, Part)| match part {
-        Part::Near => size(queue) * factor,
-        Part::Usual => size(queue),
-        Part::Probe => 0,
-    };
-    queues.iter().map(weight).collect()
+/// The queues, sorted by their parts.
+fn parts(queues: &[u32], class: &ClassKey, meta: &MetaView, now_ms: u64) -> Vec<(Part, u32)> {
+    let is_excluded = |queue: &&QueueEntry| queue.id != class.queue && meta.is_excluded(&queue.name, "", now_ms);
+    let (excluded, mut open): (Vec<_>, Vec<_>) =
+        queues.iter().filter_map(|&id| meta.queue_by_id(id)).partition(is_excluded);
+    if open.len() > 1 {
+        open.retain(|queue| queue.id != class.avoid);
+    }
+    let is_near = |queue: &&QueueEntry| class.storages().any(|storage| queue.reads_from(storage));
+    let has_near = open.iter().any(is_near);
+    let open = open.iter().map(|queue| (if has_near && !is_near(queue) { Part::Far } else { Part::Whole }, queue.id));
+    let mut all: Vec<_> = open.chain(excluded.iter().map(|queue| (Part::Probe, queue.id))).collect();
+    all.sort_unstable();
+    all
 }
 
 /// Divides jobs in proportion to weights. `turn` decides who gets the remainder.
@@ -153,7 +156,7 @@ fn divide(jobs: u64, weights: &[u64], turn: u64) -> Vec<u64> {
     let (mut weight_so_far, mut given) = (0, 0);
     let part = |&weight: &u64| {
         weight_so_far += u128::from(weight);
-        let so_far = ((u128::from(jobs) * weight_so_far + offset) / total.max(1)) as u64;
+        let so_far = ((u128::from(jobs) * weight_so_far + offset) / total) as u64;
         so_far - std::mem::replace(&mut given, so_far)
     };
     weights.iter().map(part).collect()
@@ -164,10 +167,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn most_jobs_are_expected_near_their_input_and_none_at_an_excluded_queue() {
-        let queues = [(1, Part::Near), (2, Part::Usual), (3, Part::Usual), (4, Part::Probe)];
-        assert_eq!(divide(1_000, &weights(&queues, &BTreeMap::new()), 0), [900, 50, 50, 0]);
-        assert_eq!(divide(1_000, &weights(&queues[3..], &BTreeMap::new()), 0), [0]);
+    fn far_and_excluded_queues_expect_few_jobs_but_never_none() {
+        let ready = |part: Part, jobs| part.divide(JobState::Activated, jobs, &[100, 100], 0);
+        assert_eq!([Part::Whole, Part::Far, Part::Probe].map(|part| ready(part, 1_000)), [[500; 2], [50; 2], [1; 2]]);
+        assert_eq!(ready(Part::Far, 1), [0, 1]);
     }
 
     #[test]

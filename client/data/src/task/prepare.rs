@@ -132,7 +132,7 @@ impl FileTask {
         }
         if parent.is_none() {
             files.jobs = jobs;
-            self.locate(&locality::sites(&queues, &self.spec.queue), &mut files).await?;
+            self.locate(&crate::sites::of(&queues, &self.spec.queue), &mut files).await?;
         }
         files.targets = targets;
         files.targets.of_work().for_each(Target::warn_if_like_a_file);

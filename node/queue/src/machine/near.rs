@@ -19,10 +19,11 @@ impl Machine {
 
     /// Lets the jobs of a new step wait until the shard's leader has brought their input to this storage.
     pub(super) fn await_input(&mut self, seq: u64, input: &Input) {
-        let (since_ms, to, jobs) = (self.now_ms, &*input.brought_to, input.brought.clone());
+        let (since_ms, to, jobs) = (self.now_ms, input.brought_to.clone(), input.brought.clone());
         if let Some(near) = self.tasks.edit(seq).and_then(|task| task.near_mut()).filter(|_| !to.is_empty()) {
-            near.transfer =
-                Some(Transfer { to: to.into(), jobs, waits_from: Some(0), since_ms, ..Transfer::default() });
+            self.task_bytes -= near.memory_bytes();
+            near.transfer = Some(Transfer { to, jobs, waits_from: Some(0), since_ms, ..Transfer::default() });
+            self.task_bytes += near.memory_bytes();
         }
     }
 

@@ -62,7 +62,7 @@ pub async fn bring_within(dataset: &Location, site: &str, queues: &[(String, Que
     let ((scope, name), server) = (parts(dataset)?, server().await?);
     let files = server.files(scope, name).await.map_err(failure)?;
     let files: Vec<FileName> = files.into_iter().map(|file| (file.scope, file.name)).collect();
-    let max = near::transfers_max(&crate::locality::sites(queues, "*"), site);
+    let max = near::transfers_max(&crate::sites::of(queues, "*"), site);
     let arrivals = server.bring_files(&files, site, max).await.map_err(failure)?;
     let text = format!("{name}: {}", Arrival::summary(&arrivals, site, max));
     match arrivals.iter().all(Arrival::is_settled) {
