@@ -66,6 +66,8 @@ async fn run(node: Node, mut asked: mpsc::Receiver<Pending>, deadline: Duration)
             talk.waiting.into_values().for_each(|told| drop(told.send(Err(status.clone()))));
             status
         }
+        // The node has refused the caller, and would refuse a single call in the same way.
+        Ok(Err(status)) if status.metadata().contains_key(META_CODE) => status,
         Ok(Err(status)) => of_stream(status),
         Err(_) => Status::unavailable(format!("no answer within {deadline:?}")),
     };

@@ -84,7 +84,8 @@ async fn a_job_that_failed_runs_elsewhere_if_it_can() {
     let job = submitted.unwrap().first_job_id;
     let lease = take_one(&mut first, "CERN").await;
     report(&mut first, vec![failure(&lease, 7, "no disk")]).await;
-    let left = ("CERN", false, "it failed at CERN, so another queue takes it next");
+    let left =
+        ("CERN", false, "it failed at CERN, so another queue takes it next, unless none like it starts there for 60 s");
     until("the other queue's workers are known", async || {
         queues(&cluster.client.explain(job).await.unwrap()).contains(&left)
     })

@@ -74,7 +74,7 @@ async fn failed_attempts_and_earlier_rounds_count_once_whoever_leads() {
     let errors = site.page("/errors?json").await.json();
     assert_eq!((&errors["errors"][0]["jobs"], &errors["machines"][0]["name"]), (&json!(2), &json!("bad.example")));
     assert!(site.page(errors["errors"][0]["address"].as_str().unwrap()).await.body.contains(&id));
-    assert!(site.page("/queue/Q").await.body.contains("66 % of 3 attempts failed"));
+    assert!(site.page("/queue?name=Q").await.body.contains("66 % of 3 attempts failed"));
     let page = site.page(&format!("/job/{job}")).await.body;
     assert!(page.contains("exe 7: no ") && !page.contains("<disk>"), "{page}");
 
@@ -145,10 +145,15 @@ async fn a_pilots_log_is_known_from_any_update() {
         })
         .await
     };
-    call(0, "job/submit", json!({ "jobs": [{ "computingSite": "Q", "prodUserName": "ann", "maxAttempt": 3 }] })).await;
+    call(0, "job/submit", json!({ "jobs": [{ "computingSite": "Q", "prodUserName": "ann", "prodSourceLabel": "user", "maxAttempt": 3 }] })).await;
     // One attempt through each node, so that some updates are passed on to the leader.
     for node in 0..3 {
-        let leased = call(node, "pilot/acquire_jobs", json!({ "site_name": "Q", "node": "slot1@wn7" })).await;
+        let leased = call(
+            node,
+            "pilot/acquire_jobs",
+            json!({ "site_name": "Q", "prod_source_label": "user", "node": "slot1@wn7" }),
+        )
+        .await;
         let (job, url) = (&leased["data"]["jobs"][0], format!("https://logs.example/{node}.out"));
         let update = async |mut update: Value| {
             (update["job_id"], update["attempt_nr"]) = (job["PandaID"].clone(), (node + 1).into());

@@ -72,7 +72,7 @@ async fn a_broken_queue_and_a_broken_machine_are_excluded_and_come_back() {
     assert!(moso(&cluster, "queue show B").await.stdout.contains("the last with exe 1: no <disk>"));
     let site = Site::start(&cluster).await;
     assert!(site.page("/").await.body.contains("B is excluded, because jobs fail there."));
-    let page = site.page("/queue/A").await.body;
+    let page = site.page("/queue?name=A").await.body;
     assert!(page.contains("The machine bad at A gets only single jobs") && !page.contains("<disk>"), "{page}");
     let own = cluster.submit_one(TaskSpec { priority: 1, ..common::task("B") }).await;
     assert!(moso(&cluster, &format!("explain {own}")).await.stdout.contains("moso queue include B"));

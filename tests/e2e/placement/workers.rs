@@ -63,7 +63,7 @@ async fn only_short_jobs_fill_the_room_that_is_kept_and_none_is_kept_for_a_cappe
     let (cluster, permits) = (cluster().await, Arc::new(Semaphore::new(0)));
     let task =
         |cores, wall_time_s, priority| TaskSpec { needs: needs(cores, wall_time_s), priority, ..common::task("Q") };
-    let held = cluster.submit_one(TaskSpec { body: "held".into(), ..task(1, 3_600, 1) }).await;
+    let held = cluster.submit_array(TaskSpec { body: "held".into(), ..task(1, 3_600, 1) }, 1).await.first_job_id;
     let _worker = start(&cluster, permits.clone());
     until("the first job runs", async || cluster.job(held).await.attempt == 1).await;
     let wide = cluster.submit_one(task(4, 0, 900)).await;
@@ -82,7 +82,7 @@ async fn only_short_jobs_fill_the_room_that_is_kept_and_none_is_kept_for_a_cappe
 
     cluster.client.put_object(kind::USER, "capped", &User { max_running: 1, ..User::default() }, None).await.unwrap();
     let of_capped = |task| TaskSpec { owner: "capped".into(), body: "held".into(), ..task };
-    let held = cluster.submit_one(of_capped(task(1, 0, 1))).await;
+    let held = cluster.submit_array(of_capped(task(1, 0, 1)), 1).await.first_job_id;
     until("the cap is full", async || cluster.job(held).await.attempt == 1).await;
     cluster.submit_one(of_capped(task(4, 0, 900))).await;
     cluster.ended_task(cluster.submit_array(task(1, 0, 1), 50).await.task_id).await;

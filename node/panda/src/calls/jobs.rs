@@ -13,8 +13,9 @@ use moso_queue::Fault;
 use moso_queue::codec::cut;
 use moso_queue::command::{JobResult, Outcome};
 use moso_queue::job::Report;
-use moso_queue::limits::{ATTEMPTS_MAX, PRIORITY_MAX, SUBMISSION_JOBS_MAX};
+use moso_queue::limits::{ATTEMPTS_MAX, PRIORITY_DEFAULT, PRIORITY_MAX, SUBMISSION_JOBS_MAX};
 use moso_queue::plan::Then;
+use moso_queue::rights::start::{Start, Way};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -58,12 +59,17 @@ impl Common {
             group: self.group.clone(),
             processing_type: self.processing_type.clone(),
             label: self.label.clone(),
-            priority: 1_000,
+            priority: PRIORITY_DEFAULT,
             retry: Some(v1::RetryPolicy { max_attempts: self.attempts, ..v1::RetryPolicy::default() }),
             body_type: BODY_TYPE.into(),
             ..v1::TaskSpec::default()
         }
     }
+}
+
+fn priority(spec: &Spec) -> Option<i32> {
+    let max = i64::from(PRIORITY_MAX);
+    spec.get("currentPriority").map(|_| spec::number(spec, "currentPriority").clamp(-max, max) as i32)
 }
 
 /// Makes a moso job. Adds fields that pilots expect and clients may leave out.
@@ -76,11 +82,9 @@ fn job((common, spec): (&Common, &Spec)) -> v1::JobSpec {
     for (name, value) in [("prodUserID", &common.owner), ("prodUserName", &common.owner), ("resource_type", &kind)] {
         full.entry(name).or_insert_with(|| value.clone().into());
     }
-    let max = i64::from(PRIORITY_MAX);
-    let priority = spec.get("currentPriority").map(|_| spec::number(spec, "currentPriority").clamp(-max, max) as i32);
     v1::JobSpec {
         body: Body::Job(full).write().into(),
-        priority,
+        priority: priority(spec),
         needs: Some(v1::Needs {
             cores,
             memory_mib: memory,
@@ -120,10 +124,10 @@ fn specs(call: &Call) -> Result<Vec<Spec>, Refusal> {
 pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     let specs = specs(call)?;
     let common: Vec<Common> = specs.iter().map(|spec| Common::of(call, spec)).collect::<Result<_, _>>()?;
-    for one in &common {
-        if !call.caller.may_submit(&one.owner, &one.group) {
-            return Err(Refusal::new(format!("{} may not submit for the group {:?}", one.owner, one.group)));
-        }
+    // One job that lacks a right refuses the whole call.
+    for (Common { owner, group, label, .. }, spec) in common.iter().zip(&specs) {
+        let priority = priority(spec).or(Some(PRIORITY_DEFAULT));
+        service.may_start(call, Start { way: Way::Submit, owner, group, label, priority, share: None, queue: None })?;
     }
     let queues: BTreeSet<&str> = common.iter().map(|one| one.queue.as_str()).collect();
     // Queues are checked before the first job is submitted, so that an unknown queue refuses the whole call.
@@ -229,6 +233,10 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
     if let ([], [job, ..]) = (&live[..], &ended[..]) {
         return Err(Refusal::new(format!("job {} has ended as {}: retry its task", job.job_id, job.state)));
     }
+    for v1::JobView { owner, group, label, priority, share, .. } in &live {
+        let (priority, share) = (Some(*priority), Some(share.as_str()));
+        service.may_start(call, Start { way: Way::Move, owner, group, label, priority, share, queue: None })?;
+    }
     for job in &live {
         reassign_one(service, call, job).await?;
     }
@@ -240,14 +248,15 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
 
 async fn reassign_one(service: &PandaService, call: &Call, job: &v1::JobView) -> Result<(), Fault> {
     let (id, queue) = (JobId(job.job_id), service.node.task(TaskId(job.task_id)).await?.queue);
-    // Where there is no pool to go back to, the dry run still refuses those who may not start jobs.
-    let request = v1::ActRequest {
-        dry_run: !pool::is_pool(&queue) || queue == job.queue,
-        selector: Some(v1::Selector { jobs: vec![id.0], ..v1::Selector::default() }),
-        action: Some(v1::act_request::Action::Move(v1::Move { queue })),
-        actor: cut(&call.caller.user, 256).to_owned(),
-    };
-    service.node.act(&call.caller, request).await?;
+    if pool::is_pool(&queue) && queue != job.queue {
+        let request = v1::ActRequest {
+            selector: Some(v1::Selector { jobs: vec![id.0], ..v1::Selector::default() }),
+            action: Some(v1::act_request::Action::Move(v1::Move { queue })),
+            dry_run: false,
+            actor: cut(&call.caller.user, 256).to_owned(),
+        };
+        service.node.act(&call.caller, request).await?;
+    }
     // The attempt does not count. Its pilot is told `tobekilled` with its next update.
     if let Some(shard) = id.shard().filter(|_| state_of(job).is_leased()) {
         let errors = vec![("taskBuffer".into(), REASSIGNED, "reassigned".into())];

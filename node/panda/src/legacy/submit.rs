@@ -141,7 +141,7 @@ pub async fn rerun(
     let priority = Some(params::priority(&params));
     let retry =
         Start { way: Way::Retry, owner: &task.user, group: &group, label: &label, priority, share: None, queue: None };
-    retry.check(&call.caller, &service.view(), service.now_ms()).map_err(|denied| denied.fault)?;
+    service.may_start(call, retry)?;
     // A retry is submitted in the name of the task's owner, although the caller may have no right to submit for that
     // user.
     let trusted = Principal::anyone();

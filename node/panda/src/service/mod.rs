@@ -20,6 +20,7 @@ use moso_proto::{Code, level};
 use moso_queue::Fault;
 use moso_queue::meta::MetaView;
 use moso_queue::rights::Principal;
+use moso_queue::rights::start::Start;
 use moso_rucio::Rucio;
 use moso_uploads::Uploads;
 use serde_json::Value;
@@ -98,6 +99,11 @@ impl PandaService {
 
     pub(crate) fn now_ms(&self) -> u64 {
         self.node.now_ms()
+    }
+
+    /// Refuses what the caller may not start.
+    pub(crate) fn may_start(&self, call: &Call, start: Start<'_>) -> Result<(), Refusal> {
+        start.check(&call.caller, &self.view(), self.now_ms()).map_err(|denied| denied.fault.into())
     }
 
     /// A new submission id, which begins with the time.

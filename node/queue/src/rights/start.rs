@@ -170,6 +170,8 @@ pub fn check_queue(queue: &QueueEntry, meta: &MetaView, now_ms: u64) -> Result<(
 /// The highest priority of a user's jobs in a group.
 pub fn max_priority(meta: &MetaView, user: &str, group: &str) -> i32 {
     let of = |name: &str| i32::try_from(meta.user(name).max_priority).unwrap_or(PRIORITY_MAX);
-    let own = Some(of(user)).filter(|most| *most > 0).unwrap_or(PRIORITY_DEFAULT);
+    // Older nodes allow everybody the default.
+    let least = if meta.level() < level::PLACEMENT { PRIORITY_DEFAULT } else { 1 };
+    let own = Some(of(user)).filter(|most| *most >= least).unwrap_or(PRIORITY_DEFAULT);
     if group.is_empty() { own } else { own.max(of(&[GROUP, group].concat())) }
 }

@@ -24,6 +24,7 @@ use moso_proto::object::kind;
 use moso_proto::{TaskId, v1};
 use moso_queue::codec::cut;
 use moso_queue::limits::NAME_BYTES_MAX;
+use moso_queue::rights::start::{Start, Way};
 
 /// `task/submit`.
 pub async fn submit(service: &PandaService, call: &Call) -> Reply {
@@ -34,10 +35,10 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     }
     check::check(&params)?;
     let user = call.owner(params.get("userName").or_else(|| params.get("prodUserName")))?;
-    let group = spec::text(&params, "workingGroup");
-    if !call.caller.may_submit(&user, &group) {
-        return Err(Refusal::new(format!("{user} may not submit for the group {group:?}")));
-    }
+    let (owner, group, label) = (&user, &spec::text(&params, "workingGroup"), &spec::label(&params));
+    // The node checks this too, but only after Rucio has been asked to make the task's containers.
+    service
+        .may_start(call, Start { way: Way::Submit, owner, group, label, priority: None, share: None, queue: None })?;
     let is_unique = params.get("uniqueTaskName").is_some_and(|value| *value == true);
     if !service.node.has_steps().await {
         let accept = async {

@@ -144,14 +144,18 @@ impl MetaView {
         if self.sharing.rules.restriction(share).is_some() {
             return Err("it is restricted".to_owned());
         }
-        // The share of everybody gives way to what operators have said about some tasks.
+        // The share of everybody gives way to what operators have said about some tasks. A task's name, campaign and
+        // processing type are its owner's choice, so they would restrict nobody.
         let is_offered = || {
-            let by_rule = self.sharing.rules.rows.iter().any(|row| row.share == share);
+            let mut rows = self.sharing.rules.rows.iter().zip(&self.sharing.patterns);
+            let by_rule = rows.any(|(row, [owners, groups, labels, ..])| {
+                row.share == share && owners.have(owner) && groups.have(group) && labels.have(label)
+            });
             by_rule || share == group || self.own_share(&[LABEL, label].concat()) == Some(share)
         };
         match self.own_share(owner).or_else(|| self.own_share(USER_DEFAULT).filter(|_| !is_offered())) {
-            Some(assigned) => Err(format!("they are assigned to the share {assigned}")),
-            None => Ok(()),
+            Some(assigned) if !is_within(share, assigned) => Err(format!("they are assigned to the share {assigned}")),
+            _ => Ok(()),
         }
     }
 }

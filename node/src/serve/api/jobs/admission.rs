@@ -4,7 +4,7 @@
 use super::JobsApi;
 use crate::node_state::live::Over;
 use moso_proto::object::account::GROUP;
-use moso_proto::{Code, ShardId, setting, v1};
+use moso_proto::{Code, JobState, ShardId, setting, v1};
 use moso_queue::Fault;
 use moso_queue::meta::MetaView;
 use moso_queue::rights::Principal;
@@ -17,6 +17,14 @@ const LIVE_RETRY_MS: u32 = 5_000;
 pub(super) fn start_of(task: &v1::TaskView, way: Way) -> Start<'_> {
     let v1::TaskView { owner, group, label, priority, share, .. } = task;
     Start { way, owner, group, label, priority: Some(*priority), share: Some(share), queue: None }
+}
+
+/// The jobs of all steps that have not ended.
+pub(super) fn live_jobs(task: &v1::TaskView) -> u64 {
+    let plain = task.counts.iter().filter(|_| task.steps.is_empty());
+    let counts = task.steps.iter().flat_map(|step| &step.counts).chain(plain);
+    let is_live = |state: &str| state.parse().is_ok_and(|state: JobState| !state.is_final());
+    counts.filter(|count| is_live(&count.state)).map(|count| u64::from(count.jobs)).sum()
 }
 
 impl JobsApi {
@@ -37,6 +45,12 @@ impl JobsApi {
         let Some(group) = meta.group_name(start.group) else { return Ok(()) };
         let withdraw = |_: &Fault| self.router.node_state.live.withdraw(start.owner, jobs.into());
         self.check_live(meta, &group, jobs.into()).inspect_err(withdraw)
+    }
+
+    /// Refuses a task's new group if that would then have too many live jobs.
+    pub(super) fn may_join_group(&self, task: &v1::TaskView) -> Result<(), Fault> {
+        let (meta, jobs) = (self.meta(), live_jobs(task));
+        meta.group_name(&task.group).filter(|_| jobs > 0).map_or(Ok(()), |group| self.check_live(&meta, &group, jobs))
     }
 
     pub(super) fn count_denied(&self, who: &Principal, Denied { check, fault }: Denied) -> Fault {

@@ -1,7 +1,7 @@
 //! Changes the command or the needs of a task, and retries it with the change.
 
 use super::JobsApi;
-use super::admission::start_of;
+use super::admission::{live_jobs, start_of};
 use super::rerun::{Done, FAILED};
 use crate::cluster::router::unknown;
 use crate::serve::api::check;
@@ -59,13 +59,7 @@ impl JobsApi {
         } else {
             let amendment = Amendment { amend, force: Force::IfLive };
             self.rerun_step(shard, call.clone(), Some(amendment), &mut done).await?;
-            let counts = task
-                .steps
-                .iter()
-                .flat_map(|step| &step.counts)
-                .chain(task.counts.iter().filter(|_| task.steps.is_empty()));
-            let is_live = |state: &str| state.parse().is_ok_and(|state: moso_proto::JobState| !state.is_final());
-            done.tally.changed = counts.filter(|count| is_live(&count.state)).map(|count| u64::from(count.jobs)).sum();
+            done.tally.changed = live_jobs(&task);
         }
         if who.is_anyone() || *who.user != *task.owner {
             let verb = if retry { "retry" } else { "change" };
@@ -120,12 +114,16 @@ impl JobsApi {
             }
             task.priority = change.priority.unwrap_or(task.priority);
         }
+        let old_group = task.group.clone();
         self.regroup(who, &mut task, &mut asked)?;
         // A change of nothing but the files must pass too.
         self.may_start(who, &self.meta(), &Start { priority: None, share: None, ..start_of(&task, way) }, 0)?;
         let mut changes = Vec::new();
         for change in asked {
             changes.push(self.step_change(who, &task, change, way).await?);
+        }
+        if task.group != old_group {
+            self.may_join_group(&task)?;
         }
         Ok((changes, task))
     }

@@ -51,6 +51,12 @@ fn user_with(user: &User, fields: &[(String, String)]) -> Result<User> {
 fn account_with(account: &Account, name: &str, fields: &[(String, String)], all: &Accounts) -> Result<Account> {
     let mut account = assign(account, fields, |field| OF_ACCOUNT.contains(&field))?;
     let parents = parent_of(name).map_or(Value::Null, |parent| json!(all.limits(parent)));
+    // Without an account, a user's object has admitted them. Setting another field must not shut them out.
+    if all.users.contains_key(name) && !all.accounts.contains_key(name) {
+        let own = json!(all.limits(name));
+        let is_spared = |field: &&str| parents[*field] == true && own[*field] != true;
+        account.exempt.extend(["banned", "locked"].into_iter().filter(is_spared).map(str::to_owned));
+    }
     let own = [json!(user_with(&User::default(), fields)?), json!(account)];
     for (field, value) in fields {
         let is_set = |object: &Value| object.get(field).is_some_and(|value| *value != unset(field));
