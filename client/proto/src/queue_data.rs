@@ -7,7 +7,8 @@ use serde_json::{Map, Value, json};
 /// The key under which that object notes what an import has done. Pilots do not get it.
 pub const IMPORT: &str = "moso_import";
 /// The fields that decide which jobs a queue's pilots get.
-pub const PLACEMENT: [&str; 6] = ["corecount", "maxrss", "maxtime", "maxwdir", "astorages", "catchall"];
+pub const PLACEMENT: [&str; 8] =
+    ["corecount", "maxrss", "minrss", "maxtime", "mintime", "maxwdir", "astorages", "catchall"];
 
 /// How long after its start a pilot may begin further jobs, min.
 const TIME_FLOOR_MIN: u32 = 60;

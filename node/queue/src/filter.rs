@@ -41,6 +41,8 @@ pub enum Mismatch {
     /// The label is not in the worker's set.
     Label,
     Owner,
+    /// The queue is kept for jobs that need more memory or time.
+    TooSmall,
 }
 
 fn is_for_pilots(class: &ClassKey) -> bool {
@@ -118,7 +120,8 @@ impl WorkerOffer {
             return Some(Mismatch::Body);
         }
         let limited = || (is_for_pilots || !is_own).then(|| self.limits_at(queue, class).mismatch(class))?;
-        self.mismatch(class).or_else(limited)
+        let too_small = || (is_for_pilots && !is_own && queue.site.is_too_small(class)).then_some(Mismatch::TooSmall);
+        self.mismatch(class).or_else(limited).or_else(too_small)
     }
 
     /// Applies all filters in PanDA's order. `None`: the worker fits.

@@ -56,6 +56,9 @@ impl Router {
 fn could_run(queue: &QueueEntry, class: &ClassKey, now_ms: u64) -> bool {
     let mut offer = WorkerOffer::declared(queue, class);
     if *class.body_type == *pilot::BODY_TYPE {
+        if class.queue != queue.id && queue.site.is_too_small(class) {
+            return false;
+        }
         // As in dispatch: the pilots that Harvester starts for such jobs have their cores.
         if queue.site.slot.cores == 0 && (class.queue == queue.id || class.resource_type.starts_with("MCORE")) {
             offer.cores = 0;

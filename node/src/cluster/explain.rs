@@ -270,6 +270,7 @@ impl Fitting {
             Mismatch::Tags => format!("offers all the tags {}", class.tags.join(", ")),
             Mismatch::Label => format!("takes jobs with the label {}", class.label),
             Mismatch::Owner => format!("takes jobs of {}", class.owner),
+            Mismatch::TooSmall => "takes jobs of pools below its minrss or mintime".to_owned(),
         };
         format!("no worker at {name} {needs}")
     }

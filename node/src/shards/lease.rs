@@ -212,8 +212,7 @@ impl LocalShards {
     }
 }
 
-/// The caps that hold back the wide jobs for which a worker would keep room. It still does so against jobs under the same
-/// cap, which would otherwise fill that for ever.
+/// The caps that hold back the wide jobs for which a worker would otherwise keep room.
 fn full_caps(
     index: &ReadyIndex,
     queues: &[u32],
@@ -222,9 +221,9 @@ fn full_caps(
     node_state: &NodeState,
 ) -> Vec<Capped> {
     let (meta, usage, mut full) = (node_state.meta.load(), node_state.usage.load(), Vec::<Capped>::new());
-    let first = |fits: &dyn Fn(&ReadyClass) -> bool| index.first(queues, &Wanted { fits, ..*wanted });
     while meta.caps_running_jobs() && full.len() < FULL_CAPS_MAX {
-        let best = first(&|class| fits_machine(class) && !full.iter().any(|capped| capped.counts(class)));
+        let fits = &|class: &ReadyClass| fits_machine(class) && !full.iter().any(|capped| capped.counts(class));
+        let best = index.first(queues, &Wanted { fits, ..*wanted });
         let Some(wide) = best.filter(|best| !(wanted.fits)(best)) else { break };
         let holds = |(capped, cap): &(Capped, u64)| {
             let used = match capped {
@@ -232,8 +231,7 @@ fn full_caps(
                 Capped::Cores(name) => usage.cores(name),
                 _ => return false,
             };
-            let others_wait = || first(&|class| !capped.counts(class) && (wanted.fits)(class)).is_some();
-            capped.cost(&wide) > *cap || used + capped.cost(&wide) > *cap && others_wait()
+            used + capped.cost(&wide) > *cap
         };
         let Some((capped, _)) = Capped::of(0, &wide, &meta).into_iter().find(holds) else { break };
         full.push(capped);

@@ -43,12 +43,18 @@ async fn each_site_gets_its_own_jobs_of_a_large_array() {
     for node in 1..=3 {
         cluster.kill_and_restart(node).await;
     }
-    // Other queues leave a job alone only if they know of workers that are near.
-    let mut worker = cluster.session("w").await;
-    for queue in ["A", "B", "C"] {
-        let other = cluster.submit_one(task(queue)).await;
-        assert_eq!(take_one(&mut worker, queue).await.job_id, other);
+    // Other queues leave a job alone only if they know of workers that are near, so these stay.
+    let mut workers = Vec::new();
+    for node in 1..=3 {
+        let options = moso_client::SessionOptions { node: Some(node.into()), ..Default::default() };
+        let mut worker = cluster.client.session(options).await.unwrap();
+        for queue in ["A", "B", "C"] {
+            let other = cluster.submit_one(task(queue)).await;
+            assert_eq!(take_one(&mut worker, queue).await.job_id, other);
+        }
+        workers.push(worker);
     }
+    let mut worker = cluster.session("w").await;
     cluster.act(whole(id), Action::Release(Release {})).await;
     // More than the leader has in its index at a time.
     let leases = take(&mut worker, "B", 2_500).await;

@@ -128,8 +128,8 @@ async fn pilots_scouts_replace_the_defaults_that_an_operator_has_set() {
     assert_eq!(cluster.job_in(id + 1, "finished").await.disk_peak_kib, 1_000 * 1_024);
     let next = cluster.job_in(id + 2, "activated").await;
     let needs = next.needs.unwrap();
-    // Expected: 1,000 MiB and a tenth, in steps of 64; 100 events of 10 s, and a minute.
-    assert_eq!((needs.memory_mib, needs.disk_mib, needs.expected_s), (1_152, 1_152, 1_060));
+    // Expected: 1,000 MiB in steps of 64, for memory with a tenth more; 100 events of 10 s, and a minute.
+    assert_eq!((needs.memory_mib, needs.disk_mib, needs.expected_s), (1_152, 1_024, 1_060));
     assert_eq!((needs.resource_type.as_str(), next.max_attempts), ("SCORE", 7));
 }
 

@@ -24,7 +24,7 @@ const DONE: &str = "taskName uniqueTaskName userName prodUserName workingGroup v
 /// Parameters without effect on the result, and why.
 const IDLE: [(&str, &str); 10] = [
     ("cliParams osInfo ticketID ticketSystemType reqID taskType", "kept for people to read"),
-    ("noEmail", "moso sends no e-mail"),
+    ("noEmail", "mail is only sent after `moso notify`"),
     ("respectSplitRule", "scouts are split like the other jobs"),
     ("messageDriven pushStatusChanges ddmBackEnd noAutoPause", "about PanDA's own daemons"),
     ("ioIntensity ioIntensityUnit", "estimates for PanDA's brokerage"),

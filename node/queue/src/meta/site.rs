@@ -1,5 +1,6 @@
 //! What dispatch needs of the data that a queue's pilots read.
 
+use crate::class::ClassKey;
 use moso_proto::v1::Resources;
 use serde_json::{Map, Value};
 
@@ -9,11 +10,19 @@ pub struct Site {
     /// What one pilot has.
     pub slot: Resources,
     pub wall_time_s: u32,
+    /// Jobs of pools must need this much memory for each core, and this much time.
+    pub least_mib: u32,
+    pub least_s: u32,
     /// The storages from which its jobs read.
     pub storages: Vec<String>,
 }
 
 impl Site {
+    /// Whether the site is kept for larger jobs. One that names no time may be long.
+    pub fn is_too_small(&self, class: &ClassKey) -> bool {
+        class.memory_mib / class.cores.max(1) < self.least_mib || (1..self.least_s).contains(&class.run_s())
+    }
+
     /// What a pilot allows a job with so many cores: its disk is divided among the cores.
     pub fn slot_for(&self, cores: u32) -> Resources {
         let all = u64::from(self.slot.cores.max(1));
@@ -35,6 +44,8 @@ impl Site {
         Site {
             slot: Resources { cores, memory_mib: whole("maxrss"), disk_mib: whole("maxwdir") },
             wall_time_s: number("maxtime"),
+            least_mib: whole("minrss") / cores.max(1),
+            least_s: number("mintime"),
             storages: read.flatten().filter_map(Value::as_str).map(str::to_owned).collect(),
         }
     }
@@ -44,6 +55,18 @@ impl Site {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_site_can_be_kept_for_large_and_long_jobs() {
+        let site = Site::new(json!({"corecount": 8, "minrss": 24_000, "mintime": 600}).as_object().unwrap());
+        let is_left = |(cores, memory_mib, expected_s)| {
+            site.is_too_small(&ClassKey { cores, memory_mib, expected_s, ..ClassKey::default() })
+        };
+        assert_eq!(
+            [(1, 3_000, 0), (8, 24_000, 600), (8, 16_000, 0), (1, 3_000, 599)].map(is_left),
+            [false, false, true, true]
+        );
+    }
 
     #[test]
     fn sizes_may_be_given_for_each_core_and_a_job_gets_its_part_of_the_disk() {
