@@ -41,6 +41,23 @@ async fn no_attack_on_any_port_harms_a_running_job() {
     assert!(rows.len() > 75 && rows.iter().all(|row| row["connections"].as_u64().unwrap() > 0), "{printed}");
 }
 
+/// How much is wasted and used depends on the machine, so only what must hold everywhere is checked.
+#[tokio::test]
+async fn broken_sites_and_wide_jobs_are_measured() {
+    let folder = tempfile::tempdir().unwrap();
+    let json = folder.path().join("report.json");
+    let measure = async |args: &str| {
+        let mut command = Command::new(program("moso-bench"));
+        let run = Program::start(command.args(args.split(' ')).arg("--json").arg(&json)).end_within(DEADLINE).await;
+        assert!(matches!(run.code, Some(0 | 1)), "{}\n{}", run.stdout, run.stderr);
+        read(&json)
+    };
+    let report = measure("broken-sites --jobs 1500 --speedup 100000 --probe-every-s 1").await;
+    assert!(report["jobs"] == 1_500 && report["failed_attempts"].as_u64() > Some(0), "{report}");
+    let report = measure("wide-jobs --workers 2 --run 100ms --seconds 4").await;
+    assert!(report["cores_used_percent"].as_f64() > Some(0.0), "{report}");
+}
+
 /// The load generator fails unless every job has ended exactly once, by its own ledger and by the cluster's count.
 #[tokio::test]
 async fn every_load_ends_every_job_once() {

@@ -41,8 +41,8 @@ struct Report {
     failed_attempts: u64,
     failed_probes: u64,
     wasted_percent: f64,
-    /// Time from the mending until the last site got work again.
-    back_s: f64,
+    /// Time from the mending until the last site got work again. `None`: the trace ended before that.
+    back_s: Option<f64>,
     probe_every_s: u64,
 }
 
@@ -92,7 +92,7 @@ async fn measure(common: &Common, args: &BrokenSites, target: &Target, workload:
     report.wasted_percent = 100.0 * failed.saturating_sub(report.failed_probes) as f64 / (finished + failed) as f64;
     println!("{}", report.text());
     write_json(common, &report)?;
-    let is_back = report.back_s <= INTERVALS_MAX * probe_every_s as f64;
+    let is_back = report.back_s.is_some_and(|back_s| back_s <= INTERVALS_MAX * probe_every_s as f64);
     Ok(finished == jobs && report.wrongly_excluded == 0 && report.wasted_percent < WASTED_MAX && is_back)
 }
 
@@ -139,8 +139,7 @@ async fn mend(client: &Client, grid: &Grid, broken: &[&String], until: Instant, 
     while !excluded().await?.is_empty() && Instant::now() < until {
         sleep(POLL).await;
     }
-    ensure!(excluded().await?.is_empty(), "some sites were still excluded at the end of the trace: lower --speedup");
-    report.back_s = mended.elapsed().as_secs_f64();
+    report.back_s = excluded().await?.is_empty().then(|| mended.elapsed().as_secs_f64());
     Ok(())
 }
 
@@ -148,12 +147,13 @@ impl Report {
     fn text(&self) -> String {
         let Report { jobs, sites, broken_sites, excluded, wrongly_excluded, failed_for_good, .. } = self;
         let Report { failed_attempts, failed_probes, wasted_percent, back_s, probe_every_s, .. } = self;
+        let back = back_s.map_or("not all back when the trace ended".into(), |s| format!("all back after {s:.1} s"));
         format!(
             "{jobs} jobs at {sites} sites, {broken_sites} of them broken\n\
              excluded: {excluded} broken sites, {wrongly_excluded} others\n\
              failed for good: {failed_for_good} jobs\n\
              failed attempts: {failed_attempts}, of which {failed_probes} were probes; {wasted_percent:.2} % were wasted\n\
-             all mended sites were back after {back_s:.1} s, with a probe every {probe_every_s} s"
+             the mended sites were {back}, with a probe every {probe_every_s} s"
         )
     }
 }

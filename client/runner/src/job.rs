@@ -147,7 +147,7 @@ impl Host {
         })?;
         (self.listener)(Event::Ended { job, ended: &ended });
         if ended_with_worker(&ended, self.stopping.clone()).await {
-            return Ok(JobOutcome::released());
+            return Ok(with_usage(JobOutcome::released(), &ended));
         }
         let outcome = outcome(&ended).disk_peak(disk_kib);
         if outcome.outcome() != Outcome::Finished {

@@ -217,6 +217,10 @@ impl Runner {
         if let Some(slots) = self.limits.slots {
             worker = worker.slots(slots as usize);
         }
+        if self.limits.disk_mib.is_none() {
+            let folder = folder.clone();
+            worker = worker.free_disk(move || free_mib(&folder).ok());
+        }
         let guard = self.guard.map_or_else(Guard::start, Guard::start_program);
         let guard = guard.map_err(failed("cannot start the process that ends jobs if this worker is killed"))?;
         let cache = TaskCache::new(&self.client, folder, guard);

@@ -41,6 +41,7 @@ pub(crate) struct Ended {
     pub started_ms: u64,
     pub spare_attempt: bool,
     pub stop: Option<Stop>,
+    pub progress: Arc<Progress>,
 }
 
 /// What to do with a lease that arrived.
@@ -147,7 +148,7 @@ impl Held {
             self.fence = None;
         }
         let stop = *entry.stop.borrow();
-        Some(Ended { started_ms: entry.started_ms, spare_attempt: entry.spare_attempt, stop })
+        Some(Ended { started_ms: entry.started_ms, spare_attempt: entry.spare_attempt, stop, progress: entry.progress })
     }
 
     /// The shortest interval that a lease asks for; `None`: there are no jobs.

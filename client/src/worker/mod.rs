@@ -104,6 +104,7 @@ pub struct Worker {
     request: LeaseRequest,
     slots: Option<usize>,
     machine: Resources,
+    free_disk: Option<Arc<dyn Fn() -> Option<u32> + Send + Sync>>,
     batch: usize,
     prefetch: prefetch::Rule,
     control: Arc<watch::Sender<Control>>,
@@ -118,6 +119,7 @@ impl Worker {
             request: LeaseRequest::default(),
             slots: None,
             machine: Resources::default(),
+            free_disk: None,
             batch: 100,
             prefetch: prefetch::Rule::up_to(0),
             control: Arc::new(watch::Sender::new(Control::Run)),
@@ -141,6 +143,13 @@ impl Worker {
     /// which enough is left while others run. 0: not limited.
     pub fn machine(mut self, machine: Resources) -> Self {
         self.machine = machine;
+        self
+    }
+
+    /// Lets the [`machine`](Self::machine)'s disk follow what is free, in MiB. `measure` is called before each request for
+    /// jobs; `None` changes nothing.
+    pub fn free_disk(mut self, measure: impl Fn() -> Option<u32> + Send + Sync + 'static) -> Self {
+        self.free_disk = Some(Arc::new(measure));
         self
     }
 

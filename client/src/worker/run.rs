@@ -6,7 +6,7 @@ use crate::retry::Backoff;
 use crate::session::{Session, Turn};
 use crate::wire::Wire;
 use crate::worker::held::{Held, Taken};
-use crate::worker::job::{Job, Stop};
+use crate::worker::job::{Job, Progress, Stop};
 use crate::worker::outcome::JobOutcome;
 use crate::worker::prefetch::Prefetch;
 use crate::worker::{Control, Worker, WorkerReport};
@@ -16,6 +16,7 @@ use moso_proto::Code;
 use moso_proto::v1::{Fault, JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, Outcome, Resources, ResultAck};
 use rand::Rng;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
@@ -280,6 +281,7 @@ where
             return turn;
         }
         if self.wants_jobs() && self.lease_after <= now {
+            self.measure_disk();
             turn.lease = Some(self.request());
             (self.asked_at, self.offers_more, self.asked_ahead) = (now, false, self.ahead() > 0);
         } else if self.is_draining() && self.session.awaits_lease() && self.recalled_at.is_none() {
@@ -469,8 +471,7 @@ where
     }
 
     fn on_done(&mut self, done: std::result::Result<Done, JoinError>, now: Instant) {
-        let (id, attempt, mut outcome) =
-            done.expect("a job's task catches its panics and is aborted only with the worker");
+        let (id, attempt, outcome) = done.expect("a job's task catches its panics and is aborted only with the worker");
         let ended = self.held.remove(id, attempt).expect("a job is held until its task has ended");
         let took = Duration::from_millis(unix_ms().saturating_sub(ended.started_ms));
         if self.worker.machine != Resources::default() && self.session.awaits_lease() && !self.asked_ahead {
@@ -483,11 +484,26 @@ where
             self.report.lost += 1;
             return;
         }
+        let mut result = outcome.into_result(id, attempt, ended.started_ms);
         // The job was not killed, so another worker should run it.
-        if outcome.outcome() == Outcome::Cancelled && matches!(ended.stop, Some(Stop::Fenced | Stop::Shutdown)) {
-            outcome = JobOutcome::released();
+        if result.outcome() == Outcome::Cancelled && matches!(ended.stop, Some(Stop::Fenced | Stop::Shutdown)) {
+            result.set_outcome(Outcome::Released);
         }
-        self.push(outcome.into_result(id, attempt, ended.started_ms), now);
+        // However a job ends, it has used what it said while it ran.
+        let Progress { cpu_ms, memory_peak_kib, .. } = &*ended.progress;
+        for (reported, said) in [(&mut result.cpu_ms, cpu_ms), (&mut result.memory_peak_kib, memory_peak_kib)] {
+            *reported = if *reported == 0 { said.load(Ordering::Relaxed) } else { *reported };
+        }
+        self.push(result, now);
+    }
+
+    /// Others may fill the disk too, or make room. What running jobs have asked for may not be written yet.
+    fn measure_disk(&mut self) {
+        let Some(free_mib) = self.worker.free_disk.as_ref().and_then(|measure| measure()) else { return };
+        let held_mib = self.held.needs().fold(0, |sum: u32, needs| sum.saturating_add(needs.disk_mib));
+        let machine = &mut self.worker.machine;
+        let most_mib = if held_mib == 0 { u32::MAX } else { machine.disk_mib };
+        machine.disk_mib = free_mib.max(1).saturating_add(held_mib).min(most_mib);
     }
 
     fn push(&mut self, result: JobResult, now: Instant) {

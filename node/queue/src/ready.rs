@@ -355,6 +355,22 @@ impl ReadyIndex {
         }
     }
 
+    /// Takes out all entries of the classes that have no ready jobs any more. A worker may be keeping room for them, and
+    /// then nobody would take and discard them.
+    pub fn discard(&self, is_gone: impl Fn(ClassId, &ClassKey) -> bool) -> Vec<Popped> {
+        let (mut gone, queues) = (Vec::new(), self.queues.iter().map(|queue| *queue.key()).collect::<Vec<_>>());
+        let wanted = Wanted::any(usize::MAX);
+        let mut taking = Taking { wanted: &wanted, out: &mut gone, jobs: wanted.max, cores: wanted.cores };
+        for lane in self.lanes(&queues, wanted.rank) {
+            for class in lane.levels.iter().flat_map(|level| level.value().classes.load().to_vec()) {
+                if is_gone(class.id, &class.key) {
+                    taking.take(&class, usize::MAX);
+                }
+            }
+        }
+        gone
+    }
+
     /// Stops giving out jobs, because the leadership is lost.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);

@@ -2,6 +2,8 @@
 
 use super::router::Router;
 use crate::model::calls::unpack;
+use crate::model::caps::Capped;
+use crate::model::hints::Usage;
 use crate::node_state::offers::offer_at;
 use crate::shards::query::{ClassCounts, Classes, QueryCall};
 use futures::future::try_join_all;
@@ -23,7 +25,7 @@ const FAR_ONE_IN: u64 = 10;
 
 /// Numbers of jobs by state.
 pub type States = BTreeMap<JobState, u64>;
-/// The live jobs of all shards. The classes have no owner and group.
+/// The live jobs of all shards. The classes have owner and group only if they are under a cap.
 pub type LiveClasses = BTreeMap<ClassKey, States>;
 
 impl Router {
@@ -82,10 +84,11 @@ pub fn leased(states: &States) -> u64 {
 
 /// The jobs of each queue as Harvester must see them. A pool's jobs for pilots are divided among the queues that could run
 /// them, so that pilots are sent to all of these, but not too many.
-pub fn by_queue(classes: &LiveClasses, meta: &MetaView, now_ms: u64) -> Vec<QueueJobs> {
+pub fn by_queue(classes: &LiveClasses, meta: &MetaView, usage: &Usage, now_ms: u64) -> Vec<QueueJobs> {
     let mut running: BTreeMap<u32, u64> = BTreeMap::new();
     // Jobs that Harvester cannot tell apart are divided together, so that small classes do not all go to one queue.
     let mut groups: BTreeMap<(Vec<(Part, u32)>, QueueJobs), States> = BTreeMap::new();
+    let mut free = BTreeMap::new();
     for (class, states) in classes {
         *running.entry(class.queue).or_default() += leased(states);
         let is_for_pilots = matches!(&*class.body_type, "" | pilot::BODY_TYPE);
@@ -94,8 +97,14 @@ pub fn by_queue(classes: &LiveClasses, meta: &MetaView, now_ms: u64) -> Vec<Queu
         if meta.queue_by_id(class.queue).is_some_and(|queue| !queue.is_pool()) {
             queues = vec![class.queue];
         }
-        let sums = groups.entry((parts(&queues, class, meta, now_ms), jobs)).or_default();
+        let (parts, ready) =
+            (parts(&queues, class, meta, now_ms), states.get(&JobState::Activated).copied().unwrap_or(0));
+        let held = if jobs.can_run { ready - within_caps(class, ready, meta, usage, &mut free) } else { 0 };
+        let of_held = groups.entry((parts.clone(), QueueJobs { can_run: false, ..jobs.clone() })).or_default();
+        *of_held.entry(JobState::Activated).or_default() += held;
+        let sums = groups.entry((parts, jobs)).or_default();
         states.iter().for_each(|(&state, jobs)| *sums.entry(state).or_default() += jobs);
+        sums.entry(JobState::Activated).and_modify(|jobs| *jobs -= held);
     }
     let mut all = Vec::new();
     // The queues that get the remainder change each minute, in case one queue's pilots never start.
@@ -112,6 +121,22 @@ pub fn by_queue(classes: &LiveClasses, meta: &MetaView, now_ms: u64) -> Vec<Queu
     }
     all.retain(|jobs| !jobs.states.is_empty());
     all
+}
+
+/// How many of these jobs their caps would let start now. They are taken from what is `free` of each cap.
+fn within_caps(class: &ClassKey, jobs: u64, meta: &MetaView, usage: &Usage, free: &mut BTreeMap<Capped, u64>) -> u64 {
+    let mut caps = if class.owner.is_empty() { Vec::new() } else { Capped::of(0, class, meta) };
+    caps.retain(|(capped, _)| capped.used(usage).is_some());
+    let room = |(capped, cap): &(Capped, u64)| {
+        let left = || cap.saturating_sub(capped.used(usage).unwrap_or(0));
+        *free.entry(capped.clone()).or_insert_with(left) / capped.cost(class)
+    };
+    let jobs = caps.iter().map(room).fold(jobs, u64::min);
+    for (capped, _) in caps {
+        let cost = jobs * capped.cost(class);
+        free.entry(capped).and_modify(|free| *free -= cost);
+    }
+    jobs
 }
 
 /// Which of a pool's jobs a queue should expect.

@@ -1,5 +1,6 @@
 //! Caps on running jobs, and how shards divide them: see [`crate::shards::group::quotas`].
 
+use super::hints::Usage;
 use moso_proto::object::LIMIT;
 use moso_proto::object::account::GROUP;
 use moso_queue::ClassKey;
@@ -64,6 +65,15 @@ impl Capped {
     /// How much of the cap a job of this class takes.
     pub fn cost(&self, class: &ClassKey) -> u64 {
         if matches!(self, Capped::Cores(_) | Capped::Waiting(..)) { class.cores.max(1).into() } else { 1 }
+    }
+
+    /// How much of a cap of users, groups or a limit is in use. `None`: it is another kind.
+    pub fn used(&self, usage: &Usage) -> Option<u64> {
+        match self {
+            Capped::User(name) => Some(usage.jobs(name)),
+            Capped::Cores(name) => Some(usage.cores(name)),
+            _ => None,
+        }
     }
 
     /// The cap itself, and how jobs wait for it if it is one on cores.

@@ -142,7 +142,7 @@ impl NodeState {
             return None;
         }
         let health = self.places.health.read();
-        self.judge(class, here, &|place| health.mark(place))
+        self.judge(class, here, &health, &|place| health.mark(place))
     }
 
     pub fn is_suspect(&self, place: &Place) -> bool {
@@ -153,7 +153,7 @@ impl NodeState {
     /// Like [`better_place`](Self::better_place), for a job in a shard that any node may lead.
     pub fn better_place_anywhere(&self, class: &ClassKey, here: &Place) -> Option<Better> {
         let (health, told) = (self.places.health.read(), self.places.told.read());
-        self.judge(class, here, &|place| {
+        self.judge(class, here, &health, &|place| {
             told.values().find_map(|marks| marks.get(place)).or_else(|| health.mark(place))
         })
     }
@@ -163,9 +163,16 @@ impl NodeState {
         self.places.askers.read().of(queue, 0).map(|asker| Place { queue, machine: asker.machine.clone() }).collect()
     }
 
-    fn judge<'a>(&self, class: &ClassKey, here: &Place, mark: &dyn Fn(&Place) -> Option<&'a Mark>) -> Option<Better> {
+    fn judge<'a>(
+        &self,
+        class: &ClassKey,
+        here: &Place,
+        health: &Health,
+        mark: &dyn Fn(&Place) -> Option<&'a Mark>,
+    ) -> Option<Better> {
         let (meta, askers) = (self.meta.load(), self.places.askers.read());
         let (wall_ms, mono_ms) = (self.clock.wall_ms(), self.clock.mono_ms());
-        Places { meta: &meta, askers: &askers, mark, wall_ms, mono_ms }.better(class, here)
+        let grade = &|place: &Place, owner: &str| health.grade(place, owner);
+        Places { meta: &meta, askers: &askers, mark, grade, wall_ms, mono_ms }.better(class, here)
     }
 }

@@ -201,7 +201,8 @@ impl Node for ThisNode {
     }
 
     async fn counts(&self) -> Result<Vec<QueueJobs>, Fault> {
-        Ok(demand::by_queue(&self.router.live_classes().await?, &self.view(), self.now_ms()))
+        let (classes, usage) = (self.router.live_classes().await?, self.router.node_state.usage.load_full());
+        Ok(demand::by_queue(&classes, &self.view(), &usage, self.now_ms()))
     }
 
     async fn batch_workers(&self, names: BTreeSet<String>) -> Result<BTreeMap<String, KnownWorker>, Fault> {

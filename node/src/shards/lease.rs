@@ -225,14 +225,8 @@ fn full_caps(
         let fits = &|class: &ReadyClass| fits_machine(class) && !full.iter().any(|capped| capped.counts(class));
         let best = index.first(queues, &Wanted { fits, ..*wanted });
         let Some(wide) = best.filter(|best| !(wanted.fits)(best)) else { break };
-        let holds = |(capped, cap): &(Capped, u64)| {
-            let used = match capped {
-                Capped::User(name) => usage.jobs(name),
-                Capped::Cores(name) => usage.cores(name),
-                _ => return false,
-            };
-            used + capped.cost(&wide) > *cap
-        };
+        let holds =
+            |(capped, cap): &(Capped, u64)| capped.used(&usage).is_some_and(|used| used + capped.cost(&wide) > *cap);
         let Some((capped, _)) = Capped::of(0, &wide, &meta).into_iter().find(holds) else { break };
         full.push(capped);
     }

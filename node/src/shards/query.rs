@@ -287,7 +287,9 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
         QueryCall::Workflow(call) => Box::pin(workflows::run(asked, call)).await,
         QueryCall::Blob(call) => Box::pin(blobs::run(local, shard, call)).await,
         QueryCall::Batch(call) => Box::pin(batch_jobs::run(local, shard, call)).await,
-        QueryCall::Classes => Ok(pack(&on_reactor(local, shard, |s| classes::count(s.machine)).await?)),
+        QueryCall::Classes => {
+            Ok(pack(&on_reactor(local, shard, move |s| classes::count(s.machine, &asked.meta)).await?))
+        }
         QueryCall::Late { table, from } => {
             let count = classes::late(&table, &asked.meta, (from, local.node_state.clock.wall_ms()));
             Ok(pack(&on_reactor(local, shard, count).await?))

@@ -235,6 +235,16 @@ async fn harvester_is_told_the_workers_that_jobs_can_use() {
         json!({"SET_N_WORKERS_JOBTYPE:A": {"SCORE": 4, "MCORE": 3}, "SET_N_WORKERS_JOBTYPE:B": {"SCORE": 7}});
     assert_eq!(commands().await, expected);
     assert_eq!(commands().await, json!({}), "Harvester would submit them again");
+    command(&grid.0, "user set * max_cores=1").await;
+    until("only the jobs that their cap lets start get workers", async || {
+        for queue in ["A", "B"] {
+            report(queue, json!({"submitted": 0, "to_submit": 1})).await;
+        }
+        let all = commands().await;
+        let orders = all.as_object().unwrap().values().flat_map(|order| order.as_object().unwrap().values());
+        orders.map(|workers| workers.as_u64().unwrap()).sum::<u64>() <= 1 && all.as_object().unwrap().len() == 2
+    })
+    .await;
     let sites = get(&grid.address(), "/api/v1/statistics/job_stats_by_site_share_and_resource_type").await.json();
     assert_eq!(sites["data"]["A"]["Undefined"]["MCORE"]["activated"], 3, "{sites}");
     command(&grid.0, "queue pause A").await;

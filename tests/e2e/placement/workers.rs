@@ -1,10 +1,11 @@
 //! Which jobs a worker gets: those that it can run, and wide ones in their turn.
 
 use crate::common::{self, Cluster, until};
-use moso_client::v1::{LeaseRequest, Needs, Resources, TaskSpec};
+use moso_client::v1::{Kill, LeaseRequest, Needs, Resources, Selector, TaskSpec, act_request::Action};
 use moso_client::{Job, JobOutcome, Worker};
 use moso_proto::object::{User, kind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -59,7 +60,7 @@ async fn a_wide_job_gets_its_turn_among_narrow_ones_of_equal_priority() {
 }
 
 #[tokio::test]
-async fn only_short_jobs_fill_the_room_that_is_kept_and_none_is_kept_for_a_capped_job() {
+async fn only_short_jobs_fill_the_room_that_is_kept_and_none_is_kept_for_a_killed_or_capped_job() {
     let (cluster, permits) = (cluster().await, Arc::new(Semaphore::new(0)));
     let task =
         |cores, wall_time_s, priority| TaskSpec { needs: needs(cores, wall_time_s), priority, ..common::task("Q") };
@@ -80,10 +81,33 @@ async fn only_short_jobs_fill_the_room_that_is_kept_and_none_is_kept_for_a_cappe
     let (wide, long) = (cluster.job_in(wide, "finished").await, cluster.job_in(long, "finished").await);
     assert!(wide.leased_ms <= long.leased_ms, "after {number} tries");
 
+    let held = cluster.submit_array(TaskSpec { body: "held".into(), ..task(1, 0, 1) }, 1).await.first_job_id;
+    until("a job runs again", async || cluster.job(held).await.attempt == 1).await;
+    let killed = cluster.submit_one(task(4, 0, 900)).await;
+    cluster.act(Selector { jobs: vec![killed], ..Selector::default() }, Action::Kill(Kill::default())).await;
+    cluster.ended_task(cluster.submit_array(task(1, 0, 1), 50).await.task_id).await;
+
     cluster.client.put_object(kind::USER, "capped", &User { max_running: 1, ..User::default() }, None).await.unwrap();
     let of_capped = |task| TaskSpec { owner: "capped".into(), body: "held".into(), ..task };
     let held = cluster.submit_array(of_capped(task(1, 0, 1)), 1).await.first_job_id;
     until("the cap is full", async || cluster.job(held).await.attempt == 1).await;
     cluster.submit_one(of_capped(task(4, 0, 900))).await;
     cluster.ended_task(cluster.submit_array(task(1, 0, 1), 50).await.task_id).await;
+}
+
+#[tokio::test]
+async fn a_job_waits_while_others_have_filled_the_workers_disk() {
+    let (cluster, free_mib) = (cluster().await, Arc::new(AtomicU32::new(20)));
+    let (machine, measured) = (Resources { cores: 1, disk_mib: 200, memory_mib: 0 }, free_mib.clone());
+    let worker =
+        Worker::new(&cluster.client).queue("Q").machine(machine).free_disk(move || Some(measured.load(SeqCst)));
+    let working = tokio::spawn(worker.run(|_| async { JobOutcome::finished() }));
+    let needs = Some(Needs { disk_mib: 100, ..Needs::default() });
+    let large = cluster.submit_one(TaskSpec { needs, priority: 1_001, ..common::task("Q") }).await;
+    cluster.ended_task(cluster.submit_array(common::task("Q"), 5).await.task_id).await;
+    assert_eq!(cluster.job(large).await.attempt, 0);
+    free_mib.store(150, SeqCst);
+    cluster.submit_one(common::task("Q")).await;
+    cluster.job_in(large, "finished").await;
+    working.abort();
 }

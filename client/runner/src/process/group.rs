@@ -2,7 +2,7 @@
 
 use super::family::{self, Family, MARK};
 use super::guard::Guard;
-use super::orphans;
+use super::{orphans, usage};
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
@@ -74,6 +74,13 @@ impl<'a> Group<'a> {
             family::kill_all(|| self.family.search());
         }
         let _ = self.signal(Signal::SIGKILL);
+    }
+
+    /// The CPU time and memory, KiB, of the processes that have lost their parents. Those that have ended have only the first.
+    pub fn detached_usage(&self) -> (Duration, u64) {
+        let (job, ended) = (self.pid.as_raw(), orphans::cpu_of_reaped(self.pid.as_raw()));
+        let live = orphans::of_job(job, &self.family, false).into_iter().map(|pid| usage::of_tree(pid, &[]));
+        live.fold((ended, 0), |sum, (cpu, kib)| (sum.0 + cpu, sum.1 + kib))
     }
 
     /// The processes that still run once the first one has ended. `prints`: the pipe for their output is open.

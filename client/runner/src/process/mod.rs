@@ -232,7 +232,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         Printed { pipe, is_open: true, buffer: vec![0; 16 * 1024], tail: Tail { bytes: Vec::new(), log, logged: 0 } };
     let (mut exit, mut rest) = (Exit::of(&group.child)?, Rest::new(&outputs, idle_max, &on_wait));
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
-    let (mut cause, mut kill_at, mut memory_peak_kib) = (Cause::Exited, None, 0);
+    let (mut cause, mut kill_at, mut used) = (Cause::Exited, None, (Duration::ZERO, 0));
     let mut sample = tokio::time::interval_at(started + SAMPLE_FIRST, SAMPLE);
     let mut kills_before = None;
     tokio::pin!(stop);
@@ -248,13 +248,13 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
             () = rest.next_look(), if first.is_some() => {}
             _ = sample.tick() => {
                 kills_before.get_or_insert_with(oom::kills);
-                let (cpu, memory_kib) = usage::of_tree(group.pid.as_raw(), &rest.others);
-                memory_peak_kib = memory_peak_kib.max(memory_kib);
-                on_usage(cpu, memory_peak_kib);
+                used = measure(&group, &rest, used);
+                on_usage(used.0, used.1);
             }
             () = printed.read(), if printed.is_open => {}
             why = &mut stop, if kill_at.is_none() => {
                 (cause, kill_at) = (Cause::Stopped(why), Some(Instant::now() + grace(why)));
+                used = measure(&group, &rest, used);
                 rest.give_up();
                 group.terminate()?;
             }
@@ -262,6 +262,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
                 // The command is done, and only waits for what it has left lying about.
                 cause = if first.is_some() && rest.is_idle() { Cause::Exited } else { Cause::WallTime };
                 kill_at = Some(Instant::now() + GRACE);
+                used = measure(&group, &rest, used);
                 rest.give_up();
                 group.terminate()?;
             }
@@ -272,8 +273,9 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
             }
         }
     };
-    let cpu =
-        if started.elapsed() < SAMPLE_FIRST { Duration::ZERO } else { usage::cpu_of(group.pid.as_raw()) + rest.cpu() };
+    if started.elapsed() >= SAMPLE_FIRST {
+        used.0 = used.0.max(usage::cpu_of(group.pid.as_raw()) + rest.cpu().max(group.detached_usage().0));
+    }
     if printed.has_writers() {
         group.kill_rest();
         // A process that was not found may keep the pipe open. Dropping the group then searches for it.
@@ -282,17 +284,16 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     let (left, is_cut) = rest.end();
     let is_killed = cause == Cause::Exited && exit_code == 128 + Signal::SIGKILL as i32;
     let lacked_memory = is_killed && kills_before.flatten().is_some_and(|before| oom::kills() > Some(before));
-    Ok(Ended {
-        cause,
-        exit_code,
-        signal,
-        output: printed.tail.take(),
-        cpu,
-        memory_peak_kib,
-        left,
-        is_cut,
-        lacked_memory,
-    })
+    let ((cpu, memory_peak_kib), output) = (used, printed.tail.take());
+    Ok(Ended { cause, exit_code, signal, output, cpu, memory_peak_kib, left, is_cut, lacked_memory })
+}
+
+/// The CPU time and the most memory, KiB, so far. What was seen `before` stays, since a process that is killed does not
+/// collect the time of its children.
+fn measure(group: &Group<'_>, rest: &Rest<'_>, before: (Duration, u64)) -> (Duration, u64) {
+    let (cpu, kib) = usage::of_tree(group.pid.as_raw(), &rest.others);
+    let (more_cpu, more_kib) = if rest.others.is_empty() { group.detached_usage() } else { Default::default() };
+    (before.0.max(cpu + more_cpu), before.1.max(kib + more_kib))
 }
 
 /// The pipe with the command's output.

@@ -2,6 +2,7 @@
 //! cost whether a job has left anything, and no process can hide by dropping its environment.
 
 use super::family::{Family, children};
+use super::usage;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::Pid;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -28,6 +29,10 @@ struct Children {
     orphans: BTreeMap<i32, BTreeSet<i32>>,
     /// The last orphans that were reaped, with their exit codes.
     reaped: VecDeque<(i32, i32)>,
+    /// The job of each orphan that has shown it.
+    owners: BTreeMap<i32, i32>,
+    /// The CPU time of each job's orphans that were reaped.
+    cpu: BTreeMap<i32, Duration>,
 }
 
 struct Adoption {
@@ -47,6 +52,8 @@ fn known() -> MutexGuard<'static, Children> {
         guards: BTreeMap::new(),
         orphans: BTreeMap::new(),
         reaped: VecDeque::new(),
+        owners: BTreeMap::new(),
+        cpu: BTreeMap::new(),
     });
     KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -117,6 +124,8 @@ pub fn forget(pid: i32) {
     let mut known = known();
     known.jobs.remove(&pid);
     known.guards.remove(&pid);
+    known.cpu.remove(&pid);
+    known.owners.retain(|_, job| *job != pid);
     known.orphans.values_mut().for_each(|jobs| _ = jobs.remove(&pid));
 }
 
@@ -133,10 +142,18 @@ pub fn of_job(job: i32, family: &Family, is_ending: bool) -> Vec<i32> {
             new.extend((may_be || is_last).then_some((pid, is_last)));
         }
         if new.is_empty() {
+            let mut known = known();
+            let live: Vec<i32> = found.iter().copied().filter(|pid| known.orphans.contains_key(pid)).collect();
+            known.owners.extend(live.into_iter().map(|pid| (pid, job)));
             return found;
         }
         found.extend(new.into_iter().filter(|&(pid, is_last)| is_last || family.has(pid)).map(|(pid, _)| pid));
     }
+}
+
+/// The CPU time of a job's orphans that have ended. One that never showed its job counts only if there was no other.
+pub fn cpu_of_reaped(job: i32) -> Duration {
+    known().cpu.get(&job).copied().unwrap_or_default()
 }
 
 impl Adoption {
@@ -173,7 +190,11 @@ impl Children {
     fn reap(&mut self) {
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         let has_ended = |pid: &i32| waitid(Id::Pid(Pid::from_raw(*pid)), flags) != Ok(WaitStatus::StillAlive);
-        for (pid, _) in self.orphans.extract_if(.., |pid, _| has_ended(pid)) {
+        for (pid, jobs) in self.orphans.extract_if(.., |pid, _| has_ended(pid)) {
+            let is_sure = jobs.len() == 1 && ADOPTION.get().is_some_and(|adoption| adoption.is_exclusive);
+            if let Some(job) = self.owners.remove(&pid).or(jobs.first().copied().filter(|_| is_sure)) {
+                *self.cpu.entry(job).or_default() += usage::cpu_of(pid);
+            }
             self.guards.values().for_each(|tell| tell(-pid));
             let code = waitpid(Pid::from_raw(pid), Some(WaitPidFlag::WNOHANG)).ok().and_then(code);
             self.reaped.extend(code.map(|code| (pid, code)));

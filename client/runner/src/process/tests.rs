@@ -187,6 +187,13 @@ async fn cpu_and_memory_are_measured() {
 }
 
 #[tokio::test]
+async fn a_job_that_is_stopped_keeps_the_cpu_time_of_its_children() {
+    let script = "sh -c 'i=0; while [ $i -lt 100000 ]; do i=$((i+1)); done; sleep 600; true'; true";
+    let (used, ended) = run_until(script, |cpu, _| cpu >= Duration::from_millis(30)).await;
+    assert!(ended.cpu >= used.0, "{used:?} {ended:?}");
+}
+
+#[tokio::test]
 async fn the_memory_of_all_processes_counts() {
     // Each `tail` keeps its whole input, as that has no line break.
     let script = "for i in 1 2; do head -c 40000000 /dev/zero | tail | sleep 600 & done; wait";

@@ -176,14 +176,15 @@ impl PandaService {
         Ok(counts)
     }
 
-    /// The parameters of the command for one of the Harvesters of a queue. `statistics`: its own; `others`: theirs. `None`:
+    /// The parameters of the command for one of the Harvesters of a queue. `statistics`: its own; `others`: theirs; `rank`: how
+    /// many of these come before it. `None`:
     /// it has nothing to do, and knows that.
     pub fn orders(
         &self,
         jobs: &[QueueJobs],
         queue: &QueueEntry,
         statistics: &Value,
-        others: &[&Value],
+        (others, rank): (&[&Value], usize),
     ) -> Option<Value> {
         let mut workers = Workers::default();
         others.iter().chain([&statistics]).for_each(|statistics| workers.add(statistics));
@@ -200,7 +201,9 @@ impl PandaService {
         if new.is_empty() && !has_orders(statistics) {
             return None;
         }
-        new.values_mut().for_each(|workers| *workers = workers.div_ceil(others.len() as u64 + 1));
+        // Parts are rounded up, in case one Harvester cannot submit, but together they must keep within a limit.
+        let (count, later) = (others.len() as u64 + 1, limits.room.map_or(0, |_| rank as u64));
+        new.values_mut().for_each(|workers| *workers = workers.saturating_sub(later).div_ceil(count));
         workers.queued.into_keys().for_each(|kind| _ = new.entry(kind).or_default());
         new.remove("ANY");
         Some(json!({ JOB_TYPE: new }))

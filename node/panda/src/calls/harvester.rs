@@ -209,8 +209,9 @@ async fn orders(
     let order = |all: &Map<String, Value>, queue: &QueueEntry| {
         let reports = all.get(&queue.name)?.as_object()?;
         let others = reports.iter().filter(|(other, _)| *other != id && service.streams_to(other, queue));
+        let rank = others.clone().filter(|(other, _)| other.as_str() < id).count();
         let others: Vec<&Value> = others.map(|(_, figures)| figures).collect();
-        Some((queue.name.clone(), service.orders(&jobs, queue, reports.get(id)?, &others)?))
+        Some((queue.name.clone(), service.orders(&jobs, queue, reports.get(id)?, (&others, rank))?))
     };
     // The other Harvesters can only lower the numbers, so they are read only if there is something to do.
     let alone = statistics([(id.to_owned(), own.clone())].into_iter(), since_ms);

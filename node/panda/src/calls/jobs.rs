@@ -126,7 +126,7 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     let common: Vec<Common> = specs.iter().map(|spec| Common::of(call, spec)).collect::<Result<_, _>>()?;
     // One job that lacks a right refuses the whole call.
     for (Common { owner, group, label, .. }, spec) in common.iter().zip(&specs) {
-        let priority = priority(spec).or(Some(PRIORITY_DEFAULT));
+        let priority = priority(spec).filter(|priority| *priority != PRIORITY_DEFAULT);
         service.may_start(call, Start { way: Way::Submit, owner, group, label, priority, share: None, queue: None })?;
     }
     let queues: BTreeSet<&str> = common.iter().map(|one| one.queue.as_str()).collect();

@@ -27,6 +27,8 @@ const FAILURES_MAX: usize = 64;
 /// Maximum streaks, and maximum jobs whose failures are remembered. Further ones are not followed.
 const STREAKS_MAX: usize = 10_000;
 const JOBS_MAX: usize = 100_000;
+/// An owner's failures at a machine keep retries away from it for this long, ms.
+const RECENT_MS: u64 = 600_000;
 /// Everything is forgotten after this time without a failure, ms.
 const KEEP_MS: u64 = 6 * 3_600_000;
 
@@ -66,6 +68,8 @@ pub struct Mark {
     owners: Vec<Arc<str>>,
     /// Jobs like the last one that failed run well elsewhere.
     pub others_run: bool,
+    /// They do so at other machines of the same queue.
+    pub neighbours_run: bool,
 }
 
 impl Mark {
@@ -88,8 +92,9 @@ pub struct Blame {
 
 struct Failure {
     attempt: Attempt,
-    /// Another place has finished this job, or one of its task that began later.
-    is_disproved: bool,
+    /// Once another place has finished this job, or one of its task that began later: how probable the failure was at a
+    /// place that works. It is fixed then, because the owner's later jobs say nothing about it.
+    chance: Option<f64>,
 }
 
 #[derive(Default)]
@@ -133,6 +138,13 @@ struct Past {
     places: Vec<(Place, bool)>,
 }
 
+/// An owner's latest failures at a machine, which may work well for other jobs.
+struct Recent {
+    failed: u32,
+    last_task: Number,
+    last_ms: u64,
+}
+
 /// What the leaders on one node have seen.
 #[derive(Default)]
 pub struct Health {
@@ -140,6 +152,7 @@ pub struct Health {
     tasks: BTreeMap<Number, Witness>,
     jobs: BTreeMap<Number, Past>,
     owners: BTreeMap<Arc<str>, Tally>,
+    recent: BTreeMap<Place, BTreeMap<Arc<str>, Recent>>,
     finished_ms: u64,
 }
 
@@ -151,6 +164,12 @@ impl Health {
 
     pub fn mark(&self, place: &Place) -> Option<&Mark> {
         self.streaks.get(place).map(|streak| &streak.mark)
+    }
+
+    /// How badly an owner's jobs have fared at a machine lately: 0 without failures, 1 after few, and 2 after more.
+    pub fn grade(&self, place: &Place, owner: &str) -> u8 {
+        let failed = self.recent.get(place).and_then(|owners| owners.get(owner)).map_or(0, |recent| recent.failed);
+        u8::from(failed > 0) + u8::from(failed > 2)
     }
 
     pub fn suspects(&self) -> impl Iterator<Item = (&Place, &Mark)> {
@@ -165,6 +184,11 @@ impl Health {
 
     pub fn failed(&mut self, attempt: &Attempt, circumstances: &Circumstances) {
         self.owners.entry(attempt.owner.clone()).or_default().last_ms = attempt.ended_ms;
+        if !attempt.place.is_queue() && self.recent.len() < STREAKS_MAX {
+            let (owners, last_ms) = (self.recent.entry(attempt.place.clone()).or_default(), attempt.ended_ms);
+            let failed = owners.get(&attempt.owner).map_or(0, |recent| recent.failed).saturating_add(1);
+            owners.insert(attempt.owner.clone(), Recent { failed, last_task: attempt.task, last_ms });
+        }
         for place in attempt.place.and_queue() {
             if self.streaks.len() >= STREAKS_MAX && !self.streaks.contains_key(&place) {
                 continue;
@@ -212,6 +236,11 @@ impl Health {
     pub fn finished(&mut self, attempt: &Attempt) {
         self.finished_ms = attempt.ended_ms;
         self.jobs.remove(&attempt.job);
+        if let Some(owners) = self.recent.get_mut(&attempt.place)
+            && owners.get(&attempt.owner).is_some_and(|recent| recent.last_task == attempt.task)
+        {
+            owners.remove(&attempt.owner);
+        }
         if let Some(tally) = self.owners.get_mut(&attempt.owner) {
             tally.add(1, 0);
         }
@@ -222,15 +251,17 @@ impl Health {
             }
         }
         let Some(witness) = self.tasks.get_mut(&attempt.task) else { return };
+        let rate = self.owners.get(&attempt.owner).map_or(1.0, Tally::rate);
         let is_typical = !witness.is_mixed && !witness.places.contains(&attempt.place);
         witness.places.retain(|place| {
             let Some(streak) = self.streaks.get_mut(place) else { return false };
             let mut is_open = false;
             for failure in streak.failures.iter_mut().filter(|failure| failure.attempt.task == attempt.task) {
                 let is_alike = is_typical && attempt.leased_ms >= failure.attempt.leased_ms;
-                failure.is_disproved |=
-                    !place.contains(&attempt.place) && (failure.attempt.job == attempt.job || is_alike);
-                is_open |= !failure.is_disproved;
+                if !place.contains(&attempt.place) && (failure.attempt.job == attempt.job || is_alike) {
+                    failure.chance.get_or_insert(rate);
+                }
+                is_open |= failure.chance.is_none();
             }
             is_open
         });
@@ -261,15 +292,14 @@ impl Health {
 
     /// The places that are to blame, each queue before its machines.
     pub fn blames(&self) -> Vec<Blame> {
-        let rate = |failure: &Failure| self.owners.get(&failure.attempt.owner).map_or(1.0, Tally::rate);
         let blame = |(place, streak): (&Place, &Streak)| {
-            let chance: f64 = streak.failures.iter().filter(|failure| failure.is_disproved).map(rate).product();
+            let chance: f64 = streak.failures.iter().filter_map(|failure| failure.chance).product();
             (chance < CHANCE).then(|| Blame {
                 place: place.clone(),
                 failed: streak.failed,
                 failed_within_ms: streak.longest_ms,
                 error: streak.error.clone(),
-                is_alone: streak.is_alone,
+                is_alone: streak.is_alone && self.streaks.contains_key(&Place::new(place.queue, "")),
             })
         };
         self.streaks.iter().filter(|(_, streak)| streak.mark.is_suspect).filter_map(blame).collect()
@@ -285,6 +315,10 @@ impl Health {
             let has = |streak: &Streak| streak.failures.iter().any(|failure| failure.attempt.task == task);
             witness.places.retain(|place| self.streaks.get(place).is_some_and(has));
             !witness.places.is_empty()
+        });
+        self.recent.retain(|_, owners| {
+            owners.retain(|_, recent| now_ms.abs_diff(recent.last_ms) <= RECENT_MS);
+            !owners.is_empty()
         });
         self.jobs.retain(|_, past| !is_old(past.first_ms));
         self.owners.retain(|_, tally| !is_old(tally.last_ms));
@@ -313,7 +347,7 @@ impl Streak {
             // The oldest are the first to be tried elsewhere.
             self.failures.pop();
         }
-        self.failures.push(Failure { attempt: attempt.clone(), is_disproved: false });
+        self.failures.push(Failure { attempt: attempt.clone(), chance: None });
 
         let mark = &mut self.mark;
         if mark.owners.len() < OWNERS_MAX && !mark.owners.contains(&attempt.owner) {
@@ -324,7 +358,8 @@ impl Streak {
         let is_whole = machines.contains("") || machines.len() >= DIFFERENT_MIN;
         let is_whole = is_whole && u64::from(self.failed) >= circumstances.running;
         mark.jobs = self.failures.len();
-        mark.others_run = circumstances.runs_at_other_queue || !place.is_queue() && circumstances.runs_at_other_machine;
+        mark.neighbours_run = !place.is_queue() && circumstances.runs_at_other_machine;
+        mark.others_run = circumstances.runs_at_other_queue || mark.neighbours_run;
         mark.is_suspect = (is_whole || !place.is_queue())
             && mark.jobs >= DIFFERENT_MIN
             && self.later_failed >= LATER_FAILURES_MIN.max(self.started / 2);

@@ -39,10 +39,11 @@ pub struct Better {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Flaws {
     is_suspect: bool,
-    /// These three hold only for jobs that have failed before.
+    /// These four hold only for jobs that have failed before.
     queue_fails: bool,
     failed_here: bool,
     machine_fails: bool,
+    grade: u8,
     is_far: bool,
 }
 
@@ -51,6 +52,8 @@ pub struct Places<'a, 'm> {
     pub meta: &'a MetaView,
     pub askers: &'a Askers,
     pub mark: &'a dyn Fn(&Place) -> Option<&'m Mark>,
+    /// As [`Health::grade`](super::health::Health::grade).
+    pub grade: &'a dyn Fn(&Place, &str) -> u8,
     /// Unix time, and the time by which askers are noted.
     pub wall_ms: u64,
     pub mono_ms: u64,
@@ -76,7 +79,9 @@ impl Places<'_, '_> {
             return better(why, Some(place));
         }
         // A machine that is full asks for nothing.
-        let others_run = |place| (self.mark)(&place).is_some_and(|mark| mark.others_run);
+        let is_bound = class.queue == here.queue;
+        let runs = |mark: &Mark| if is_bound { mark.neighbours_run } else { mark.others_run };
+        let others_run = |place| (self.mark)(&place).is_some_and(runs);
         match (flaws.is_suspect, flaws.queue_fails || flaws.machine_fails) {
             (false, false) => None,
             _ if !here.and_queue().any(others_run) => None,
@@ -121,6 +126,7 @@ impl Places<'_, '_> {
             queue_fails: is_retry && of_queue.is_some_and(|mark| mark.jobs > 1),
             failed_here: is_retry && class.avoid == queue.id,
             machine_fails: is_retry && of_machine.is_some(),
+            grade: if is_retry { (self.grade)(place, &class.owner) } else { 0 },
             is_far: !class.near.is_empty() && !class.storages().any(|storage| queue.reads_from(storage)),
         }
     }

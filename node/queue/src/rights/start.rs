@@ -167,6 +167,14 @@ pub fn check_queue(queue: &QueueEntry, meta: &MetaView, now_ms: u64) -> Result<(
     Err(Denied { check: Check::Queue, fault })
 }
 
+/// What a submission with the default priority gets. Clients fill that in, so it gives way to a lower maximum.
+pub fn default_priority(who: &Principal, meta: &MetaView, owner: &str, group: &str) -> i32 {
+    match check_priority(who, meta, owner, group, PRIORITY_DEFAULT) {
+        Ok(()) => PRIORITY_DEFAULT,
+        Err(_) => max_priority(meta, owner, group),
+    }
+}
+
 /// The highest priority of a user's jobs in a group.
 pub fn max_priority(meta: &MetaView, user: &str, group: &str) -> i32 {
     let of = |name: &str| i32::try_from(meta.user(name).max_priority).unwrap_or(PRIORITY_MAX);

@@ -67,6 +67,8 @@ pub struct Leading {
     /// Satisfied dependencies that are not proposed yet, by waiting task.
     met: BTreeMap<u64, Vec<u64>>,
     stale: u64,
+    /// Entries have become stale since the classes were last looked at.
+    has_new_stale: bool,
     /// Ready jobs were dropped from the index because their task may have expired.
     withheld: bool,
 }
@@ -92,6 +94,7 @@ impl Leading {
             waits: None,
             met: BTreeMap::new(),
             stale: 0,
+            has_new_stale: false,
             withheld: false,
         };
         for task in machine.tasks_from(0) {
@@ -141,6 +144,9 @@ impl Leading {
         if self.withheld && !machine.has_leapt_lately() {
             return self.rebuild(machine);
         }
+        if std::mem::take(&mut self.has_new_stale) {
+            self.discard_classes(machine);
+        }
         if self.stale < INDEX_REBUILD_STALE_MIN {
             return;
         }
@@ -148,6 +154,16 @@ impl Leading {
         if self.stale >= filed / 2 {
             self.rebuild(machine);
         }
+    }
+
+    fn discard_classes(&mut self, machine: &Machine) {
+        let gone = self.index.discard(|id, key| {
+            let class = machine.classes().find(id).filter(|class| *class.key == *key);
+            class.is_none_or(|class| class.counts[JobState::Activated as usize] == 0)
+        });
+        self.stale = self.stale.saturating_sub(gone.len() as u64);
+        gone.iter().for_each(|popped| self.count_taken(machine, popped));
+        self.feed(machine);
     }
 
     fn rebuild(&mut self, machine: &Machine) {
@@ -189,6 +205,7 @@ impl Leading {
             self.waits = None;
         }
         self.stale += effects.unready;
+        self.has_new_stale |= effects.unready > 0;
         if !effects.ready_arrays.is_empty() {
             self.feed(machine);
         }
@@ -231,8 +248,7 @@ impl Leading {
         });
     }
 
-    /// Checks whether a job taken from the index is still ready, and reserves it.
-    pub fn claim(&mut self, machine: &mut Machine, popped: &Popped) -> bool {
+    fn count_taken(&mut self, machine: &Machine, popped: &Popped) {
         // An action may have created a record for the job in the meantime. Count it as removed from the index anyway,
         // or the feed would run dry.
         if !self.feeds.is_empty()
@@ -241,6 +257,11 @@ impl Leading {
         {
             feed.outstanding = feed.outstanding.saturating_sub(1);
         }
+    }
+
+    /// Checks whether a job taken from the index is still ready, and reserves it.
+    pub fn claim(&mut self, machine: &mut Machine, popped: &Popped) -> bool {
+        self.count_taken(machine, popped);
         if machine.has_leapt_lately() && machine.task_of(popped.seq).is_some_and(|task| machine.may_have_expired(task))
         {
             self.withheld = true;

@@ -87,12 +87,12 @@ fn running(job: &Job, attempt: &Attempt, jobs: &Machine, node_state: &NodeState)
     let took_ms = attempt.ended_ms.saturating_sub(attempt.leased_ms);
     let before_ms = attempt.ended_ms.saturating_sub(took_ms.saturating_mul(LONGER_FACTOR).saturating_add(LONGER_MS));
     let others = jobs.jobs().from(if is_alone { 0 } else { job.task }).take(EXAMINED_MAX);
-    let mut found = Circumstances::default();
+    let (mut found, meta) = (Circumstances::default(), node_state.meta.load());
     for other in others.filter(|other| other.state.is_leased() && other.leased_ms < before_ms) {
         let class = &jobs.classes().get(other.class).key;
         if other.task == job.task || is_alone && class.owner == attempt.owner && is_single(other) {
             let is_here = class.queue == attempt.place.queue;
-            found.runs_at_other_queue |= !is_here;
+            found.runs_at_other_queue |= !is_here && meta.is_in(class.queue, job.home);
             found.runs_at_other_machine |= is_here && machine(jobs.worker(other.session)) != attempt.place.machine;
         }
     }

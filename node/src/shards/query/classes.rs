@@ -1,5 +1,6 @@
 //! Counts a shard's live jobs by what decides where they can run, and by the time-outs that would end them.
 
+use crate::model::caps::Capped;
 use crate::node_state::request::ConfirmedState;
 use moso_proto::JobState;
 use moso_proto::object::Timeouts;
@@ -8,14 +9,17 @@ use moso_queue::{ClassKey, Machine};
 use moso_shard::jobs::timeouts::{Late, TimeoutTable};
 use std::collections::BTreeMap;
 
-/// Encoded classes without owner and group, each with its live jobs by state.
+/// Encoded classes, each with its live jobs by state. They have owner and group only if they are under a cap.
 pub type Classes = Vec<(Vec<u8>, Vec<(JobState, u32)>)>;
 
-pub(super) fn count(machine: &Machine) -> Classes {
+pub(super) fn count(machine: &Machine, meta: &MetaView) -> Classes {
     let mut all: BTreeMap<Vec<u8>, BTreeMap<JobState, u32>> = BTreeMap::new();
     for (_, class) in machine.classes().iter() {
         let mut key = Vec::new();
-        ClassKey { owner: Default::default(), group: Default::default(), ..(*class.key).clone() }.encode(&mut key);
+        match Capped::of(0, &class.key, meta).is_empty() {
+            true => ClassKey { owner: "".into(), group: "".into(), ..(*class.key).clone() }.encode(&mut key),
+            false => class.key.encode(&mut key),
+        }
         let sums = all.entry(key).or_default();
         for state in JobState::ALL.into_iter().filter(|&state| class.counts[state as usize] > 0) {
             *sums.entry(state).or_default() += class.counts[state as usize];

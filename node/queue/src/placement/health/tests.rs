@@ -136,3 +136,25 @@ fn a_job_does_not_end_at_places_that_have_not_worked_while_others_do() {
         assert_eq!(grid.health.excuse(&last, &|_| false, true), expected, "{meanwhile_at:?}");
     }
 }
+
+#[test]
+fn later_successes_of_an_owner_do_not_turn_old_failures_against_a_place() {
+    let (mut grid, places) = (Grid::default(), ["a", "b"].map(|machine| Place::new(1, machine)));
+    // Each job fails once, wherever it runs.
+    (0..60).for_each(|job| drop(grid.fail((0, job), &places[usize::from(job < 7)])));
+    (0..60).for_each(|job| grid.finish((0, job), &places[0]));
+    (100..1_000).for_each(|job| grid.finish((job, job), &queue(2)));
+    assert_eq!(grid.blamed(), []);
+}
+
+#[test]
+fn a_machine_that_fails_one_task_is_remembered_although_it_finishes_others() {
+    let (mut grid, place) = (Grid::default(), Place::new(1, "a"));
+    for job in 0..3 {
+        grid.fail((0, job), &place);
+        grid.finish((9, 9 + job), &place);
+    }
+    assert_eq!([grid.health.grade(&place, "ann"), grid.health.grade(&place, "bob")], [2, 0]);
+    grid.finish((0, 5), &place);
+    assert_eq!(grid.health.grade(&place, "ann"), 0);
+}

@@ -83,7 +83,12 @@ impl JobsApi {
             // The files to come belong to the task that was accepted, also if an operator has preferred it since.
             (start.priority, start.share) = (None, None);
         }
-        self.may_start(who, &meta, &start, jobs)?;
+        // The watch is a live job too, so waiting may not help it. It takes fewer files if it is told that they are too many.
+        let fewer = |fault: Fault| match fault.code {
+            Code::Busy if by_watch.is_some() && jobs > 1 => Fault::new(Code::TooLarge, fault.message),
+            _ => fault,
+        };
+        self.may_start(who, &meta, &start, jobs).map_err(fewer)?;
         self.check_shard_capacity(ShardId(shard), &meta)?;
         let files = self.new_files(who, &view, ShardId(shard), files, of_panda.is_some()).await?;
         let mut amend =

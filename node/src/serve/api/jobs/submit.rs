@@ -14,10 +14,11 @@ use moso_proto::pool::is_pool;
 use moso_proto::{Code, ShardId, level, setting, v1};
 use moso_queue::Fault;
 use moso_queue::command::{Reply, Submit};
+use moso_queue::limits::PRIORITY_DEFAULT;
 use moso_queue::meta::Traits;
 use moso_queue::plan::Plan;
 use moso_queue::rights::Principal;
-use moso_queue::rights::start::{Start, Way};
+use moso_queue::rights::start::{Start, Way, default_priority};
 use prost::Message as _;
 use std::collections::BTreeSet;
 use tokio::sync::OwnedSemaphorePermit;
@@ -68,9 +69,7 @@ impl JobsApi {
         }
         let plan = self.plan(plan).await?;
         let jobs = request.array.max(u32::try_from(request.jobs.len()).unwrap_or(u32::MAX));
-        if let Some(spec) = request.task.as_mut().filter(|spec| spec.owner.is_empty()) {
-            spec.owner = who.user.to_string();
-        }
+        self.fill_in(who, &mut request);
         let admitted = self.admit(request.encoded_len())?;
         let spec = request.task.as_ref().ok_or_else(|| invalid("task is missing"))?;
         check::submission_id(&request.submission_id)?;
@@ -99,6 +98,17 @@ impl JobsApi {
         let share = meta.share(share_name).ok_or_else(|| unknown(kind::SHARE, share_name))?;
         let body_max = meta.setting(&setting::BODY_BYTES_MAX) as usize;
         Ok((Submit { plan, ..check::submit(request, queue.id, share.id, body_max)? }, admitted))
+    }
+
+    /// Sets the defaults that depend on the caller.
+    fn fill_in(&self, who: &Principal, request: &mut v1::SubmitRequest) {
+        let (Some(spec), meta) = (&mut request.task, self.meta()) else { return };
+        if spec.owner.is_empty() {
+            spec.owner = who.user.to_string();
+        }
+        let usual = default_priority(who, &meta, &spec.owner, &spec.group);
+        let priorities = request.jobs.iter_mut().filter_map(|job| job.priority.as_mut()).chain([&mut spec.priority]);
+        priorities.filter(|priority| **priority == PRIORITY_DEFAULT).for_each(|priority| *priority = usual);
     }
 
     pub(super) fn submitted(&self, shard: ShardId, reply: Reply) -> Result<v1::SubmitReply, Fault> {

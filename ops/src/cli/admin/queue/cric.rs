@@ -144,6 +144,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn a_number_that_is_ambiguous_or_not_whole_is_never_cut() {
+        for fields in [json!({"maxrss": "16.000"}), json!({"corecount": 1.5}), json!({"maxtime": "172.800"})] {
+            assert!(entry("Q", fields.clone()).unwrap_err().contains("whole number"), "{fields}");
+        }
+    }
+
+    #[test]
     fn values_get_the_types_of_their_fields() {
         let queue = json!({"nickname": "Q", "corecount": "8", "maxRSS": 16000.0, "maxtime": "", "maxwdir": 0,
             "pledgedcpu": null, "nodes": "many", "is_cvmfs": "True", "catchall": "", "status": "TEST", "state": "ACTIVE",

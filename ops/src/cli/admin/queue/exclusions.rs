@@ -12,9 +12,14 @@ use moso_client::{Client, Code};
 use moso_proto::exclusion::{self, Exclusion, KIND, State};
 use moso_proto::object::{Queue, kind};
 use moso_proto::pool::is_pool;
+use moso_proto::v1::WorkersRequest;
 use moso_proto::worker::machine_of;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::time::Duration;
+
+/// Maximum number of workers among which a machine is looked for.
+const WORKERS_MAX: u32 = 1_000;
 
 #[derive(Debug, Args)]
 pub struct Place {
@@ -81,7 +86,7 @@ impl Place {
 
     /// `state`: `None` ends what holds for the place.
     async fn decide(&self, client: &Client, state: Option<State>, out: &Output) -> Result<()> {
-        let machine = self.machine(client).await?;
+        let machine = self.machine(client, out).await?;
         let mut all = read(client).await?;
         all.retain(|one| one.queue == self.name);
         let is_ended = |one: &Decision| {
@@ -115,15 +120,33 @@ impl Place {
     }
 
     /// Checks the place. Returns its machine as exclusions name it.
-    async fn machine(&self, client: &Client) -> Result<String> {
+    async fn machine(&self, client: &Client, out: &Output) -> Result<String> {
         if is_pool(&self.name) {
             return Err(Usage(format!("{:?} stands for several queues: name one", self.name)).into());
         }
         client.require_object::<Queue>(kind::QUEUE, &self.name).await?;
-        match self.machine.as_deref().map(|given| machine_of(given.trim())) {
-            Some("") => Err(Usage("--machine needs a host name; leave it out for the whole queue".into()).into()),
-            machine => Ok(exclusion::split(&exclusion::name(&self.name, machine.unwrap_or(""))).1.to_owned()),
+        let given = match self.machine.as_deref().map(|given| machine_of(given.trim())) {
+            None => return Ok(String::new()),
+            Some("") => {
+                return Err(Usage("--machine needs a host name; leave it out for the whole queue".into()).into());
+            }
+            Some(given) => exclusion::split(&exclusion::name(&self.name, given)).1.to_owned(),
+        };
+        let workers = client.workers(WorkersRequest { queue: self.name.clone(), limit: WORKERS_MAX }).await?.workers;
+        let decided = read(client).await?.into_iter().filter(|one| one.queue == self.name).map(|one| one.machine);
+        let known: BTreeSet<String> =
+            workers.iter().map(|one| machine_of(&one.name).to_lowercase()).chain(decided).collect();
+        // People leave out the domain.
+        let longer: Vec<&String> = known.iter().filter(|name| name.starts_with(&format!("{given}."))).collect();
+        match longer[..] {
+            _ if known.contains(&given) => {}
+            [whole] => return Ok(whole.clone()),
+            _ => out.note(format!(
+                "no worker of {} is known on {given:?}: this holds only for exactly that name",
+                self.name
+            ))?,
         }
+        Ok(given)
     }
 }
 

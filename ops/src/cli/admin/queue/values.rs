@@ -60,7 +60,10 @@ pub fn convert(kind: Type, value: Value) -> Result<Option<Value>, String> {
         (Type::Flag, _) if matches!(word.as_str(), "true" | "yes" | "1") => Some(true.into()),
         (Type::Flag, _) if matches!(word.as_str(), "false" | "no" | "0") => Some(false.into()),
         (Type::Size | Type::Seconds, _) if number.is_some_and(|number| number < 0.0) => return Ok(None),
-        (Type::Count | Type::Size | Type::Seconds, _) => number.map(|number| (number as i64).into()),
+        (Type::Count | Type::Size | Type::Seconds, value) if value.is_string() && is_grouped(&word) => None,
+        (Type::Count | Type::Size | Type::Seconds, _) => {
+            number.filter(|number| number.fract() == 0.0).map(|number| (number as i64).into())
+        }
         (Type::Number, value @ Value::Number(_)) => Some(value),
         (Type::Number, _) => number.map(Value::from),
         (Type::Activities, Value::Object(activities)) => {
@@ -71,6 +74,11 @@ pub fn convert(kind: Type, value: Value) -> Result<Option<Value>, String> {
         _ => None,
     };
     converted.map(Some).ok_or_else(|| expected(kind))
+}
+
+/// Whether the dot in a number may separate thousands.
+fn is_grouped(number: &str) -> bool {
+    number.split_once('.').is_some_and(|(_, digits)| digits.len() == 3)
 }
 
 fn names(value: Value) -> Option<Value> {
