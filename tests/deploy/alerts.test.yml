@@ -217,6 +217,7 @@ tests:
       - {series: 'moso_queue_excluded{job="moso",instance="a",queue="B"}', values: 1x2 stale}
       - {series: 'moso_queue_excluded_machines{job="moso",instance="a",queue="C"}', values: 1x40}
     alert_rule_test:
+      - {alertname: MosoQueueExcluded, eval_time: 2m, exp_alerts: []}
       - {alertname: MosoMachinesExcluded, eval_time: 10m, exp_alerts: []}
       - alertname: MosoQueueExcluded
         eval_time: 6m
