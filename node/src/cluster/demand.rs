@@ -123,18 +123,25 @@ pub fn by_queue(classes: &LiveClasses, meta: &MetaView, usage: &Usage, now_ms: u
     all
 }
 
-/// How many of these jobs their caps would let start now. They are taken from what is `free` of each cap.
-fn within_caps(class: &ClassKey, jobs: u64, meta: &MetaView, usage: &Usage, free: &mut BTreeMap<Capped, u64>) -> u64 {
+/// How many of these jobs their caps would let start now. They are taken from what is `free` of each cap. Each queue
+/// and pool may count on all of that, because nobody knows which of them will start jobs.
+fn within_caps(
+    class: &ClassKey,
+    jobs: u64,
+    meta: &MetaView,
+    usage: &Usage,
+    free: &mut BTreeMap<(u32, Capped), u64>,
+) -> u64 {
     let mut caps = if class.owner.is_empty() { Vec::new() } else { Capped::of(0, class, meta) };
     caps.retain(|(capped, _)| capped.used(usage).is_some());
     let room = |(capped, cap): &(Capped, u64)| {
         let left = || cap.saturating_sub(capped.used(usage).unwrap_or(0));
-        *free.entry(capped.clone()).or_insert_with(left) / capped.cost(class)
+        *free.entry((class.queue, capped.clone())).or_insert_with(left) / capped.cost(class)
     };
     let jobs = caps.iter().map(room).fold(jobs, u64::min);
     for (capped, _) in caps {
         let cost = jobs * capped.cost(class);
-        free.entry(capped).and_modify(|free| *free -= cost);
+        free.entry((class.queue, capped)).and_modify(|free| *free -= cost);
     }
     jobs
 }

@@ -45,6 +45,7 @@ pub struct LeasedJob {
     pub wall_time_s: u32,
     /// Probable run time, s; 0: unknown.
     pub run_s: u32,
+    pub priority: i32,
     pub needs: Resources,
     pub queue: u32,
 }
@@ -294,6 +295,7 @@ pub(crate) mod tests {
             body_type: "".into(),
             wall_time_s: 0,
             run_s: 0,
+            priority: 0,
             needs,
             queue: 1,
         }

@@ -12,8 +12,9 @@ use crate::shards::local::{COMMAND_TIMEOUT, LocalShards, in_time};
 use crate::store::state::StateStore;
 use bytes::Bytes;
 use moso_proto::v1::Resources;
-use moso_proto::{ShardId, v1};
+use moso_proto::{ShardId, pilot, v1};
 use moso_queue::Fault;
+use moso_queue::filter::WorkerOffer;
 use moso_queue::limits::LEASE_JOBS_MAX;
 use moso_queue::meta::QueueEntry;
 use moso_queue::placement::Place;
@@ -163,11 +164,14 @@ impl LocalShards {
                 let machine = filter.offer.with(room.machine);
                 let fits_machine =
                     &|class: &ReadyClass| machine.mismatch_at(&filter.queue, class).is_none() && may_start(class);
+                let WorkerOffer { cores, memory_mib, disk_mib, .. } = filter.offer;
+                let free = Resources { cores, memory_mib, disk_mib };
                 let held = full_caps(&index, &sources, &wanted, fits_machine, node_state);
                 let fits_machine =
                     &|class: &ReadyClass| fits_machine(class) && !held.iter().any(|capped| capped.counts(class));
                 let rank = &|class: &ReadyClass| rank_of(order.rank(class.share), class.priority());
-                Shelf { index: &index, queues: &sources, wanted: &wanted, fits_machine, rank }.pop(room, &mut popped)
+                Shelf { index: &index, queues: &sources, wanted: &wanted, free, fits_machine, rank }
+                    .pop(room, &mut popped)
             }
             None => {
                 index.pop_any(&sources, &wanted, &mut popped);
@@ -295,6 +299,7 @@ fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry) -> v1::Le
         wall_time_s: job.wall_time_s,
         queue: queue.name.clone(),
         run_s: job.run_s,
+        priority: (*job.body_type == *pilot::BODY_TYPE).then_some(job.priority),
         needs: Some(job.needs),
         task_id: ShardId(shard).id(job.task),
         index: job.index,

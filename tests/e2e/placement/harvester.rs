@@ -236,13 +236,13 @@ async fn harvester_is_told_the_workers_that_jobs_can_use() {
     assert_eq!(commands().await, expected);
     assert_eq!(commands().await, json!({}), "Harvester would submit them again");
     command(&grid.0, "user set * max_cores=1").await;
-    until("only the jobs that their cap lets start get workers", async || {
+    until("the pool and B each get a worker for the one job that the cap lets start", async || {
         for queue in ["A", "B"] {
             report(queue, json!({"submitted": 0, "to_submit": 1})).await;
         }
         let all = commands().await;
         let orders = all.as_object().unwrap().values().flat_map(|order| order.as_object().unwrap().values());
-        orders.map(|workers| workers.as_u64().unwrap()).sum::<u64>() <= 1 && all.as_object().unwrap().len() == 2
+        orders.map(|workers| workers.as_u64().unwrap()).sum::<u64>() == 2 && all.as_object().unwrap().len() == 2
     })
     .await;
     let sites = get(&grid.address(), "/api/v1/statistics/job_stats_by_site_share_and_resource_type").await.json();
@@ -266,7 +266,9 @@ async fn reassigned_jobs_run_again_and_a_kill_shows_in_the_status() {
     assert!(!reassign(&[id, id + 1_000]).await && grid.state(id).await.0 == "sent");
     assert!(reassign(&[id]).await);
     assert_eq!(grid.update(&job, "running", NONE).await, "tobekilled");
+    command(&grid.0, &format!("priority 200 --job {id}")).await;
     let job = grid.take("B", NONE).await;
+    assert_eq!(job["currentPriority"], 200);
     let status =
         async || get(&grid.address(), &format!("/api/v1/job/get_status?job_ids={id}")).await.json()["data"].take();
     assert_eq!(status().await, json!([{"status": "sent", "command": null}]));

@@ -138,6 +138,9 @@ async fn an_import_follows_its_source_and_keeps_what_operators_have_set() {
         (state("Q7").await, pilots_read(&cluster, "Q0").await["maxrss"].take()),
         (json!("online"), json!(16_000))
     );
+    save(json!({"error": {"message": "denied"}}).as_object().unwrap());
+    moso(&cluster, &format!("{import} --drain-missing")).await.refused(&["nothing was changed"]);
+    assert_eq!(state("Q7").await, "online");
     let address = format!("http://{}/cache/schedconfig", cluster.nodes.panda_addrs()[0]);
     says(&cluster, &format!("queue import {address}/OWN.all.json --dry-run"), &["OWN", "1 changed"]).await;
     moso(&cluster, &format!("queue import {address}/NONE.all.json")).await.refused(&["404"]);

@@ -96,6 +96,23 @@ async fn only_short_jobs_fill_the_room_that_is_kept_and_none_is_kept_for_a_kille
 }
 
 #[tokio::test]
+async fn cores_are_used_while_room_is_kept_for_memory() {
+    let cluster = cluster().await;
+    let worker =
+        Worker::new(&cluster.client).queue("Q").machine(Resources { cores: 8, memory_mib: 3_000, disk_mib: 0 });
+    let run =
+        async |job: Job| if job.needs.memory_mib > 0 { std::future::pending().await } else { JobOutcome::finished() };
+    let working = tokio::spawn(worker.run(run));
+    let needs = Some(Needs { memory_mib: 2_000, ..Needs::default() });
+    let large = cluster.submit_array(TaskSpec { needs, priority: 1_001, ..common::task("Q") }, 5).await.first_job_id;
+    until("a large job runs", async || cluster.job(large).await.attempt == 1).await;
+    for _ in 0..6 {
+        cluster.ended_task(cluster.submit_array(common::task("Q"), 3).await.task_id).await;
+    }
+    working.abort();
+}
+
+#[tokio::test]
 async fn a_job_waits_while_others_have_filled_the_workers_disk() {
     let (cluster, free_mib) = (cluster().await, Arc::new(AtomicU32::new(20)));
     let (machine, measured) = (Resources { cores: 1, disk_mib: 200, memory_mib: 0 }, free_mib.clone());

@@ -4,6 +4,7 @@ use super::family::{self, Family, MARK};
 use super::guard::Guard;
 use super::{orphans, usage};
 use nix::errno::Errno;
+use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
@@ -14,6 +15,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
+use wait4::Wait4 as _;
 
 /// Where orphans are not adopted, the machine is searched for the processes that a job has left. After shorter jobs
 /// that would cost too much.
@@ -28,6 +30,7 @@ pub struct Group<'a> {
     started: Instant,
     /// The first process has ended, and is known to have left nothing.
     is_empty: bool,
+    is_reaped: bool,
 }
 
 impl<'a> Group<'a> {
@@ -39,7 +42,7 @@ impl<'a> Group<'a> {
         guard.inspect(|guard| guard.add_group(pid));
         let pipe = Some((pipe.dev(), pipe.ino()));
         let family = Family { mark: Some(mark), ids: [pid.as_raw()].into(), pipe, ..Family::default() };
-        Ok(Group { child, pid, family, guard, started: Instant::now(), is_empty: false })
+        Ok(Group { child, pid, family, guard, started: Instant::now(), is_empty: false, is_reaped: false })
     }
 
     /// How the first process ended, if it has. It is not reaped, so its id cannot be reused.
@@ -79,7 +82,7 @@ impl<'a> Group<'a> {
     /// The CPU time and memory, KiB, of the processes that have lost their parents. Those that have ended have only the first.
     pub fn detached_usage(&self) -> (Duration, u64) {
         let (job, ended) = (self.pid.as_raw(), orphans::cpu_of_reaped(self.pid.as_raw()));
-        let live = orphans::of_job(job, &self.family, false).into_iter().map(|pid| usage::of_tree(pid, &[]));
+        let live = orphans::claim(job, &self.family).into_iter().map(|pid| usage::of_tree(pid, &[]));
         live.fold((ended, 0), |sum, (cpu, kib)| (sum.0 + cpu, sum.1 + kib))
     }
 
@@ -123,16 +126,31 @@ impl<'a> Group<'a> {
             Err(error) => Err(error.into()),
         }
     }
-}
 
-impl Drop for Group<'_> {
-    fn drop(&mut self) {
+    /// Kills what is left, and reaps the first process. Returns the most memory, KiB, that it or a process for which it has
+    /// waited had, also between two samples. 0: unknown.
+    pub fn end(&mut self) -> u64 {
+        if std::mem::replace(&mut self.is_reaped, true) {
+            return 0;
+        }
         match self.ended() {
             Ok(Some(_)) => self.kill_rest(),
             _ => _ = self.kill(),
         }
         self.guard.inspect(|guard| guard.remove_group(self.pid));
-        let _ = self.child.wait();
+        let reaped = self.child.try_wait4().ok().flatten();
+        if reaped.is_none() {
+            let _ = self.child.wait();
+        }
         orphans::forget(self.pid.as_raw());
+        // The kernel starts a new program's peak at that of the process that started it.
+        let own_kib = getrusage(UsageWho::RUSAGE_SELF).map_or(u64::MAX, |own| own.max_rss().unsigned_abs());
+        reaped.map(|reaped| reaped.rusage.maxrss >> 10).filter(|kib| *kib > own_kib).unwrap_or(0)
+    }
+}
+
+impl Drop for Group<'_> {
+    fn drop(&mut self) {
+        self.end();
     }
 }

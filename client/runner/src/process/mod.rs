@@ -284,7 +284,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     let (left, is_cut) = rest.end();
     let is_killed = cause == Cause::Exited && exit_code == 128 + Signal::SIGKILL as i32;
     let lacked_memory = is_killed && kills_before.flatten().is_some_and(|before| oom::kills() > Some(before));
-    let ((cpu, memory_peak_kib), output) = (used, printed.tail.take());
+    let (cpu, memory_peak_kib, output) = (used.0, used.1.max(group.end()), printed.tail.take());
     Ok(Ended { cause, exit_code, signal, output, cpu, memory_peak_kib, left, is_cut, lacked_memory })
 }
 

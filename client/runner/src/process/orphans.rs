@@ -142,16 +142,24 @@ pub fn of_job(job: i32, family: &Family, is_ending: bool) -> Vec<i32> {
             new.extend((may_be || is_last).then_some((pid, is_last)));
         }
         if new.is_empty() {
-            let mut known = known();
-            let live: Vec<i32> = found.iter().copied().filter(|pid| known.orphans.contains_key(pid)).collect();
-            known.owners.extend(live.into_iter().map(|pid| (pid, job)));
             return found;
         }
         found.extend(new.into_iter().filter(|&(pid, is_last)| is_last || family.has(pid)).map(|(pid, _)| pid));
     }
 }
 
-/// The CPU time of a job's orphans that have ended. One that never showed its job counts only if there was no other.
+/// The orphans that show a sign of this job. Their CPU time is its own from now on. One without a sign may be left from
+/// another user's job.
+pub fn claim(job: i32, family: &Family) -> Vec<i32> {
+    let mut found = of_job(job, family, false);
+    found.retain(|&pid| family.has(pid));
+    let mut known = known();
+    found.retain(|pid| known.orphans.contains_key(pid));
+    known.owners.extend(found.iter().map(|&pid| (pid, job)));
+    found
+}
+
+/// The CPU time of the orphans that a job has [claimed](claim), and that have ended.
 pub fn cpu_of_reaped(job: i32) -> Duration {
     known().cpu.get(&job).copied().unwrap_or_default()
 }
@@ -190,9 +198,8 @@ impl Children {
     fn reap(&mut self) {
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         let has_ended = |pid: &i32| waitid(Id::Pid(Pid::from_raw(*pid)), flags) != Ok(WaitStatus::StillAlive);
-        for (pid, jobs) in self.orphans.extract_if(.., |pid, _| has_ended(pid)) {
-            let is_sure = jobs.len() == 1 && ADOPTION.get().is_some_and(|adoption| adoption.is_exclusive);
-            if let Some(job) = self.owners.remove(&pid).or(jobs.first().copied().filter(|_| is_sure)) {
+        for (pid, _) in self.orphans.extract_if(.., |pid, _| has_ended(pid)) {
+            if let Some(job) = self.owners.remove(&pid) {
                 *self.cpu.entry(job).or_default() += usage::cpu_of(pid);
             }
             self.guards.values().for_each(|tell| tell(-pid));

@@ -194,6 +194,12 @@ async fn a_job_that_is_stopped_keeps_the_cpu_time_of_its_children() {
 }
 
 #[tokio::test]
+async fn a_peak_of_memory_between_two_samples_counts() {
+    let ended = within(run_shell("head -c 200000000 /dev/zero | tail >/dev/null")).await;
+    assert!(ended.memory_peak_kib >= 195_000, "{ended:?}");
+}
+
+#[tokio::test]
 async fn the_memory_of_all_processes_counts() {
     // Each `tail` keeps its whole input, as that has no line break.
     let script = "for i in 1 2; do head -c 40000000 /dev/zero | tail | sleep 600 & done; wait";

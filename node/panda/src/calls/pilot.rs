@@ -61,7 +61,8 @@ pub struct Wanted {
 impl Wanted {
     /// Reads the arguments of the present call, or the renamed ones of the old call.
     pub fn read(args: &Args) -> Self {
-        let size = |name: &str| args.loose(name).and_then(|n| u32::try_from(n).ok()).unwrap_or(0);
+        // As in PanDA, 0 says nothing. A pilot that has less than nothing left gets the smallest offer.
+        let size = |name: &str| args.loose(name).map_or(0, |n| if n < 0 { 1 } else { u32::try_from(n).unwrap_or(0) });
         let first =
             |names: [&str; 2]| names.map(|name| args.loose_name(name)).into_iter().find(|text| !text.is_empty());
         let memory = [size("memory"), size("mem")].into_iter().max().unwrap_or(0);
@@ -166,6 +167,7 @@ impl PandaService {
             spec.insert("minRamCount".into(), needs.memory_mib.into());
             spec.insert("coreCount".into(), needs.cores.into());
         }
+        spec.extend(lease.priority.map(|priority| ("currentPriority".to_owned(), priority.into())));
         if let Some(needs) = lease.needs.filter(|needs| needs.disk_mib > 0) {
             spec.insert("maxDiskCount".into(), needs.disk_mib.into());
         }

@@ -37,8 +37,10 @@ impl Askers {
         if askers.len() > ASKERS_MAX {
             // A rare kind of worker stays known beside a thousand others.
             let is_rare =
-                |one: &Asker| askers.iter().filter(|other| is_same_kind(&other.offer, &one.offer)).count() == 1;
-            let oldest = (0..askers.len()).min_by_key(|&at| (is_rare(&askers[at]), askers[at].at_ms));
+                |one: &Asker| askers.iter().filter(|other| is_same_kind(&other.offer, &one.offer)).nth(1).is_none();
+            let mut by_age: Vec<usize> = (0..askers.len()).collect();
+            by_age.sort_by_key(|&at| askers[at].at_ms);
+            let oldest = by_age.iter().copied().find(|&at| !is_rare(&askers[at])).or(by_age.first().copied());
             askers.remove(oldest.unwrap_or(0));
         }
         true

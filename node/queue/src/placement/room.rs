@@ -24,6 +24,8 @@ pub struct RoomAsk {
     /// Jobs up to this rank are taken only if they end within `gap_s`.
     pub floor: Option<i32>,
     pub gap_s: u32,
+    /// The needs of the job for which room is kept, if it is in another shard.
+    pub kept: Option<Resources>,
     /// Jobs with these needs and at least this rank come before their equals.
     pub wants: Option<(Resources, i32)>,
     /// The worker keeps room only for a class with at least this many jobs, because others do already.
@@ -47,6 +49,7 @@ pub struct Shelf<'a> {
     pub queues: &'a [u32],
     /// Its `fits` is for what is free.
     pub wanted: &'a Wanted<'a>,
+    pub free: Resources,
     /// Whether a job could start on the empty machine.
     pub fits_machine: &'a dyn Fn(&ReadyClass) -> bool,
     /// The highest comes first.
@@ -56,7 +59,7 @@ pub struct Shelf<'a> {
 impl Shelf<'_> {
     /// Takes the jobs that the worker may start, and says for which one it should keep room.
     pub fn pop(&self, ask: &RoomAsk, out: &mut Vec<Popped>) -> Option<Passed> {
-        let Shelf { index, queues, wanted, fits_machine, rank } = *self;
+        let Shelf { index, queues, wanted, free, fits_machine, rank } = *self;
         let is_sought = |class: &ReadyClass| match ask.wants {
             Some((needs, least)) => class.needs() == needs && rank(class) >= least,
             None => Some(rank(class)) > ask.floor,
@@ -79,8 +82,22 @@ impl Shelf<'_> {
             &Wanted { fits: &|class| is_allowed(class) && (wanted.fits)(class), by_age, ..*wanted },
             out,
         );
+        let kept = passed.filter(|passed| passed.floor.is_some()).map(|passed| passed.needs).or(ask.kept);
+        if let Some(kept) = kept.filter(|_| out.is_empty()) {
+            // One at a time, because several together might not leave enough.
+            let fits = &|class: &ReadyClass| leaves(free, class.needs(), kept) && (wanted.fits)(class);
+            index.pop_any(queues, &Wanted { fits, max: 1, ..*wanted }, out);
+        }
         passed
     }
+}
+
+/// Whether a job takes nothing of what is `free` that the one for which room is `kept` needs. That may lack only memory.
+fn leaves(free: Resources, job: Resources, kept: Resources) -> bool {
+    let spares = |free: u32, job: u32, kept: u32| free == 0 || job == 0 || free >= job.saturating_add(kept);
+    spares(free.cores, job.cores.max(1), kept.cores.max(1))
+        && spares(free.memory_mib, job.memory_mib, kept.memory_mib)
+        && spares(free.disk_mib, job.disk_mib, kept.disk_mib)
 }
 
 /// In how many seconds a job with these needs fits, if `free` is free now. 0: unknown.
@@ -193,7 +210,14 @@ mod tests {
         }
         let wanted = Wanted { fits: &|class| class.cores <= free, cores: free.into(), ..Wanted::any(8) };
         let fits_machine = &|class: &ReadyClass| class.cores <= 8;
-        let shelf = Shelf { index: &index, queues: &[1], wanted: &wanted, fits_machine, rank: &ReadyClass::priority };
+        let shelf = Shelf {
+            index: &index,
+            queues: &[1],
+            wanted: &wanted,
+            free: cores(free),
+            fits_machine,
+            rank: &ReadyClass::priority,
+        };
         let mut out = Vec::new();
         let passed = shelf.pop(&ask, &mut out);
         (out.iter().map(|job| job.seq).collect(), passed.map(|passed| passed.floor))
@@ -217,6 +241,13 @@ mod tests {
         assert_eq!(taken(&[(1, 5, 0), (8, 5, 0)], 8, ask), (vec![1], None));
         assert_eq!(taken(&[(1, 5, 0), (8, 5, 0)], 7, ask), (vec![], Some(Some(4))));
         assert_eq!(taken(&[(1, 6, 0), (8, 5, 0)], 8, ask).0, [0]);
+    }
+
+    #[test]
+    fn what_the_waiting_job_does_not_need_goes_to_others() {
+        let of = |cores, memory_mib| Resources { cores, memory_mib, disk_mib: 0 };
+        let may_start = |job| leaves(of(6, 100), job, of(1, 2_000));
+        assert_eq!([of(5, 0), of(6, 0), of(1, 1)].map(may_start), [true, false, false]);
     }
 
     #[test]

@@ -127,6 +127,7 @@ impl<'a> Search<'a> {
             machine: self.room.machine,
             floor: self.floor().max(sought.map(|job| job.rank)),
             gap_s: gap.map_or(0, |job| gap_s(free(self.ask), &self.room.endings, job.needs).saturating_sub(since_s)),
+            kept: gap.map(|job| job.needs),
             wants: sought.filter(|_| self.round != Some(Round::Better)).map(|job| (job.needs, job.rank)),
             jobs_min,
             against_equals: allowed || sought.is_some_and(|job| job.floor == Some(job.rank)),

@@ -33,6 +33,7 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
         body_type: (*task.body_type).into(),
         wall_time_s: class.wall_time_s,
         run_s: class.run_s(),
+        priority: job.priority,
         needs: class.needs(),
         queue: class.queue,
     })

@@ -169,6 +169,12 @@ impl Timeouts {
         if matches!(self, Timeouts::Set { .. }) && !row.queue.is_empty() && !is_pool(&row.queue) {
             client.require_object::<types::Queue>(kind::QUEUE, &row.queue).await?;
         }
+        let fails = |other: &types::Timeout| other.state == row.state && other.action == TimeoutAction::Fail;
+        let is_new = matches!(self, Timeouts::Set { action: None, limit, .. } if !limit.is_zero())
+            && row.position(&table).is_none();
+        if is_new && table.rows.iter().any(fails) {
+            out.cut("warning: this new row closes jobs, while others for this state retry them: `--action fail` does that too")?;
+        }
         if !row.dry_run {
             let changed = client.change_or_create_object(kind::TIMEOUTS, TIMEOUTS, |table| self.apply(table)).await?;
             return out.show(&changed, render);

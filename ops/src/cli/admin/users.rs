@@ -54,6 +54,9 @@ enum Change {
 
 impl User {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
+        if let Some(Change::Set { fields, .. }) = &self.change {
+            set::warn_of_share(client, fields, out).await?;
+        }
         match (&self.change, self.name) {
             (None, Some(name)) => return show(client, &name, out).await,
             (Some(Change::Set { name, fields, dry_run: true }), _) => {

@@ -58,6 +58,14 @@ impl Import {
         if !entries.keys().any(|name| patterns.have(name)) {
             bail!("none of the {} queues of {} is among {only:?}", entries.len(), self.source);
         }
+        // Such as a server's error. All queues would count as missing.
+        if let Some((name, Err(why))) = entries.first_key_value().filter(|_| entries.values().all(Result::is_err)) {
+            bail!(
+                "nothing was changed, because {} has no valid queue: {name:?} is not one: {}",
+                self.source,
+                plain(why)
+            );
+        }
         let present = client.find_objects::<Queue>(kind::QUEUE).await?.into_iter().map(|(name, _)| name);
         let mut names: BTreeSet<String> =
             present.filter(|name| !is_pool(name)).chain(entries.keys().cloned()).collect();

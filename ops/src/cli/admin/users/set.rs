@@ -89,6 +89,18 @@ async fn changed(client: &Client, all: &Accounts, name: &str, fields: &[(String,
     Ok(then)
 }
 
+/// A share may be created after it was assigned, but more often its name is mistyped.
+pub async fn warn_of_share(client: &Client, fields: &[(String, String)], out: &Output) -> Result<()> {
+    for (_, share) in fields.iter().filter(|(field, share)| field == "share" && !share.is_empty()) {
+        if client.find_object::<Value>(kind::SHARE, share).await?.is_none() {
+            out.cut(format!(
+                "warning: no share is named {share:?}, so this has no effect until `moso share set` creates it"
+            ))?;
+        }
+    }
+    Ok(())
+}
+
 pub async fn set(client: &Client, name: &str, fields: &[(String, String)]) -> Result<()> {
     let all = super::accounts(client).await?;
     let then = changed(client, &all, name, fields).await?;
