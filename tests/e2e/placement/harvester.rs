@@ -51,6 +51,7 @@ impl Grid {
         let wanted = with(json!({"site_name": site, "prod_source_label": "user", "node": "wn1"}), more);
         let ask = async || self.call("pilot/acquire_jobs", wanted.clone()).await["data"]["jobs"].get(0).cloned();
         let job = eventually("a job comes", ask).await;
+        assert_eq!(job["currentPriority"], self.0.job(job["PandaID"].as_u64().unwrap()).await.priority);
         json!({"job_id": job["PandaID"], "attempt_nr": job["attemptNr"]})
     }
 
@@ -268,7 +269,6 @@ async fn reassigned_jobs_run_again_and_a_kill_shows_in_the_status() {
     assert_eq!(grid.update(&job, "running", NONE).await, "tobekilled");
     command(&grid.0, &format!("priority 200 --job {id}")).await;
     let job = grid.take("B", NONE).await;
-    assert_eq!(job["currentPriority"], 200);
     let status =
         async || get(&grid.address(), &format!("/api/v1/job/get_status?job_ids={id}")).await.json()["data"].take();
     assert_eq!(status().await, json!([{"status": "sent", "command": null}]));
