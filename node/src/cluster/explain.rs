@@ -147,7 +147,8 @@ fn class_of(job: &JobView, meta: &MetaView) -> ClassKey {
         queue: id(&job.queue),
         avoid: id(&job.avoids),
         near: job.near.join(",").into(),
-        body_type: if job.body_type.is_empty() { ClassKey::UNTYPED } else { &job.body_type }.into(),
+        body_type: if job.body_type.is_empty() && job.ended_ms == 0 { ClassKey::UNTYPED } else { &job.body_type }
+            .into(),
         owner: (*job.owner).into(),
         group: (*job.group).into(),
         label: (*job.label).into(),

@@ -158,6 +158,18 @@ impl NodeState {
         })
     }
 
+    /// The most memory that a job of this class can get at a queue or pool. `None`: no limit is known.
+    pub fn most_memory_mib(&self, home: u32, class: &ClassKey) -> Option<u32> {
+        let (meta, askers) = (self.meta.load(), self.places.askers.read());
+        let class = &ClassKey { queue: home, ..class.clone() };
+        let offers = meta.queues_of(home).chain(meta.queue_by_id(home)).flat_map(|queue| {
+            let takers = askers.of(queue.id, 0).filter(move |asker| asker.offer.mismatch_at(queue, class).is_none());
+            takers.map(move |asker| [asker.offer.memory_mib, asker.offer.limits_at(queue, class).memory_mib])
+        });
+        let most = offers.map(|limits| limits.into_iter().filter(|mib| *mib > 0).min().unwrap_or(u32::MAX)).max();
+        most.filter(|mib| *mib < u32::MAX)
+    }
+
     /// The machines that have asked a queue for work lately.
     pub fn machines_at(&self, queue: u32) -> Vec<Place> {
         self.places.askers.read().of(queue, 0).map(|asker| Place { queue, machine: asker.machine.clone() }).collect()

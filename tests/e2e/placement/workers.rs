@@ -3,6 +3,7 @@
 use crate::common::{self, Cluster, until};
 use moso_client::v1::{Kill, LeaseRequest, Needs, Resources, Selector, TaskSpec, act_request::Action};
 use moso_client::{Job, JobOutcome, Worker};
+use moso_local::LocalOptions;
 use moso_proto::object::{User, kind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
@@ -109,6 +110,24 @@ async fn cores_are_used_while_room_is_kept_for_memory() {
     for _ in 0..6 {
         cluster.ended_task(cluster.submit_array(common::task("Q"), 3).await.task_id).await;
     }
+    working.abort();
+}
+
+#[tokio::test]
+async fn a_job_that_lacked_memory_tries_the_largest_worker_before_it_asks_for_more() {
+    let cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, ..LocalOptions::default() }).await;
+    cluster.has_steps().await;
+    cluster.queue("Q").await;
+    let worker =
+        Worker::new(&cluster.client).queue("Q").machine(Resources { cores: 1, memory_mib: 2_500, disk_mib: 0 });
+    let run = async |job: Job| match job.needs.memory_mib {
+        2_500 => JobOutcome::finished(),
+        _ => JobOutcome::failed("pilot", 1_235, "out of memory"),
+    };
+    let working = tokio::spawn(worker.run(run));
+    let needs = Some(Needs { memory_mib: 2_000, ..Needs::default() });
+    let job = cluster.submit_one(TaskSpec { needs, retry: common::retry(2, 0), ..common::task("Q") }).await;
+    assert_eq!(cluster.job_in(job, "finished").await.attempt, 2);
     working.abort();
 }
 

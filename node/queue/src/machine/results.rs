@@ -57,7 +57,15 @@ impl Machine {
             Outcome::Failed | Outcome::FailedForGood | Outcome::Cancelled if leased => {
                 let for_good = result.outcome == Outcome::FailedForGood;
                 let rules = self.tasks[&task].plan.as_ref().map_or(&[][..], |plan| &plan.rules);
-                let then = Rule::find(rules, &report).or(result.then);
+                let then = match (Rule::find(rules, &report), result.then) {
+                    // The leader has fitted the task's rule to the workers that it knows.
+                    (Some(Then::Memory { .. }), Some(fitted @ Then::Memory { .. }))
+                        if self.level >= level::PLACEMENT =>
+                    {
+                        Some(fitted)
+                    }
+                    (own, common) => own.or(common),
+                };
                 self.end_attempt(seq, Reason::WorkerFailed, report, for_good, then, effects);
             }
             Outcome::Released if leased => {

@@ -107,6 +107,9 @@ struct Streak {
     later_failed: u32,
     /// `started` at some time: those attempts have had their time to fail when the streak is next looked at.
     sample: (u64, u32),
+    /// An attempt has begun since the last failure, and had done so at that time.
+    has_unfailed: bool,
+    had_unfailed: bool,
     longest_ms: u64,
     /// The last failure of each job.
     failures: Vec<Failure>,
@@ -178,7 +181,9 @@ impl Health {
 
     pub fn started(&mut self, place: &Place, jobs: u32) {
         for place in place.and_queue() {
-            self.streaks.entry(place).and_modify(|streak| streak.started = streak.started.saturating_add(jobs));
+            if let Some(streak) = self.streaks.get_mut(&place) {
+                (streak.started, streak.has_unfailed) = (streak.started.saturating_add(jobs), true);
+            }
         }
     }
 
@@ -340,6 +345,7 @@ impl Streak {
         self.later_failed = self.later_failed.saturating_add(is_later.into());
         (self.failed, self.last_ms) = (self.failed.saturating_add(1), attempt.ended_ms);
         self.longest_ms = self.longest_ms.max(attempt.ended_ms.saturating_sub(attempt.leased_ms));
+        (self.has_unfailed, self.had_unfailed) = (false, false);
         self.error.clone_from(&circumstances.error);
         self.is_alone = !circumstances.runs_at_other_machine;
         self.failures.retain(|failure| failure.attempt.job != attempt.job);
@@ -365,14 +371,14 @@ impl Streak {
             && self.later_failed >= LATER_FAILURES_MIN.max(self.started / 2);
     }
 
-    /// Whether most attempts that began here have outlived the failures by far.
+    /// Whether the last attempt that began here, or most of them, have outlived the failures by far.
     fn works(&mut self, now_ms: u64) -> bool {
         let (sampled_ms, started) = self.sample;
         if now_ms.abs_diff(sampled_ms) < self.longest_ms.saturating_mul(4).saturating_add(10_000) {
             return false;
         }
         self.sample = (now_ms, self.started);
-        self.later_failed.saturating_mul(2) < started
+        std::mem::replace(&mut self.had_unfailed, self.has_unfailed) || self.later_failed.saturating_mul(2) < started
     }
 }
 

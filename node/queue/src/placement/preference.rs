@@ -14,6 +14,9 @@ use moso_proto::setting;
 /// An idle worker asks again within this time, so it counts as present for at least as long, ms.
 const PRESENT_MS: u64 = 45_000;
 
+/// A job that has failed waits this many times as long for a place that is busy with others like it.
+const BUSY_FACTOR: u64 = 10;
+
 /// Why a job prefers another place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
@@ -67,7 +70,14 @@ impl Places<'_, '_> {
         if flaws == Flaws::default() {
             return None;
         }
-        let better = |why, place| Some(Better { why, place, wait_ms: self.wait_ms(why) }).filter(|b| b.wait_ms > 0);
+        // A machine that is full asks for nothing.
+        let is_bound = class.queue == here.queue;
+        let runs = |mark: &Mark| if is_bound { mark.neighbours_run } else { mark.others_run };
+        let others_run = here.and_queue().any(|place| (self.mark)(&place).is_some_and(runs));
+        let better = |why, place| {
+            let factor = if why == Why::Failed && others_run { BUSY_FACTOR } else { 1 };
+            Some(Better { why, place, wait_ms: self.wait_ms(why) * factor }).filter(|better| better.wait_ms > 0)
+        };
         let is_only_far = flaws == Flaws { is_far: true, ..Flaws::default() };
         // There may be hundreds of queues and of such classes, but only a few queues are near.
         let near = class.storages().flat_map(|storage| self.meta.readers(storage));
@@ -78,13 +88,9 @@ impl Places<'_, '_> {
         if let Some((why, place)) = found {
             return better(why, Some(place));
         }
-        // A machine that is full asks for nothing.
-        let is_bound = class.queue == here.queue;
-        let runs = |mark: &Mark| if is_bound { mark.neighbours_run } else { mark.others_run };
-        let others_run = |place| (self.mark)(&place).is_some_and(runs);
         match (flaws.is_suspect, flaws.queue_fails || flaws.machine_fails) {
             (false, false) => None,
-            _ if !here.and_queue().any(others_run) => None,
+            _ if !others_run => None,
             (true, _) => better(Why::Suspect, None),
             (false, true) => better(Why::Failed, None),
         }

@@ -20,8 +20,19 @@ pub fn gates(class: &ClassKey, queue: &QueueEntry, node_state: &NodeState) -> Ve
     gates.extend(
         decided.map(|(name, exclusion)| gate("excluded", !working.is_empty(), told(name, exclusion, node_state))),
     );
-    let left: Option<Vec<Better>> =
+    let left: Vec<Option<Better>> =
         working.iter().map(|place| node_state.better_place_anywhere(class, place)).collect();
+    let suspect = working
+        .iter()
+        .zip(&left)
+        .find_map(|(place, to)| Some((place, to.as_ref().filter(|to| to.why == Why::Suspect)?)));
+    if let Some((place, to)) = suspect.filter(|_| left.contains(&None)) {
+        let (machine, every_s) = (&place.machine, to.wait_ms / 1_000);
+        let text =
+            format!("jobs keep failing at the machine {machine}, so it gets one every {every_s} s until one runs well");
+        gates.push(gate("failing", true, text));
+    }
+    let left: Option<Vec<Better>> = left.into_iter().collect();
     if let Some(Better { why, place, wait_ms }) = left.into_iter().flatten().next() {
         let other = place.and_then(|place| match place.queue == queue.id {
             true => Some(format!("the machine {}", place.machine)),

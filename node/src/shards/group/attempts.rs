@@ -49,8 +49,14 @@ fn failed(result: &JobResult, job: &Job, attempt: &Attempt, jobs: &Machine, node
     let rules = task.plan.as_ref().map_or(&[][..], |plan| &plan.rules);
     let report = result.report.as_deref().cloned().unwrap_or_default();
     let ruled = Rule::find(rules, &report).or(result.then);
-    if matches!(ruled, Some(Then::Memory { .. })) {
-        return result.then;
+    let class = &jobs.classes().get(job.class).key;
+    if let Some(Then::Memory { percent, most_mib }) = ruled {
+        // The largest worker gets its turn before the job asks for more than any has.
+        let home = if job.home == 0 { class.queue } else { job.home };
+        let used_mib = u32::try_from(report.memory_peak_kib >> 10).unwrap_or(u32::MAX).max(class.memory_mib);
+        let largest = node_state.most_memory_mib(home, class).filter(|mib| *mib > used_mib);
+        let most_mib = largest.filter(|mib| most_mib == 0 || *mib < most_mib).unwrap_or(most_mib);
+        return Some(Then::Memory { percent, most_mib });
     }
     let error = match report.errors.first() {
         Some((source, code, text)) => format!("{source} {code}: {}", cut(text, ERROR_BYTES_MAX)),
@@ -59,7 +65,6 @@ fn failed(result: &JobResult, job: &Job, attempt: &Attempt, jobs: &Machine, node
     let circumstances = Circumstances { error, ..running(job, attempt, jobs, node_state) };
     node_state.places.change_health(|health| health.failed(attempt, &circumstances));
 
-    let class = &jobs.classes().get(job.class).key;
     let is_last = job.attempt >= job.last_attempt;
     let next = || ClassKey {
         queue: if job.home == 0 { class.queue } else { job.home },

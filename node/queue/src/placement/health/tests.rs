@@ -158,3 +158,14 @@ fn a_machine_that_fails_one_task_is_remembered_although_it_finishes_others() {
     grid.finish((0, 5), &place);
     assert_eq!(grid.health.grade(&place, "ann"), 0);
 }
+
+#[test]
+fn a_suspect_machine_is_cleared_by_one_job_that_keeps_running() {
+    let (mut grid, place) = (Grid::default(), Place::new(1, "a"));
+    (0..12).for_each(|job| drop(grid.fail((0, job), &place)));
+    grid.health.started(&place, 1);
+    grid.health.tidy(20_000);
+    assert!(grid.health.mark(&place).unwrap().is_suspect, "it may have only just begun");
+    grid.health.tidy(40_000);
+    assert_eq!(grid.health.mark(&place), None);
+}
