@@ -64,7 +64,7 @@ async fn ten_scouts_save_a_thousand_broken_jobs() {
     let failed = Selector { states: vec!["failed".into()], ..of(id) };
     for job in cluster.list(failed, 100).await {
         assert_eq!(
-            (job.attempt, &job.output[..]),
+            (cluster.job(job.job_id).await.attempts.len(), &job.output[..]),
             (1, &b"no calibration table\n"[..]),
             "a rule says that it is in vain"
         );

@@ -51,7 +51,9 @@ impl Grid {
         let wanted = with(json!({"site_name": site, "prod_source_label": "user", "node": "wn1"}), more);
         let ask = async || self.call("pilot/acquire_jobs", wanted.clone()).await["data"]["jobs"].get(0).cloned();
         let job = eventually("a job comes", ask).await;
-        assert_eq!(job["currentPriority"], self.0.job(job["PandaID"].as_u64().unwrap()).await.priority);
+        // Later attempts have numbers of their own.
+        let id = job["PandaID"].as_u64().unwrap() % 10_000_000_000_000_000;
+        assert_eq!(job["currentPriority"], self.0.job(id).await.priority);
         json!({"job_id": job["PandaID"], "attempt_nr": job["attemptNr"]})
     }
 

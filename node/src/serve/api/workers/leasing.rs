@@ -58,6 +58,8 @@ struct Checked {
     /// Version of the cluster's objects at the check.
     version: u64,
     at_ms: u64,
+    /// It was last answered with jobs.
+    has_leased: bool,
 }
 
 /// The request whose reply the worker waits for.
@@ -149,8 +151,15 @@ impl Session {
     ) -> Result<Leased, Fault> {
         // A permit is free: the session has checked that, and polls each request before it begins the next.
         let _permit = self.requests.permits.try_acquire();
-        let mut last = self.requests.last.lock().await;
+        let (mut last, has_waited) = match self.requests.last.try_lock() {
+            Ok(last) => (last, false),
+            Err(_) => (self.requests.last.lock().await, true),
+        };
         if replaced.try_recv() == Err(oneshot::error::TryRecvError::Closed) {
+            return Ok(Leased::default());
+        }
+        // The worker offered its free room before it knew of those jobs, so it would have to give further ones back.
+        if has_waited && request.capacity.is_some() && last.as_ref().is_some_and(|last| last.has_leased) {
             return Ok(Leased::default());
         }
         self.api.guard.still_welcome(&self.who)?;
@@ -161,7 +170,13 @@ impl Session {
         last.take_if(|last| last.version != version || at_ms >= last.at_ms + CHECKED_MS || last.request != request);
         let checked = match &mut *last {
             Some(checked) => checked,
-            none => none.insert(Checked { ask: Box::pin(self.check(&request)).await?, request, version, at_ms }),
+            none => none.insert(Checked {
+                ask: Box::pin(self.check(&request)).await?,
+                request,
+                version,
+                at_ms,
+                has_leased: false,
+            }),
         };
         checked.ask.request = number;
         if let Some(room) = &mut checked.ask.room {
@@ -172,7 +187,9 @@ impl Session {
             drop(serving);
             let _ = replaced.await;
         };
-        self.api.dispatcher.lease(&checked.ask, gone).await
+        let leased = self.api.dispatcher.lease(&checked.ask, gone).await;
+        checked.has_leased = leased.as_ref().is_ok_and(|leased| !leased.leases.is_empty());
+        leased
     }
 
     async fn check(&self, request: &v1::LeaseRequest) -> Result<Ask, Fault> {
