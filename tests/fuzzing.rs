@@ -4,7 +4,9 @@ use moso_tests::fuzz::engine::Engine;
 use moso_tests::fuzz::{self, Target};
 use std::time::Duration;
 
-/// For each target. The inputs are new each time, so many short runs find as much as a long one.
+/// The inputs are the same each time, so that a change fails only for what it has broken.
+const SEED: u64 = 1;
+/// For each target.
 const TIME: Duration = Duration::from_millis(600);
 
 fn engine(target: &Target, seed: u64) -> Engine<'_> {
@@ -13,7 +15,7 @@ fn engine(target: &Target, seed: u64) -> Engine<'_> {
 
 fn run(name: &str) {
     let target = fuzz::find(name).unwrap();
-    let mut engine = engine(target, rand::random());
+    let mut engine = engine(target, SEED);
     engine.pool.extend(fuzz::inputs_in(&fuzz::corpus().join(name)).unwrap());
     let report = engine.run(30_000, TIME).unwrap_or_else(|finding| panic!("{finding}"));
     println!("{report:?}");

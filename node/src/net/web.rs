@@ -36,7 +36,8 @@ impl Address {
         let url = Url::parse(text).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
         let url = url.ok_or("it must be a URL that begins with https://")?;
         // The parser would repair these mistakes by guessing, as browsers do.
-        let has_host = text.split_once("://").is_some_and(|(_, rest)| !rest.starts_with(['/', '\\']));
+        let after_scheme = text.split_once(':').and_then(|(_, rest)| rest.strip_prefix("//"));
+        let has_host = after_scheme.is_some_and(|rest| !rest.starts_with(['/', '\\']));
         if !has_host || text.contains(|c: char| c.is_whitespace() || c.is_control()) {
             return Err("it must be a valid URL".to_owned());
         }
