@@ -64,6 +64,12 @@ async fn grid() -> Cluster {
 async fn a_broken_queue_and_a_broken_machine_are_excluded_and_come_back() {
     let (mut cluster, mut workers) = (grid().await, JoinSet::new());
     start(&cluster, ("A", "good"), false, &mut workers);
+    // A job waits only for a machine that its shard's leader knows.
+    let mut sessions = Vec::new();
+    for node in 0..3 {
+        let options = moso_client::SessionOptions { worker: "good:2".into(), node: Some(node.into()) };
+        common::takes_nothing(sessions.push_mut(cluster.client.session(options).await.unwrap()), "A").await;
+    }
     let broken = [("A", "Bad"), ("B", "only")].map(|place| start(&cluster, place, true, &mut workers));
     let task = cluster.submit_array(common::task("*"), 100_000).await.task_id;
     until("both are excluded", async || exclusions(&cluster).await == ["A/bad failing", "B/ failing"]).await;

@@ -10,12 +10,14 @@ async fn for_pilots() -> (Cluster, String) {
     let cluster = Cluster::start().await;
     cluster.has_steps().await;
     cluster.queue_with("Q", Queue { lease_ttl_ms: 3_600_000, ..Queue::default() }).await;
+    for address in cluster.nodes.panda_addrs() {
+        until("the node serves pilots, and knows the queue", async || {
+            let alive = http::get(&address, "/api/v1/system/is_alive").await;
+            alive.code == 200 && http::get(&address, "/cache/schedconfig/Q.all.json").await.code == 200
+        })
+        .await;
+    }
     let address = cluster.nodes.panda_addrs().remove(0);
-    until("the node serves pilots", async || {
-        let alive = http::get(&address, "/api/v1/system/is_alive").await;
-        alive.code == 200 && http::get(&address, "/cache/schedconfig/Q.all.json").await.code == 200
-    })
-    .await;
     (cluster, address)
 }
 

@@ -44,8 +44,8 @@ struct Flaws {
     is_suspect: bool,
     /// These four hold only for jobs that have failed before.
     queue_fails: bool,
-    failed_here: bool,
     machine_fails: bool,
+    failed_here: bool,
     grade: u8,
     is_far: bool,
 }
@@ -130,8 +130,8 @@ impl Places<'_, '_> {
         Flaws {
             is_suspect: is_suspect && !is_included(),
             queue_fails: is_retry && of_queue.is_some_and(|mark| mark.jobs > 1),
-            failed_here: is_retry && class.avoid == queue.id,
             machine_fails: is_retry && of_machine.is_some(),
+            failed_here: is_retry && class.avoid == queue.id,
             grade: if is_retry { (self.grade)(place, &class.owner) } else { 0 },
             is_far: !class.near.is_empty() && !class.storages().any(|storage| queue.reads_from(storage)),
         }
