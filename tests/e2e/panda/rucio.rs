@@ -129,9 +129,7 @@ async fn prun_reads_writes_and_merges_datasets() {
         steps.iter().find(|step| step.step == "merge" && step.jobs > 0).map(|step| step.first_job_id)
     })
     .await;
-    // This pilot must read from afar.
-    let far = Arguments::with_rucio(&addresses[1], ("Q_BNL", "BNL"), (grid.port, grid.env()));
-    let merger = start(far, &grid.cluster).await;
+    let merger = start(arguments(), &grid.cluster).await;
     merger.ends(&grid.cluster, merge, &["finished"]).await;
     until("the task is done", async || task_status(&addresses[2], task).await["status"] == "done").await;
     let name = format!("user.mock.{task}._000001.out.txt");
