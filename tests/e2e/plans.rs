@@ -361,7 +361,8 @@ async fn a_task_is_mended_measured_and_merged_at_two_sites_without_a_node() {
     let failed = cluster.list(of(first), 20).await.into_iter().filter(|job| job.state == "failed");
     for job in failed {
         let error = job.errors[0].text.as_str();
-        assert!(job.attempt == 1 && error.contains("table: No such file or directory"), "{job:?}");
+        let attempts = cluster.job(job.job_id).await.attempts.len();
+        assert!(attempts == 1 && error.contains("table: No such file or directory"), "{job:?}");
     }
     std::fs::write(folder.path().join("table"), "").unwrap();
     let retried = moso(&cluster, &["retry", &first.to_string()]).await;

@@ -33,9 +33,9 @@ const ROOM_WAIT: Duration = Duration::from_millis(10);
 /// request.
 const EMPTY_FAST: Duration = Duration::from_millis(100);
 /// When a job ends, the worker has more to offer than its open request says. It replaces the request once that is as old
-/// as this part of the job's run time, within the two bounds. So neither many requests nor idle cores cost much.
+/// as this part of the job's run time, or as the next. After short jobs it waits that long too: the answer to a young
+/// request may be on its way, and both together would bring more jobs than fit.
 const OFFER_AGAIN_PART: u32 = 50;
-const OFFER_AGAIN_MIN: Duration = Duration::from_millis(20);
 const OFFER_AGAIN: Duration = Duration::from_secs(1);
 /// Without an answer to a recalled request after this time, the node must have forgotten it.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -476,8 +476,8 @@ where
         let took = Duration::from_millis(unix_ms().saturating_sub(ended.started_ms));
         if self.worker.machine != Resources::default() && self.session.awaits_lease() && !self.asked_ahead {
             self.offers_more = true;
-            self.lease_after =
-                self.lease_after.max(self.asked_at + (took / OFFER_AGAIN_PART).clamp(OFFER_AGAIN_MIN, OFFER_AGAIN));
+            let pause = if took < OFFER_AGAIN { OFFER_AGAIN } else { OFFER_AGAIN.min(took / OFFER_AGAIN_PART) };
+            self.lease_after = self.lease_after.max(self.asked_at + pause);
         }
         self.prefetch.ended(took, outcome.outcome() == Outcome::Finished && ended.spare_attempt, now);
         if ended.stop == Some(Stop::Lost) {
