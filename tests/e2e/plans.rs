@@ -64,7 +64,7 @@ async fn ten_scouts_save_a_thousand_broken_jobs() {
     let failed = Selector { states: vec!["failed".into()], ..of(id) };
     for job in cluster.list(failed, 100).await {
         assert_eq!(
-            (cluster.job(job.job_id).await.attempts.len(), &job.output[..]),
+            (job.attempt, &job.output[..]),
             (1, &b"no calibration table\n"[..]),
             "a rule says that it is in vain"
         );
@@ -361,8 +361,7 @@ async fn a_task_is_mended_measured_and_merged_at_two_sites_without_a_node() {
     let failed = cluster.list(of(first), 20).await.into_iter().filter(|job| job.state == "failed");
     for job in failed {
         let error = job.errors[0].text.as_str();
-        let attempts = cluster.job(job.job_id).await.attempts.len();
-        assert!(attempts == 1 && error.contains("table: No such file or directory"), "{job:?}");
+        assert!(job.attempt == 1 && error.contains("table: No such file or directory"), "{job:?}");
     }
     std::fs::write(folder.path().join("table"), "").unwrap();
     let retried = moso(&cluster, &["retry", &first.to_string()]).await;
