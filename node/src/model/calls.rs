@@ -205,7 +205,7 @@ fn appended<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> Result<T, Fault>
 }
 
 /// Decodes a message, and the fields that newer nodes append to it.
-fn unpack_with<T: DeserializeOwned, More: DeserializeOwned + Default>(bytes: &[u8]) -> Result<(T, More), Fault> {
+pub fn unpack_with<T: DeserializeOwned, More: DeserializeOwned + Default>(bytes: &[u8]) -> Result<(T, More), Fault> {
     let (value, rest) = postcard::take_from_bytes(bytes).map_err(unreadable)?;
     Ok((value, if rest.is_empty() { More::default() } else { unpack(rest)? }))
 }

@@ -16,6 +16,7 @@ mod of_task;
 mod order;
 mod outputs;
 mod pages;
+mod priorities;
 mod rerun;
 mod right;
 mod start;
@@ -32,6 +33,7 @@ pub use live::{By, Counts, Group, add};
 pub use meta::run_meta;
 pub use order::{Ends, ends_from};
 pub use outputs::Batch;
+pub use priorities::Priorities;
 pub use rerun::{Amendment, Force, RerunCall, RerunReply};
 pub use right::{Right, RightfulTargets};
 pub use start::{Startable, Starter};
@@ -283,7 +285,7 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
             }
             _ => Err(Fault::new(Code::Internal, "another node sent a command that is not an action")),
         },
-        QueryCall::Rerun(call) => Ok(pack(&rerun::run(local, shard, call, None).await?)),
+        QueryCall::Rerun(call) => Ok(rerun::run(local, shard, call, None).await?.pack()),
         QueryCall::Workflow(call) => Box::pin(workflows::run(asked, call)).await,
         QueryCall::Blob(call) => Box::pin(blobs::run(local, shard, call)).await,
         QueryCall::Batch(call) => Box::pin(batch_jobs::run(local, shard, call)).await,

@@ -1,6 +1,7 @@
 //! Rights, bans, shares and caps hold for every way to start a job.
 
 mod caps;
+mod granted;
 mod shares;
 mod starts;
 mod ways;

@@ -52,7 +52,10 @@ pub(super) fn read(what: &str, bytes: &[u8]) -> Result<Value, String> {
         "page" => of::<Page>(bytes),
         "targets" => of::<Targets>(bytes),
         "rightful_targets" => of::<RightfulTargets>(bytes),
-        "again_reply" => of::<RerunReply>(bytes),
+        "again_reply" => {
+            let reply = RerunReply::unpack(bytes).map_err(|fault| fault.message)?;
+            Ok(Value::new(&reply, reply.pack()))
+        }
         "object" => of::<Object>(bytes),
         "sandbox_part" => of::<Chunk>(bytes),
         "sandbox_wanted" => of::<ChunkRequest>(bytes),

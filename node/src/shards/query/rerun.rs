@@ -2,9 +2,11 @@
 //! between, the command changes nothing, and the caller repeats the call.
 
 use super::window::{self, Live};
-use super::{damaged, notices, on_disk};
+use super::{Priorities, damaged, notices, on_disk};
+use crate::model::calls::{pack, unpack_with};
 use crate::model::error::Error;
 use crate::shards::local::LocalShards;
+use bytes::Bytes;
 use moso_proto::{Code, JobState};
 use moso_queue::command::{Amend, Command, Reply, Rerun};
 use moso_queue::job::EndedJob;
@@ -64,6 +66,20 @@ pub struct RerunReply {
     pub now_ms: u64,
     /// Position at which to continue; `None`: the task is done.
     pub next: Option<u32>,
+    /// In a dry run, what `jobs` had when they ended. Older nodes leave it empty.
+    #[serde(skip)]
+    pub priorities: Priorities,
+}
+
+impl RerunReply {
+    /// The priorities are encoded last, where older nodes ignore them.
+    pub fn pack(&self) -> Bytes {
+        if self.priorities.0.is_empty() { pack(self) } else { pack(&(self, &self.priorities)) }
+    }
+
+    pub fn unpack(bytes: &[u8]) -> Result<Self, Fault> {
+        unpack_with(bytes).map(|(reply, priorities)| RerunReply { priorities, ..reply })
+    }
 }
 
 impl RerunCall {
@@ -146,6 +162,8 @@ fn choose(live: &Live, archived: &ArchivedTask, end: u32, call: &RerunCall) -> R
             continue;
         }
         if call.dry_run || count == 0 {
+            let ended = chosen.jobs.iter().filter_map(|at| archived.jobs.get(at));
+            ended.for_each(|ended| reply.priorities.add(ended.key.share, ended.job.priority));
             return Ok((reply, rerun));
         }
         reply.jobs.truncate(count);

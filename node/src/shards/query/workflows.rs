@@ -2,7 +2,7 @@
 
 use super::outputs::Batch;
 use super::rerun::{self, Amendment, RerunCall};
-use super::{ShardQuery, damaged, notices, on_disk, on_reactor, store_of, written};
+use super::{ShardQuery, damaged, notices, on_disk, on_reactor, priorities, store_of, written};
 use crate::model::calls::pack;
 use crate::model::error::Error;
 use crate::model::views;
@@ -46,6 +46,8 @@ pub enum WorkflowCall {
     Followers(Vec<u64>),
     /// Returns the set of the queues that were [in use](moso_queue::Machine::queues_in_use) since this time.
     Queues(u64),
+    /// Returns the priority of this step or plain task, and its [`Priorities`](super::Priorities) with its live jobs.
+    Priorities(u64),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -77,7 +79,8 @@ pub(super) async fn run(asked: ShardQuery<'_>, call: WorkflowCall) -> Result<Byt
             Ok(Command::SubmitWorkflow(submit)) => pack(&asked.submit_unique(submit).await?),
             _ => return Err(Fault::new(Code::Internal, "another node sent a command that is not a submission")),
         },
-        WorkflowCall::Amend(call, amendment) => pack(&rerun::run(local, shard, *call, Some(amendment)).await?),
+        WorkflowCall::Amend(call, amendment) => rerun::run(local, shard, *call, Some(amendment)).await?.pack(),
+        WorkflowCall::Priorities(step) => pack(&priorities::of_step(local, shard, step).await?),
         WorkflowCall::Batch(job) => pack(&asked.batch(job).await?),
         WorkflowCall::Finished(batch) => asked.finished(batch).await?.encode_to_vec().into(),
         WorkflowCall::Outputs(seen) => pack(&asked.outputs(seen).await?),

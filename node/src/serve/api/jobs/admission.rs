@@ -3,6 +3,7 @@
 
 use super::JobsApi;
 use crate::node_state::live::Over;
+use crate::shards::query::Priorities;
 use moso_proto::object::account::GROUP;
 use moso_proto::{Code, JobState, ShardId, setting, v1};
 use moso_queue::Fault;
@@ -12,6 +13,13 @@ use moso_queue::rights::start::{Check, Denied, Start, Way};
 
 /// When a user with too many live jobs should retry, ms.
 const LIVE_RETRY_MS: u32 = 5_000;
+
+/// Which of their own values jobs keep when they run again or are changed.
+#[derive(Clone, Copy)]
+pub(super) struct Kept {
+    pub priority: bool,
+    pub share: bool,
+}
 
 /// More jobs of a task, as it is.
 pub(super) fn start_of(task: &v1::TaskView, way: Way) -> Start<'_> {
@@ -45,6 +53,21 @@ impl JobsApi {
         let Some(group) = meta.group_name(start.group) else { return Ok(()) };
         let withdraw = |_: &Fault| self.router.node_state.live.withdraw(start.owner, jobs.into());
         self.check_live(meta, &group, jobs.into()).inspect_err(withdraw)
+    }
+
+    /// Refuses a start of jobs that keep a share or a priority to which the caller has no right.
+    pub(super) fn may_keep(
+        &self,
+        who: &Principal,
+        meta: &MetaView,
+        start: &Start<'_>,
+        jobs: &Priorities,
+        kept: Kept,
+    ) -> Result<(), Fault> {
+        jobs.0.iter().try_for_each(|(&share, &priority)| {
+            let share = meta.share_by_id(share).filter(|_| kept.share).map(|share| share.name.as_str());
+            self.may_start(who, meta, &Start { priority: kept.priority.then_some(priority), share, ..*start }, 0)
+        })
     }
 
     /// Refuses a task's new group if that would then have too many live jobs.

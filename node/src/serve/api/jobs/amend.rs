@@ -1,15 +1,16 @@
 //! Changes the command or the needs of a task, and retries it with the change.
 
 use super::JobsApi;
-use super::admission::{live_jobs, start_of};
+use super::admission::{Kept, live_jobs, start_of};
 use super::rerun::{Done, FAILED};
 use crate::cluster::router::unknown;
+use crate::model::calls::unpack;
 use crate::serve::api::check;
 use crate::serve::status::invalid;
-use crate::shards::query::{Amendment, Force, RerunCall};
+use crate::shards::query::{Amendment, Force, QueryCall, RerunCall, WorkflowCall};
 use moso_proto::object::kind;
 use moso_proto::step::Role;
-use moso_proto::{Code, ShardId, setting, v1};
+use moso_proto::{Code, JobId, ShardId, setting, v1};
 use moso_queue::command::{Amend, StepChange};
 use moso_queue::limits::ATTEMPTS_MAX;
 use moso_queue::rights::Principal;
@@ -224,6 +225,26 @@ impl JobsApi {
         if !share.is_empty() {
             change.share = Some(meta.share(&share).ok_or_else(|| unknown(kind::SHARE, &share))?.id);
         }
+        if is_other && !who.operator {
+            self.may_change_jobs(who, task, &change, way).await?;
+        }
         Ok(change)
+    }
+
+    /// A step, and each of its live jobs, may have another share or priority than the task.
+    async fn may_change_jobs(
+        &self,
+        who: &Principal,
+        task: &v1::TaskView,
+        change: &StepChange,
+        way: Way,
+    ) -> Result<(), Fault> {
+        let (shard, plain) = self.job_shard(task.task_id)?;
+        let step = task.steps.iter().find(|step| step.step == change.role().name());
+        let query = WorkflowCall::Priorities(step.map_or(plain, |step| JobId(step.first_job_id).seq() - 1));
+        let (own, jobs): (i32, _) = unpack(&self.router.query(shard, &QueryCall::Workflow(query)).await?)?;
+        // Only a priority that is new to the step replaces those of its jobs.
+        let kept = Kept { priority: change.priority.is_none_or(|new| new == own), share: change.share.is_none() };
+        self.may_keep(who, &self.meta(), &start_of(task, way), &jobs, kept)
     }
 }

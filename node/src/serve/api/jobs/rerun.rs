@@ -1,14 +1,13 @@
 //! Reruns jobs that ended without success, task by task.
 
-use super::admission::start_of;
+use super::admission::{Kept, start_of};
 use super::tally::{ENDED, Tally};
 use super::{Act, EMPTY, JobsApi, PAGE_MAX, decode_all, selected};
-use crate::model::calls::unpack;
 use crate::model::views::DELETED_QUEUE;
 use crate::serve::api::check;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::shards::query::{Amendment, Force, QueryCall, RerunCall, RerunReply, WorkflowCall};
+use crate::shards::query::{Amendment, Force, Priorities, QueryCall, RerunCall, RerunReply, WorkflowCall};
 use moso_proto::step::Role;
 use moso_proto::{Code, JobId, JobState, ShardId, level, v1};
 use moso_queue::command::{Action, Amend};
@@ -31,6 +30,8 @@ const GONE: &str = "its command is no longer kept";
 pub(super) struct Done {
     pub tally: Tally,
     jobs: Vec<u64>,
+    /// Of the jobs of a dry run.
+    priorities: Priorities,
 }
 
 impl Done {
@@ -196,19 +197,30 @@ impl JobsApi {
         task: &v1::TaskView,
         steps: &[v1::StepView],
         call: &RerunCall,
+        amend: Option<&Amend>,
     ) -> Result<(), Fault> {
         let (meta, (shard, _)) = (self.meta(), self.job_shard(task.task_id)?);
         let start = start_of(task, Way::Retry);
         self.may_start(who, &meta, &start, 0)?;
-        if call.dry_run || !Self::counts_jobs(who, &meta, &start) {
+        let counts = !call.dry_run && Self::counts_jobs(who, &meta, &start);
+        if who.operator && !counts {
             return Ok(());
         }
-        let mut would = Done::default();
+        let mut jobs = 0;
         for step in steps {
             let call = RerunCall { task: JobId(step.first_job_id).seq() - 1, dry_run: true, ..call.clone() };
+            let (mut would, role) = (Done::default(), Role::named(&step.step).unwrap_or(Role::Work));
             self.rerun_step(shard, call, None, &mut would).await?;
+            // What a change replaces was checked with it.
+            let changes = || amend.iter().flat_map(|amend| &amend.steps).filter(|change| change.role() == role);
+            let kept = Kept {
+                priority: changes().all(|change| change.priority.is_none()),
+                share: changes().all(|change| change.share.is_none()),
+            };
+            self.may_keep(who, &meta, &start, &would.priorities, kept)?;
+            jobs += would.tally.changed;
         }
-        self.may_start(who, &meta, &start, u32::try_from(would.tally.changed).unwrap_or(u32::MAX))
+        self.may_start(who, &meta, &start, if counts { u32::try_from(jobs).unwrap_or(u32::MAX) } else { 0 })
     }
 
     /// Reruns jobs of a task, step by step. With `amend`, the task also changes, and a workflow goes on in any case.
@@ -242,7 +254,7 @@ impl JobsApi {
             return Err(Fault::new(Code::NotFound, text));
         }
         let (shard, seq) = self.job_shard(task.task_id)?;
-        match self.may_rerun(who, task, &steps, &call).await {
+        match self.may_rerun(who, task, &steps, &call, amend.as_ref()).await {
             // The other tasks of the call may pass.
             Err(fault) if matches!(fault.code, Code::Forbidden | Code::TooLarge) => {
                 let counts = steps.iter().flat_map(|step| &step.counts).filter(|count| failed(count));
@@ -288,15 +300,16 @@ impl JobsApi {
         shard: u16,
         mut call: RerunCall,
         amendment: Option<Amendment>,
-        Done { tally, jobs: rerun }: &mut Done,
+        Done { tally, jobs: rerun, priorities: all }: &mut Done,
     ) -> Result<(), Fault> {
         loop {
             let query = match amendment.clone() {
                 Some(amendment) => QueryCall::Workflow(WorkflowCall::Amend(Box::new(call.clone()), amendment)),
                 None => QueryCall::Rerun(call.clone()),
             };
-            let RerunReply { jobs, blocked, gone, now_ms, next } =
-                unpack(&self.router.query_again(shard, &query).await?)?;
+            let RerunReply { jobs, blocked, gone, now_ms, next, priorities } =
+                RerunReply::unpack(&self.router.query_again(shard, &query).await?)?;
+            priorities.0.into_iter().for_each(|(share, priority)| all.add(share, priority));
             let changed = jobs.len() as u64;
             let room = (PAGE_MAX as usize).saturating_sub(rerun.len());
             rerun.extend(jobs.iter().take(room).map(|&seq| ShardId(shard).id(seq)));
