@@ -25,19 +25,27 @@ const RENAMED: &[(&str, &str)] = &[
     ("WorkerWord", "WorkerSignal"),
 ];
 
-/// A sample without the parts that come from the program instead of its bytes: the defaults in the meta group's view.
-fn stored(text: &str) -> String {
-    let has_rules = text.contains("kind: \"rules\"");
-    let is_default =
-        |line: &str| line == "        user_default: User {" || line == "        rules: Rules {" && !has_rules;
-    let (mut lines, mut kept) = (text.lines(), Vec::new());
-    while let Some(line) = lines.next() {
-        match is_default(line) {
-            true => _ = lines.find(|line| *line == "        },"),
-            false => kept.push(line),
-        }
+/// The meta group's view is derived from its bytes and the program's defaults. These are the intended changes since a
+/// release: lines of its samples, and today's. Leading spaces are not compared.
+const CHANGED: &[(&str, &str)] = &[
+    // The limits that users inherit are now among those of all names.
+    ("user_default: User {", "user: Limits {\nuser: User {"),
+    // The default rule for a lack of memory holds for workers too, and is no longer only tried.
+    (
+        "source: \"pilot\",\ntext: \"\",\nqueue: \"\",\nlabel: \"\",\nthen: Memory {\npercent: 150,\nmost_mib: 0,\n},\n\
+         dry_run: true,",
+        "source: \"\",\ntext: \"\",\nqueue: \"\",\nlabel: \"\",\nthen: Memory {\npercent: 150,\nmost_mib: 0,\n},\n\
+         dry_run: false,",
+    ),
+];
+
+/// Returns whether a sample's text is [part](is_part) of what is read now, apart from the differences in [`CHANGED`].
+fn is_read_as(name: &str, old: &str, new: &str) -> bool {
+    if !name.starts_with("meta/records") {
+        return is_part(old, new);
     }
-    kept.join("\n")
+    let [old, new] = [old, new].map(|text| text.lines().map(str::trim_start).collect::<Vec<_>>().join("\n"));
+    is_part(&CHANGED.iter().fold(old, |text, (from, to)| text.replace(from, to)), &new)
 }
 
 /// Returns whether `new` has the lines of `old`, in the same order. Fields may be added, but not removed or changed.
@@ -76,7 +84,7 @@ fn what_each_version_wrote_is_read() {
         for Sample { name, bytes, text } in samples {
             let value = samples::read(&name, &bytes).unwrap_or_else(|error| panic!("{version:?} {name}: {error}"));
             let now = value.text;
-            assert!(is_part(&stored(&text), &now), "{version:?} {name} has other values:\n{now}\ninstead of\n{text}");
+            assert!(is_read_as(&name, &text, &now), "{version:?} {name} has other values:\n{now}\ninstead of\n{text}");
         }
     }
 }
@@ -89,7 +97,7 @@ fn what_is_written_is_the_newest_version() {
     }
     for Sample { name, bytes, text } in samples::all() {
         let value = samples::read(name, bytes).unwrap();
-        let same = is_part(&stored(text), &value.text) && value.bytes.as_ref().unwrap_or(bytes) == bytes;
+        let same = is_read_as(name, text, &value.text) && value.bytes.as_ref().unwrap_or(bytes) == bytes;
         assert!(
             same,
             "{name} is written differently than by the newest version: raise the version of its format, and write a new \

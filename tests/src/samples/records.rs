@@ -7,7 +7,7 @@ use moso_queue::class::ClassKey;
 use moso_queue::codec::{Get, decode_value, encode_value};
 use moso_queue::command::{Command, EntryBuilder, Reply, read_entry};
 use moso_queue::dependencies::Dependencies;
-use moso_queue::job::{EndedJob, Job};
+use moso_queue::job::{Attempt, EndedJob, Job};
 use moso_queue::machine::MetaRecord;
 use moso_queue::task::{EndedTask, Task};
 use moso_queue::{Effects, Machine};
@@ -47,6 +47,8 @@ pub(super) fn read_record(what: &str, bytes: &[u8]) -> Result<Value, String> {
         "shard" => again(MetaRecord::decode(copy), |record, out| out.extend(record.encode())),
         "ended_job" => again(EndedJob::decode(2, copy), EndedJob::encode),
         "ended_task" => again(EndedTask::decode(1, copy), EndedTask::encode),
+        "attempt" => again(Attempt::decode(2, copy), Attempt::encode),
+        "checked" => read_row::<moso_queue::rows::batch::Checked>(bytes),
         "workflow" => read_row::<moso_queue::workflow::Workflow>(bytes),
         "notices" => read_row::<moso_queue::notice::Notices>(bytes),
         "blob" => read_row::<moso_queue::blob::Blob>(bytes),
