@@ -58,6 +58,16 @@ async fn broken_sites_and_wide_jobs_are_measured() {
     assert!(report["cores_used_percent"].as_f64() > Some(0.0), "{report}");
 }
 
+#[tokio::test]
+async fn two_versions_are_compared_in_turns() {
+    let folder = tempfile::tempdir().unwrap();
+    let (json, node) = (folder.path().join("report.json"), program("moso-node"));
+    let args = format!("against {} --nodes 1 --rounds 2 --jobs 200 --json {}", node.display(), json.display());
+    passes("moso-bench", &args).await;
+    let report = read(&json);
+    assert!(report["rounds"] == 2 && report["ratio"].as_f64() > Some(0.0), "{report}");
+}
+
 /// The load generator fails unless every job has ended exactly once, by its own ledger and by the cluster's count.
 #[tokio::test]
 async fn every_load_ends_every_job_once() {

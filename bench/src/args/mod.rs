@@ -14,7 +14,7 @@ pub use peers::Kind;
 pub use peers::Part;
 pub use peers::{BareNode, Compare, Peer};
 pub use placement::{BrokenSites, WideJobs};
-pub use sizes::{Axis, Growth, Maintenance, Plans, Shares, Soak, Tasks, name_of};
+pub use sizes::{Against, Axis, Growth, Maintenance, Plans, Shares, Soak, Tasks, name_of};
 
 use clap::{Args, Parser, Subcommand};
 use moso_local::LocalOptions;
@@ -115,6 +115,9 @@ pub enum Command {
     Chaos(Chaos),
     /// Repeat the life cycle while shards, queues, sessions, bodies or the backlog grow
     Growth(Growth),
+    /// Compare the CPU time of a job with that of another version, on two clusters that get short runs in turns
+    #[command(mut_arg("jobs", |jobs| jobs.default_value("4000").help("Jobs of each run")))]
+    Against(Against),
     /// Time maintenance (restarts, replacing a node, backup, restore) of a cluster with many jobs, and what its users
     /// notice
     #[command(name = "upkeep")]

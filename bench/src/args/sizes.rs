@@ -166,3 +166,15 @@ impl Soak {
         )
     }
 }
+
+#[derive(Clone, Debug, Args)]
+pub struct Against {
+    /// The other version's moso-node
+    #[arg(value_name = "PROGRAM")]
+    pub node: std::path::PathBuf,
+    /// Rounds, in each of which both clusters get two runs
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(2..))]
+    pub rounds: u32,
+    #[command(flatten)]
+    pub load: Lifecycle,
+}

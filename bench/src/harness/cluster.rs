@@ -6,6 +6,8 @@ use anyhow::{Context, Result, anyhow};
 use moso_client::{Client, ClientOptions, Code, Error, TlsOptions, Token};
 use moso_local::{LocalCluster, LocalOptions};
 use moso_proto::object::{Node, ShardTable, kind};
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::path::Path;
 use std::time::Duration;
@@ -54,29 +56,32 @@ impl Target {
 
     /// `env`: further environment variables of the nodes, if they are started here.
     pub async fn open_with(common: &Common, env: Vec<(String, String)>) -> Result<Target> {
+        if common.connect.is_empty() {
+            return Target::start(common, LocalOptions { secure: common.tls, env, ..common.own_cluster("bench")? })
+                .await;
+        }
         let options = ClientOptions {
             tls: common.ca.clone().map(|ca| TlsOptions { ca, ..TlsOptions::default() }),
             token: common.token_file.clone().map(Token::File),
             ..client_options(common)
         };
-        let mut target = Target { addresses: common.connect.clone(), own: None, options, kills: Counter::default() };
-        if common.connect.is_empty() {
-            let (nodes, shards) = common.size()?;
-            let options = LocalOptions {
-                nodes,
-                shards,
-                data: common.data.clone(),
-                cluster: "bench".to_owned(),
-                secure: common.tls,
-                env,
-                ..LocalOptions::default()
-            };
-            let cluster = LocalCluster::start(options).await.context("local cluster")?;
-            target.options = cluster.client_options(target.options);
-            target.addresses = cluster.addrs();
-            target.own = Some(Mutex::new(cluster));
-        }
-        Ok(target)
+        Ok(Target { addresses: common.connect.clone(), own: None, options, kills: Counter::default() })
+    }
+
+    pub async fn start(common: &Common, options: LocalOptions) -> Result<Target> {
+        let cluster = LocalCluster::start(options).await.context("local cluster")?;
+        let (addresses, options) = (cluster.addrs(), cluster.client_options(client_options(common)));
+        Ok(Target { addresses, own: Some(Mutex::new(cluster)), options, kills: Counter::default() })
+    }
+
+    /// What the nodes that were started here have used so far, by the system's count.
+    pub async fn cpu_time(&self) -> Result<Duration> {
+        let cluster = self.own.as_ref().context("the cluster was not started here")?.lock().await;
+        let used = |node| {
+            let pid = Pid::from_raw(cluster.pid(node).context("a node is down")?.try_into()?);
+            Ok(Duration::from(clock_getcpuclockid(pid)?.now()?))
+        };
+        (1..=cluster.nodes()).map(used).sum()
     }
 
     /// PanDA's ports, if the cluster was started here.

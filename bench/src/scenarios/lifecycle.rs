@@ -33,15 +33,20 @@ pub async fn command(common: &Common, args: &Lifecycle, target: &Target) -> Resu
 
 async fn measure(common: &Common, args: &Lifecycle, run: Arc<Run>, queues: &[String], title: &str) -> Result<Outcome> {
     let mut report = report("lifecycle", common, args);
+    let monitor = Monitor::start(common, &run, title, report.jobs).await;
+    report.phases = drive(common, args, &run, queues).await;
+    conclude(run, monitor, report, queues).await
+}
+
+/// Passes the jobs through a moso cluster.
+pub async fn drive(common: &Common, args: &Lifecycle, run: &Arc<Run>, queues: &[String]) -> Phases {
     let bodies = Bodies::new(common.seed, args.body);
     let load = Load::at_rate(args.rate, queues.to_vec(), args.jobs, args.batch, bodies);
-    let monitor = Monitor::start(common, &run, title, report.jobs).await;
     let submitters = (0..args.parallel(args.submitters)).map(|_| submit_all(run.clone(), load.clone()));
     let sessions = args.sessions() as usize;
     let workers =
         (0..sessions).map(|index| finish_all(run.clone(), index, served(queues, index, sessions).to_vec(), args.batch));
-    report.phases = pass(&run, common, args, submitters, workers).await;
-    conclude(run, monitor, report, queues).await
+    pass(run, common, args, submitters, workers).await
 }
 
 pub fn report(command: &str, common: &Common, args: &Lifecycle) -> Report {

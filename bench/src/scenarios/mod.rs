@@ -1,6 +1,7 @@
 //! The commands that measure a moso cluster, one module each. `choice` and `failover` are options of `replay` and
 //! `running`.
 
+pub mod against;
 pub mod broken_sites;
 pub mod choice;
 mod failover;

@@ -1,0 +1,106 @@
+//! `against`: compares the CPU time of a job on this version's nodes with that on another version's.
+//!
+//! A machine's speed varies by a fifth within a minute. So both clusters run all the time, and get short runs in turns.
+
+use crate::args::{Against, Common};
+use crate::harness::cluster::Target;
+use crate::harness::load::{make_queues, queue_names};
+use crate::harness::report::write_json;
+use crate::harness::run::Run;
+use crate::scenarios::lifecycle;
+use anyhow::{Context, Result, ensure};
+use moso_local::LocalOptions;
+use moso_proto::object::Queue;
+use serde::Serialize;
+use std::time::Duration;
+
+/// A mean lies within this many standard errors of the true one in about 95 % of all runs.
+const ERRORS: f64 = 2.0;
+
+#[derive(Debug, Serialize)]
+struct Comparison {
+    rounds: usize,
+    this_cpu_us_per_job: f64,
+    other_cpu_us_per_job: f64,
+    /// Of this version's CPU time to the other's.
+    ratio: f64,
+    /// Half the width of the ratio's confidence interval.
+    ratio_error: f64,
+}
+
+/// `true`: every job of every run ended exactly once.
+pub async fn run(common: &Common, args: &Against) -> Result<bool> {
+    ensure!(common.data.is_none(), "against starts two clusters, and cannot be used with --data");
+    ensure!(args.load.warmup.is_none(), "against warms up with a round of its own: leave out --warmup");
+    let options = LocalOptions { secure: common.tls, ..common.own_cluster("against")? };
+    let other = LocalOptions { binary: Some(args.node.clone()), ..options.clone() };
+    let targets = [Target::start(common, options).await?, Target::start(common, other).await?];
+    println!("against {}: {} rounds of {}", args.node.display(), args.rounds, args.load.describe());
+    let rounds = measure(common, args, &targets).await;
+    for target in targets {
+        target.close(false).await?;
+    }
+    let found = compare(&rounds?, 2 * args.load.jobs);
+    println!(
+        "CPU of all nodes for a job: {:.1} µs against {:.1} µs, {:.3} ± {:.3} times as much",
+        found.this_cpu_us_per_job, found.other_cpu_us_per_job, found.ratio, found.ratio_error
+    );
+    write_json(common, &found).map(|()| true)
+}
+
+/// The CPU time of both clusters in each round. It includes what they do later, such as writing the history.
+async fn measure(common: &Common, args: &Against, targets: &[Target; 2]) -> Result<Vec<[Duration; 2]>> {
+    let (load, queues) = (&args.load, queue_names("bench", args.load.queues));
+    let clients = [targets[0].client().await?, targets[1].client().await?];
+    for client in &clients {
+        make_queues(&Run::new(client.clone(), None), &queues, &Queue::default()).await?;
+    }
+    let (mut rounds, mut before) = (Vec::new(), None);
+    // The first round warms up.
+    for _ in 0..=args.rounds {
+        // In this order, a steady change of the machine's speed is the same for both.
+        for side in [0, 1, 1, 0] {
+            // The cluster's own counts are not asked for, because that would cost it CPU time too.
+            let run = Run::new(clients[side].clone(), None);
+            lifecycle::drive(common, load, &run, &queues).await;
+            run.end().await?;
+            let (balance, ended) = (run.ledger.balance(), run.ledger.ended.get());
+            ensure!(
+                ended == u64::from(load.jobs) && balance.problems().count() == 0,
+                "not every job ended once: {balance:?}"
+            );
+        }
+        let now = [targets[0].cpu_time().await?, targets[1].cpu_time().await.context("the other version")?];
+        rounds.extend(before.replace(now).map(|before| [now[0] - before[0], now[1] - before[1]]));
+    }
+    Ok(rounds)
+}
+
+/// `jobs`: of each cluster in a round.
+fn compare(rounds: &[[Duration; 2]], jobs: u32) -> Comparison {
+    let count = rounds.len() as f64;
+    let [this, other] = [0, 1].map(|side| rounds.iter().map(|round| round[side].as_secs_f64()).sum::<f64>() / count);
+    let ratio = this / other;
+    let squares: f64 = rounds.iter().map(|[a, b]| (a.as_secs_f64() - ratio * b.as_secs_f64()).powi(2)).sum();
+    Comparison {
+        rounds: rounds.len(),
+        this_cpu_us_per_job: this * 1e6 / f64::from(jobs),
+        other_cpu_us_per_job: other * 1e6 / f64::from(jobs),
+        ratio,
+        ratio_error: ERRORS * (squares / (count - 1.0) / count).sqrt() / other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_the_machine_s_speed_is_no_error_of_the_ratio() {
+        let of = |rounds: [[u64; 2]; 2]| compare(&rounds.map(|round| round.map(Duration::from_millis)), 1_000);
+        let steady = of([[1_100, 1_000], [2_200, 2_000]]);
+        assert!((steady.ratio - 1.1).abs() < 1e-9 && steady.ratio_error < 1e-9, "{steady:?}");
+        assert!((steady.other_cpu_us_per_job - 1_500.0).abs() < 1e-6);
+        assert!((of([[900, 1_000], [1_100, 1_000]]).ratio_error - 0.2).abs() < 1e-9);
+    }
+}
