@@ -33,14 +33,16 @@ async fn refused(replay: &mut Replay<'_>, exchange: &Exchange, words: &str) {
     assert_eq!(reply.json(), json!({"success": false, "message": message, "data": null}), "{}", exchange.title);
 }
 
-/// There is no command, except for one that answers the last statistics. Then an operator gives one, which is delivered once.
+/// The first command orders a worker for each of the two jobs that wait. Then an operator gives one, which is delivered once.
 async fn commands(replay: &mut Replay<'_>, exchange: &Exchange) {
     let body = replay.body(exchange);
     let none = json!({"success": true, "message": "", "data": []});
-    let mut first = replay.send(exchange, &body).await.json();
-    let orders = format!("SET_N_WORKERS_JOBTYPE:{QUEUE}");
-    first["data"].as_array_mut().unwrap().retain(|command| command["command"] != orders);
-    assert_eq!(first, none, "{}", exchange.title);
+    let first = replay.send(exchange, &body).await.json();
+    let order = &first["data"][0];
+    let expected = json!({"command_id": order["command_id"].as_u64().unwrap(), "ack_requested": 0,
+        "command": format!("SET_N_WORKERS_JOBTYPE:{QUEUE}"), "params": {"managed": {"SCORE": 2}},
+        "creation_date": order["creation_date"].as_str().unwrap()});
+    assert_eq!(first, json!({"success": true, "message": "", "data": [expected]}), "{}", exchange.title);
     let sweep =
         json!({"panda_queue": QUEUE, "status_list": ["submitted"], "ce_list": ["ce1"], "submission_host_list": []});
     let given = http::post(&replay.next(), "/api/v1/harvester/add_sweep_command", &sweep).await.json();
