@@ -273,7 +273,15 @@ impl Fitting {
             Mismatch::Owner => format!("takes jobs of {}", class.owner),
             Mismatch::TooSmall => "takes jobs of pools below its minrss or mintime".to_owned(),
         };
-        format!("no worker at {name} {needs}")
+        let has_enough = |offer: &WorkerOffer| match failed {
+            Mismatch::Memory => offer.memory_mib >= class.memory_mib,
+            Mismatch::Disk => offer.disk_mib >= class.disk_mib,
+            Mismatch::Time => offer.remaining_s >= class.run_s(),
+            _ => false,
+        };
+        let others =
+            if self.offers.iter().any(has_enough) { ", apart from those that lack something else" } else { "" };
+        format!("no worker at {name} {needs}{others}")
     }
 }
 
