@@ -88,6 +88,7 @@ mod submissions;
 mod submit;
 mod tasks;
 mod tls;
+mod user;
 mod watch;
 mod wire;
 mod worker;

@@ -27,6 +27,10 @@ impl Claims {
         Some(self.seconds("exp")?.saturating_sub(self.seconds("iat").unwrap_or(now_s)))
     }
 
+    pub(crate) fn user(&self) -> Option<String> {
+        self.text("preferred_username").or_else(|| self.text("sub"))
+    }
+
     pub(super) fn text(&self, claim: &str) -> Option<String> {
         self.0.get(claim)?.as_str().map(printable)
     }

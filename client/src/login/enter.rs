@@ -135,7 +135,7 @@ fn pem(label: &str, der: &[u8]) -> String {
 async fn by_token(target: &Target, token: String) -> Result<Accepted> {
     let bearer = Bearer::new(Some(&Token::Text(Secret::new(token.clone())))).map_err(ConnectError::of)?;
     let cluster = try_with(target, bearer, None).await?;
-    let user = Claims::of(&token).and_then(|claims| claims.text("preferred_username").or_else(|| claims.text("sub")));
+    let user = Claims::of(&token).and_then(|claims| claims.user());
     Ok(Accepted { cluster, user: user.unwrap_or_default(), token: Some(token), identity: None, renewal: None })
 }
 
