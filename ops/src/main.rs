@@ -3,6 +3,7 @@
 mod cli;
 mod error;
 mod format;
+mod overview;
 mod web;
 
 use std::ffi::OsString;
@@ -45,7 +46,7 @@ fn main() -> ExitCode {
             // `head` and the like close the pipe when they have seen enough.
             if !cli::exit::is_broken_pipe(&error) {
                 // The terminal may be closed.
-                let _ = writeln!(std::io::stderr(), "moso: {}", cli::exit::explain(&error));
+                let _ = writeln!(std::io::stderr(), "moso: {}", format::terminal::lines(&cli::exit::explain(&error)));
             }
             ExitCode::from(cli::exit::code(&error))
         }

@@ -1,9 +1,52 @@
-// Refreshes the page's content every two seconds, unless the reader is doing something in it.
+// What the pages can do without: local time, tables that sort, and a refresh unless the reader is doing something.
 const REFRESH_MS = 2000;
+const LOCAL = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
+const UNITS = { ms: 1e-3, s: 1, m: 60, h: 3600, day: 86400, days: 86400, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
+// The chosen column and direction of each table, by its headings.
+const orders = new Map();
+
+// A number for cells such as "1,200", "2m 5s" and "1.5 GiB", and otherwise the text.
+function key(cell) {
+  const [time, text] = [cell.querySelector("time[datetime]"), (cell.querySelector(":scope > svg + span") ?? cell).textContent.trim()];
+  if (time) return Date.parse(time.dateTime);
+  if (!/^\d[\d,.]* ?(%|[a-z]{1,4}|\wiB|B)?( \d+[a-z]+)?$/.test(text)) return text;
+  const parts = [...text.replaceAll(",", "").matchAll(/([\d.]+) ?([a-zA-Z]*)/g)];
+  return parts.reduce((sum, [, number, unit]) => sum + number * (UNITS[unit] ?? 1), 0);
+}
+
+function sort(table, { column, sign }) {
+  const compare = (a, b) => (typeof a === "number" && typeof b === "number" ? a - b : `${a}`.localeCompare(`${b}`, undefined, { numeric: true }));
+  const rows = [...table.tBodies[0].rows].map((row) => [key(row.cells[column]), row]);
+  table.tBodies[0].append(...rows.sort(([a], [b]) => sign * compare(a, b)).map(([, row]) => row));
+  for (const heading of table.tHead.rows[0].cells) {
+    heading.ariaSort = heading.cellIndex === column ? (sign > 0 ? "ascending" : "descending") : null;
+  }
+}
+
+function enhance(main) {
+  for (const time of main.querySelectorAll("time[datetime]")) {
+    time[time.matches(".local") ? "textContent" : "title"] = LOCAL.format(new Date(time.dateTime));
+  }
+  for (const table of main.querySelectorAll("table")) {
+    if (table.tBodies[0].rows.length < 2) continue;
+    const name = table.tHead.textContent;
+    for (const heading of table.tHead.rows[0].cells) {
+      const [button, column] = [document.createElement("button"), heading.cellIndex];
+      button.append(...heading.childNodes);
+      button.onclick = () => {
+        const before = orders.get(name);
+        orders.set(name, { column, sign: before?.column === column ? -before.sign : heading.matches(".number") ? -1 : 1 });
+        sort(table, orders.get(name));
+      };
+      if (button.textContent) heading.append(button);
+    }
+    if (orders.has(name)) sort(table, orders.get(name));
+  }
+}
 
 function isBusy(main) {
   const at = document.activeElement;
-  return document.hidden || !getSelection().isCollapsed || (main.contains(at) && at.matches("input, button"));
+  return document.hidden || !getSelection().isCollapsed || (main.contains(at) && at.matches("input, select, form button, :focus-visible"));
 }
 
 async function refresh() {
@@ -13,7 +56,12 @@ async function refresh() {
       const answer = await fetch(location.href, { headers: { Accept: "text/html" } });
       const page = new DOMParser().parseFromString(await answer.text(), "text/html");
       const next = page.querySelector("main");
-      if (answer.ok && next && !isBusy(main)) main.replaceChildren(...next.childNodes);
+      if (answer.ok && next && !isBusy(main)) {
+        const scrolled = [...main.querySelectorAll(".wide")].map((table) => table.scrollLeft);
+        main.replaceChildren(...next.childNodes);
+        enhance(main);
+        main.querySelectorAll(".wide").forEach((table, at) => (table.scrollLeft = scrolled[at] ?? 0));
+      }
       main.classList.toggle("stale", !answer.ok);
     } catch {
       main.classList.add("stale");
@@ -22,4 +70,6 @@ async function refresh() {
   setTimeout(refresh, REFRESH_MS);
 }
 
+enhance(document.querySelector("main"));
+document.querySelector("nav").scrollLeft = (document.querySelector("nav [aria-current]")?.offsetLeft ?? 0) - innerWidth / 2;
 setTimeout(refresh, REFRESH_MS);

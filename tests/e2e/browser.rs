@@ -107,6 +107,7 @@ impl World {
             ("queue-long", &long),
             ("queue-closed", "/queue?name=CLOSED"),
             ("workers", "/workers"),
+            ("worker", "/worker?name=wn666.example.org"),
             ("users", "/users"),
             ("user", "/user?name=ann"),
             ("user-long", &format!("/user?name={LONG_USER}")),
@@ -204,7 +205,8 @@ async fn people_find_what_failed_and_run_it_again() {
     }
 
     for (what, heading) in [
-        (world.later.to_string(), format!("Task {} merge", world.later)),
+        (world.later.to_string(), format!("merge task {}", world.later)),
+        ("RECONSTR".to_owned(), format!("reconstruction task {}", world.mixed)),
         (world.failed_job.to_string(), format!("Job {}", world.failed_job)),
         ("EXAMPLE".to_owned(), "Queue EXAMPLE".to_owned()),
         ("ann".to_owned(), "User ann".to_owned()),
@@ -227,7 +229,7 @@ async fn people_find_what_failed_and_run_it_again() {
         counts.iter().find(|count| count.state == state).map_or(0, |count| count.jobs)
     };
     assert_eq!(world.cluster.job(world.failed_job).await.attempt, 1, "nothing happens before it is confirmed");
-    browser.click("css selector", "main button").await;
+    browser.click("css selector", "main form button").await;
     browser.shows("Done: retry").await;
     until("the jobs run again", async || world.cluster.job(world.failed_job).await.attempt == 2).await;
     until("and fail again", async || state("failed").await == FAILING).await;
@@ -235,7 +237,7 @@ async fn people_find_what_failed_and_run_it_again() {
     world.open(&browser, &format!("/task/{}", world.waiting)).await;
     browser.click("css selector", "button[value=kill]").await;
     browser.shows("kill 30 jobs?").await;
-    browser.click("css selector", "main button").await;
+    browser.click("css selector", "main form button").await;
     until("all jobs are killed", async || world.cluster.task(world.waiting).await.ended_ms > 0).await;
     assert_eq!(world.cluster.task(world.waiting).await.state, "aborted");
     assert_eq!(browser.complaints().await, Vec::<String>::new());

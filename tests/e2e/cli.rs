@@ -188,7 +188,7 @@ async fn errors_have_codes_and_say_what_to_do() {
     moso.fails("job x", USAGE, "invalid").await;
     moso.fails("task 1099511628800", NOT_FOUND, "1099511628800").await;
     moso.fails("explain 1099511628800", NOT_FOUND, "1099511628800").await;
-    moso.fails("jobs --state ready", USAGE, "activated").await;
+    moso.fails("jobs --state steady", USAGE, "activated").await;
     moso.fails("kill", USAGE, "--task").await;
     moso.fails("queue show none", NOT_FOUND, "none").await;
     moso.fails("queue create Q", REFUSED, "`moso queue set Q KEY=VALUE` changes it").await;

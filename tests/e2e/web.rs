@@ -50,6 +50,10 @@ impl Site {
         self.ask("GET", path, &[&format!("Cookie: other=1; moso-{name}={}", self.key)], "").await
     }
 
+    pub async fn page_as(&self, path: &str, token: &str) -> Reply {
+        self.ask("GET", path, &[&format!("Authorization: Bearer {token}")], "").await
+    }
+
     async fn post(&self, secret: &str, form: &str) -> serde_json::Value {
         let lines = [&format!("Authorization: Bearer {secret}"), "Accept: application/json"];
         self.ask("POST", "/act", &lines, form).await.json()

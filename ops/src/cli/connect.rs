@@ -17,20 +17,20 @@ const RETRY_BUDGET: Duration = Duration::from_secs(10);
 #[derive(Debug, Default, Args)]
 pub struct Identity {
     /// The login to use instead of the current one; `moso context` lists them.
-    #[arg(long, global = true, env = "MOSO_CONTEXT", value_name = "NAME")]
+    #[arg(long, global = true, env = "MOSO_CONTEXT", value_name = "NAME", help_heading = "Connection")]
     context: Option<String>,
     /// CA certificate of the cluster (PEM). Connections are then encrypted, and nodes must prove that they belong to
     /// it.
-    #[arg(long, global = true, env = "MOSO_CA", value_name = "FILE")]
+    #[arg(long, global = true, env = "MOSO_CA", value_name = "FILE", help_heading = "Connection")]
     ca: Option<PathBuf>,
     /// File with the token that identifies you. MOSO_TOKEN may hold the token itself.
-    #[arg(long, global = true, env = "MOSO_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, global = true, env = "MOSO_TOKEN_FILE", value_name = "FILE", help_heading = "Connection")]
     token_file: Option<PathBuf>,
     /// Certificate that identifies you (PEM), instead of a token.
-    #[arg(long, global = true, env = "MOSO_CERT", value_name = "FILE", requires = "key")]
+    #[arg(long, global = true, env = "MOSO_CERT", value_name = "FILE", requires = "key", help_heading = "Connection")]
     cert: Option<PathBuf>,
     /// Private key of --cert (PEM).
-    #[arg(long, global = true, env = "MOSO_KEY", value_name = "FILE", requires = "cert")]
+    #[arg(long, global = true, env = "MOSO_KEY", value_name = "FILE", requires = "cert", help_heading = "Connection")]
     key: Option<PathBuf>,
     /// MOSO_TOKEN is for another cluster.
     #[arg(skip)]

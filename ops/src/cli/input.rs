@@ -1,6 +1,6 @@
 //! Parses what users type: durations, sizes, points in time, assignments.
 
-use super::last::LAST;
+use super::last::{LAST, Named};
 pub use crate::format::parse::duration;
 use crate::format::text::now_ms;
 use std::ops::RangeInclusive;
@@ -59,6 +59,23 @@ pub fn ids(text: &str) -> Result<RangeInclusive<u64>, String> {
         (Ok(first), Ok(last)) if first <= last && last - first < IDS_MAX => Ok(first..=last),
         (Ok(first), Ok(last)) if first <= last => Err(format!("a range may have at most {IDS_MAX} ids")),
         _ => Err("expected an id, a range such as 5-9, or last".into()),
+    }
+}
+
+/// A task's id, name or key, or `last`.
+pub fn task(text: &str) -> Result<Named, String> {
+    match tasks(text)? {
+        Named::Ids(ids) if ids.start() != ids.end() => Err("expected one task, not a range".into()),
+        named => Ok(named),
+    }
+}
+
+/// The same, or a range of ids.
+pub fn tasks(text: &str) -> Result<Named, String> {
+    let is_number = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
+    match text == "last" || text.splitn(2, '-').all(is_number) {
+        true => ids(text).map(Named::Ids),
+        false => Ok(Named::Name(text.to_owned())),
     }
 }
 

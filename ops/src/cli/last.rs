@@ -1,14 +1,83 @@
-//! `last` instead of an id: the task that this user submitted last from this machine.
+//! `last` or a name instead of an id. `last` is the task that this user submitted last from this machine.
 
 use super::exit::Usage;
+use super::output::say;
+use crate::overview::names::{self, SEARCHED, not_found};
 use anyhow::Result;
 use moso_client::Client;
 use moso_client::local::{private_file, read_private, write_private};
-use moso_client::v1::SubmitReply;
+use moso_client::v1::{SubmitReply, TaskView};
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
 
 /// What `last` is parsed as, until it is known which cluster is meant. No job has this id.
 pub const LAST: u64 = u64::MAX;
+
+/// Maximum number of tasks that a message lists.
+const LISTED: usize = 5;
+
+/// Tasks as a user names them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Named {
+    Ids(RangeInclusive<u64>),
+    /// A name, or a key.
+    Name(String),
+}
+
+impl From<u64> for Named {
+    fn from(id: u64) -> Self {
+        Named::Ids(id..=id)
+    }
+}
+
+impl Named {
+    /// The task to look at. Of several with a name, that is the user's newest, or else anybody's.
+    pub async fn to_read(&self, client: &Client) -> Result<u64> {
+        let Named::Name(name) = self else { return Ok(self.to_change(client).await?[0]) };
+        let mut found = own(client, name).await?;
+        if found.is_empty() {
+            found = names::named(client, "", name).await?;
+        }
+        let newest = found.first().ok_or_else(|| unknown(name))?;
+        if found.len() > 1 {
+            say(format!("{} tasks are named {name:?}; this is the newest, {}", found.len(), newest.task_id));
+        }
+        Ok(newest.task_id)
+    }
+
+    /// The tasks to act on. A name must be that of exactly one of the user's own.
+    pub async fn to_change(&self, client: &Client) -> Result<Vec<u64>> {
+        let name = match self {
+            Named::Ids(ids) => return ids.clone().map(|id| task(client, id)).collect(),
+            Named::Name(name) => name,
+        };
+        let (why, found) = match own(client, name).await? {
+            found if found.len() == 1 => return Ok(vec![found[0].task_id]),
+            found if found.is_empty() => ("no task of yours is".to_owned(), names::named(client, "", name).await?),
+            found => (format!("{} of your tasks are", found.len()), found),
+        };
+        if found.is_empty() {
+            return Err(unknown(name).into());
+        }
+        let one = |task: &TaskView| format!("{} of {} ({})", task.task_id, task.owner, task.state);
+        let listed: Vec<String> = found.iter().take(LISTED).map(one).collect();
+        Err(Usage(format!("{why} named {name:?}: give the number, such as {}", listed.join(", "))).into())
+    }
+
+    /// Like [`to_change`](Self::to_change), for what was parsed as a single task.
+    pub async fn one(&self, client: &Client) -> Result<u64> {
+        Ok(self.to_change(client).await?[0])
+    }
+}
+
+async fn own(client: &Client, name: &str) -> Result<Vec<TaskView>> {
+    let Some(user) = client.user() else { return Ok(Vec::new()) };
+    Ok(names::named(client, &user, name).await?)
+}
+
+fn unknown(name: &str) -> moso_client::Error {
+    not_found(format!("none of the {SEARCHED} newest tasks is named {name:?}: `moso tasks` lists them"))
+}
 
 #[derive(Serialize, Deserialize)]
 struct Last {
@@ -35,6 +104,6 @@ pub fn job(client: &Client, id: u64) -> Result<u64> {
     if id == LAST { Ok(find(client)?.job) } else { Ok(id) }
 }
 
-pub fn task(client: &Client, id: u64) -> Result<u64> {
+fn task(client: &Client, id: u64) -> Result<u64> {
     if id == LAST { Ok(find(client)?.task) } else { Ok(id) }
 }

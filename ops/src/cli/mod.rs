@@ -3,6 +3,7 @@
 
 mod admin;
 mod connect;
+mod examples;
 pub mod exit;
 mod input;
 mod last;
@@ -17,7 +18,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use moso_client::Discovery;
 use output::{Output, Wanted};
 use std::ffi::OsStr;
-use user::{act, data, history, jobs, login, logs, notify, submit, tasks, watch, web, worker};
+use user::{act, data, history, jobs, login, logs, notify, status, submit, tasks, wait, watch, web, worker, workers};
 
 /// moso: a job queue for computing sites, without a central database.
 ///
@@ -27,14 +28,24 @@ use user::{act, data, history, jobs, login, logs, notify, submit, tasks, watch, 
 pub struct Args {
     /// Nodes to connect to: host:port,host:port,…; one is enough, the others are discovered. Default: the cluster of
     /// `moso login` or of `moso up`, whichever came last.
-    #[arg(long, global = true, env = "MOSO_CONNECT", value_delimiter = ',', value_name = "HOST:PORT")]
+    #[arg(
+        long,
+        global = true,
+        env = "MOSO_CONNECT",
+        value_delimiter = ',',
+        value_name = "HOST:PORT",
+        help_heading = "Connection"
+    )]
     connect: Vec<String>,
     #[command(flatten)]
     identity: connect::Identity,
     /// How results are printed: text or json. With `submit`, also the folder for what the jobs write, such as
     /// file:/data/out.
-    #[arg(long, short, global = true, value_name = "FORMAT|LOCATION", default_value = "text")]
+    #[arg(long, short, global = true, value_name = "FORMAT|LOCATION", default_value = "text", display_order = 900)]
     output: Vec<Wanted>,
+    /// Print results as JSON; the same as --output json.
+    #[arg(long, global = true, display_order = 900)]
+    json: bool,
     #[command(subcommand)]
     command: Command,
 }
@@ -63,6 +74,8 @@ enum Command {
     /// Create, show and change queues.
     #[command(subcommand)]
     Queue(queue::Queue),
+    /// List queues with the number of jobs in them.
+    Queues,
     /// Divide the resources between shares.
     #[command(subcommand)]
     Share(shares::Share),
@@ -93,6 +106,14 @@ enum Command {
     /// Jobs see MOSO_JOB_ID, MOSO_TASK_ID, MOSO_ARRAY_INDEX (position in its step, from 0), MOSO_ATTEMPT (from 1),
     /// MOSO_QUEUE, MOSO_CORES and, if they asked for memory, MOSO_MEMORY_MIB.
     Worker(worker::WorkerArgs),
+    /// List the connected workers, and those that fell silent.
+    Workers(workers::Workers),
+    /// Say whether all is well, what runs, and when it will end.
+    Status(status::Status),
+    /// Show the same as `moso status`, and keep it up to date.
+    Top(status::Top),
+    /// Wait until a task has ended; exit with 1 unless it has succeeded.
+    Wait(wait::Wait),
     /// Show or change a task, or add jobs to it.
     Task(tasks::Task),
     /// List tasks.
@@ -166,7 +187,7 @@ impl Args {
 
 /// An empty environment variable counts as unset, but clap would refuse it.
 fn definition(is_empty: impl Fn(&OsStr) -> bool) -> clap::Command {
-    Args::command().mut_args(|arg| match arg.get_env().is_some_and(&is_empty) {
+    examples::add_to(Args::command()).mut_args(|arg| match arg.get_env().is_some_and(&is_empty) {
         true => arg.env(Resettable::Reset),
         false => arg,
     })
@@ -194,7 +215,7 @@ pub fn run(args: Args) -> Result<()> {
 
 async fn run_async(mut args: Args) -> Result<()> {
     let (format, location) = Wanted::split(args.output);
-    let out = Output::new(format);
+    let out = Output::new(if args.json { output::Format::Json } else { format });
     if let Some(location) = location {
         match &mut args.command {
             Command::Submit(submit) => submit.files.output = Some(location),
@@ -215,7 +236,7 @@ async fn run_async(mut args: Args) -> Result<()> {
             clap_complete::generate(shell, &mut Args::command(), "moso", &mut script);
             out.raw(&script)
         }
-        Command::Manual { folder } => manual::write(Args::command(), &folder),
+        Command::Manual { folder } => manual::write(examples::add_to(Args::command()), &folder),
         Command::Doctor(doctor) => doctor.run(&cluster, &out).await,
         Command::Cluster { command: Some(members::Cluster::Setup(setup)) } => setup.run(&cluster, &out).await,
         Command::Backup(backup) if !backup.needs_cluster() => backup.run(&out),
@@ -237,6 +258,11 @@ impl Command {
         };
         match self {
             Command::Queue(queue) => queue.run(&client, out).await,
+            Command::Queues => queue::Queue::List.run(&client, out).await,
+            Command::Workers(workers) => workers.run(&client, out).await,
+            Command::Status(status) => status.run(&client, out).await,
+            Command::Top(top) => top.run(&client, out).await,
+            Command::Wait(wait) => wait.run(&client, out).await,
             Command::Share(share) => share.run(&client, out).await,
             Command::Shares => shares::Share::List.run(&client, out).await,
             Command::User(user) => user.run(&client, out).await,

@@ -1,10 +1,15 @@
 //! Prints all results: aligned tables for people, JSON for programs.
 
+use crate::format::terminal;
 use anyhow::Result;
+use console::measure_text_width;
 use serde::Serialize;
 use std::fmt::Display;
-use std::io::Write;
+use std::io::{BufRead, IsTerminal as _, Read as _, Write};
 use std::str::FromStr;
+
+/// Maximum bytes that are made safe for a terminal at a time.
+const LINE_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -59,8 +64,8 @@ impl Output {
     /// Prints a result as JSON, or as the text that `text` makes of it.
     pub fn show<T: Serialize>(&self, value: &T, text: impl FnOnce(&T) -> String) -> Result<()> {
         let printed = match self.format {
-            Format::Json => serde_json::to_string_pretty(value)?,
-            Format::Text => text(value),
+            Format::Json => terminal::json(&serde_json::to_string_pretty(value)?),
+            Format::Text => terminal::lines(&text(value)),
         };
         self.raw(with_newline(printed).as_bytes())
     }
@@ -73,25 +78,42 @@ impl Output {
     pub fn note(&self, line: impl Into<String>) -> Result<()> {
         match self.format {
             Format::Json => Ok(()),
-            Format::Text => self.raw(with_newline(line.into()).as_bytes()),
+            Format::Text => self.raw(with_newline(terminal::lines(&line.into())).as_bytes()),
         }
     }
 
     /// Says that a list is not complete. Programs read the list alone, so for them this goes to standard error.
     pub fn cut(&self, line: impl Into<String>) -> Result<()> {
         match self.format {
-            Format::Json => eprintln!("moso: {}", line.into()),
+            Format::Json => say(line.into()),
             Format::Text => self.note(line)?,
         }
         Ok(())
     }
 
+    /// Prints bytes as they are, unless a terminal would get them.
     pub fn raw(&self, bytes: &[u8]) -> Result<()> {
-        let mut out = std::io::stdout().lock();
-        out.write_all(bytes)?;
-        out.flush()?;
-        Ok(())
+        self.copy(bytes)
     }
+
+    /// Like [`raw`](Self::raw), for a file.
+    pub fn copy(&self, mut from: impl BufRead) -> Result<()> {
+        let (mut out, mut line) = (std::io::stdout().lock(), Vec::new());
+        if !out.is_terminal() {
+            std::io::copy(&mut from, &mut out)?;
+        }
+        while from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
+            out.write_all(terminal::lines(&String::from_utf8_lossy(&line)).as_bytes())?;
+            line.clear();
+        }
+        Ok(out.flush()?)
+    }
+}
+
+/// Tells the user something that is not the result.
+pub fn say(text: impl AsRef<str>) {
+    // The terminal may be closed.
+    let _ = writeln!(std::io::stderr(), "moso: {}", terminal::lines(text.as_ref()));
 }
 
 fn with_newline(mut text: String) -> String {
@@ -114,12 +136,13 @@ impl Table {
     }
 
     pub fn of(headings: Vec<String>, rows: Vec<Vec<String>>) -> Self {
+        let rows = rows.into_iter().map(|row| row.iter().map(|cell| terminal::line(cell)).collect());
         Table { columns: headings.len(), rows: std::iter::once(headings).chain(rows).collect() }
     }
 
     pub fn row<const N: usize>(&mut self, cells: [&dyn Display; N]) {
         debug_assert_eq!(N, self.columns);
-        self.rows.push(cells.map(ToString::to_string).to_vec());
+        self.rows.push(cells.map(|cell| terminal::line(&cell.to_string())).to_vec());
     }
 
     /// Leaves out the column with this heading if none of its cells has text.
@@ -139,7 +162,7 @@ impl Table {
         for row in &self.rows {
             let mut line = String::new();
             for (column, cell) in row.iter().enumerate() {
-                let pad = " ".repeat(widths[column] - cell.chars().count());
+                let pad = " ".repeat(widths[column] - measure_text_width(cell));
                 line += if column > 0 { "  " } else { "" };
                 line += &match right[column] {
                     true => pad + cell,
@@ -153,7 +176,7 @@ impl Table {
     }
 
     fn width(&self, column: usize) -> usize {
-        let widths = self.rows.iter().map(|row| row[column].chars().count());
+        let widths = self.rows.iter().map(|row| measure_text_width(&row[column]));
         widths.max().unwrap_or(0)
     }
 

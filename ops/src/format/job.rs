@@ -121,7 +121,7 @@ pub fn needs(needs: Option<&Needs>) -> String {
     let number = |value: u32, unit: &str| (value > 0).then(|| format!("{value} {unit}"));
     let wall_time = text::span_ms(u64::from(needs.wall_time_s) * 1_000);
     [
-        number(needs.cores, "cores"),
+        (needs.cores > 0).then(|| text::cores(needs.cores)),
         number(needs.memory_mib, "MiB memory"),
         number(needs.disk_mib, "MiB disk"),
         (!wall_time.is_empty()).then_some(wall_time),

@@ -12,6 +12,24 @@ pub fn cores(number: impl Into<u64>) -> String {
     format!("{number} core{}", if number == 1 { "" } else { "s" })
 }
 
+/// A number with its thousands, such as 10,000,000.
+pub fn count(number: impl ToString) -> String {
+    let (digits, mut text) = (number.to_string(), String::new());
+    for (at, digit) in digits.chars().enumerate() {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// `1 job`, `1,200 jobs`.
+pub fn counted(number: impl Into<u64>, noun: &str) -> String {
+    let number = number.into();
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
 /// A point in time in UTC, from Unix ms; empty for 0.
 pub fn time(ms: u64) -> String {
     // The largest time that humantime prints: the year 9999.
@@ -84,7 +102,7 @@ pub fn ids(ids: &[u64]) -> String {
 
 /// One line for each name and value; rows with an empty value are left out.
 pub fn fields<const N: usize>(rows: [(&str, &dyn Display); N]) -> String {
-    let rows = rows.map(|(name, value)| (name, value.to_string()));
+    let rows = rows.map(|(name, value)| (name, super::terminal::line(&value.to_string())));
     let shown = rows.iter().filter(|(_, value)| !value.is_empty());
     let width = shown.clone().map(|(name, _)| name.len()).max().unwrap_or(0);
     shown.map(|(name, value)| format!("{name:width$}  {value}\n")).collect()

@@ -5,6 +5,8 @@ use serde::Serialize;
 /// Width of a bar with the gap beside it, and height of the drawing, in its own units.
 const BAR: usize = 10;
 const HEIGHT: f64 = 1_000.0;
+/// Minimum number of bars in a chart over time, so that a single one does not fill it.
+const BARS_MIN: usize = 8;
 
 /// Values of one colour, one for each bar.
 pub struct Series {
@@ -31,6 +33,9 @@ pub struct Chart {
     pub width: usize,
     /// The value at its upper edge.
     pub most: String,
+    /// The value at half its height.
+    #[serde(skip)]
+    pub half: String,
     /// What its left and right edges stand for.
     pub from: String,
     pub to: String,
@@ -44,7 +49,7 @@ impl Chart {
         for (sum, value) in series.iter().flat_map(|series| series.values.iter().enumerate()) {
             sums[sum] += value;
         }
-        let most = sums.iter().copied().fold(0.0, f64::max);
+        let most = round_up(sums.iter().copied().fold(0.0, f64::max));
         let mut below = vec![0.0; bars];
         let parts = series.into_iter().map(|Series { name, class, values }| {
             let bars = values.iter().enumerate().filter(|(_, value)| **value > 0.0);
@@ -56,7 +61,23 @@ impl Chart {
             });
             Part { path: path.collect(), name, class }
         });
-        Chart { title, parts: parts.collect(), width: (bars * BAR).max(1), most: short(most), from, to }
+        Chart {
+            title,
+            parts: parts.collect(),
+            width: (bars * BAR).max(1),
+            most: short(most),
+            half: short(most / 2.0),
+            from,
+            to,
+        }
+    }
+
+    /// A bar for each of these times. Those before the first value are left out, so that a young cluster fills the chart.
+    pub fn over_time(title: String, mut series: Vec<Series>, times: &[String], to: String) -> Chart {
+        let first = series.iter().filter_map(|series| series.values.iter().position(|value| *value > 0.0)).min();
+        let first = first.unwrap_or(0).min(times.len().saturating_sub(BARS_MIN));
+        series.iter_mut().for_each(|series| drop(series.values.drain(..first)));
+        Chart::new(title, series, (times.get(first).cloned().unwrap_or_default(), to))
     }
 
     /// How often values of each size occur.
@@ -70,6 +91,13 @@ impl Chart {
     }
 }
 
+/// The next round number whose half is round too.
+fn round_up(value: f64) -> f64 {
+    let power = 10_f64.powf(value.max(0.1).log10().floor());
+    let steps = [1.0, 2.0, 4.0, 6.0, 8.0].map(|step| step * power);
+    steps.into_iter().find(|step| *step >= value && *step != 1.0).unwrap_or(10.0 * power)
+}
+
 /// A number, rounded for a label.
 pub fn short(value: f64) -> String {
     match value {
@@ -77,6 +105,7 @@ pub fn short(value: f64) -> String {
         1e9.. => format!("{:.1}G", value / 1e9),
         1e6..1e9 => format!("{:.1}M", value / 1e6),
         1e4..1e6 => format!("{:.0}k", value / 1e3),
+        value if value < 0.1 => format!("{value:.2}"),
         value if value < 10.0 && value.fract() > 0.0 => format!("{value:.1}"),
         value => format!("{value:.0}"),
     }
@@ -103,8 +132,17 @@ mod tests {
     #[test]
     fn sizes_are_counted_up_to_the_largest() {
         let chart = Chart::of_sizes("t".into(), "x", &[0, 1, 9], |most| format!("{most} s")).unwrap();
-        assert_eq!((chart.to.as_str(), chart.most.as_str()), ("9 s", "1"));
+        assert_eq!((chart.to.as_str(), chart.most.as_str()), ("9 s", "2"));
         assert!(Chart::of_sizes("t".into(), "x", &[0, 0], |most| most.to_string()).is_none());
+    }
+
+    #[test]
+    fn a_chart_begins_shortly_before_the_first_value() {
+        let times: Vec<String> = (0..24).map(|hour| hour.to_string()).collect();
+        let values = (0..24).map(|hour| if hour == 23 { 130.0 } else { 0.0 }).collect();
+        let series = Series { name: String::new(), class: String::new(), values };
+        let chart = Chart::over_time("t".into(), vec![series], &times, "now".into());
+        assert_eq!((&*chart.from, chart.width, &*chart.most, &*chart.half), ("16", 80, "200", "100"));
     }
 
     #[test]

@@ -4,7 +4,8 @@ use super::chart::Chart;
 use super::errors::{Failure, by_error};
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::exclusions::Decision;
-use crate::format::{health, task as tasks};
+use crate::format::health;
+use crate::overview::waits::{Totals, Wait};
 use askama::Template;
 use moso_history::DAY;
 use moso_proto::exclusion::State;
@@ -19,7 +20,7 @@ use std::cmp::Reverse;
 const TASKS: u32 = 10;
 const ERRORS: usize = 10;
 const QUEUES: usize = 20;
-/// Maximum number of queues without workers, and of excluded places, that are named one by one.
+/// Maximum number of excluded places, that are named one by one.
 const IDLE: usize = 5;
 /// Entries on a page of the audit log.
 const ENTRIES: u32 = 100;
@@ -28,6 +29,7 @@ const ENTRIES: u32 = 100;
 #[template(path = "now.html")]
 pub struct Now {
     problems: Vec<Problem>,
+    totals: Totals,
     /// How jobs ended in the last day.
     day: Option<Chart>,
     queues: Vec<QueueView>,
@@ -49,7 +51,9 @@ pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
     let all = Selector::default();
     let (status, (tasks, _)) = tokio::try_join!(visit.status(), visit.newest_tasks(all.clone(), TASKS))?;
     let (failed, _) = visit.failed(&all, DAY).await?;
-    let mut problems = problems(&status);
+    let of_nodes = health::problems(&status).into_iter().map(|one| Problem { text: one.text, page: "/cluster".into() });
+    let mut problems: Vec<_> = of_nodes.chain(visit.waits(&status.cluster).await?.into_iter().map(waiting)).collect();
+    let totals = Totals::of(&status.cluster);
     // Older nodes do not know their workers.
     let workers = visit.workers(WorkersRequest { limit: 1, ..WorkersRequest::default() }).await;
     let silent = workers.map_or(0, |workers| workers.silent);
@@ -64,7 +68,7 @@ pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
     let more_queues = queues.len().saturating_sub(QUEUES);
     queues.truncate(QUEUES);
     let day = visit.day(&[]).await?;
-    Ok(Now { problems, day, queues, more_queues, pools, failures: by_error(&*failed, &all, ERRORS), tasks })
+    Ok(Now { problems, totals, day, queues, more_queues, pools, failures: by_error(&*failed, &all, ERRORS), tasks })
 }
 
 /// The queues and machines that the cluster has excluded.
@@ -77,20 +81,13 @@ fn failing(mut all: Vec<Decision>) -> Vec<Problem> {
     }
 }
 
-fn problems(status: &Status) -> Vec<Problem> {
-    let mut found = Vec::new();
-    let mut add = |text: String, page: String| found.push(Problem { text, page });
-    health::problems(status).into_iter().for_each(|problem| add(problem.text, "/cluster".into()));
-    let queues = status.cluster.queues.iter().filter(|queue| !is_pool(&queue.queue));
-    let idle: Vec<_> = queues.filter(|queue| queue.ready > 0 && queue.leased + queue.waiting_workers == 0).collect();
-    let mut waits = |jobs: u64, place: &str, page| {
-        add(format!("{} jobs wait in {place}, but no worker asks for them.", show::count(jobs)), page);
+fn waiting(Wait { text, queue, job }: Wait) -> Problem {
+    let page = match job {
+        0 if queue.is_empty() => "/queues".into(),
+        0 => show::queue(&queue),
+        job => format!("/job/{job}"),
     };
-    match idle.len() {
-        0..=IDLE => idle.iter().for_each(|queue| waits(queue.ready, &queue.queue, show::queue(&queue.queue))),
-        many => waits(idle.iter().map(|queue| queue.ready).sum(), &format!("{many} queues"), "/queues".into()),
-    }
-    found
+    Problem { text, page }
 }
 
 #[derive(Template, Serialize)]

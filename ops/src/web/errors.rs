@@ -24,10 +24,10 @@ const NEWEST: u32 = 300;
 const ERRORS: usize = 50;
 const PLACES: usize = 10;
 
-/// Jobs that failed: groups of the history, or the newest ones.
+/// Jobs that failed: groups of the history as all visitors share them, or a list for this visitor.
 pub enum Failures {
     History(Arc<Groups>),
-    Newest(Vec<Failed>),
+    Own(Vec<Failed>),
 }
 
 impl Deref for Failures {
@@ -36,7 +36,7 @@ impl Deref for Failures {
     fn deref(&self) -> &[Failed] {
         match self {
             Failures::History(groups) => groups.failed(),
-            Failures::Newest(failed) => failed,
+            Failures::Own(failed) => failed,
         }
     }
 }
@@ -70,7 +70,9 @@ impl Visit<'_> {
             let groups =
                 self.history_sums(&query).await?.filter(|groups| selector.tasks.is_empty() || !groups.is_empty());
             if let Some(groups) = groups {
-                return Ok((Failures::History(groups), true));
+                let failures =
+                    if self.own { Failures::History(groups) } else { self.with_texts(groups.failed()).await? };
+                return Ok((failures, true));
             }
         }
         let selector = Selector { states: vec![JobState::Failed.to_string()], ..selector.clone() };
@@ -82,7 +84,29 @@ impl Visit<'_> {
             (sum.failures, sum.first_ms, sum.last_ms, sum.last_job) = (1, first_ms, last_ms, last_job);
             Failed::of(&[error.source, error.code.to_string(), job.queue, job.owner, error.text], sum)
         });
-        Ok((Failures::Newest(failed.collect()), false))
+        Ok((Failures::Own(failed.collect()), false))
+    }
+
+    /// Gives the largest groups the text of their last error. The nodes decide which of these the visitor may read.
+    async fn with_texts(&self, groups: &[Failed]) -> Result<Failures, PageError> {
+        let (mut all, user) = (groups.to_vec(), self.client.user());
+        all.sort_by_key(|failed| Reverse((Some(&failed.owner) == user.as_ref(), failed.sum.failures)));
+        let jobs: Vec<u64> = all.iter().take(ERRORS).map(|failed| failed.sum.last_job).collect();
+        if jobs.is_empty() {
+            return Ok(Failures::Own(all));
+        }
+        let selector = Some(Selector { jobs, ..Selector::default() });
+        let found = self.list_jobs(ListRequest { selector, limit: ERRORS as u32, cursor: String::new() }).await?.jobs;
+        for failed in all.iter_mut().filter(|failed| !failed.pattern.is_empty()) {
+            let errors =
+                found.iter().filter(|job| job.job_id == failed.sum.last_job).flat_map(|job| job.errors.first());
+            let mut same =
+                errors.filter(|error| error.source == failed.source && error.code.to_string() == failed.code);
+            failed.text = same.next().map(|error| error.text.clone()).unwrap_or_default();
+            // The other jobs of the group have the same code, but may have other texts.
+            failed.pattern.clone_from(&failed.code);
+        }
+        Ok(Failures::Own(all))
     }
 }
 
@@ -115,7 +139,7 @@ fn group<'a>(
         let mut sum = Sum::default();
         group.iter().for_each(|failed| sum.add(&failed.sum));
         group.sort_by_key(|failed| Reverse(failed.sum.failures));
-        let latest = group.iter().max_by_key(|failed| failed.sum.last_ms);
+        let latest = group.iter().max_by_key(|failed| (!failed.text.is_empty(), failed.sum.last_ms));
         let mut filter = of(key.to_owned());
         filter.selector.states = vec![JobState::Failed.to_string()];
         Failure {
@@ -141,7 +165,7 @@ fn distinct<'a>(names: impl Iterator<Item = &'a String>) -> Vec<String> {
 
 /// The most frequent errors.
 pub fn by_error<'a>(failed: impl IntoIterator<Item = &'a Failed>, selector: &Selector, most: usize) -> Vec<Failure> {
-    let of = |error| Filter { selector: selector.clone(), error };
+    let of = |error| Filter { error, ..selector.clone().into() };
     let mut failures = group(failed, |failed| &failed.pattern, of);
     failures.truncate(most);
     failures
@@ -171,7 +195,7 @@ struct Machine {
 }
 
 pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Errors, PageError> {
-    let Filter { selector, error } = ask.filter()?;
+    let Filter { selector, error, .. } = ask.filter()?;
     let since = if ask.field("since").is_empty() { "24h" } else { ask.field("since") };
     let time = parse::duration(since).map_err(PageError::bad_request)?;
     let (failed, complete) = visit.failed(&selector, time).await?;
@@ -191,7 +215,7 @@ pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Errors, PageEr
         complete,
         machines: if complete && error.is_empty() { machines(visit, &selector, time).await? } else { Vec::new() },
         chart: if complete && error.is_empty() { chart(visit, &selector, time).await? } else { None },
-        line: Filter { selector, error }.to_string(),
+        line: Filter { error, ..selector.into() }.to_string(),
         since: since.to_owned(),
     })
 }

@@ -8,6 +8,7 @@ use moso_history::Sum;
 pub const COLUMNS: [&str; 5] = ["error_source", "error_code", "queue", "owner", "error"];
 
 /// Jobs of one user that failed in one queue with the same error.
+#[derive(Clone)]
 pub struct Failed {
     pub source: String,
     pub code: String,
@@ -31,6 +32,9 @@ impl Failed {
     pub fn error(&self) -> String {
         if self.pattern.is_empty() {
             return "no error was reported".to_owned();
+        }
+        if self.source == "exe" && self.text.starts_with("exit code ") {
+            return self.text.clone();
         }
         format!("{} {}: {}", self.source, self.code, self.text).trim_end_matches(": ").trim().to_owned()
     }

@@ -1,9 +1,10 @@
 //! The filter line of lists: `state:failed,closed queue:CERN owner:"Ann Smith"`. It is also part of their addresses.
 
+use crate::format::states;
 use moso_proto::v1::{JobView, Selector};
 use std::fmt;
 
-const KEYS: &str = "job, task, state, queue, owner, group, share, label or error";
+const KEYS: &str = "job, task, name, state, queue, owner, group, share, label or error";
 
 /// Which jobs or tasks are wanted.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -11,6 +12,8 @@ pub struct Filter {
     pub selector: Selector,
     /// An error's code, a part of its text, or its [`pattern`]. The cluster does not know this condition.
     pub error: String,
+    /// A part of a task's name. Nor does the cluster know this one.
+    pub name: String,
 }
 
 /// The conditions of a filter line.
@@ -24,7 +27,7 @@ pub fn conditions(line: &str) -> Result<Vec<(String, String)>, String> {
 
 /// Reads a filter line.
 pub fn parse(line: &str) -> Result<Filter, String> {
-    let Filter { mut selector, mut error } = Filter::default();
+    let Filter { mut selector, mut error, mut name } = Filter::default();
     for (key, value) in conditions(line)? {
         let text = match key.as_str() {
             "job" => {
@@ -39,6 +42,7 @@ pub fn parse(line: &str) -> Result<Filter, String> {
                 selector.states.extend(value.split(',').map(str::to_lowercase));
                 continue;
             }
+            "name" => &mut name,
             "queue" => &mut selector.queue,
             "owner" => &mut selector.owner,
             "group" => &mut selector.group,
@@ -52,7 +56,29 @@ pub fn parse(line: &str) -> Result<Filter, String> {
         }
         *text = value;
     }
-    Ok(Filter { selector, error })
+    Ok(Filter { selector, error, name })
+}
+
+impl Filter {
+    /// The filter for jobs, with the cluster's names for their states.
+    pub fn of_jobs(mut self) -> Result<Filter, String> {
+        if !self.name.is_empty() {
+            return Err("only tasks have names: look for this in the list of tasks".into());
+        }
+        let states = self.selector.states.iter().map(|word| states::of_jobs(word)).collect::<Result<Vec<_>, _>>()?;
+        self.selector.states = states.into_iter().flatten().map(|state| state.to_string()).collect();
+        Ok(self)
+    }
+}
+
+/// Reads the filter line of tasks, in which a text without any key is a part of the name.
+pub fn of_tasks(line: &str) -> Result<Filter, String> {
+    let filter =
+        if line.contains(':') { parse(line)? } else { Filter { name: line.trim().into(), ..Filter::default() } };
+    if !filter.error.is_empty() || !filter.selector.jobs.is_empty() {
+        return Err("this is about jobs: look for it in the list of jobs".into());
+    }
+    filter.selector.states.iter().try_for_each(|word| states::of_tasks(word).map(drop)).map(|()| filter)
 }
 
 fn ids(value: &str) -> Result<Vec<u64>, String> {
@@ -87,6 +113,7 @@ impl fmt::Display for Filter {
         let fields = [
             ("job", &list(jobs)),
             ("task", &list(tasks)),
+            ("name", &self.name),
             ("state", &states.join(",")),
             ("queue", queue),
             ("owner", owner),
@@ -108,7 +135,7 @@ impl fmt::Display for Filter {
 
 impl From<Selector> for Filter {
     fn from(selector: Selector) -> Self {
-        Filter { selector, error: String::new() }
+        Filter { selector, ..Filter::default() }
     }
 }
 

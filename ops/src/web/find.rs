@@ -1,4 +1,4 @@
-//! Finds what a visitor names: a job or task by its number, a queue or user by its name, or jobs by a filter line.
+//! Finds what a visitor names: a job or task by its number, a queue, task or user by its name, or jobs by a filter line.
 
 use super::filter::address;
 use super::{PageError, PageRequest, Visit, show};
@@ -6,10 +6,12 @@ use axum::http::StatusCode;
 use axum::http::header::LOCATION;
 use axum::response::{IntoResponse as _, Response};
 use moso_client::Code;
-use moso_proto::object::{Queue, kind};
+use moso_proto::object::{Queue, User, kind};
+use moso_proto::v1::Selector;
 
 pub async fn find(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, PageError> {
     let words = ask.field("what").trim();
+    let of_user = Selector { owner: words.to_owned(), ..Selector::default() };
     let to = match words.parse::<u64>() {
         // No job has the number of a task.
         Ok(id) => match visit.task(id).await {
@@ -19,7 +21,12 @@ pub async fn find(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, Page
         },
         Err(_) if words.is_empty() || words.contains(':') => address("/jobs", [("q", words)]),
         Err(_) if visit.object::<Queue>(kind::QUEUE, words).await?.is_some() => show::queue(words),
-        Err(_) => show::user(words),
+        Err(_) if !visit.newest_tasks(of_user, 1).await?.0.is_empty() => show::user(words),
+        Err(_) => match &visit.tasks_named(Selector::default(), words).await?.0[..] {
+            [] if visit.object::<User>(kind::USER, words).await?.is_some() => show::user(words),
+            [task] => format!("/task/{}", task.task_id),
+            _ => address("/tasks", [("q", words)]),
+        },
     };
     Ok((StatusCode::SEE_OTHER, [(LOCATION, to)]).into_response())
 }

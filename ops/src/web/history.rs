@@ -1,9 +1,9 @@
 //! The history of ended jobs: any two columns against time, as a chart, a table and a file for spreadsheets.
 
 use super::chart::{Chart, Series};
-use super::history_cache::{Groups, edges, over_time, step, times};
+use super::history_cache::{Groups, chart, over_time, step, times};
 use super::{PageError, PageRequest, Visit, filter, show};
-use crate::format::parse;
+use crate::format::{conditions, parse};
 use askama::Template;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
@@ -85,10 +85,12 @@ pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, Page
     };
     let (by, since, line) = (or("by", "state"), or("since", "7d"), or("q", ""));
     let and = Some(or("and", "")).filter(|and| *and != by).unwrap_or_default();
-    let time = parse::duration(&since).map_err(PageError::bad_request)?;
+    let only = filter::conditions(&line).and_then(|all| all.into_iter().map(conditions::plain).collect());
+    let only: Vec<_> = only.map_err(PageError::bad_request)?;
+    let time =
+        parse::duration(&since).map_err(PageError::bad_request)?.max(conditions::reach(&only).unwrap_or_default());
     let &(figure, title, value) = FIGURES.iter().find(|(name, ..)| *name == ask.field("show")).unwrap_or(&FIGURES[0]);
     let columns = [step(time).1, &by, &and].into_iter().filter(|column| !column.is_empty());
-    let only = filter::conditions(&line).map_err(PageError::bad_request)?;
     let query = Query::by(columns).only_all(only).since(time);
     let groups = visit.history_sums(&query).await?;
     if let Some(groups) = &groups {
@@ -168,10 +170,14 @@ fn drawn(
         rest.iter().for_each(|series| series.values.iter().zip(&mut values).for_each(|(more, sum)| *sum += more));
         series.push(Series { name: format!("{} others", rest.len()), class: String::new(), values });
     }
-    series.iter_mut().enumerate().for_each(|(at, series)| series.class = format!("c{at}"));
+    for (at, series) in series.iter_mut().enumerate() {
+        // A state has the same colour everywhere.
+        let is_state = series.name.parse::<moso_proto::JobState>().is_ok();
+        series.class = if is_state { series.name.clone() } else { format!("c{at}") };
+    }
     let row = |(at, time)| (time, series.iter().map(|series| number(series.values[at])).collect());
     let values = times(since).into_iter().enumerate().map(row).collect();
-    (Chart::new(title, series, edges(groups, since)), values)
+    (chart(title, series, groups, since), values)
 }
 
 fn number(value: f64) -> String {

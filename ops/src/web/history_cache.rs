@@ -181,7 +181,7 @@ impl Visit<'_> {
         series.sort_by_key(|series| series.name != "finished");
         series.iter_mut().for_each(|series| series.class.clone_from(&series.name));
         let title = "Jobs that ended in the last 24 hours, by hour and state";
-        Ok(Some(Chart::new(title.into(), series, edges(&groups, DAY))))
+        Ok(Some(chart(title.into(), series, &groups, DAY)))
     }
 }
 
@@ -198,9 +198,9 @@ pub fn times(since: Duration) -> Vec<String> {
     (first..=now / length).map(|at| period_name(at * length, step)).collect()
 }
 
-/// What to write at the edges of a chart: its first day or hour, and when it was made.
-pub fn edges(groups: &Groups, since: Duration) -> (String, String) {
-    (times(since).swap_remove(0), text::time(groups.at_ms)[11..].to_owned())
+/// A chart from its first day or hour until its groups were summed up.
+pub fn chart(title: String, series: Vec<Series>, groups: &Groups, since: Duration) -> Chart {
+    Chart::over_time(title, series, &times(since), text::time(groups.at_ms)[11..].to_owned())
 }
 
 /// A series for each group, whose first column must be the time. The largest comes first.

@@ -79,7 +79,7 @@ impl Visit<'_> {
 
     /// The newest jobs that failed with an error.
     pub async fn with_error(&self, filter: Filter) -> Result<Vec<JobView>, PageError> {
-        let Filter { mut selector, error } = filter;
+        let Filter { mut selector, error, .. } = filter;
         if selector.states.is_empty() {
             selector.states.push(JobState::Failed.to_string());
         }
@@ -216,7 +216,7 @@ fn one_as_json<S: Serializer>(job: &JobView, out: S) -> Result<S::Ok, S::Error> 
     jobs::to_json(job).serialize(out)
 }
 
-fn as_json<S: Serializer>(list: &[JobView], out: S) -> Result<S::Ok, S::Error> {
+pub fn as_json<S: Serializer>(list: &[JobView], out: S) -> Result<S::Ok, S::Error> {
     out.collect_seq(list.iter().map(jobs::to_json))
 }
 

@@ -9,6 +9,7 @@ mod errors;
 mod failed;
 mod filter;
 mod find;
+mod header;
 mod history;
 mod history_cache;
 mod jobs;
@@ -24,6 +25,7 @@ mod visitor;
 mod workers;
 
 use crate::error::{cluster_error, is_usage};
+use crate::format::terminal;
 use anyhow::{Context, Result};
 use askama::Template;
 use axum::Router;
@@ -38,6 +40,7 @@ use axum::response::{IntoResponse, Response};
 use filter::Filter;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use header::Header;
 use history_cache::HistoryCache;
 use moso_client::{Client, Code, Error};
 pub use oidc::Oidc;
@@ -85,7 +88,8 @@ impl Site {
         let (address, scheme) = (listener.local_addr()?, if pair.is_some() { "https" } else { "http" });
         let url = url.map_or_else(|| format!("{scheme}://{address}"), |url| url.trim_end_matches('/').to_owned());
         let provider = oidc.provider(&url)?;
-        let replies = ReplyCache::new(client.clone());
+        let replies =
+            ReplyCache::new(client.clone(), client.cluster().await.map(|all| all.cluster).unwrap_or_default());
         let authenticator = Authenticator::new(url, address.port(), client, provider);
         Ok(Site {
             listener,
@@ -134,6 +138,7 @@ pub struct PageRequest {
     fields: BTreeMap<String, String>,
     json: bool,
     gzip: bool,
+    header: Header,
 }
 
 impl PageRequest {
@@ -148,29 +153,42 @@ impl PageRequest {
             fields,
             json,
             gzip: header(ACCEPT_ENCODING).contains("gzip"),
+            header: Header { path: uri.path().to_owned(), ..Header::default() },
         }
     }
 
     /// A plain request for the page with this path.
     fn of(path: &str) -> PageRequest {
-        PageRequest { method: Method::GET, path: path.to_owned(), fields: BTreeMap::new(), json: false, gzip: false }
+        PageRequest {
+            method: Method::GET,
+            path: path.to_owned(),
+            fields: BTreeMap::new(),
+            json: false,
+            gzip: false,
+            header: Header::default(),
+        }
     }
 
     fn field(&self, name: &str) -> &str {
         self.fields.get(name).map_or("", String::as_str)
     }
 
-    /// The filter line `q`.
+    /// The filter line `q`, which is about jobs.
     fn filter(&self) -> Result<Filter, PageError> {
-        filter::parse(self.field("q")).map_err(PageError::bad_request)
+        filter::parse(self.field("q")).and_then(Filter::of_jobs).map_err(PageError::bad_request)
     }
 
     fn show(&self, page: &(impl Template + Serialize)) -> Result<Response, PageError> {
         let shown = match self.json {
             true => serde_json::to_string(page).map(|json| ("application/json", json)).map_err(|e| e.to_string()),
-            false => page.render().map(|html| ("text/html; charset=utf-8", html)).map_err(|e| e.to_string()),
+            false => page
+                .render_with_values(&self.header.value())
+                .map(|html| ("text/html; charset=utf-8", html))
+                .map_err(|e| e.to_string()),
         };
         let (kind, text) = shown.map_err(|error| PageError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+        // People also fetch pages into a terminal.
+        let text = if self.json { terminal::json(&text) } else { terminal::lines(&text) };
         let headers: [(HeaderName, &str); 4] = [
             (CONTENT_TYPE, kind),
             (CACHE_CONTROL, "no-store"),
@@ -216,6 +234,7 @@ impl Visit<'_> {
             (&Method::GET, ["queues"]) => ask.show(&queues::list(self, ask).await?),
             (&Method::GET, ["queue"]) => ask.show(&queues::one(self, ask.field("name")).await?),
             (&Method::GET, ["workers"]) => ask.show(&workers::page(self, ask).await?),
+            (&Method::GET, ["worker"]) => ask.show(&workers::one(self, ask.field("name")).await?),
             (&Method::GET, ["users"]) => ask.show(&people::users(self, ask).await?),
             (&Method::GET, ["user"]) => ask.show(&people::user(self, ask.field("name")).await?),
             (&Method::GET, ["shares"]) => ask.show(&people::shares(self).await?),
@@ -237,12 +256,13 @@ async fn answer(
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    let ask = PageRequest::new(method, &uri, &headers, &body);
+    let mut ask = PageRequest::new(method, &uri, &headers, &body);
     let page = match shared.authenticator.authenticate(&ask, &headers).await {
         Ok((client, secret)) => {
             let Shared { authenticator, replies, history_cache } = &*shared;
-            let page =
-                Visit { client, own: authenticator.is_own(&secret), secret, replies, history_cache }.answer(&ask).await;
+            let visit = Visit { client, own: authenticator.is_own(&secret), secret, replies, history_cache };
+            (ask.header.cluster, ask.header.user) = (replies.cluster_name(), visit.client.user().unwrap_or_default());
+            let page = visit.answer(&ask).await;
             if ask.method != Method::GET {
                 replies.forget();
             }
@@ -257,6 +277,8 @@ async fn answer(
     };
     page.unwrap_or_else(|error| {
         let status = error.status;
+        let has_filter = status != StatusCode::FORBIDDEN && ask.method == Method::GET && ask.fields.contains_key("q");
+        let error = PageError { filter: has_filter.then(|| ask.field("q").to_owned()), ..error };
         let shown = ask.show(&error).unwrap_or_else(|error| error.text.into_response());
         (status, shown).into_response()
     })
@@ -270,11 +292,14 @@ pub struct PageError {
     status: StatusCode,
     #[serde(rename = "error")]
     text: String,
+    /// The filter line, which the visitor can correct.
+    #[serde(skip)]
+    filter: Option<String>,
 }
 
 impl PageError {
     fn new(status: StatusCode, text: impl ToString) -> Self {
-        PageError { status, text: text.to_string() }
+        PageError { status, text: text.to_string(), filter: None }
     }
 
     fn bad_request(text: impl ToString) -> Self {

@@ -5,7 +5,6 @@ use super::errors::{Failure, by_error};
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::limits::{jobs_of, obstacles};
 use crate::format::shares::{self, Part, parts};
-use crate::format::task as tasks;
 use askama::Template;
 use moso_history::{DAY, Group};
 use moso_proto::history::column;

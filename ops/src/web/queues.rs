@@ -5,6 +5,7 @@ use super::errors::{Failure, by_error};
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::exclusions::{self, Decision};
 use crate::format::text;
+use crate::overview::waits::is_stuck;
 use askama::Template;
 use axum::http::StatusCode;
 use axum::http::header::LOCATION;
@@ -163,7 +164,11 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
     let exclusions: Vec<Decision> = decisions(visit).await?.into_iter().filter(|one| one.queue == name).collect();
     let is_excluded = exclusions.iter().any(|one| one.machine.is_empty() && one.excludes());
     Ok(QueuePage {
-        verdict: if is_excluded { "It is excluded." } else { verdict(&settings, &counts) },
+        verdict: if is_excluded {
+            "It is excluded."
+        } else {
+            verdict(&settings, &counts, example.as_ref().is_some_and(is_stuck))
+        },
         exclusions,
         state: state(&settings),
         settings,
@@ -190,14 +195,17 @@ pub async fn change(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, Pa
     Ok((StatusCode::SEE_OTHER, [(LOCATION, show::queue(name))]).into_response())
 }
 
-fn verdict(queue: &Queue, counts: &QueueView) -> &'static str {
+/// `is_stuck`: a ready job cannot start at any worker.
+fn verdict(queue: &Queue, counts: &QueueView, is_stuck: bool) -> &'static str {
     let closed = matches!(state(queue).as_str(), "paused" | "offline");
     match (counts.ready, counts.leased, counts.waiting_workers) {
         (1.., ..) if closed => "Its jobs wait until it is opened again.",
         (0, 0, 0) => "Nothing waits or runs here.",
         (0, 0, _) => "Its workers wait for jobs.",
         (0, ..) => "All its jobs are running.",
-        (_, 0, 0) => "Its jobs wait, but no worker asks for them.",
+        (_, 0, 0) if !is_pool(&counts.queue) => "Its jobs wait, but no worker asks for them.",
+        _ if is_stuck => "Not all its jobs can start: see below why.",
+        _ if is_pool(&counts.queue) => "Its jobs wait for the next of these queues that has room.",
         (_, _, 0) => "It is fed: its workers are busy, and more jobs wait.",
         _ => "Jobs wait, although workers ask for some: see below what for.",
     }
@@ -211,11 +219,13 @@ mod tests {
     fn a_queue_says_whether_it_is_fed() {
         let of = |ready, leased, waiting_workers| {
             let counts = QueueView { ready, leased, waiting_workers, ..QueueView::default() };
-            verdict(&Queue::default(), &counts)
+            verdict(&Queue::default(), &counts, false)
         };
         assert!(of(5, 0, 0).contains("no worker") && of(5, 3, 0).contains("fed") && of(0, 0, 2).contains("for jobs"));
         let paused = Queue { state: QueueState::Paused, ..Queue::default() };
-        assert!(verdict(&paused, &QueueView { ready: 1, ..QueueView::default() }).contains("opened"));
+        assert!(verdict(&paused, &QueueView { ready: 1, ..QueueView::default() }, true).contains("opened"));
+        let busy = QueueView { ready: 1, leased: 3, ..QueueView::default() };
+        assert!(verdict(&Queue::default(), &busy, true).contains("Not all"));
         assert_eq!((state(&paused), state(&Queue { until_ms: 1, ..paused }).as_str()), ("paused".into(), "online"));
     }
 }

@@ -1,6 +1,9 @@
 //! The nodes' replies, cached for a moment, so that many readers cost them no more than one.
 
 use super::Visit;
+use crate::overview::names;
+use crate::overview::progress::Progress;
+use crate::overview::waits::{self, Wait};
 use moso_client::{Client, Error};
 use moso_data::JobFiles;
 use moso_proto::health::Status;
@@ -28,12 +31,17 @@ type Slot = Arc<tokio::sync::Mutex<Option<(Instant, Box<dyn Any + Send + Sync>)>
 pub struct ReplyCache {
     /// The server's own client, used only for data that every user may read.
     client: Client,
+    cluster_name: String,
     known: Mutex<HashMap<String, Slot>>,
 }
 
 impl ReplyCache {
-    pub fn new(client: Client) -> Self {
-        ReplyCache { client, known: Mutex::default() }
+    pub fn new(client: Client, cluster_name: String) -> Self {
+        ReplyCache { client, cluster_name, known: Mutex::default() }
+    }
+
+    pub fn cluster_name(&self) -> String {
+        self.cluster_name.clone()
     }
 
     /// Empties the cache, so that the next page shows a change.
@@ -98,6 +106,24 @@ impl Visit<'_> {
 
     pub async fn task(&self, id: u64) -> Result<TaskView, Error> {
         self.replies.get(("task", id), self.replies.client.task(id)).await
+    }
+
+    /// The newest tasks with this text in their name, and whether older ones were not searched.
+    pub async fn tasks_named(&self, selector: Selector, part: &str) -> Result<(Vec<TaskView>, bool), Error> {
+        let question = ("named", selector.clone(), part);
+        self.replies.get_for(STEADY, question, names::containing(&self.replies.client, selector, part)).await
+    }
+
+    /// The counts are those of this view. The estimate changes slowly, and is left out if the jobs cannot be read.
+    pub async fn progress(&self, task: &TaskView) -> Progress {
+        let asked = Progress::ask(&self.replies.client, task);
+        let known = self.replies.get_for(STEADY, ("progress", task.task_id, &task.state), asked).await;
+        let Progress { jobs_per_s, expected_end_ms, waits, .. } = known.unwrap_or_default();
+        Progress { jobs_per_s, expected_end_ms, waits, ..Progress::of(task) }
+    }
+
+    pub async fn waits(&self, cluster: &Cluster) -> Result<Vec<Wait>, Error> {
+        self.replies.get("waits", waits::find(&self.replies.client, cluster)).await
     }
 
     pub async fn explain(&self, job: u64) -> Result<Explanation, Error> {

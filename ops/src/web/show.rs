@@ -2,21 +2,12 @@
 
 use super::filter::{Filter, address};
 use crate::format::{task as tasks, text};
+use crate::overview::progress::{self, Progress};
 use moso_proto::JobState;
 use moso_proto::v1::{Resources, Selector, TaskView};
 use std::borrow::Borrow;
 
-/// A number of jobs, such as 10,000,000.
-pub fn count(jobs: impl ToString) -> String {
-    let (digits, mut text) = (jobs.to_string(), String::new());
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
+pub use text::{count, counted};
 
 /// A text of the cluster in parts, and whether each is a command, which has backquotes around it.
 pub fn parts(text: &str) -> Vec<(bool, &str)> {
@@ -45,6 +36,14 @@ pub fn now() -> String {
     text::time(text::now_ms())
 }
 
+/// The start of a chart, such as `2030-01-31 12`, as a time that a browser can read. Empty: it is something else.
+pub fn hour(edge: &str) -> String {
+    edge.split_once(' ')
+        .filter(|(day, _)| day.len() == 10)
+        .map(|(day, hour)| format!("{day}T{hour}:00:00Z"))
+        .unwrap_or_default()
+}
+
 /// How long ago something happened.
 pub fn ago(ms: impl Borrow<u64>) -> String {
     let seconds = text::now_ms().saturating_sub(*ms.borrow()) / 1_000;
@@ -61,6 +60,11 @@ pub fn span_ms(ms: impl Borrow<u64>) -> String {
 /// The page of a queue.
 pub fn queue(name: &str) -> String {
     address("/queue", [("name", name)])
+}
+
+/// The page of a worker.
+pub fn worker(name: &str) -> String {
+    address("/worker", [("name", name)])
 }
 
 /// The page of a user.
@@ -107,14 +111,34 @@ pub fn failed(task: &TaskView) -> u32 {
     tasks::count(task, |state| state.is_final() && state != JobState::Finished)
 }
 
-/// The parts of a task's progress bar: a state, where it begins, and its jobs.
-pub fn stripes(task: &TaskView) -> Vec<(&str, u32, u32)> {
+pub fn progress(task: &TaskView) -> Progress {
+    Progress::of(task)
+}
+
+/// The parts of a task's progress bar, from the left: a state, where it begins, and its jobs. Jobs that wait have none.
+pub fn stripes(task: &TaskView) -> Vec<(&'static str, u64, u64)> {
+    use JobState::{Cancelled, Closed, Failed, Finished, Running, Sent, Starting};
     let (mut at, mut stripes) = (0, Vec::new());
-    for count in task.counts.iter().filter(|count| count.jobs > 0) {
-        stripes.push((count.state.as_str(), at, count.jobs));
-        at += count.jobs;
+    for state in [Finished, Failed, Cancelled, Closed, Running, Starting, Sent].map(JobState::name) {
+        let jobs: u64 =
+            progress::counts(task).filter(|count| count.state == state).map(|count| u64::from(count.jobs)).sum();
+        stripes.extend((jobs > 0).then_some((state, at, jobs)));
+        at += jobs;
     }
     stripes
+}
+
+/// The class and the words for a task's state. PanDA's `finished` means that some jobs did not succeed.
+pub fn task_state(task: &TaskView) -> (&str, &str) {
+    match task.state.as_str() {
+        "finished" => ("partly", "finished in part"),
+        state => (state, state),
+    }
+}
+
+/// What a task is called in lists.
+pub fn task_name(task: &TaskView) -> String {
+    if task.name.is_empty() { format!("Task {}", task.task_id) } else { task.name.clone() }
 }
 
 #[cfg(test)]

@@ -2,8 +2,9 @@
 
 use super::chart::Chart;
 use super::errors::{Failure, Failures, by_error};
-use super::{PageError, PageRequest, Visit, show};
+use super::{PageError, PageRequest, Visit, filter, show};
 use crate::format::{job as jobs, task as tasks, text};
+use crate::overview::progress::Progress;
 use askama::Template;
 use moso_client::StagedCommand;
 use moso_history::DAY;
@@ -28,22 +29,28 @@ pub struct Tasks {
     line: String,
     tasks: Vec<TaskView>,
     more: bool,
+    /// Only the newest tasks were searched for a name.
+    searched: bool,
 }
 
 pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Tasks, PageError> {
-    let filter = ask.filter()?;
-    if !filter.error.is_empty() {
-        return Err(PageError::bad_request("only jobs have errors: look for this in the list of jobs"));
-    }
+    let filter = filter::of_tasks(ask.field("q")).map_err(PageError::bad_request)?;
     let line = filter.to_string();
-    let (tasks, more) = visit.newest_tasks(filter.selector, ROWS).await?;
-    Ok(Tasks { line, tasks, more })
+    if filter.name.is_empty() {
+        let (tasks, more) = visit.newest_tasks(filter.selector, ROWS).await?;
+        return Ok(Tasks { line, tasks, more, searched: false });
+    }
+    let (mut tasks, searched) = visit.tasks_named(filter.selector, &filter.name).await?;
+    let more = tasks.len() > ROWS as usize;
+    tasks.truncate(ROWS as usize);
+    Ok(Tasks { line, tasks, more, searched })
 }
 
 #[derive(Template, Serialize)]
 #[template(path = "task.html")]
 pub struct TaskPage {
     task: TaskView,
+    progress: Progress,
     failures: Vec<Failure>,
     /// The queues of the newest jobs that run or have finished.
     places: Vec<QueueUse>,
@@ -71,7 +78,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
     let failed = if show::failed(&task) > 0 || tasks::has_failed_job(&task) {
         visit.failed(&selector, DAY * days as u32).await?.0
     } else {
-        Failures::Newest(Vec::new())
+        Failures::Own(Vec::new())
     };
     let states = [JobState::Sent, JobState::Starting, JobState::Running, JobState::Finished];
     let well = Selector { states: states.map(|state| state.to_string()).to_vec(), ..selector.clone() };
@@ -88,6 +95,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
         Chart::of_sizes(title, "finished", values, text)
     };
     Ok(TaskPage {
+        progress: visit.progress(&task).await,
         failures: by_error(&*failed, &selector, ERRORS),
         places: places(&sample.jobs),
         run_time: chart("Run time", &run_ms, text::span_ms),
@@ -114,8 +122,14 @@ fn places(sample: &[JobView]) -> Vec<QueueUse> {
 /// What a job runs, as text.
 fn command(body_type: &str, body: &[u8]) -> String {
     let text = match StagedCommand::decode(body_type, body) {
-        Ok(staged) => staged.command.argv.join(" "),
+        Ok(staged) => staged.command.argv.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "),
         Err(_) => String::from_utf8_lossy(body).into_owned(),
     };
     text.chars().take(COMMAND).collect()
+}
+
+/// An argument as it must be typed into a shell.
+fn quoted(word: &str) -> String {
+    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_./:=@%+".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }

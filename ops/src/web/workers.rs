@@ -2,10 +2,14 @@
 
 use super::{PageError, PageRequest, Visit, show};
 use askama::Template;
-use moso_proto::v1::{WorkerList, WorkersRequest};
+use axum::http::StatusCode;
+use moso_proto::v1::{JobView, ListRequest, Selector, WorkerList, WorkerView, WorkersRequest};
+use moso_proto::worker::machine_of;
 use serde::Serialize;
 
 const ROWS: u32 = 200;
+/// Maximum number of workers, and of running jobs of its queues, among which one worker is looked for.
+const SEARCHED: u32 = 10_000;
 
 #[derive(Template, Serialize)]
 #[template(path = "workers.html")]
@@ -24,4 +28,31 @@ pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Workers, PageE
     let queue = ask.field("queue").trim().to_owned();
     let workers = visit.workers(WorkersRequest { queue: queue.clone(), limit: ROWS }).await?;
     Ok(Workers { queue, workers })
+}
+
+#[derive(Template, Serialize)]
+#[template(path = "worker.html")]
+pub struct WorkerPage {
+    worker: WorkerView,
+    #[serde(serialize_with = "super::jobs::as_json")]
+    jobs: Vec<JobView>,
+    /// The address of its machine's history.
+    #[serde(skip)]
+    history: String,
+}
+
+pub async fn one(visit: &Visit<'_>, name: &str) -> Result<WorkerPage, PageError> {
+    let all = visit.workers(WorkersRequest { limit: SEARCHED, ..WorkersRequest::default() }).await?.workers;
+    let missing = || PageError::new(StatusCode::NOT_FOUND, format!("no worker named {name:?} is connected"));
+    let worker =
+        all.into_iter().filter(|worker| worker.name == name).min_by_key(|worker| worker.silent).ok_or_else(missing)?;
+    let mut jobs = Vec::new();
+    for queue in worker.queues.iter().filter(|_| worker.jobs > 0) {
+        let states = show::RUNNING.split(',').map(str::to_owned).collect();
+        let selector = Some(Selector { queue: queue.clone(), states, ..Selector::default() });
+        let page = visit.list_jobs(ListRequest { selector, limit: SEARCHED, cursor: "newest".into() }).await?;
+        jobs.extend(page.jobs.into_iter().filter(|job| job.worker == name));
+    }
+    let machine = format!("machine:\"{}\"", machine_of(name).replace('\\', "\\\\").replace('"', "\\\""));
+    Ok(WorkerPage { worker, jobs, history: super::filter::address("/history", [("q", &*machine)]) })
 }

@@ -1,9 +1,10 @@
 //! `moso kill`, `hold`, `release`, `retry`, `priority`, `move`: actions on jobs.
 
 use super::change::Changes;
-use super::jobs::Filter;
+use super::jobs::{Filter, check_numbers};
 use crate::cli::exit::Usage;
 use crate::cli::input;
+use crate::cli::last::Named;
 use crate::cli::output::{Output, Table};
 use crate::format::text;
 use anyhow::{Result, bail};
@@ -16,11 +17,13 @@ use moso_proto::TaskState;
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{self, ActRefusal, ActRequest, AgainReply, AgainRequest, FindRequest, Selector};
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub struct Target {
+    /// Tasks: ids, names, ranges such as 5-9, or `last`. The same as --task.
+    #[arg(value_delimiter = ',', value_parser = input::tasks, value_name = "TASK")]
+    named: Vec<Named>,
     #[command(flatten)]
     filter: Filter,
     /// Show what would change without changing anything.
@@ -40,7 +43,7 @@ pub enum Act {
         /// Let running jobs end. They are not started again.
         #[arg(long)]
         soft: bool,
-        /// Also kill the tasks that wait for these or read their outputs, and so on. Only with --task.
+        /// Also kill the tasks that wait for these or read their outputs, and so on. Only for whole tasks.
         #[arg(long)]
         followers: bool,
     },
@@ -81,9 +84,6 @@ pub enum Act {
 
 #[derive(Debug, Args)]
 pub struct Retry {
-    /// Tasks: all their jobs that did not succeed.
-    #[arg(value_parser = input::ids, value_name = "TASK")]
-    named: Vec<RangeInclusive<u64>>,
     #[command(flatten)]
     target: Target,
     /// Only jobs that ended with this exit code or error code.
@@ -106,9 +106,8 @@ pub struct Retry {
 }
 
 impl Act {
-    pub fn move_task(task: u64, to: String) -> Act {
-        let filter = Filter { tasks: vec![task..=task], ..Filter::default() };
-        Act::Move { target: Target { filter, dry_run: false }, to }
+    pub fn move_task(task: Named, to: String) -> Act {
+        Act::Move { target: Target { named: vec![task], filter: Filter::default(), dry_run: false }, to }
     }
 
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
@@ -131,11 +130,11 @@ impl Act {
 }
 
 impl Retry {
-    async fn run(mut self, client: &Client, out: &Output) -> Result<()> {
-        self.target.filter.tasks.extend(self.named);
+    async fn run(self, client: &Client, out: &Output) -> Result<()> {
+        let selector = self.target.selector(client).await?;
         let ago = |time: Option<Duration>| time.map_or(0, |t| text::now_ms().saturating_sub(t.as_millis() as u64));
         let request = AgainRequest {
-            selector: Some(self.target.selector(client)?),
+            selector: Some(selector.clone()),
             error: self.error,
             from_ms: ago(self.since),
             to_ms: ago(self.before),
@@ -150,6 +149,9 @@ impl Retry {
             }
             None => client.again(request).await?,
         };
+        if reply.changed == 0 {
+            Target::check_kinds(client, &selector).await?;
+        }
         let jobs = if reply.jobs.is_empty() { String::new() } else { format!(": {}", text::ids(&reply.jobs)) };
         let done = if self.target.dry_run { "would run again" } else { "run again" };
         out.show(&reply, |reply| {
@@ -219,10 +221,20 @@ async fn readers(client: &Client) -> Result<Vec<(u64, u64)>> {
 }
 
 impl Target {
-    fn selector(&self, client: &Client) -> Result<Selector> {
-        let selector = self.filter.selector(client)?;
+    /// Explains a job's number that was given as a task's, and the other way round. The reply tells of unknown ones.
+    async fn check_kinds(client: &Client, selector: &Selector) -> Result<()> {
+        match (&selector.tasks[..], &selector.jobs[..]) {
+            ([id], []) if client.job(*id).await.is_ok() => check_numbers(client, selector).await,
+            ([], [id]) if client.task(*id).await.is_ok() => check_numbers(client, selector).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn selector(&self, client: &Client) -> Result<Selector> {
+        let tasks = [&self.named[..], &self.filter.tasks].concat();
+        let selector = Filter { tasks, ..self.filter.clone() }.selector(client, true).await?;
         if selector == Selector::default() {
-            let help = "select jobs with --job, --task, --queue, --state, --owner, --group, --share or --label";
+            let help = "name a task, or select jobs with --job, --task, --queue, --state, --owner, --group, --share or --label";
             return Err(Usage(help.into()).into());
         }
         Ok(selector)
@@ -230,10 +242,10 @@ impl Target {
 
     /// Adds the tasks that wait for the selected ones or read their outputs, directly or not.
     async fn add_followers(&mut self, client: &Client) -> Result<()> {
-        let selector = self.selector(client)?;
+        let selector = self.selector(client).await?;
         let mut found = selector.tasks.clone();
         if found.is_empty() || selector != (Selector { tasks: found.clone(), ..Selector::default() }) {
-            return Err(Usage("--followers needs --task, and no other filter".into()).into());
+            return Err(Usage("--followers needs --task or a task, and no other filter".into()).into());
         }
         let mut followers: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         let pending = Selector { states: vec![TaskState::Pending.name().to_owned()], ..Selector::default() };
@@ -248,13 +260,17 @@ impl Target {
         }
         found.sort_unstable();
         found.dedup();
-        self.filter.tasks = found.into_iter().map(|task| task..=task).collect();
+        (self.named, self.filter.tasks) = (Vec::new(), found.into_iter().map(Named::from).collect());
         Ok(())
     }
 
     async fn act(self, action: Action, client: &Client, out: &Output) -> Result<()> {
-        let (selector, action, dry_run) = (Some(self.selector(client)?), Some(action), self.dry_run);
-        let reply = client.act(ActRequest { selector, action, dry_run, actor: String::new() }).await?;
+        let (selector, action, dry_run) = (self.selector(client).await?, Some(action), self.dry_run);
+        let reply =
+            client.act(ActRequest { selector: Some(selector.clone()), action, dry_run, actor: String::new() }).await?;
+        if reply.changed == 0 {
+            Target::check_kinds(client, &selector).await?;
+        }
         let changed = if dry_run { "would change" } else { "changed" };
         out.show(&reply, |reply| {
             format!("{} jobs match, {} {changed}\n{}", reply.matched, reply.changed, refused(&reply.refused))

@@ -87,9 +87,9 @@ fn step(text: &str) -> Result<Role, String> {
 
 #[derive(Debug, Args)]
 pub struct Change {
-    /// Task id, or `last`.
-    #[arg(value_parser = input::id)]
-    task: u64,
+    /// Task id or name, or `last`.
+    #[arg(value_parser = input::task)]
+    task: last::Named,
     /// Share that the jobs count towards from now on.
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), help_heading = "Changes")]
     share: Option<String>,
@@ -103,7 +103,7 @@ impl Change {
             let text = "say what changes: --memory, --wall-time, --cores, --disk, --share, --priority, --to, or a command after --";
             return Err(Usage(text.into()).into());
         };
-        let id = last::task(client, self.task)?;
+        let id = self.task.one(client).await?;
         let reply = amendment.apply(client, id).await?;
         out.show(&reply, |_| {
             format!("task {id} is changed; jobs that are running keep what they have for this attempt")

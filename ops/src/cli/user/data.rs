@@ -1,9 +1,11 @@
 //! `moso data`: the files of tasks.
 
-use crate::cli::output::{Output, Table};
+use crate::cli::exit::Usage;
+use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
 use crate::format::task::awaited_outputs;
 use crate::format::text;
+use crate::overview::names;
 use anyhow::Result;
 use clap::Subcommand;
 use moso_client::Client;
@@ -12,13 +14,13 @@ use moso_data::{FileState, FileStatus, Input, Location, TaskFiles, find, localit
 use moso_proto::TaskState;
 use moso_proto::object::kind::QUEUE;
 use serde::Serialize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
 pub enum Data {
     /// List the input files of a task with their states, or the files of a folder.
     Ls {
-        /// Task id, `last`, or a location such as file:/data/run7.
+        /// Task id or name, `last`, or a location such as file:/data/run7.
         what: String,
         /// Only files in these states, separated by commas: waiting, running, done, failed, missing.
         #[arg(long = "state", value_delimiter = ',', value_name = "STATE")]
@@ -26,8 +28,9 @@ pub enum Data {
     },
     /// Copy what the jobs of a task have written to a folder: the merged files, if it has a merge.
     Get {
-        #[arg(value_parser = input::id)]
-        task: u64,
+        /// Task id or name, or `last`.
+        #[arg(value_parser = input::task)]
+        task: last::Named,
         #[arg(default_value = ".")]
         folder: PathBuf,
         /// Copy the outputs that the merge reads instead.
@@ -44,8 +47,9 @@ pub enum Data {
     },
     /// Show why files of a task have no result yet.
     Stuck {
-        #[arg(value_parser = input::id)]
-        task: u64,
+        /// Task id or name, or `last`.
+        #[arg(value_parser = input::task)]
+        task: last::Named,
     },
 }
 
@@ -61,27 +65,34 @@ struct Row {
 
 impl Data {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let open = async |task| anyhow::Ok(TaskFiles::open(client, last::task(client, task)?).await?);
+        let open = async |task| anyhow::Ok(TaskFiles::open(client, names::task(client, task).await?.task_id).await?);
         match self {
             Data::Ls { what, states } => {
                 let states = states.iter().map(|state| state.parse()).collect::<Result<Vec<FileState>, _>>()?;
-                let Ok(task) = input::id(&what) else {
+                let is_location =
+                    what.contains(['/', ':', '*', '?', '[', '{']) || what.starts_with('@') || Path::new(&what).exists();
+                let named = input::task(&what).ok().filter(|task| !is_location || matches!(task, last::Named::Ids(_)));
+                let Some(task) = named else {
+                    if !states.is_empty() {
+                        return Err(Usage("only the files of a task have states: leave out --state".into()).into());
+                    }
                     return list(find(&[what]).await?.into_iter().map(|file| Row::new(file, "", None)), out);
                 };
-                let files = open(task).await?.files().await?.into_iter();
+                let files = open(task.to_read(client).await?).await?.files().await?.into_iter();
                 let wanted = files.filter(|file| states.is_empty() || states.contains(&file.state));
                 list(wanted.map(|FileStatus { input, state, job, .. }| Row::new(input, state.name(), Some(job))), out)
             }
             Data::Get { task, folder, unmerged, overwrite } => {
-                let (id, task) = (last::task(client, task)?, open(task).await?.overwrite(overwrite));
+                let id = task.to_read(client).await?;
+                let task = open(id).await?.overwrite(overwrite);
                 let fetched =
                     if unmerged { task.fetch_unmerged(&folder).await } else { task.fetch_outputs(&folder).await };
                 let (fetched, view) = (fetched?, client.task(id).await?);
                 if !view.succeeded && view.state != TaskState::Done.name() {
-                    eprintln!(
-                        "moso: task {id} is {}, so outputs are missing: `moso data stuck {id}` says why",
+                    say(format!(
+                        "task {id} is {}, so outputs are missing: `moso data stuck {id}` says why",
                         view.state
-                    );
+                    ));
                 }
                 out.show(&fetched, |fetched| {
                     format!(
@@ -101,12 +112,13 @@ impl Data {
                 location => queues(client, &location, out).await,
             },
             Data::Stuck { task } => {
+                let task = task.to_read(client).await?;
                 out.show(&open(task).await?.stuck().await?, |reasons| {
                     let mut table = Table::new(["FILES", "JOB", "REASON"]);
                     reasons.iter().for_each(|stuck| table.row([&stuck.files, &stuck.job, &stuck.reason]));
                     table.render()
                 })?;
-                let awaited = awaited_outputs(&client.task(last::task(client, task)?).await?);
+                let awaited = awaited_outputs(&client.task(task).await?);
                 awaited.map_or(Ok(()), |why| out.cut(format!("… and any files that are still to come: {why}")))
             }
         }

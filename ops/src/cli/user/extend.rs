@@ -1,6 +1,6 @@
 //! `moso task extend`.
 
-use crate::cli::output::Output;
+use crate::cli::output::{Output, say};
 use crate::cli::{input, last};
 use crate::format::text;
 use anyhow::Result;
@@ -16,9 +16,9 @@ const EVERY_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct Extend {
-    /// Task id, or `last`.
-    #[arg(value_parser = input::id)]
-    task: u64,
+    /// Task id or name, or `last`.
+    #[arg(value_parser = input::task)]
+    task: last::Named,
     /// Run the command N more times.
     #[arg(long, visible_alias = "array", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     count: Option<u32>,
@@ -31,14 +31,17 @@ pub struct Extend {
     #[arg(long, value_name = "TIME", conflicts_with = "count", value_parser = input::duration)]
     every: Option<Duration>,
     /// Go on until this task has ended, whose jobs write the files.
-    #[arg(long, value_parser = input::id, value_name = "TASK", conflicts_with = "count")]
-    until: Option<u64>,
+    #[arg(long, value_parser = input::task, value_name = "TASK", conflicts_with = "count")]
+    until: Option<last::Named>,
 }
 
 impl Extend {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let id = last::task(client, self.task)?;
-        let writer = self.until.map(|task| last::task(client, task)).transpose()?;
+        let id = self.task.one(client).await?;
+        let writer = match &self.until {
+            Some(task) => Some(task.one(client).await?),
+            None => None,
+        };
         let mut extension = Extension::new(client, id).inputs(self.input);
         if let Some(jobs) = self.count {
             return show(&extension.add_jobs(jobs).await?.reply, out);
@@ -52,12 +55,7 @@ impl Extend {
             };
             let added = if is_last { extension.add_new_files().await? } else { extension.add_settled_files().await? };
             if let Some(added) = added {
-                eprintln!(
-                    "moso: {} new files ({}) in {} jobs",
-                    added.files,
-                    text::bytes(added.bytes),
-                    added.reply.jobs
-                );
+                say(format!("{} new files ({}) in {} jobs", added.files, text::bytes(added.bytes), added.reply.jobs));
                 let first_job_id = if all.jobs > 0 { all.first_job_id } else { added.reply.first_job_id };
                 all = SubmitReply { first_job_id, jobs: all.jobs + added.reply.jobs, ..added.reply };
             }

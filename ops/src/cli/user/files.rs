@@ -1,5 +1,6 @@
 //! The options of `moso submit` for the files that a task sends along, reads and writes.
 
+use crate::cli::output::say;
 use crate::cli::{input, last};
 use crate::format::text;
 use anyhow::Result;
@@ -15,7 +16,7 @@ use std::time::Duration;
 pub struct FileArgs {
     /// Files that the jobs read, of which each gets its part: a folder such as file:/data/run7 or s3://BUCKET/run7, a
     /// dataset such as rucio:SCOPE:NAME, a pattern, a file, or @FILE for a list. Workers must see folders under the same path. `{inputs}` in the command
-    /// stands for the files of a job. May be repeated. Or task:17, also task:last, for the outputs of that task as they
+    /// stands for the files of a job. May be repeated. Or task:17, also task:last or task:NAME, for the outputs of that task as they
     /// come.
     #[arg(long, value_name = "FILES", conflicts_with_all = ["array", "body_file"])]
     input: Vec<String>,
@@ -33,8 +34,8 @@ pub struct FileArgs {
     #[arg(long, value_name = "TIME", requires_all = ["input", "like"], conflicts_with = "size_per_job", value_parser = input::duration)]
     time_per_job: Option<Duration>,
     /// Task whose jobs have run the same command, or `last`.
-    #[arg(long, value_name = "TASK", requires = "time_per_job", value_parser = input::id)]
-    like: Option<u64>,
+    #[arg(long, value_name = "TASK", requires = "time_per_job", value_parser = input::task)]
+    like: Option<last::Named>,
     /// Events of each job. In the command, `{events}` stands for their number, `{skip}` for those to skip in the job's
     /// file, and `{first}` for the number of the first one in the task, from 1.
     #[arg(long, value_name = "N", conflicts_with_all = ["array", "body_file", "files_per_job", "size_per_job", "time_per_job"], value_parser = clap::value_parser!(u64).range(1..))]
@@ -74,8 +75,11 @@ impl FileArgs {
                 (Some(total), Some(per_job)) => task.events(total, per_job),
                 _ => task.split(self.rule(client).await?).array(array),
             },
-            false if self.input == ["task:last"] => {
-                task.split(self.rule(client).await?).follow(last::task(client, last::LAST)?)
+            false
+                if let [word] = &self.input[..]
+                    && let Some(Ok(parent)) = word.strip_prefix("task:").map(input::task) =>
+            {
+                task.split(self.rule(client).await?).follow(parent.one(client).await?)
             }
             false => task.split(self.rule(client).await?).inputs(self.input),
         };
@@ -98,18 +102,18 @@ impl FileArgs {
             (parts, "{skip}", "MOSO_SKIP_EVENTS"),
         ] {
             if given.is_some() && !argv.iter().any(|argument| argument.contains(word) || argument.contains(variable)) {
-                eprintln!("moso: the command has no {word}, so it must read ${variable}");
+                say(format!("the command has no {word}, so it must read ${variable}"));
             }
         }
     }
 
     async fn rule(&self, client: &Client) -> Result<SplitRule> {
-        let mut rule = match (self.size_per_job, self.time_per_job.zip(self.like)) {
+        let mut rule = match (self.size_per_job, self.time_per_job.zip(self.like.as_ref())) {
             (Some(mib), _) => SplitRule::bytes(u64::from(mib) << 20),
             (None, Some((time, like))) => {
-                let like = last::task(client, like)?;
+                let like = like.to_read(client).await?;
                 let bytes = TaskFiles::open(client, like).await?.bytes_per(time).await?;
-                eprintln!("moso: jobs of task {like} read {} in this time", text::bytes(bytes));
+                say(format!("jobs of task {like} read {} in this time", text::bytes(bytes)));
                 SplitRule::bytes(bytes)
             }
             (None, None) => self.events_per_job.map_or_else(SplitRule::default, |per_job| {
@@ -124,16 +128,16 @@ impl FileArgs {
 /// Says how many files a task has, and for which its jobs must wait.
 pub fn report(task: &Submitted) {
     if task.files > 0 {
-        eprintln!("moso: {} files ({}) in {} jobs", task.files, text::bytes(task.bytes), task.reply.jobs);
+        say(format!("{} files ({}) in {} jobs", task.files, text::bytes(task.bytes), task.reply.jobs));
     }
     for (dataset, site) in &task.transfers {
-        eprintln!("moso: {dataset} is not complete at {site}: the jobs wait until Rucio has copied it");
+        say(format!("{dataset} is not complete at {site}: the jobs wait until Rucio has copied it"));
     }
 }
 
 /// Prints what the worker of a task's first job has noted. The other jobs run the same command.
 pub async fn show_notes(client: &Client, task: &TaskView) {
     if let Ok(job) = client.job(task.first_job_id).await {
-        Outputs::decode(&job.details).notes.iter().for_each(|note| eprintln!("moso: job {}: {note}", job.job_id));
+        Outputs::decode(&job.details).notes.iter().for_each(|note| say(format!("job {}: {note}", job.job_id)));
     }
 }

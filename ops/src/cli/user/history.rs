@@ -1,8 +1,9 @@
 //! `moso history`.
 
 use crate::cli::exit::Usage;
-use crate::cli::output::{Output, Table};
+use crate::cli::output::{Output, Table, say};
 use crate::cli::{connect, input};
+use crate::format::conditions;
 use anyhow::{Result, bail};
 use clap::Args;
 use moso_client::Discovery;
@@ -24,12 +25,12 @@ pub struct History {
     #[arg(long, value_delimiter = ',', default_value = "queue", value_name = "COLUMN,…")]
     by: Vec<String>,
     /// Only jobs with this value in a column; may be repeated for other columns.
-    #[arg(long = "where", value_parser = input::assignment, value_name = "COLUMN=VALUE")]
+    #[arg(long = "where", value_parser = condition, value_name = "COLUMN=VALUE")]
     only: Vec<(String, String)>,
-    /// How far to look back, such as 24h or 30d.
-    #[arg(long, default_value = "7d", value_parser = input::duration, value_name = "TIME")]
-    since: Duration,
-    /// Show this many groups, those with the most jobs. Default: 30, or all with --csv.
+    /// How far to look back, such as 24h or 30d. Default: 7d, or as far as the day that --where names.
+    #[arg(long, value_parser = input::duration, value_name = "TIME")]
+    since: Option<Duration>,
+    /// Show this many groups, those with the most jobs. Default: 30, or all with --csv or --json.
     #[arg(long)]
     limit: Option<usize>,
     /// Print comma-separated values.
@@ -50,7 +51,11 @@ pub struct History {
 }
 
 impl History {
-    pub async fn run(self, cluster: &Discovery, out: &Output) -> Result<()> {
+    pub async fn run(mut self, cluster: &Discovery, out: &Output) -> Result<()> {
+        for (_, task) in self.only.iter_mut().filter(|(column, task)| column == "task" && task.parse::<u64>().is_err())
+        {
+            *task = input::task(task).map_err(Usage)?.to_read(&connect::client(cluster).await?).await?.to_string();
+        }
         let history = match &self.folder {
             Some(location) => moso_history::History::open(location)?,
             None => moso_history::History::of_cluster(&connect::client(cluster).await?).await?,
@@ -68,17 +73,22 @@ impl History {
     }
 
     async fn sum(self, history: &moso_history::History, out: &Output) -> Result<()> {
-        let query = Query::by(self.by).only_all(self.only).since(self.since);
+        let since = self.since.or(conditions::reach(&self.only)).unwrap_or(Query::default().since);
+        let query =
+            Query::by(self.by.iter().map(|column| column.trim().to_lowercase())).only_all(self.only).since(since);
         let mut groups = history.sum(&query).await?;
-        if let Some(day) = history.future_days()?.first() {
-            eprintln!("moso: jobs from {day:?} on are left out: a clock was ahead then, or this one is behind");
+        if groups.is_empty() {
+            check_spelling(history, &query).await?;
         }
-        let limit = self.limit.unwrap_or(if self.csv { usize::MAX } else { GROUPS });
+        if let Some(day) = history.future_days()?.first() {
+            say(format!("jobs from {day:?} on are left out: a clock was ahead then, or this one is behind"));
+        }
+        let limit = self.limit.unwrap_or(if self.csv || out.is_json() { usize::MAX } else { GROUPS });
         let cut =
             (groups.len() > limit).then(|| format!("… and {} more: raise --limit, now {limit}", groups.len() - limit));
         groups.truncate(limit);
         if self.csv {
-            cut.into_iter().for_each(|cut| eprintln!("moso: {cut}"));
+            cut.into_iter().for_each(say);
             return out.raw(query.csv(&groups).as_bytes());
         }
         out.show(&query.objects(&groups), |_| {
@@ -96,7 +106,7 @@ impl History {
                 });
             };
             if let Err(error) = copied {
-                eprintln!("moso: trying again: {error}");
+                say(format!("trying again: {error}"));
             }
             tokio::time::sleep(pause).await;
         }
@@ -117,4 +127,27 @@ impl History {
         })?;
         if ended.success() { Ok(()) } else { bail!("duckdb cannot answer this") }
     }
+}
+
+fn condition(text: &str) -> Result<conditions::Condition, String> {
+    conditions::plain(input::assignment(text)?)
+}
+
+/// Refuses a name that has found nothing, but would in another letter case.
+async fn check_spelling(history: &moso_history::History, query: &Query) -> Result<()> {
+    let names = ["queue", "owner", "group", "working_group", "share", "label", "machine", "error", "error_source"];
+    for (column, value) in query.only.iter().filter(|(column, _)| names.contains(&column.as_str())) {
+        let known: Vec<String> = history
+            .sum(&Query::by([column]).since(query.since))
+            .await?
+            .into_iter()
+            .flat_map(|(group, _)| group)
+            .collect();
+        if let Some(other) =
+            known.iter().find(|other| other.to_lowercase() == value.to_lowercase() && !known.contains(value))
+        {
+            return Err(Usage(format!("no job has {column}={value}, but some have {column}={other}")).into());
+        }
+    }
+    Ok(())
 }

@@ -4,7 +4,8 @@ use crate::cli::output::{Output, Table};
 use crate::cli::{input, last};
 use crate::format::job::{details, last_change, memory, outcome, reason, to_json};
 use crate::format::task::awaited_outputs;
-use crate::format::text;
+use crate::format::{states, text};
+use crate::overview::names;
 use anyhow::Result;
 use bytes::Bytes;
 use clap::{ArgAction, Args};
@@ -32,10 +33,29 @@ pub struct Job {
 
 impl Job {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let id = last::job(client, self.id)?;
-        let job = if self.body { client.job_with_body(id).await? } else { client.job(id).await? };
+        let job = find(client, self.id, self.body).await?;
         out.show(&to_json(&job), |_| show(&job))
     }
+}
+
+/// The job with an id that a user has typed.
+pub async fn find(client: &Client, id: u64, body: bool) -> Result<JobView> {
+    let id = last::job(client, id)?;
+    match if body { client.job_with_body(id).await } else { client.job(id).await } {
+        Ok(job) => Ok(job),
+        Err(error) => Err(names::no_job(client, id, error).await.into()),
+    }
+}
+
+/// Refuses a selector that has matched nothing because a number in it is of the wrong kind or unknown.
+pub async fn check_numbers(client: &Client, selector: &Selector) -> Result<()> {
+    if let [task] = selector.tasks[..] {
+        names::task(client, task).await?;
+    }
+    if let [job] = selector.jobs[..] {
+        find(client, job, false).await?;
+    }
+    Ok(())
 }
 
 /// Selects jobs; a job must match all that is given.
@@ -44,12 +64,12 @@ pub struct Filter {
     /// Job ids, separated by commas, or ranges such as 5-9, or `last`.
     #[arg(long = "job", value_delimiter = ',', value_parser = input::ids, value_name = "ID")]
     pub jobs: Vec<RangeInclusive<u64>>,
-    /// Task ids, separated by commas, or ranges, or `last`: the task that you submitted last from here.
-    #[arg(long = "task", value_delimiter = ',', value_parser = input::ids, value_name = "ID")]
-    pub tasks: Vec<RangeInclusive<u64>>,
-    /// Job states, separated by commas.
-    #[arg(long = "state", value_delimiter = ',', value_name = "STATE")]
-    pub states: Vec<JobState>,
+    /// Task ids or names, separated by commas, or ranges, or `last`: the task that you submitted last from here.
+    #[arg(long = "task", value_delimiter = ',', value_parser = input::tasks, value_name = "TASK")]
+    pub tasks: Vec<last::Named>,
+    /// Job states, separated by commas, such as ready, held, running, finished or failed.
+    #[arg(long = "state", value_delimiter = ',', value_parser = states::of_jobs, value_name = "STATE")]
+    pub states: Vec<std::vec::Vec<JobState>>,
     /// Only jobs in this queue, or submitted to this list of queues.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub queue: String,
@@ -68,12 +88,20 @@ pub struct Filter {
 }
 
 impl Filter {
-    pub fn selector(&self, client: &Client) -> Result<Selector> {
+    /// `changes`: the jobs are to be acted on, so a name must leave no doubt.
+    pub async fn selector(&self, client: &Client, changes: bool) -> Result<Selector> {
+        let mut tasks = Vec::new();
+        for named in &self.tasks {
+            match named {
+                last::Named::Name(_) if !changes => tasks.push(named.to_read(client).await?),
+                _ => tasks.extend(named.to_change(client).await?),
+            }
+        }
         Ok(Selector {
             jobs: self.jobs.iter().cloned().flatten().map(|id| last::job(client, id)).collect::<Result<_>>()?,
-            tasks: self.tasks.iter().cloned().flatten().map(|id| last::task(client, id)).collect::<Result<_>>()?,
+            tasks,
             queue: self.queue.clone(),
-            states: self.states.iter().map(JobState::to_string).collect(),
+            states: self.states.iter().flatten().map(JobState::to_string).collect(),
             owner: self.owner.clone(),
             group: self.group.clone(),
             share: self.share.clone(),
@@ -106,12 +134,16 @@ impl Jobs {
                 return Err(moso_client::Error::Refused { code: Code::NotFound, message }.into());
             }
         }
+        let selector = self.filter.selector(client, false).await?;
         if self.count {
-            return self.count(client, out).await;
+            return self.count(client, selector, out).await;
         }
         let limit = self.limit.unwrap_or(100);
-        let found = client.stream_jobs(self.filter.selector(client)?);
+        let found = client.stream_jobs(selector.clone());
         let mut jobs: Vec<JobView> = found.take(limit as usize + 1).try_collect().await?;
+        if jobs.is_empty() {
+            check_numbers(client, &selector).await?;
+        }
         let more = jobs.len() > limit as usize;
         jobs.truncate(limit as usize);
         let rows: Vec<_> = jobs.iter().map(to_json).collect();
@@ -142,12 +174,15 @@ impl Jobs {
         }
     }
 
-    async fn count(&self, client: &Client, out: &Output) -> Result<()> {
+    async fn count(&self, client: &Client, selector: Selector, out: &Output) -> Result<()> {
         let mut counts: BTreeMap<JobState, u64> = BTreeMap::new();
-        let mut jobs = client.stream_jobs(self.filter.selector(client)?);
+        let mut jobs = client.stream_jobs(selector.clone());
         let mut counted = jobs.by_ref().take(self.limit.map_or(usize::MAX, |limit| limit as usize));
         while let Some(job) = counted.try_next().await? {
             job.state.parse().into_iter().for_each(|state| *counts.entry(state).or_default() += 1);
+        }
+        if counts.is_empty() {
+            check_numbers(client, &selector).await?;
         }
         let more = self.limit.is_some() && jobs.try_next().await?.is_some();
         let rows: Vec<_> = counts.iter().map(|(state, jobs)| json!({ "state": state, "jobs": jobs })).collect();
@@ -165,17 +200,21 @@ impl Jobs {
 
 #[derive(Debug, Args)]
 pub struct Explain {
-    /// Job id, `last`, or the id of a task, for its first job that waits.
-    #[arg(value_parser = input::id)]
-    id: u64,
+    /// Job id, `last`, or the id or name of a task, for its first job that waits.
+    #[arg(value_parser = input::task)]
+    id: last::Named,
 }
 
 impl Explain {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let id = last::job(client, self.id)?;
+        let id = match &self.id {
+            last::Named::Ids(ids) => last::job(client, *ids.start())?,
+            named => named.to_read(client).await?,
+        };
         let explanation = match client.explain(id).await {
             Err(error) if error.code() == Some(Code::NotFound) => {
-                let Ok(task) = client.task(last::task(client, self.id)?).await else { return Err(error.into()) };
+                let task = if matches!(self.id, last::Named::Name(_)) { id } else { self.id.one(client).await? };
+                let Ok(task) = client.task(task).await else { return Err(error.into()) };
                 if task.jobs == 0 && task.steps.iter().all(|step| step.jobs == 0) {
                     let verdict = awaited_outputs(&task).unwrap_or(task.verdict);
                     let text = format!("task {} is {}, and has no jobs: {verdict}", task.task_id, task.state);

@@ -1,8 +1,8 @@
 //! `moso logs`.
 
 use crate::cli::exit::Usage;
-use crate::cli::output::Output;
-use crate::cli::{input, last};
+use crate::cli::input;
+use crate::cli::output::{Output, say};
 use crate::format::job::is_web;
 use anyhow::Result;
 use clap::Args;
@@ -22,7 +22,7 @@ pub struct Logs {
 
 impl Logs {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let job = client.job(last::job(client, self.job)?).await?;
+        let job = super::jobs::find(client, self.job, false).await?;
         let attempt = self.attempt.unwrap_or(job.attempt);
         if attempt > job.attempt || self.attempt == Some(0) {
             return Err(
@@ -36,14 +36,14 @@ impl Logs {
         let url = kept.map_or("", |kept| &kept.log_url);
         let stores = LogStore::of_job(client, &job).await?;
         match LogStore::open_any(&stores, &job, attempt).await {
-            Ok(Some(mut log)) => return Ok(io::copy(&mut log, &mut io::stdout().lock()).map(drop)?),
-            _ if is_web(url) => eprintln!("moso: the whole log is at {}", url.escape_debug()),
+            Ok(Some(log)) => return out.copy(io::BufReader::new(log)),
+            _ if is_web(url) => say(format!("the whole log is at {}", url.escape_debug())),
             // The job may have run at a queue that keeps no logs.
-            Err(error) if !output.is_empty() => eprintln!("moso: this is only the end of the output: {error}"),
+            Err(error) if !output.is_empty() => say(format!("this is only the end of the output: {error}")),
             Err(error) => return Err(error.into()),
-            Ok(None) if attempt == job.attempt || kept.is_some() => eprintln!(
-                "moso: only the end of the output is kept, unless the queue has a tag such as logs:file:/data/logs"
-            ),
+            Ok(None) if attempt == job.attempt || kept.is_some() => {
+                say("only the end of the output is kept, unless the queue has a tag such as logs:file:/data/logs")
+            }
             Ok(None) => return Err(Usage(format!("nothing is kept of attempt {attempt} of job {}", job.job_id)).into()),
         }
         out.raw(&output)

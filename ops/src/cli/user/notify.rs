@@ -9,9 +9,9 @@ use moso_proto::v1::NotifyRequest;
 
 #[derive(Debug, Args)]
 pub struct Notify {
-    /// Task id, or `last`: the task that you submitted last from here.
-    #[arg(value_parser = input::id)]
-    task: u64,
+    /// Task id or name, or `last`: the task that you submitted last from here.
+    #[arg(value_parser = input::task)]
+    task: last::Named,
     /// Web hooks (https://…) and mail addresses to add.
     #[arg(value_name = "WHERE")]
     targets: Vec<String>,
@@ -22,7 +22,7 @@ pub struct Notify {
 
 impl Notify {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let task_id = last::task(client, self.task)?;
+        let task_id = self.task.one(client).await?;
         let reply = client.notify(NotifyRequest { task_id, targets: self.targets, stop: self.stop }).await?;
         out.show(&reply, |reply| {
             let mut table = Table::new(["WHERE", "LAST TOLD", "ERROR"]);

@@ -9,12 +9,12 @@ use moso_proto::v1::{MoreMemory, Plan, RetryRule};
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct PlanArgs {
-    /// Start after all jobs of these tasks have finished: ids, separated by commas, or `last`.
-    #[arg(long, value_delimiter = ',', value_parser = input::id, value_name = "TASK")]
-    after: Vec<u64>,
+    /// Start after all jobs of these tasks have finished: ids or names, separated by commas, or `last`.
+    #[arg(long, value_delimiter = ',', value_parser = input::task, value_name = "TASK")]
+    after: Vec<last::Named>,
     /// Start after these tasks have ended, however they end.
-    #[arg(long, value_delimiter = ',', value_parser = input::id, value_name = "TASK", conflicts_with = "after")]
-    after_any: Vec<u64>,
+    #[arg(long, value_delimiter = ',', value_parser = input::task, value_name = "TASK", conflicts_with = "after")]
+    after_any: Vec<last::Named>,
     /// Run the first N jobs before the others. If most of them fail, the others are closed; if not, the others ask for
     /// as much memory as these needed, unless --memory says how much.
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N", value_parser = clap::value_parser!(u32).range(..=100))]
@@ -39,10 +39,10 @@ pub struct PlanArgs {
 }
 
 impl PlanArgs {
-    pub fn plan(&self, client: &Client) -> Result<Plan> {
-        let after = self.after.iter().chain(&self.after_any).map(|&id| last::task(client, id));
+    pub async fn plan(&self, client: &Client) -> Result<Plan> {
+        let after = self.after.iter().chain(&self.after_any).map(|task| task.one(client));
         Ok(Plan {
-            after: after.collect::<Result<_>>()?,
+            after: futures::future::try_join_all(after).await?,
             after_any: !self.after_any.is_empty(),
             scouts: self.scouts,
             rules: self.retry_on.clone(),

@@ -1,29 +1,28 @@
 //! `moso submit`.
 
 use super::files::{self, FileArgs};
-use super::jobs;
 use super::plan::PlanArgs;
 use super::steps::StepArgs;
+use super::wait;
 use crate::cli::exit::Usage;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, say};
 use crate::cli::{input, last};
-use crate::format::task::{count, progress};
 use crate::format::text;
-use anyhow::{Context, Result, bail};
+use crate::overview::waits;
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use clap::Args;
-use futures::StreamExt;
-use indicatif::{ProgressBar, ProgressStyle};
 use moso_client::{Client, Command};
 use moso_data::FileTask;
 use moso_proto::object::LIMIT;
-use moso_proto::v1::{FailurePolicy, Needs, RetryPolicy, TaskSpec, TaskView};
-use moso_proto::{JobState, TaskState};
+use moso_proto::v1::{FailurePolicy, Needs, RetryPolicy, TaskSpec};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The cluster's default for the longest wait between attempts.
 const RETRY_WAIT_MS_MAX: u32 = 3_600_000;
+/// A warning is not worth a longer wait.
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum length of a name that is made from a command, in characters.
 const NAME_CHARS_MAX: usize = 64;
 /// Programs that run a script, which they read from standard input if they are given none.
@@ -139,16 +138,14 @@ impl Submit {
     pub async fn run(mut self, client: &Client, out: &Output) -> Result<()> {
         let (array, wait, files) = (self.array, self.wait, std::mem::take(&mut self.files));
         files.warn_unused(&self.argv);
-        let plan = self.plan.plan(client)?;
+        let plan = self.plan.plan(client).await?;
         let (steps, notify, key) =
             (std::mem::take(&mut self.steps), std::mem::take(&mut self.notify), self.task_key.take());
         let task = notify.into_iter().fold(FileTask::new(self.task()?).plan(plan), FileTask::notify);
         let task = key.iter().fold(steps.add_to(task), FileTask::key);
         let submitted = files.add_to(client, task, array).await?.submit(client).await?;
         match key.filter(|_| submitted.reply.repeated) {
-            Some(key) => {
-                eprintln!("moso: task {} has the key {key:?} already: nothing new was submitted", submitted.id())
-            }
+            Some(key) => say(format!("task {} has the key {key:?} already: nothing new was submitted", submitted.id())),
             None => files::report(&submitted),
         }
         let reply = submitted.reply;
@@ -156,25 +153,12 @@ impl Submit {
             tracing::debug!(%error, "`last` will not find the task");
         }
         if !wait {
-            return out.show(&reply, |reply| reply.task_id.to_string());
+            out.show(&reply, |reply| reply.task_id.to_string())?;
+            warn_if_unfit(client, reply.first_job_id).await;
+            return Ok(());
         }
         out.note(reply.task_id.to_string())?;
-        let task = follow(client, reply.task_id).await?;
-        out.show(&task, |task| format!("{}: {}", task.state, progress(task)))?;
-        // Nodes of older versions do not set `succeeded`.
-        match task.succeeded || task.state == TaskState::Done.name() {
-            true => {
-                files::show_notes(client, &task).await;
-                Ok(())
-            }
-            false => {
-                let plan = if task.verdict.is_empty() { String::new() } else { format!(" ({})", task.verdict) };
-                let failure = jobs::failure(client, task.task_id).await;
-                let text =
-                    format!("not all jobs finished{plan}: `moso jobs --task {}` says why\n{failure}", task.task_id);
-                bail!("{}", text.trim_end())
-            }
-        }
+        wait::until_ended(client, reply.task_id, out).await
     }
 
     fn task(self) -> Result<TaskSpec> {
@@ -256,26 +240,13 @@ fn program_name(argv: &[String]) -> String {
     file_name(name).chars().take(NAME_CHARS_MAX).collect()
 }
 
-/// Shows a progress bar until the task has ended.
-async fn follow(client: &Client, id: u64) -> Result<TaskView> {
-    let style = ProgressStyle::with_template("{bar:40} {pos}/{len} {elapsed} {msg}").expect("the template is valid");
-    let bar = ProgressBar::new(0).with_style(style);
-    let mut views = client.watch_task(id);
-    let (mut last, mut waits) = (None, String::new());
-    while let Some(view) = views.next().await {
-        let view = view?;
-        let waiting = [TaskState::Pending, TaskState::Paused].iter().any(|state| state.name() == view.state);
-        if waiting && view.verdict != waits {
-            waits.clone_from(&view.verdict);
-            bar.suspend(|| eprintln!("moso: {waits}"));
-        }
-        bar.set_length(view.jobs.into());
-        bar.set_position(count(&view, JobState::is_final).into());
-        bar.set_message(progress(&view));
-        last = Some(view);
+/// Warns if there are workers, and none of them can run a job.
+async fn warn_if_unfit(client: &Client, job: u64) {
+    if let Ok(Ok(explanation)) = tokio::time::timeout(EXPLAIN_TIMEOUT, client.explain(job)).await
+        && let Some(why) = waits::fits_no_worker(&explanation)
+    {
+        say(format!("job {job} will wait: {why}"));
     }
-    bar.finish_and_clear();
-    last.context("the cluster sent no update of the task")
 }
 
 #[cfg(test)]

@@ -4,23 +4,25 @@ use super::act::Act;
 use super::change;
 use super::extend::Extend;
 use super::jobs;
-use crate::cli::output::{Output, Table};
+use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
 use crate::format::task::{count, counts, has_failed_job, job_ids, step_counts};
-use crate::format::text;
 use crate::format::text::fields;
+use crate::format::{states, text};
+use crate::overview::names;
+use crate::overview::progress::Progress;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use moso_client::Client;
-use moso_proto::JobState;
 use moso_proto::v1::{Selector, TaskView};
+use moso_proto::{JobState, TaskState};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Task {
-    /// Task id, or `last`: the task that you submitted last from here.
-    #[arg(value_parser = input::id, required = true)]
-    id: Option<u64>,
+    /// Task id or name, or `last`: the task that you submitted last from here.
+    #[arg(value_parser = input::task, required = true, value_name = "TASK")]
+    id: Option<last::Named>,
     #[command(subcommand)]
     action: Option<Action>,
 }
@@ -31,16 +33,17 @@ enum Action {
     Extend(Extend),
     /// End what `moso submit --watch` has begun: the task takes the files that are there now, and then ends.
     Unwatch {
-        /// Task id, or `last`.
-        #[arg(value_parser = input::id)]
-        task: u64,
+        /// Task id or name, or `last`.
+        #[arg(value_parser = input::task)]
+        task: last::Named,
     },
     /// Change the memory, time, cores, share or command of a task that has not ended.
     Change(Box<change::Change>),
     /// Move the jobs of a task to another queue, like `moso move --task`.
     Move {
-        #[arg(value_parser = input::id)]
-        task: u64,
+        /// Task id or name, or `last`.
+        #[arg(value_parser = input::task)]
+        task: last::Named,
         /// Queue whose workers run them from now on.
         #[arg(long, value_name = "QUEUE")]
         to: String,
@@ -54,23 +57,32 @@ impl Task {
             Some(Action::Move { task, to }) => return Act::move_task(task, to).run(client, out).await,
             Some(Action::Change(change)) => return change.run(client, out).await,
             Some(Action::Unwatch { task }) => {
-                let id = last::task(client, task)?;
+                let id = task.one(client).await?;
                 moso_data::Extension::new(client, id).unwatch().await?;
                 return out.show(&client.task(id).await?, |_| format!("task {id} looks for new files a last time"));
             }
             None => {}
         }
-        let task = client.task(last::task(client, self.id.unwrap_or(last::LAST))?).await?;
+        let task = names::task(client, self.id.unwrap_or(last::LAST.into()).to_read(client).await?).await?;
         let failure = if has_failed_job(&task) { jobs::failure(client, task.task_id).await } else { String::new() };
-        out.show(&task, |task| format!("{}\n\n{failure}", show(task).trim_end()).trim_end().to_owned())
+        // The task itself is worth showing even if its jobs cannot be read.
+        let progress = Progress::ask(client, &task).await.unwrap_or_else(|_| Progress::of(&task));
+        let mut value = serde_json::json!(task);
+        if task.ended_ms == 0 {
+            value["progress"] = serde_json::json!(progress);
+        }
+        out.show(&value, |_| format!("{}\n\n{failure}", show(&task, &progress).trim_end()).trim_end().to_owned())
     }
 }
 
 #[derive(Debug, Args)]
 pub struct Tasks {
     /// Task states, separated by commas: pending, scouting, ready, running, paused, done, finished, failed, aborted.
-    #[arg(long = "state", value_delimiter = ',', value_name = "STATE")]
-    states: Vec<String>,
+    #[arg(long = "state", value_delimiter = ',', value_parser = states::of_tasks, value_name = "STATE")]
+    states: Vec<TaskState>,
+    /// Only tasks with this text in their name, in any letter case.
+    #[arg(long, value_name = "TEXT")]
+    name: Option<String>,
     /// Only tasks of this queue.
     #[arg(long, default_value = "", hide_default_value = true)]
     queue: String,
@@ -84,8 +96,16 @@ pub struct Tasks {
 
 impl Tasks {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let selector = Selector { states: self.states, queue: self.queue, owner: self.owner, ..Selector::default() };
-        let (tasks, more) = client.newest_tasks(selector, self.limit).await?;
+        let states = self.states.iter().map(|state| state.name().to_owned()).collect();
+        let selector = Selector { states, queue: self.queue, owner: self.owner, ..Selector::default() };
+        let (mut tasks, mut more) = match &self.name {
+            Some(part) => names::containing(client, selector, part).await?,
+            None => client.newest_tasks(selector, self.limit).await?,
+        };
+        if self.name.is_some() && std::mem::replace(&mut more, tasks.len() > self.limit as usize) {
+            say(format!("only the {} newest tasks were searched: add --owner, --queue or --state", names::SEARCHED));
+        }
+        tasks.truncate(self.limit as usize);
         out.show(&tasks, |tasks| list(tasks))?;
         match more {
             true => out.cut(format!("… and older ones: raise --limit, now {}", self.limit)),
@@ -114,7 +134,9 @@ fn list(tasks: &[TaskView]) -> String {
     table.render()
 }
 
-fn show(task: &TaskView) -> String {
+fn show(task: &TaskView, progress: &Progress) -> String {
+    let ends = progress.expected_end_ms.map(|ms| format!("{}, at {}", progress.left(), text::time(ms)));
+    let waits = if progress.waits == task.verdict { "" } else { &progress.waits };
     let jobs = if task.jobs == 0 { "0".to_owned() } else { format!("{} ({})", task.jobs, counts(task)) };
     let shown = fields([
         ("task", &task.task_id),
@@ -124,6 +146,10 @@ fn show(task: &TaskView) -> String {
         ("stopped by", &task.stopped_by),
         ("parent", &text::some(task.parent)),
         ("plan", &task.verdict),
+        ("progress", &progress.done()),
+        ("rate", &progress.rate()),
+        ("ends", &ends.unwrap_or_default()),
+        ("waits", &waits),
         ("jobs", &jobs),
         ("job ids", &job_ids(task)),
         ("queue", &task.queue),
@@ -167,7 +193,7 @@ mod tests {
         assert_eq!(count(&task, JobState::is_leased), 7);
         assert_eq!(count(&task, JobState::is_final), 8);
         assert_eq!(counts(&task), "5 finished, 2 failed, 1 closed, 3 sent, 4 running");
-        assert!(show(&task).contains("10 to 24"));
+        assert!(show(&task, &Progress::of(&task)).contains("10 to 24"));
         assert!(list(&[task]).lines().nth(1).unwrap().contains("15"));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::cli::exit::Usage;
 use crate::cli::input;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, say};
 use crate::format::job::to_json;
 use crate::format::text;
 use anyhow::{Context, Result};
@@ -40,7 +40,7 @@ impl Watch {
         loop {
             let EndedList { jobs, tasks, cursor } = match client.list_ended(request.clone()).await {
                 Err(error) if error.is_retryable() && !self.once => {
-                    eprintln!("moso: trying again: {error}");
+                    say(format!("trying again: {error}"));
                     tokio::time::sleep(PAUSE).await;
                     continue;
                 }
@@ -49,7 +49,7 @@ impl Watch {
             let jobs = jobs.iter().map(|job| to_json(job).to_string());
             let tasks = tasks.iter().map(|task| serde_json::json!(task).to_string());
             let lines: String = jobs.chain(tasks).map(|line| line + "\n").collect();
-            out.raw(lines.as_bytes())?;
+            out.raw(crate::format::terminal::json(&lines).as_bytes())?;
             if let Some(file) = self.cursor.as_deref().filter(|_| cursor != request.cursor) {
                 write(file, &format!("{of}{cursor}\n")).with_context(|| file.display().to_string())?;
             }

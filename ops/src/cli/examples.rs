@@ -1,0 +1,92 @@
+//! The examples at the end of each command's help.
+
+use clap::Command;
+
+/// Each begins with the name of its command.
+const EXAMPLES: &[&str] = &[
+    "up",
+    "login moso1.example",
+    "logout",
+    "context use prod",
+    "node --config node.toml",
+    "queue create CERN",
+    "queue pause CERN --for 2h --reason cooling",
+    "queues",
+    "share set Analysis 30",
+    "shares",
+    "user anna",
+    "user set anna max_running=100",
+    "limit set licence:geant4 10",
+    "timeouts set activated 12h --action close",
+    "rules",
+    "settings set archive_days 7",
+    "submit --queue CERN --name sim --count 100 --wait -- ./simulate {index}",
+    "submit --queue CERN --input data --output file:/out --send fit.py -- python3 fit.py {input} {output}",
+    "worker --queue CERN --slots 8",
+    "workers --queue CERN",
+    "status --owner anna",
+    "top --every 5s",
+    "wait sim",
+    "wait last",
+    "task sim",
+    "task change last --memory 8G",
+    "tasks --owner anna --state running",
+    "tasks --name sim",
+    "job last",
+    "logs last --attempt 1",
+    "jobs --task sim --state failed",
+    "explain sim",
+    "notify sim anna@example.org",
+    "watch --tasks --since 2h",
+    "kill sim",
+    "kill --queue CERN --state ready --dry-run",
+    "hold sim --reason calibration",
+    "release sim",
+    "move sim --to BNL",
+    "retry sim",
+    "retry sim --memory 8G",
+    "priority 500 sim",
+    "cluster",
+    "cluster drain 3",
+    "doctor",
+    "history --by day,queue --since 30d",
+    "history --by error --where state=failed --csv",
+    "data ls sim --state failed",
+    "data get sim results",
+    "web",
+    "backup create /backups/monday",
+    "audit --since 2h --user anna",
+    "ca init certificates --cluster prod",
+    "token create --ca-dir certificates --user anna --file anna.token",
+    "completion bash",
+];
+
+fn of(name: &str) -> impl Iterator<Item = &'static str> {
+    EXAMPLES.iter().copied().filter(move |line| line.split(' ').next() == Some(name))
+}
+
+pub fn add_to(moso: Command) -> Command {
+    moso.mut_subcommands(|command| {
+        let lines: String = of(command.get_name()).map(|line| format!("\n  moso {line}")).collect();
+        if lines.is_empty() { command } else { command.after_help(format!("Examples:{lines}")) }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::Args;
+    use clap::CommandFactory as _;
+
+    #[test]
+    fn each_command_has_an_example_that_is_accepted() {
+        for command in Args::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+            assert!(of(command.get_name()).count() > 0, "{}", command.get_name());
+        }
+        // A node reads its own command line.
+        for line in EXAMPLES.iter().filter(|line| !line.starts_with("node ")) {
+            let parsed = Args::command().try_get_matches_from(["moso"].into_iter().chain(line.split(' ')));
+            assert!(parsed.is_ok(), "{line}: {}", parsed.unwrap_err());
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Finds tasks by their names, and says what a number is if it is not of the kind that was asked for.
+
+use moso_client::{Client, Code, Error};
+use moso_proto::v1::{FindRequest, Selector, TaskView};
+
+/// Names have no index, so only this many of the newest tasks are searched.
+pub const SEARCHED: u32 = 9_999;
+
+/// The tasks that match a selector and have this text in their name, in any letter case; the newest first. Also returns
+/// whether older ones were not searched.
+pub async fn containing(client: &Client, selector: Selector, part: &str) -> Result<(Vec<TaskView>, bool), Error> {
+    let (mut tasks, has_older) = client.newest_tasks(selector, SEARCHED).await?;
+    let part = part.to_lowercase();
+    tasks.retain(|task| task.name.to_lowercase().contains(&part));
+    Ok((tasks, has_older))
+}
+
+/// The tasks of an owner that have this name, the newest first, or else the one with this key.
+pub async fn named(client: &Client, owner: &str, name: &str) -> Result<Vec<TaskView>, Error> {
+    let (mut tasks, _) = containing(client, Selector { owner: owner.into(), ..Selector::default() }, name).await?;
+    let has_exact = tasks.iter().any(|task| task.name == name);
+    tasks.retain(|task| if has_exact { task.name == name } else { task.name.to_lowercase() == name.to_lowercase() });
+    if !tasks.is_empty() || owner.is_empty() {
+        return Ok(tasks);
+    }
+    match client.find_tasks(FindRequest { owner: owner.into(), key: name.into(), ..FindRequest::default() }).await {
+        // A cluster with older nodes has no keys, and not every name can be one.
+        Err(error) if matches!(error.code(), Some(Code::WrongState | Code::Invalid | Code::TooLarge)) => Ok(tasks),
+        found => Ok(found?.tasks),
+    }
+}
+
+pub fn not_found(message: String) -> Error {
+    Error::Refused { code: Code::NotFound, message }
+}
+
+/// Like [`Client::task`], but explains the number of a job.
+pub async fn task(client: &Client, id: u64) -> Result<TaskView, Error> {
+    match client.task(id).await {
+        Err(error) if error.code() == Some(Code::NotFound) => Err(client.job(id).await.map_or(error, |job| {
+            not_found(format!(
+                "there is no task {id}: that is a job of task {}. `moso job {id}` shows it, and --job {id} selects it",
+                job.task_id
+            ))
+        })),
+        found => found,
+    }
+}
+
+/// Explains why a job was not found, if its number is that of a task.
+pub async fn no_job(client: &Client, id: u64, error: Error) -> Error {
+    if error.code() != Some(Code::NotFound) {
+        return error;
+    }
+    client.task(id).await.map_or(error, |_| {
+        not_found(format!(
+            "there is no job {id}: that is a task. `moso task {id}` shows it, and `moso jobs --task {id}` its jobs"
+        ))
+    })
+}

@@ -1,0 +1,146 @@
+//! Finds the queues whose ready jobs will not start by themselves, and says why.
+
+use crate::format::text;
+use futures::future::try_join_all;
+use moso_client::{Client, Code, Error};
+use moso_proto::JobState;
+use moso_proto::object::{Queue, QueueState, kind};
+use moso_proto::pool::is_pool;
+use moso_proto::v1::{Explanation, ListRequest, Selector};
+use moso_proto::view::{Cluster, QueueView};
+use serde::Serialize;
+use std::cmp::Reverse;
+
+/// Maximum number of queues that are named for the same reason, and of those of which a job is examined.
+const NAMED: usize = 5;
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Wait {
+    pub text: String,
+    /// Empty: it is about several.
+    pub queue: String,
+    /// The job that was examined; 0: none.
+    pub job: u64,
+}
+
+/// The live jobs and workers of all queues.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Totals {
+    pub running: u64,
+    pub ready: u64,
+    /// For a time, for other jobs, or because they are held.
+    pub waiting: u64,
+    pub workers: u64,
+    pub nodes: usize,
+    pub nodes_up: usize,
+}
+
+impl Totals {
+    pub fn of(cluster: &Cluster) -> Totals {
+        let sum = |of: fn(&moso_proto::view::ShardView) -> u64| cluster.shards.iter().map(of).sum::<u64>();
+        let (running, ready) = (sum(|shard| shard.leased), sum(|shard| shard.ready));
+        let up = || cluster.nodes.iter().filter(|node| node.up);
+        Totals {
+            running,
+            ready,
+            waiting: sum(|shard| shard.live).saturating_sub(running + ready),
+            workers: up().map(|node| node.sessions).sum(),
+            nodes: cluster.nodes.len(),
+            nodes_up: up().count(),
+        }
+    }
+}
+
+/// What a queue's state keeps from its jobs, such as `paused (cooling)`. `None`: it gives them to workers.
+fn closed(queue: &Queue) -> Option<String> {
+    let Queue { state, reason, .. } = queue.clone().at(text::now_ms());
+    let reason = if reason.is_empty() { reason } else { format!(" ({reason})") };
+    matches!(state, QueueState::Paused | QueueState::Offline).then(|| format!("{state:?}").to_lowercase() + &reason)
+}
+
+fn wait(jobs: u64) -> String {
+    format!("{} {}", text::counted(jobs, "job"), if jobs == 1 { "waits" } else { "wait" })
+}
+
+/// A sentence for each queue, or one for all if they are many.
+fn told(queues: &[(&QueueView, String)], of_all: &str) -> Vec<Wait> {
+    if queues.len() > NAMED {
+        let jobs = queues.iter().map(|(queue, _)| queue.ready).sum();
+        return vec![Wait {
+            text: format!("{} in {} queues{of_all}.", wait(jobs), queues.len()),
+            queue: String::new(),
+            job: 0,
+        }];
+    }
+    let one = |(queue, why): &(&QueueView, String)| Wait {
+        text: format!("{} in {}{why}.", wait(queue.ready), queue.queue),
+        queue: queue.queue.clone(),
+        job: 0,
+    };
+    queues.iter().map(one).collect()
+}
+
+pub async fn find(client: &Client, cluster: &Cluster) -> Result<Vec<Wait>, Error> {
+    const IDLE: &str = ", but no worker asks for them";
+    let with_jobs: Vec<&QueueView> = cluster.queues.iter().filter(|queue| queue.ready > 0).collect();
+    if with_jobs.is_empty() {
+        return Ok(Vec::new());
+    }
+    let objects = client.find_objects::<Queue>(kind::QUEUE).await?;
+    let (mut shut, mut idle, mut others) = (Vec::new(), Vec::new(), Vec::new());
+    for queue in with_jobs {
+        match objects.iter().find(|(name, _)| *name == queue.queue).and_then(|(_, object)| closed(object)) {
+            Some(state) => shut.push((queue, format!(", which is {state}"))),
+            None if !is_pool(&queue.queue) && queue.leased + queue.waiting_workers == 0 => {
+                idle.push((queue, IDLE.to_owned()))
+            }
+            None => others.push(queue),
+        }
+    }
+    // Jobs that wait beside workers that wait too are the most likely to be stuck.
+    others.sort_by_key(|queue| Reverse((queue.waiting_workers > 0, queue.leased == 0, queue.ready)));
+    let examined = try_join_all(others.into_iter().take(NAMED).map(|queue| examine(client, queue))).await?;
+    Ok([told(&shut, " that are paused or offline"), told(&idle, IDLE), examined.into_iter().flatten().collect()]
+        .concat())
+}
+
+/// Whether something keeps a job from every worker. One queue of a pool is enough.
+pub fn is_stuck(explanation: &Explanation) -> bool {
+    explanation.gates.iter().any(|gate| !gate.passed && gate.detail == explanation.verdict)
+        && explanation.state == JobState::Activated.name()
+}
+
+/// Whether a ready job lacks an open queue or a fitting worker. Under a cap, it would only wait for its turn.
+pub fn has_no_place(explanation: &Explanation) -> bool {
+    // The gates of a pool are named after its queues, so only the verdict tells.
+    let verdict = &explanation.verdict;
+    let is_closed = [" is paused", " is offline"].iter().any(|words| verdict.contains(words));
+    is_stuck(explanation) && (is_closed || verdict.starts_with("no worker"))
+}
+
+/// What the known workers lack for a job, if none of them could run it once its time has come.
+pub fn fits_no_worker(explanation: &Explanation) -> Option<&str> {
+    explanation.state.parse().ok().filter(|state: &JobState| !state.is_final() && !state.is_leased())?;
+    let of_queue = explanation.gates.iter().find(|gate| gate.name == "workers" && !gate.passed);
+    Some(of_queue.map_or(&*explanation.verdict, |gate| &gate.detail)).filter(|why| why.starts_with("no worker at "))
+}
+
+async fn examine(client: &Client, queue: &QueueView) -> Result<Option<Wait>, Error> {
+    let states = vec![JobState::Activated.to_string()];
+    let selector = Some(Selector { queue: queue.queue.clone(), states, ..Selector::default() });
+    let explained = async {
+        let page = client.list_jobs(ListRequest { selector, limit: 1, cursor: "newest".into() }).await?;
+        let Some(job) = page.jobs.first() else { return Ok(None) };
+        client.explain(job.job_id).await.map(Some)
+    };
+    let explanation = match explained.await {
+        // The queue may be gone, or its shard without a leader, which is a problem that is named by itself.
+        Err(error) if error.code() == Some(Code::NotFound) || error.is_retryable() => None,
+        explained => explained?,
+    };
+    Ok(explanation.filter(is_stuck).map(|Explanation { job_id, verdict, .. }| Wait {
+        text: format!("Job {job_id} in {} cannot start: {verdict}.", queue.queue),
+        queue: queue.queue.clone(),
+        job: job_id,
+    }))
+}
