@@ -1,0 +1,113 @@
+//! How users follow their tasks: by name, with progress and an expected end, and with true reasons for a wait.
+
+use crate::common::{Cluster, Run, eventually, failure, program, report, result, retry, run, take, task, until};
+use crate::security::{secure, token};
+use crate::web::Site;
+use moso_client::proto::object::{Queue, QueueState};
+use moso_client::v1::{Needs, Outcome, TaskSpec};
+use moso_client::{JobOutcome, Worker};
+use tokio::process::Command;
+
+fn named(name: &str, owner: &str) -> TaskSpec {
+    TaskSpec { name: name.into(), owner: owner.into(), retry: retry(1, 0), ..task("Q") }
+}
+
+/// Runs `moso` as the user `ann`.
+async fn moso(cluster: &Cluster, line: &str) -> Run {
+    let mut command = Command::new(program("moso"));
+    command.args(["--connect", &cluster.nodes.addrs().join(",")]).env("USER", "ann");
+    run(command.args(line.split_whitespace())).await
+}
+
+#[tokio::test]
+async fn a_name_acts_on_exactly_one_task_of_the_user() {
+    let cluster = Cluster::start().await;
+    cluster.queue("Q").await;
+    let theirs = cluster.submit_array(named("fit", "bob"), 2).await.task_id;
+    moso(&cluster, "kill fit").await.refused(&["no task of yours", &theirs.to_string()]);
+    assert_eq!(moso(&cluster, "task fit --json").await.json()["task_id"], theirs);
+
+    let own = cluster.submit_array(named("fit", "ann"), 3).await.task_id;
+    assert_eq!(moso(&cluster, "jobs --task fit --state READY --json").await.json().as_array().unwrap().len(), 3);
+    for action in ["hold fit", "release Fit", "priority 7 fit", "kill fit", "retry fit"] {
+        assert_eq!(moso(&cluster, &format!("{action} --json")).await.json()["changed"], 3, "{action}");
+    }
+    assert_eq!((cluster.job(own + 1).await.priority, cluster.job(theirs + 1).await.state.as_str()), (7, "activated"));
+
+    cluster.submit_array(named("fit", "ann"), 1).await;
+    moso(&cluster, "kill fit").await.refused(&["2 of your tasks", &own.to_string()]);
+    moso(&cluster, "wait fitt").await.refused(&["is named \"fitt\""]);
+    assert_eq!(moso(&cluster, "tasks --name FI --json").await.json().as_array().unwrap().len(), 3);
+    for line in [format!("job {own}"), format!("logs {own}"), format!("kill --job {own}")] {
+        moso(&cluster, &line).await.refused(&["that is a task"]);
+    }
+    for command in ["task", "wait", "kill", "jobs --task"] {
+        moso(&cluster, &format!("{command} {}", own + 1)).await.refused(&[&format!("a job of task {own}")]);
+    }
+}
+
+#[tokio::test]
+async fn a_task_tells_how_far_it_is_or_why_it_stands_still() {
+    let cluster = Cluster::start().await;
+    cluster.queue("Q").await;
+    let id = cluster.submit_array(named("fit", "ann"), 4).await.task_id;
+    let progress = async || moso(&cluster, "task fit --json").await.json()["progress"].take();
+    assert!(progress().await["waits"].as_str().unwrap().contains("no workers have asked"));
+
+    let mut worker = cluster.session("wn1").await;
+    let leases = take(&mut worker, "Q", 4).await;
+    report(&mut worker, vec![failure(&leases[0], 3, "\u{1b}[2Jbroken\nrow")]).await;
+    let known = progress().await;
+    assert_eq!((&known["percent"], &known["unsuccessful"], &known["waits"]), (&25.into(), &1.into(), &"".into()));
+    for line in ["task fit", "jobs --task fit", &format!("job {}", leases[0].job_id)] {
+        let shown = moso(&cluster, line).await.stdout;
+        assert!(shown.contains("broken") && !shown.contains('\u{1b}'), "{line}: {shown:?}");
+    }
+    assert_eq!(moso(&cluster, "jobs --task fit").await.stdout.lines().count(), 5);
+    assert!(moso(&cluster, "workers").await.stdout.contains("wn1"));
+    let held = cluster.submit_array(named("held", "bob"), 2).await.task_id;
+    moso(&cluster, &format!("hold {held} --json")).await.json();
+    assert!(moso(&cluster, "task held").await.stdout.contains(&format!("2 jobs on hold; `moso release {held}`")));
+    assert_eq!(moso(&cluster, "status --owner ann --json").await.json()["tasks"][0]["task_id"], id);
+
+    report(&mut worker, leases[1..].iter().map(|lease| result(lease, Outcome::Finished)).collect()).await;
+    let waited = moso(&cluster, "wait fit").await;
+    assert_eq!((waited.code, waited.stdout.as_str()), (Some(1), "finished: 3 finished, 1 failed\n"));
+}
+
+#[tokio::test]
+async fn headlines_name_paused_queues_and_jobs_that_fit_no_worker() {
+    let cluster = Cluster::start().await;
+    cluster.queue("Q").await;
+    cluster.queue_with("P", Queue { state: QueueState::Paused, reason: "cooling".into(), ..Queue::default() }).await;
+    cluster.submit_array(task("P"), 5).await;
+    tokio::spawn(Worker::new(&cluster.client).queue("Q").run(|_| async { JobOutcome::finished() }));
+    let needs = Some(Needs { tags: vec!["huge".into()], ..Needs::default() });
+    cluster.submit_one(TaskSpec { needs, ..task("P,Q") }).await;
+    let site = Site::start(&cluster).await;
+    let tells = |text: &str| text.contains("5 jobs wait in P, which is paused (cooling)") && text.contains("tags huge");
+    until("the first page tells both", async || tells(&site.page("/").await.body)).await;
+    until("and so does the command", async || tells(&moso(&cluster, "status").await.stdout)).await;
+    let warned = async || {
+        moso(&cluster, "submit --queue Q --tag huge -- true").await.stderr.contains("will wait: no worker at Q")
+    };
+    until("a submission is warned", warned).await;
+}
+
+#[tokio::test]
+async fn only_their_owner_sees_the_texts_of_errors() {
+    let cluster = secure().await;
+    cluster.queue("Q").await;
+    let id = cluster.submit_array(named("fit", "ann"), 1).await.task_id;
+    let mut worker = cluster.session("wn1").await;
+    let lease = take(&mut worker, "Q", 1).await.remove(0);
+    report(&mut worker, vec![failure(&lease, 3, "no calibration")]).await;
+    let site = Site::start(&cluster).await;
+    let [ann, bob] = ["ann", "bob"].map(|user| token(&cluster, user, &[], &["submitter"]));
+    for path in ["/errors", "/", &format!("/task/{id}")] {
+        let owners = async || Some(site.page_as(path, &ann).await.body).filter(|page| page.contains("no calibration"));
+        assert!(eventually("the owner sees the text", owners).await.contains(">ann</p>"), "the header names her");
+        let others = site.page_as(path, &bob).await;
+        assert!(others.code == 200 && !others.body.contains("calibration"), "{path}");
+    }
+}
