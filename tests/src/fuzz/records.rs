@@ -7,7 +7,7 @@ use moso_proto::ShardId;
 use moso_queue::command::{Command, EntryBuilder, read_entry};
 use moso_queue::{Effects, Machine, check};
 
-pub(super) const KINDS: [&str; 11] = [
+pub(super) const KINDS: [&str; 13] = [
     "job",
     "task",
     "class",
@@ -19,6 +19,8 @@ pub(super) const KINDS: [&str; 11] = [
     "workflow",
     "notices",
     "blob",
+    "attempt",
+    "checked",
 ];
 
 /// Reads the bytes as the sample `name`. Each value has one encoding.
