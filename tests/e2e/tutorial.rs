@@ -37,8 +37,9 @@ async fn the_tutorial_prints_what_the_guide_shows() {
     let path = format!("{}:{}", program("moso").parent().unwrap().display(), std::env::var("PATH").unwrap());
     let shell = |line: &str| {
         let mut shell = Command::new("bash");
-        shell.args(["-c", line]).current_dir(&folder).env("PATH", &path).env("USER", "ann");
-        shell.env("MOSO_CONNECT", cluster.nodes.addrs().join(",")).env("XDG_RUNTIME_DIR", folder.path());
+        // Programs of tests start without the variables that name a cluster.
+        let line = format!("export MOSO_CONNECT={} XDG_RUNTIME_DIR=$PWD; {line}", cluster.nodes.addrs().join(","));
+        shell.args(["-c", &line]).current_dir(&folder).env("PATH", &path).env("USER", "ann");
         shell
     };
     let (steps, mut background) = (steps(), Vec::new());
