@@ -136,7 +136,7 @@ pub fn task_state(task: &TaskView) -> (&str, &str) {
     }
 }
 
-/// What a task is called in lists.
+/// A task's name, or its number if it has none.
 pub fn task_name(task: &TaskView) -> String {
     if task.name.is_empty() { format!("Task {}", task.task_id) } else { task.name.clone() }
 }
