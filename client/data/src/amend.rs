@@ -1,14 +1,15 @@
 //! Changes what the jobs of a task run and need.
 
-use crate::error::{Error, Result, refuse};
+use crate::error::{Error, Result, blocking, refuse};
 use crate::manifest::Manifest;
 use crate::split::Jobs;
-use crate::{check, mend, placeholders, steps};
+use crate::{bundle, check, mend, placeholders, steps};
 use bytes::Bytes;
 use moso_client::v1::{AgainReply, AmendRequest, Needs, StepChange, TaskView};
-use moso_client::{Client, Code, Command};
+use moso_client::{Client, Code, Command, StagedCommand};
 use moso_proto::step::Role;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 /// Maximum number of tries while the task is being extended.
 const TRIES_MAX: u32 = 5;
@@ -33,6 +34,7 @@ pub struct Amendment {
     change: StepChange,
     only: Option<Role>,
     commands: BTreeMap<Role, Vec<String>>,
+    sent: Vec<PathBuf>,
 }
 
 impl Amendment {
@@ -72,12 +74,29 @@ impl Amendment {
         self
     }
 
+    /// Sends a file or folder again, or a further one, as [`FileTask::send`](crate::FileTask::send) does. The other files
+    /// that were sent stay. A build then runs again.
+    pub fn send(mut self, path: impl Into<PathBuf>) -> Self {
+        self.sent.push(path.into());
+        self
+    }
+
+    /// Whether a task's jobs run in a copy of files that were sent along.
+    ///
+    /// # Errors
+    /// If a call of the cluster fails, or the task's command cannot be read.
+    pub async fn has_sent_files(client: &Client, task: u64) -> Result<bool> {
+        let task = client.task(task).await?;
+        Ok(StagedCommand::is_body_type(&task.body_type)
+            && steps::work_body(client, &task, None).await?.0.bundle.is_some())
+    }
+
     /// Changes a task that has not ended.
     ///
     /// # Errors
     /// If the task has no such step, if a file's name could run as a part of a new command, or if the cluster refuses.
     pub async fn apply(&self, client: &Client, task: u64) -> Result<AgainReply> {
-        self.send(client, task, false, 0).await
+        self.ask(client, task, false, 0).await
     }
 
     /// Changes a task, and runs its jobs again that ended without success. These read their input files as they are now.
@@ -86,7 +105,7 @@ impl Amendment {
     /// # Errors
     /// The same as [`apply`](Self::apply).
     pub async fn retry(&self, client: &Client, task: u64, attempts: u32) -> Result<AgainReply> {
-        self.send(client, task, true, attempts).await
+        self.ask(client, task, true, attempts).await
     }
 
     /// Whether input files of a task's unsuccessful jobs have changed. Only [`retry`](Self::retry) can run these jobs then.
@@ -97,7 +116,7 @@ impl Amendment {
         Ok(mend::manifest(client, &client.task(task).await?).await?.is_some())
     }
 
-    async fn send(&self, client: &Client, task: u64, retry: bool, attempts: u32) -> Result<AgainReply> {
+    async fn ask(&self, client: &Client, task: u64, retry: bool, attempts: u32) -> Result<AgainReply> {
         let mut tries = 1;
         loop {
             match client.amend(AmendRequest { retry, attempts, ..self.request(client, task, retry).await? }).await {
@@ -112,20 +131,24 @@ impl Amendment {
         if let Some(role) = self.commands.keys().chain(&self.only).find(|role| !steps::has(&task, **role)) {
             return Err(Error::Invalid(format!("task {task_id} has no {} step", role.name())));
         }
-        let ((mut bodies, mut replaces), mut steps, mut files) =
-            (self.bodies(client, &task).await?, Vec::new(), Vec::new());
-        if retry && let Some(manifest) = mend::manifest(client, &task).await? {
-            let (mut work, stored) = steps::work_body(client, &task, None).await?;
-            if work.manifest.as_ref().is_some_and(|name| !task.files.contains(name)) {
-                refuse!("task {task_id} was extended meanwhile: try again");
+        let mended = if retry { mend::manifest(client, &task).await? } else { None };
+        let (mut bodies, mut replaces, mut steps, mut files) = (BTreeMap::new(), Bytes::new(), Vec::new(), Vec::new());
+        if mended.is_some() || !self.sent.is_empty() || !self.commands.is_empty() {
+            let (before, stored) = steps::work_body(client, &task, None).await?;
+            let work = self.with_new_files(client, &task, before.clone(), mended).await?;
+            bodies = self.bodies(client, &task, &work).await?;
+            if work.bundle != before.bundle && steps::has(&task, Role::Build) && !bodies.contains_key(&Role::Build) {
+                bodies.insert(
+                    Role::Build,
+                    steps::build_body(&work, &steps::build_command(client, &task).await?).encode(),
+                );
             }
-            tracing::warn!("input files of task {task_id} have changed, and are read as they are now");
-            work.manifest = Some(client.put_file(manifest).await?.name);
-            work.command.argv = self.commands.get(&Role::Work).cloned().unwrap_or(work.command.argv);
-            bodies.insert(Role::Work, work.encode());
-            (replaces, files) = (stored, work.manifest.into_iter().chain(work.bundle).collect());
+            if work != before {
+                bodies.entry(Role::Work).or_insert_with(|| work.encode());
+                files = work.manifest.into_iter().chain(work.bundle).collect();
+            }
+            replaces = if bodies.contains_key(&Role::Work) { stored } else { replaces };
         }
-        let replaces = if bodies.contains_key(&Role::Work) { replaces } else { Bytes::new() };
         for role in Role::ALL.iter().copied().filter(|role| steps::has(&task, *role)) {
             // The jobs of a watch or a closing step need next to nothing, whatever the others need.
             let needs = self.change.needs.clone().filter(|_| role <= Role::Merge || self.only == Some(role));
@@ -140,12 +163,41 @@ impl Amendment {
         Ok(AmendRequest { task_id, steps, replaces, files, ..AmendRequest::default() })
     }
 
-    /// The bodies with the new commands, checked as at a submission, and the present body of the work.
-    async fn bodies(&self, client: &Client, task: &TaskView) -> Result<(BTreeMap<Role, Bytes>, Bytes)> {
-        if self.commands.is_empty() {
-            return Ok(Default::default());
+    /// Stores the files that are sent again and a mended manifest, and names them in the body of the work.
+    async fn with_new_files(
+        &self,
+        client: &Client,
+        task: &TaskView,
+        mut work: StagedCommand,
+        manifest: Option<Bytes>,
+    ) -> Result<StagedCommand> {
+        let id = task.task_id;
+        if manifest.is_none() && self.sent.is_empty() {
+            return Ok(work);
         }
-        let (id, (work, stored)) = (task.task_id, steps::work_body(client, task, None).await?);
+        if !self.sent.is_empty() {
+            let Some(name) = work.bundle.as_ref().filter(|_| !task.steps.is_empty()) else {
+                refuse!("task {id} has no sent files that can be replaced: leave out --send, or submit a new task");
+            };
+            let (old, paths) = (bundle::fetch(client, name).await?, self.sent.clone());
+            work.bundle = Some(client.put_file(blocking(move || bundle::repack(&old, &paths)).await?).await?.name);
+        }
+        if work.manifest.as_ref().is_some_and(|name| !task.files.contains(name)) {
+            refuse!("task {id} was extended meanwhile: try again");
+        }
+        if let Some(manifest) = manifest {
+            tracing::warn!("input files of task {id} have changed, and are read as they are now");
+            work.manifest = Some(client.put_file(manifest).await?.name);
+        }
+        Ok(work)
+    }
+
+    /// The bodies with the new commands, checked as at a submission.
+    async fn bodies(&self, client: &Client, task: &TaskView, work: &StagedCommand) -> Result<BTreeMap<Role, Bytes>> {
+        if self.commands.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let id = task.task_id;
         let manifest = match &work.manifest {
             Some(name) => Some(Manifest::open(client, name).await?),
             None => None,
@@ -160,11 +212,11 @@ impl Amendment {
         for (&role, argv) in &self.commands {
             let command = steps::checked(Command::new(argv))?;
             let body = match (role, targets.output.as_ref().zip(targets.merged.as_ref())) {
-                (Role::Build, _) => steps::build_body(&work, &command),
+                (Role::Build, _) => steps::build_body(work, &command),
                 (Role::Work, _) => {
                     let mut body = work.clone();
                     body.command.argv = command.argv;
-                    body.fills |= placeholders::check_words(&body, has_inputs, &targets)?;
+                    body.fills |= placeholders::check_words(&body, has_inputs, &jobs.parameters.row(0), &targets)?;
                     if body.fills && task.body_type == Command::BODY_TYPE {
                         refuse!(
                             "task {id} was submitted without placeholders: use $MOSO_ARRAY_INDEX, or submit a new task"
@@ -175,12 +227,12 @@ impl Amendment {
                 (Role::Watch | Role::Close, _) => refuse!("the {} step runs no command", role.name()),
                 (_, Some((target, merged))) => {
                     check::merge(&command, &jobs, target, merged)?;
-                    steps::merge_body(&work, &command, merged)
+                    steps::merge_body(work, &command, merged)
                 }
                 (_, None) => refuse!("task {id} does not say where it merges to: submit a new task"),
             };
             bodies.insert(role, body.encode());
         }
-        Ok((bodies, stored))
+        Ok(bodies)
     }
 }

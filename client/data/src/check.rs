@@ -5,7 +5,7 @@ use crate::location::{Input, Location};
 use crate::overwrite::Writer;
 use crate::split::Jobs;
 use crate::target::{Merged, Target, Targets};
-use crate::{overwrite, placeholders};
+use crate::{overwrite, placeholders, streams};
 use moso_client::{Command, StagedCommand};
 use std::collections::HashSet;
 use std::path::Path;
@@ -31,6 +31,10 @@ pub(crate) async fn work(body: &StagedCommand, jobs: &Arc<Jobs>, first: u32, tar
     if let Some(merged) = &targets.merged {
         let known = if first == 0 { 0 } else { merged.names(first).len() };
         overwrite::check_names(&merged.target.folder, merged.names(jobs.count), known, jobs, writer).await?;
+    }
+    if !targets.streams.is_empty() {
+        let (jobs, targets) = (jobs.clone(), targets.clone());
+        blocking(move || streams::check(&targets, &jobs, first, writer)).await?;
     }
     placeholders::check(body, jobs, first, targets)
 }
@@ -74,7 +78,8 @@ fn check_apart(
 /// Tries a merge command with the outputs of these jobs, so that it does not fail only once they have all run.
 pub(crate) fn merge(command: &Command, jobs: &Jobs, target: &Target, merged: &Merged) -> Result<()> {
     let own = Targets { output: Some(merged.target.clone()), ..Targets::default() };
-    placeholders::check_words(&command.clone().into(), true, &own).map_err(|error| error.during("cannot merge"))?;
+    placeholders::check_words(&command.clone().into(), true, &[], &own)
+        .map_err(|error| error.during("cannot merge"))?;
     let names = target.names(jobs, 0).take(TRIED_MAX);
     let outputs: Vec<Input> = names.map(|name| Input::new(target.folder.join(&name), 0)).collect();
     let each = if merged.jobs_per_job == 0 { TRIED_MAX } else { merged.jobs_per_job as usize };

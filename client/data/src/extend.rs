@@ -77,6 +77,12 @@ impl Extension {
             let id = self.task;
             return Err(Error::Invalid(format!("the jobs of task {id} read files: add files, not a count of jobs")));
         }
+        if manifest.as_ref().is_some_and(|manifest| !manifest.columns().is_empty()) {
+            let id = self.task;
+            return Err(Error::Invalid(format!(
+                "further jobs of task {id} would have no parameters: submit a new task"
+            )));
+        }
         if staged.events.is_some() {
             return Err(Error::Invalid(format!("the jobs of task {} share its events: submit a new task", self.task)));
         }

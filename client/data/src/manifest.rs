@@ -1,10 +1,13 @@
 //! The list of a task's input files, as the cluster keeps it. Its first line is JSON that says where the parts are and
 //! where the jobs write. Each part is compressed JSON with the files of some consecutive jobs, so that a worker reads
-//! only the part that it needs. The stamps of these files follow each part, where older workers do not look.
+//! only the part that it needs. The stamps of these files follow each part, where older workers do not look. A
+//! task with parameters has parts with their rows instead.
 
 use crate::error::{Error, Result};
 use crate::location::Input;
+use crate::parameters::{Parameters, Row};
 use crate::split::{Events, Jobs, SplitRule};
+use crate::streams::Streams;
 use crate::target::{Target, Targets};
 use bytes::Bytes;
 use flate2::Compression;
@@ -20,6 +23,8 @@ use tokio::sync::Mutex;
 
 /// Maximum number of files in a part, unless a single job has more. A part takes about 50 KiB.
 const PART_FILES_MAX: usize = 10_000;
+/// A part with parameters ends once its values have this size, bytes.
+const PART_VALUE_BYTES: usize = 1 << 20;
 /// Maximum length of the first line, bytes: enough for all parts of the longest list.
 const HEAD_BYTES: u64 = 128 << 10;
 /// Maximum size of the words in a [`Source`], bytes, because they are in the first line.
@@ -42,6 +47,11 @@ struct Head {
     /// For each part, where its stamps end. Empty: no file has one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     stamps: Vec<u64>,
+    /// The names of the parameters, and the parts with their rows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    columns: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    rows: Vec<(u32, u64, u64)>,
 }
 
 /// Where a task has found its files, to look there again for new ones.
@@ -65,6 +75,9 @@ impl Source {
 
 /// The files of consecutive jobs, and their events if these are counted.
 type Part = Arc<(Vec<Vec<Input>>, Vec<Events>)>;
+
+/// The parameters of consecutive jobs.
+type Rows = Arc<Vec<Vec<String>>>;
 
 const IN_MEMORY: &str = "strings and numbers can always be written to memory";
 
@@ -100,7 +113,7 @@ pub(crate) fn write(jobs: &Jobs, targets: Targets, source: Option<Source>) -> By
         }
         first += fit;
     }
-    let source = source.filter(Source::fits);
+    let (source, rows) = (source.filter(Source::fits), pack_rows(&jobs.parameters, &mut body));
     let head = Head {
         moso_files: jobs.inputs.len() as u64,
         parts,
@@ -108,11 +121,29 @@ pub(crate) fn write(jobs: &Jobs, targets: Targets, source: Option<Source>) -> By
         source,
         has_events: !jobs.events.is_empty(),
         stamps,
+        columns: jobs.parameters.names().to_vec(),
+        rows,
     };
     let mut file = serde_json::to_vec(&head).expect(IN_MEMORY);
     file.push(b'\n');
     file.append(&mut body);
     file.into()
+}
+
+/// Returns the first job of each part, and where the part begins and ends.
+fn pack_rows(parameters: &Parameters, out: &mut Vec<u8>) -> Vec<(u32, u64, u64)> {
+    let (mut parts, mut rows, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for index in 0..parameters.len() {
+        rows.push(parameters.values(index).collect::<Vec<_>>());
+        bytes += parameters.values(index).map(str::len).sum::<usize>();
+        if rows.len() == PART_FILES_MAX || bytes >= PART_VALUE_BYTES || index + 1 == parameters.len() {
+            let at = out.len() as u64;
+            pack(&rows, out);
+            parts.push(((index + 1 - rows.len()) as u32, at, out.len() as u64));
+            (rows, bytes) = (Vec::new(), 0);
+        }
+    }
+    parts
 }
 
 /// The input files of a task's jobs and the location of their outputs, read from the cluster as they are needed.
@@ -124,6 +155,7 @@ pub struct Manifest {
     start: u64,
     /// The part that was read last, with its number. Most jobs of a worker are in the same part.
     last: Mutex<Option<(usize, Part)>>,
+    last_rows: Mutex<Option<(usize, Rows)>>,
 }
 
 impl Manifest {
@@ -135,7 +167,8 @@ impl Manifest {
         let begin = client.get_file(name, 0, HEAD_BYTES).await?;
         let (head, start) =
             read_head(&begin).ok_or_else(|| Error::Damaged(format!("{name} is not a list of files")))?;
-        Ok(Manifest { client: client.clone(), name: name.to_owned(), head, start, last: Mutex::default() })
+        let (last, last_rows) = Default::default();
+        Ok(Manifest { client: client.clone(), name: name.to_owned(), head, start, last, last_rows })
     }
 
     /// The manifest of a task: the longest, if the task was extended. `None`: the cluster keeps none for it.
@@ -198,6 +231,40 @@ impl Manifest {
         self.part_of(index).await.map(|(part, at)| part.1.get(at).copied())
     }
 
+    /// Where the jobs' standard output and standard error go.
+    pub fn streams(&self) -> &Streams {
+        &self.head.targets.streams
+    }
+
+    /// The names of the jobs' parameters.
+    pub fn columns(&self) -> &[String] {
+        &self.head.columns
+    }
+
+    /// The parameters of the job at this position.
+    ///
+    /// # Errors
+    /// The same as [`job`](Self::job).
+    pub async fn parameters(&self, index: u32) -> Result<Row> {
+        let Some(number) = self.head.rows.partition_point(|&(first, ..)| first <= index).checked_sub(1) else {
+            return Ok(Row::new());
+        };
+        let rows = self.rows(number).await?;
+        let values = rows.get((index - self.head.rows[number].0) as usize);
+        let values = values.ok_or_else(|| Error::Damaged(format!("the parameters end before job {index}")))?;
+        Ok(self.head.columns.iter().cloned().zip(values.iter().cloned()).collect())
+    }
+
+    async fn rows(&self, number: usize) -> Result<Rows> {
+        let mut last = self.last_rows.lock().await;
+        if let Some((_, rows)) = last.as_ref().filter(|(found, _)| *found == number) {
+            return Ok(rows.clone());
+        }
+        let (_, at, end) = self.head.rows[number];
+        let packed = self.client.get_file(&self.name, self.start.saturating_add(at), end.saturating_sub(at)).await?;
+        Ok(last.insert((number, Arc::new(unpack(&packed)?))).1.clone())
+    }
+
     /// The part with a job, and the job's position there.
     async fn part_of(&self, index: u32) -> Result<(Part, usize)> {
         let missing = || Error::Damaged(format!("the list of files ends before job {index}"));
@@ -220,12 +287,18 @@ impl Manifest {
         self.head.source.as_ref()
     }
 
-    /// All jobs that read files.
+    /// All jobs that read files, and the parameters of others.
     pub(crate) async fn jobs(&self) -> Result<Jobs> {
         let mut jobs = Jobs::default();
         for number in 0..self.head.parts.len() {
             let part = self.part(number).await?;
             part.0.iter().enumerate().for_each(|(at, files)| jobs.push(files, part.1.get(at).copied()));
+        }
+        if !self.head.columns.is_empty() {
+            jobs.parameters = Parameters::new(&self.head.columns)?;
+        }
+        for number in 0..self.head.rows.len() {
+            self.rows(number).await?.iter().try_for_each(|row| jobs.parameters.push(row))?;
         }
         Ok(jobs)
     }

@@ -2,6 +2,7 @@
 
 use crate::error::{Error, Result, refuse};
 use crate::location::Input;
+use crate::parameters::Parameters;
 use moso_proto::split::{Portion, Rule};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -9,7 +10,7 @@ use std::ops::Range;
 /// Maximum number of files of a job, whose names must fit on a command line.
 pub const JOB_FILES_MAX: u32 = 5_000;
 /// Maximum number of jobs, as in the cluster. Checked here too, because a list of them could fill the memory.
-const JOBS_MAX: usize = 10_000_000;
+pub(crate) const JOBS_MAX: usize = 10_000_000;
 
 /// How much each job reads. A file that is larger than the maximum gets a job of its own. Default: one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,12 +130,19 @@ pub(crate) struct Jobs {
     pub ranges: Vec<Range<usize>>,
     /// The events of each job. Empty unless the files are split by events.
     pub events: Vec<Events>,
+    /// Empty unless the jobs have parameters in place of files.
+    pub parameters: Parameters,
     pub count: u32,
 }
 
 impl Jobs {
     pub fn without_inputs(count: u32) -> Jobs {
         Jobs { count, ..Jobs::default() }
+    }
+
+    /// Whether anything but their numbers tells the jobs apart.
+    pub fn differ(&self) -> bool {
+        !self.inputs.is_empty() || !self.parameters.is_empty()
     }
 
     /// Adds jobs for further files.

@@ -5,8 +5,10 @@ use crate::error::{Error, Result, refuse};
 use crate::location::{Input, Location};
 use crate::manifest::Manifest;
 use crate::outputs::Outputs;
+use crate::parameters::Row;
 use crate::split::{Events, Jobs};
 use crate::steps;
+use crate::streams::Names;
 use crate::target::{Target, Targets};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_client::v1::{JobView, Selector, TaskView};
@@ -16,7 +18,7 @@ use moso_proto::{JobState, pilot};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,6 +91,18 @@ pub struct FileStatus {
     pub job: u64,
 }
 
+/// A row of a task's parameters.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RowStatus {
+    /// Its names and values.
+    pub parameters: Row,
+    /// How far its job is.
+    pub state: FileState,
+    /// The id of that job.
+    pub job: u64,
+}
+
 /// Input files that have no result for the same reason.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
@@ -115,6 +129,15 @@ pub struct JobFiles {
     /// Which events of its inputs it works on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub events: Option<Events>,
+    /// The names and values of its parameters.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub parameters: Row,
+    /// Where the standard output of its latest attempt goes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stdout: Option<PathBuf>,
+    /// The same for the standard error.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stderr: Option<PathBuf>,
 }
 
 impl JobFiles {
@@ -127,22 +150,27 @@ impl JobFiles {
             return Ok(None);
         }
         let Some(manifest) = Manifest::of(client, task).await? else { return Ok(None) };
-        let place = match task.steps.is_empty() {
-            true => Some((Role::Work, job.saturating_sub(task.first_job_id) as u32)),
-            false => place(task, &client.job(job).await?),
+        let (place, attempt) = match task.steps.is_empty() {
+            true => (Some((Role::Work, job.saturating_sub(task.first_job_id) as u32)), 1),
+            false => client.job(job).await.map(|job| (place(task, &job), job.attempt.max(1)))?,
         };
         let (index, inputs) = match place {
             Some((Role::Work, index)) if task.parent == 0 => (index, manifest.job(index).await?),
             Some((Role::Work | Role::Merge, index)) => (index, read_by(client, job).await?),
             _ => return Ok(None),
         };
-        let (Targets { output, extra, merged }, file) = (manifest.targets(), |to: &Target| to.file(index, &inputs));
+        let is_work = matches!(place, Some((Role::Work, _)));
+        let parameters = if is_work { manifest.parameters(index).await? } else { Row::new() };
+        let Targets { output, extra, merged, streams } = manifest.targets();
+        let file = |to: &Target| to.file_with(index, &inputs, &parameters);
         let (output, extra_outputs) = match place {
             Some((Role::Merge, _)) => (merged.as_ref().map(|merged| file(&merged.target)), Vec::new()),
             _ => (output.as_ref().map(file), extra.values().map(file).collect()),
         };
-        let events = if matches!(place, Some((Role::Work, _))) { manifest.events(index).await? } else { None };
-        Ok(Some(JobFiles { inputs, output, extra_outputs, events }))
+        let events = if is_work { manifest.events(index).await? } else { None };
+        let names = Names { index, inputs: &inputs, parameters: &parameters, ids: (task.task_id, job, attempt) };
+        let [stdout, stderr] = if is_work { streams.paths(names)? } else { [None, None] };
+        Ok(Some(JobFiles { inputs, output, extra_outputs, events, parameters, stdout, stderr }))
     }
 }
 
@@ -226,6 +254,19 @@ impl TaskFiles {
         Ok(jobs.into_iter().flatten().zip(inputs).map(status).collect())
     }
 
+    /// Each row of parameters with the state of its job. Empty: the task has none.
+    ///
+    /// # Errors
+    /// If the manifest cannot be read.
+    pub async fn rows(&self) -> Result<Vec<RowStatus>> {
+        if self.manifest.columns().is_empty() {
+            return Ok(Vec::new());
+        }
+        let table = self.manifest.jobs().await?.parameters;
+        let status = |index| RowStatus { parameters: table.row(index), state: self.state(index), job: self.id(index) };
+        Ok((0..table.len() as u32).map(status).collect())
+    }
+
     /// Why files have no result, unless their jobs are at work.
     ///
     /// # Errors
@@ -233,7 +274,9 @@ impl TaskFiles {
     pub async fn stuck(&self) -> Result<Vec<Stuck>> {
         let mut reasons: BTreeMap<String, (u64, u64, usize)> = BTreeMap::new();
         let (mut waiting, mut asked) = (None::<String>, 0);
-        for (index, files) in (0..).zip(self.jobs().await?.ranges) {
+        let Jobs { ranges, parameters, .. } = self.jobs().await?;
+        // A row of parameters counts like a file.
+        for (index, files) in (0..).zip(ranges.into_iter().chain((0..parameters.len()).map(|row| row..row + 1))) {
             let id = self.id(index);
             let reason = match (self.state(index), self.records.get(&index), &waiting) {
                 (FileState::Running, Some(job), _) if !job.waits.is_empty() => job.waits.clone(),
@@ -313,7 +356,8 @@ impl TaskFiles {
         let done = || (0..jobs.count).filter(|&index| self.state(index) == FileState::Done);
         let all = output.map(|target| ("", target)).into_iter().chain(self.manifest.extra_outputs());
         let all = all.map(|(label, target)| {
-            let names = done().map(|index| target.name(index, jobs.files(index))).collect();
+            let names =
+                done().map(|index| target.name_with(index, jobs.files(index), &jobs.parameters.row(index))).collect();
             Copies { from: &target.folder, names, label, to: folder.join(label).components().collect() }
         });
         let all: Vec<Copies<'_>> = all.collect();

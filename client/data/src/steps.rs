@@ -68,6 +68,16 @@ pub(crate) async fn work_body(client: &Client, task: &TaskView, watch: Option<u6
     }
 }
 
+/// What the build of a task runs.
+pub(crate) async fn build_command(client: &Client, task: &TaskView) -> Result<Command> {
+    let build = task.steps.iter().find(|step| step.step == Role::Build.name());
+    let job = client.job_with_body(build.map_or(0, |step| step.first_job_id)).await?;
+    match StagedCommand::decode(StagedCommand::STEP_BODY_TYPE, &job.body) {
+        Ok(body) => Ok(body.command),
+        Err(_) => refuse!("the build of task {} is no longer kept: give its command with --build", task.task_id),
+    }
+}
+
 /// The step that looks for new files. A file system or server may be away for a week.
 pub(crate) fn watching(tags: Vec<String>, every_s: u32) -> StepSpec {
     let mut body = StagedCommand::default();

@@ -2,7 +2,9 @@
 
 use crate::error::{Error, Result, refuse};
 use crate::location::{Input, Location};
+use crate::parameters;
 use crate::split::Jobs;
+use crate::streams::Streams;
 use crate::text::expand;
 use moso_client::StagedCommand;
 use serde::{Deserialize, Serialize};
@@ -15,7 +17,7 @@ use std::path::Path;
 pub struct Target {
     /// The folder or dataset.
     pub folder: Location,
-    /// The outputs' name, which may contain `{name}`, `{stem}` and `{index}`.
+    /// The outputs' name, which may contain `{name}`, `{stem}`, `{index}` and the names of parameters.
     pub name: String,
 }
 
@@ -54,7 +56,13 @@ impl Target {
 
     /// The name of the output of the job with this position and these inputs.
     pub fn name(&self, index: u32, inputs: &[Input]) -> String {
+        self.name_with(index, inputs, &[])
+    }
+
+    /// Like [`name`](Self::name), for a job that may have parameters.
+    pub fn name_with(&self, index: u32, inputs: &[Input], row: &[(String, String)]) -> String {
         expand(&self.name, |word, _| match word {
+            _ if let Some(value) = parameters::value(row, word) => Some(value.to_owned()),
             "name" => inputs.first().map(|input| input.name().to_owned()),
             "stem" => inputs.first().map(|input| input.stem().to_owned()),
             "index" => Some(index.to_string()),
@@ -72,6 +80,10 @@ impl Target {
         self.folder.join(&self.name(index, inputs))
     }
 
+    pub(crate) fn file_with(&self, index: u32, inputs: &[Input], row: &[(String, String)]) -> Location {
+        self.folder.join(&self.name_with(index, inputs, row))
+    }
+
     /// The folder, unless the outputs go to a server.
     pub fn local_folder(&self) -> Option<&Path> {
         match &self.folder {
@@ -82,25 +94,31 @@ impl Target {
 
     /// The names of the outputs of all jobs from `first` on.
     pub(crate) fn names<'a>(&'a self, jobs: &'a Jobs, first: u32) -> impl Iterator<Item = String> + Send + 'a {
-        (first..jobs.count).map(|index| self.name(index, jobs.files(index)))
+        (first..jobs.count).map(|index| self.name_with(index, jobs.files(index), &jobs.parameters.row(index)))
     }
 
-    /// Refuses a word in braces that has no value, such as a mistyped one.
-    pub(crate) fn check_words(&self, has_inputs: bool) -> Result<()> {
+    /// Refuses a word in braces that has no value, such as a mistyped one. `row`: the parameters of any job.
+    pub(crate) fn check_words(&self, has_inputs: bool, row: &[(String, String)]) -> Result<()> {
+        let (file, folder) = (self.folder.join(&self.name), self.folder.to_string());
+        if expand(&folder, |word, _| parameters::value(row, word).map(|_| String::new())) != folder {
+            refuse!("{file}: only the name of the file can differ between jobs, not its folder");
+        }
         let mut unknown = None;
         expand(&self.name, |word, _| {
-            let is_word = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphabetic());
-            if is_word && word != "index" && !(has_inputs && ["name", "stem"].contains(&word)) {
+            let is_word = !word.is_empty() && (!row.is_empty() || word.chars().all(|c| c.is_ascii_alphabetic()));
+            let is_known = word == "index" || has_inputs && ["name", "stem"].contains(&word);
+            if is_word && !is_known && parameters::value(row, word).is_none() {
                 unknown.get_or_insert_with(|| word.to_owned());
             }
             None
         });
         let Some(word) = unknown else { return Ok(()) };
-        let known = if has_inputs { "{name}, {stem} or {index}" } else { "{index}, as there are no input files" };
-        Err(Error::Invalid(format!(
-            "{{{word}}} has no value in {}: name the outputs by {known}",
-            self.folder.join(&self.name)
-        )))
+        let known = match row {
+            _ if has_inputs => "{name}, {stem} or {index}".into(),
+            [] => "{index}, as there are no input files".into(),
+            _ => parameters::listed(row),
+        };
+        Err(Error::Invalid(format!("{{{word}}} has no value in {file}: name the outputs by {known}")))
     }
 
     /// Warns if a new folder has a name such as `all.txt`, by which its owner may mean a file.
@@ -117,15 +135,16 @@ impl Target {
     /// Refuses a name that two jobs would use, or that names no file.
     pub(crate) fn check_names(&self, jobs: &Jobs) -> Result<()> {
         let mut taken = HashMap::new();
-        // Without inputs, names differ only by the job's number, so two jobs show it.
-        let compared = if jobs.inputs.is_empty() { 2 } else { usize::MAX };
+        // If names differ only by the job's number, two jobs show it.
+        let compared = if jobs.differ() { usize::MAX } else { 2 };
         for (index, name) in self.names(jobs, 0).take(compared).enumerate() {
-            if matches!(&*name, "" | "." | "..") {
-                refuse!("the output of job {index} would be named {name:?}: name the outputs, such as {{name}}.out");
+            if matches!(&*name, "" | "." | "..") || name.contains('/') {
+                let example = if jobs.inputs.is_empty() { "{index}" } else { "{name}" };
+                refuse!("the output of job {index} would be named {name:?}: name the outputs, such as {example}.out");
             }
             if let Some(other) = taken.get(&name) {
                 let (file, example) =
-                    (self.folder.join(&name), if compared == 2 { "{index}" } else { "{stem}.{index}" });
+                    (self.folder.join(&name), if jobs.inputs.is_empty() { "{index}" } else { "{stem}.{index}" });
                 refuse!("jobs {other} and {index} would both write {file}: name the outputs, such as {example}");
             }
             taken.insert(name, index);
@@ -144,6 +163,8 @@ pub(crate) struct Targets {
     pub extra: BTreeMap<String, Target>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merged: Option<Merged>,
+    #[serde(default, skip_serializing_if = "Streams::is_empty")]
+    pub streams: Streams,
 }
 
 impl Targets {

@@ -3,7 +3,7 @@
 use crate::cache::TaskCache;
 use crate::log::Log;
 use crate::process::{Cause, Ended, Process};
-use crate::stage::{Stage, patience};
+use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
 use moso_client::{Client, Code, Command, Job, JobOutcome, Phase, StagedCommand, Stop};
 use moso_data::outputs::Outputs;
@@ -139,7 +139,12 @@ impl Host {
     }
 
     async fn run_staged(&self, job: &Job, stage: &Stage<'_>) -> Attempt {
-        let (ended, disk_kib) = stage.measure(Box::pin(self.run_process(job, stage))).await;
+        let streams = stage.streams(job).await?;
+        let (mut ended, disk_kib) = stage.measure(Box::pin(self.run_process(job, stage, streams.as_ref()))).await;
+        let mut closed = Ok(());
+        if let Some(streams) = streams {
+            closed = Box::pin(close_streams(streams, ended.as_mut().ok())).await;
+        }
         let ended = ended.map_err(|error| {
             let Command { argv, cwd, .. } = &stage.command;
             let folder = cwd.as_ref().map(|folder| format!(" in {folder}")).unwrap_or_default();
@@ -153,6 +158,7 @@ impl Host {
         if outcome.outcome() != Outcome::Finished {
             return Ok(outcome);
         }
+        closed.map_err(|error| with_usage(JobOutcome::failed("worker", STAGE_OUT, error.to_string()), &ended))?;
         tokio::select! {
             published = Box::pin(stage.publish(job)) => match published {
                 Ok(mut outputs) => {
@@ -165,14 +171,16 @@ impl Host {
         }
     }
 
-    async fn run_process(&self, job: &Job, stage: &Stage<'_>) -> io::Result<Ended> {
+    async fn run_process(&self, job: &Job, stage: &Stage<'_>, streams: Option<&Streams>) -> io::Result<Ended> {
+        let [stdout, stderr] = streams.map_or([None; 2], |streams| streams.files.each_ref().map(Option::as_ref));
         let mut process = stage
             .output_folders()
             .fold(Process::new(&stage.command), Process::writes_to)
+            .prints_to(stdout, stderr)
             .on_wait(|why| job.set_waits(why))
             .env("MOSO_JOB_ID", job.id)
             .env("MOSO_TASK_ID", job.task)
-            .env("MOSO_ARRAY_INDEX", job.index)
+            .env("MOSO_ARRAY_INDEX", stage.index(job))
             .env("MOSO_ATTEMPT", job.attempt)
             .env("MOSO_QUEUE", &job.queue)
             .env("MOSO_CORES", job.needs.cores.max(1))
@@ -199,6 +207,14 @@ impl Host {
             }
         }
     }
+}
+
+/// Closes the files with what a job has printed, and adds their ends to its output.
+async fn close_streams(streams: Streams, ended: Option<&mut Ended>) -> moso_data::Result<()> {
+    let others = ended.as_ref().map(|ended| ended.output.clone()).unwrap_or_default();
+    let (output, closed) = blocking(move || Ok(streams.close(&others))).await?;
+    ended.into_iter().for_each(|ended| ended.output = output.clone());
+    closed
 }
 
 /// Whether the signal that stops the worker also ended the job, as when systemd stops a service. The job then runs

@@ -2,6 +2,7 @@
 
 use super::text::{self, fields};
 use bytes::Bytes;
+use moso_data::JobFiles;
 use moso_proto::JobState;
 use moso_proto::v1::{Attempt, JobView, Needs};
 use serde_json::{Value, json};
@@ -72,6 +73,26 @@ pub fn details(job: &JobView) -> String {
         ("log", &job.log_url),
         ("exit code", &if has_exit_code(job) { job.exit_code.to_string() } else { String::new() }),
     ])
+}
+
+/// A job's parameters on one line.
+pub fn parameters(row: &[(String, String)]) -> String {
+    row.iter().map(|(name, value)| format!("{name}={}", text::quoted(value))).collect::<Vec<_>>().join(" ")
+}
+
+/// What a job is given and what it writes, each with a label. `inputs_max`: how many inputs are named.
+pub fn files(files: &JobFiles, inputs_max: usize) -> Vec<(&'static str, String)> {
+    let mut lines =
+        Vec::from_iter((!files.parameters.is_empty()).then(|| ("parameters", parameters(&files.parameters))));
+    let inputs = files.inputs.iter().take(inputs_max);
+    lines.extend(inputs.map(|input| ("reads", format!("{} ({})", input.path, text::bytes(input.bytes)))));
+    let more = files.inputs.len().saturating_sub(inputs_max) as u64;
+    lines.extend((more > 0).then(|| ("reads", text::counted(more, "more file"))));
+    lines.extend(files.output.iter().chain(&files.extra_outputs).map(|output| ("writes", output.to_string())));
+    for (stream, file) in [("stdout", &files.stdout), ("stderr", &files.stderr)] {
+        lines.extend(file.iter().map(|file| (stream, file.display().to_string())));
+    }
+    lines
 }
 
 /// How an attempt ended: its errors, or else the reason for its state.

@@ -122,14 +122,8 @@ fn places(sample: &[JobView]) -> Vec<QueueUse> {
 /// What a job runs, as text.
 fn command(body_type: &str, body: &[u8]) -> String {
     let text = match StagedCommand::decode(body_type, body) {
-        Ok(staged) => staged.command.argv.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "),
+        Ok(staged) => staged.command.argv.iter().map(|word| text::quoted(word)).collect::<Vec<_>>().join(" "),
         Err(_) => String::from_utf8_lossy(body).into_owned(),
     };
     text.chars().take(COMMAND).collect()
-}
-
-/// An argument as it must be typed into a shell.
-fn quoted(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_./:=@%+".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }

@@ -10,6 +10,7 @@ use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 const ATTRIBUTE: &str = "user.moso.output";
 const FOLDER: &str = ".moso-marks";
@@ -18,7 +19,16 @@ const BYTES_MAX: usize = 64 + beside::BYTES_MAX;
 
 /// Marks an output that is about to be moved to its destination, with the names of the files beside it.
 pub fn write(output: &Path, destination: &Path, writer: Writer, names: &[String]) -> io::Result<()> {
-    let (found, state) = (output.symlink_metadata()?, state(output)?);
+    write_for(state(output)?, output, destination, writer, names)
+}
+
+/// Marks a file that is still being written. Its mark counts whatever it holds, so that it survives its worker.
+pub fn write_open(file: &Path, destination: &Path, writer: Writer) -> io::Result<()> {
+    write_for(open_state(file)?, file, destination, writer, &[])
+}
+
+fn write_for(state: u64, output: &Path, destination: &Path, writer: Writer, names: &[String]) -> io::Result<()> {
+    let found = output.symlink_metadata()?;
     let text = format!("{state:x} {writer} {}", beside::encode(names));
     // An attribute would also mark the other names of the file, of which one may be an input.
     let is_alone = found.is_dir() || found.nlink() == 1;
@@ -32,7 +42,11 @@ pub fn write(output: &Path, destination: &Path, writer: Writer, names: &[String]
 
 /// Who has written an output, and which files beside it. `None`: not moso, or it has been changed since.
 pub fn read(output: &Path) -> Option<(Writer, Vec<String>)> {
-    let (mut bytes, state) = ([0; BYTES_MAX], state(output).ok()?);
+    states(output).find_map(|state| read_for(state, output))
+}
+
+fn read_for(state: u64, output: &Path) -> Option<(Writer, Vec<String>)> {
+    let mut bytes = [0; BYTES_MAX];
     let apart = fs::read_to_string(file(output, state)).ok();
     let length = lgetxattr(output, ATTRIBUTE, &mut bytes[..]).unwrap_or(0);
     let text = apart.as_deref().or(str::from_utf8(&bytes[..length]).ok())?;
@@ -42,7 +56,21 @@ pub fn read(output: &Path) -> Option<(Writer, Vec<String>)> {
 
 /// The file with an output's mark, if it has one. It is of no use once the output is replaced.
 pub fn apart(output: &Path) -> Option<PathBuf> {
-    Some(file(output, state(output).ok()?)).filter(|file| file.exists())
+    states(output).map(|state| file(output, state)).find(|file| file.exists())
+}
+
+fn states(output: &Path) -> impl Iterator<Item = u64> {
+    [state, open_state].into_iter().filter_map(|state| state(output).ok())
+}
+
+/// A digest of what tells a file from one that has replaced it.
+fn open_state(file: &Path) -> io::Result<u64> {
+    let found = file.symlink_metadata()?;
+    Ok(stamp::digest(&[format!(
+        "open {} {:?}",
+        found.ino(),
+        found.created().ok().map(|time| time.duration_since(UNIX_EPOCH).ok())
+    )]))
 }
 
 fn file(output: &Path, state: u64) -> PathBuf {

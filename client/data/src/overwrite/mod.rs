@@ -5,8 +5,11 @@
 
 pub(crate) mod beside;
 mod mark;
+mod stream_file;
 mod writer;
 
+pub use stream_file::StreamFile;
+pub(crate) use stream_file::check_streams;
 pub use writer::Writer;
 
 use crate::error::{Error, IoContext as _, Result, blocking, refuse};

@@ -28,7 +28,7 @@ pub enum Owner {
 pub fn find(text: &str) -> impl Iterator<Item = Brace<'_>> {
     text.match_indices('{').filter_map(|(at, _)| {
         let rest = &text[at + 1..];
-        let (word, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c))?);
+        let (word, after) = rest.split_at(rest.find(|c: char| !c.is_alphanumeric() && !"_.".contains(c))?);
         let is_escaped = text[..at].ends_with('{') && after.starts_with("}}");
         after.starts_with('}').then_some(Brace { word, at, is_escaped })
     })

@@ -26,7 +26,8 @@ pub enum Hazard {
 }
 
 impl Hazard {
-    pub fn refusal(self, word: &str, name: &str) -> Error {
+    /// `is_value`: the name is the value of a parameter.
+    pub fn refusal(self, word: &str, name: &str, is_value: bool) -> Error {
         let (why, advice) = match self {
             Hazard::Character(character) => (
                 format!("has the character {character:?}, and {{{word}}} is where a program may interpret that"),
@@ -55,7 +56,9 @@ impl Hazard {
                 format!("write ./{{{word}}} or --option={{{word}}}, put `--` before it"),
             ),
         };
-        Error::Refused(format!("the name {name:?} {why}: {advice}, or rename the file"))
+        let (what, other) =
+            if is_value { ("value", "let the program read its variable") } else { ("name", "rename the file") };
+        Error::Refused(format!("the {what} {name:?} {why}: {advice}, or {other}"))
     }
 }
 

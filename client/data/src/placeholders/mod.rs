@@ -10,6 +10,8 @@
 //!
 //! `{{input}}` stands for the text `{input}`. Braces that belong to the shell or an interpreter stay: see `braces`.
 //!
+//! The value of a parameter is treated like a name, but may be an option, or a whole script as in `sh -c {line}`.
+//!
 //! Some names are refused although they are quoted: see `evaluation` and `hazard`.
 
 mod braces;
@@ -21,6 +23,7 @@ mod shell;
 
 use crate::error::{Error, Result};
 use crate::location::Input;
+use crate::parameters;
 use crate::split::Jobs;
 use crate::target::{Target, Targets};
 use braces::{Brace, Owner};
@@ -37,6 +40,8 @@ pub use length::move_long_scripts;
 const WORDS: [&str; 9] = ["inputs", "input", "output", "index", "stem", "seed", "events", "skip", "first"];
 /// The names of so many files fit into any command.
 const SHORT_FILES_MAX: usize = 25;
+/// And so do values of this size, bytes.
+const SHORT_VALUE_BYTES: usize = 1 << 10;
 
 /// The command of a job, with `{inputs}`, `{input}`, `{output}`, `{index}`, `{name}` and `{stem}` filled in. An
 /// argument `{inputs}` becomes one argument for each file. In the script of a shell, names are separated by spaces, and
@@ -63,8 +68,14 @@ pub fn extra_variable(label: &str) -> String {
 }
 
 /// Refuses a placeholder that will have no value. Returns whether the command needs a worker that knows
-/// [`fills`](StagedCommand::fills). `has_inputs`, `targets`: those of the task's jobs.
-pub(crate) fn check_words(body: &StagedCommand, has_inputs: bool, targets: &Targets) -> Result<bool> {
+/// [`fills`](StagedCommand::fills). `has_inputs`, `parameters`, `targets`: those of any job of the task.
+pub(crate) fn check_words(
+    body: &StagedCommand,
+    has_inputs: bool,
+    parameters: &[(String, String)],
+    targets: &Targets,
+) -> Result<bool> {
+    body.command.argv.iter().try_for_each(|text| check_spelling(text, parameters))?;
     let (input, argv) = ([Input::new("x", 0)], &body.command.argv);
     let extra: Vec<_> = targets.extra.keys().map(|label| (label.as_str(), String::new())).collect();
     let numbers = [
@@ -75,23 +86,66 @@ pub(crate) fn check_words(body: &StagedCommand, has_inputs: bool, targets: &Targ
     ];
     let numbers: Vec<_> = numbers.into_iter().filter(|(_, is_given)| *is_given).map(|(word, _)| (word, 0)).collect();
     let inputs = if has_inputs { &input[..] } else { &[] };
-    let values =
-        Values { inputs, output: targets.output.as_ref().map(|_| "x"), extra: &extra, numbers: &numbers, index: 0 };
+    let values = Values {
+        inputs,
+        output: targets.output.as_ref().map(|_| "x"),
+        extra: &extra,
+        numbers: &numbers,
+        parameters,
+        index: 0,
+    };
     let (words, has_files) =
         (argv.iter().map(String::as_str).collect::<Vec<_>>(), has_inputs || values.output.is_some());
-    let mut needs_rules = false;
+    let mut needs_rules = !parameters.is_empty() || !targets.streams.is_empty();
     for (number, text) in words.iter().enumerate() {
         for Brace { word, at, is_escaped } in braces::find(text).filter(|brace| values.knows(brace.word)) {
             match (braces::owner(&words[..number], text, at, word), values.of(word).is_empty()) {
                 _ if is_escaped => needs_rules = true,
                 (Owner::Language, is_empty) => needs_rules |= has_files && !is_empty,
                 (Owner::Unsure, true) => {}
+                // As in curl's `%{http_code}`, git's `@{u}` and TeX's `\frac{a}{b}`.
+                (Owner::Moso, true) if !WORDS.contains(&word) && !parameters.is_empty() && is_foreign(&text[..at]) => {}
+                (Owner::Moso, true) if !parameters.is_empty() && !word.starts_with("output") => {
+                    let known = parameters::listed(parameters);
+                    return Err(Error::Invalid(format!(
+                        "the command has {{{word}}}, but its parameters are {known}: use one of these, or write \
+                         {{{{{word}}}}} for the text itself"
+                    )));
+                }
                 (Owner::Moso, true) => return Err(without_value(word)),
                 (_, false) => needs_rules |= !has_files,
             }
         }
     }
     Ok(needs_rules)
+}
+
+/// Whether a word in braces after this text is likely another program's.
+fn is_foreign(before: &str) -> bool {
+    before.ends_with(['%', '@']) || before.rsplit(char::is_whitespace).next().is_some_and(|word| word.contains('\\'))
+}
+
+/// Refuses a column's heading in braces if the placeholder is spelled otherwise, because it would stay as it is.
+fn check_spelling(text: &str, row: &[(String, String)]) -> Result<()> {
+    for (heading, _) in text.split('{').skip(1).filter_map(|rest| rest.split_once('}')) {
+        let name = parameters::as_name(heading);
+        let is_known = |word: &str| parameters::value(row, word).is_some();
+        if heading.starts_with(char::is_alphabetic)
+            && !heading.contains([':', '!', ';'])
+            && is_known(&name)
+            && !is_known(heading)
+        {
+            return Err(Error::Invalid(format!("the command has {{{heading}}}: write {{{name}}} for that column")));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a command has a placeholder for one of these parameters.
+pub fn uses_parameters(argv: &[String], parameters: &[(String, String)]) -> bool {
+    let filled = |parameters: &[(String, String)]| Values { parameters, ..Values::default() }.fill(argv).ok();
+    let with = |value: &str| parameters.iter().map(|(name, _)| (name.clone(), value.to_owned())).collect::<Vec<_>>();
+    filled(&with("a")) != filled(&with("b"))
 }
 
 fn without_value(word: &str) -> Error {
@@ -109,22 +163,23 @@ fn without_value(word: &str) -> Error {
 
 /// Refuses the jobs from `first` on if a name of one of them could run.
 pub(crate) fn check(body: &StagedCommand, jobs: &Jobs, first: u32, targets: &Targets) -> Result<()> {
-    // Without inputs, the names of the jobs differ only by their numbers.
-    let end = if jobs.inputs.is_empty() { jobs.count.min(1) } else { jobs.count };
-    let is_output_inert = targets.of_work().all(|target| is_inert(&target.file(0, &[Input::new("x", 0)]).to_string()));
+    let end = if jobs.differ() { jobs.count } else { jobs.count.min(1) };
+    let example: Vec<_> = jobs.parameters.names().iter().map(|name| (name.clone(), "x".to_owned())).collect();
+    let is_output_inert =
+        targets.of_work().all(|target| is_inert(&target.file_with(0, &[Input::new("x", 0)], &example).to_string()));
     for index in first..end {
         let inputs = jobs.files(index);
         if !is_output_inert
             || inputs.len() > SHORT_FILES_MAX
             || !inputs.iter().all(|input| is_inert(&input.path) && is_inert(input.name()))
+            || !jobs.parameters.values(index as usize).all(|value| is_inert(value) && value.len() < SHORT_VALUE_BYTES)
         {
-            let file = |target: &Target| target.file(index, inputs).to_string();
+            let parameters = &jobs.parameters.row(index);
+            let file = |target: &Target| target.file_with(index, inputs, parameters).to_string();
             let extra: Vec<_> = targets.extra.iter().map(|(label, target)| (label.as_str(), file(target))).collect();
             let output = targets.output.as_ref().map(file);
-            check_length(
-                &Values { inputs, output: output.as_deref(), extra: &extra, numbers: &[], index }
-                    .fill(&body.command.argv)?,
-            )?;
+            let values = Values { inputs, output: output.as_deref(), extra: &extra, numbers: &[], parameters, index };
+            check_length(&values.fill(&body.command.argv)?)?;
         }
     }
     Ok(())
@@ -142,6 +197,8 @@ pub struct Values<'a> {
     pub extra: &'a [(&'a str, String)],
     /// Further words with their numbers, such as `seed`.
     pub numbers: &'a [(&'a str, u64)],
+    /// The names and values of the job's parameters, which come before all other words.
+    pub parameters: &'a [(String, String)],
     /// For `{index}`.
     pub index: u32,
 }
@@ -170,6 +227,8 @@ impl Values<'_> {
                             .fill(Values { inputs: std::slice::from_ref(input), ..self })?,
                     );
                 }
+            } else if let Some(script) = self.whole_parameter(argument).filter(|_| place.is_script) {
+                filled.push(script.to_owned());
             } else {
                 filled.push(place.fill(self)?);
             }
@@ -177,9 +236,17 @@ impl Values<'_> {
         Ok(filled)
     }
 
+    /// The value of an argument that is a parameter's placeholder and nothing else.
+    fn whole_parameter(&self, argument: &str) -> Option<&str> {
+        parameters::value(self.parameters, argument.strip_prefix('{')?.strip_suffix('}')?)
+    }
+
     /// Whether a word in braces is a placeholder. `{name}` is so common in other programs' templates that a job without
-    /// files keeps it.
+    /// files keeps it. With parameters, any word may be a mistyped one.
     fn knows(&self, word: &str) -> bool {
+        if !self.parameters.is_empty() {
+            return word.starts_with(char::is_alphabetic) && !word.contains("..");
+        }
         let has_files = !self.inputs.is_empty() || self.output.is_some();
         WORDS.contains(&word) || word == "name" && has_files || word.starts_with("output.") && self.output.is_some()
     }
@@ -190,6 +257,9 @@ impl Values<'_> {
             |variable: &str, name: Option<&str>| name.map(|name| (variable.into(), name.into())).into_iter().collect();
         let first = self.inputs.first();
         match word {
+            _ if let Some(at) = parameters::position(self.parameters, word) => {
+                one(&parameters::variable(self.parameters, at), Some(&self.parameters[at].1))
+            }
             "inputs" => {
                 (0..).zip(self.inputs).map(|(at, input)| (format!("MOSO_INPUT_{at}"), input.path.clone())).collect()
             }
@@ -234,13 +304,19 @@ impl Argument<'_> {
             if names.is_empty() || braces::owner(&self.command[..self.number], self.text, at, word) == Owner::Language {
                 return None;
             }
+            let is_value = parameters::position(values.parameters, word).is_some();
             if let Some((_, name)) =
                 names.iter().find(|(_, name)| names.len() > 1 && !self.is_script && name.contains(','))
             {
-                refusal.get_or_insert_with(|| Hazard::Comma.refusal(word, name));
+                refusal.get_or_insert_with(|| Hazard::Comma.refusal(word, name, is_value));
             }
             let mut doubtful = names.iter().filter(|(_, name)| !is_inert(name));
-            let found = doubtful.find_map(|(_, name)| Some(self.hazard(at, name)?.refusal(word, name)));
+            let found = doubtful.find_map(|(_, name)| {
+                let name_or_option = if is_value { name.trim_start_matches('-') } else { name };
+                Some(self.hazard(at, name_or_option)?.refusal(word, name, is_value))
+            });
+            // An empty value must stay a word.
+            let is_plain = |name: &str| !name.is_empty() && is_plain(name);
             let position =
                 if names.iter().all(|(_, name)| is_plain(name)) { Position::Data } else { self.position(at) };
             let written = names.into_iter().map(|(variable, name)| match position {
@@ -254,7 +330,7 @@ impl Argument<'_> {
                 Position::Code(quote) => {
                     let is_shell = self.is_script || self.is_remote || self.follows_c;
                     if let Some(character) = name.chars().find(|&c| !is_harmless(c, quote, is_shell)) {
-                        refusal.get_or_insert_with(|| Hazard::Character(character).refusal(word, &name));
+                        refusal.get_or_insert_with(|| Hazard::Character(character).refusal(word, &name, is_value));
                     }
                     name
                 }

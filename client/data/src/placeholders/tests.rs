@@ -322,7 +322,7 @@ fn the_braces_of_other_languages_stay_and_there_is_an_escape() {
 fn a_placeholder_without_a_value_is_refused() {
     let checked = |argv: &[&str], has_inputs| {
         let body = StagedCommand::from(moso_client::Command::new(argv.iter().copied()));
-        check_words(&body, has_inputs, &Targets::default()).ok()
+        check_words(&body, has_inputs, &[], &Targets::default()).ok()
     };
     for (argv, has_inputs, needs_rules) in [
         (&["cp", "{input}", "{output}"][..], true, None),
@@ -337,5 +337,34 @@ fn a_placeholder_without_a_value_is_refused() {
         (&["python3", "-c", "for index in x: print(f'{index}', '{first}')"], false, Some(false)),
     ] {
         assert_eq!(checked(argv, has_inputs), needs_rules, "{argv:?}");
+    }
+}
+
+#[test]
+fn a_parameter_is_one_word_unless_it_is_the_whole_script() {
+    let printed = |value: &str, argv: &[&str]| {
+        let parameters = &[("Line".to_owned(), value.to_owned())];
+        let argv: Vec<String> = argv.iter().map(|word| (*word).to_owned()).collect();
+        let argv = Values { parameters, ..Values::default() }.fill(&argv).unwrap();
+        String::from_utf8(std::process::Command::new(&argv[0]).args(&argv[1..]).output().unwrap().stdout).unwrap()
+    };
+    for value in ["", "-n", "a  b", "it's; exit *", "{index}", "$(id)"] {
+        assert_eq!(printed(value, &["printf", "%s|%s", "{line}", "{{line}}"]), format!("{value}|{{line}}"));
+        assert_eq!(printed(value, &["sh", "-c", "env printf %s/%s {line} end"]), format!("{value}/end"));
+    }
+    assert_eq!(printed("echo $((1 + 2))", &["sh", "-c", "{line}"]), "3\n");
+}
+
+#[test]
+fn a_word_that_names_no_parameter_is_refused() {
+    let checked = |argv: &[&str]| {
+        let (body, row) = (moso_client::Command::new(argv.to_vec()).into(), [("top_mass".into(), "1".into())]);
+        check_words(&body, false, &row, &Targets::default()).map_err(|error| error.to_string())
+    };
+    assert!(checked(&["fit", "{top_mas}"]).unwrap_err().contains("its parameters are {top_mass}"));
+    assert!(checked(&["fit", "{top mass}"]).unwrap_err().contains("write {top_mass}"));
+    for argv in [["curl", "%{http_code}"], ["awk", "{print}"], ["grep", "a{3}"], ["echo", "{{x}}"], ["echo", "{a..c}"]]
+    {
+        assert_eq!(checked(&argv), Ok(true), "{argv:?}");
     }
 }

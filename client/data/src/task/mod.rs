@@ -4,6 +4,7 @@ mod prepare;
 
 use crate::error::{Error, Result};
 use crate::location::Location;
+use crate::parameters::Parameters;
 use crate::split::SplitRule;
 use crate::steps::{self, Merge};
 use crate::{chain, storage, submission};
@@ -29,6 +30,7 @@ pub struct FileTask {
     spec: TaskSpec,
     plan: Plan,
     array: Option<u32>,
+    parameters: Option<Parameters>,
     inputs: Vec<String>,
     rule: SplitRule,
     /// Of a task without input files.
@@ -38,6 +40,8 @@ pub struct FileTask {
     output: Option<String>,
     /// Labels and locations.
     extra_outputs: Vec<(String, String)>,
+    stdout: Option<String>,
+    stderr: Option<String>,
     sent: Vec<PathBuf>,
     build: Option<Command>,
     merge: Option<Merge>,
@@ -74,6 +78,7 @@ impl FileTask {
             spec,
             plan: Plan::default(),
             array: None,
+            parameters: None,
             inputs: Vec::new(),
             rule: SplitRule::default(),
             events: None,
@@ -81,6 +86,8 @@ impl FileTask {
             watch: None,
             output: None,
             extra_outputs: Vec::new(),
+            stdout: None,
+            stderr: None,
             sent: Vec::new(),
             build: None,
             merge: None,
@@ -140,6 +147,12 @@ impl FileTask {
         self
     }
 
+    /// Makes a job for each row, in a task without input files.
+    pub fn parameters(mut self, parameters: Parameters) -> Self {
+        self.parameters = Some(parameters);
+        self
+    }
+
     /// Splits this many events over the jobs of a task without input files. In the command, `{events}`, `{skip}` and
     /// `{first}` then stand for a job's [`Events`](crate::Events), as they do with [`SplitRule::events`].
     pub fn events(mut self, total: u64, per_job: u64) -> Self {
@@ -164,6 +177,19 @@ impl FileTask {
     /// letters, digits and `_`. A job succeeds only with all its outputs; a merge or a follower reads only the first.
     pub fn extra_output(mut self, label: impl Into<String>, location: impl Into<String>) -> Self {
         self.extra_outputs.push((label.into(), location.into()));
+        self
+    }
+
+    /// Has each job write its standard output to a file, as [`streams`](crate::streams) describes. The path may have
+    /// `{index}`, `{name}`, `{stem}`, `{task}`, `{job}`, `{attempt}` and parameters, or be a folder that ends with `/`.
+    pub fn stdout(mut self, path: impl Into<String>) -> Self {
+        self.stdout = Some(path.into());
+        self
+    }
+
+    /// Like [`stdout`](Self::stdout), for the standard error. Both may have the same path.
+    pub fn stderr(mut self, path: impl Into<String>) -> Self {
+        self.stderr = Some(path.into());
         self
     }
 
@@ -270,16 +296,30 @@ impl FileTask {
     }
 
     fn has_manifest(&self) -> bool {
-        !self.inputs.is_empty() || self.output.is_some()
+        !self.inputs.is_empty()
+            || self.parameters.is_some()
+            || [&self.output, &self.stdout, &self.stderr].into_iter().any(Option::is_some)
     }
 
     fn check_settings(&self) -> Result<()> {
         self.rule.check()?;
+        let row = self.example_row();
+        for (word, is_given) in [("output", self.output.is_some()), ("seed", self.seed.is_some())] {
+            if is_given && crate::parameters::value(&row, word).is_some() {
+                return Err(Error::Invalid(format!("both a column and --{word} give {{{word}}}: rename the column")));
+            }
+        }
         for command in self.build.iter().chain(self.merge.iter().map(|merge| &merge.command)) {
             steps::checked(command.clone())?;
         }
         let why = if self.array.is_some() && !self.inputs.is_empty() {
             "input files decide the number of jobs: leave out the array's size"
+        } else if self.parameters.is_some()
+            && (self.array.is_some() || self.events.is_some() || !self.inputs.is_empty())
+        {
+            "parameters decide the number of jobs: leave out input files, events and the array's size"
+        } else if self.parameters.as_ref().is_some_and(Parameters::is_empty) {
+            "the parameters have no rows, so there would be no job"
         } else if self.events.is_some() && (self.array.is_some() || !self.inputs.is_empty()) {
             "a number of events is for a task without input files, and decides the number of its jobs"
         } else if self.events == Some(0) || self.events.is_some() && self.rule.events == 0 {

@@ -4,10 +4,12 @@ use super::FileTask;
 use crate::chain::{self, Written};
 use crate::error::{Error, Result, blocking};
 use crate::find::{absolute, search};
-use crate::location::Location;
+use crate::location::{Input, Location};
 use crate::manifest::{self, Source};
+use crate::parameters::Row;
 use crate::split::Jobs;
 use crate::steps::Merge;
+use crate::streams::{Names, Streams};
 use crate::target::{Target, Targets};
 use crate::{bundle, check, locality, placeholders, stamp, storage, watch};
 use moso_client::{Client, Command, StagedCommand, v1};
@@ -50,8 +52,13 @@ impl FileTask {
         (body.has_extra_outputs, body.overwrites) = (!self.extra_outputs.is_empty(), self.overwrites);
         (body.seed, body.events) =
             (self.seed, (self.rule.events > 0).then_some((self.events.unwrap_or(0), self.rule.events)));
-        body.fills = placeholders::check_words(&body, !self.inputs.is_empty(), &self.targets()?)?;
+        body.fills = placeholders::check_words(&body, !self.inputs.is_empty(), &self.example_row(), &self.targets()?)?;
         Ok((is_staged || body.fills).then_some(body))
+    }
+
+    /// The parameters of the first job, which show the words that have values.
+    pub(super) fn example_row(&self) -> Row {
+        self.parameters.as_ref().map(|parameters| parameters.row(0)).unwrap_or_default()
     }
 
     /// Stands for what the jobs make, whenever the task is submitted. `inputs`: where they read.
@@ -68,7 +75,9 @@ impl FileTask {
         let sent: Vec<_> = self.sent.iter().map(|path| std::path::absolute(path).unwrap_or_default()).collect();
         let sent: Vec<_> = sent.iter().map(|path| path.to_string_lossy()).collect();
         let Command { argv, env, cwd } = &body.command;
-        stamp::digest(&[serde_json::json!([argv, env, cwd, inputs, sent, body.seed, body.events]).to_string()])
+        let mut all = vec![serde_json::json!([argv, env, cwd, inputs, sent, body.seed, body.events]).to_string()];
+        all.extend(self.parameters.iter().map(|parameters| parameters.digest().to_string()));
+        stamp::digest(&all)
     }
 
     /// Stores the manifest and the bundle in the cluster, and names them in the body.
@@ -105,7 +114,9 @@ impl FileTask {
         let targets = self.targets()?;
         let mut jobs = Jobs::without_inputs(self.array.unwrap_or(1));
         let mut places = words.to_vec();
-        if let Some(parent) = parent {
+        if let Some(parameters) = self.parameters.clone() {
+            jobs = Jobs { count: parameters.len() as u32, parameters, ..jobs };
+        } else if let Some(parent) = parent {
             let written = Written::by(client, parent).await?;
             places.push(written.folder.to_string());
             jobs = written.jobs(self.rule, &targets)?;
@@ -117,12 +128,14 @@ impl FileTask {
             chain::check_awaited(client, &self.plan, &self.inputs).await?;
             jobs.add(search(&self.inputs, self.rule, false).await?, self.rule)?;
         }
-        body.digest = targets.output.as_ref().map(|_| self.digest(body, &places, &jobs));
+        let writes = targets.output.is_some() || !targets.streams.is_empty();
+        body.digest = writes.then(|| self.digest(body, &places, &jobs));
         let jobs = Arc::new(jobs);
         check::work(body, &jobs, 0, &targets).await?;
         check::warn_of_others(&jobs, &targets).await?;
         let queues = client.find_objects(QUEUE).await?;
-        let mut files = Files { tags: locality::tags(&queues, &jobs.inputs, targets.of_work())?, ..Files::default() };
+        let tags = locality::tags(&queues, &jobs.inputs, targets.of_work().chain(&targets.streams.folders()))?;
+        let mut files = Files { tags, ..Files::default() };
         if self.watch.is_some() {
             files.tags.extend(locality::tags(&queues, &watch::examples(words), [])?);
         }
@@ -136,7 +149,7 @@ impl FileTask {
         }
         files.targets = targets;
         files.targets.of_work().for_each(Target::warn_if_like_a_file);
-        for folder in files.targets.folders() {
+        for folder in files.targets.folders().chain(files.targets.streams.folders().iter().map(|to| &to.folder)) {
             storage::prepare(folder).await?;
         }
         Ok(files)
@@ -165,9 +178,13 @@ impl FileTask {
     }
 
     fn targets(&self) -> Result<Targets> {
+        let (row, input) = (self.example_row(), [Input::new("x", 0)]);
+        let inputs = if self.inputs.is_empty() { &[] } else { &input[..] };
+        let example = Names { inputs, parameters: &row, ..Names::default() };
+        let streams = Streams::parse(self.stdout.as_deref(), self.stderr.as_deref(), example)?;
         let parse = |text: &String| {
             let mut target = Target::parse(text, !self.inputs.is_empty())?;
-            target.check_words(!self.inputs.is_empty())?;
+            target.check_words(!self.inputs.is_empty(), &row)?;
             if self.may_share_names() && target.name == "{name}" && !text.contains('{') {
                 target.name = "{index}.{name}".into();
             }
@@ -175,7 +192,7 @@ impl FileTask {
         };
         let merged = self.merge.as_ref().map(Merge::merged).transpose()?;
         let mut targets =
-            Targets { output: self.output.as_ref().map(parse).transpose()?, merged, ..Targets::default() };
+            Targets { output: self.output.as_ref().map(parse).transpose()?, merged, streams, ..Targets::default() };
         for (label, location) in &self.extra_outputs {
             let is_word = label.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
             let why = if !is_word || !(1..=LABEL_CHARS_MAX).contains(&label.len()) {

@@ -144,6 +144,8 @@ pub struct Process<'a> {
     on_usage: UsageListener<'a>,
     on_wait: WaitListener<'a>,
     log: Option<File>,
+    /// For the standard output and the standard error.
+    files: [Option<&'a File>; 2],
     outputs: Vec<&'a Path>,
     idle_max: Duration,
 }
@@ -159,6 +161,7 @@ impl<'a> Process<'a> {
             on_usage: Box::new(|_, _| {}),
             on_wait: Box::new(|_| {}),
             log: None,
+            files: [None; 2],
             outputs: Vec::new(),
             idle_max: REST_IDLE,
         }
@@ -212,6 +215,13 @@ impl<'a> Process<'a> {
         self
     }
 
+    /// Lets the command write its standard output and its standard error to these files. What goes there is neither in
+    /// the [log](Self::log) nor in [`Ended::output`].
+    pub fn prints_to(mut self, stdout: Option<&'a File>, stderr: Option<&'a File>) -> Self {
+        self.files = [stdout, stderr];
+        self
+    }
+
     /// Runs the command until it fails, all its processes have ended or are [idle](Self::idle_max), its wall time is over
     /// or `stop` is ready. In the last two cases all of its processes get SIGTERM and, after a grace period, SIGKILL.
     /// Those that are left are killed when this returns or is dropped, also in other groups and sessions: see
@@ -225,9 +235,9 @@ impl<'a> Process<'a> {
 }
 
 async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Result<Ended> {
-    let Process { command, env, wall_time, guard, on_usage, on_wait, log, outputs, idle_max } = process;
+    let Process { command, env, wall_time, guard, on_usage, on_wait, log, files, outputs, idle_max } = process;
     let started = Instant::now();
-    let (mut group, pipe) = spawn(command, &env, guard)?;
+    let (mut group, pipe) = spawn(command, &env, files, guard)?;
     let mut printed =
         Printed { pipe, is_open: true, buffer: vec![0; 16 * 1024], tail: Tail { bytes: Vec::new(), log, logged: 0 } };
     let (mut exit, mut rest) = (Exit::of(&group.child)?, Rest::new(&outputs, idle_max, &on_wait));
@@ -339,10 +349,11 @@ fn grace(stop: Stop) -> Duration {
     }
 }
 
-/// Starts the command with standard output and standard error in one pipe.
+/// Starts the command with standard output and standard error in one pipe, unless they have files.
 fn spawn<'a>(
     command: &Command,
     env: &[(&str, String)],
+    files: [Option<&File>; 2],
     guard: Option<&'a Guard>,
 ) -> io::Result<(Group<'a>, pipe::Receiver)> {
     let (printed, output) = io::pipe()?;
@@ -356,13 +367,15 @@ fn spawn<'a>(
     for name in &*OWN_SETTINGS {
         process.env_remove(name);
     }
+    let [stdout, stderr] = files
+        .map(|file| file.map_or_else(|| output.try_clone().map(Stdio::from), |file| file.try_clone().map(Stdio::from)));
     process
         .args(args)
         .envs(&command.env)
         .envs(env.iter().map(|(name, value)| (name, value)))
         .stdin(Stdio::null())
-        .stdout(output.try_clone()?)
-        .stderr(output);
+        .stdout(stdout?)
+        .stderr(stderr?);
     if let Some(folder) = &command.cwd {
         process.current_dir(folder);
     }

@@ -7,6 +7,7 @@
 mod disk;
 mod inputs;
 mod outputs;
+mod streams;
 
 use crate::cache::TaskCache;
 use crate::rescue;
@@ -14,8 +15,10 @@ use inputs::Inputs;
 use moso_client::{Command, Job, JobOutcome, StagedCommand};
 use moso_data::outputs::Outputs;
 use moso_data::overwrite::{Writer, remove_folder};
+use moso_data::parameters::{self, Row};
 use moso_data::placeholders::{self, Values};
 use moso_data::storage::Patience;
+use moso_data::streams::Names;
 use moso_data::{Error, Events, Result, Target, bundle};
 use moso_proto::pilot::error::{NO_OUTPUT, NOT_RUN, STAGE_IN, STAGE_OUT};
 use outputs::Output;
@@ -23,6 +26,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
+pub use streams::Streams;
 
 /// Where jobs write, in the folder of their outputs.
 const HIDDEN: &str = ".moso";
@@ -40,6 +44,8 @@ pub struct Stage<'a> {
     /// The first is the job's own.
     folders: Vec<PathBuf>,
     inputs: Inputs,
+    parameters: Row,
+    streams: Option<streams::Wanted>,
     outputs: Vec<Output>,
     /// The folder of a build, which is its result.
     built: Option<PathBuf>,
@@ -56,8 +62,8 @@ impl<'a> Stage<'a> {
         site: Option<&'a str>,
     ) -> std::result::Result<Self, JobOutcome> {
         let command = std::mem::take(&mut staged.command);
-        let (folders, inputs, outputs, built, sent) = Default::default();
-        let mut stage = Stage { command, cache, site, folders, inputs, outputs, built, sent };
+        let (folders, inputs, parameters, streams, outputs, built, sent) = Default::default();
+        let mut stage = Stage { command, cache, site, folders, inputs, parameters, streams, outputs, built, sent };
         if staged == StagedCommand::default() {
             return Ok(stage);
         }
@@ -79,6 +85,24 @@ impl<'a> Stage<'a> {
         Ok(stage)
     }
 
+    /// The job's number as its owner knows it.
+    pub fn index(&self, job: &Job) -> String {
+        parameters::value(&self.parameters, "index").map_or_else(|| job.index.to_string(), str::to_owned)
+    }
+
+    /// Creates the files for what the job prints. `None`: it has none. `Err`: its outcome, as it cannot run.
+    pub async fn streams(&self, job: &Job) -> std::result::Result<Option<Streams>, JobOutcome> {
+        let Some(wanted) = self.streams.clone() else { return Ok(None) };
+        // Without the lease, the files may be those of another attempt.
+        if job.stop().is_some() {
+            return Err(JobOutcome::cancelled());
+        }
+        blocking(move || Streams::create(wanted)).await.map(Some).map_err(|error| match error {
+            Error::Refused(text) => JobOutcome::failed("worker", NOT_RUN, text).no_retry(),
+            error => JobOutcome::failed("worker", NOT_RUN, error.to_string()),
+        })
+    }
+
     /// The folders in which the job writes its outputs.
     pub fn output_folders(&self) -> impl Iterator<Item = &Path> {
         self.outputs.iter().filter_map(|output| output.written.parent())
@@ -91,8 +115,8 @@ impl<'a> Stage<'a> {
 
     /// Puts the job's seed and events into its environment, and returns them by their placeholders.
     async fn numbers(&mut self, job: &Job, staged: &StagedCommand) -> Result<Vec<(&'static str, u64)>> {
-        let mut numbers =
-            Vec::from_iter(staged.seed.map(|seed| ("seed", "MOSO_SEED", seed.wrapping_add(job.index.into()))));
+        let index = self.index(job).parse().unwrap_or(u64::from(job.index));
+        let mut numbers = Vec::from_iter(staged.seed.map(|seed| ("seed", "MOSO_SEED", seed.wrapping_add(index))));
         if let Some((total, per_job)) = staged.events {
             let events = match staged.manifest.as_ref().filter(|_| total == 0) {
                 Some(name) => self.cache.manifest(name).await?.events(job.index).await?,
@@ -121,7 +145,11 @@ impl<'a> Stage<'a> {
         }
         let mut values = Values::default();
         (values.inputs, values.output, values.extra) = (&self.inputs.files, output.as_deref(), &extra);
-        (values.numbers, values.index) = (numbers, job.index);
+        (values.numbers, values.parameters, values.index) = (numbers, &self.parameters, job.index);
+        let variables = (0..)
+            .zip(&self.parameters)
+            .map(|(at, (_, value))| (parameters::variable(&self.parameters, at), value.clone()));
+        self.command.env.extend(variables);
         self.command.argv = values.fill(&self.command.argv)?;
         self.folders.first().map_or(Ok(()), |own| placeholders::move_long_scripts(&mut self.command.argv, own))
     }
@@ -131,19 +159,23 @@ impl<'a> Stage<'a> {
         self.create_temporary(&own)?;
         self.unpack(job, staged, &own).await?;
         let mut targets: Vec<_> = Target::of_merge(staged)?.into_iter().map(|target| (None, target)).collect();
-        let mut inputs = Vec::new();
+        let (mut inputs, mut streams) = (Vec::new(), None);
         if let Some(name) = &staged.manifest {
             let manifest = self.cache.manifest(name).await?;
             targets.extend(manifest.output().map(|target| (None, target.clone())));
             targets.extend(manifest.extra_outputs().map(|(label, target)| (Some(label.to_owned()), target.clone())));
-            inputs = manifest.job(job.index).await?;
+            (inputs, self.parameters) = (manifest.job(job.index).await?, manifest.parameters(job.index).await?);
+            streams = Some(manifest.streams().clone()).filter(|streams| !streams.is_empty());
         }
         self.inputs = Inputs::listed(inputs, staged.digest.is_some());
         if staged.reads_outputs {
             self.inputs = Inputs::written(Outputs::read_by(&self.cache.client, job.id).await?);
         }
+        if let Some(streams) = streams {
+            self.name_streams(job, staged, &streams)?;
+        }
         for (label, target) in targets {
-            let name = target.name(job.index, &self.inputs.files);
+            let name = target.name_with(job.index, &self.inputs.files, &self.parameters);
             // The inputs of a follower are not all known at its submission, when the names of outputs are checked.
             let may_collide = staged.reads_outputs && staged.merges_to.is_none() && !target.tells_inputs_apart();
             let input = self.inputs.files.first().filter(|_| may_collide).map_or("", |input| &input.path);
@@ -170,6 +202,17 @@ impl<'a> Stage<'a> {
         Ok(())
     }
 
+    fn name_streams(&mut self, job: &Job, staged: &StagedCommand, streams: &moso_data::streams::Streams) -> Result<()> {
+        let mut names = Names::default();
+        (names.index, names.ids) = (job.index, (job.task, job.id, job.attempt));
+        (names.inputs, names.parameters) = (&self.inputs.files, &self.parameters);
+        let (paths, inputs, writer) = (streams.paths(names)?, self.inputs.files.clone(), Writer::of(staged));
+        // The names of a follower could not be checked at its submission.
+        let job = inputs.first().filter(|_| staged.reads_outputs).map(|input| input.path.clone()).unwrap_or_default();
+        self.streams = Some(streams::Wanted { paths, inputs, writer, job });
+        Ok(())
+    }
+
     /// Call this if the job's process has run, but has not succeeded. Says which folders are kept, and why.
     pub fn rescue(&self) -> Option<String> {
         let (gone, kept) = rescue::keep(&self.folders).pop()?;
@@ -180,6 +223,12 @@ impl<'a> Stage<'a> {
     async fn unpack(&mut self, job: &Job, staged: &StagedCommand, own: &Path) -> Result<()> {
         let archive = match &staged.bundle {
             _ if staged.uses_build => Some(self.cache.build(job.task).await?),
+            // Files that are sent again are named only in the body of the work, since a merge may have no job yet.
+            Some(own) if staged.merges_to.is_some() => {
+                let work = self.cache.client.inputs(job.id).await?;
+                let name = StagedCommand::decode(&work.body_type, &work.body).ok().and_then(|work| work.bundle);
+                Some(self.cache.bundle(name.as_ref().unwrap_or(own)).await?)
+            }
             Some(name) => Some(self.cache.bundle(name).await?),
             None if staged.builds => None,
             None => return Ok(()),
@@ -347,6 +396,6 @@ fn cannot(verb: &str, path: &Path, error: io::Error) -> Error {
     Error::io(format!("cannot {verb} {}", path.display()), error)
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(|error| Error::io("work on files was cut off", error.into()))?
 }

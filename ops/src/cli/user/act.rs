@@ -5,7 +5,7 @@ use super::jobs::{Filter, check_numbers};
 use crate::cli::exit::Usage;
 use crate::cli::input;
 use crate::cli::last::Named;
-use crate::cli::output::{Output, Table};
+use crate::cli::output::{Output, Table, say};
 use crate::format::text;
 use anyhow::{Result, bail};
 use clap::builder::NonEmptyStringValueParser;
@@ -142,6 +142,7 @@ impl Retry {
             dry_run: self.target.dry_run,
             ..AgainRequest::default()
         };
+        let sends = self.changes.sends();
         let reply = match self.changes.amendment(self.to_share)? {
             Some(amendment) => retry_changed(client, &amendment, request).await?,
             None if has_changed_inputs(client, &request).await => {
@@ -151,6 +152,13 @@ impl Retry {
         };
         if reply.changed == 0 {
             Target::check_kinds(client, &selector).await?;
+        }
+        if let ([task], false, 1..) = (&selector.tasks[..], sends, reply.changed)
+            && Amendment::has_sent_files(client, *task).await.unwrap_or(false)
+        {
+            say(format!(
+                "the jobs keep the files that were sent before: `moso retry {task} --send FILE` sends a mended one"
+            ));
         }
         let jobs = if reply.jobs.is_empty() { String::new() } else { format!(": {}", text::ids(&reply.jobs)) };
         let done = if self.target.dry_run { "would run again" } else { "run again" };

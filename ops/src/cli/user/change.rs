@@ -10,6 +10,7 @@ use moso_client::{Client, Command};
 use moso_data::Amendment;
 use moso_proto::step::Role;
 use moso_proto::v1::Needs;
+use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Changes")]
@@ -35,6 +36,10 @@ pub struct Changes {
     /// Change needs, queue and share of this step only: build, work or merge. Default: of all steps.
     #[arg(long, value_parser = step)]
     step: Option<Role>,
+    /// File or folder that the jobs get anew, such as a script that you have mended; may be repeated. The others that were
+    /// sent stay, and a build runs again.
+    #[arg(long, value_name = "PATH")]
+    send: Vec<PathBuf>,
     /// New shell command of the build, which then runs again.
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     build: Option<String>,
@@ -47,6 +52,10 @@ pub struct Changes {
 }
 
 impl Changes {
+    pub fn sends(&self) -> bool {
+        !self.send.is_empty()
+    }
+
     /// `None`: nothing is to change.
     pub fn amendment(self, share: Option<String>) -> Result<Option<Amendment>> {
         let needs = Needs {
@@ -72,6 +81,7 @@ impl Changes {
                 amendment = amendment.command(role, argv);
             }
         }
+        let amendment = self.send.into_iter().fold(amendment, Amendment::send);
         let amendment = self.step.into_iter().fold(amendment, Amendment::only);
         Ok((amendment != Amendment::default()).then_some(amendment))
     }
@@ -100,7 +110,7 @@ pub struct Change {
 impl Change {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let Some(amendment) = self.changes.amendment(self.share)? else {
-            let text = "say what changes: --memory, --wall-time, --cores, --disk, --share, --priority, --to, or a command after --";
+            let text = "say what changes: --memory, --wall-time, --cores, --disk, --share, --priority, --to, --send, or a command after --";
             return Err(Usage(text.into()).into());
         };
         let id = self.task.one(client).await?;

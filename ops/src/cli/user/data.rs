@@ -4,21 +4,22 @@ use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
 use crate::format::task::awaited_outputs;
-use crate::format::text;
+use crate::format::{job, text};
 use crate::overview::names;
 use anyhow::Result;
 use clap::Subcommand;
 use moso_client::Client;
 use moso_data::storage::rucio;
-use moso_data::{FileState, FileStatus, Input, Location, TaskFiles, find, locality};
+use moso_data::{FileState, FileStatus, Input, Location, RowStatus, TaskFiles, find, locality};
 use moso_proto::TaskState;
 use moso_proto::object::kind::QUEUE;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
 pub enum Data {
-    /// List the input files of a task with their states, or the files of a folder.
+    /// List the input files or the parameters of a task with their states, or the files of a folder.
     Ls {
         /// Task id or name, `last`, or a location such as file:/data/run7.
         what: String,
@@ -78,7 +79,11 @@ impl Data {
                     }
                     return list(find(&[what]).await?.into_iter().map(|file| Row::new(file, "", None)), out);
                 };
-                let files = open(task.to_read(client).await?).await?.files().await?.into_iter();
+                let task = open(task.to_read(client).await?).await?;
+                if let rows @ [_, ..] = &task.rows().await?[..] {
+                    return list_rows(rows, &states, out);
+                }
+                let files = task.files().await?.into_iter();
                 let wanted = files.filter(|file| states.is_empty() || states.contains(&file.state));
                 list(wanted.map(|FileStatus { input, state, job, .. }| Row::new(input, state.name(), Some(job))), out)
             }
@@ -138,6 +143,20 @@ fn list(rows: impl Iterator<Item = Row>, out: &Output) -> Result<()> {
             let job = row.job.map_or_else(String::new, |job| job.to_string());
             table.row([&row.file, &text::bytes(row.bytes), &row.state, &job]);
         }
+        table.render()
+    })
+}
+
+/// Lists the parameters of the jobs in these states, or of all.
+fn list_rows(all: &[RowStatus], states: &[FileState], out: &Output) -> Result<()> {
+    let rows = || all.iter().filter(|row| states.is_empty() || states.contains(&row.state));
+    let as_json = |row: &RowStatus| {
+        let parameters: BTreeMap<_, _> = row.parameters.iter().cloned().collect();
+        serde_json::json!({ "parameters": parameters, "state": row.state.name(), "job": row.job })
+    };
+    out.show(&rows().map(as_json).collect::<Vec<_>>(), |_| {
+        let mut table = Table::new(["JOB", "STATE", "PARAMETERS"]);
+        rows().for_each(|row| table.row([&row.job, &row.state, &job::parameters(&row.parameters)]));
         table.render()
     })
 }

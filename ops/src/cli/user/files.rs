@@ -57,6 +57,13 @@ pub struct FileArgs {
     /// stands for a file there. May be repeated.
     #[arg(long, value_name = "LABEL=LOCATION", value_parser = input::assignment)]
     extra_output: Vec<(String, String)>,
+    /// File to which each job writes its standard output as it runs, such as 'logs/{index}.out', or a folder that ends
+    /// with /. It may also have {name}, {stem}, parameters, {task}, {job} and {attempt}. Workers must see it under the same path.
+    #[arg(long, value_name = "FILE", conflicts_with = "body_file")]
+    stdout: Option<String>,
+    /// The same for the standard error. It may be the file of --stdout.
+    #[arg(long, value_name = "FILE", conflicts_with = "body_file")]
+    stderr: Option<String>,
     /// Let outputs replace any file but an input. Otherwise they replace only those of a task with the same command and
     /// inputs.
     #[arg(long)]
@@ -68,12 +75,12 @@ pub struct FileArgs {
 }
 
 impl FileArgs {
-    /// Gives a task its files. `array`: the number of jobs, unless input files decide it.
-    pub async fn add_to(self, client: &Client, task: FileTask, array: u32) -> Result<FileTask> {
+    /// Gives a task its files.
+    pub async fn add_to(self, client: &Client, task: FileTask) -> Result<FileTask> {
         let task = match self.input.is_empty() {
             true => match (self.events, self.events_per_job) {
                 (Some(total), Some(per_job)) => task.events(total, per_job),
-                _ => task.split(self.rule(client).await?).array(array),
+                _ => task.split(self.rule(client).await?),
             },
             false
                 if let [word] = &self.input[..]
@@ -85,6 +92,8 @@ impl FileArgs {
         };
         let task = self.watch.into_iter().fold(task, |task, every| task.watch(Duration::from_secs(every.into())));
         let task = self.seed.into_iter().fold(task, FileTask::seed);
+        let task = self.stdout.into_iter().fold(task, FileTask::stdout);
+        let task = self.stderr.into_iter().fold(task, FileTask::stderr);
         let task = self.send.into_iter().fold(task, FileTask::send);
         let task = self.extra_output.into_iter().fold(task, |task, (label, to)| task.extra_output(label, to));
         Ok(self.output.into_iter().fold(task, FileTask::output).overwrite(self.overwrite))

@@ -4,13 +4,14 @@ use crate::cli::output::{Output, Table};
 use crate::cli::{input, last};
 use crate::format::job::{details, last_change, memory, outcome, reason, to_json};
 use crate::format::task::awaited_outputs;
-use crate::format::{states, text};
+use crate::format::{states, terminal, text};
 use crate::overview::names;
 use anyhow::Result;
 use bytes::Bytes;
 use clap::{ArgAction, Args};
 use futures::{StreamExt as _, TryStreamExt as _};
 use moso_client::{Client, Code};
+use moso_data::JobFiles;
 use moso_data::outputs::Outputs;
 use moso_proto::JobState;
 use moso_proto::v1::{Attempt, Explanation, JobView, ListRequest, Selector, TaskView};
@@ -20,6 +21,8 @@ use std::ops::RangeInclusive;
 
 /// Lines of a failed job's output that are shown with its task.
 const FAILURE_LINES: usize = 5;
+/// Maximum number of input files that are shown with a job.
+const FILES: usize = 10;
 
 #[derive(Debug, Args)]
 pub struct Job {
@@ -34,8 +37,21 @@ pub struct Job {
 impl Job {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let job = find(client, self.id, self.body).await?;
-        out.show(&to_json(&job), |_| show(&job))
+        let (files, mut json) = (files_of(client, &job).await, to_json(&job));
+        if let Some(files) = &files {
+            json["files"] = json!(files);
+        }
+        out.show(&json, |_| show(&job, files.as_ref()))
     }
+}
+
+/// `None`: the job has no files, or they are another user's, or the cluster has forgotten them.
+pub async fn files_of(client: &Client, job: &JobView) -> Option<JobFiles> {
+    // The audit log would record the attempt.
+    if client.user().is_some_and(|user| user != job.owner) {
+        return None;
+    }
+    JobFiles::of(client, &client.task(job.task_id).await.ok()?, job.job_id).await.ok()?
 }
 
 /// The job with an id that a user has typed.
@@ -267,8 +283,11 @@ fn explain(explanation: &Explanation) -> String {
     format!("job {} is {}: {}\n\n{}", explanation.job_id, explanation.state, explanation.verdict, table.render())
 }
 
-fn show(job: &JobView) -> String {
+fn show(job: &JobView, files: Option<&JobFiles>) -> String {
     let mut shown = details(job);
+    for (what, text) in files.map(|files| crate::format::job::files(files, FILES)).unwrap_or_default() {
+        shown += &format!("{what:<10} {}\n", terminal::line(&text));
+    }
     for error in &job.errors {
         shown += &format!("error      {} {}: {}\n", error.source, error.code, error.text);
     }
@@ -349,13 +368,13 @@ mod tests {
 
     #[test]
     fn a_job_is_shown_with_its_error_log_and_output() {
-        let shown = show(&job());
+        let shown = show(&job(), None);
         for part in ["3 of 3", "8 cores, tags gpu", "1m", "exe 2: exit code 2", "worker", "no such file"] {
             assert!(shown.contains(part), "{part} in\n{shown}");
         }
         assert!(!shown.contains("depends on"));
         assert_eq!(reason(&job()), "exit code 2");
-        assert!(!show(&JobView { exit_code: 0, ..job() }).contains("exit code  "));
+        assert!(!show(&JobView { exit_code: 0, ..job() }, None).contains("exit code  "));
     }
 
     #[test]

@@ -34,6 +34,12 @@ impl Logs {
         let output =
             if is_last { job.output.clone() } else { kept.map(|kept| kept.output.clone()).unwrap_or_default() };
         let url = kept.map_or("", |kept| &kept.log_url);
+        if let Some(files) = super::jobs::files_of(client, &job).await {
+            for (stream, file) in [("output", files.stdout), ("error", files.stderr)] {
+                file.iter()
+                    .for_each(|file| say(format!("the last attempt's standard {stream} goes to {}", file.display())));
+            }
+        }
         let stores = LogStore::of_job(client, &job).await?;
         match LogStore::open_any(&stores, &job, attempt).await {
             Ok(Some(log)) => return out.copy(io::BufReader::new(log)),

@@ -9,6 +9,7 @@ pub mod history;
 pub mod jobs;
 pub mod login;
 pub mod logs;
+mod many;
 pub mod notify;
 mod plan;
 pub mod status;

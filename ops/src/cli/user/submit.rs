@@ -1,6 +1,7 @@
 //! `moso submit`.
 
 use super::files::{self, FileArgs};
+use super::many::ManyArgs;
 use super::plan::PlanArgs;
 use super::steps::StepArgs;
 use super::wait;
@@ -34,9 +35,8 @@ pub struct Submit {
     /// all queues that match, `!RAL*` all but those, and `*` all.
     #[arg(long, short)]
     queue: String,
-    /// Run the command N times, as N jobs of one task.
-    #[arg(long, visible_alias = "count", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
-    array: u32,
+    #[command(flatten)]
+    many: ManyArgs,
     /// -10000 to 10000; higher runs first.
     #[arg(long, short, default_value_t = 1000, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-10_000..=10_000))]
     priority: i32,
@@ -136,14 +136,15 @@ pub struct Submit {
 
 impl Submit {
     pub async fn run(mut self, client: &Client, out: &Output) -> Result<()> {
-        let (array, wait, files) = (self.array, self.wait, std::mem::take(&mut self.files));
+        let (many, files) = (std::mem::take(&mut self.many), std::mem::take(&mut self.files));
+        let (wait, argv) = (self.wait, self.argv.clone());
         files.warn_unused(&self.argv);
         let plan = self.plan.plan(client).await?;
         let (steps, notify, key) =
             (std::mem::take(&mut self.steps), std::mem::take(&mut self.notify), self.task_key.take());
         let task = notify.into_iter().fold(FileTask::new(self.task()?).plan(plan), FileTask::notify);
         let task = key.iter().fold(steps.add_to(task), FileTask::key);
-        let submitted = files.add_to(client, task, array).await?.submit(client).await?;
+        let submitted = files.add_to(client, many.add_to(task, &argv)?).await?.submit(client).await?;
         match key.filter(|_| submitted.reply.repeated) {
             Some(key) => say(format!("task {} has the key {key:?} already: nothing new was submitted", submitted.id())),
             None => files::report(&submitted),

@@ -1,0 +1,61 @@
+//! The options of `moso submit` that make many jobs without input files.
+
+use crate::cli::output::say;
+use crate::format::text;
+use anyhow::Result;
+use clap::Args;
+use moso_data::{FileTask, Parameters, parameters, placeholders};
+use std::path::PathBuf;
+
+#[derive(Clone, Debug)]
+enum Array {
+    Count(u32),
+    Range(String),
+}
+
+fn array(text: &str) -> Result<Array, String> {
+    match text.parse() {
+        Ok(count @ 1..) => Ok(Array::Count(count)),
+        _ if text.contains(['-', ',', ':']) => Ok(Array::Range(text.into())),
+        _ => Err("expected a number of jobs from 1 on, or their numbers, such as 1-100:5,200".into()),
+    }
+}
+
+#[derive(Debug, Default, Args)]
+pub struct ManyArgs {
+    /// Run the command N times, or once for each number of a range such as 1-100:5,200. `{index}` in the command stands
+    /// for the job's number, which is 0 to N-1 unless the range gives it.
+    #[arg(long, visible_alias = "count", value_name = "N|RANGE", value_parser = array)]
+    array: Option<Array>,
+    /// Run the command once for each line of a file that is not blank; `-` reads the standard input. `{line}` stands for
+    /// the line as one argument, and `sh -c {line}` runs it.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["array", "input", "events_per_job", "body_file"])]
+    each_line: Option<PathBuf>,
+    /// Run the command once for each row of a CSV file, or each object of a JSON file. `{NAME}` stands for the value in
+    /// the column NAME.
+    #[arg(long, visible_alias = "params", value_name = "FILE", conflicts_with_all = ["array", "each_line", "input", "events_per_job", "body_file"])]
+    parameters: Option<PathBuf>,
+}
+
+impl ManyArgs {
+    /// `argv`: the command, to warn if it seems to ignore its parameters. Its script may still read their variables.
+    pub fn add_to(self, task: FileTask, argv: &[String]) -> Result<FileTask> {
+        let table = match (self.array, self.each_line, self.parameters) {
+            (Some(Array::Count(jobs)), ..) => return Ok(task.array(jobs)),
+            (Some(Array::Range(range)), ..) => return Ok(task.parameters(Parameters::from_range(&range)?)),
+            (_, Some(file), _) => Parameters::read_lines(&file)?,
+            (_, _, Some(file)) => Parameters::read(&file)?,
+            (None, None, None) => return Ok(task),
+        };
+        let (row, jobs) = (table.row(0), text::counted(table.len() as u64, "job"));
+        let words: Vec<String> = table.names().iter().map(|name| format!("{{{name}}}")).collect();
+        say(format!("{jobs} with {}", words.join(", ")));
+        if !placeholders::uses_parameters(argv, &row) && !argv.iter().any(|word| word.contains("MOSO_PARAM_")) {
+            say(format!(
+                "the command has no such placeholder, so it must read variables such as ${}",
+                parameters::variable(&row, 0)
+            ));
+        }
+        Ok(task.parameters(table))
+    }
+}
