@@ -149,11 +149,27 @@ impl JobFiles {
         if !StagedCommand::is_body_type(&task.body_type) {
             return Ok(None);
         }
-        let Some(manifest) = Manifest::of(client, task).await? else { return Ok(None) };
-        let (place, attempt) = match task.steps.is_empty() {
-            true => (Some((Role::Work, job.saturating_sub(task.first_job_id) as u32)), 1),
-            false => client.job(job).await.map(|job| (place(task, &job), job.attempt.max(1)))?,
-        };
+        Ok(JobFiles::of_jobs(client, task, &[client.job(job).await?]).await?.pop())
+    }
+
+    /// The files of each of these jobs of the task's work or merge. Empty: the cluster keeps no manifest for it.
+    ///
+    /// # Errors
+    /// The same as [`of`](Self::of).
+    pub async fn of_jobs(client: &Client, task: &TaskView, jobs: &[JobView]) -> Result<Vec<JobFiles>> {
+        let mut all = Vec::new();
+        if StagedCommand::is_body_type(&task.body_type)
+            && let Some(manifest) = Manifest::of(client, task).await?
+        {
+            for job in jobs {
+                all.extend(JobFiles::read(client, task, &manifest, job).await?);
+            }
+        }
+        Ok(all)
+    }
+
+    async fn read(client: &Client, task: &TaskView, manifest: &Manifest, job: &JobView) -> Result<Option<JobFiles>> {
+        let (place, attempt, job) = (place(task, job), job.attempt.max(1), job.job_id);
         let (index, inputs) = match place {
             Some((Role::Work, index)) if task.parent == 0 => (index, manifest.job(index).await?),
             Some((Role::Work | Role::Merge, index)) => (index, read_by(client, job).await?),

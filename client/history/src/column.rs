@@ -2,7 +2,7 @@
 //! of `parquet` makes a value for each row, which would take most of a query's time.
 
 use crate::error::{Error, Result};
-use crate::time::{DAY, HOUR, period_name, period_start};
+use crate::time::{DAY, HOUR, MINUTE, period_name, period_start};
 use moso_proto::history::column;
 use moso_proto::worker::machine_of;
 use parquet::basic::{Encoding, Type};
@@ -28,6 +28,7 @@ impl Column {
         let span = match name {
             "day" => Some(DAY),
             "hour" => Some(HOUR),
+            "minute" => Some(MINUTE),
             _ => None,
         };
         let names = schema.columns().iter().map(|column| column.name());
@@ -45,7 +46,10 @@ impl Column {
                 column::LATE => same(0, Vec::new()),
                 _ => {
                     let names: Vec<_> = names.collect();
-                    Err(Error::Invalid(format!("there is no column {name}: use day, hour, {}", names.join(", "))))
+                    Err(Error::Invalid(format!(
+                        "there is no column {name}: use day, hour, minute, {}",
+                        names.join(", ")
+                    )))
                 }
             };
         };
@@ -104,6 +108,7 @@ impl Column {
     pub fn number_of(&self, value: &str) -> Result<Option<i64>> {
         let (number, expected) = match self.span {
             Some(DAY) => (period_start(value, DAY).map(|ms| ms as i64), "a day such as 2030-01-31"),
+            Some(MINUTE) => (period_start(value, MINUTE).map(|ms| ms as i64), "a minute such as \"2030-01-31 12:05\""),
             Some(span) => (period_start(value, span).map(|ms| ms as i64), "an hour such as \"2030-01-31 12\""),
             None if self.texts.is_empty() && !self.rows.is_empty() => (value.parse().ok(), "an integer"),
             None => return Ok(self.texts.iter().position(|text| text == value).map(|at| at as i64)),

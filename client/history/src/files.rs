@@ -45,6 +45,21 @@ pub fn read_day<T>(day: &Path, read: impl FnMut(&[Entry]) -> Result<T>) -> Resul
     moso_parquet::read_day(day, read).map_err(Error::of_files)?
 }
 
+/// Like [`read_day`], without stray files: beside those of nodes, another one is a copy or an export, whose jobs would count
+/// twice. A day without any file of a node was rewritten by its owner, and is read as it is.
+pub fn read_counted<T>(day: &Path, mut read: impl FnMut(&[Entry]) -> Result<T>) -> Result<T> {
+    read_day(day, |files| {
+        let (own, stray): (Vec<Entry>, Vec<Entry>) = files.iter().cloned().partition(|file| file.kind != Kind::Foreign);
+        if own.is_empty() {
+            return read(files);
+        }
+        for file in stray {
+            tracing::warn!("{} is left out, because no node has written it", day.join(file.name).display());
+        }
+        read(&own)
+    })
+}
+
 /// A folder that other accounts cannot read.
 pub fn temporary() -> Result<TempDir> {
     let folder = tempfile::Builder::new().prefix("moso-history-").permissions(Permissions::from_mode(0o700)).tempdir();
@@ -70,7 +85,7 @@ impl Snapshot {
         let mut files = 0;
         for name in folders(&folder, 0)? {
             let (day, to) = (folder.join(&name), snapshot.path().join(&name));
-            files += read_day(&day, |files| {
+            files += read_counted(&day, |files| {
                 // An earlier attempt may have left some.
                 let _ = std::fs::remove_dir_all(&to);
                 std::fs::create_dir(&to).map_err(Error::io(to.display()))?;

@@ -50,4 +50,4 @@ pub use files::Snapshot;
 pub use query::{Group, Query};
 pub use source::History;
 pub use sum::Sum;
-pub use time::{DAY, HOUR, period_name};
+pub use time::{DAY, HOUR, MINUTE, period_name};

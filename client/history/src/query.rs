@@ -131,7 +131,7 @@ impl Query {
 
     fn sum_day(&self, day: &Path, from_ms: u64) -> Result<Sums> {
         let attempts = day.join(ATTEMPTS);
-        let (mut sums, mut known) = files::read_day(&attempts, |files| {
+        let (mut sums, mut known) = files::read_counted(&attempts, |files| {
             let (mut sums, mut known) = (Sums::new(), Vec::new());
             each_group(&attempts, files, |part| {
                 known.extend(part.column(column::JOB)?.rows.into_iter().zip(part.column(column::ATTEMPT)?.rows));
@@ -141,7 +141,7 @@ impl Query {
         })?;
         // Each row group is sorted, of which only the stable sort makes use.
         known.sort();
-        let of_jobs = files::read_day(day, |files| {
+        let of_jobs = files::read_counted(day, |files| {
             let mut sums = Sums::new();
             each_group(day, files, |part| self.add_group(part, Some(&known), from_ms, &mut sums)).map(|()| sums)
         })?;

@@ -19,7 +19,7 @@ pub enum Kind {
     Merged(u64, u64),
     /// The part with this number.
     Part(u64),
-    /// Somebody else has put it there. Queries read it, and nodes leave it alone.
+    /// Somebody else has put it there. Nodes leave it alone, and queries read it only in a day that has no other kind.
     Foreign,
 }
 
@@ -113,7 +113,8 @@ impl Listing {
                 Some((stem, EXTENSION)) if stem.strip_prefix(MARKER_PREFIX).is_some_and(is_tag) => {
                     listing.markers.push(name);
                 }
-                Some((stem, EXTENSION)) => {
+                // Such as the `._` files of macOS.
+                Some((stem, EXTENSION)) if !stem.starts_with('.') => {
                     listing.files.push(Entry { kind: Kind::of(stem).unwrap_or(Kind::Foreign), name });
                 }
                 Some((_, end)) if name.starts_with('.') && (end == "claim" || end.starts_with("unfinished-")) => {
@@ -186,7 +187,9 @@ pub(crate) fn is_gone(error: &io::Error) -> bool {
 /// If the folder cannot be read.
 pub fn days(folder: &Path, from_ms: u64) -> io::Result<Vec<PathBuf>> {
     let first = day_folder(from_ms);
-    let days = names(folder)?.into_iter().filter(|name| name.starts_with(DAY_PREFIX) && *name >= first);
+    // A longer name is that of a copy or an archive.
+    let is_day = |name: &String| name.starts_with(DAY_PREFIX) && name.len() == first.len();
+    let days = names(folder)?.into_iter().filter(|name| is_day(name) && *name >= first);
     Ok(days.map(|name| folder.join(name)).collect())
 }
 

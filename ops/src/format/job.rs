@@ -4,7 +4,8 @@ use super::text::{self, fields};
 use bytes::Bytes;
 use moso_data::JobFiles;
 use moso_proto::JobState;
-use moso_proto::v1::{Attempt, JobView, Needs};
+use moso_proto::pilot::error;
+use moso_proto::v1::{Attempt, ErrorPair, JobView, Needs};
 use serde_json::{Value, json};
 
 /// The job as JSON, with output and body as text instead of lists of numbers.
@@ -73,6 +74,22 @@ pub fn details(job: &JobView) -> String {
         ("log", &job.log_url),
         ("exit code", &if has_exit_code(job) { job.exit_code.to_string() } else { String::new() }),
     ])
+}
+
+/// What an error's code usually means, if its text does not say that.
+pub fn meaning(error: &ErrorPair) -> Option<&'static str> {
+    Some(match (&*error.source, error.code) {
+        ("exe", 126) => "A shell exits with 126 if a program may not be run: it may lack `chmod +x`",
+        ("exe", 127) => "A shell exits with 127 if it does not find a program: the worker may lack it, or `--send`",
+        ("exe", 132) => "132 is SIGILL: the program may be built for a newer processor",
+        ("exe", 134) => "134 is SIGABRT: the program has stopped itself, as after a failed assertion",
+        ("exe", 135) => "135 is SIGBUS: a mapped file may have been cut short, or its disk is full",
+        ("exe", 137) => "137 is SIGKILL, which is mostly for a lack of memory: `--memory` asks for more",
+        ("exe", 139) => "139 is SIGSEGV: the program has used memory that is not its own",
+        ("worker", error::WALL_TIME) => "`moso retry TASK --wall-time TIME` gives the jobs more time",
+        ("worker", error::OUT_OF_MEMORY) => "`moso retry TASK --memory SIZE` gives the jobs more memory",
+        _ => return None,
+    })
 }
 
 /// A job's parameters on one line.

@@ -1,5 +1,6 @@
 //! The words for states that filters accept: PanDA's names, and those that tables show for their columns.
 
+use moso_proto::v1::Selector;
 use moso_proto::{JobState, TaskState};
 
 const ENDED_TASKS: [TaskState; 4] = [TaskState::Done, TaskState::Finished, TaskState::Failed, TaskState::Aborted];
@@ -21,6 +22,26 @@ pub fn of_jobs(word: &str) -> Result<Vec<JobState>, String> {
     })
 }
 
+/// The names of these states for a selector. Refuses them if no job ever has one.
+pub fn to_select(states: &[JobState]) -> Result<Vec<String>, String> {
+    use JobState::{Assigned, Holding, Merging, Pending, Transferring};
+    match states.first() {
+        Some(first)
+            if states.iter().all(|state| [Pending, Assigned, Holding, Transferring, Merging].contains(state)) =>
+        {
+            Err(format!("moso's jobs are never {first}: those that wait are defined, waiting, held or ready"))
+        }
+        _ => Ok(states.iter().map(JobState::to_string).collect()),
+    }
+}
+
+/// What a list by these conditions leaves out. `None`: nothing.
+pub fn left_out(selector: &Selector) -> Option<&'static str> {
+    let is_unrun = |state: &String| [JobState::Cancelled, JobState::Closed].iter().any(|unrun| unrun.name() == state);
+    (selector.tasks.is_empty() && selector.jobs.is_empty() && selector.states.iter().any(is_unrun))
+        .then_some("jobs of arrays that ended before a worker took them are listed only by their task")
+}
+
 /// The state of tasks with this name, in any letter case.
 pub fn of_tasks(word: &str) -> Result<TaskState, String> {
     let all = TaskState::LIVE.into_iter().chain(ENDED_TASKS);
@@ -37,6 +58,7 @@ mod tests {
     fn the_words_of_tables_are_states() {
         assert!(JobState::ALL.into_iter().all(|state| of_jobs(state.name()) == Ok(vec![state])));
         assert_eq!((of_jobs("READY"), of_jobs("leased").unwrap().len()), (Ok(vec![JobState::Activated]), 3));
+        assert!(to_select(&[JobState::Pending]).is_err() && to_select(&[JobState::Pending, JobState::Running]).is_ok());
         assert_eq!(of_tasks("Done"), Ok(TaskState::Done));
         assert!(
             of_jobs("aborted").unwrap_err().contains("cancelled")

@@ -1,6 +1,8 @@
-//! Finds tasks by their names, and says what a number is if it is not of the kind that was asked for.
+//! Finds tasks and queues by their names, and says what a number is if it is not of the kind that was asked for.
 
 use moso_client::{Client, Code, Error};
+use moso_proto::object::{Queue, kind::QUEUE};
+use moso_proto::pool::is_pool;
 use moso_proto::v1::{FindRequest, Selector, TaskView};
 
 /// Names have no index, so only this many of the newest tasks are searched.
@@ -28,6 +30,16 @@ pub async fn named(client: &Client, owner: &str, name: &str) -> Result<Vec<TaskV
         Err(error) if matches!(error.code(), Some(Code::WrongState | Code::Invalid | Code::TooLarge)) => Ok(tasks),
         found => Ok(found?.tasks),
     }
+}
+
+/// The name of a queue in its own letter case. One that fits none or several stays as it is, for the cluster to refuse.
+pub async fn queue(client: &Client, name: &str) -> String {
+    if name.is_empty() || is_pool(name) || !matches!(client.find_object::<Queue>(QUEUE, name).await, Ok(None)) {
+        return name.to_owned();
+    }
+    let mut all = client.find_objects::<Queue>(QUEUE).await.unwrap_or_default();
+    all.retain(|(other, _)| other.to_lowercase() == name.to_lowercase());
+    all.pop().filter(|_| all.is_empty()).map_or_else(|| name.to_owned(), |(name, _)| name)
 }
 
 pub fn not_found(message: String) -> Error {

@@ -6,7 +6,7 @@ use moso_client::{Client, Code, Error};
 use moso_proto::JobState;
 use moso_proto::object::{Queue, QueueState, kind};
 use moso_proto::pool::is_pool;
-use moso_proto::v1::{Explanation, ListRequest, Selector};
+use moso_proto::v1::{Explanation, ListRequest, Selector, WorkersRequest};
 use moso_proto::view::{Cluster, QueueView};
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -99,9 +99,24 @@ pub async fn find(client: &Client, cluster: &Cluster) -> Result<Vec<Wait>, Error
     }
     // Jobs that wait beside workers that wait too are the most likely to be stuck.
     others.sort_by_key(|queue| Reverse((queue.waiting_workers > 0, queue.leased == 0, queue.ready)));
-    let examined = try_join_all(others.into_iter().take(NAMED).map(|queue| examine(client, queue))).await?;
+    let either = async |queue| match examine(client, queue, "").await? {
+        None => examine(client, queue, "newest").await,
+        first => Ok(first),
+    };
+    let examined = try_join_all(others.into_iter().take(NAMED).map(either)).await?;
     Ok([told(&shut, " that are paused or offline"), told(&idle, IDLE), examined.into_iter().flatten().collect()]
         .concat())
+}
+
+/// A sentence if workers have fallen silent. Older nodes do not know their workers.
+pub async fn silent_workers(client: &Client) -> Option<String> {
+    let silent = client.workers(WorkersRequest { limit: 1, ..WorkersRequest::default() }).await.ok()?.silent;
+    (silent > 0).then(|| format!("{} fell silent", text::counted(silent, "worker")))
+}
+
+/// Whether lists can be had. They need every shard, and would only wait for one that has no leader.
+pub fn can_list(cluster: &Cluster) -> bool {
+    cluster.shards.iter().all(|shard| shard.leader > 0)
 }
 
 /// Whether something keeps a job from every worker. One queue of a pool is enough.
@@ -125,11 +140,12 @@ pub fn fits_no_worker(explanation: &Explanation) -> Option<&str> {
     Some(of_queue.map_or(&*explanation.verdict, |gate| &gate.detail)).filter(|why| why.starts_with("no worker at "))
 }
 
-async fn examine(client: &Client, queue: &QueueView) -> Result<Option<Wait>, Error> {
+/// `cursor`: chooses the job. One that fits no worker is left over when the others have run, or was just submitted.
+async fn examine(client: &Client, queue: &QueueView, cursor: &str) -> Result<Option<Wait>, Error> {
     let states = vec![JobState::Activated.to_string()];
     let selector = Some(Selector { queue: queue.queue.clone(), states, ..Selector::default() });
     let explained = async {
-        let page = client.list_jobs(ListRequest { selector, limit: 1, cursor: "newest".into() }).await?;
+        let page = client.list_jobs(ListRequest { selector, limit: 1, cursor: cursor.into() }).await?;
         let Some(job) = page.jobs.first() else { return Ok(None) };
         client.explain(job.job_id).await.map(Some)
     };

@@ -21,12 +21,12 @@ pub struct Acted {
 /// Shows what the form's action would do, or carries it out once it is confirmed.
 pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageError> {
     let (client, refuse) = (&visit.client, |text: &str| PageError::bad_request(text));
-    let mut filter = ask.filter()?;
-    if !filter.error.is_empty() {
-        // The cluster does not select jobs by their errors, so the request names their ids.
-        let jobs: Vec<u64> = visit.with_error(filter).await?.iter().map(|job| job.job_id).collect();
+    let mut filter = visit.filter(ask).await?;
+    if filter.needs_search() {
+        // The cluster does not select jobs by these conditions, so the request names their ids.
+        let jobs: Vec<u64> = visit.search(&filter).await?.iter().map(|job| job.job_id).collect();
         if jobs.is_empty() {
-            return Err(refuse("no job has failed with this error"));
+            return Err(refuse("none of the newest jobs matches"));
         }
         filter = Selector { jobs, ..Selector::default() }.into();
     }

@@ -6,7 +6,7 @@ use serde::Serialize;
 const BAR: usize = 10;
 const HEIGHT: f64 = 1_000.0;
 /// Minimum number of bars in a chart over time, so that a single one does not fill it.
-const BARS_MIN: usize = 8;
+const BARS_MIN: usize = 20;
 
 /// Values of one colour, one for each bar.
 pub struct Series {
@@ -142,7 +142,7 @@ mod tests {
         let values = (0..24).map(|hour| if hour == 23 { 130.0 } else { 0.0 }).collect();
         let series = Series { name: String::new(), class: String::new(), values };
         let chart = Chart::over_time("t".into(), vec![series], &times, "now".into());
-        assert_eq!((&*chart.from, chart.width, &*chart.most, &*chart.half), ("16", 80, "200", "100"));
+        assert_eq!((&*chart.from, chart.width, &*chart.most, &*chart.half), ("4", 200, "200", "100"));
     }
 
     #[test]

@@ -5,13 +5,13 @@ use super::errors::{Failure, by_error};
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::exclusions::Decision;
 use crate::format::health;
-use crate::overview::waits::{Totals, Wait};
+use crate::overview::waits::{self, Totals, Wait};
 use askama::Template;
 use moso_history::DAY;
 use moso_proto::exclusion::State;
 use moso_proto::health::Status;
 use moso_proto::pool::is_pool;
-use moso_proto::v1::{AuditEntry, AuditRequest, Selector, TaskView, WorkersRequest};
+use moso_proto::v1::{AuditEntry, AuditRequest, Selector, TaskView};
 use moso_proto::view::QueueView;
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -38,6 +38,8 @@ pub struct Now {
     pools: Vec<QueueView>,
     failures: Vec<Failure>,
     tasks: Vec<TaskView>,
+    /// `false`: a shard has no leader, so tasks and failures are unknown.
+    is_whole: bool,
 }
 
 /// What an operator should look at, and where.
@@ -49,26 +51,29 @@ pub struct Problem {
 
 pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
     let all = Selector::default();
-    let (status, (tasks, _)) = tokio::try_join!(visit.status(), visit.newest_tasks(all.clone(), TASKS))?;
-    let (failed, _) = visit.failed(&all, DAY).await?;
+    let status = visit.status().await?;
     let of_nodes = health::problems(&status).into_iter().map(|one| Problem { text: one.text, page: "/cluster".into() });
-    let mut problems: Vec<_> = of_nodes.chain(visit.waits(&status.cluster).await?.into_iter().map(waiting)).collect();
-    let totals = Totals::of(&status.cluster);
-    // Older nodes do not know their workers.
-    let workers = visit.workers(WorkersRequest { limit: 1, ..WorkersRequest::default() }).await;
-    let silent = workers.map_or(0, |workers| workers.silent);
-    if silent > 0 {
-        let text = format!("{silent} {} silent.", if silent == 1 { "worker fell" } else { "workers fell" });
-        problems.push(Problem { text, page: "/workers".into() });
+    let (mut problems, totals): (Vec<_>, _) = (of_nodes.collect(), Totals::of(&status.cluster));
+    let (is_whole, mut tasks, mut failures) = (waits::can_list(&status.cluster), Vec::new(), Vec::new());
+    if is_whole {
+        let (waits, silent);
+        ((tasks, _), waits, silent) = tokio::try_join!(
+            visit.newest_tasks(all.clone(), TASKS),
+            visit.waits(&status.cluster),
+            visit.silent_workers()
+        )?;
+        failures = by_error(&*visit.failed(&all, DAY).await?.0, &all, ERRORS);
+        problems.extend(waits.into_iter().map(waiting));
+        problems.extend(silent.map(|text| Problem { text: text + ".", page: "/workers".into() }));
+        problems.extend(failing(super::queues::decisions(visit).await?));
     }
-    problems.extend(failing(super::queues::decisions(visit).await?));
     let mut counts = status.cluster.queues;
     counts.sort_by_key(|queue| Reverse(queue.ready + queue.leased));
     let (pools, mut queues): (Vec<_>, Vec<_>) = counts.into_iter().partition(|queue| is_pool(&queue.queue));
     let more_queues = queues.len().saturating_sub(QUEUES);
     queues.truncate(QUEUES);
     let day = visit.day(&[]).await?;
-    Ok(Now { problems, totals, day, queues, more_queues, pools, failures: by_error(&*failed, &all, ERRORS), tasks })
+    Ok(Now { problems, totals, day, queues, more_queues, pools, failures, tasks, is_whole })
 }
 
 /// The queues and machines that the cluster has excluded.

@@ -195,7 +195,10 @@ struct Machine {
 }
 
 pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Errors, PageError> {
-    let Filter { selector, error, .. } = ask.filter()?;
+    let Filter { selector, error, worker, since, .. } = visit.filter(ask).await?;
+    if !worker.is_empty() || !since.is_empty() {
+        return Err(PageError::bad_request("choose the time beside the filter; the history tells of a worker"));
+    }
     let since = if ask.field("since").is_empty() { "24h" } else { ask.field("since") };
     let time = parse::duration(since).map_err(PageError::bad_request)?;
     let (failed, complete) = visit.failed(&selector, time).await?;
@@ -238,12 +241,12 @@ async fn machines(visit: &Visit<'_>, selector: &Selector, since: Duration) -> Re
 
 /// A chart of the errors over time.
 async fn chart(visit: &Visit<'_>, selector: &Selector, since: Duration) -> Result<Option<Chart>, PageError> {
-    let by = [history_cache::step(since).1, "error_source", "error_code"].map(str::to_owned).to_vec();
     let mut only = columns(selector).unwrap_or_default();
     only.push(("state".into(), "failed".into()));
-    let groups =
-        visit.history_sums(&Query::by(by).only_all(only).since(since)).await?.filter(|groups| !groups.is_empty());
-    Ok(groups.map(|groups| history::draw("Failures by error".into(), &groups, since, |sum| sum.failures as f64)))
+    let query = Query::by([history_cache::step(since), "error_source", "error_code"]).only_all(only).since(since);
+    let Some(groups) = visit.history_sums(&query).await?.filter(|groups| !groups.is_empty()) else { return Ok(None) };
+    let (groups, since) = visit.finest(&query, groups).await?;
+    Ok(Some(history::draw("Failures by error".into(), &groups, since, |sum| sum.failures as f64)))
 }
 
 #[cfg(test)]

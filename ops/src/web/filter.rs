@@ -1,10 +1,10 @@
 //! The filter line of lists: `state:failed,closed queue:CERN owner:"Ann Smith"`. It is also part of their addresses.
 
-use crate::format::states;
+use crate::format::{job::last_change, parse, states, text};
 use moso_proto::v1::{JobView, Selector};
 use std::fmt;
 
-const KEYS: &str = "job, task, name, state, queue, owner, group, share, label or error";
+const KEYS: &str = "job, task, name, state, queue, owner, group, share, label, worker, since or error";
 
 /// Which jobs or tasks are wanted.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -14,6 +14,10 @@ pub struct Filter {
     pub error: String,
     /// A part of a task's name. Nor does the cluster know this one.
     pub name: String,
+    /// A part of the name of a job's last worker.
+    pub worker: String,
+    /// The longest time since a job has changed or a task was submitted, such as `2h`.
+    pub since: String,
 }
 
 /// The conditions of a filter line.
@@ -27,7 +31,7 @@ pub fn conditions(line: &str) -> Result<Vec<(String, String)>, String> {
 
 /// Reads a filter line.
 pub fn parse(line: &str) -> Result<Filter, String> {
-    let Filter { mut selector, mut error, mut name } = Filter::default();
+    let Filter { mut selector, mut error, mut name, mut worker, mut since } = Filter::default();
     for (key, value) in conditions(line)? {
         let text = match key.as_str() {
             "job" => {
@@ -49,6 +53,8 @@ pub fn parse(line: &str) -> Result<Filter, String> {
             "share" => &mut selector.share,
             "label" => &mut selector.label,
             "error" => &mut error,
+            "worker" => &mut worker,
+            "since" => parse::duration(&value).map(|_| &mut since)?,
             _ => return Err(format!("there is no condition {key:?}: use {KEYS}")),
         };
         if !text.is_empty() {
@@ -56,7 +62,7 @@ pub fn parse(line: &str) -> Result<Filter, String> {
         }
         *text = value;
     }
-    Ok(Filter { selector, error, name })
+    Ok(Filter { selector, error, name, worker, since })
 }
 
 impl Filter {
@@ -66,8 +72,25 @@ impl Filter {
             return Err("only tasks have names: look for this in the list of tasks".into());
         }
         let states = self.selector.states.iter().map(|word| states::of_jobs(word)).collect::<Result<Vec<_>, _>>()?;
-        self.selector.states = states.into_iter().flatten().map(|state| state.to_string()).collect();
+        self.selector.states = states::to_select(&states.concat())?;
         Ok(self)
+    }
+
+    /// Whether it has conditions that the cluster does not know, so that the newest jobs must be searched.
+    pub fn needs_search(&self) -> bool {
+        [&self.error, &self.worker, &self.since].iter().any(|condition| !condition.is_empty())
+    }
+
+    /// Whether a job meets these.
+    pub fn finds(&self, job: &JobView) -> bool {
+        (self.error.is_empty() || has_error(job, &self.error))
+            && job.worker.to_lowercase().contains(&self.worker.to_lowercase())
+            && last_change(job) >= self.since_ms()
+    }
+
+    /// The Unix time from which on jobs and tasks are wanted.
+    pub fn since_ms(&self) -> u64 {
+        parse::duration(&self.since).map_or(0, |time| text::now_ms().saturating_sub(time.as_millis() as u64))
     }
 }
 
@@ -75,7 +98,7 @@ impl Filter {
 pub fn of_tasks(line: &str) -> Result<Filter, String> {
     let filter =
         if line.contains(':') { parse(line)? } else { Filter { name: line.trim().into(), ..Filter::default() } };
-    if !filter.error.is_empty() || !filter.selector.jobs.is_empty() {
+    if !filter.error.is_empty() || !filter.worker.is_empty() || !filter.selector.jobs.is_empty() {
         return Err("this is about jobs: look for it in the list of jobs".into());
     }
     filter.selector.states.iter().try_for_each(|word| states::of_tasks(word).map(drop)).map(|()| filter)
@@ -120,6 +143,8 @@ impl fmt::Display for Filter {
             ("group", group),
             ("share", share),
             ("label", label),
+            ("worker", &self.worker),
+            ("since", &self.since),
             ("error", &self.error),
         ];
         let mut gap = "";

@@ -16,11 +16,21 @@ pub async fn find(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, Page
         // No job has the number of a task.
         Ok(id) => match visit.task(id).await {
             Ok(_) => format!("/task/{id}"),
-            Err(error) if error.code() == Some(Code::NotFound) => format!("/job/{id}"),
+            Err(error) if error.code() == Some(Code::NotFound) => match visit.job(id).await {
+                Err(_) if !visit.tasks_named(Selector::default(), words).await?.0.is_empty() => {
+                    address("/tasks", [("q", words)])
+                }
+                _ => format!("/job/{id}"),
+            },
             Err(error) => return Err(error.into()),
         },
         Err(_) if words.is_empty() || words.contains(':') => address("/jobs", [("q", words)]),
-        Err(_) if visit.object::<Queue>(kind::QUEUE, words).await?.is_some() => show::queue(words),
+        Err(_)
+            if let name = visit.queue_name(words).await?
+                && visit.object::<Queue>(kind::QUEUE, &name).await?.is_some() =>
+        {
+            show::queue(&name)
+        }
         Err(_) if !visit.newest_tasks(of_user, 1).await?.0.is_empty() => show::user(words),
         Err(_) => match &visit.tasks_named(Selector::default(), words).await?.0[..] {
             [] if visit.object::<User>(kind::USER, words).await?.is_some() => show::user(words),

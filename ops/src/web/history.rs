@@ -2,6 +2,7 @@
 
 use super::chart::{Chart, Series};
 use super::history_cache::{Groups, chart, over_time, step, times};
+use super::reply_cache::TaskNames;
 use super::{PageError, PageRequest, Visit, filter, show};
 use crate::format::{conditions, parse};
 use askama::Template;
@@ -73,6 +74,9 @@ struct History {
     values: Vec<(String, Vec<String>)>,
     /// A group for each day or hour, as `moso history --output json` prints them.
     groups: Vec<Map<String, Value>>,
+    /// The names of the tasks among the groups.
+    #[serde(skip)]
+    tasks: TaskNames,
     /// The address of this page.
     #[serde(skip)]
     address: String,
@@ -90,7 +94,7 @@ pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, Page
     let time =
         parse::duration(&since).map_err(PageError::bad_request)?.max(conditions::reach(&only).unwrap_or_default());
     let &(figure, title, value) = FIGURES.iter().find(|(name, ..)| *name == ask.field("show")).unwrap_or(&FIGURES[0]);
-    let columns = [step(time).1, &by, &and].into_iter().filter(|column| !column.is_empty());
+    let columns = [step(time), &by, &and].into_iter().filter(|column| !column.is_empty());
     let query = Query::by(columns).only_all(only).since(time);
     let groups = visit.history_sums(&query).await?;
     if let Some(groups) = &groups {
@@ -117,6 +121,7 @@ pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, Page
         more: 0,
         values: Vec::new(),
         groups: Vec::new(),
+        tasks: TaskNames::default(),
         line,
         by,
         and,
@@ -125,11 +130,15 @@ pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, Page
         error: visit.history_cache.error(),
     };
     if let Some(groups) = groups {
-        let (chart, values) = drawn(format!("{title} by {}", query.by[1..].join(" and ")), &groups, time, value);
+        let (fine, time) = visit.finest(&query, groups.clone()).await?;
+        let (chart, values) = drawn(format!("{title} by {}", query.by[1..].join(" and ")), &fine, time, value);
         (page.chart, page.values) = (Some(chart), values);
         page.totals = totals(&groups);
         page.more = page.totals.len().saturating_sub(ROWS);
         page.totals.truncate(ROWS);
+        if let Some(at) = query.by[1..].iter().position(|column| column == "task") {
+            page.tasks = visit.task_names(page.totals.iter().filter_map(|(group, _)| group[at].parse().ok())).await;
+        }
         if ask.json {
             page.groups = query.objects(&groups);
         }
@@ -176,7 +185,8 @@ fn drawn(
         series.class = if is_state { series.name.clone() } else { format!("c{at}") };
     }
     let row = |(at, time)| (time, series.iter().map(|series| number(series.values[at])).collect());
-    let values = times(since).into_iter().enumerate().map(row).collect();
+    let has_jobs = |(at, _): &(usize, String)| series.iter().any(|series| series.values[*at] > 0.0);
+    let values = times(since).into_iter().enumerate().filter(has_jobs).map(row).collect();
     (chart(title, series, groups, since), values)
 }
 

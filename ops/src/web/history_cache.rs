@@ -6,7 +6,7 @@ use super::{PageError, Visit};
 use crate::format::text;
 use anyhow::Result;
 use axum::http::StatusCode;
-use moso_history::{DAY, HOUR, History, Query, Sum, period_name};
+use moso_history::{DAY, HOUR, History, MINUTE, Query, Sum, period_name};
 use std::collections::HashMap;
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -21,6 +21,8 @@ const PAUSE: u32 = 10;
 const STALE: u32 = 10;
 /// Maximum time for which a chart has a bar for each hour.
 const HOURS: Duration = Duration::from_secs(3 * 86_400);
+/// And one for each minute.
+const MINUTES: Duration = Duration::from_secs(2 * 3_600);
 
 /// Groups of ended jobs, and when they were summed up.
 pub struct Groups {
@@ -171,35 +173,67 @@ impl Visit<'_> {
         Ok(Some(Arc::new(Groups::new(groups.at_ms, parts))))
     }
 
-    /// How the jobs of the last day ended, hour by hour. `None`: there is no history, or nothing ended.
+    /// The same groups with bars as fine as their age allows, so that a young cluster fills a chart. Also returns the time
+    /// that they cover. The first column of the query is its [`step`].
+    pub async fn finest(&self, query: &Query, groups: Arc<Groups>) -> Result<(Arc<Groups>, Duration), PageError> {
+        let (mut found, now_ms) = ((groups, query.since), text::now_ms());
+        for (since, period, column) in [(HOURS, HOUR, "hour"), (MINUTES, MINUTE, "minute")] {
+            let coarse = if period == HOUR { DAY } else { HOUR };
+            let first = period_name(now_ms.saturating_sub(since.as_millis() as u64), coarse);
+            let is_young = query.since <= since || found.0.iter().all(|(group, _)| group[0] > first);
+            if !is_young {
+                break;
+            }
+            let mut finer = query.clone().since(since.min(query.since));
+            finer.by[0] = column.into();
+            if finer.by != query.by
+                && let Some(groups) = self.history_sums(&finer).await?
+            {
+                found = (groups, finer.since);
+            }
+        }
+        Ok(found)
+    }
+
+    /// How the jobs of the last day ended. `None`: there is no history, or nothing ended.
     pub async fn day(&self, only: &[(String, String)]) -> Result<Option<Chart>, PageError> {
         let query = Query::by(["hour", "state"]).only_all(only.to_vec()).since(DAY);
         let Some(groups) = self.history_sums(&query).await?.filter(|groups| !groups.is_empty()) else {
             return Ok(None);
         };
-        let mut series = over_time(&groups, query.since, |sum| sum.jobs as f64);
+        let (groups, since) = self.finest(&query, groups).await?;
+        let mut series = over_time(&groups, since, |sum| sum.jobs as f64);
         series.sort_by_key(|series| series.name != "finished");
         series.iter_mut().for_each(|series| series.class.clone_from(&series.name));
-        let title = "Jobs that ended in the last 24 hours, by hour and state";
-        Ok(Some(chart(title.into(), series, &groups, DAY)))
+        Ok(Some(chart("Jobs that ended in the last 24 hours".into(), series, &groups, since)))
     }
 }
 
-/// The time of one bar in a chart of this length, and the history's column for it.
-pub fn step(since: Duration) -> (Duration, &'static str) {
-    if since <= HOURS { (HOUR, "hour") } else { (DAY, "day") }
+/// The history's column for the times in a table of this length.
+pub fn step(since: Duration) -> &'static str {
+    if since <= HOURS { "hour" } else { "day" }
 }
 
-/// All days or hours in this time, as groups name them.
+/// The time of one bar in a chart of this length, and its name.
+fn bar(since: Duration) -> (Duration, &'static str) {
+    match step(since) {
+        _ if since <= MINUTES => (MINUTE, "minute"),
+        "hour" => (HOUR, "hour"),
+        day => (DAY, day),
+    }
+}
+
+/// All bars in this time, as groups name them.
 pub fn times(since: Duration) -> Vec<String> {
-    let (step, now) = (step(since).0, text::now_ms());
+    let (step, now) = (bar(since).0, text::now_ms());
     let length = step.as_millis() as u64;
     let first = now.saturating_sub(since.as_millis() as u64) / length;
     (first..=now / length).map(|at| period_name(at * length, step)).collect()
 }
 
-/// A chart from its first day or hour until its groups were summed up.
+/// A chart from its first bar until its groups were summed up.
 pub fn chart(title: String, series: Vec<Series>, groups: &Groups, since: Duration) -> Chart {
+    let title = format!("{title}, per {}", bar(since).1);
     Chart::over_time(title, series, &times(since), text::time(groups.at_ms)[11..].to_owned())
 }
 

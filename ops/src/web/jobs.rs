@@ -1,8 +1,9 @@
 //! Lists of jobs, and a job: why it waits, what each attempt did, and what it said last.
 
-use super::filter::{Filter, has_error};
+use super::filter::{Filter, address};
+use super::reply_cache::TaskNames;
 use super::{PageError, PageRequest, Visit, show};
-use crate::format::{job as jobs, text};
+use crate::format::{job as jobs, states, text};
 use askama::Template;
 use axum::body::Body;
 use axum::http::StatusCode;
@@ -13,16 +14,20 @@ use moso_data::{JobFiles, LogStore};
 use moso_proto::JobState;
 use moso_proto::v1::{Explanation, JobView, ListRequest, Selector, StatusChange};
 use serde::{Serialize, Serializer};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::io;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
 
 /// The cursor that asks for the newest jobs.
-const NEWEST: &str = "newest";
+pub const NEWEST: &str = "newest";
 /// Rows on a page.
 const ROWS: usize = 100;
-/// Maximum number of jobs that are read to find those with a certain error.
+/// Maximum number of jobs that are read to find those with a certain error, worker or age.
 const READ: usize = 1_000;
+/// Maximum number of values of each field by which a list offers to narrow it.
+const FACETS: usize = 4;
 /// Maximum number of input files that are shown. Only a merge can have more.
 const FILES: usize = moso_data::JOB_FILES_MAX as usize;
 /// Bytes of a log that are sent at a time.
@@ -36,32 +41,81 @@ pub struct Jobs {
     jobs: Vec<JobView>,
     /// Where the next page starts. The newest jobs come first, then all by their numbers.
     next: String,
-    /// Only the newest failed jobs were searched for an error.
+    /// Only the newest jobs were searched.
     searched: bool,
+    /// The number of jobs that the facets count.
+    #[serde(skip)]
+    found: usize,
+    #[serde(skip)]
+    facets: Vec<Facet>,
+    #[serde(skip)]
+    tasks: TaskNames,
+    #[serde(skip)]
+    left_out: Option<&'static str>,
 }
 
 pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Jobs, PageError> {
-    let filter = ask.filter()?;
-    let line = filter.to_string();
-    if !filter.error.is_empty() {
-        let retried = visit.retried_after(&filter).await?;
-        let mut jobs = visit.with_error(filter).await?;
-        let listed: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
-        jobs.extend(retried.into_iter().filter(|job| !listed.contains(&job.job_id)));
-        jobs.truncate(ROWS);
-        return Ok(Jobs { line, jobs, next: String::new(), searched: true });
+    let filter = visit.filter(ask).await?;
+    let (mut jobs, mut next, searched) = (Vec::new(), String::new(), filter.needs_search());
+    if searched {
+        jobs = visit.search(&filter).await?;
+        if filter.worker.is_empty() && filter.since.is_empty() {
+            let listed: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
+            jobs.extend(visit.retried_after(&filter).await?.into_iter().filter(|job| !listed.contains(&job.job_id)));
+        }
+    } else {
+        let cursor = cursor(ask);
+        let request =
+            ListRequest { selector: Some(filter.selector.clone()), limit: ROWS as u32, cursor: cursor.into() };
+        let list = visit.list_jobs(request).await?;
+        next = if cursor == NEWEST && list.jobs.len() == ROWS { "first".to_owned() } else { list.cursor };
+        jobs.extend(list.jobs);
     }
-    let cursor = match ask.field("from") {
+    let (found, facets) = (jobs.len(), facets(&filter, &jobs));
+    jobs.truncate(ROWS);
+    let (tasks, left_out) =
+        (visit.task_names(jobs.iter().map(|job| job.task_id)).await, states::left_out(&filter.selector));
+    Ok(Jobs { line: filter.to_string(), jobs, next, searched, found, facets, tasks, left_out })
+}
+
+/// The cursor for the field `from`. The newest come first, then all by their numbers.
+pub fn cursor(ask: &PageRequest) -> &str {
+    match ask.field("from") {
         "" => NEWEST,
         "first" => "",
         cursor => cursor,
-    };
-    let request = ListRequest { selector: Some(filter.selector), limit: ROWS as u32, cursor: cursor.to_owned() };
-    let mut list = visit.list_jobs(request).await?;
-    if cursor == NEWEST && list.jobs.len() == ROWS {
-        list.cursor = "first".to_owned();
     }
-    Ok(Jobs { line, jobs: list.jobs, next: list.cursor, searched: false })
+}
+
+/// A value that some of the listed jobs have.
+struct Facet {
+    name: String,
+    jobs: usize,
+    /// The list of only those.
+    address: String,
+}
+
+/// The most frequent states, queues and owners, unless all jobs have the same.
+fn facets(filter: &Filter, jobs: &[JobView]) -> Vec<Facet> {
+    type Field = (fn(&JobView) -> &String, fn(&mut Selector, String));
+    let fields: [Field; 3] = [
+        (|job| &job.state, |selector, state| selector.states = vec![state]),
+        (|job| &job.queue, |selector, queue| selector.queue = queue),
+        (|job| &job.owner, |selector, owner| selector.owner = owner),
+    ];
+    let mut facets = Vec::new();
+    for (of, narrow) in fields {
+        let mut counts = BTreeMap::<&String, usize>::new();
+        jobs.iter().map(of).filter(|name| !name.is_empty()).for_each(|name| *counts.entry(name).or_default() += 1);
+        let mut counts = Vec::from_iter(counts.into_iter().filter(|(_, count)| *count < jobs.len()));
+        counts.sort_by_key(|(_, count)| Reverse(*count));
+        facets.extend(counts.into_iter().take(FACETS).map(|(name, jobs)| {
+            let mut filter = filter.clone();
+            narrow(&mut filter.selector, name.clone());
+            Facet { name: name.clone(), jobs, address: address("/jobs", [("q", &*filter.to_string())]) }
+        }));
+    }
+    facets
 }
 
 impl Visit<'_> {
@@ -77,15 +131,15 @@ impl Visit<'_> {
         Ok(self.list_jobs(ListRequest { selector, limit: ROWS as u32, cursor: String::new() }).await?.jobs)
     }
 
-    /// The newest jobs that failed with an error.
-    pub async fn with_error(&self, filter: Filter) -> Result<Vec<JobView>, PageError> {
-        let Filter { mut selector, error, .. } = filter;
-        if selector.states.is_empty() {
+    /// Those of the newest jobs that meet the conditions which the cluster does not know.
+    pub async fn search(&self, filter: &Filter) -> Result<Vec<JobView>, PageError> {
+        let mut selector = filter.selector.clone();
+        if selector.states.is_empty() && !filter.error.is_empty() {
             selector.states.push(JobState::Failed.to_string());
         }
         let request = ListRequest { selector: Some(selector), limit: READ as u32, cursor: NEWEST.to_owned() };
         let mut jobs = self.list_jobs(request).await?.jobs;
-        jobs.retain(|job| has_error(job, &error));
+        jobs.retain(|job| filter.finds(job));
         Ok(jobs)
     }
 }
@@ -100,6 +154,8 @@ pub struct JobPage {
     /// Whether whole logs are kept.
     logs: bool,
     files: Option<JobFiles>,
+    #[serde(skip)]
+    tasks: TaskNames,
 }
 
 /// What a worker did with the job.
@@ -118,10 +174,10 @@ pub struct Attempt {
 
 pub async fn one(visit: &Visit<'_>, id: u64) -> Result<JobPage, PageError> {
     let (job, explanation) = tokio::try_join!(visit.job(id), visit.explain(id))?;
-    let files = visit.files(&job).await?;
+    let (files, tasks) = tokio::join!(visit.files(&job), visit.task_names([job.task_id]));
     let (attempts, logs) =
         (attempts(&job.log), !LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?.is_empty());
-    Ok(JobPage { job, explanation, attempts, logs, files })
+    Ok(JobPage { job, explanation, attempts, logs, files: files?, tasks })
 }
 
 /// The whole output of an attempt, as text.

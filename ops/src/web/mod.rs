@@ -9,6 +9,7 @@ mod errors;
 mod failed;
 mod filter;
 mod find;
+mod graph;
 mod header;
 mod history;
 mod history_cache;
@@ -173,11 +174,6 @@ impl PageRequest {
         self.fields.get(name).map_or("", String::as_str)
     }
 
-    /// The filter line `q`, which is about jobs.
-    fn filter(&self) -> Result<Filter, PageError> {
-        filter::parse(self.field("q")).and_then(Filter::of_jobs).map_err(PageError::bad_request)
-    }
-
     fn show(&self, page: &(impl Template + Serialize)) -> Result<Response, PageError> {
         let shown = match self.json {
             true => serde_json::to_string(page).map(|json| ("application/json", json)).map_err(|e| e.to_string()),
@@ -218,6 +214,13 @@ pub struct Visit<'a> {
 }
 
 impl Visit<'_> {
+    /// The filter line `q`, which is about jobs.
+    async fn filter(&self, ask: &PageRequest) -> Result<Filter, PageError> {
+        let mut filter = filter::parse(ask.field("q")).and_then(Filter::of_jobs).map_err(PageError::bad_request)?;
+        filter.selector.queue = self.queue_name(&filter.selector.queue).await?;
+        Ok(filter)
+    }
+
     async fn answer(&self, ask: &PageRequest) -> Result<Response, PageError> {
         let steps: Vec<&str> = ask.path.split('/').filter(|step| !step.is_empty()).collect();
         let number = |id: &str| {

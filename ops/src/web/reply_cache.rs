@@ -8,12 +8,13 @@ use moso_client::{Client, Error};
 use moso_data::JobFiles;
 use moso_proto::health::Status;
 use moso_proto::v1::{
-    CountRequest, Explanation, JobList, JobView, ListRequest, LiveCount, Selector, TaskView, WorkerList, WorkersRequest,
+    CountRequest, Explanation, JobList, JobView, ListRequest, LiveCount, Selector, TaskList, TaskView, WorkerList,
+    WorkersRequest,
 };
 use moso_proto::view::Cluster;
 use serde::de::DeserializeOwned;
 use std::any::Any;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -27,6 +28,21 @@ const PAUSE: u32 = 10;
 
 /// A reply, and until when it is fresh. Concurrent readers wait for the same reply.
 type Slot = Arc<tokio::sync::Mutex<Option<(Instant, Box<dyn Any + Send + Sync>)>>>;
+
+/// The names of some tasks.
+#[derive(Clone, Default)]
+pub struct TaskNames(HashMap<u64, String>);
+
+impl TaskNames {
+    /// The task's number if it has no name, or is forgotten.
+    pub fn of(&self, task: &u64) -> String {
+        self.0.get(task).cloned().unwrap_or_else(|| task.to_string())
+    }
+
+    pub fn of_number(&self, text: &str) -> Option<&String> {
+        self.0.get(&text.parse().ok()?)
+    }
+}
 
 pub struct ReplyCache {
     /// The server's own client, used only for data that every user may read.
@@ -114,6 +130,50 @@ impl Visit<'_> {
         self.replies.get_for(STEADY, question, names::containing(&self.replies.client, selector, part)).await
     }
 
+    /// A page does without the names that it cannot have.
+    pub async fn task_names(&self, tasks: impl IntoIterator<Item = u64>) -> TaskNames {
+        let tasks = Vec::from_iter(BTreeSet::from_iter(tasks));
+        if tasks.is_empty() {
+            return TaskNames::default();
+        }
+        let limit = tasks.len() as u32;
+        let request =
+            ListRequest { selector: Some(Selector { tasks, ..Selector::default() }), limit, cursor: String::new() };
+        let found =
+            self.replies.get_for(FIXED, ("names", &request), self.replies.client.list_tasks(request.clone())).await;
+        let named = found.unwrap_or_default().tasks.into_iter().filter(|task| !task.name.is_empty());
+        TaskNames(named.map(|task| (task.task_id, task.name)).collect())
+    }
+
+    pub async fn list_tasks(&self, request: ListRequest) -> Result<TaskList, Error> {
+        self.replies.get(("all tasks", request.clone()), self.replies.client.list_tasks(request)).await
+    }
+
+    /// The newest tasks of an owner that wait for others or read their outputs.
+    pub async fn dependent_tasks(&self, owner: &str, limit: u32) -> Result<Vec<TaskView>, Error> {
+        let found = async {
+            let (mut tasks, _) = self
+                .replies
+                .client
+                .newest_tasks(Selector { owner: owner.into(), ..Selector::default() }, limit)
+                .await?;
+            tasks.retain(|task| task.parent > 0 || !task.after.is_empty());
+            Ok(tasks)
+        };
+        self.replies.get_for(STEADY, ("dependent", owner), found).await
+    }
+
+    /// The name of a queue in its own letter case.
+    pub async fn queue_name(&self, name: &str) -> Result<String, Error> {
+        self.replies
+            .get_for(STEADY, ("queue", name), async { Ok(names::queue(&self.replies.client, name).await) })
+            .await
+    }
+
+    pub async fn silent_workers(&self) -> Result<Option<String>, Error> {
+        self.replies.get("silent", async { Ok(waits::silent_workers(&self.replies.client).await) }).await
+    }
+
     /// The counts are those of this view. The estimate changes slowly, and is left out if the jobs cannot be read.
     pub async fn progress(&self, task: &TaskView) -> Progress {
         let asked = Progress::ask(&self.replies.client, task);
@@ -176,6 +236,17 @@ impl Visit<'_> {
         // Only a job's owner may read its body, and the audit log records other attempts.
         let job = async { if self.own { self.client.job_with_body(id).await } else { self.client.job(id).await } };
         self.replies.get_for(FIXED, (&self.secret, "submitted", id), job).await
+    }
+
+    /// The same as [`files`](Self::files), for several jobs of the work. Empty: there are none that the visitor may see.
+    pub async fn files_of(&self, task: &TaskView, jobs: &[JobView]) -> Result<Vec<JobFiles>, Error> {
+        // The audit log would record the attempt.
+        if !self.own && self.client.user().is_some_and(|user| user != task.owner) {
+            return Ok(Vec::new());
+        }
+        let ids: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
+        let files = async { Ok(JobFiles::of_jobs(&self.client, task, jobs).await.unwrap_or_default()) };
+        self.replies.get_for(FIXED, (&self.secret, "files of", ids), files).await
     }
 
     /// The files that a job reads and writes, if its task has a list of them.

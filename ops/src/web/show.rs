@@ -40,7 +40,7 @@ pub fn now() -> String {
 pub fn hour(edge: &str) -> String {
     edge.split_once(' ')
         .filter(|(day, _)| day.len() == 10)
-        .map(|(day, hour)| format!("{day}T{hour}:00:00Z"))
+        .map(|(day, hour)| format!("{day}T{hour}{}:00Z", if hour.contains(':') { "" } else { ":00" }))
         .unwrap_or_default()
 }
 

@@ -2,13 +2,17 @@
 
 use super::chart::Chart;
 use super::errors::{Failure, Failures, by_error};
+use super::graph::{self, Graph};
+use super::jobs::{NEWEST, cursor};
 use super::{PageError, PageRequest, Visit, filter, show};
 use crate::format::{job as jobs, task as tasks, text};
 use crate::overview::progress::Progress;
 use askama::Template;
 use moso_client::StagedCommand;
+use moso_data::JobFiles;
 use moso_history::DAY;
 use moso_proto::JobState;
+use moso_proto::step::Role;
 use moso_proto::v1::{JobView, ListRequest, Selector, TaskView};
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -20,6 +24,8 @@ const ROWS: u32 = 100;
 const SAMPLE: u32 = 200;
 /// Maximum number of errors that are shown for a task.
 const ERRORS: usize = 20;
+/// Maximum number of jobs whose files are shown.
+const FILES: u32 = 20;
 /// Maximum number of characters of a command that are shown.
 const COMMAND: usize = 4_000;
 
@@ -31,19 +37,47 @@ pub struct Tasks {
     more: bool,
     /// Only the newest tasks were searched for a name.
     searched: bool,
+    /// Where the next page starts.
+    next: String,
 }
 
 pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Tasks, PageError> {
-    let filter = filter::of_tasks(ask.field("q")).map_err(PageError::bad_request)?;
-    let line = filter.to_string();
-    if filter.name.is_empty() {
+    let mut filter = filter::of_tasks(ask.field("q")).map_err(PageError::bad_request)?;
+    filter.selector.queue = visit.queue_name(&filter.selector.queue).await?;
+    let (line, since_ms, from) = (filter.to_string(), filter.since_ms(), cursor(ask));
+    if filter.name.is_empty() && since_ms == 0 && from != NEWEST {
+        let page =
+            visit.list_tasks(ListRequest { selector: Some(filter.selector), limit: ROWS, cursor: from.into() }).await?;
+        return Ok(Tasks {
+            line,
+            tasks: page.tasks,
+            more: !page.cursor.is_empty(),
+            searched: false,
+            next: page.cursor,
+        });
+    }
+    if filter.name.is_empty() && since_ms == 0 {
         let (tasks, more) = visit.newest_tasks(filter.selector, ROWS).await?;
-        return Ok(Tasks { line, tasks, more, searched: false });
+        return Ok(Tasks {
+            line,
+            tasks,
+            more,
+            searched: false,
+            next: if more { "first".into() } else { String::new() },
+        });
     }
     let (mut tasks, searched) = visit.tasks_named(filter.selector, &filter.name).await?;
-    let more = tasks.len() > ROWS as usize;
-    tasks.truncate(ROWS as usize);
-    Ok(Tasks { line, tasks, more, searched })
+    tasks.retain(|task| task.created_ms >= since_ms);
+    let skipped = from.parse::<usize>().unwrap_or(0).min(tasks.len());
+    let more = tasks.len() > skipped + ROWS as usize;
+    let tasks = tasks.into_iter().skip(skipped).take(ROWS as usize).collect();
+    Ok(Tasks {
+        line,
+        tasks,
+        more,
+        searched,
+        next: if more { (skipped + ROWS as usize).to_string() } else { String::new() },
+    })
 }
 
 #[derive(Template, Serialize)]
@@ -60,6 +94,63 @@ pub struct TaskPage {
     needs: String,
     attempts: u32,
     command: String,
+    /// Those of jobs without success first.
+    files: Vec<WorkJob>,
+    /// The tasks before and after it.
+    graph: Option<Graph>,
+}
+
+/// A job of the work, with what it was given.
+#[derive(Serialize)]
+struct WorkJob {
+    job: u64,
+    state: String,
+    reason: String,
+    #[serde(flatten)]
+    files: JobFiles,
+}
+
+impl WorkJob {
+    fn given(&self) -> String {
+        match &self.files.inputs[..] {
+            [] => jobs::parameters(&self.files.parameters),
+            [input] => input.path.clone(),
+            [first, others @ ..] => format!("{} and {} more", first.path, others.len()),
+        }
+    }
+
+    fn written(&self) -> String {
+        let stdout = || self.files.stdout.as_ref().map(|file| file.display().to_string());
+        self.files.output.as_ref().map(ToString::to_string).or_else(stdout).unwrap_or_default()
+    }
+}
+
+/// The jobs that have ended without success, and the first others.
+async fn work_jobs(visit: &Visit<'_>, task: &TaskView) -> Result<Vec<WorkJob>, PageError> {
+    if !StagedCommand::is_body_type(&task.body_type) {
+        return Ok(Vec::new());
+    }
+    let list = |states: &[JobState]| {
+        let states = states.iter().map(JobState::to_string).collect();
+        let selector = Some(Selector { tasks: vec![task.task_id], states, ..Selector::default() });
+        visit.list_jobs(ListRequest { selector, limit: FILES, cursor: String::new() })
+    };
+    let mut found = Vec::new();
+    if show::failed(task) > 0 {
+        found = list(&[JobState::Failed, JobState::Cancelled, JobState::Closed]).await?.jobs;
+    }
+    let listed: Vec<u64> = found.iter().map(|job| job.job_id).collect();
+    found.extend(list(&[]).await?.jobs.into_iter().filter(|job| !listed.contains(&job.job_id)));
+    found.retain(|job| Role::named(&job.step) == Some(Role::Work));
+    found.truncate(FILES as usize);
+    let files = visit.files_of(task, &found).await?;
+    let job = |(job, files): (&JobView, _)| WorkJob {
+        job: job.job_id,
+        state: job.state.clone(),
+        reason: jobs::reason(job),
+        files,
+    };
+    Ok(found.iter().zip(files).map(job).filter(|job| !job.given().is_empty() || !job.written().is_empty()).collect())
 }
 
 /// A queue in which jobs of the task run.
@@ -94,8 +185,12 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
         let title = format!("{name} of the {} newest finished jobs", values.len());
         Chart::of_sizes(title, "finished", values, text)
     };
+    let (progress, files, graph) =
+        tokio::join!(visit.progress(&task), work_jobs(visit, &task), graph::around(visit, &task));
     Ok(TaskPage {
-        progress: visit.progress(&task).await,
+        progress,
+        files: files?,
+        graph: graph?,
         failures: by_error(&*failed, &selector, ERRORS),
         places: places(&sample.jobs),
         run_time: chart("Run time", &run_ms, text::span_ms),

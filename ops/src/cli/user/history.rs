@@ -8,7 +8,9 @@ use anyhow::{Result, bail};
 use clap::Args;
 use moso_client::Discovery;
 use moso_history::{Query, Snapshot};
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -20,8 +22,8 @@ const GROUPS: usize = 30;
 /// The files can also be read by DuckDB (`read_parquet('FOLDER/*/*.parquet')`) and pandas (`read_parquet('FOLDER')`).
 #[derive(Debug, Args)]
 pub struct History {
-    /// Columns by which to group, such as `day,queue` or `error`. Besides the files' columns there are `day`, `hour`
-    /// and `group`.
+    /// Columns by which to group, such as `day,queue` or `error`. Besides the files' columns there are `day`, `hour`,
+    /// `minute` and `group`.
     #[arg(long, value_delimiter = ',', default_value = "queue", value_name = "COLUMN,…")]
     by: Vec<String>,
     /// Only jobs with this value in a column; may be repeated for other columns.
@@ -121,11 +123,15 @@ impl History {
             "-box"
         };
         let view = snapshot.views();
-        let program = Command::new("duckdb").args([format, "-cmd", &view, "-c", sql]).kill_on_drop(true).status().await;
-        let ended = program.map_err(|error| {
+        // What jobs have printed must not control a terminal.
+        let stdout = if std::io::stdout().is_terminal() { Stdio::piped() } else { Stdio::inherit() };
+        let mut program = Command::new("duckdb");
+        program.args([format, "-cmd", &view, "-c", sql]).stdout(stdout).kill_on_drop(true);
+        let ended = async { program.spawn()?.wait_with_output().await }.await.map_err(|error| {
             Usage(format!("cannot start duckdb, which answers SQL ({error}): install it, or use --by and --where"))
         })?;
-        if ended.success() { Ok(()) } else { bail!("duckdb cannot answer this") }
+        out.raw(&ended.stdout)?;
+        if ended.status.success() { Ok(()) } else { bail!("duckdb cannot answer this") }
     }
 }
 

@@ -1,6 +1,7 @@
 //! `moso job`, `moso jobs`, `moso explain`.
 
-use crate::cli::output::{Output, Table};
+use crate::cli::exit::Usage;
+use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
 use crate::format::job::{details, last_change, memory, outcome, reason, to_json};
 use crate::format::task::awaited_outputs;
@@ -23,6 +24,8 @@ use std::ops::RangeInclusive;
 const FAILURE_LINES: usize = 5;
 /// Maximum number of input files that are shown with a job.
 const FILES: usize = 10;
+/// Number of tasks in which another spelling of a name is looked for.
+const SPELLINGS: u32 = 200;
 
 #[derive(Debug, Args)]
 pub struct Job {
@@ -71,7 +74,26 @@ pub async fn check_numbers(client: &Client, selector: &Selector) -> Result<()> {
     if let [job] = selector.jobs[..] {
         find(client, job, false).await?;
     }
+    warn_of_case(client, selector).await;
     Ok(())
+}
+
+/// Says if a name that has matched nothing is that of a newer task in another letter case.
+pub async fn warn_of_case(client: &Client, selector: &Selector) {
+    if [&selector.owner, &selector.group, &selector.label].iter().all(|name| name.is_empty()) {
+        return;
+    }
+    let (tasks, _) = client.newest_tasks(Selector::default(), SPELLINGS).await.unwrap_or_default();
+    let names = tasks.iter().flat_map(|task| {
+        [(&selector.owner, &task.owner), (&selector.group, &task.group), (&selector.label, &task.label)]
+    });
+    if let Some((given, known)) =
+        names.into_iter().find(|(given, known)| given != known && given.to_lowercase() == known.to_lowercase())
+    {
+        say(format!(
+            "nothing matches {given:?}, but there is {known:?}: letter case tells users, groups and labels apart"
+        ));
+    }
 }
 
 /// Selects jobs; a job must match all that is given.
@@ -116,8 +138,8 @@ impl Filter {
         Ok(Selector {
             jobs: self.jobs.iter().cloned().flatten().map(|id| last::job(client, id)).collect::<Result<_>>()?,
             tasks,
-            queue: self.queue.clone(),
-            states: self.states.iter().flatten().map(JobState::to_string).collect(),
+            queue: names::queue(client, &self.queue).await,
+            states: states::to_select(&self.states.concat()).map_err(Usage)?,
             owner: self.owner.clone(),
             group: self.group.clone(),
             share: self.share.clone(),
@@ -151,6 +173,7 @@ impl Jobs {
             }
         }
         let selector = self.filter.selector(client, false).await?;
+        states::left_out(&selector).into_iter().for_each(say);
         if self.count {
             return self.count(client, selector, out).await;
         }
@@ -290,6 +313,7 @@ fn show(job: &JobView, files: Option<&JobFiles>) -> String {
     }
     for error in &job.errors {
         shown += &format!("error      {} {}: {}\n", error.source, error.code, error.text);
+        shown.extend(crate::format::job::meaning(error).map(|meaning| format!("           {meaning}\n")));
     }
     for note in Outputs::decode(&job.details).notes {
         shown += &format!("note       {note}\n");

@@ -13,7 +13,7 @@ use console::{Term, truncate_str};
 use futures::future::join_all;
 use moso_client::Client;
 use moso_proto::TaskState;
-use moso_proto::v1::{Selector, TaskView, WorkersRequest};
+use moso_proto::v1::{Selector, TaskView};
 use moso_proto::view::QueueView;
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -70,14 +70,8 @@ impl Status {
         let told = |problem: health::Problem| format!("{} {}", problem.text, problem.advice);
         let mut problems: Vec<String> = health::problems(&status).into_iter().map(told).collect();
         let (cluster, mut tasks, mut more_tasks) = (status.cluster, Vec::new(), false);
-        // Older nodes do not know their workers.
-        let silent =
-            client.workers(WorkersRequest { limit: 1, ..Default::default() }).await.map_or(0, |all| all.silent);
-        problems.extend(
-            (silent > 0).then(|| format!("{} fell silent: see `moso workers`.", text::counted(silent, "worker"))),
-        );
-        // Lists need every shard, and would only wait for one that has no leader.
-        if cluster.shards.iter().all(|shard| shard.leader > 0) {
+        problems.extend(waits::silent_workers(client).await.map(|text| format!("{text}: see `moso workers`.")));
+        if waits::can_list(&cluster) {
             problems.extend(waits::find(client, &cluster).await?.into_iter().map(|wait| wait.text));
             let decided =
                 exclusions::current(client.find_objects(moso_proto::exclusion::KIND).await.unwrap_or_default());

@@ -9,7 +9,7 @@ use crate::cli::exit::Usage;
 use crate::cli::output::{Output, say};
 use crate::cli::{input, last};
 use crate::format::text;
-use crate::overview::waits;
+use crate::overview::{names, waits};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use clap::Args;
@@ -139,6 +139,7 @@ impl Submit {
         let (many, files) = (std::mem::take(&mut self.many), std::mem::take(&mut self.files));
         let (wait, argv) = (self.wait, self.argv.clone());
         files.warn_unused(&self.argv);
+        self.queue = names::queue(client, &self.queue).await;
         let plan = self.plan.plan(client).await?;
         let (steps, notify, key) =
             (std::mem::take(&mut self.steps), std::mem::take(&mut self.notify), self.task_key.take());

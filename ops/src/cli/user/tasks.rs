@@ -97,13 +97,21 @@ pub struct Tasks {
 impl Tasks {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let states = self.states.iter().map(|state| state.name().to_owned()).collect();
-        let selector = Selector { states, queue: self.queue, owner: self.owner, ..Selector::default() };
+        let selector = Selector {
+            states,
+            queue: names::queue(client, &self.queue).await,
+            owner: self.owner,
+            ..Selector::default()
+        };
         let (mut tasks, mut more) = match &self.name {
-            Some(part) => names::containing(client, selector, part).await?,
-            None => client.newest_tasks(selector, self.limit).await?,
+            Some(part) => names::containing(client, selector.clone(), part).await?,
+            None => client.newest_tasks(selector.clone(), self.limit).await?,
         };
         if self.name.is_some() && std::mem::replace(&mut more, tasks.len() > self.limit as usize) {
             say(format!("only the {} newest tasks were searched: add --owner, --queue or --state", names::SEARCHED));
+        }
+        if tasks.is_empty() {
+            jobs::warn_of_case(client, &selector).await;
         }
         tasks.truncate(self.limit as usize);
         out.show(&tasks, |tasks| list(tasks))?;
@@ -144,6 +152,7 @@ fn show(task: &TaskView, progress: &Progress) -> String {
         ("key", &task.key),
         ("state", &task.state),
         ("stopped by", &task.stopped_by),
+        ("after", &text::ids(&task.after)),
         ("parent", &text::some(task.parent)),
         ("plan", &task.verdict),
         ("progress", &progress.done()),

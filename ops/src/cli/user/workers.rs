@@ -2,6 +2,7 @@
 
 use crate::cli::output::{Output, Table};
 use crate::format::text;
+use crate::overview::names;
 use anyhow::Result;
 use clap::Args;
 use moso_client::Client;
@@ -19,7 +20,9 @@ pub struct Workers {
 
 impl Workers {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let list = client.workers(WorkersRequest { queue: self.queue, limit: self.limit }).await?;
+        let list = client
+            .workers(WorkersRequest { queue: names::queue(client, &self.queue).await, limit: self.limit })
+            .await?;
         out.show(&list, show)?;
         match (list.present + list.silent).saturating_sub(list.workers.len() as u64) {
             0 => Ok(()),
