@@ -2,6 +2,8 @@
 //! such a call to another thread costs two wake-ups, which is more than the call itself.
 //!
 //! If a call hangs, a standby thread runs the tasks until it returns. So a node whose disk hangs still answers.
+//!
+//! A busy node without peers leaves all syncs to the log writer.
 
 use crate::model::error::Error;
 use crate::model::process::AbortOnPanic;

@@ -1,5 +1,8 @@
 //! Which threads serve clients, other nodes and shards. Parts that have one thread each share it: on a small machine,
 //! waking each other would cost them more than their work.
+//!
+//! A single reactor also serves the other nodes, and with `api_threads = 1` the clients too. Huge pages for code, batch
+//! scheduling and a minimum time between a reactor's turns would gain nothing that can be measured.
 
 use crate::config::Config;
 use crate::model::error::Error;

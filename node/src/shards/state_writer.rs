@@ -1,4 +1,8 @@
 //! Writes large batches to the shards' states on a thread of its own, so that reactors keep replying.
+//!
+//! A state is written after 2 s, after 144 MiB of log for each reactor, when 8,192 live records have changed, or when 512
+//! have ended and hardly any are live. The reactor only encodes the live records. Reads wait for the write. The reactor
+//! blocks only if the writer falls a whole write behind, reads have waited 200 ms, or a worker repeats a result.
 
 use crate::model::error::Error;
 use crossbeam::channel::{Sender, bounded};

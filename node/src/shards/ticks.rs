@@ -1,5 +1,9 @@
 //! When a reactor ticks. An idle node wakes only as often as its leaders send heartbeats, and accounts for the skipped
 //! ticks afterwards. Times are monotonic, ms.
+//!
+//! Periodic tasks wake together every 100 ms, and a leader's quorum probes share its heartbeats. After a second without
+//! entries the node wakes only every 300 ms. Requests are served at once, but a start time or an expiry may be noticed
+//! that late.
 
 use crate::model::clock::IDLE_BEAT_MS;
 

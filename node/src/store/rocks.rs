@@ -1,4 +1,7 @@
 //! Resources that all RocksDB instances of a node share: memory, and threads for flushes and compactions.
+//!
+//! Rust and RocksDB share jemalloc (`build.rs`), without huge pages: on a virtual machine, the first use of one stops a
+//! reactor for milliseconds. Blob files for bodies and direct I/O for tables would gain nothing that can be measured.
 
 use crate::model::error::Error;
 use crate::model::limits;

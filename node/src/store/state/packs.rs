@@ -7,6 +7,8 @@
 //!
 //! A pack skips only numbers of the other kind, so no later row falls inside it. A record is therefore in the first row
 //! at or after its own key.
+//!
+//! The live records of a pack's jobs are deleted as one range. A retry turns a pack back into single rows.
 
 use super::{ARCH, StateBatch, StateStore};
 use crate::model::clock::day_of;
