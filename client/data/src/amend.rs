@@ -179,7 +179,7 @@ impl Amendment {
             let Some(name) = work.bundle.as_ref().filter(|_| !task.steps.is_empty()) else {
                 refuse!("task {id} has no sent files that can be replaced: leave out --send, or submit a new task");
             };
-            let (old, paths) = (bundle::fetch(client, name).await?, self.sent.clone());
+            let (old, paths) = (client.get_file(name, 0, bundle::BYTES_MAX as u64).await?, self.sent.clone());
             work.bundle = Some(client.put_file(blocking(move || bundle::repack(&old, &paths)).await?).await?.name);
         }
         if work.manifest.as_ref().is_some_and(|name| !task.files.contains(name)) {

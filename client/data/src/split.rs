@@ -132,6 +132,8 @@ pub(crate) struct Jobs {
     pub events: Vec<Events>,
     /// Empty unless the jobs have parameters in place of files.
     pub parameters: Parameters,
+    /// The files that the task sends along or has its parameters from. Like inputs, they are never replaced.
+    pub sources: Vec<Input>,
     pub count: u32,
 }
 

@@ -12,7 +12,7 @@ use crate::text::expand;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 /// Where a stream goes that nobody wants.
 pub const DISCARDED: &str = "/dev/null";
@@ -84,7 +84,14 @@ impl Streams {
             Ok(path.components().collect::<PathBuf>().to_string_lossy().into_owned())
         };
         let stdout = stdout.map(|text| parse(text, "out")).transpose()?;
-        Ok(Streams { stdout, stderr: stderr.map(|text| parse(text, "err")).transpose()? })
+        let mut streams = Streams { stdout, stderr: stderr.map(|text| parse(text, "err")).transpose()? };
+        if let [one, other] = &streams.folders()[..]
+            && one.name == other.name
+            && [one, other].map(|to| to.local_folder().map(real)).windows(2).all(|pair| pair[0] == pair[1])
+        {
+            streams.stderr.clone_from(&streams.stdout);
+        }
+        Ok(streams)
     }
 
     /// Whether both streams stay with the worker.
@@ -101,15 +108,28 @@ impl Streams {
         Ok([path(&self.stdout)?, path(&self.stderr)?])
     }
 
-    /// The folders that all jobs share, which workers must see.
+    /// The folders that all jobs share, which workers must see, each with the rest of its path.
     pub(crate) fn folders(&self) -> Vec<Target> {
         let patterns = self.stdout.iter().chain(&self.stderr).filter(|pattern| *pattern != DISCARDED);
         let folder = |pattern: &String| {
             let fixed = Path::new(pattern).ancestors().skip(1).find(|path| !path.to_string_lossy().contains('{'))?;
-            Some(Target { folder: Location::Path(fixed.into()), name: String::new() })
+            let name = Path::new(pattern).strip_prefix(fixed).ok()?.to_str()?.to_owned();
+            Some(Target { folder: Location::Path(fixed.into()), name })
         };
         patterns.filter_map(folder).collect()
     }
+}
+
+/// A folder's path without links and `..`, as it will be once the folder is created.
+fn real(folder: &Path) -> PathBuf {
+    folder.components().fold(PathBuf::new(), |mut path, part| {
+        if part == Component::ParentDir {
+            path.pop();
+        } else {
+            path.push(part);
+        }
+        path.canonicalize().unwrap_or(path)
+    })
 }
 
 /// Refuses a file that two jobs would write, and one that the jobs from `first` on may not replace.
@@ -133,8 +153,8 @@ pub(crate) fn check(targets: &Targets, jobs: &Jobs, first: u32, writer: Writer) 
                 Some(other) if other == index => {
                     refuse!("{} would be both an output and what a job prints: rename one", path.display())
                 }
-                Some(other) => refuse!(
-                    "jobs {other} and {index} would both write {}: put {{index}} into the name",
+                Some(_) => refuse!(
+                    "two jobs would both write {}: put {{index}} into the name",
                     path.to_string_lossy().replace(&u64::MAX.to_string(), "{task}")
                 ),
                 None => {}
@@ -142,7 +162,13 @@ pub(crate) fn check(targets: &Targets, jobs: &Jobs, first: u32, writer: Writer) 
         }
         new.extend(streams.into_iter().filter(|_| may_be_taken && index >= first));
     }
-    overwrite::check_streams(&new, &jobs.inputs, writer)
+    // A task that is extended must not read what its own jobs have printed.
+    if let Some(input) =
+        jobs.inputs.iter().find(|input| taken.contains_key(&taken.hasher().hash_one(Path::new(&input.path))))
+    {
+        refuse!("a job would write over the input {}: choose another folder for what jobs print", input.path);
+    }
+    overwrite::check_streams(&new, &[&jobs.inputs[..], &jobs.sources].concat(), writer)
 }
 
 #[cfg(test)]
@@ -165,10 +191,10 @@ mod tests {
     fn each_job_has_files_of_its_own() {
         let paths = |out: &str, err: &str| Ok([Some(out.into()), Some(err.into())]);
         assert_eq!(checked("/none/{task}/{job}.{attempt}", "file:/none/"), paths("/none/fit/8.1", "/none/0.err"));
-        assert_eq!(checked("/none/{index}", "/none/{index}"), paths("/none/0", "/none/0"));
+        assert_eq!(checked("/none/{index}", "/none/x/../{index}"), paths("/none/0", "/none/0"));
         assert_eq!(checked("/dev/null", "/none/{job}"), paths("/dev/null", "/none/8"));
         for (stdout, why) in [
-            ("/none/all.{attempt}", "jobs 0 and 1 would both write /none/all.1"),
+            ("/none/all.{attempt}", "two jobs would both write /none/all.1"),
             ("/none/out/{index}", "both an output"),
             ("/none/{odd}/x", "names no file"),
             ("/none/%{TASK_ID}", "use {task}, {odd}, {index}"),

@@ -156,7 +156,9 @@ impl Host {
         }
         let outcome = outcome(&ended).disk_peak(disk_kib);
         if outcome.outcome() != Outcome::Finished {
-            return Ok(outcome);
+            // A full disk ends the job by SIGPIPE, which alone would not tell why.
+            let told = closed.err().map(|error| error.to_string());
+            return Ok(told.into_iter().fold(outcome, |outcome, why| outcome.error("worker", STAGE_OUT, why)));
         }
         closed.map_err(|error| with_usage(JobOutcome::failed("worker", STAGE_OUT, error.to_string()), &ended))?;
         tokio::select! {

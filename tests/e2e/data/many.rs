@@ -73,7 +73,7 @@ async fn jobs_print_to_their_own_files_which_replace_only_those_of_earlier_attem
         let id = site.submit(line, argv).await;
         assert_eq!(site.cluster.ended_task(id).await.state, "done", "{line}");
     };
-    let script = "echo {index} $MOSO_ARRAY_INDEX {seed}; echo oops >&2";
+    let script = "echo {index} $MOSO_ARRAY_INDEX {seed}; echo oops > /dev/stderr";
     let line = "--queue Q --array 08-12:4,30 --seed 100 --stdout runs/{index}/log --stderr runs/{index}/log";
     for _ in 0..2 {
         done(line, &["sh", "-c", script]).await;
@@ -88,6 +88,16 @@ async fn jobs_print_to_their_own_files_which_replace_only_those_of_earlier_attem
         .refused(&["both write"]);
     let over_inputs = ["submit", "-q", "Q", "--input", "@/in", "--stdout", "@/in/{name}", "--overwrite", "--", "true"];
     site.moso(&over_inputs).await.refused(&["over the input"]);
+
+    let watching =
+        ["submit", "-q", "Q", "--watch", "1s", "--input", "@/in", "--stdout", "@/in/{name}.log", "--", "true"];
+    site.moso(&watching).await.refused(&["taken for new files"]);
+    site.write("work/p.csv", "n,index\np,1\nq,1\n");
+    let table = |more: &'static [&'static str]| {
+        [&["submit", "-q", "Q", "--parameters", "p.csv"], more, &["--", "true"]].concat()
+    };
+    site.moso(&table(&["--overwrite", "--stdout", "{n}.csv"])).await.refused(&["over the input"]);
+    site.moso(&table(&["--seed", "1"])).await.refused(&["comes twice"]);
 
     site.write("work/commands", "echo one | tr a-z A-Z\r\n\r\nprintf '%s' \"$((1 + 1))\"\r\n");
     done("--queue Q --each-line commands --stdout lines/ --stderr /dev/null", &["sh", "-c", "{line}"]).await;

@@ -22,9 +22,20 @@ pub fn write(output: &Path, destination: &Path, writer: Writer, names: &[String]
     write_for(state(output)?, output, destination, writer, names)
 }
 
-/// Marks a file that is still being written. Its mark counts whatever it holds, so that it survives its worker.
-pub fn write_open(file: &Path, destination: &Path, writer: Writer) -> io::Result<()> {
-    write_for(open_state(file)?, file, destination, writer, &[])
+/// Marks a file that a job is still writing. For that job the mark counts whatever the file holds, so that its next
+/// attempt can replace the file of a worker that was lost.
+pub fn write_open(file: &Path, destination: &Path, writer: Writer, job: u64) -> io::Result<()> {
+    write_for(open_state(file, job)?, file, destination, writer, &[])
+}
+
+/// Whether an attempt of this job has begun a file, and not closed it.
+pub fn is_open(file: &Path, job: u64) -> bool {
+    open_state(file, job).is_ok_and(|state| read_for(state, file).is_some())
+}
+
+/// Like [`apart`], for the mark of an open file.
+pub fn open_apart(path: &Path, job: u64) -> Option<PathBuf> {
+    Some(file(path, open_state(path, job).ok()?)).filter(|file| file.exists())
 }
 
 fn write_for(state: u64, output: &Path, destination: &Path, writer: Writer, names: &[String]) -> io::Result<()> {
@@ -42,7 +53,7 @@ fn write_for(state: u64, output: &Path, destination: &Path, writer: Writer, name
 
 /// Who has written an output, and which files beside it. `None`: not moso, or it has been changed since.
 pub fn read(output: &Path) -> Option<(Writer, Vec<String>)> {
-    states(output).find_map(|state| read_for(state, output))
+    read_for(state(output).ok()?, output)
 }
 
 fn read_for(state: u64, output: &Path) -> Option<(Writer, Vec<String>)> {
@@ -56,21 +67,14 @@ fn read_for(state: u64, output: &Path) -> Option<(Writer, Vec<String>)> {
 
 /// The file with an output's mark, if it has one. It is of no use once the output is replaced.
 pub fn apart(output: &Path) -> Option<PathBuf> {
-    states(output).map(|state| file(output, state)).find(|file| file.exists())
+    Some(file(output, state(output).ok()?)).filter(|file| file.exists())
 }
 
-fn states(output: &Path) -> impl Iterator<Item = u64> {
-    [state, open_state].into_iter().filter_map(|state| state(output).ok())
-}
-
-/// A digest of what tells a file from one that has replaced it.
-fn open_state(file: &Path) -> io::Result<u64> {
+/// A digest of a job, and of what tells its file from one that has replaced it.
+fn open_state(file: &Path, job: u64) -> io::Result<u64> {
     let found = file.symlink_metadata()?;
-    Ok(stamp::digest(&[format!(
-        "open {} {:?}",
-        found.ino(),
-        found.created().ok().map(|time| time.duration_since(UNIX_EPOCH).ok())
-    )]))
+    let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    Ok(stamp::digest(&[format!("open {job} {} {}", found.ino(), created.as_nanos())]))
 }
 
 fn file(output: &Path, state: u64) -> PathBuf {

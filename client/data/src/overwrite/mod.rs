@@ -257,7 +257,9 @@ pub(crate) async fn check_names(
                 if first > 0 {
                     check_inputs(&existing(&folder, &names[..first])?, &jobs.inputs)?;
                 }
-                check_paths(&existing(&folder, &names[first..])?, &jobs.inputs, writer)
+                let taken = existing(&folder, &names[first..])?;
+                check_inputs(&taken, &jobs.sources)?;
+                check_paths(&taken, &jobs.inputs, writer)
             })
             .await
         }

@@ -5,6 +5,7 @@ use crate::error::{IoContext as _, Result, refuse};
 use crate::find::in_parallel;
 use crate::location::Input;
 use std::fs::{self, File, Permissions};
+use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -15,25 +16,38 @@ pub struct StreamFile {
     file: File,
     path: PathBuf,
     writer: Writer,
+    job: u64,
 }
 
 impl StreamFile {
-    /// Creates the file and its folders.
+    /// Creates the file and its folders. `is_current`: whether the attempt still has its lease.
     ///
     /// # Errors
     /// [`Error::Refused`](crate::Error::Refused) if that would replace an input, or what the writer may not replace.
-    pub fn create(path: &Path, inputs: &[Input], writer: Writer) -> Result<StreamFile> {
+    pub fn create(
+        path: &Path,
+        inputs: &[Input],
+        writer: Writer,
+        job: u64,
+        is_current: impl Fn() -> bool,
+    ) -> Result<StreamFile> {
         let (folder, failed) = (path.parent().unwrap_or(path), || format!("cannot write {}", path.display()));
         let is_taken = path.symlink_metadata().is_ok();
-        check_streams(&[path.to_owned()], inputs, writer)?;
+        check_streams(&[path.to_owned()], inputs, if mark::is_open(path, job) { Writer::ANYBODY } else { writer })?;
         fs::create_dir_all(folder).context(failed)?;
         let mut draft = tempfile::Builder::new();
-        let draft = draft.prefix(".moso-").permissions(Permissions::from_mode(0o666)).append(true);
-        let draft = draft.tempfile_in(folder).context(failed)?;
-        mark::apart(path).into_iter().try_for_each(fs::remove_file).context(failed)?;
-        mark::write_open(draft.path(), path, writer).context(failed)?;
+        let draft =
+            draft.prefix(".moso-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder).context(failed)?;
+        let replaced = [mark::apart(path), mark::open_apart(path, job)];
+        mark::write_open(draft.path(), path, writer, job).context(failed)?;
+        // Without the lease, the file may be that of a later attempt.
+        if !is_current() {
+            return Err(io::Error::other("the job was stopped before it began")).context(failed);
+        }
         let file = if is_taken { draft.persist(path) } else { draft.persist_noclobber(path) };
-        Ok(StreamFile { file: file.map_err(|failure| failure.error).context(failed)?, path: path.to_owned(), writer })
+        let file = file.map_err(|failure| failure.error).context(failed)?;
+        replaced.into_iter().flatten().for_each(|mark| _ = fs::remove_file(mark));
+        Ok(StreamFile { file, path: path.to_owned(), writer, job })
     }
 
     /// The open file, which can also be read.
@@ -51,7 +65,7 @@ impl StreamFile {
         if !self.path.symlink_metadata().is_ok_and(|found| identity(&found) == identity(&own)) {
             refuse!("{} was deleted or replaced while the job wrote it", self.path.display());
         }
-        let open = mark::apart(&self.path);
+        let open = mark::open_apart(&self.path, self.job);
         mark::write(&self.path, &self.path, self.writer, &[]).context(failed)?;
         open.into_iter().try_for_each(fs::remove_file).context(failed)
     }
@@ -62,7 +76,7 @@ pub(crate) fn check_streams(paths: &[PathBuf], inputs: &[Input], writer: Writer)
     let taken = in_parallel(paths, |path| match path.symlink_metadata() {
         Ok(found) if found.is_file() => Ok(Some(path.clone())),
         Ok(_) => refuse!("{} is a folder, a link or a device: name a file for what jobs print", path.display()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).context(|| format!("cannot write {}", path.display())),
     })?;
     check_paths(&taken, inputs, writer)
@@ -77,17 +91,20 @@ mod tests {
     fn an_attempt_replaces_the_file_of_a_lost_one_but_not_one_that_was_edited() {
         let folder = tempfile::tempdir().unwrap();
         let (path, writer) = (folder.path().join("new/0.out"), Writer::COPIER);
-        let lost = StreamFile::create(&path, &[], writer).unwrap();
+        let create = |job, is_current| StreamFile::create(&path, &[], writer, job, || is_current);
+        let lost = create(7, true).unwrap();
         lost.file().write_all(b"first").unwrap();
-        let next = StreamFile::create(&path, &[], writer).unwrap();
+        assert!(create(8, true).is_err(), "its owner may have edited what another job has left");
+        let next = create(7, true).unwrap();
         next.file().write_all(b"second").unwrap();
         lost.file().write_all(b" and late").unwrap();
         assert!(lost.close().unwrap_err().to_string().contains("replaced"));
         next.close().unwrap();
+        assert!(create(7, false).is_err());
         assert_eq!(fs::read_to_string(&path).unwrap(), "second");
         check_streams(std::slice::from_ref(&path), &[], writer).unwrap();
         fs::write(&path, "my notes").unwrap();
-        assert!(StreamFile::create(&path, &[], writer).unwrap_err().to_string().contains("changed since"));
-        assert!(StreamFile::create(folder.path(), &[], Writer::ANYBODY).is_err());
+        assert!(create(7, true).unwrap_err().to_string().contains("changed since"));
+        assert!(StreamFile::create(folder.path(), &[], Writer::ANYBODY, 7, || true).is_err());
     }
 }

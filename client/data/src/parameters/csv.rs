@@ -13,6 +13,8 @@ struct Record<'a> {
     line: usize,
     raw: &'a str,
     cells: Vec<String>,
+    /// The parser has split a value in quotes, because a blank stands before these.
+    is_split: bool,
 }
 
 impl Record<'_> {
@@ -30,6 +32,9 @@ impl Record<'_> {
         let is_quoted = |cell: &String| self.raw.contains(&quoted(cell));
         let mut spanning = self.cells.iter().filter(|cell| cell.contains('\n'));
         let is_open = self.raw.matches('"').count() % 2 == 1 && !self.cells.iter().any(|cell| cell.contains('"'));
+        if self.is_split {
+            return Err(in_line(self.line, &"a blank stands before a value in quotes: delete it"));
+        }
         match is_open || !spanning.all(is_quoted) {
             true => {
                 Err(in_line(self.line, &"a quotation mark is not closed: close it, and write \"\" for one in a value"))
@@ -63,7 +68,18 @@ fn records(text: &str, separator: u8) -> impl Iterator<Item = Record<'_>> {
             }
             bare => bare.to_owned(),
         };
-        Some(Record { line: first, raw, cells: record.iter().map(cell).collect() })
+        let is_split = |cell: &str| {
+            cell.starts_with(' ')
+                && cell.trim().starts_with('"')
+                && cell.matches('"').count() % 2 == 1
+                && !raw.contains(&quoted(cell))
+        };
+        Some(Record {
+            line: first,
+            raw,
+            is_split: record.iter().any(is_split),
+            cells: record.iter().map(cell).collect(),
+        })
     });
     all.filter(|record| record.width() > 0)
 }
@@ -81,7 +97,12 @@ fn layout(text: &str) -> (u8, usize) {
         // A row that has no separator at all may be the name of the only column, whose values have some.
         let is_title = |row: &Record<'_>| row.cells.len() > 1 || row.is_comment() || row.raw.contains([' ', '=']);
         let is_table = head[..at].iter().all(is_title) || head.get(at + 1).is_some() && names.cells.iter().all(is_name);
-        is_table.then_some(((others > 0, at, usize::MAX - names.width()), (separator, at)))
+        // Bars are more often a part of values, such as commands.
+        let is_table = is_table && (separator != b'|' || head[..at].iter().all(|row| row.raw.contains('|')));
+        // NumPy writes the names as a comment.
+        let is_commented = at > 0 && head[at - 1].is_comment() && head[at - 1].width() == names.width();
+        let at = at - usize::from(is_commented && !names.cells.iter().all(is_name));
+        is_table.then_some(((others > 0, at), (separator, at)))
     };
     let tried = SEPARATORS.into_iter().filter(|_| declared.is_none()).chain(declared);
     let best = tried.filter_map(of).min_by_key(|(doubts, _)| *doubts).map(|(_, layout)| layout);

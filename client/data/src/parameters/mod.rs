@@ -9,7 +9,7 @@ use crate::split::JOBS_MAX;
 use crate::stamp;
 use std::fs::File;
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Maximum number of columns, and of characters in their names. They are in the manifest's first line.
 const COLUMNS_MAX: usize = 200;
@@ -38,6 +38,8 @@ pub struct Parameters {
     /// All values, row after row, and where each ends. A string for each would take several times the memory.
     text: String,
     ends: Vec<u32>,
+    /// The file that it was read from, which no output may replace.
+    pub(crate) file: Option<PathBuf>,
 }
 
 impl Parameters {
@@ -133,7 +135,7 @@ impl Parameters {
     /// # Errors
     /// The same, with the file's name.
     pub fn read_lines(path: &Path) -> Result<Self> {
-        Parameters::from_lines(&text_of(path)?).map_err(|error| in_file(path, &error))
+        Parameters::of_file(Parameters::from_lines(&text_of(path)?), path)
     }
 
     /// Like [`read_lines`](Self::read_lines), for [CSV](Self::from_csv) or [JSON](Self::from_json).
@@ -145,7 +147,24 @@ impl Parameters {
         let ending = path.extension().unwrap_or_default().to_string_lossy().to_lowercase();
         let looks_like_json = text.trim_start().starts_with(['[', '{']) && !["csv", "tsv"].contains(&&*ending);
         let is_json = looks_like_json || ending.contains("json");
-        (if is_json { Self::from_json(&text) } else { Self::from_csv(&text) }).map_err(|error| in_file(path, &error))
+        Parameters::of_file(if is_json { Self::from_json(&text) } else { Self::from_csv(&text) }, path)
+    }
+
+    fn of_file(table: Result<Self>, path: &Path) -> Result<Self> {
+        Ok(Parameters { file: std::path::absolute(path).ok(), ..table.map_err(|error| in_file(path, &error))? })
+    }
+
+    /// Refuses a column `index` from which jobs would get the same seed.
+    pub(crate) fn check_numbers(&self) -> Result<()> {
+        let Some(at) = position(&self.row(0), INDEX) else { return Ok(()) };
+        let mut seen = std::collections::HashSet::new();
+        let mut values = (0..self.len()).filter_map(|index| self.values(index).nth(at));
+        match values.find(|value| !value.parse::<u64>().is_ok_and(|number| seen.insert(number))) {
+            Some(value) => Err(Error::Invalid(format!(
+                "seeds are counted by the column index, in which {value:?} is no whole number or comes twice: rename the column"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// The names of the columns.
@@ -233,7 +252,12 @@ fn text_of(path: &Path) -> Result<String> {
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
         return Err(in_file(path, &"this is a workbook or an archive: save the sheet as CSV in UTF-8"));
     }
-    moso_proto::text::decode(&bytes).map_err(|why| in_file(path, &why))
+    let text = moso_proto::text::decode(&bytes).map_err(|why| in_file(path, &why))?;
+    // Single letters with a NUL after each look like UTF-16.
+    if bytes.contains(&0) && bytes[0] < 0xfe && !text.contains('\n') {
+        return Err(in_file(path, &"it has NUL characters: separate the values by line ends"));
+    }
+    Ok(text)
 }
 
 fn in_file(path: &Path, why: &impl ToString) -> Error {

@@ -23,6 +23,8 @@ pub enum Hazard {
     Command,
     /// It would be taken for an option.
     Option,
+    /// It is empty, and would be no argument at all.
+    Empty,
 }
 
 impl Hazard {
@@ -50,6 +52,10 @@ impl Hazard {
                     "make {{{word}}} an argument of its own to a program that is no shell, use a script with only \
                      plain commands, pipes and redirections, as in `sh -c 'wc < {{input}} > {{output}}'`"
                 ),
+            ),
+            Hazard::Empty => (
+                format!("is empty, so {{{word}}} would vanish where the text is split into words again"),
+                format!("put {{{word}}} in quotes there, give each job a value"),
             ),
             Hazard::Option => (
                 format!("begins with '-', so {{{word}}} would be taken for an option"),

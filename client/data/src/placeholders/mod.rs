@@ -103,8 +103,6 @@ pub(crate) fn check_words(
                 _ if is_escaped => needs_rules = true,
                 (Owner::Language, is_empty) => needs_rules |= has_files && !is_empty,
                 (Owner::Unsure, true) => {}
-                // As in curl's `%{http_code}`, git's `@{u}` and TeX's `\frac{a}{b}`.
-                (Owner::Moso, true) if !WORDS.contains(&word) && !parameters.is_empty() && is_foreign(&text[..at]) => {}
                 (Owner::Moso, true) if !parameters.is_empty() && !word.starts_with("output") => {
                     let known = parameters::listed(parameters);
                     return Err(Error::Invalid(format!(
@@ -118,11 +116,6 @@ pub(crate) fn check_words(
         }
     }
     Ok(needs_rules)
-}
-
-/// Whether a word in braces after this text is likely another program's.
-fn is_foreign(before: &str) -> bool {
-    before.ends_with(['%', '@']) || before.rsplit(char::is_whitespace).next().is_some_and(|word| word.contains('\\'))
 }
 
 /// Refuses a column's heading in braces if the placeholder is spelled otherwise, because it would stay as it is.
@@ -312,6 +305,12 @@ impl Argument<'_> {
             }
             let mut doubtful = names.iter().filter(|(_, name)| !is_inert(name));
             let found = doubtful.find_map(|(_, name)| {
+                // An empty value is lost wherever one with a blank would be split.
+                if name.is_empty() {
+                    let is_pasted = self.position(at) == Position::Code(Quote::None) && self.is_shell();
+                    return (is_pasted || self.hazard(at, " ").is_some())
+                        .then(|| Hazard::Empty.refusal(word, name, true));
+                }
                 let name_or_option = if is_value { name.trim_start_matches('-') } else { name };
                 Some(self.hazard(at, name_or_option)?.refusal(word, name, is_value))
             });
@@ -328,8 +327,7 @@ impl Argument<'_> {
                     reference
                 }
                 Position::Code(quote) => {
-                    let is_shell = self.is_script || self.is_remote || self.follows_c;
-                    if let Some(character) = name.chars().find(|&c| !is_harmless(c, quote, is_shell)) {
+                    if let Some(character) = name.chars().find(|&c| !is_harmless(c, quote, self.is_shell())) {
                         refusal.get_or_insert_with(|| Hazard::Character(character).refusal(word, &name, is_value));
                     }
                     name
@@ -344,6 +342,10 @@ impl Argument<'_> {
         let define =
             |(variable, name): (String, String)| format!("export {variable}='{}'; ", name.replace('\'', r"'\''"));
         refusal.map_or_else(|| Ok(variables.into_iter().map(define).collect::<String>() + &filled), Err)
+    }
+
+    fn is_shell(self) -> bool {
+        self.is_script || self.is_remote || self.follows_c
     }
 
     fn hazard(self, at: usize, name: &str) -> Option<Hazard> {
@@ -365,7 +367,7 @@ impl Argument<'_> {
 
 /// Whether a name means nothing but itself, wherever it stands.
 fn is_inert(name: &str) -> bool {
-    !name.starts_with('-') && !name.contains("/-") && language::other_than("", name).is_none()
+    !name.is_empty() && !name.starts_with('-') && !name.contains("/-") && language::other_than("", name).is_none()
 }
 
 /// Whether a character can be put into code as it is. None of these can end a string or start a command. Outside

@@ -352,6 +352,13 @@ fn a_parameter_is_one_word_unless_it_is_the_whole_script() {
         assert_eq!(printed(value, &["printf", "%s|%s", "{line}", "{{line}}"]), format!("{value}|{{line}}"));
         assert_eq!(printed(value, &["sh", "-c", "env printf %s/%s {line} end"]), format!("{value}/end"));
     }
+    for argv in
+        [&["flock", "lock", "-c", "fit {a} 2"][..], &["sh", "-c", "eval fit {a} 2"], &["ssh", "host", "fit", "{a}"]]
+    {
+        let argv: Vec<String> = argv.iter().map(|word| (*word).to_owned()).collect();
+        let filled = Values { parameters: &[("a".into(), String::new())], ..Values::default() }.fill(&argv);
+        assert!(filled.unwrap_err().to_string().contains("would vanish"), "{argv:?}");
+    }
     assert_eq!(printed("echo $((1 + 2))", &["sh", "-c", "{line}"]), "3\n");
 }
 
@@ -362,8 +369,10 @@ fn a_word_that_names_no_parameter_is_refused() {
         check_words(&body, false, &row, &Targets::default()).map_err(|error| error.to_string())
     };
     assert!(checked(&["fit", "{top_mas}"]).unwrap_err().contains("its parameters are {top_mass}"));
+    assert!(checked(&["printf", "x\\t{top_mas}"]).is_err());
     assert!(checked(&["fit", "{top mass}"]).unwrap_err().contains("write {top_mass}"));
-    for argv in [["curl", "%{http_code}"], ["awk", "{print}"], ["grep", "a{3}"], ["echo", "{{x}}"], ["echo", "{a..c}"]]
+    for argv in
+        [["curl", "%{{http_code}}"], ["awk", "{print $1}"], ["grep", "a{3}"], ["echo", "{{x}}"], ["echo", "{a..c}"]]
     {
         assert_eq!(checked(&argv), Ok(true), "{argv:?}");
     }

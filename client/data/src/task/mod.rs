@@ -309,6 +309,7 @@ impl FileTask {
                 return Err(Error::Invalid(format!("both a column and --{word} give {{{word}}}: rename the column")));
             }
         }
+        self.parameters.iter().filter(|_| self.seed.is_some()).try_for_each(Parameters::check_numbers)?;
         for command in self.build.iter().chain(self.merge.iter().map(|merge| &merge.command)) {
             steps::checked(command.clone())?;
         }

@@ -128,6 +128,8 @@ impl FileTask {
             chain::check_awaited(client, &self.plan, &self.inputs).await?;
             jobs.add(search(&self.inputs, self.rule, false).await?, self.rule)?;
         }
+        let sources = self.sent.iter().chain(&jobs.parameters.file).filter_map(|path| std::path::absolute(path).ok());
+        jobs.sources = sources.map(|path| Input::new(path.to_string_lossy(), 0)).collect();
         let writes = targets.output.is_some() || !targets.streams.is_empty();
         body.digest = writes.then(|| self.digest(body, &places, &jobs));
         let jobs = Arc::new(jobs);

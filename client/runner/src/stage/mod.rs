@@ -93,11 +93,9 @@ impl<'a> Stage<'a> {
     /// Creates the files for what the job prints. `None`: it has none. `Err`: its outcome, as it cannot run.
     pub async fn streams(&self, job: &Job) -> std::result::Result<Option<Streams>, JobOutcome> {
         let Some(wanted) = self.streams.clone() else { return Ok(None) };
-        // Without the lease, the files may be those of another attempt.
-        if job.stop().is_some() {
-            return Err(JobOutcome::cancelled());
-        }
-        blocking(move || Streams::create(wanted)).await.map(Some).map_err(|error| match error {
+        let own = job.clone();
+        blocking(move || Streams::create(wanted, &own)).await.map(Some).map_err(|error| match error {
+            _ if job.stop().is_some() => JobOutcome::cancelled(),
             Error::Refused(text) => JobOutcome::failed("worker", NOT_RUN, text).no_retry(),
             error => JobOutcome::failed("worker", NOT_RUN, error.to_string()),
         })
@@ -208,8 +206,8 @@ impl<'a> Stage<'a> {
         (names.inputs, names.parameters) = (&self.inputs.files, &self.parameters);
         let (paths, inputs, writer) = (streams.paths(names)?, self.inputs.files.clone(), Writer::of(staged));
         // The names of a follower could not be checked at its submission.
-        let job = inputs.first().filter(|_| staged.reads_outputs).map(|input| input.path.clone()).unwrap_or_default();
-        self.streams = Some(streams::Wanted { paths, inputs, writer, job });
+        let input = inputs.first().filter(|_| staged.reads_outputs).map(|input| input.path.clone()).unwrap_or_default();
+        self.streams = Some(streams::Wanted { paths, inputs, writer, input });
         Ok(())
     }
 

@@ -1,23 +1,29 @@
 //! The files that a task sends along, such as the user's scripts: an archive that each job gets in its own folder.
 
+mod again;
+
+pub(crate) use again::repack;
+
 use crate::error::{IoContext as _, Result, refuse};
 use crate::links;
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use flate2::{Compression, GzBuilder};
-use moso_client::Client;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 /// Maximum size of an archive, bytes. Workers fetch it from the nodes, which are not meant to carry data.
-const BYTES_MAX: usize = 256 << 20;
+pub(crate) const BYTES_MAX: usize = 256 << 20;
 /// The first so many bytes of a build's archive tell it from that of any other build.
 pub const STAMP_BYTES: u64 = 64;
+/// Maximum size of an archive's comment, bytes. Decoders refuse one of 64 KiB.
+const COMMENT_BYTES_MAX: usize = 60_000;
 
+type Origins = BTreeMap<PathBuf, PathBuf>;
 type Archive = tar::Builder<GzEncoder<Vec<u8>>>;
 
 /// Packs files and folders, each under its own name. One in a subfolder is also found under the path by which it is
@@ -27,58 +33,20 @@ type Archive = tar::Builder<GzEncoder<Vec<u8>>>;
 /// # Errors
 /// If a file cannot be read, if two files would have the same place, or if the archive exceeds 256 MiB.
 pub fn pack(paths: &[PathBuf]) -> Result<Bytes> {
-    finish(tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default())), layout(paths)?)
+    let entries = layout(paths)?;
+    finish(begin(&origins(&entries)), entries)
 }
 
-/// An archive in which these files and folders replace those of an older one, or are added to them.
-pub(crate) fn repack(old: &[u8], paths: &[PathBuf]) -> Result<Bytes> {
-    let (mut new, failed) = (layout(paths)?, || "cannot read the files that were sent before");
-    let mut real = BTreeSet::new();
-    for entry in tar::Archive::new(GzDecoder::new(old)).entries().context(failed)? {
-        let entry = entry.context(failed)?;
-        if !entry.header().entry_type().is_symlink() {
-            real.insert(entry.path().context(failed)?.into_owned());
-        }
-    }
-    // What came within a folder is replaced there, and does not take the place of another file with its name.
-    for place in new
-        .iter()
-        .filter(|(place, entry)| entry.is_link && real.contains(*place))
-        .map(|(place, _)| place.clone())
-        .collect::<Vec<_>>()
-    {
-        if let Some(entry) = new.remove(Path::new(place.file_name().unwrap_or_default())) {
-            new.insert(place, entry);
-        }
-    }
-    let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
-    copy_others(old, &new, &mut archive).context(failed)?;
-    finish(archive, new)
+/// Where the files and folders at these places come from.
+fn origins(entries: &BTreeMap<PathBuf, Entry>) -> Origins {
+    let real = entries.iter().filter(|(_, entry)| !entry.is_link);
+    real.filter_map(|(place, entry)| Some((place.clone(), entry.path.canonicalize().ok()?))).collect()
 }
 
-fn copy_others(old: &[u8], replaced: &BTreeMap<PathBuf, Entry>, archive: &mut Archive) -> io::Result<()> {
-    for entry in tar::Archive::new(GzDecoder::new(old)).entries()? {
-        let entry = entry?;
-        let (place, mut header) = (entry.path()?.into_owned(), entry.header().clone());
-        match entry.link_name()?.map(|to| to.into_owned()) {
-            _ if place.ancestors().any(|above| replaced.contains_key(above)) => {}
-            Some(to) => archive.append_link(&mut header, place, to)?,
-            None => {
-                // A sparse file is read with its holes filled.
-                if header.entry_type().is_gnu_sparse() {
-                    header.set_entry_type(tar::EntryType::Regular);
-                    header.set_size(entry.size());
-                }
-                archive.append_data(&mut header, place, entry)?;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The whole of an archive that the cluster keeps.
-pub(crate) async fn fetch(client: &Client, name: &str) -> Result<Bytes> {
-    Ok(client.get_file(name, 0, BYTES_MAX as u64).await?)
+/// An empty archive. The origins are its comment, which workers do not read.
+fn begin(origins: &Origins) -> Archive {
+    let comment = serde_json::to_vec(origins).ok().filter(|comment| comment.len() <= COMMENT_BYTES_MAX);
+    tar::Builder::new(GzBuilder::new().comment(comment.unwrap_or_default()).write(Vec::new(), Compression::default()))
 }
 
 fn finish(mut archive: Archive, entries: BTreeMap<PathBuf, Entry>) -> Result<Bytes> {
@@ -249,23 +217,6 @@ mod tests {
         unpack(&built.path().join("archive"), to.path()).unwrap();
         assert_eq!(fs::read_to_string(to.path().join(".hidden")).unwrap(), "made");
         assert!(to.path().join("link").is_symlink());
-    }
-
-    #[test]
-    fn what_is_sent_again_replaces_only_itself() {
-        let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let at = |name: &str| from.path().join(name);
-        let long = format!("{}.py", "long".repeat(40));
-        fs::create_dir(at("lib")).unwrap();
-        ["fit.py", &long, "lib/gone.py"].iter().for_each(|name| fs::write(at(name), "old").unwrap());
-        let old = pack(&[at("fit.py"), at(&long), at("lib")]).unwrap();
-        fs::remove_file(at("lib/gone.py")).unwrap();
-        ["fit.py", &long, "lib/new.py"].iter().for_each(|name| fs::write(at(name), "mended").unwrap());
-        fs::write(at("archive"), repack(&old, &[at("fit.py"), at("lib")]).unwrap()).unwrap();
-        unpack(&at("archive"), to.path()).unwrap();
-        let found = ["fit.py", &long, "lib/new.py", "lib/gone.py"]
-            .map(|name| fs::read_to_string(to.path().join(name)).unwrap_or_default());
-        assert_eq!(found, ["mended", "old", "mended", ""]);
     }
 
     #[test]
