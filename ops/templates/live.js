@@ -71,5 +71,4 @@ async function refresh() {
 }
 
 enhance(document.querySelector("main"));
-document.querySelector("nav").scrollLeft = (document.querySelector("nav [aria-current]")?.offsetLeft ?? 0) - innerWidth / 2;
 setTimeout(refresh, REFRESH_MS);

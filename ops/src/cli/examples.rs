@@ -82,6 +82,29 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
+    fn the_commands_and_options_in_the_guides_exist() {
+        let mut moso = Args::command();
+        moso.build();
+        let guides = [include_str!("../../../README.md"), include_str!("../../../client/README.md")];
+        let code = guides.iter().flat_map(|guide| guide.lines()).flat_map(|line| {
+            let inline = line.split('`').skip(1).step_by(2);
+            inline.chain(line.strip_prefix("    "))
+        });
+        let lines: Vec<&str> = code.filter_map(|code| code.strip_prefix("moso ")).collect();
+        for line in &lines {
+            let words: Vec<&str> = line.split_whitespace().take_while(|word| !["--", "#"].contains(word)).collect();
+            let command = moso.find_subcommand(words[0]).unwrap_or_else(|| panic!("moso {line}"));
+            let command = words.get(1).and_then(|word| command.find_subcommand(word)).unwrap_or(command);
+            for option in words.iter().filter_map(|word| word.strip_prefix("--")) {
+                let is_it =
+                    |arg: &clap::Arg| arg.get_long_and_visible_aliases().is_some_and(|all| all.contains(&option));
+                assert!(command.get_arguments().any(is_it), "--{option} in moso {line}");
+            }
+        }
+        assert!(lines.len() > 100, "{lines:?}");
+    }
+
+    #[test]
     fn each_command_has_an_example_that_is_accepted() {
         for command in Args::command().get_subcommands().filter(|command| !command.is_hide_set()) {
             assert!(of(command.get_name()).count() > 0, "{}", command.get_name());

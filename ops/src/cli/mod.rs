@@ -103,7 +103,7 @@ enum Command {
     ///
     /// Takes jobs for which cores, memory and disk space are left.
     ///
-    /// Jobs see MOSO_JOB_ID, MOSO_TASK_ID, MOSO_ARRAY_INDEX (position in its step, from 0), MOSO_ATTEMPT (from 1),
+    /// Jobs see MOSO_JOB_ID, MOSO_TASK_ID, MOSO_ARRAY_INDEX (the number of the job), MOSO_ATTEMPT (from 1),
     /// MOSO_QUEUE, MOSO_CORES and, if they asked for memory, MOSO_MEMORY_MIB.
     Worker(worker::WorkerArgs),
     /// List the connected workers, and those that fell silent.

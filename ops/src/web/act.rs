@@ -24,7 +24,13 @@ pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageErro
     let mut filter = visit.filter(ask).await?;
     if filter.needs_search() {
         // The cluster does not select jobs by these conditions, so the request names their ids.
-        let jobs: Vec<u64> = visit.search(&filter).await?.iter().map(|job| job.job_id).collect();
+        let (jobs, has_older) = visit.search(&filter).await?;
+        if has_older && !(filter.worker.is_empty() && filter.since.is_empty()) {
+            return Err(refuse(
+                "too many jobs must be searched for this worker or time: add a task, a queue or a state",
+            ));
+        }
+        let jobs: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
         if jobs.is_empty() {
             return Err(refuse("none of the newest jobs matches"));
         }

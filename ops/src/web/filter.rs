@@ -2,6 +2,7 @@
 
 use crate::format::{job::last_change, parse, states, text};
 use moso_proto::v1::{JobView, Selector};
+use moso_proto::worker::machine_of;
 use std::fmt;
 
 const KEYS: &str = "job, task, name, state, queue, owner, group, share, label, worker, since or error";
@@ -12,9 +13,9 @@ pub struct Filter {
     pub selector: Selector,
     /// An error's code, a part of its text, or its [`pattern`]. The cluster does not know this condition.
     pub error: String,
-    /// A part of a task's name. Nor does the cluster know this one.
+    /// A part of a task's name, or for jobs the whole. Nor does the cluster know this one.
     pub name: String,
-    /// A part of the name of a job's last worker.
+    /// The name of a job's last worker, or of its machine.
     pub worker: String,
     /// The longest time since a job has changed or a task was submitted, such as `2h`.
     pub since: String,
@@ -38,6 +39,7 @@ pub fn parse(line: &str) -> Result<Filter, String> {
                 selector.jobs.append(&mut ids(&value)?);
                 continue;
             }
+            "task" if !value.starts_with(|c: char| c.is_ascii_digit()) => &mut name,
             "task" => {
                 selector.tasks.append(&mut ids(&value)?);
                 continue;
@@ -68,9 +70,6 @@ pub fn parse(line: &str) -> Result<Filter, String> {
 impl Filter {
     /// The filter for jobs, with the cluster's names for their states.
     pub fn of_jobs(mut self) -> Result<Filter, String> {
-        if !self.name.is_empty() {
-            return Err("only tasks have names: look for this in the list of tasks".into());
-        }
         let states = self.selector.states.iter().map(|word| states::of_jobs(word)).collect::<Result<Vec<_>, _>>()?;
         self.selector.states = states::to_select(&states.concat())?;
         Ok(self)
@@ -83,8 +82,10 @@ impl Filter {
 
     /// Whether a job meets these.
     pub fn finds(&self, job: &JobView) -> bool {
+        let machine = machine_of(&job.worker);
+        let names = [&job.worker, machine, machine.split('.').next().unwrap_or_default()];
         (self.error.is_empty() || has_error(job, &self.error))
-            && job.worker.to_lowercase().contains(&self.worker.to_lowercase())
+            && (self.worker.is_empty() || names.iter().any(|name| name.eq_ignore_ascii_case(&self.worker)))
             && last_change(job) >= self.since_ms()
     }
 

@@ -5,11 +5,14 @@ use console::truncate_str;
 use moso_proto::v1::TaskView;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Maximum number of tasks in a graph.
 const TASKS_MAX: usize = 24;
 /// A task does not know those that follow it, so they are looked for among so many of its owner's newest.
 const SEARCHED: u32 = 500;
+/// The others are in any shard, and one without a leader must not hold up the page.
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of a box and the gaps between boxes, in pixels, and the characters that fit into one.
 pub const BOX: (usize, usize) = (200, 52);
 const GAP: (usize, usize) = (56, 14);
@@ -57,8 +60,12 @@ fn before(task: &TaskView) -> impl Iterator<Item = u64> {
     task.after.iter().copied().filter(|id| *id != task.parent).chain((task.parent > 0).then_some(task.parent))
 }
 
-/// `None`: the task stands alone.
-pub async fn around(visit: &Visit<'_>, task: &TaskView) -> Result<Option<Graph>, PageError> {
+/// `None`: the task stands alone, or the others cannot be read now.
+pub async fn around(visit: &Visit<'_>, task: &TaskView) -> Option<Graph> {
+    tokio::time::timeout(TIMEOUT, find(visit, task)).await.ok()?.ok()?
+}
+
+async fn find(visit: &Visit<'_>, task: &TaskView) -> Result<Option<Graph>, PageError> {
     let mut found = vec![task.clone()];
     let dependent = visit.dependent_tasks(&task.owner, SEARCHED).await?;
     let is_new = |found: &[TaskView], id: u64| found.iter().all(|task| task.task_id != id);

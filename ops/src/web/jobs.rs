@@ -58,7 +58,7 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Jobs, PageErro
     let filter = visit.filter(ask).await?;
     let (mut jobs, mut next, searched) = (Vec::new(), String::new(), filter.needs_search());
     if searched {
-        jobs = visit.search(&filter).await?;
+        (jobs, _) = visit.search(&filter).await?;
         if filter.worker.is_empty() && filter.since.is_empty() {
             let listed: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
             jobs.extend(visit.retried_after(&filter).await?.into_iter().filter(|job| !listed.contains(&job.job_id)));
@@ -131,16 +131,19 @@ impl Visit<'_> {
         Ok(self.list_jobs(ListRequest { selector, limit: ROWS as u32, cursor: String::new() }).await?.jobs)
     }
 
-    /// Those of the newest jobs that meet the conditions which the cluster does not know.
-    pub async fn search(&self, filter: &Filter) -> Result<Vec<JobView>, PageError> {
+    /// Those of the newest jobs that meet the conditions which the cluster does not know. Also returns whether
+    /// older ones were not searched.
+    pub async fn search(&self, filter: &Filter) -> Result<(Vec<JobView>, bool), PageError> {
         let mut selector = filter.selector.clone();
         if selector.states.is_empty() && !filter.error.is_empty() {
             selector.states.push(JobState::Failed.to_string());
         }
         let request = ListRequest { selector: Some(selector), limit: READ as u32, cursor: NEWEST.to_owned() };
         let mut jobs = self.list_jobs(request).await?.jobs;
+        // A shard lists only half as many of its live jobs.
+        let has_older = jobs.len() == READ || jobs.iter().filter(|job| job.ended_ms == 0).count() >= READ / 2;
         jobs.retain(|job| filter.finds(job));
-        Ok(jobs)
+        Ok((jobs, has_older))
     }
 }
 

@@ -44,6 +44,7 @@ use flate2::write::GzEncoder;
 use header::Header;
 use history_cache::HistoryCache;
 use moso_client::{Client, Code, Error};
+use moso_proto::v1::Selector;
 pub use oidc::Oidc;
 use reply_cache::ReplyCache;
 use serde::Serialize;
@@ -218,6 +219,17 @@ impl Visit<'_> {
     async fn filter(&self, ask: &PageRequest) -> Result<Filter, PageError> {
         let mut filter = filter::parse(ask.field("q")).and_then(Filter::of_jobs).map_err(PageError::bad_request)?;
         filter.selector.queue = self.queue_name(&filter.selector.queue).await?;
+        if !filter.name.is_empty() {
+            let name = std::mem::take(&mut filter.name);
+            let owner = Selector { owner: filter.selector.owner.clone(), ..Selector::default() };
+            let (mut found, _) = self.tasks_named(owner, &name).await?;
+            found.retain(|task| task.name.to_lowercase() == name.to_lowercase());
+            let [task] = &found[..] else {
+                let text = format!("{} tasks are named {name:?}: give a number from the list of tasks", found.len());
+                return Err(PageError::bad_request(text));
+            };
+            filter.selector.tasks.push(task.task_id);
+        }
         Ok(filter)
     }
 

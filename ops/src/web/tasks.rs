@@ -100,6 +100,14 @@ pub struct TaskPage {
     graph: Option<Graph>,
 }
 
+impl TaskPage {
+    /// The history lags behind the task's counts.
+    fn lacks_failures(&self) -> bool {
+        let failed = tasks::count(&self.task, |state| state == JobState::Failed);
+        self.failures.len() < ERRORS && self.failures.iter().map(|failure| failure.jobs).sum::<u64>() < failed.into()
+    }
+}
+
 /// A job of the work, with what it was given.
 #[derive(Serialize)]
 struct WorkJob {
@@ -190,7 +198,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
     Ok(TaskPage {
         progress,
         files: files?,
-        graph: graph?,
+        graph,
         failures: by_error(&*failed, &selector, ERRORS),
         places: places(&sample.jobs),
         run_time: chart("Run time", &run_ms, text::span_ms),

@@ -139,6 +139,9 @@ impl Submit {
         let (many, files) = (std::mem::take(&mut self.many), std::mem::take(&mut self.files));
         let (wait, argv) = (self.wait, self.argv.clone());
         files.warn_unused(&self.argv);
+        if self.name.parse::<u64>().is_ok() {
+            say(format!("commands take {} for a task's number, so they will not find this one by its name", self.name));
+        }
         self.queue = names::queue(client, &self.queue).await;
         let plan = self.plan.plan(client).await?;
         let (steps, notify, key) =

@@ -152,7 +152,7 @@ fn show(task: &TaskView, progress: &Progress) -> String {
         ("key", &task.key),
         ("state", &task.state),
         ("stopped by", &task.stopped_by),
-        ("after", &text::ids(&task.after)),
+        ("waits for", &text::ids(&task.after)),
         ("parent", &text::some(task.parent)),
         ("plan", &task.verdict),
         ("progress", &progress.done()),
