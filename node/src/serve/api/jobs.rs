@@ -164,10 +164,11 @@ impl JobsApi {
     pub(crate) async fn list(&self, request: v1::ListRequest, of: Of) -> Result<(Vec<Vec<u8>>, String), Fault> {
         let scope = self.scope(&request.selector.unwrap_or_default(), of).await?;
         let limit = if request.limit == 0 { PAGE } else { request.limit.min(PAGE_MAX) } as usize;
-        if request.cursor == NEWEST {
+        // Jobs that are named by their numbers are looked up, however old they are.
+        if request.cursor == NEWEST && scope.filters.values().all(|filter| filter.jobs.is_empty()) {
             return newest::list(&self.router, scope, of, limit).await;
         }
-        let (mut shard, mut from) = read_cursor(&request.cursor)?;
+        let (mut shard, mut from) = read_cursor(if request.cursor == NEWEST { "" } else { &request.cursor })?;
         if matches!(from, From::Attempts { .. }) && self.meta().level() < level::PLACEMENT {
             return Err(invalid("attempts are kept only once all nodes are upgraded"));
         }
