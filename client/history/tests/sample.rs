@@ -31,7 +31,7 @@ fn the_rows_of_jobs_stand_for_their_last_attempts() {
 
 #[test]
 fn each_value_that_a_group_shows_selects_its_jobs() {
-    for column in ["day", "hour", "state", "task", "exit_code", "error", "group", "machine", "counted"] {
+    for column in ["day", "hour", "minute", "state", "task", "exit_code", "error", "group", "machine", "counted"] {
         for (value, count) in jobs(Query::by([column])).unwrap() {
             assert_eq!(
                 jobs(Query::default().only(column, &value)).unwrap(),
@@ -66,4 +66,23 @@ fn a_file_that_is_cut_short_is_named() {
     std::fs::write(copy, &bytes[..bytes.len() / 2]).unwrap();
     let error = Query::default().since(Duration::MAX).run(folder.path()).unwrap_err();
     assert!(matches!(&error, Error::Damaged(text) if text.contains(name)), "{error}");
+}
+
+#[test]
+fn stray_files_and_folders_change_no_sum() {
+    let (folder, day) = (tempfile::tempdir().unwrap(), "day=2026-12-26");
+    let write = |name: String, bytes: &[u8]| {
+        std::fs::create_dir_all(folder.path().join(&name).parent().unwrap()).unwrap();
+        std::fs::write(folder.path().join(name), bytes).unwrap();
+    };
+    for file in std::fs::read_dir(sample().join(day)).unwrap().map(|file| file.unwrap()) {
+        let (name, bytes) = (file.file_name().into_string().unwrap(), std::fs::read(file.path()).unwrap());
+        for path in [format!("{day}/{name}"), format!("{day}/Copy of {name}"), format!("{day}.bak/{name}")] {
+            write(path, &bytes);
+        }
+    }
+    for name in ["/._shard-1.parquet", "/export.parquet", "/.DS_Store", ".tar.gz"] {
+        write(format!("{day}{name}"), b"something else");
+    }
+    assert_eq!(Query::default().since(Duration::MAX).run(folder.path()).unwrap()[0].1.jobs, 6);
 }

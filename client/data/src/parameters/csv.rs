@@ -124,6 +124,12 @@ pub fn read(text: &str) -> Result<Parameters> {
     let (separator, before) = layout(text);
     let mut rows = records(text, separator);
     for title in rows.by_ref().take(before).filter(|row| !row.is_comment() && !row.raw.contains("sep=")) {
+        if title.cells.len() > 1 && !title.cells[0].contains(' ') {
+            return Err(in_line(
+                title.line,
+                &"only its first cell has a name: name the other columns, or delete the line if it is a title",
+            ));
+        }
         tracing::warn!("line {} is taken for a title, and left out: {:?}", title.line, title.cells[0]);
     }
     let head = rows.next().ok_or_else(|| Error::Invalid("the file is empty".into()))?;
@@ -133,7 +139,7 @@ pub fn read(text: &str) -> Result<Parameters> {
     let (mut table, mut has_commas) = (table.map_err(|error| in_line(head.line, &error))?, false);
     for row in rows {
         row.check_quotes()?;
-        if row.width() > head.width() || row.cells.len() < head.width() {
+        if row.cells.len() != head.cells.len() && (row.width() > head.width() || row.cells.len() < head.width()) {
             let (own, all, mark) = (row.cells.len(), head.width(), char::from(separator));
             let why = format!(
                 "it has {own} cells, but line {} names {all} columns: separate them by {mark:?}, and put a value that \

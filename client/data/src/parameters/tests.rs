@@ -38,6 +38,7 @@ fn values_stay_as_they_are() {
     assert_eq!(of("mass, GeV;width, MeV\n172,5;1,3\n"), "mass_GeV|width_MeV / 172,5|1,3");
     assert_eq!(of("cut expr\na>1 || b<2\na>2 || b<3\n"), "cut_expr / a>1 || b<2 / a>2 || b<3");
     assert_eq!(of("# mass,width\n1,2\n"), "mass|width / 1|2");
+    assert_eq!(of("a,b,\n1,2,a note\n"), "a|b / 1|2");
     assert_eq!(of("rate\n0,5\n1,5\n"), "rate / 0,5 / 1,5");
     assert_eq!(of("one\na b\n\"c,d\"\n"), "one / a b / c,d");
     assert_eq!(shown(Parameters::from_lines(" a  b\n\n \n#c\n")), "line /  a  b / #c");
@@ -52,6 +53,7 @@ fn a_table_that_cannot_be_trusted_is_refused_with_its_line() {
         ("a,b\n1,\"2\n3,\"4\"\n", "line 2: a quotation mark"),
         ("a,b\n1,\"2", "line 2: a quotation mark"),
         ("a, b, c\n1, \"x, y\"\n", "line 2: a blank"),
+        ("sample,,\nA,x,y\nB,u,v\n", "line 1: only its first cell"),
         ("1,2\n3,4\n", "names of the columns"),
         ("a b,a-b\n1,2\n", "{a_b} too"),
         ("a,b\n", "no job"),
