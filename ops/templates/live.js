@@ -1,6 +1,7 @@
 // What the pages can do without: local time, tables that sort, and a refresh unless the reader is doing something.
 const REFRESH_MS = 2000;
 const LOCAL = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
+const TODAY = new Intl.DateTimeFormat(undefined, { timeStyle: "long" });
 const UNITS = { ms: 1e-3, s: 1, m: 60, h: 3600, day: 86400, days: 86400, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
 // The chosen column and direction of each table, by its headings.
 const orders = new Map();
@@ -25,7 +26,9 @@ function sort(table, { column, sign }) {
 
 function enhance(main) {
   for (const time of main.querySelectorAll("time[datetime]")) {
-    time[time.matches(".local") ? "textContent" : "title"] = LOCAL.format(new Date(time.dateTime));
+    const date = new Date(time.dateTime);
+    time.title = LOCAL.format(date);
+    if (time.matches(".local")) time.textContent = date.toDateString() === new Date().toDateString() ? TODAY.format(date) : time.title;
   }
   for (const table of main.querySelectorAll("table")) {
     if (table.tBodies[0].rows.length < 2) continue;

@@ -76,6 +76,14 @@ pub fn details(job: &JobView) -> String {
     ])
 }
 
+/// An error with its source and code, unless its text tells these.
+pub fn error(source: &str, code: impl std::fmt::Display, text: &str) -> String {
+    if source == "exe" && text.starts_with("exit code ") {
+        return text.to_owned();
+    }
+    format!("{source} {code}: {text}").trim_end_matches(": ").trim().to_owned()
+}
+
 /// What an error's code usually means, if its text does not say that.
 pub fn meaning(error: &ErrorPair) -> Option<&'static str> {
     Some(match (&*error.source, error.code) {
@@ -114,8 +122,7 @@ pub fn files(files: &JobFiles, inputs_max: usize) -> Vec<(&'static str, String)>
 
 /// How an attempt ended: its errors, or else the reason for its state.
 pub fn outcome(attempt: &Attempt) -> String {
-    let errors = attempt.errors.iter().map(|error| format!("{} {}: {}", error.source, error.code, error.text));
-    let errors: Vec<_> = errors.map(|error| error.trim_end_matches(": ").to_owned()).collect();
+    let errors: Vec<_> = attempt.errors.iter().map(|pair| error(&pair.source, pair.code, &pair.text)).collect();
     let why = if errors.is_empty() { attempt.reason.clone() } else { errors.join("; ") };
     let late = if attempt.late { "(reported after it was taken for lost)" } else { "" };
     let parts = [why.as_str(), late, if attempt.counted { "" } else { "(not counted)" }];

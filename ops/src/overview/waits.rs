@@ -10,9 +10,12 @@ use moso_proto::v1::{Explanation, ListRequest, Selector, WorkersRequest};
 use moso_proto::view::{Cluster, QueueView};
 use serde::Serialize;
 use std::cmp::Reverse;
+use std::collections::HashSet;
 
 /// Maximum number of queues that are named for the same reason, and of those of which a job is examined.
 const NAMED: usize = 5;
+/// Maximum number of workers among which those of a queue are looked for.
+const WORKERS_MAX: u32 = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Wait {
@@ -96,6 +99,14 @@ pub async fn find(client: &Client, cluster: &Cluster) -> Result<Vec<Wait>, Error
             }
             None => others.push(queue),
         }
+    }
+    // A worker with short jobs may have none just now, and not be waiting either.
+    if !idle.is_empty()
+        && let Ok(list) = client.workers(WorkersRequest { limit: WORKERS_MAX, ..WorkersRequest::default() }).await
+    {
+        let served: HashSet<&String> =
+            list.workers.iter().filter(|worker| !worker.silent).flat_map(|worker| &worker.queues).collect();
+        others.extend(idle.extract_if(.., |(queue, _)| served.contains(&queue.queue)).map(|(queue, _)| queue));
     }
     // Jobs that wait beside workers that wait too are the most likely to be stuck.
     others.sort_by_key(|queue| Reverse((queue.waiting_workers > 0, queue.leased == 0, queue.ready)));

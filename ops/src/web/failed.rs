@@ -33,9 +33,6 @@ impl Failed {
         if self.pattern.is_empty() {
             return "no error was reported".to_owned();
         }
-        if self.source == "exe" && self.text.starts_with("exit code ") {
-            return self.text.clone();
-        }
-        format!("{} {}: {}", self.source, self.code, self.text).trim_end_matches(": ").trim().to_owned()
+        crate::format::job::error(&self.source, &self.code, &self.text)
     }
 }

@@ -64,7 +64,7 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Jobs, PageErro
             jobs.extend(visit.retried_after(&filter).await?.into_iter().filter(|job| !listed.contains(&job.job_id)));
         }
     } else {
-        let cursor = cursor(ask);
+        let cursor = Some(cursor(ask)).filter(|cursor| *cursor != NEWEST).unwrap_or(first_cursor(&filter.selector));
         let request =
             ListRequest { selector: Some(filter.selector.clone()), limit: ROWS as u32, cursor: cursor.into() };
         let list = visit.list_jobs(request).await?;
@@ -85,6 +85,11 @@ pub fn cursor(ask: &PageRequest) -> &str {
         "first" => "",
         cursor => cursor,
     }
+}
+
+/// The jobs of a task are listed by their numbers, because an old task's are not among the newest.
+fn first_cursor(selector: &Selector) -> &'static str {
+    if selector.tasks.is_empty() && selector.jobs.is_empty() { NEWEST } else { "" }
 }
 
 /// A value that some of the listed jobs have.
@@ -138,7 +143,8 @@ impl Visit<'_> {
         if selector.states.is_empty() && !filter.error.is_empty() {
             selector.states.push(JobState::Failed.to_string());
         }
-        let request = ListRequest { selector: Some(selector), limit: READ as u32, cursor: NEWEST.to_owned() };
+        let request =
+            ListRequest { cursor: first_cursor(&selector).into(), selector: Some(selector), limit: READ as u32 };
         let mut jobs = self.list_jobs(request).await?.jobs;
         // A shard lists only half as many of its live jobs.
         let has_older = jobs.len() == READ || jobs.iter().filter(|job| job.ended_ms == 0).count() >= READ / 2;

@@ -128,6 +128,15 @@ pub fn stripes(task: &TaskView) -> Vec<(&'static str, u64, u64)> {
     stripes
 }
 
+/// A job's state in the word that totals and tables have for it.
+pub fn state(name: &str) -> &str {
+    match name {
+        "activated" => "ready",
+        "throttled" => "held",
+        name => name,
+    }
+}
+
 /// The class and the words for a task's state. PanDA's `finished` means that some jobs did not succeed.
 pub fn task_state(task: &TaskView) -> (&str, &str) {
     match task.state.as_str() {

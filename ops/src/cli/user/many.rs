@@ -50,7 +50,9 @@ impl ManyArgs {
         let (row, jobs) = (table.row(0), text::counted(table.len() as u64, "job"));
         let words: Vec<String> = table.names().iter().map(|name| format!("{{{name}}}")).collect();
         say(format!("{jobs} with {}", words.join(", ")));
-        if !placeholders::uses_parameters(argv, &row) && !argv.iter().any(|word| word.contains("MOSO_PARAM_")) {
+        if !placeholders::uses_parameters(argv, &row)
+            && !argv.iter().any(|word| word.contains("MOSO_PARAM_") || word.starts_with('{'))
+        {
             say(format!(
                 "the command has no such placeholder, so it must read variables such as ${}",
                 parameters::variable(&row, 0)

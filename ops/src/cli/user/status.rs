@@ -144,7 +144,12 @@ fn show(now: &Now) -> String {
         let mut table = Table::new(["TASK", "NAME", "OWNER", "PROGRESS", "DONE", "FAILED", "ENDS"]);
         for Live { task, progress } in &now.tasks {
             let bar: String = (0..BAR).map(|at| if at < progress.percent * BAR / 100 { '█' } else { '░' }).collect();
-            let ends = if progress.waits.is_empty() { progress.left() } else { format!("waits: {}", progress.waits) };
+            let ends = match progress.waits.as_str() {
+                "" if task.state == TaskState::Pending.name() => task.verdict.clone(),
+                "" => progress.left(),
+                why if why.starts_with("it waits") => why.to_owned(),
+                why => format!("waits: {why}"),
+            };
             let (name, percent) = (truncate_str(&task.name, NAME_WIDTH, "…"), format!("{} %", progress.percent));
             table.row([&task.task_id, &name, &task.owner, &bar, &percent, &progress.unsuccessful, &ends]);
         }

@@ -139,7 +139,7 @@ impl Submit {
         let (many, files) = (std::mem::take(&mut self.many), std::mem::take(&mut self.files));
         let (wait, argv) = (self.wait, self.argv.clone());
         files.warn_unused(&self.argv);
-        if self.name.parse::<u64>().is_ok() {
+        if matches!(input::task(&self.name), Ok(last::Named::Ids(_))) {
             say(format!("commands take {} for a task's number, so they will not find this one by its name", self.name));
         }
         self.queue = names::queue(client, &self.queue).await;
