@@ -8,7 +8,7 @@ const orders = new Map();
 
 // A number for cells such as "1,200", "2m 5s" and "1.5 GiB", and otherwise the text.
 function key(cell) {
-  const [time, text] = [cell.querySelector("time[datetime]"), (cell.querySelector(":scope > svg + span") ?? cell).textContent.trim()];
+  const [time, text] = [cell.querySelector("time[datetime]"), (cell.querySelector(":scope > svg + span") ?? cell).textContent.trim().replace(" so far", "")];
   if (time) return Date.parse(time.dateTime);
   if (!/^\d[\d,.]* ?(%|[a-z]{1,4}|\wiB|B)?( \d+[a-z]+)?$/.test(text)) return text;
   const parts = [...text.replaceAll(",", "").matchAll(/([\d.]+) ?([a-zA-Z]*)/g)];

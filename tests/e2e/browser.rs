@@ -217,6 +217,14 @@ async fn people_find_what_failed_and_run_it_again() {
         assert_eq!(browser.heading().await, heading);
     }
 
+    browser.click("link text", "Tasks").await;
+    browser.shows("Tasks").await;
+    let sizes = "return [...document.querySelectorAll('td[data-unit^=job]')].map(cell => cell.textContent).join()";
+    for expected in ["30,20,1,1", "1,1,20,30"] {
+        browser.run("document.querySelector('th.number button').click()").await;
+        assert_eq!(browser.run(sizes).await, expected);
+    }
+
     // From the error to its jobs, which run again after a look at how many they are.
     browser.click("link text", "Errors").await;
     browser.shows("What fails").await;

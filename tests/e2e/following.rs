@@ -1,10 +1,12 @@
 //! How users follow their tasks: by name, with progress and an expected end, and with true reasons for a wait.
 
-use crate::common::{Cluster, Run, eventually, failure, program, report, result, retry, run, take, task, until};
+use crate::common::{
+    Cluster, Program, Run, eventually, failure, program, report, result, retry, run, take, task, until,
+};
 use crate::security::{secure, token};
 use crate::web::Site;
 use moso_client::proto::object::{Queue, QueueState};
-use moso_client::v1::{Needs, Outcome, TaskSpec};
+use moso_client::v1::{ListRequest, Needs, Outcome, Selector, TaskSpec};
 use moso_client::{JobOutcome, Worker};
 use tokio::process::Command;
 
@@ -69,6 +71,14 @@ async fn a_task_tells_how_far_it_is_or_why_it_stands_still() {
     moso(&cluster, &format!("hold {held} --json")).await.json();
     assert!(moso(&cluster, "task held").await.stdout.contains(&format!("2 jobs on hold; `moso release {held}`")));
     assert_eq!(moso(&cluster, "status --owner ann --json").await.json()["tasks"][0]["task_id"], id);
+    moso(&cluster, "top").await.refused(&["moso status"]);
+    let mut top = Command::new(program("moso"));
+    let mut top =
+        Program::start(top.args(["--connect", &cluster.nodes.addrs().join(","), "top", "--json", "--every", "1s"]));
+    for _ in 0..2 {
+        let now: serde_json::Value = serde_json::from_str(&top.line().await).unwrap();
+        assert_eq!(now["tasks"][1]["progress"]["percent"], 25);
+    }
 
     report(&mut worker, leases[1..].iter().map(|lease| result(lease, Outcome::Finished)).collect()).await;
     let waited = moso(&cluster, "wait fit").await;
@@ -109,5 +119,33 @@ async fn only_their_owner_sees_the_texts_of_errors() {
         assert!(eventually("the owner sees the text", owners).await.contains(">ann</p>"), "the header names her");
         let others = site.page_as(path, &bob).await;
         assert!(others.code == 200 && !others.body.contains("calibration"), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn the_first_page_tells_of_a_lost_majority() {
+    let mut cluster = Cluster::start().await;
+    let site = Site::start(&cluster).await;
+    [2, 3].into_iter().for_each(|node| cluster.nodes.kill(node).unwrap());
+    let tells = |text: &str| text.contains("Node 2 does not answer") && text.contains("once every shard has a leader");
+    until("the page says what is wrong", async || tells(&site.page("/").await.body)).await;
+}
+
+#[tokio::test]
+async fn the_newest_jobs_of_a_task_are_its_own() {
+    let cluster = Cluster::start().await;
+    cluster.queue("Q").await;
+    // More tasks than shards, so that some share one.
+    let mut tasks = Vec::new();
+    for _ in 0..20 {
+        tasks.push(cluster.submit_array(task("Q"), 2).await.task_id);
+    }
+    let newest = async |selector| {
+        let request = ListRequest { selector: Some(selector), limit: 100, cursor: "newest".into() };
+        cluster.client.list_jobs(request).await.unwrap().jobs.iter().map(|job| job.job_id).collect::<Vec<_>>()
+    };
+    for id in tasks {
+        assert_eq!(newest(Selector { tasks: vec![id], ..Selector::default() }).await, [id + 1, id + 2]);
+        assert_eq!(newest(Selector { jobs: vec![id + 2], ..Selector::default() }).await, [id + 2]);
     }
 }

@@ -1,16 +1,15 @@
-//! Types the commands of the user's guide, and compares what they print with what it shows.
+//! Types the commands of the README and the user's guide, and compares what they print with what these show.
 
 use crate::common::{Cluster, Program, program, run};
 use std::path::Path;
 use tokio::process::Command;
 
-const GUIDE: &str = include_str!("../../client/README.md");
 /// The folder in which the guide's reader works.
 const HOME: &str = "/home/ann";
 
 /// Each command of the blocks `console`, with its output.
-fn steps() -> Vec<(String, String)> {
-    let blocks = GUIDE.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
+fn steps(guide: &str) -> Vec<(String, String)> {
+    let blocks = guide.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
     let mut steps: Vec<(String, String)> = Vec::new();
     for line in blocks.flat_map(str::lines) {
         match (line.strip_prefix("$ "), steps.last_mut()) {
@@ -32,6 +31,15 @@ fn words(output: &str, folder: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn the_tutorial_prints_what_the_guide_shows() {
+    follow(include_str!("../../client/README.md"), 15).await;
+}
+
+#[tokio::test]
+async fn the_first_job_prints_what_the_readme_shows() {
+    follow(include_str!("../../README.md"), 4).await;
+}
+
+async fn follow(guide: &str, steps_min: usize) {
     let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
     cluster.has_steps().await;
     let path = format!("{}:{}", program("moso").parent().unwrap().display(), std::env::var("PATH").unwrap());
@@ -42,8 +50,8 @@ async fn the_tutorial_prints_what_the_guide_shows() {
         shell.args(["-c", &line]).current_dir(&folder).env("PATH", &path).env("USER", "ann");
         shell
     };
-    let (steps, mut background) = (steps(), Vec::new());
-    assert!(steps.len() > 10, "{steps:?}");
+    let (steps, mut background) = (steps(guide), Vec::new());
+    assert!(steps.len() >= steps_min, "{steps:?}");
     for (command, shown) in steps {
         if let Some(command) = command.strip_suffix('&') {
             background.push(Program::start(&mut shell(&format!("exec {command}"))));

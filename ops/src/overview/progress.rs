@@ -146,11 +146,16 @@ impl Progress {
         format!("{rate:.*} jobs {unit}", usize::from(rate < 10.0))
     }
 
-    /// Such as `in about 5m 10s`. Empty: unknown.
+    /// Such as `5m 10s`. Empty: unknown.
+    pub fn time_left(&self) -> String {
+        let left = |end_ms: u64| text::span_ms(end_ms.saturating_sub(text::now_ms()).div_ceil(1_000).max(1) * 1_000);
+        self.expected_end_ms.map(left).unwrap_or_default()
+    }
+
+    /// Such as `in about 5m 10s and then its merge`. Empty: unknown.
     pub fn left(&self) -> String {
-        let Some(end_ms) = self.expected_end_ms else { return String::new() };
-        let left = text::span_ms(end_ms.saturating_sub(text::now_ms()).div_ceil(1_000).max(1) * 1_000);
-        format!("in about {left} {}", self.then).trim_end().to_owned()
+        let left = |_| format!("in about {} {}", self.time_left(), self.then).trim_end().to_owned();
+        self.expected_end_ms.map(left).unwrap_or_default()
     }
 }
 

@@ -117,8 +117,7 @@ fn lay_out(mut tasks: Vec<TaskView>, is_cut: bool) -> Graph {
     let edges = tasks.iter().flat_map(|task| before(task).filter_map(|from| edge(from, task))).collect();
     let node = |task: &TaskView| {
         let (class, words) = show::task_state(task);
-        let status =
-            if task.ended_ms > 0 { words.into() } else { format!("{words}, {} %", show::progress(task).percent) };
+        let status = if task.ended_ms > 0 { words.into() } else { format!("{words}, {}", show::part_ended(task)) };
         Node {
             task_id: task.task_id,
             name: show::task_name(task),

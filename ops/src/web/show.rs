@@ -115,6 +115,12 @@ pub fn progress(task: &TaskView) -> Progress {
     Progress::of(task)
 }
 
+/// Such as `30 %`. A task that still gets jobs does not know how many it will have.
+pub fn part_ended(task: &TaskView) -> String {
+    let grows = tasks::awaited_outputs(task).is_some();
+    format!("{} %{}", progress(task).percent, if grows { " so far" } else { "" })
+}
+
 /// The parts of a task's progress bar, from the left: a state, where it begins, and its jobs. Jobs that wait have none.
 pub fn stripes(task: &TaskView) -> Vec<(&'static str, u64, u64)> {
     use JobState::{Cancelled, Closed, Failed, Finished, Running, Sent, Starting};

@@ -1,7 +1,9 @@
-//! Many jobs from lists, tables and ranges; files for what they print; and scripts that are sent again.
+//! Many jobs from lists, tables and ranges; files for what they print; scripts that are sent again; and
+//! the page that shows a task's files.
 
 use super::{Site, names};
 use crate::common::until;
+use crate::web;
 use nix::sys::signal::Signal;
 
 async fn site() -> Site {
@@ -111,4 +113,43 @@ async fn jobs_print_to_their_own_files_which_replace_only_those_of_earlier_attem
     let _next = site.worker();
     assert_eq!(site.cluster.ended_task(id).await.state, "done");
     assert!(has("attempt 2\n"));
+}
+
+#[tokio::test]
+async fn the_page_of_a_task_has_its_failed_files_and_its_neighbours() {
+    let site = site().await;
+    let (_worker, pages) = (site.worker(), web::Site::start(&site.cluster).await);
+    let line = "--queue q --name <b>copy --input @/in --output @/out --max-attempts 1";
+    let copy = site.submit(line, &["sh", "-c", "grep -v 1 {input} > {output}"]).await;
+    site.cluster.ended_task(copy).await;
+    let sum =
+        site.submit(&format!("--queue Q --input task:{copy} --output @/sums"), &["cp", "{input}", "{output}"]).await;
+    let mail = site.submit(&format!("--queue Q --after {sum}"), &["true"]).await;
+
+    let page = pages.page(&format!("/task/{copy}?json")).await.json();
+    let files = page["files"].as_array().unwrap().iter();
+    let files: Vec<_> =
+        files.map(|job| (job["inputs"][0][0].as_str().unwrap().rsplit('/').next(), job["state"].as_str())).collect();
+    assert_eq!(
+        files,
+        [("01.txt", "failed"), ("00.txt", "finished"), ("02.txt", "finished")]
+            .map(|(name, state)| (Some(name), Some(state)))
+    );
+    let edges =
+        serde_json::json!([{ "from": copy, "to": sum, "reads": true }, { "from": sum, "to": mail, "reads": false }]);
+    assert_eq!(page["graph"]["edges"], edges);
+    assert_eq!(pages.page(&format!("/task/{mail}?json")).await.json()["graph"]["edges"], edges);
+    for path in [format!("/task/{sum}"), "/jobs".into()] {
+        let text = pages.page(&path).await.body;
+        assert!(text.contains("copy") && !text.contains("<b>copy"), "{text}");
+    }
+
+    let found =
+        async |line: &str| pages.page(&format!("/jobs?json&q={line}")).await.json()["jobs"].as_array().map(Vec::len);
+    let worker = site.cluster.job(copy + 1).await.worker;
+    assert_eq!(found(&format!("task:%3Cb%3Ecopy+queue:q+since:1h+worker:{worker}")).await, Some(3));
+    assert_eq!(found(&format!("task:{copy}+worker:{}", &worker[..worker.len() - 1])).await, Some(0));
+    for refused in ["task:none", "state:pending", "since:soon"] {
+        assert_eq!(found(refused).await, None, "{refused}");
+    }
 }

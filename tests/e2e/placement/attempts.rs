@@ -74,7 +74,7 @@ async fn failed_attempts_and_earlier_rounds_count_once_whoever_leads() {
     let errors = site.page("/errors?json").await.json();
     assert_eq!((&errors["errors"][0]["jobs"], &errors["machines"][0]["name"]), (&json!(2), &json!("bad.example")));
     assert!(site.page(errors["errors"][0]["address"].as_str().unwrap()).await.body.contains(&id));
-    assert!(site.page("/queue?name=Q").await.body.contains("66 % of 3 attempts failed"));
+    assert!(site.page("/queue?name=Q").await.body.contains("<b>66 %</b> of 3 attempts failed"));
     let page = site.page(&format!("/job/{job}")).await.body;
     assert!(page.contains("exe 7: no ") && !page.contains("<disk>"), "{page}");
 

@@ -156,6 +156,12 @@ pub fn read(text: &str) -> Result<Parameters> {
             tracing::warn!("line {} repeats the names of the columns, and is left out", row.line);
             continue;
         }
+        if ["total", "grand total", "sum"]
+            .iter()
+            .any(|word| row.cells[0].trim_end_matches(':').eq_ignore_ascii_case(word))
+        {
+            tracing::warn!("line {} looks like a total, and gets a job too", row.line);
+        }
         if let Some(value) = values.iter().find(|value| !has_commas && is_number_with_comma(value)) {
             tracing::warn!("line {}: jobs get {value} as it is, with its comma", row.line);
             has_commas = true;
