@@ -96,12 +96,13 @@ fn layout(text: &str) -> (u8, usize) {
         let others = head[at..].iter().filter(|row| row.cells.len() != names.cells.len()).count();
         // A row that has no separator at all may be the name of the only column, whose values have some.
         let is_title = |row: &Record<'_>| row.cells.len() > 1 || row.is_comment() || row.raw.contains([' ', '=']);
-        let is_table = head[..at].iter().all(is_title) || head.get(at + 1).is_some() && names.cells.iter().all(is_name);
+        let is_table = head[..at].iter().all(is_title)
+            || head.get(at + 1).is_some() && names.cells.iter().all(|cell| is_name(cell));
         // Bars are more often a part of values, such as commands.
         let is_table = is_table && (separator != b'|' || head[..at].iter().all(|row| row.raw.contains('|')));
         // NumPy writes the names as a comment.
         let is_commented = at > 0 && head[at - 1].is_comment() && head[at - 1].width() == names.width();
-        let at = at - usize::from(is_commented && !names.cells.iter().all(is_name));
+        let at = at - usize::from(is_commented && !names.cells.iter().all(|cell| is_name(cell)));
         is_table.then_some(((others > 0, at), (separator, at)))
     };
     let tried = SEPARATORS.into_iter().filter(|_| declared.is_none()).chain(declared);
@@ -116,7 +117,7 @@ fn layout(text: &str) -> (u8, usize) {
     })
 }
 
-fn is_name(cell: &String) -> bool {
+fn is_name(cell: &str) -> bool {
     cell.is_empty() || cell.starts_with(char::is_alphabetic)
 }
 
