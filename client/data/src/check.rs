@@ -5,7 +5,7 @@ use crate::location::{Input, Location};
 use crate::overwrite::Writer;
 use crate::split::Jobs;
 use crate::target::{Merged, Target, Targets};
-use crate::{overwrite, placeholders, streams};
+use crate::{overwrite, placeholders};
 use moso_client::{Command, StagedCommand};
 use std::collections::HashSet;
 use std::path::Path;
@@ -34,7 +34,7 @@ pub(crate) async fn work(body: &StagedCommand, jobs: &Arc<Jobs>, first: u32, tar
     }
     if !targets.streams.is_empty() {
         let (jobs, targets) = (jobs.clone(), targets.clone());
-        blocking(move || streams::check(&targets, &jobs, first, writer)).await?;
+        blocking(move || overwrite::check_stream_names(&targets, &jobs, first, writer)).await?;
     }
     placeholders::check(body, jobs, first, targets)
 }

@@ -2,15 +2,13 @@
 
 use crate::error::{Error, Result, refuse};
 use crate::location::Input;
-use crate::parameters::Parameters;
+use crate::parameters::{JOBS_MAX, Parameters};
 use moso_proto::split::{Portion, Rule};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
 /// Maximum number of files of a job, whose names must fit on a command line.
 pub const JOB_FILES_MAX: u32 = 5_000;
-/// Maximum number of jobs, as in the cluster. Checked here too, because a list of them could fill the memory.
-pub(crate) const JOBS_MAX: usize = 10_000_000;
 
 /// How much each job reads. A file that is larger than the maximum gets a job of its own. Default: one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -168,6 +168,13 @@ pub(crate) struct Targets {
 }
 
 impl Targets {
+    /// Where the jobs print to: folders that workers must see.
+    pub(crate) fn of_streams(&self) -> Vec<Target> {
+        let target =
+            |(folder, name): (&Path, &str)| Target { folder: Location::Path(folder.into()), name: name.into() };
+        self.streams.folders().into_iter().map(target).collect()
+    }
+
     /// Where the work jobs write.
     pub fn of_work(&self) -> impl Iterator<Item = &Target> {
         self.output.iter().chain(self.extra.values())

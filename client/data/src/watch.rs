@@ -84,7 +84,7 @@ pub(crate) fn check_apart(words: &[String], targets: &Targets) -> Result<()> {
             let matches = |pattern: &glob::Pattern| pattern.matches_with(&folder.join("x").to_string(), options);
             is_same(word) || above.is_some_and(is_same) || pattern.as_ref().is_some_and(matches)
         };
-        let streams = targets.streams.folders();
+        let streams = targets.of_streams();
         if let Some(folder) = targets.folders().chain(streams.iter().map(|to| &to.folder)).find(is_watched) {
             refuse!("outputs in {folder} could be taken for new files of {word}: choose another folder");
         }

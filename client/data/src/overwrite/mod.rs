@@ -6,10 +6,11 @@
 pub(crate) mod beside;
 mod mark;
 mod stream_file;
+mod stream_names;
 mod writer;
 
 pub use stream_file::StreamFile;
-pub(crate) use stream_file::check_streams;
+pub(crate) use stream_names::check_stream_names;
 pub use writer::Writer;
 
 use crate::error::{Error, IoContext as _, Result, blocking, refuse};

@@ -72,7 +72,7 @@ impl StreamFile {
 }
 
 /// Like [`check_paths`], but only a plain file is ever replaced.
-pub(crate) fn check_streams(paths: &[PathBuf], inputs: &[Input], writer: Writer) -> Result<()> {
+pub(super) fn check_streams(paths: &[PathBuf], inputs: &[Input], writer: Writer) -> Result<()> {
     let taken = in_parallel(paths, |path| match path.symlink_metadata() {
         Ok(found) if found.is_file() => Ok(Some(path.clone())),
         Ok(_) => refuse!("{} is a folder, a link or a device: name a file for what jobs print", path.display()),

@@ -5,12 +5,13 @@ mod json;
 mod range;
 
 use crate::error::{Error, IoContext as _, Result};
-use crate::split::JOBS_MAX;
 use crate::stamp;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+/// Maximum number of jobs, as in the cluster. Checked here too, because a list of them could fill the memory.
+pub(crate) const JOBS_MAX: usize = 10_000_000;
 /// Maximum number of columns, and of characters in their names. They are in the manifest's first line.
 const COLUMNS_MAX: usize = 200;
 const NAME_CHARS_MAX: usize = 64;

@@ -1,7 +1,7 @@
 //! Lists of numbers as Slurm's `--array` has them: `1-100:5,200`.
 
+use super::JOBS_MAX;
 use super::{INDEX, Parameters};
-use crate::split::JOBS_MAX;
 
 pub fn read(text: &str) -> Result<Parameters, String> {
     if text.contains('%') {

@@ -136,7 +136,7 @@ impl FileTask {
         check::work(body, &jobs, 0, &targets).await?;
         check::warn_of_others(&jobs, &targets).await?;
         let queues = client.find_objects(QUEUE).await?;
-        let tags = locality::tags(&queues, &jobs.inputs, targets.of_work().chain(&targets.streams.folders()))?;
+        let tags = locality::tags(&queues, &jobs.inputs, targets.of_work().chain(&targets.of_streams()))?;
         let mut files = Files { tags, ..Files::default() };
         if self.watch.is_some() {
             files.tags.extend(locality::tags(&queues, &watch::examples(words), [])?);
@@ -151,7 +151,7 @@ impl FileTask {
         }
         files.targets = targets;
         files.targets.of_work().for_each(Target::warn_if_like_a_file);
-        for folder in files.targets.folders().chain(files.targets.streams.folders().iter().map(|to| &to.folder)) {
+        for folder in files.targets.folders().chain(files.targets.of_streams().iter().map(|to| &to.folder)) {
             storage::prepare(folder).await?;
         }
         Ok(files)
