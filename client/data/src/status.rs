@@ -270,17 +270,25 @@ impl TaskFiles {
         Ok(jobs.into_iter().flatten().zip(inputs).map(status).collect())
     }
 
-    /// Each row of parameters with the state of its job. Empty: the task has none.
+    /// Whether the task's jobs have parameters.
+    pub fn has_rows(&self) -> bool {
+        !self.manifest.columns().is_empty()
+    }
+
+    /// The rows of parameters whose jobs are in one of these states, or all rows if no state is given. Reads only those
+    /// parts of the manifest that have such a row.
     ///
     /// # Errors
     /// If the manifest cannot be read.
-    pub async fn rows(&self) -> Result<Vec<RowStatus>> {
-        if self.manifest.columns().is_empty() {
-            return Ok(Vec::new());
+    pub async fn rows(&self, states: &[FileState]) -> Result<Vec<RowStatus>> {
+        let mut rows = Vec::new();
+        for index in (0..self.task.jobs).take_while(|_| self.has_rows()) {
+            let state = self.state(index);
+            if states.is_empty() || states.contains(&state) {
+                rows.push(RowStatus { parameters: self.manifest.parameters(index).await?, state, job: self.id(index) });
+            }
         }
-        let table = self.manifest.jobs().await?.parameters;
-        let status = |index| RowStatus { parameters: table.row(index), state: self.state(index), job: self.id(index) };
-        Ok((0..table.len() as u32).map(status).collect())
+        Ok(rows)
     }
 
     /// Why files have no result, unless their jobs are at work.

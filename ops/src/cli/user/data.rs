@@ -80,8 +80,8 @@ impl Data {
                     return list(find(&[what]).await?.into_iter().map(|file| Row::new(file, "", None)), out);
                 };
                 let task = open(task.to_read(client).await?).await?;
-                if let rows @ [_, ..] = &task.rows().await?[..] {
-                    return list_rows(rows, &states, out);
+                if task.has_rows() {
+                    return list_rows(&task.rows(&states).await?, out);
                 }
                 let files = task.files().await?.into_iter();
                 let wanted = files.filter(|file| states.is_empty() || states.contains(&file.state));
@@ -147,16 +147,20 @@ fn list(rows: impl Iterator<Item = Row>, out: &Output) -> Result<()> {
     })
 }
 
-/// Lists the parameters of the jobs in these states, or of all.
-fn list_rows(all: &[RowStatus], states: &[FileState], out: &Output) -> Result<()> {
-    let rows = || all.iter().filter(|row| states.is_empty() || states.contains(&row.state));
-    let as_json = |row: &RowStatus| {
-        let parameters: BTreeMap<_, _> = row.parameters.iter().cloned().collect();
-        serde_json::json!({ "parameters": parameters, "state": row.state.name(), "job": row.job })
-    };
-    out.show(&rows().map(as_json).collect::<Vec<_>>(), |_| {
+fn list_rows(rows: &[RowStatus], out: &Output) -> Result<()> {
+    #[derive(Serialize)]
+    struct Shown<'a> {
+        job: u64,
+        parameters: BTreeMap<&'a str, &'a str>,
+        state: &'static str,
+    }
+    let shown = rows.iter().map(|row| {
+        let parameters = row.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        Shown { job: row.job, parameters, state: row.state.name() }
+    });
+    out.show(&shown.collect::<Vec<_>>(), |_| {
         let mut table = Table::new(["JOB", "STATE", "PARAMETERS"]);
-        rows().for_each(|row| table.row([&row.job, &row.state, &job::parameters(&row.parameters)]));
+        rows.iter().for_each(|row| table.row([&row.job, &row.state, &job::parameters(&row.parameters)]));
         table.render()
     })
 }
