@@ -1,7 +1,10 @@
 //! The main loop of a worker: one task that owns the session and the leases.
 
+mod link;
+mod offer;
+
 use crate::error::{Error, Result};
-use crate::limits::{FRAME_RESULTS_MAX, LEASE_WAIT_MAX, UNACKED_MAX};
+use crate::limits::{FRAME_RESULTS_MAX, UNACKED_MAX};
 use crate::retry::Backoff;
 use crate::session::{Session, Turn};
 use crate::wire::Wire;
@@ -12,8 +15,7 @@ use crate::worker::prefetch::Prefetch;
 use crate::worker::{Control, Worker, WorkerReport};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use moso_proto::Code;
-use moso_proto::v1::{Fault, JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, Outcome, Resources, ResultAck};
+use moso_proto::v1::{JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, Outcome, Resources, ResultAck};
 use rand::Rng;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
@@ -97,6 +99,23 @@ pub(crate) struct Run<F> {
     report: WorkerReport,
 }
 
+impl<F> Run<F> {
+    fn control(&self) -> Control {
+        *self.control.borrow()
+    }
+
+    fn is_draining(&self) -> bool {
+        self.failure.is_some() || self.control() != Control::Run
+    }
+
+    /// How many jobs to prefetch now. Free slots come first if there are more of them.
+    fn ahead(&self) -> usize {
+        let wanted = self.prefetch.wanted();
+        let idle = wanted > 0 && self.prefetch.len() == 0 && self.free().is_some_and(|(slots, _)| slots > wanted);
+        if idle { 0 } else { wanted }
+    }
+}
+
 impl<F, Fut> Run<F>
 where
     F: Fn(Job) -> Fut,
@@ -153,14 +172,6 @@ where
             Some(failure) => Err(failure),
             None => Ok(self.report),
         }
-    }
-
-    fn control(&self) -> Control {
-        *self.control.borrow()
-    }
-
-    fn is_draining(&self) -> bool {
-        self.failure.is_some() || self.control() != Control::Run
     }
 
     fn is_done(&self) -> bool {
@@ -221,13 +232,6 @@ where
             _ => {}
         }
         wake
-    }
-
-    /// How many jobs to prefetch now. Free slots come first if there are more of them.
-    fn ahead(&self) -> usize {
-        let wanted = self.prefetch.wanted();
-        let idle = wanted > 0 && self.prefetch.len() == 0 && self.free().is_some_and(|(slots, _)| slots > wanted);
-        if idle { 0 } else { wanted }
     }
 
     fn linger(&self) -> Duration {
@@ -305,44 +309,6 @@ where
             }
         }
         turn
-    }
-
-    /// How many more jobs can run, and with what. `None`: none.
-    fn free(&self) -> Option<(usize, Resources)> {
-        let machine = self.worker.machine;
-        let slots = self.worker.slots.unwrap_or(machine.cores.max(1) as usize);
-        let slots = slots.checked_sub(self.held.len() - self.prefetch.len()).filter(|free| *free > 0)?;
-        if machine == Resources::default() {
-            return Some((slots, machine));
-        }
-        let left = self.held.needs().try_fold(machine, |left, needs| left.without(&needs))?;
-        Some((slots, left))
-    }
-
-    fn request(&self) -> LeaseRequest {
-        let (slots, left) = self.free().unwrap_or_default();
-        let ahead = self.ahead();
-        // Prefetched jobs must only fit the machine one by one. A request for them does not wait, as later jobs may be
-        // long.
-        let (jobs, left, wait) = match ahead {
-            0 => (slots, left, LEASE_WAIT_MAX),
-            _ => (ahead, self.worker.machine, Duration::ZERO),
-        };
-        let asked = &self.worker.request;
-        // Nodes of older versions ignore the total.
-        let offer = Resources { cores: asked.cores, memory_mib: asked.memory_mib, disk_mib: asked.disk_mib };
-        let each = offer.least(left);
-        LeaseRequest {
-            max_jobs: jobs.min(self.worker.batch) as u32,
-            wait_ms: wait.as_millis() as u32,
-            cores: each.cores,
-            memory_mib: each.memory_mib,
-            disk_mib: each.disk_mib,
-            total: (ahead == 0 && left != Resources::default()).then_some(left),
-            capacity: (left != Resources::default()).then(|| offer.least(self.worker.machine)),
-            endings: if left == self.worker.machine { Vec::new() } else { self.held.endings(unix_ms()) },
-            ..asked.clone()
-        }
     }
 
     fn schedule_heartbeat(&mut self, now: Instant) {
@@ -497,15 +463,6 @@ where
         self.push(result, now);
     }
 
-    /// Others may fill the disk too, or make room. What running jobs have asked for may not be written yet.
-    fn measure_disk(&mut self) {
-        let Some(free_mib) = self.worker.free_disk.as_ref().and_then(|measure| measure()) else { return };
-        let held_mib = self.held.needs().fold(0, |sum: u32, needs| sum.saturating_add(needs.disk_mib));
-        let machine = &mut self.worker.machine;
-        let most_mib = if held_mib == 0 { u32::MAX } else { machine.disk_mib };
-        machine.disk_mib = free_mib.max(1).saturating_add(held_mib).min(most_mib);
-    }
-
     fn push(&mut self, result: JobResult, now: Instant) {
         match result.outcome() {
             Outcome::Finished => self.report.finished += 1,
@@ -533,65 +490,6 @@ where
         } else {
             self.again_at = now + self.again_backoff.wait();
         }
-    }
-
-    fn on_fault(&mut self, fault: Fault, now: Instant) {
-        let error = self.session.fault(fault);
-        tracing::warn!(node = self.session.node(), %error, "the node reported an error");
-        if self.is_final(&error) {
-            // The node may refuse a draining worker's empty request, which is as good as an answer.
-            if !self.is_draining() {
-                self.failure = Some(error);
-            }
-            return;
-        }
-        let asked = error.retry_after().unwrap_or_default();
-        self.lease_after = now + asked + self.lease_backoff.wait();
-    }
-
-    fn on_broken(&mut self, error: Error) {
-        tracing::warn!(session = self.session.number(), %error, "reconnecting");
-        if self.is_final(&error) {
-            self.failure.get_or_insert(error);
-            self.held.stop_all();
-        }
-        self.connecting = Some(self.session.new_wire().boxed());
-    }
-
-    /// Whether the cluster rejects this worker for good. A token or certificate in a file may be renewed late: until
-    /// then, jobs run on as without a cluster.
-    fn is_final(&self, error: &Error) -> bool {
-        match error {
-            Error::Refused { code: Code::Unauthenticated, .. } => !self.session.renews_identity(),
-            error => matches!(error, Error::Refused { .. }),
-        }
-    }
-
-    async fn on_wire(&mut self, wire: Wire, now: Instant) {
-        self.connecting = None;
-        self.recalled_at = None;
-        self.reconnect_backoff.reset();
-        // Tell the node at once that the leases are still held.
-        self.heartbeat_at = now;
-        if let Err(error) = self.session.attach(wire).await {
-            self.on_broken(error);
-        }
-    }
-
-    fn on_no_wire(&mut self, error: Error) {
-        tracing::warn!(session = self.session.number(), %error, "no node accepts the session");
-        if self.is_final(&error) || self.control() == Control::Abort {
-            self.held.stop_all();
-            self.failure.get_or_insert(error);
-        }
-        let (wait, wire) = (self.reconnect_backoff.wait(), self.session.new_wire());
-        self.connecting = Some(
-            async move {
-                tokio::time::sleep(wait).await;
-                wire.await
-            }
-            .boxed(),
-        );
     }
 }
 

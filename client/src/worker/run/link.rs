@@ -1,0 +1,71 @@
+//! What a worker does when its node refuses it or cannot be reached.
+
+use super::Run;
+use crate::error::Error;
+use crate::wire::Wire;
+use crate::worker::Control;
+use futures::FutureExt as _;
+use moso_proto::Code;
+use moso_proto::v1::Fault;
+use std::time::Instant;
+
+impl<F> Run<F> {
+    pub(super) fn on_fault(&mut self, fault: Fault, now: Instant) {
+        let error = self.session.fault(fault);
+        tracing::warn!(node = self.session.node(), %error, "the node reported an error");
+        if self.is_final(&error) {
+            // The node may refuse a draining worker's empty request, which is as good as an answer.
+            if !self.is_draining() {
+                self.failure = Some(error);
+            }
+            return;
+        }
+        let asked = error.retry_after().unwrap_or_default();
+        self.lease_after = now + asked + self.lease_backoff.wait();
+    }
+
+    pub(super) fn on_broken(&mut self, error: Error) {
+        tracing::warn!(session = self.session.number(), %error, "reconnecting");
+        if self.is_final(&error) {
+            self.failure.get_or_insert(error);
+            self.held.stop_all();
+        }
+        self.connecting = Some(self.session.new_wire().boxed());
+    }
+
+    /// Whether the cluster rejects this worker for good. A token or certificate in a file may be renewed late: until
+    /// then, jobs run on as without a cluster.
+    fn is_final(&self, error: &Error) -> bool {
+        match error {
+            Error::Refused { code: Code::Unauthenticated, .. } => !self.session.renews_identity(),
+            error => matches!(error, Error::Refused { .. }),
+        }
+    }
+
+    pub(super) async fn on_wire(&mut self, wire: Wire, now: Instant) {
+        self.connecting = None;
+        self.recalled_at = None;
+        self.reconnect_backoff.reset();
+        // Tell the node at once that the leases are still held.
+        self.heartbeat_at = now;
+        if let Err(error) = self.session.attach(wire).await {
+            self.on_broken(error);
+        }
+    }
+
+    pub(super) fn on_no_wire(&mut self, error: Error) {
+        tracing::warn!(session = self.session.number(), %error, "no node accepts the session");
+        if self.is_final(&error) || self.control() == Control::Abort {
+            self.held.stop_all();
+            self.failure.get_or_insert(error);
+        }
+        let (wait, wire) = (self.reconnect_backoff.wait(), self.session.new_wire());
+        self.connecting = Some(
+            async move {
+                tokio::time::sleep(wait).await;
+                wire.await
+            }
+            .boxed(),
+        );
+    }
+}
