@@ -9,13 +9,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 #[cfg(feature = "messages")]
 fn compile() -> Result<(), Box<dyn std::error::Error>> {
-    let names = ["jobs", "tasks", "workers", "admin", "sites", "backup", "files", "login"];
+    let names = ["jobs", "tasks", "workers", "admin", "sites", "provision", "backup", "files", "login"];
     let files = protox::compile(names.map(|name| format!("{name}.proto")), ["proto"])?;
     let mut config = prost_build_driver::configure()
         .build_client(cfg!(feature = "client"))
         .build_server(cfg!(feature = "server"))
         .build_transport(cfg!(feature = "client"))
         .codec_path("crate::codec::Bounded")
+        .btree_map(".moso.v1.LeaseRequest")
+        .btree_map(".moso.v1.Lease")
+        .btree_map(".moso.v1.WorkerStatus")
         .bytes(".moso.v1");
     for view in [
         "Needs",
@@ -46,6 +49,8 @@ fn compile() -> Result<(), Box<dyn std::error::Error>> {
         "CountReply",
         "WorkerView",
         "WorkerList",
+        "WorkerStatus",
+        "Allocation",
         "BatchJob",
         "Consequence",
     ] {

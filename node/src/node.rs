@@ -95,7 +95,12 @@ pub async fn run(
         mailboxes: mailboxes.clone(),
         sessions: sessions.clone(),
         rejections: guard.rejections().clone(),
-        calls: Arc::new(Calls { local: local.clone(), receiver, sandboxes: sandboxes.clone() }),
+        calls: Arc::new(Calls {
+            local: local.clone(),
+            receiver,
+            sandboxes: sandboxes.clone(),
+            sessions: sessions.clone(),
+        }),
     };
     let tls = security.as_ref().map(|security| security.tls.clone());
     let own = PeerConfig {

@@ -275,7 +275,8 @@ impl NodeState {
     /// The workers of a queue that ask this node.
     pub fn workers(&self, queue: u32) -> Workers {
         let waiting = self.waiting.waiting().into_iter().find(|(id, _)| *id == queue).map_or(0, |(_, count)| count);
-        Workers { waiting, offers: self.offers.of(queue, self.clock.mono_ms()) }
+        let now_ms = self.clock.mono_ms();
+        Workers { waiting, offers: self.offers.of(queue, now_ms), notes: self.offers.notes(queue, now_ms) }
     }
 
     /// The workers connected here, of a queue or all.

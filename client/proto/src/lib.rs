@@ -15,6 +15,7 @@ pub mod code;
 pub mod codec;
 #[cfg(any(feature = "client", feature = "server"))]
 pub mod corked;
+pub mod counts;
 pub mod exclusion;
 pub mod grant;
 pub mod health;

@@ -58,6 +58,21 @@ impl Shape for v1::WorkerFrame {
         list(&[4, 10], 1_000, "tags"),
         list(&[4, 16], 1_000, "body types"),
         list(&[4, 17], 1_000, "endings"),
+        list(&[4, 18], 1_000, "counts"),
+        list(&[4, 19], 1_000, "counts"),
+        list(&[7, 2], 1_000, "counts"),
+        list(&[7, 3], 1_000, "counts"),
+    ];
+}
+
+impl Shape for v1::DemandRequest {
+    const LISTS: &'static [List] = &[
+        list(&[1, 2], 10_000, "queues"),
+        list(&[1, 10], 1_000, "tags"),
+        list(&[1, 16], 1_000, "body types"),
+        list(&[1, 17], 1_000, "endings"),
+        list(&[1, 18], 1_000, "counts"),
+        list(&[1, 19], 1_000, "counts"),
     ];
 }
 
@@ -129,7 +144,7 @@ without_lists! {
     SubmitReply SubmitAnswers JobView JobList TaskView TaskList Explanation ActReply AgainReply NodeFrame Object
     ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList
     NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest LoginOfferRequest
-    DryRunReply BatchJobRequest JobIds
+    DryRunReply BatchJobRequest JobIds DemandReply StopWorkersRequest StoppedWorkers
 }
 
 /// The first list of `M` that has too many items. Malformed messages are scanned up to the first error; decoding

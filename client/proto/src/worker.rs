@@ -1,4 +1,7 @@
-//! What a worker's name tells about the worker.
+//! What a worker's name and tags tell about the worker.
+
+/// The tag of workers that can run jobs in containers.
+pub const CONTAINERS: &str = "apptainer";
 
 /// The machine on which a worker runs, by the worker's name: the same text for all slots, processes and pilots of one
 /// host. Empty if the name does not tell.

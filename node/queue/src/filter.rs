@@ -2,9 +2,11 @@
 
 use crate::class::ClassKey;
 use crate::meta::QueueEntry;
+use moso_proto::counts::{self, Counts};
 use moso_proto::object::LIMIT;
 use moso_proto::pilot;
 use moso_proto::v1::Resources;
+use moso_proto::worker::CONTAINERS;
 
 /// What a worker offers. Zero or empty: unknown, and not checked.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -23,6 +25,10 @@ pub struct WorkerOffer {
     pub owner: Box<str>,
     /// The types of body that it can run.
     pub body_types: Vec<Box<str>>,
+    /// What is free of the things that are counted by name. Empty: it has none.
+    pub counts: Counts,
+    /// The same while the worker runs no jobs.
+    pub capacity_counts: Counts,
 }
 
 /// The first filter that rejects a class.
@@ -34,6 +40,8 @@ pub enum Mismatch {
     Memory,
     /// Not enough scratch space.
     Disk,
+    /// Too few of something that is counted by name.
+    Count,
     Time,
     ResourceType,
     /// The worker lacks a tag.
@@ -75,11 +83,30 @@ impl WorkerOffer {
         WorkerOffer { cores, memory_mib, disk_mib, ..self.clone() }
     }
 
+    /// What the worker offers while it runs no jobs, if its machine has these resources.
+    pub fn when_idle(&self, machine: Resources) -> Self {
+        WorkerOffer { counts: self.capacity_counts.clone(), ..self.with(machine) }
+    }
+
+    /// An offer that fits the class.
+    pub fn any_for(class: &ClassKey) -> Self {
+        let tags = class.tags.iter().map(|tag| (**tag).into()).collect();
+        WorkerOffer { tags, counts: class.counts(), ..WorkerOffer::default() }
+    }
+
+    /// The first thing that the class needs more of than is offered, and how many.
+    pub fn lacks<'a>(&self, class: &'a ClassKey) -> Option<(&'a str, u32)> {
+        let mut needs = class.tags.iter().filter_map(|tag| counts::of_tag(tag));
+        needs.find(|(name, count)| counts::get(&self.counts, name) < *count)
+    }
+
     /// What the workers of a queue offer according to its description. Where that says nothing, the offer fits the class.
     pub fn declared(queue: &QueueEntry, class: &ClassKey) -> Self {
         let mut offer = WorkerOffer::described(queue, class);
         if !queue.queue.tags.is_empty() {
             offer.tags = queue.queue.tags.iter().map(|tag| (**tag).into()).collect();
+            // Workers find out themselves whether they have a container runtime.
+            offer.tags.push(CONTAINERS.into());
             offer.tags.sort_unstable();
         }
         let or = |described: u32, own: u32| if described == 0 { own } else { described };
@@ -92,7 +119,7 @@ impl WorkerOffer {
 
     /// What the queue's data allow its pilots. They end a job that takes more.
     fn described(queue: &QueueEntry, class: &ClassKey) -> Self {
-        let any = WorkerOffer { tags: class.tags.iter().map(|tag| (**tag).into()).collect(), ..WorkerOffer::default() };
+        let any = WorkerOffer::any_for(class);
         match is_for_pilots(class) {
             true => WorkerOffer { remaining_s: queue.site.wall_time_s, ..any.with(queue.site.slot_for(class.cores)) },
             false => any,
@@ -136,6 +163,8 @@ impl WorkerOffer {
             Some(Mismatch::Memory)
         } else if over(self.disk_mib, class.disk_mib) {
             Some(Mismatch::Disk)
+        } else if self.lacks(class).is_some() {
+            Some(Mismatch::Count)
         } else if over(self.remaining_s, class.run_s()) {
             Some(Mismatch::Time)
         } else if !self.resource_type.is_empty()
@@ -154,9 +183,11 @@ impl WorkerOffer {
         }
     }
 
-    /// Tags that name a limit are not required of the worker.
+    /// Tags that name a limit or a count are not required of the worker.
     fn offers(&self, tag: &str) -> bool {
-        tag.starts_with(LIMIT) || self.tags.binary_search_by(|offered| (**offered).cmp(tag)).is_ok()
+        tag.starts_with(LIMIT)
+            || counts::of_tag(tag).is_some()
+            || self.tags.binary_search_by(|offered| (**offered).cmp(tag)).is_ok()
     }
 
     pub fn fits(&self, class: &ClassKey) -> bool {

@@ -31,7 +31,43 @@ pub type LiveClasses = BTreeMap<ClassKey, States>;
 impl Router {
     pub async fn live_classes(&self) -> Result<LiveClasses, Fault> {
         let is_older = self.node_state.meta.load().level() < level::PLACEMENT;
-        let call = if is_older { QueryCall::Counts } else { QueryCall::Classes };
+        self.classes(if is_older { QueryCall::Counts } else { QueryCall::Classes }).await
+    }
+
+    /// The ready jobs that their caps would let start at these queues, on a worker with this offer and of any size.
+    pub async fn ready_for(
+        &self,
+        queues: &[u32],
+        offer: &WorkerOffer,
+        meta: &MetaView,
+    ) -> Result<Vec<(ClassKey, u64)>, Fault> {
+        let (now_ms, usage) = (self.node_state.clock.wall_ms(), self.node_state.usage.load_full());
+        let queues: Vec<_> =
+            queues.iter().filter_map(|&id| Some((meta.queue_by_id(id)?, meta.sources(id, now_ms)))).collect();
+        let sources = queues.iter().flat_map(|(_, sources)| sources).copied().collect();
+        let (mut ready, mut free, mut started) = (Vec::new(), BTreeMap::new(), BTreeMap::<u32, u64>::new());
+        for (class, states) in self.classes(QueryCall::ClassesIn(sources)).await? {
+            let any_size = WorkerOffer { remaining_s: 0, counts: class.counts(), ..offer.with(Default::default()) };
+            let takes = |(queue, sources): &&(&QueueEntry, Vec<u32>)| {
+                let fits = |offer: WorkerOffer| offer.mismatch_at(queue, &class).is_none();
+                sources.contains(&class.queue) && offer_at(queue, any_size.clone(), now_ms).is_some_and(fits)
+            };
+            let Some((queue, _)) = queues.iter().find(takes) else { continue };
+            let mut jobs = states.get(&JobState::Activated).copied().unwrap_or(0);
+            let started =
+                started.entry(queue.id).or_insert_with(|| usage.queue_leased.get(&queue.id).copied().unwrap_or(0));
+            if queue.queue.max_running > 0 {
+                jobs = jobs.min(u64::from(queue.queue.max_running).saturating_sub(*started));
+            }
+            jobs = within_caps(&class, jobs, meta, &usage, &mut free);
+            *started += jobs;
+            ready.extend((jobs > 0).then_some((class, jobs)));
+        }
+        Ok(ready)
+    }
+
+    async fn classes(&self, call: QueryCall) -> Result<LiveClasses, Fault> {
+        let is_older = matches!(call, QueryCall::Counts);
         let mut all = LiveClasses::new();
         let mut add = |class, states: Vec<(JobState, u32)>| {
             let sums = all.entry(class).or_default();

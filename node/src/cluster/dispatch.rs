@@ -10,7 +10,7 @@ pub mod room;
 
 use crate::cluster::hints::hint;
 use crate::cluster::router::Router;
-use crate::model::calls::{LeaseAsk, MoreAsked, ShardLeases, call, pack, unpack};
+use crate::model::calls::{LeaseAsk, MoreAsked, ShardLeases, call, pack, unpack, unpack_with};
 use crate::model::hints::QueueHint;
 use crate::node_state::offers::Workers;
 use crate::node_state::parked::ParkGuard;
@@ -393,7 +393,8 @@ impl Dispatcher {
     pub(super) async fn workers(&self, queue: u32) -> Vec<Workers> {
         let others = self.router.peers.others().into_iter().map(async |node| {
             let call = self.router.call(node, 0, call::WORKERS, pack(&queue));
-            unpack(&tokio::time::timeout(REPLY_TIMEOUT, call).await.ok()?.ok()?).ok()
+            let (workers, notes) = unpack_with(&tokio::time::timeout(REPLY_TIMEOUT, call).await.ok()?.ok()?).ok()?;
+            Some(Workers { notes, ..workers })
         });
         let told = futures::future::join_all(others).await;
         told.into_iter().flatten().chain([self.node_state().workers(queue)]).collect()

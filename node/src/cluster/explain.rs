@@ -3,6 +3,7 @@
 //! asked for work.
 
 mod caps;
+mod fitting;
 mod places;
 
 use crate::cluster::dispatch::Dispatcher;
@@ -10,15 +11,15 @@ use crate::cluster::successors;
 use crate::model::calls::unpack;
 use crate::model::caps::Capped;
 use crate::model::hints::priority_at;
-use crate::node_state::NodeState;
-use crate::node_state::offers::{Workers, offer_at};
+use crate::node_state::offers::offer_at;
 use crate::shards::query::{self, Filter, Page, QueryCall};
+use fitting::Fitting;
 use futures::stream::{self, StreamExt as _};
+use moso_proto::JobState;
 use moso_proto::object::{LIMIT, QueueState};
 use moso_proto::pool::is_pool;
 use moso_proto::v1::{Explanation, Gate, JobView, TaskView};
-use moso_proto::{JobState, pilot};
-use moso_queue::filter::{Mismatch, WorkerOffer};
+use moso_queue::filter::WorkerOffer;
 use moso_queue::meta::{MetaView, QueueEntry};
 use moso_queue::{ClassKey, Reason};
 use prost::Message as _;
@@ -28,6 +29,8 @@ use std::cmp::Reverse;
 const PLANNED: [Reason; 3] = [Reason::AfterTasks, Reason::Scouts, Reason::Transfer];
 /// Maximum queues of a pool whose workers are looked up concurrently.
 const QUEUES_AT_ONCE: usize = 32;
+/// The gate with what provisioners say.
+const PROVISIONER: &str = "provisioner";
 
 pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
     let node_state = dispatcher.node_state();
@@ -47,7 +50,10 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
         None if is_pool(&job.queue) && places::returns(job, node_state) => {
             format!("it failed at {}, and runs there again: no other queue can take it now", job.avoids)
         }
-        None => "it is ready for the next worker that has room for it".to_owned(),
+        None => {
+            let note = of_queue.iter().find(|gate| gate.name == PROVISIONER).map(|gate| format!("; {}", gate.detail));
+            format!("it is ready for the next worker that has room for it{}", note.unwrap_or_default())
+        }
     };
     gates.extend(of_queue);
     Explanation { job_id: job.job_id, state: job.state.clone(), gates, verdict }
@@ -116,7 +122,10 @@ async fn queue_gates(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher)
         }
         cap => caps::cap_gate(cap, &class, is_leased(job), node_state, queue),
     }));
-    gates.push(gate("workers", is_leased(job) || fitting.best.is_ok(), fitting.text(queue, &class, node_state)));
+    let has_workers = is_leased(job) || fitting.best.is_ok() || fitting.coming.is_some();
+    gates.push(gate("workers", has_workers, fitting.text(queue, &class, node_state)));
+    let note = fitting.coming.clone().filter(|note| !note.is_empty() && !is_leased(job));
+    gates.extend(note.map(|note| gate(PROVISIONER, true, note)));
     if job.state == "activated" {
         gates.push(gate("turn", true, turn(job, queue, dispatcher)));
     }
@@ -129,7 +138,9 @@ async fn pool_gates(job: &JobView, pool: &QueueEntry, meta: &MetaView, dispatche
         let (gates, fitting) = queue_gates(job, &queue, dispatcher).await;
         let stop = gates.iter().position(|gate| !gate.passed);
         let shown = stop.or_else(|| gates.iter().position(|gate| gate.name == "workers")).unwrap_or(0);
-        (stop.unwrap_or(gates.len()), fitting.waiting, gate(&queue.name, stop.is_none(), gates[shown].detail.clone()))
+        let own = gate(&queue.name, stop.is_none(), gates[shown].detail.clone());
+        let note = gates.iter().find(|gate| gate.name == PROVISIONER && stop.is_none()).cloned();
+        (stop.unwrap_or(gates.len()), fitting.waiting, [own].into_iter().chain(note).collect::<Vec<_>>())
     });
     let asked: Vec<_> = asked.collect();
     let mut found: Vec<_> = stream::iter(asked).buffered(QUEUES_AT_ONCE).collect().await;
@@ -137,7 +148,7 @@ async fn pool_gates(job: &JobView, pool: &QueueEntry, meta: &MetaView, dispatche
     if found.is_empty() {
         return vec![gate("queue", false, format!("no queue matches {}", pool.name))];
     }
-    found.into_iter().map(|(.., gate)| gate).collect()
+    found.into_iter().flat_map(|(.., gates)| gates).collect()
 }
 
 fn class_of(job: &JobView, meta: &MetaView) -> ClassKey {
@@ -181,7 +192,7 @@ fn job_gates(job: &JobView, now_ms: u64) -> [Gate; 4] {
 
 fn queue_gate(queue: &QueueEntry, class: &ClassKey, fitting: &Fitting, in_pool: bool, now_ms: u64) -> Gate {
     // A worker that fits the job in every other respect.
-    let any = WorkerOffer { tags: class.tags.iter().map(|tag| (**tag).into()).collect(), ..WorkerOffer::default() };
+    let any = WorkerOffer::any_for(class);
     let gives = offer_at(queue, any, now_ms).is_some_and(|offer| offer.fits(class) || fitting.best.is_ok());
     let gives = gives && (!in_pool || queue.is_open(now_ms));
     let state = match queue.state_at(now_ms) {
@@ -193,96 +204,6 @@ fn queue_gate(queue: &QueueEntry, class: &ClassKey, fitting: &Fitting, in_pool: 
         QueueState::Standby => "in standby",
     };
     gate("queue", gives, format!("{} is {state}{}", queue.name, because(&queue.queue.reason)))
-}
-
-/// The workers that asked for work recently.
-struct Fitting {
-    waiting: u64,
-    offers: Vec<WorkerOffer>,
-    /// Time since a fitting worker asked, ms; or else the last condition that any worker fails. `None`: there are no
-    /// workers.
-    best: Result<u64, Option<Mismatch>>,
-}
-
-impl Fitting {
-    fn new(workers: &[Workers], queue: &QueueEntry, class: &ClassKey, now_ms: u64) -> Self {
-        let seen = workers.iter().flat_map(|workers| &workers.offers);
-        let seen = seen.filter_map(|(offer, age_ms)| Some((offer_at(queue, offer.clone().into(), now_ms)?, *age_ms)));
-        let mut seen: Vec<(WorkerOffer, u64)> = seen.collect();
-        // The resources that the operator declared for the queue's workers.
-        let declared = WorkerOffer::declared(queue, class);
-        if seen.is_empty() && !declared.fits(class) {
-            seen = vec![(declared, 0)];
-        }
-        for (offer, _) in &mut seen {
-            let limits = offer.limits_at(queue, class);
-            if offer.mismatch_at(queue, class) != Some(Mismatch::Body) && !limits.fits(class) {
-                *offer = WorkerOffer { body_types: offer.body_types.clone(), ..limits };
-            }
-        }
-        let mismatch = |(offer, _): &(WorkerOffer, u64)| match offer.mismatch(class) {
-            None => offer.mismatch_at(queue, class),
-            found => found,
-        };
-        let latest = seen.iter().filter(|offer| mismatch(offer).is_none()).map(|(_, age_ms)| *age_ms).min();
-        let failed = || seen.iter().filter_map(mismatch).max_by_key(|filter| *filter as u8);
-        Fitting {
-            waiting: workers.iter().map(|workers| workers.waiting).sum(),
-            best: latest.ok_or_else(failed),
-            offers: seen.into_iter().map(|(offer, _)| offer).collect(),
-        }
-    }
-
-    fn text(&self, queue: &QueueEntry, class: &ClassKey, node_state: &NodeState) -> String {
-        let name = &queue.name;
-        let failed = match self.best {
-            Ok(_) if self.waiting > 0 => return format!("{} requests for work are waiting at {name}", self.waiting),
-            Ok(age_ms) => return format!("one that fits asked {name} for work {} s ago", age_ms / 1_000),
-            Err(None) => {
-                let running = node_state.usage.load().queue_leased.get(&queue.id).copied().unwrap_or(0);
-                return format!(
-                    "no workers have asked {name} for work in the last hour (jobs running there: {running}); `moso \
-                     worker --queue {name}` starts one"
-                );
-            }
-            Err(Some(failed)) => failed,
-        };
-        let most = |value: fn(&WorkerOffer) -> u32| {
-            let offers = self.offers.iter().filter(|offer| offer.mismatch(class) == Some(failed));
-            offers.map(value).max().unwrap_or(0)
-        };
-        let needs = match failed {
-            Mismatch::Body if *class.body_type == *pilot::BODY_TYPE => "is a pilot, which PanDA's jobs need".to_owned(),
-            Mismatch::Body => format!("runs bodies of the type {:?}", class.body_type),
-            Mismatch::Cores => format!("offers {} cores; the largest has {}", class.cores, most(|o| o.cores)),
-            Mismatch::Memory => {
-                let most = grouped(most(|o| o.memory_mib));
-                format!("offers {} MiB of memory; the largest has {most}", grouped(class.memory_mib))
-            }
-            Mismatch::Disk => {
-                let most = grouped(most(|o| o.disk_mib));
-                format!("offers {} MiB of disk; the largest has {most}", grouped(class.disk_mib))
-            }
-            Mismatch::Time => {
-                let most = grouped(most(|o| o.remaining_s));
-                format!("runs for another {} s; the longest for {most}", grouped(class.run_s()))
-            }
-            Mismatch::ResourceType => format!("takes jobs of the type {}", class.resource_type),
-            Mismatch::Tags => format!("offers all the tags {}", class.tags.join(", ")),
-            Mismatch::Label => format!("takes jobs with the label {}", class.label),
-            Mismatch::Owner => format!("takes jobs of {}", class.owner),
-            Mismatch::TooSmall => "takes jobs of pools below its minrss or mintime".to_owned(),
-        };
-        let has_enough = |offer: &WorkerOffer| match failed {
-            Mismatch::Memory => offer.memory_mib >= class.memory_mib,
-            Mismatch::Disk => offer.disk_mib >= class.disk_mib,
-            Mismatch::Time => offer.remaining_s >= class.run_s(),
-            _ => false,
-        };
-        let others =
-            if self.offers.iter().any(has_enough) { ", apart from those that lack something else" } else { "" };
-        format!("no worker at {name} {needs}{others}")
-    }
 }
 
 /// Describes the job's position in the dispatch order.
@@ -312,13 +233,6 @@ fn ids(jobs: &[u64]) -> String {
     let shown: Vec<String> = jobs.iter().take(3).map(u64::to_string).collect();
     let more = if jobs.len() > shown.len() { " and others" } else { "" };
     format!("{}{more}", shown.join(", "))
-}
-
-/// Formats 64000 as 64,000.
-fn grouped(number: u32) -> String {
-    let digits = number.to_string();
-    let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
-    groups.join(",")
 }
 
 fn because(reason: &str) -> String {

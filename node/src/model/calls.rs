@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use moso_proto::Code;
+use moso_proto::counts::{self, Counts};
 use moso_proto::v1::{Lease, Resources};
 use moso_queue::Fault;
 use moso_queue::filter::WorkerOffer;
@@ -68,6 +69,8 @@ impl LeaseAsk {
 
 /// Begins the tags of an [`Offer`] that are body types. It sorts first, no job can ask for it, and so older nodes ignore it.
 const BODY_TYPE: char = '\u{1}';
+/// The same for the counts that are free, and for all that the worker has.
+const COUNTS: [char; 2] = ['\u{2}', '\u{3}'];
 
 /// The wire form of a [`WorkerOffer`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -82,10 +85,13 @@ pub struct Offer {
 impl From<&WorkerOffer> for Offer {
     fn from(offer: &WorkerOffer) -> Self {
         let body_types = offer.body_types.iter().map(|name| format!("{BODY_TYPE}{name}"));
+        let counted = COUNTS.into_iter().zip([&offer.counts, &offer.capacity_counts]).flat_map(|(mark, all)| {
+            all.iter().map(move |(name, count)| format!("{mark}{}", counts::tag(name, *count)))
+        });
         Offer {
             numbers: [offer.cores, offer.memory_mib, offer.disk_mib, offer.remaining_s],
             resource_type: offer.resource_type.to_string(),
-            tags: body_types.chain(offer.tags.iter().map(|t| t.to_string())).collect(),
+            tags: body_types.chain(counted).chain(offer.tags.iter().map(|t| t.to_string())).collect(),
             label: offer.label.to_string(),
             owner: offer.owner.to_string(),
         }
@@ -95,7 +101,11 @@ impl From<&WorkerOffer> for Offer {
 impl From<Offer> for WorkerOffer {
     fn from(offer: Offer) -> Self {
         let [cores, memory_mib, disk_mib, remaining_s] = offer.numbers;
-        let (body_types, tags): (Vec<_>, Vec<_>) = offer.tags.into_iter().partition(|tag| tag.starts_with(BODY_TYPE));
+        let (marked, tags): (Vec<_>, Vec<_>) =
+            offer.tags.into_iter().partition(|tag| tag.starts_with(char::is_control));
+        let with = |mark: char| marked.iter().filter_map(move |tag| tag.strip_prefix(mark));
+        let [counts, capacity_counts]: [Counts; 2] =
+            COUNTS.map(|mark| counts::of_tags(&with(mark).collect::<Vec<_>>()));
         WorkerOffer {
             cores,
             memory_mib,
@@ -103,7 +113,9 @@ impl From<Offer> for WorkerOffer {
             remaining_s,
             resource_type: offer.resource_type.into(),
             tags: tags.into_iter().map(Into::into).collect(),
-            body_types: body_types.iter().map(|tag| tag[1..].into()).collect(),
+            body_types: with(BODY_TYPE).map(Into::into).collect(),
+            counts,
+            capacity_counts,
             label: offer.label.into(),
             owner: offer.owner.into(),
         }
@@ -130,11 +142,13 @@ pub mod call {
     pub const SNAPSHOT_DONE: u8 = 9;
     /// [`crate::model::caps::QuotaCall`].
     pub const QUOTA: u8 = 10;
-    /// The number of a queue, to be answered with [`crate::node_state::offers::Workers`].
+    /// The number of a queue, to be answered with [`crate::node_state::offers::Workers`] and its notes.
     pub const WORKERS: u8 = 11;
     /// The number of a queue or `None`, and the maximum number of workers to list, to be answered with
     /// [`crate::node_state::registry::WorkerPage`].
     pub const WORKER_PAGE: u8 = 12;
+    /// [`crate::node_state::registry::StopCall`], to be answered with a list of [`crate::node_state::registry::Stopped`].
+    pub const STOP_WORKERS: u8 = 13;
     /// The result of a worker without a session: an encoded [`moso_queue::command::Command::Results`] of session 0 with
     /// one result.
     pub const RESULT: u8 = 20;

@@ -49,7 +49,7 @@ fn share_name(meta: &MetaView, id: u32) -> String {
     meta.share_by_id(id).map_or_else(|| format!("deleted share {id}"), |s| s.name.clone())
 }
 
-fn needs(class: &ClassKey) -> v1::Needs {
+pub fn needs(class: &ClassKey) -> v1::Needs {
     v1::Needs {
         cores: class.cores,
         memory_mib: class.memory_mib,

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 pub const KEEP_MS: u64 = 3_600_000;
 /// Maximum distinct offers kept for each queue.
 const OFFERS_MAX: usize = 16;
+/// A provisioner's note is forgotten after this time, ms.
+const NOTE_MS: u64 = 60_000;
 
 #[derive(Default)]
 pub struct Offers {
@@ -19,6 +21,17 @@ pub struct Offers {
     seen: Mutex<BTreeMap<u32, Vec<(WorkerOffer, u64)>>>,
     /// Lease requests that wait at each other node, by queue; 0: none now, but there were some recently.
     waiting: Mutex<BTreeMap<u32, Vec<(u32, u64)>>>,
+    /// By queue, the latest last.
+    notes: Mutex<BTreeMap<u32, Vec<(Note, u64)>>>,
+}
+
+/// What a provisioner says about the workers that it starts.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Note {
+    /// Its user and its name.
+    pub from: (String, String),
+    pub offer: Offer,
+    pub text: String,
 }
 
 /// The workers of one queue, as one node knows them.
@@ -28,6 +41,9 @@ pub struct Workers {
     pub waiting: u64,
     /// Offers, and how long ago they were made, ms.
     pub offers: Vec<(Offer, u64)>,
+    /// Notes, and their ages. They are encoded last, where older nodes ignore them.
+    #[serde(skip)]
+    pub notes: Vec<(Note, u64)>,
 }
 
 impl Offers {
@@ -45,6 +61,21 @@ impl Offers {
             offers.remove(offers.iter().position(less).unwrap_or(0));
         }
         offers.push((offer.clone(), now_ms));
+    }
+
+    pub fn keep_note(&self, queue: u32, note: Note, now_ms: u64) {
+        let mut all = self.notes.lock();
+        let notes = all.entry(queue).or_default();
+        notes.retain(|(other, _)| other.from != note.from);
+        notes.push((note, now_ms));
+        notes.drain(..notes.len().saturating_sub(OFFERS_MAX));
+    }
+
+    pub fn notes(&self, queue: u32, now_ms: u64) -> Vec<(Note, u64)> {
+        let all = self.notes.lock();
+        let aged =
+            all.get(&queue).into_iter().flatten().map(|(note, at_ms)| (note.clone(), now_ms.saturating_sub(*at_ms)));
+        aged.filter(|(_, age_ms)| *age_ms < NOTE_MS).collect()
     }
 
     pub fn heard(&self, from: u32, waiting: Vec<(u32, u64)>) {
@@ -90,7 +121,7 @@ fn covers(large: &WorkerOffer, small: &WorkerOffer) -> bool {
     let same = |offer: &WorkerOffer| (offer.resource_type.clone(), offer.label.clone(), offer.owner.clone());
     numbers(large).iter().zip(numbers(small)).all(|(large, small)| *large >= small)
         && same(large) == same(small)
-        && (&large.tags, &large.body_types) == (&small.tags, &small.body_types)
+        && (&large.tags, &large.body_types, &large.counts) == (&small.tags, &small.body_types, &small.counts)
 }
 
 #[cfg(test)]

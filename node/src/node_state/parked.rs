@@ -149,6 +149,7 @@ mod tests {
         Some((
             filter,
             LeaseFor {
+                counts: Default::default(),
                 session,
                 worker: "w".into(),
                 ttl_ms: 0,

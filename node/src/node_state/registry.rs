@@ -1,7 +1,12 @@
 //! The workers with a session at this node, and those that fell silent. Only for display: leases expire independently.
 
-use moso_proto::v1::Resources;
+use super::sessions::{Push, Sessions};
+use crate::model::calls::{pack, unpack_with};
+use bytes::Bytes;
+use moso_proto::v1::{Leave, Resources, WorkerStatus};
+use moso_proto::worker::machine_of;
 use parking_lot::Mutex;
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -27,6 +32,27 @@ pub struct Member {
     /// Number of jobs that the worker holds.
     pub jobs: u32,
     pub last_request: LastRequest,
+    #[serde(skip)]
+    pub status: Option<WorkerStatus>,
+}
+
+/// Asks the workers of this name or machine to end.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StopCall {
+    pub name: String,
+    pub at_once: bool,
+    /// Only the workers of this user.
+    pub user: Option<String>,
+}
+
+/// A worker that a [`StopCall`] has named.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub enum Stopped {
+    Told(String),
+    /// It is another user's.
+    Forbidden(String),
+    /// It sends no status, so it would not understand.
+    TooOld(String),
 }
 
 /// A worker's last request for jobs.
@@ -46,6 +72,8 @@ pub struct Seen {
     jobs: AtomicU32,
     said_goodbye: AtomicBool,
     last_request: Mutex<LastRequest>,
+    /// With the time at which it came.
+    status: Mutex<Option<(WorkerStatus, u64)>>,
 }
 
 impl Seen {
@@ -79,6 +107,16 @@ impl Seen {
         last_request.capacity = capacity;
     }
 
+    pub fn says(&self, status: WorkerStatus, now_ms: u64) {
+        *self.status.lock() = Some((status, now_ms));
+    }
+
+    fn status(&self, now_ms: u64) -> Option<WorkerStatus> {
+        let (status, at_ms) = self.status.lock().clone()?;
+        let since_s = u32::try_from(now_ms.saturating_sub(at_ms) / 1_000).unwrap_or(u32::MAX);
+        Some(WorkerStatus { remaining_s: status.remaining_s.map(|left| left.saturating_sub(since_s)), ..status })
+    }
+
     fn member(&self, node: u32, here: bool, now_ms: u64) -> Member {
         let (heard_ms, jobs) = (self.heard_ms.load(Relaxed), self.jobs.load(Relaxed));
         Member {
@@ -90,6 +128,7 @@ impl Seen {
             heard_ms,
             jobs,
             last_request: self.last_request.lock().clone(),
+            status: self.status(now_ms),
         }
     }
 }
@@ -119,6 +158,7 @@ impl WorkerRegistry {
             jobs: Default::default(),
             said_goodbye: Default::default(),
             last_request: Default::default(),
+            status: Default::default(),
         });
         self.left.lock().retain(|left| left.session != session);
         self.here.lock().insert(session, seen.clone());
@@ -141,6 +181,22 @@ impl WorkerRegistry {
         }
     }
 
+    pub fn stop(&self, call: &StopCall, sessions: &Sessions) -> Vec<Stopped> {
+        let is_named = |seen: &&Arc<Seen>| *seen.name == call.name || machine_of(&seen.name) == call.name;
+        let named: Vec<_> = self.here.lock().values().filter(is_named).cloned().collect();
+        let tell = |seen: Arc<Seen>| {
+            let name = seen.name.to_string();
+            if call.user.as_ref().is_some_and(|user| !name.starts_with(&format!("{user}:"))) {
+                Some(Stopped::Forbidden(name))
+            } else if seen.status.lock().is_none() {
+                Some(Stopped::TooOld(name))
+            } else {
+                sessions.push(seen.session, Push::Leave(Leave { at_once: call.at_once })).then_some(Stopped::Told(name))
+            }
+        };
+        named.into_iter().filter_map(tell).collect()
+    }
+
     /// The workers of a queue, or all. `node` is this one.
     pub fn worker_page(&self, node: u32, queue: Option<u32>, limit: usize, now_ms: u64) -> WorkerPage {
         let here: Vec<_> = self.here.lock().values().cloned().collect();
@@ -153,6 +209,20 @@ impl WorkerRegistry {
 }
 
 impl WorkerPage {
+    /// What the workers say about themselves is encoded last, where older nodes ignore it.
+    pub fn pack(&self) -> Bytes {
+        let statuses = self.members.iter().map(|member| member.status.as_ref().map(WorkerStatus::encode_to_vec));
+        pack(&(self, statuses.collect::<Vec<_>>()))
+    }
+
+    pub fn unpack(bytes: &[u8]) -> Option<WorkerPage> {
+        let (mut page, statuses): (WorkerPage, Vec<Option<Vec<u8>>>) = unpack_with(bytes).ok()?;
+        for (member, status) in page.members.iter_mut().zip(statuses) {
+            member.status = status.and_then(|status| WorkerStatus::decode(&status[..]).ok());
+        }
+        Some(page)
+    }
+
     fn of(members: impl Iterator<Item = Member>, limit: usize) -> WorkerPage {
         let mut members: Vec<Member> = members.collect();
         let silent = members.iter().filter(|member| member.silent).count() as u64;

@@ -6,6 +6,7 @@ use crate::node_state::NodeState;
 use crate::node_state::inbox::Inbox;
 use crate::store::state::StateStore;
 use bytes::Bytes;
+use moso_proto::counts::Counts;
 use moso_proto::v1::Resources;
 use moso_queue::command::{Command, JobResult, Outcome, Reply, is_submission};
 use moso_queue::filter::WorkerOffer;
@@ -47,6 +48,7 @@ pub struct LeasedJob {
     pub run_s: u32,
     pub priority: i32,
     pub needs: Resources,
+    pub counts: Counts,
     pub queue: u32,
 }
 
@@ -146,6 +148,8 @@ pub struct LeaseFor {
     pub request: u32,
     /// Maximum resources of all leased jobs together.
     pub total: Resources,
+    /// The same for what is counted by name.
+    pub counts: Counts,
     /// The leasing worker's queue. The jobs move to it; 0 leaves them where they are.
     pub queue: u32,
     /// Only jobs that lose nothing if this attempt fails.
@@ -286,6 +290,7 @@ pub(crate) mod tests {
         let body = Body::Here(Bytes::new());
         let needs = Resources::default();
         LeasedJob {
+            counts: Counts::new(),
             seq,
             body,
             task: 1,

@@ -1,6 +1,7 @@
 //! Worker sessions connected to this node.
 
 use crate::model::hints::WorkerSignal;
+use moso_proto::v1::Leave;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use tokio::sync::mpsc;
@@ -11,6 +12,8 @@ pub enum Push {
     Signal(WorkerSignal),
     /// The node is stopping.
     Drain,
+    /// Somebody has asked the worker to end.
+    Leave(Leave),
 }
 
 /// Maximum messages queued for a worker's stream. More are dropped, and repeated in the reply to the next heartbeat.
@@ -64,13 +67,12 @@ impl Sessions {
 
     /// Sends a message to a worker. `false`: its session is not connected here.
     pub fn tell(&self, signal: &WorkerSignal) -> bool {
-        match self.open.lock().sessions.get(&signal.session) {
-            Some((_, pushes)) => {
-                let _ = pushes.try_send(Push::Signal(*signal));
-                true
-            }
-            None => false,
-        }
+        self.push(signal.session, Push::Signal(*signal))
+    }
+
+    /// Like [`tell`](Self::tell), for any message.
+    pub fn push(&self, session: u64, push: Push) -> bool {
+        self.open.lock().sessions.get(&session).map(|(_, pushes)| pushes.try_send(push)).is_some()
     }
 
     /// Tells all workers, and those that connect later, that the node is stopping.

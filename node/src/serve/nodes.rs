@@ -30,6 +30,7 @@ pub struct Calls {
     pub local: Arc<LocalShards>,
     pub receiver: Arc<Receiver>,
     pub sandboxes: Arc<Sandboxes>,
+    pub sessions: Arc<Sessions>,
 }
 
 pub struct Handler {
@@ -123,10 +124,14 @@ impl Calls {
                 Ok(ShardLeases { leases, passed: passed.as_ref().map(pack) }.encode_to_vec().into())
             }
             call::QUOTA => Ok(pack(&self.local.quota(shard, unpack(&body)?).await)),
-            call::WORKERS => Ok(pack(&self.local.node_state.workers(unpack(&body)?))),
+            call::WORKERS => {
+                let workers = self.local.node_state.workers(unpack(&body)?);
+                Ok(pack(&(&workers, &workers.notes)))
+            }
+            call::STOP_WORKERS => Ok(pack(&self.local.node_state.registry.stop(&unpack(&body)?, &self.sessions))),
             call::WORKER_PAGE => {
                 let (queue, limit) = unpack(&body)?;
-                Ok(pack(&self.local.node_state.worker_page(queue, limit)))
+                Ok(self.local.node_state.worker_page(queue, limit).pack())
             }
             call::RESULT => Ok(pack(&self.local.result(shard, one_result(body)?).await?)),
             call::SANDBOX_PUT => {

@@ -18,6 +18,7 @@ use crate::serve::api::caller::identify;
 use crate::serve::api::files::FilesApi;
 use crate::serve::api::jobs::JobsApi;
 use crate::serve::api::login::{LoginApi, mark_public};
+use crate::serve::api::provisioning::ProvisioningApi;
 use crate::serve::api::sites::SitesApi;
 use crate::serve::api::workers::WorkersApi;
 use crate::serve::backup::BackupsApi;
@@ -38,6 +39,7 @@ use moso_proto::v1::backups_server::BackupsServer;
 use moso_proto::v1::files_server::FilesServer;
 use moso_proto::v1::jobs_server::JobsServer;
 use moso_proto::v1::login_server::LoginServer;
+use moso_proto::v1::provisioning_server::ProvisioningServer;
 use moso_proto::v1::sites_server::SitesServer;
 use moso_proto::v1::tasks_server::TasksServer;
 use moso_proto::v1::workers_server::WorkersServer;
@@ -190,6 +192,7 @@ async fn serve_api(
     let jobs = JobsServer::new(jobs)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
+    let provisioning = ProvisioningApi { router: router.clone(), guard: guard.clone(), sessions: sessions.clone() };
     let workers = WorkersApi::new(router.clone(), guard.clone(), dispatcher, sessions, gate.clone());
     let workers = WorkersServer::new(workers)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -215,6 +218,7 @@ async fn serve_api(
         .add_service(workers)
         .add_service(admin)
         .add_service(sites)
+        .add_service(ProvisioningServer::new(provisioning))
         .add_service(login)
         .add_service(BackupsServer::new(backups))
         .add_service(FilesServer::new(files))

@@ -161,7 +161,7 @@ impl LocalShards {
         let mut popped = Vec::with_capacity(filter.max.min(128));
         let passed = match &filter.more.room {
             Some(room) => {
-                let machine = filter.offer.with(room.machine);
+                let machine = filter.offer.when_idle(room.machine);
                 let fits_machine =
                     &|class: &ReadyClass| machine.mismatch_at(&filter.queue, class).is_none() && may_start(class);
                 let WorkerOffer { cores, memory_mib, disk_mib, .. } = filter.offer;
@@ -254,6 +254,7 @@ pub fn filter(node_state: &NodeState, ask: LeaseAsk, total: Resources) -> Option
         ttl_ms: queue.queue.lease_ttl_ms,
         request: ask.request,
         total,
+        counts: offer.counts.clone(),
         queue: if sources.len() > 1 { queue.id } else { 0 },
         spare_only: ask.more.probe == Some(Probe::Spare),
     };
@@ -301,6 +302,7 @@ fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry) -> v1::Le
         run_s: job.run_s,
         priority: (*job.body_type == *pilot::BODY_TYPE).then_some(job.priority),
         needs: Some(job.needs),
+        counts: job.counts.clone(),
         task_id: ShardId(shard).id(job.task),
         index: job.index,
         spare_attempt: job.spare_attempt,
@@ -319,6 +321,7 @@ mod tests {
         for dropped_first in [true, false] {
             let (shards, inbox) = leader();
             let to = LeaseFor {
+                counts: Default::default(),
                 session: 7,
                 worker: "w".into(),
                 ttl_ms: 0,

@@ -168,6 +168,8 @@ pub enum QueryCall {
         table: moso_proto::object::Timeouts,
         from: u64,
     },
+    /// Like `Classes`, for these queues and pools.
+    ClassesIn(std::collections::BTreeSet<u32>),
 }
 
 /// For each class: queue, resource type, label, and live jobs by state.
@@ -290,7 +292,10 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
         QueryCall::Blob(call) => Box::pin(blobs::run(local, shard, call)).await,
         QueryCall::Batch(call) => Box::pin(batch_jobs::run(local, shard, call)).await,
         QueryCall::Classes => {
-            Ok(pack(&on_reactor(local, shard, move |s| classes::count(s.machine, &asked.meta)).await?))
+            Ok(pack(&on_reactor(local, shard, move |s| classes::count(s.machine, &asked.meta, None)).await?))
+        }
+        QueryCall::ClassesIn(queues) => {
+            Ok(pack(&on_reactor(local, shard, move |s| classes::count(s.machine, &asked.meta, Some(&queues))).await?))
         }
         QueryCall::Late { table, from } => {
             let count = classes::late(&table, &asked.meta, (from, local.node_state.clock.wall_ms()));

@@ -66,5 +66,5 @@ impl Askers {
 /// Time and disk are left out, because they differ with each request of a pilot.
 fn is_same_kind(a: &WorkerOffer, b: &WorkerOffer) -> bool {
     (a.cores, &a.resource_type, &a.tags) == (b.cores, &b.resource_type, &b.tags)
-        && (&a.label, &a.owner, &a.body_types) == (&b.label, &b.owner, &b.body_types)
+        && (&a.label, &a.owner, &a.body_types, &a.counts) == (&b.label, &b.owner, &b.body_types, &b.counts)
 }

@@ -67,7 +67,9 @@ impl Shelf<'_> {
         let best = index.first(queues, &Wanted { fits: &|class| is_sought(class) && fits_machine(class), ..*wanted });
         let passed = best.as_ref().filter(|best| !(wanted.fits)(best)).map(|best| {
             let keeps = ask.wants.is_some() || best.jobs() >= ask.jobs_min;
-            let floor = keeps.then(|| rank(best).saturating_sub((!ask.against_equals).into()));
+            // The balance weighs cores, and so would let jobs with one GPU pass one with four for ever.
+            let against_equals = ask.against_equals || best.has_counts();
+            let floor = keeps.then(|| rank(best).saturating_sub((!against_equals).into()));
             Passed { needs: best.needs(), rank: rank(best), floor }
         });
         let found = best.filter(|_| passed.is_none() && ask.wants.is_some()).map(|best| rank(&best));
@@ -84,8 +86,9 @@ impl Shelf<'_> {
         );
         let kept = passed.filter(|passed| passed.floor.is_some()).map(|passed| passed.needs).or(ask.kept);
         if let Some(kept) = kept.filter(|_| out.is_empty()) {
-            // One at a time, because several together might not leave enough.
-            let fits = &|class: &ReadyClass| leaves(free, class.needs(), kept) && (wanted.fits)(class);
+            // One at a time, because several together might not leave enough. It is not known which counts are needed.
+            let fits =
+                &|class: &ReadyClass| !class.has_counts() && leaves(free, class.needs(), kept) && (wanted.fits)(class);
             index.pop_any(queues, &Wanted { fits, max: 1, ..*wanted }, out);
         }
         passed

@@ -4,7 +4,7 @@ use super::caller::caller;
 use super::check;
 use crate::cluster::info::ClusterInfo;
 use crate::cluster::router::Router;
-use crate::model::calls::{call, pack, unpack};
+use crate::model::calls::{call, pack};
 use crate::node_state::registry::{Member, WorkerPage};
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
@@ -130,7 +130,7 @@ impl AdminApi {
         let ask = async |node| {
             let answer = self.router.call(node, 0, call::WORKER_PAGE, pack(&(queue, limit)));
             // A node that does not reply, or runs an older version, is left out.
-            unpack::<WorkerPage>(&tokio::time::timeout(REPLY_TIMEOUT, answer).await.ok()?.ok()?).ok()
+            WorkerPage::unpack(&tokio::time::timeout(REPLY_TIMEOUT, answer).await.ok()?.ok()?)
         };
         let told = futures::future::join_all(self.router.peers.others().into_iter().map(ask)).await;
         let own = self.router.node_state.worker_page(queue, limit);
@@ -147,6 +147,7 @@ impl AdminApi {
                 heard_ms: member.heard_ms,
                 jobs: member.jobs,
                 capacity: Some(member.last_request.capacity),
+                status: member.status,
             }
         };
         Ok(v1::WorkerList { workers: members.into_iter().map(view).collect(), present, silent })

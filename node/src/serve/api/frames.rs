@@ -201,6 +201,7 @@ pub fn push_into(out: &mut v1::NodeFrame, push: Push) {
         Push::Signal(WorkerSignal { job, attempt, gone: false, .. }) => out.commands.push(tobekilled(job, attempt)),
         Push::Signal(WorkerSignal { job, .. }) => out.heartbeat.get_or_insert_default().lost.push(job),
         Push::Drain => out.drain = true,
+        Push::Leave(leave) => out.leave.get_or_insert_default().at_once |= leave.at_once,
     }
 }
 

@@ -8,6 +8,8 @@ pub mod files;
 pub mod frames;
 pub mod jobs;
 pub mod login;
+mod offer;
+pub mod provisioning;
 pub mod selector;
 pub mod sites;
 mod submissions;

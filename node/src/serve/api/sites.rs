@@ -27,20 +27,6 @@ impl SitesApi {
         result.map(Response::new).map_err(|fault| status(fault, &self.router.node_state.meta.load()))
     }
 
-    /// The cluster's objects, if all shards can answer.
-    async fn meta(&self) -> Result<Arc<MetaView>, Fault> {
-        // This waits for a new cluster to find its level.
-        self.router.has_steps().await;
-        let (meta, needed) = (self.router.node_state.meta.load_full(), level::PLACEMENT);
-        match meta.level() {
-            now if now >= needed => Ok(meta),
-            now => {
-                let text = format!("this needs feature level {needed}, the cluster is at {now}: upgrade all nodes");
-                Err(Fault::new(Code::WrongState, text))
-            }
-        }
-    }
-
     async fn consequences(
         &self,
         who: &Principal,
@@ -60,14 +46,28 @@ impl SitesApi {
                 return Err(Fault::new(Code::TooLarge, text));
             }
         }
-        let before = self.meta().await?;
+        let before = placement_meta(&self.router).await?;
         let after = before.changed(changes.iter().map(|put| (&*put.kind, &*put.name, &*put.json))).map_err(invalid)?;
         Ok(v1::DryRunReply { consequences: self.router.dry_run(&before, &after).await? })
     }
 
     async fn find(&self, name: &str) -> Result<v1::JobIds, Fault> {
-        self.meta().await?;
+        placement_meta(&self.router).await?;
         Ok(v1::JobIds { jobs: self.router.find_by_batch_job(check::name("name", name)?).await? })
+    }
+}
+
+/// The cluster's objects, if all shards can answer questions about placement.
+pub(super) async fn placement_meta(router: &Router) -> Result<Arc<MetaView>, Fault> {
+    // This waits for a new cluster to find its level.
+    router.has_steps().await;
+    let (meta, needed) = (router.node_state.meta.load_full(), level::PLACEMENT);
+    match meta.level() {
+        now if now >= needed => Ok(meta),
+        now => {
+            let text = format!("this needs feature level {needed}, the cluster is at {now}: upgrade all nodes");
+            Err(Fault::new(Code::WrongState, text))
+        }
     }
 }
 

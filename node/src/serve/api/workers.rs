@@ -7,8 +7,8 @@ mod progress;
 mod woken;
 
 use super::caller::{caller, over_now};
-use super::check;
 use super::frames::{Measured, fault_of, measured, merge, push_into, read, refusal, settle, split, tobekilled};
+use super::{check, offer};
 use crate::cluster::dispatch::{Dispatcher, Leases};
 use crate::cluster::router::Router;
 use crate::model::calls::HeartbeatCall;
@@ -304,6 +304,9 @@ impl Session {
         acks: &mut HeldAcks,
     ) -> Result<bool, Fault> {
         self.seen.heard(self.api.now_ms());
+        if let Some(status) = frame.status {
+            self.seen.says(offer::status(status)?, self.api.now_ms());
+        }
         if !frame.results.is_empty() {
             self.seen.ends(frame.results.len());
             let bytes = frame.results.iter().map(prost::Message::encoded_len).sum();

@@ -9,6 +9,7 @@ use crate::node_state::parked::ParkedRequest;
 use crate::node_state::request::{LeaseFor, LeaseReply};
 use crate::shards::lease::filter;
 use bytes::Bytes;
+use moso_proto::counts;
 use moso_proto::v1::Resources;
 use moso_queue::ClassKey;
 use moso_queue::command::{Command, Submit};
@@ -48,6 +49,7 @@ impl Group<JobShard> {
         let fits = |queue: u32, request: &ParkedRequest| {
             let (filter, to) = filter(cx.node_state, LeaseAsk { queue, ..request.ask.clone() }, request.total)?;
             let room = count <= filter.max && have_room(to.total, class.needs(), count);
+            let room = room && counts::room(&to.counts, &class.counts()) as usize >= count;
             let fits = room && filter.sources.contains(&class.queue) && filter.fits(class);
             let is_left = cx.node_state.is_suspect(&filter.place) || filter.better(class, cx.node_state).is_some();
             let free = !is_left && Capped::of(queue, class, &meta).is_empty();

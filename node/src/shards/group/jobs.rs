@@ -327,7 +327,7 @@ impl Group<JobShard> {
         let (machine, meta) = (self.raft.core_ref().state(), cx.node_state.meta.load());
         let (fitting, mut left) = match to.spare_only {
             true => with_spare_attempt(machine, popped),
-            false => within_total(machine, popped, to.total),
+            false => within_total(machine, popped, to.total, &to.counts),
         };
         let Admitted { allowed, over, taken, short } =
             within_caps(machine, &fitting, to.queue, &mut self.kind.quotas, &meta, cx.clock.mono_ms());

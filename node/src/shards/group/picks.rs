@@ -6,6 +6,7 @@ use crate::node_state::NodeState;
 use crate::node_state::request::{Body, LeaseFilter, LeasedJob};
 use crate::shards::group::quotas::ShardQuotas;
 use moso_proto::JobState;
+use moso_proto::counts::{self, Counts};
 use moso_proto::object::{LIMIT, Queue};
 use moso_proto::pilot;
 use moso_proto::v1::Resources;
@@ -35,6 +36,7 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
         run_s: class.run_s(),
         priority: job.priority,
         needs: class.needs(),
+        counts: class.counts(),
         queue: class.queue,
     })
 }
@@ -60,16 +62,21 @@ pub(super) fn with_spare_attempt(machine: &Machine, popped: Vec<Popped>) -> (Vec
     })
 }
 
-/// Splits jobs into those that can run at once with `total`, and the rest.
-pub(super) fn within_total(machine: &Machine, popped: Vec<Popped>, total: Resources) -> (Vec<Popped>, Vec<Popped>) {
-    if total == Resources::default() {
+/// Splits jobs into those that can run at once with `total` and `counts`, and the rest.
+pub(super) fn within_total(
+    machine: &Machine,
+    popped: Vec<Popped>,
+    total: Resources,
+    counts: &Counts,
+) -> (Vec<Popped>, Vec<Popped>) {
+    if total == Resources::default() && counts.is_empty() {
         return (popped, Vec::new());
     }
-    let mut left = Some(total);
+    let (mut left, mut free) = (Some(total), counts.clone());
     popped.into_iter().partition(|job| {
         let Some(class) = machine.classes().find(job.class) else { return true };
         let needs = class.key.needs();
-        let fits = left.is_some_and(|left| left.fits(&needs));
+        let fits = left.is_some_and(|left| left.fits(&needs)) && counts::take(&mut free, &class.key.counts());
         if fits {
             left = left.and_then(|left| left.without(&needs));
         }
@@ -291,7 +298,7 @@ mod tests {
         assert_eq!((admitted.taken, admitted.short), (vec![(ann.clone(), 2)], Some(ann)));
 
         let total = Resources { cores: 5, ..Resources::default() };
-        let (fitting, rest) = within_total(&machine, popped, total);
+        let (fitting, rest) = within_total(&machine, popped, total, &Counts::new());
         assert_eq!((fitting.len(), rest.len()), (2, 18));
     }
 }

@@ -7,14 +7,16 @@ use moso_proto::object::Timeouts;
 use moso_queue::meta::MetaView;
 use moso_queue::{ClassKey, Machine};
 use moso_shard::jobs::timeouts::{Late, TimeoutTable};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Encoded classes, each with its live jobs by state. They have owner and group only if they are under a cap.
 pub type Classes = Vec<(Vec<u8>, Vec<(JobState, u32)>)>;
 
-pub(super) fn count(machine: &Machine, meta: &MetaView) -> Classes {
+pub(super) fn count(machine: &Machine, meta: &MetaView, queues: Option<&BTreeSet<u32>>) -> Classes {
     let mut all: BTreeMap<Vec<u8>, BTreeMap<JobState, u32>> = BTreeMap::new();
-    for (_, class) in machine.classes().iter() {
+    for (_, class) in
+        machine.classes().iter().filter(|(_, class)| queues.is_none_or(|all| all.contains(&class.key.queue)))
+    {
         let mut key = Vec::new();
         match Capped::of(0, &class.key, meta).is_empty() {
             true => ClassKey { owner: "".into(), group: "".into(), ..(*class.key).clone() }.encode(&mut key),

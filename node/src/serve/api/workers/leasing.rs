@@ -6,17 +6,13 @@ use super::acks::Serving;
 use super::woken::Woken;
 use crate::cluster::dispatch::room::{Room, Wide};
 use crate::cluster::dispatch::{Ask, Leased, Leases};
-use crate::cluster::router::unknown;
-use crate::serve::api::check;
 use crate::serve::api::frames::fault_of;
-use crate::serve::status::invalid;
+use crate::serve::api::offer::{offer, queues_of};
 use futures::future::BoxFuture;
-use moso_proto::object::kind;
-use moso_proto::pool::is_pool;
 use moso_proto::{Code, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::filter::WorkerOffer;
-use moso_queue::limits::{LEASE_JOBS_MAX, TAGS_MAX};
+use moso_queue::limits::LEASE_JOBS_MAX;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
@@ -28,8 +24,6 @@ use tokio::sync::{Mutex, Semaphore, oneshot};
 const LEASINGS_MAX: usize = 64;
 /// Maximum wait of a lease request.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Maximum queues in one lease request.
-const QUEUES_MAX: usize = 1_000;
 /// A request that repeats the last one is checked again after this time, ms. That also renews the worker's offer.
 const CHECKED_MS: u64 = 1_000;
 
@@ -193,43 +187,13 @@ impl Session {
     }
 
     async fn check(&self, request: &v1::LeaseRequest) -> Result<Ask, Fault> {
-        if request.queues.is_empty() {
-            return Err(invalid("a lease request must name at least one queue"));
-        }
-        if request.queues.len() > QUEUES_MAX || request.tags.len().max(request.body_types.len()) > TAGS_MAX {
-            return Err(Fault::new(
-                Code::TooLarge,
-                format!("at most {QUEUES_MAX} queues, {TAGS_MAX} tags and as many body types in one lease request"),
-            ));
-        }
-        self.may_take(request)?;
-        let queues = self.queue_ids(&request.queues).await?;
-        if let Some(pool) = request.queues.iter().find(|queue| is_pool(queue)) {
-            return Err(invalid(format!("a worker belongs to queues, each with its own name, not to {pool:?}")));
-        }
-        let sorted = |what, names: &[String]| {
-            let mut names =
-                names.iter().map(|name| check::name(what, name).map(Box::from)).collect::<Result<Vec<_>, _>>()?;
-            names.sort_unstable();
-            Ok::<_, Fault>(names)
-        };
-        let total = request.total.unwrap_or_default();
-        let each = v1::Resources { cores: request.cores, memory_mib: request.memory_mib, disk_mib: request.disk_mib };
-        let v1::Resources { cores, memory_mib, disk_mib } = each.least(total);
-        let offer = WorkerOffer {
-            cores,
-            memory_mib,
-            disk_mib,
-            remaining_s: request.remaining_s,
-            resource_type: check::name("resource_type", &request.resource_type)?.into(),
-            tags: sorted("a tag", &request.tags)?,
-            body_types: sorted("a body type", &request.body_types)?,
-            label: check::name("label", &request.label)?.into(),
-            owner: check::name("owner", &request.owner)?.into(),
-        };
-        let machine = request.capacity.unwrap_or(v1::Resources { cores, memory_mib, disk_mib });
+        let offer = offer(request)?;
+        let queues = queues_of(request, &self.who, &self.api.router, &self.api.guard).await?;
+        let (total, WorkerOffer { cores, memory_mib, disk_mib, .. }) = (request.total.unwrap_or_default(), &offer);
+        let machine =
+            request.capacity.unwrap_or(v1::Resources { cores: *cores, memory_mib: *memory_mib, disk_mib: *disk_mib });
         self.seen.requests(&queues, machine);
-        self.api.dispatcher.offered(&queues, &self.worker, &offer.with(machine));
+        self.api.dispatcher.offered(&queues, &self.worker, &offer.when_idle(machine));
         Ok(Ask {
             queues,
             max: (request.max_jobs as usize).min(LEASE_JOBS_MAX),
@@ -242,27 +206,5 @@ impl Session {
             wait: Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX),
             room: request.capacity.map(|machine| Room { machine, wide: self.requests.wide.clone(), ..Room::default() }),
         })
-    }
-
-    async fn queue_ids(&self, names: &[String]) -> Result<Vec<u32>, Fault> {
-        let meta = self.api.router.node_state.meta.load_full();
-        if let Some(ids) = names.iter().map(|name| Some(meta.queue(name)?.id)).collect() {
-            return Ok(ids);
-        }
-        let named: Vec<_> = names.iter().map(|name| (kind::QUEUE, name.as_str())).collect();
-        let meta = self.api.router.meta_with(&named).await?;
-        names.iter().map(|name| meta.queue(name).map(|q| q.id).ok_or_else(|| unknown(kind::QUEUE, name))).collect()
-    }
-
-    /// Checks that the caller may take jobs from all requested queues.
-    fn may_take(&self, request: &v1::LeaseRequest) -> Result<(), Fault> {
-        let (guard, who) = (&self.api.guard, &self.who);
-        match request.queues.iter().find(|queue| !who.may_work(queue)) {
-            None => Ok(()),
-            Some(queue) => {
-                let text = format!("user {} may not take jobs from the queue {queue:?}", who.user);
-                Err(guard.forbid(who, "queue", text))
-            }
-        }
     }
 }

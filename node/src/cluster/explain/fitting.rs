@@ -1,0 +1,148 @@
+//! Says whether a worker fits a job, or what all of them lack.
+
+use crate::node_state::NodeState;
+use crate::node_state::offers::{Workers, offer_at};
+use moso_proto::worker::CONTAINERS;
+use moso_proto::{counts, pilot};
+use moso_queue::ClassKey;
+use moso_queue::filter::{Mismatch, WorkerOffer};
+use moso_queue::meta::QueueEntry;
+
+/// The workers that asked for work recently.
+pub(super) struct Fitting {
+    pub waiting: u64,
+    offers: Vec<WorkerOffer>,
+    /// Time since a fitting worker asked, ms; or else the last condition that any worker fails. `None`: there are no
+    /// workers.
+    pub best: Result<u64, Option<Mismatch>>,
+    /// What the provisioners say whose workers would fit. `None`: there are none.
+    pub coming: Option<String>,
+}
+
+impl Fitting {
+    pub fn new(workers: &[Workers], queue: &QueueEntry, class: &ClassKey, now_ms: u64) -> Self {
+        let seen = workers.iter().flat_map(|workers| &workers.offers);
+        let seen = seen.filter_map(|(offer, age_ms)| Some((offer_at(queue, offer.clone().into(), now_ms)?, *age_ms)));
+        let mut seen: Vec<(WorkerOffer, u64)> = seen.collect();
+        let (coming, unfit) = provisioned(workers, queue, class, now_ms);
+        seen.extend(unfit.into_iter().map(|offer| (offer, 0)));
+        // The resources that the operator declared for the queue's workers.
+        let declared = WorkerOffer::declared(queue, class);
+        if seen.is_empty() && !declared.fits(class) {
+            seen = vec![(declared, 0)];
+        }
+        for (offer, _) in &mut seen {
+            let limits = offer.limits_at(queue, class);
+            if offer.mismatch_at(queue, class) != Some(Mismatch::Body) && !limits.fits(class) {
+                *offer = WorkerOffer { body_types: offer.body_types.clone(), ..limits };
+            }
+        }
+        let mismatch = |(offer, _): &(WorkerOffer, u64)| match offer.mismatch(class) {
+            None => offer.mismatch_at(queue, class),
+            found => found,
+        };
+        let latest = seen.iter().filter(|offer| mismatch(offer).is_none()).map(|(_, age_ms)| *age_ms).min();
+        let failed = || seen.iter().filter_map(mismatch).max_by_key(|filter| *filter as u8);
+        Fitting {
+            waiting: workers.iter().map(|workers| workers.waiting).sum(),
+            coming,
+            best: latest.ok_or_else(failed),
+            offers: seen.into_iter().map(|(offer, _)| offer).collect(),
+        }
+    }
+
+    pub fn text(&self, queue: &QueueEntry, class: &ClassKey, node_state: &NodeState) -> String {
+        let name = &queue.name;
+        let failed = match self.best {
+            Err(_) if self.coming.is_some() => return format!("`moso provision` starts workers for {name} that fit"),
+            Ok(_) if self.waiting > 0 => return format!("{} requests for work are waiting at {name}", self.waiting),
+            Ok(age_ms) => return format!("one that fits asked {name} for work {} s ago", age_ms / 1_000),
+            Err(None) => {
+                let running = node_state.usage.load().queue_leased.get(&queue.id).copied().unwrap_or(0);
+                return format!(
+                    "no workers have asked {name} for work in the last hour (jobs running there: {running}); `moso \
+                     worker --queue {name}` starts one"
+                );
+            }
+            Err(Some(failed)) => failed,
+        };
+        let most = |value: fn(&WorkerOffer) -> u32| {
+            let offers = self.offers.iter().filter(|offer| offer.mismatch(class) == Some(failed));
+            offers.map(value).max().unwrap_or(0)
+        };
+        let needs = match failed {
+            Mismatch::Body if *class.body_type == *pilot::BODY_TYPE => "is a pilot, which PanDA's jobs need".to_owned(),
+            Mismatch::Body => format!("runs bodies of the type {:?}", class.body_type),
+            Mismatch::Cores => format!("offers {} cores; the largest has {}", class.cores, most(|o| o.cores)),
+            Mismatch::Memory => {
+                let most = grouped(most(|o| o.memory_mib));
+                format!("offers {} MiB of memory; the largest has {most}", grouped(class.memory_mib))
+            }
+            Mismatch::Disk => {
+                let most = grouped(most(|o| o.disk_mib));
+                format!("offers {} MiB of disk; the largest has {most}", grouped(class.disk_mib))
+            }
+            Mismatch::Count => self.lacking_count(class),
+            Mismatch::Time => {
+                let most = grouped(most(|o| o.remaining_s));
+                format!("runs for another {} s; the longest for {most}", grouped(class.run_s()))
+            }
+            Mismatch::ResourceType => format!("takes jobs of the type {}", class.resource_type),
+            Mismatch::Tags => self.lacking_tags(class),
+            Mismatch::Label => format!("takes jobs with the label {}", class.label),
+            Mismatch::Owner => format!("takes jobs of {}", class.owner),
+            Mismatch::TooSmall => "takes jobs of pools below its minrss or mintime".to_owned(),
+        };
+        let has_enough = |offer: &WorkerOffer| match failed {
+            Mismatch::Memory => offer.memory_mib >= class.memory_mib,
+            Mismatch::Disk => offer.disk_mib >= class.disk_mib,
+            Mismatch::Time => offer.remaining_s >= class.run_s(),
+            _ => false,
+        };
+        let others =
+            if self.offers.iter().any(has_enough) { ", apart from those that lack something else" } else { "" };
+        format!("no worker at {name} {needs}{others}")
+    }
+
+    fn lacking_count(&self, class: &ClassKey) -> String {
+        let short = self.offers.iter().filter(|offer| offer.mismatch(class) == Some(Mismatch::Count));
+        let lacks = short.filter_map(|offer| offer.lacks(class).map(|need| (counts::get(&offer.counts, need.0), need)));
+        let (most, (name, count)) = lacks.max().unwrap_or_default();
+        format!("offers {}; the largest has {most}", counts::text(name, count))
+    }
+
+    fn lacking_tags(&self, class: &ClassKey) -> String {
+        let has_runtime = |offer: &WorkerOffer| offer.tags.iter().any(|tag| **tag == *CONTAINERS);
+        let tags: Vec<&str> = class.tags.iter().map(|tag| &**tag).filter(|tag| counts::of_tag(tag).is_none()).collect();
+        match tags.contains(&CONTAINERS) && !self.offers.iter().any(has_runtime) {
+            true => "has Apptainer on its PATH, which the job's image needs".to_owned(),
+            false => format!("offers all the tags {}", tags.join(", ")),
+        }
+    }
+}
+
+/// The notes of the provisioners whose workers would fit, and the offers of the others.
+fn provisioned(
+    workers: &[Workers],
+    queue: &QueueEntry,
+    class: &ClassKey,
+    now_ms: u64,
+) -> (Option<String>, Vec<WorkerOffer>) {
+    // A provisioner may have called several nodes.
+    let mut notes: Vec<_> = workers.iter().flat_map(|workers| &workers.notes).collect();
+    notes.sort_by_key(|(note, age_ms)| (&note.from, *age_ms));
+    notes.dedup_by_key(|(note, _)| &note.from);
+    let offers = notes
+        .into_iter()
+        .filter_map(|(note, _)| Some((offer_at(queue, note.offer.clone().into(), now_ms)?, &*note.text)));
+    let (fit, unfit): (Vec<_>, Vec<_>) = offers.partition(|(offer, _)| offer.mismatch_at(queue, class).is_none());
+    let texts: Vec<&str> = fit.iter().map(|(_, text)| *text).filter(|text| !text.is_empty()).collect();
+    ((!fit.is_empty()).then(|| texts.join("; ")), unfit.into_iter().map(|(offer, _)| offer).collect())
+}
+
+/// Formats 64000 as 64,000.
+fn grouped(number: u32) -> String {
+    let digits = number.to_string();
+    let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
+    groups.join(",")
+}

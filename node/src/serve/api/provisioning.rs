@@ -1,0 +1,112 @@
+//! The service for those who start and stop workers.
+
+use super::caller::caller;
+use super::sites::placement_meta;
+use super::{check, offer};
+use crate::cluster::router::Router;
+use crate::model::calls::{call, pack, unpack};
+use crate::model::views;
+use crate::node_state::offers::Note;
+use crate::node_state::registry::{StopCall, Stopped};
+use crate::node_state::sessions::Sessions;
+use crate::serve::identity::Guard;
+use crate::serve::status::{invalid, status};
+use moso_proto::Code;
+use moso_proto::v1::{self, provisioning_server::Provisioning};
+use moso_queue::Fault;
+use moso_queue::rights::Principal;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Request, Response, Status};
+
+/// Maximum length of a provisioner's note, bytes.
+const NOTE_BYTES_MAX: usize = 1_000;
+/// How long other nodes may take to look for a worker.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct ProvisioningApi {
+    pub router: Arc<Router>,
+    pub guard: Arc<Guard>,
+    pub sessions: Arc<Sessions>,
+}
+
+impl ProvisioningApi {
+    fn answer<T>(&self, result: Result<T, Fault>) -> Result<Response<T>, Status> {
+        result.map(Response::new).map_err(|fault| status(fault, &self.router.node_state.meta.load()))
+    }
+
+    async fn demands(&self, who: &Principal, request: v1::DemandRequest) -> Result<v1::DemandReply, Fault> {
+        let worker = request.worker.unwrap_or_default();
+        let offer = offer::offer(&worker)?;
+        let queues = offer::queues_of(&worker, who, &self.router, &self.guard).await?;
+        if request.note.len() > NOTE_BYTES_MAX || request.note.contains(char::is_control) {
+            return Err(invalid(format!("a note has at most {NOTE_BYTES_MAX} bytes, and no control character")));
+        }
+        let from = (who.user.to_string(), check::name("provisioner", &request.provisioner)?.to_owned());
+        let (meta, node_state) = (placement_meta(&self.router).await?, &self.router.node_state);
+        let note = Note { from, offer: (&offer).into(), text: request.note };
+        for &queue in queues.iter().filter(|_| !note.from.1.is_empty()) {
+            node_state.offers.keep_note(queue, note.clone(), node_state.clock.mono_ms());
+        }
+        let ready = self.router.ready_for(&queues, &offer, &meta).await?;
+        let demands = ready.into_iter().map(|(class, jobs)| v1::Demand { needs: Some(views::needs(&class)), jobs });
+        Ok(v1::DemandReply { demands: demands.collect() })
+    }
+
+    async fn stop(&self, who: &Principal, request: v1::StopWorkersRequest) -> Result<v1::StoppedWorkers, Fault> {
+        let name = check::name("name", &request.name)?.to_owned();
+        if name.is_empty() {
+            return Err(invalid("name a worker or a machine"));
+        }
+        placement_meta(&self.router).await?;
+        let user = (!who.operator).then(|| who.user.to_string());
+        let stop = StopCall { name, at_once: request.leave.is_some_and(|leave| leave.at_once), user };
+        let ask = async |node| {
+            let answer = self.router.call(node, 0, call::STOP_WORKERS, pack(&stop));
+            unpack::<Vec<Stopped>>(&tokio::time::timeout(REPLY_TIMEOUT, answer).await.ok()?.ok()?).ok()
+        };
+        let others = futures::future::join_all(self.router.peers.others().into_iter().map(ask)).await;
+        let unsure = if others.contains(&None) { " to the nodes that answer" } else { "" };
+        let own = self.router.node_state.registry.stop(&stop, &self.sessions);
+        let (mut names, mut refusal) = (Vec::new(), None);
+        for found in others.into_iter().flatten().flatten().chain(own) {
+            match found {
+                Stopped::Told(name) => names.push(name),
+                Stopped::Forbidden(name) => {
+                    let text =
+                        format!("user {} may not stop the worker {name}: its own user and operators may", who.user);
+                    refusal = Some(self.guard.forbid(who, "worker", text));
+                }
+                Stopped::TooOld(name) => {
+                    let text = format!("the worker {name} is too old to be stopped from here: send it SIGTERM");
+                    refusal = Some(Fault::new(Code::WrongState, text));
+                }
+            }
+        }
+        names.sort_unstable();
+        match refusal {
+            Some(fault) if names.is_empty() => Err(fault),
+            Some(fault) => Err(Fault::new(fault.code, format!("{}. {} others were told", fault.message, names.len()))),
+            None if names.is_empty() => {
+                Err(Fault::new(Code::NotFound, format!("no worker or machine {:?} is connected{unsure}", stop.name)))
+            }
+            None => Ok(v1::StoppedWorkers { names }),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Provisioning for ProvisioningApi {
+    async fn demand(&self, request: Request<v1::DemandRequest>) -> Result<Response<v1::DemandReply>, Status> {
+        let who = caller(&request)?;
+        self.answer(self.demands(&who, request.into_inner()).await)
+    }
+
+    async fn stop_workers(
+        &self,
+        request: Request<v1::StopWorkersRequest>,
+    ) -> Result<Response<v1::StoppedWorkers>, Status> {
+        let who = caller(&request)?;
+        self.answer(self.stop(&who, request.into_inner()).await)
+    }
+}
