@@ -42,6 +42,9 @@ pub struct Discovery {
     pub key: Option<PathBuf>,
     /// Name of the context to use instead of the current one: `MOSO_CONTEXT`.
     pub context: Option<String>,
+    /// The only address (`host:port`) to connect to, such as a tunnel's: `MOSO_VIA`. It must lead to the first of the
+    /// cluster's addresses, for whose name the node's certificate is checked.
+    pub via: Option<String>,
 }
 
 /// Why no cluster could be used.
@@ -91,6 +94,7 @@ impl Discovery {
             cert: path("MOSO_CERT"),
             key: path("MOSO_KEY"),
             context: text("MOSO_CONTEXT"),
+            via: text("MOSO_VIA"),
         }
     }
 
@@ -110,6 +114,7 @@ impl Discovery {
     pub async fn connect(&self, mut options: ClientOptions) -> Result<Client, ConnectError> {
         let Settings { addresses, tls, token, login, .. } = self.resolve(&options, Defaults::find)?;
         (options.tls, options.token) = (tls, token);
+        options.discover &= self.via.is_none();
         if options.author.is_empty() {
             options.author = std::env::var("USER").unwrap_or_default();
         }

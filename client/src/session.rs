@@ -8,6 +8,7 @@ use crate::tls::Token;
 use crate::wire::Wire;
 use moso_proto::v1::{
     Fault, Heartbeat, Hello, JobResult, Lease, LeaseReply, LeaseRequest, Measures, NodeFrame, ResultAck, WorkerFrame,
+    WorkerStatus,
 };
 use moso_proto::{Code, MESSAGE_BYTES_MAX};
 use rand::Rng;
@@ -127,6 +128,8 @@ pub struct Session {
     again: Vec<u64>,
     /// For the next heartbeat.
     measures: Measures,
+    /// For the next frame.
+    status: Option<WorkerStatus>,
     /// Frames that arrived while a call waited for another one.
     aside: VecDeque<NodeFrame>,
 }
@@ -154,6 +157,7 @@ impl Client {
             unacked: HashMap::new(),
             again: Vec::new(),
             measures: Measures::default(),
+            status: None,
             aside: VecDeque::new(),
         })
     }
@@ -313,6 +317,11 @@ impl Session {
         Ok(())
     }
 
+    /// Has the next turn say this, even if it is empty.
+    pub(crate) fn say(&mut self, status: WorkerStatus) {
+        self.status = Some(status);
+    }
+
     /// Number of frames that can be sent without waiting.
     pub(crate) fn room(&self) -> usize {
         self.wire.room()
@@ -424,12 +433,13 @@ impl Session {
             let frame = WorkerFrame { results: std::mem::replace(&mut results, rest), ..WorkerFrame::default() };
             self.wire.send(frame).await?;
         }
-        if results.is_empty() && heartbeat.is_none() && lease.is_none() {
+        let status = self.status.take();
+        if results.is_empty() && heartbeat.is_none() && lease.is_none() && status.is_none() {
             return Ok(());
         }
         let measures = heartbeat.as_ref().map(|_| std::mem::take(&mut self.measures));
         let measures = measures.filter(|measures| *measures != Measures::default());
-        self.wire.send(WorkerFrame { results, heartbeat, lease, measures, ..WorkerFrame::default() }).await
+        self.wire.send(WorkerFrame { results, heartbeat, lease, measures, status, ..WorkerFrame::default() }).await
     }
 
     /// Reads a frame and processes its acknowledgements.

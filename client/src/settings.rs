@@ -148,7 +148,12 @@ impl Discovery {
                 login = is_anonymous.then_some(context);
             }
         }
-        let server_name = options.tls.as_ref().and_then(|tls| tls.server_name.clone());
+        let mut server_name = options.tls.as_ref().and_then(|tls| tls.server_name.clone());
+        if let Some(via) = &self.via {
+            let behind = std::mem::replace(&mut addresses, vec![via.clone()]);
+            let host = behind.first().and_then(|address| address.rsplit_once(':'));
+            server_name = server_name.or(host.map(|(host, _)| host.trim_matches(['[', ']']).to_owned()));
+        }
         let tls = ca.map(|ca| TlsOptions { ca, identity, server_name });
         if let Some(far) = addresses.iter().find(|address| tls.is_none() && !is_loopback(address)) {
             return Err(ConnectError::Invalid(format!(

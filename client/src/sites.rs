@@ -36,7 +36,7 @@ fn sites(node: &Node) -> SitesClient<Connection> {
 }
 
 /// Makes an older node, which lacks the service, answer like a newer one whose cluster still has older nodes.
-fn too_old(status: Status) -> Status {
+pub(crate) fn too_old(status: Status) -> Status {
     if status.code() != tonic::Code::Unimplemented {
         return status;
     }

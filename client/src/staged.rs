@@ -63,6 +63,9 @@ pub struct StagedCommand {
     /// Outputs replace other files too, except the task's inputs.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub overwrites: bool,
+    /// The container image in which the command runs: a path on the worker, or an address such as `docker://debian`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
 }
 
 /// A job's body is not a command. Its submitter must correct it.
@@ -73,14 +76,14 @@ pub struct BadBody(String);
 impl StagedCommand {
     /// The body type of commands with files.
     pub const BODY_TYPE: &'static str = "command with files";
-    /// The body type of commands that depend on another step or task, write several outputs, or get events, seeds or
-    /// escapes. Older workers would run them without these, and refuse this type.
+    /// The body type of commands that depend on another step or task, write several outputs, or get events, seeds, an
+    /// image or escapes. Older workers would run them without these, and refuse this type.
     pub const STEP_BODY_TYPE: &'static str = "command in steps";
 
     /// The type with which this body must be submitted.
     pub fn body_type(&self) -> &'static str {
         let is_step = self.builds || self.uses_build || self.reads_outputs || self.merges_to.is_some();
-        let is_step = is_step || self.watches.is_some() || !self.also_closes.is_empty();
+        let is_step = is_step || self.watches.is_some() || !self.also_closes.is_empty() || self.image.is_some();
         let is_numbered = self.seed.is_some() || self.events.is_some() || self.fills;
         if is_step || is_numbered || self.has_extra_outputs { Self::STEP_BODY_TYPE } else { Self::BODY_TYPE }
     }

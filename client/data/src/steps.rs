@@ -120,6 +120,7 @@ fn beside(work: &StagedCommand, command: &Command) -> StagedCommand {
     let cwd = command.cwd.clone().or_else(|| work.command.cwd.clone());
     let mut body = StagedCommand::from(Command { argv: command.argv.clone(), env, cwd });
     body.bundle.clone_from(&work.bundle);
+    body.image.clone_from(&work.image);
     (body.digest, body.overwrites) = (work.digest, work.overwrites);
     body
 }

@@ -3,6 +3,7 @@
 
 use crate::limits::HEARTBEATS_OPEN_MAX;
 use crate::worker::job::{Job, Phase, Progress, Stop};
+use moso_proto::counts::{self, Counts};
 use moso_proto::v1::{CommandKind, Ending, Heartbeat, HeartbeatReply, JobCommand, Lease, Measures, Resources};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -21,6 +22,7 @@ struct Entry {
     attempt: u32,
     spare_attempt: bool,
     needs: Resources,
+    counts: Counts,
     /// Probable run time; 0: unknown.
     run_s: u32,
     ttl: Duration,
@@ -84,6 +86,15 @@ impl Held {
         self.entries.values().filter(|entry| entry.started_ms > 0).map(|entry| entry.needs)
     }
 
+    /// What the jobs that have started leave of these counts.
+    pub fn leave_of(&self, all: &Counts) -> Counts {
+        let mut free = all.clone();
+        for entry in self.entries.values().take_while(|_| !all.is_empty()).filter(|entry| entry.started_ms > 0) {
+            counts::take(&mut free, &entry.counts);
+        }
+        free
+    }
+
     /// The first of the running jobs whose end is known.
     pub fn endings(&self, now_ms: u64) -> Vec<Ending> {
         let known = self.entries.values().filter(|entry| entry.started_ms > 0 && entry.run_s > 0);
@@ -116,6 +127,7 @@ impl Held {
             attempt,
             spare_attempt: lease.spare_attempt,
             needs: lease.needs.unwrap_or_default(),
+            counts: lease.counts.clone(),
             run_s: if lease.run_s == 0 { lease.wall_time_s } else { lease.run_s },
             ttl: Duration::from_millis(lease.ttl_ms.into()),
             heartbeat: Duration::from_millis(lease.heartbeat_ms.into()).max(HEARTBEAT_MIN),

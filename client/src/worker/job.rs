@@ -1,6 +1,7 @@
 //! A leased job, as the worker's closure sees it.
 
 use bytes::Bytes;
+use moso_proto::counts::Counts;
 use moso_proto::v1::{Lease, Resources};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -65,6 +66,8 @@ pub struct Job {
     pub wall_time: Option<Duration>,
     /// What the job may use, according to its submitter. 0: not stated.
     pub needs: Resources,
+    /// What it takes of the things that the worker [counts](crate::Worker::count), such as GPUs.
+    pub counts: Counts,
     stop: watch::Receiver<Option<Stop>>,
     progress: Arc<Progress>,
 }
@@ -81,6 +84,7 @@ impl Job {
             body: lease.body,
             wall_time: (lease.wall_time_s > 0).then(|| Duration::from_secs(lease.wall_time_s.into())),
             needs: lease.needs.unwrap_or_default(),
+            counts: lease.counts,
             stop,
             progress,
         }

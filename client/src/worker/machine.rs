@@ -9,13 +9,20 @@ pub fn this_machine() -> Resources {
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix("kB"));
     let total = total.and_then(|kib| kib.trim().parse::<u64>().ok()).map(|kib| kib * 1_024);
+    let cores = std::thread::available_parallelism().map_or(0, |cores| cores.get() as u32);
+    Resources { cores, memory_mib: total.map_or(0, mib), disk_mib: 0 }.least(control_group_limits())
+}
+
+/// The memory to which control groups limit this process. 0: they do not.
+pub fn control_group_limits() -> Resources {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let bytes = total.into_iter().chain(group_limits(Path::new("/sys/fs/cgroup"), &groups)).min();
-    Resources {
-        cores: std::thread::available_parallelism().map_or(0, |cores| cores.get() as u32),
-        memory_mib: bytes.map_or(0, |bytes| u32::try_from(bytes >> 20).unwrap_or(u32::MAX).max(1)),
-        disk_mib: 0,
-    }
+    // In version 1, a very large number means "not limited".
+    let bytes = group_limits(Path::new("/sys/fs/cgroup"), &groups).into_iter().filter(|bytes| *bytes < 1 << 52).min();
+    Resources { memory_mib: bytes.map_or(0, mib), ..Resources::default() }
+}
+
+fn mib(bytes: u64) -> u32 {
+    u32::try_from(bytes >> 20).unwrap_or(u32::MAX).max(1)
 }
 
 /// The memory limits of the control groups that a process is in, and of those around them, in bytes. `groups` is its

@@ -2,6 +2,7 @@
 
 pub(crate) mod held;
 pub(crate) mod job;
+pub(crate) mod lifetime;
 pub(crate) mod machine;
 pub(crate) mod outcome;
 mod prefetch;
@@ -11,10 +12,13 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::session::{NodeRef, SessionOptions};
 use job::Job;
-use moso_proto::v1::{LeaseRequest, Resources};
+use lifetime::{Leaving, Lifetime};
+use moso_proto::counts::Counts;
+use moso_proto::v1::{Allocation, LeaseRequest, Resources};
 use outcome::JobOutcome;
 use run::Run;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// Commands from a [`WorkerHandle`].
@@ -104,6 +108,10 @@ pub struct Worker {
     request: LeaseRequest,
     slots: Option<usize>,
     machine: Resources,
+    counts: Counts,
+    lifetime: Lifetime,
+    allocation: Option<Allocation>,
+    on_leave: Arc<dyn Fn(Leaving) + Send + Sync>,
     free_disk: Option<Arc<dyn Fn() -> Option<u32> + Send + Sync>>,
     batch: usize,
     prefetch: prefetch::Rule,
@@ -119,6 +127,10 @@ impl Worker {
             request: LeaseRequest::default(),
             slots: None,
             machine: Resources::default(),
+            counts: Counts::new(),
+            lifetime: Lifetime::default(),
+            allocation: None,
+            on_leave: Arc::new(|_| {}),
             free_disk: None,
             batch: 100,
             prefetch: prefetch::Rule::up_to(0),
@@ -143,6 +155,44 @@ impl Worker {
     /// which enough is left while others run. 0: not limited.
     pub fn machine(mut self, machine: Resources) -> Self {
         self.machine = machine;
+        self
+    }
+
+    /// Offers so many of something that jobs ask for by name, such as [GPUs](moso_proto::counts::GPU). Each job finds its
+    /// part in [`Job::counts`].
+    pub fn count(mut self, name: impl Into<String>, count: u32) -> Self {
+        self.counts.insert(name.into(), count);
+        self
+    }
+
+    /// Takes only jobs that are expected to end by this time, or whose run time is unknown. Then it
+    /// [aborts](WorkerHandle::abort).
+    pub fn ends_at(mut self, time: Instant) -> Self {
+        self.lifetime.ends_at = Some(time);
+        self
+    }
+
+    /// Ends once it has had no job for this long. Default: never.
+    pub fn idle_timeout(mut self, time: Duration) -> Self {
+        self.lifetime.idle_timeout = Some(time);
+        self
+    }
+
+    /// Stops its jobs and fails once it has reached no node, or could report no result, for this long. Default: never.
+    pub fn cut_off_timeout(mut self, time: Duration) -> Self {
+        self.lifetime.cut_off_timeout = Some(time);
+        self
+    }
+
+    /// The batch job in which the worker runs, for people and provisioners.
+    pub fn allocation(mut self, allocation: Allocation) -> Self {
+        self.allocation = Some(allocation);
+        self
+    }
+
+    /// Calls a function when the worker begins to end for another reason than its [handle](Self::handle).
+    pub fn on_leave(mut self, listener: impl Fn(Leaving) + Send + Sync + 'static) -> Self {
+        self.on_leave = Arc::new(listener);
         self
     }
 
@@ -189,7 +239,7 @@ impl Worker {
     }
 
     /// What the worker offers to each job or wants (cores, memory, tags, label, …). Only jobs that fit are leased. The
-    /// request's queues, number of jobs, wait and total are ignored; the worker sets them.
+    /// request's queues, number of jobs, wait, total and counts are ignored; the worker sets them.
     pub fn offer(mut self, offer: LeaseRequest) -> Self {
         self.request = LeaseRequest { queues: self.request.queues, request_id: 0, max_jobs: 0, wait_ms: 0, ..offer };
         self
@@ -200,13 +250,13 @@ impl Worker {
         WorkerHandle { control: self.control.clone() }
     }
 
-    /// Runs until [`WorkerHandle::drain`] or [`WorkerHandle::abort`] is called. Each job runs in its own task, and
+    /// Runs until [`WorkerHandle::drain`] or [`WorkerHandle::abort`] is called, or it [leaves](Leaving). Each job runs in its own task, and
     /// fails if that panics. Dropping the future aborts the jobs; their leases then expire.
     ///
     /// # Errors
     /// [`Error::Refused`] if the cluster rejects the worker, for example because a queue does not exist; running jobs
     /// end and are reported first. [`Error::Unreachable`] if no node answers at the start, or during an abort. In
-    /// between, the worker waits for the cluster to come back.
+    /// between, the worker waits for the cluster to come back, up to its [`cut_off_timeout`](Self::cut_off_timeout).
     pub async fn run<F, Fut>(self, handler: F) -> Result<WorkerReport>
     where
         F: Fn(Job) -> Fut,

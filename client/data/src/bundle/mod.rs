@@ -113,6 +113,14 @@ fn layout(paths: &[PathBuf]) -> Result<BTreeMap<PathBuf, Entry>> {
     Ok(places)
 }
 
+/// Where a file is in the job's folder. `None`: it is not among these paths that are sent.
+pub(crate) fn place_of(paths: &[PathBuf], file: &Path) -> Option<PathBuf> {
+    let real = file.canonicalize().ok()?;
+    let below =
+        |(place, origin): (PathBuf, PathBuf)| Some(place.join(real.strip_prefix(origin).ok()?).components().collect());
+    origins(&layout(paths).ok()?).into_iter().find_map(below)
+}
+
 /// A path that stays within the working folder, without `./`.
 fn inside(path: &Path) -> Option<PathBuf> {
     let parts = path.components().filter(|part| *part != Component::CurDir);

@@ -10,7 +10,9 @@ use crate::steps::{self, Merge};
 use crate::{chain, storage, submission};
 use moso_client::v1::{self, Needs, Plan, RetryPolicy, StepSpec, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission};
 use moso_client::{Client, Command, StagedCommand, Submission};
+use moso_proto::counts::COUNT;
 use moso_proto::object::LIMIT;
+use moso_proto::worker::CONTAINERS;
 use prepare::Files;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -43,6 +45,7 @@ pub struct FileTask {
     stdout: Option<String>,
     stderr: Option<String>,
     sent: Vec<PathBuf>,
+    image: Option<String>,
     build: Option<Command>,
     merge: Option<Merge>,
     key: Option<String>,
@@ -89,6 +92,7 @@ impl FileTask {
             stdout: None,
             stderr: None,
             sent: Vec::new(),
+            image: None,
             build: None,
             merge: None,
             key: None,
@@ -203,6 +207,13 @@ impl FileTask {
     /// Gives each job a copy of a file or folder. The job then runs in a folder of its own.
     pub fn send(mut self, path: impl Into<PathBuf>) -> Self {
         self.sent.push(path.into());
+        self
+    }
+
+    /// Runs the jobs, and the build and merge, in a container, on workers that have Apptainer. `image`: a file or folder
+    /// that the workers see or that is [sent](Self::send), or an address such as `docker://debian:13`.
+    pub fn image(mut self, image: impl Into<String>) -> Self {
+        self.image = Some(image.into());
         self
     }
 
@@ -354,7 +365,7 @@ impl FileTask {
         let (no_tags, merge) = (BTreeSet::new(), self.merge.as_ref().zip(files.targets.merged.as_ref()));
         let datasets = files.targets.folders().filter(|folder| storage::must_be_closed(folder));
         let mut tags = self.needs(&files.tags).unwrap_or_default().tags;
-        tags.retain(|tag| !tag.starts_with(LIMIT));
+        tags.retain(|tag| !tag.starts_with(LIMIT) && !tag.starts_with(COUNT) && tag != CONTAINERS);
         let every_s = |every: Duration| u32::try_from(every.as_secs()).unwrap_or(u32::MAX);
         TaskSubmission {
             watch: self
@@ -376,7 +387,7 @@ impl FileTask {
     /// What the user has asked for, with these tags too.
     fn needs(&self, tags: &BTreeSet<String>) -> Option<Needs> {
         let mut needs = self.spec.needs.clone().unwrap_or_default();
-        needs.tags.extend(tags.iter().cloned());
+        needs.tags.extend(tags.iter().cloned().chain(self.image.as_ref().map(|_| CONTAINERS.to_owned())));
         Some(needs)
     }
 }

@@ -43,6 +43,7 @@ impl FileTask {
     pub(super) fn staged(&self, parent: Option<u64>) -> Result<Option<StagedCommand>> {
         let is_numbered = self.events.is_some() || self.seed.is_some();
         let is_staged = self.has_manifest() || !self.sent.is_empty() || self.build.is_some() || is_numbered;
+        let is_staged = is_staged || self.image.is_some();
         let mut body = match Command::decode(&self.spec.body) {
             Ok(command) if is_staged || self.spec.body_type == Command::BODY_TYPE => StagedCommand::from(command),
             Err(error) if is_staged => return Err(Error::Invalid(error.to_string())),
@@ -50,10 +51,27 @@ impl FileTask {
         };
         (body.uses_build, body.reads_outputs) = (self.build.is_some(), parent.is_some());
         (body.has_extra_outputs, body.overwrites) = (!self.extra_outputs.is_empty(), self.overwrites);
+        body.image = self.image.as_deref().map(|image| self.image_for_workers(image)).transpose()?;
         (body.seed, body.events) =
             (self.seed, (self.rule.events > 0).then_some((self.events.unwrap_or(0), self.rule.events)));
         body.fills = placeholders::check_words(&body, !self.inputs.is_empty(), &self.example_row(), &self.targets()?)?;
         Ok((is_staged || body.fills).then_some(body))
+    }
+
+    /// The name by which workers find an image. One that this machine lacks may be on theirs.
+    fn image_for_workers(&self, image: &str) -> Result<String> {
+        let path = Path::new(image);
+        if let Some(place) = bundle::place_of(&self.sent, path) {
+            return Ok(format!("./{}", place.display()));
+        } else if image.contains("://") && image.starts_with(char::is_alphabetic) || path.is_absolute() {
+            return Ok(image.to_owned());
+        }
+        match std::path::absolute(path).ok().filter(|whole| whole.exists()) {
+            Some(whole) => Ok(whole.to_string_lossy().into_owned()),
+            None => Err(Error::Invalid(format!(
+                "there is no image {image:?} here: give a file, its whole path on the workers, or docker://NAME"
+            ))),
+        }
     }
 
     /// The parameters of the first job, which show the words that have values.
@@ -77,6 +95,7 @@ impl FileTask {
         let Command { argv, env, cwd } = &body.command;
         let mut all = vec![serde_json::json!([argv, env, cwd, inputs, sent, body.seed, body.events]).to_string()];
         all.extend(self.parameters.iter().map(|parameters| parameters.digest().to_string()));
+        all.extend(body.image.clone());
         stamp::digest(&all)
     }
 

@@ -1,15 +1,38 @@
-//! What a worker does when its node refuses it or cannot be reached.
+//! What a worker does when its node refuses it or cannot be reached, and when it leaves.
 
 use super::Run;
 use crate::error::Error;
 use crate::wire::Wire;
 use crate::worker::Control;
+use crate::worker::lifetime::Leaving;
 use futures::FutureExt as _;
 use moso_proto::Code;
 use moso_proto::v1::Fault;
 use std::time::Instant;
 
 impl<F> Run<F> {
+    pub(super) fn leave_if_due(&mut self, now: Instant) {
+        let is_cut_off = self.connecting.is_some() || self.session.unacked() > 0;
+        // One that is cut off must say so, and not end as if there were no work.
+        let is_idle = self.held.is_empty() && !self.is_draining() && self.connecting.is_none();
+        self.worker.lifetime.note(is_idle, is_cut_off, now);
+        while let Some(why) = self.worker.lifetime.take_due(now) {
+            self.leave(why);
+        }
+    }
+
+    pub(super) fn leave(&mut self, why: Leaving) {
+        (self.worker.on_leave)(why);
+        if why == Leaving::CutOff {
+            let addresses = self.session.node().to_owned();
+            let unheard = Error::Unreachable { addresses, reason: "it does not answer, or records no results".into() };
+            self.failure.get_or_insert(self.unreached.take().unwrap_or(unheard));
+            self.has_given_up = true;
+        }
+        let waits = matches!(why, Leaving::Idle | Leaving::Drained);
+        self.worker.handle().raise(if waits { Control::Drain } else { Control::Abort });
+    }
+
     pub(super) fn on_fault(&mut self, fault: Fault, now: Instant) {
         let error = self.session.fault(fault);
         tracing::warn!(node = self.session.node(), %error, "the node reported an error");
@@ -44,7 +67,8 @@ impl<F> Run<F> {
 
     pub(super) async fn on_wire(&mut self, wire: Wire, now: Instant) {
         self.connecting = None;
-        self.recalled_at = None;
+        (self.recalled_at, self.unreached) = (None, None);
+        (self.status, self.status_at) = (None, Some(now));
         self.reconnect_backoff.reset();
         // Tell the node at once that the leases are still held.
         self.heartbeat_at = now;
@@ -58,6 +82,8 @@ impl<F> Run<F> {
         if self.is_final(&error) || self.control() == Control::Abort {
             self.held.stop_all();
             self.failure.get_or_insert(error);
+        } else {
+            self.unreached = Some(error);
         }
         let (wait, wire) = (self.reconnect_backoff.wait(), self.session.new_wire());
         self.connecting = Some(

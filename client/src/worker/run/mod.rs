@@ -10,12 +10,15 @@ use crate::session::{Session, Turn};
 use crate::wire::Wire;
 use crate::worker::held::{Held, Taken};
 use crate::worker::job::{Job, Progress, Stop};
+use crate::worker::lifetime::Leaving;
 use crate::worker::outcome::JobOutcome;
 use crate::worker::prefetch::Prefetch;
 use crate::worker::{Control, Worker, WorkerReport};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use moso_proto::v1::{JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, Outcome, Resources, ResultAck};
+use moso_proto::v1::{
+    JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, Outcome, Resources, ResultAck, WorkerStatus,
+};
 use rand::Rng;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
@@ -96,6 +99,14 @@ pub(crate) struct Run<F> {
     reconnect_backoff: Backoff,
     /// Why the cluster rejected the worker.
     failure: Option<Error>,
+    /// Why the last attempt to reach a node has failed.
+    unreached: Option<Error>,
+    /// The worker waits no longer for the cluster to record its results.
+    has_given_up: bool,
+    /// What the node was last told, when to look whether that still holds, and when that was last done.
+    status: Option<WorkerStatus>,
+    status_at: Option<Instant>,
+    status_checked_at: Instant,
     report: WorkerReport,
 }
 
@@ -145,6 +156,11 @@ where
             again_backoff: Backoff::new(),
             reconnect_backoff: Backoff::new(),
             failure: None,
+            unreached: None,
+            has_given_up: false,
+            status: None,
+            status_at: Some(now),
+            status_checked_at: now,
             report: WorkerReport::default(),
         }
     }
@@ -152,7 +168,11 @@ where
     pub async fn until_drained(mut self) -> Result<WorkerReport> {
         while !self.is_done() {
             self.send_turn(Instant::now()).await;
+            self.leave_if_due(Instant::now());
             let event = self.next_event().await;
+            if !matches!(event, Event::Wake) {
+                self.check_status(Instant::now());
+            }
             self.on_event(event, Instant::now()).await;
             while let Some(done) = self.tasks.try_join_next() {
                 self.on_done(done, Instant::now());
@@ -164,6 +184,7 @@ where
             self.start_prefetched(Instant::now());
         }
         if self.connecting.is_none()
+            && !self.has_given_up
             && let Err(error) = self.session.close().await
         {
             tracing::debug!(%error, "cannot tell the node that the session ends");
@@ -180,7 +201,7 @@ where
         let reported =
             self.results.is_empty() && self.session.unacked() == 0 && (recalled || !self.session.awaits_lease());
         // An aborting worker does not wait for an unreachable cluster.
-        let hopeless = self.failure.is_some() && self.connecting.is_some();
+        let hopeless = self.failure.is_some() && self.connecting.is_some() || self.has_given_up;
         idle && (reported || hopeless)
     }
 
@@ -206,6 +227,7 @@ where
         let mut wake = now + IDLE;
         let mut due = |at: Instant| wake = wake.min(at);
         self.held.fence_at().into_iter().chain(self.prefetch.deadline()).for_each(&mut due);
+        self.worker.lifetime.next().into_iter().for_each(|(at, _)| due(at));
         if let Some(at) = self.recalled_at
             && self.session.awaits_lease()
             && at + RECALL_TIMEOUT > now
@@ -222,6 +244,7 @@ where
         if self.beats() {
             due(self.heartbeat_at);
         }
+        self.status_at.into_iter().for_each(&mut due);
         if self.session.wants_again() {
             due(self.again_at);
         }
@@ -263,7 +286,7 @@ where
         }
         let again = self.session.wants_again() && self.again_at <= now;
         let turn = self.turn(now);
-        if turn.is_empty() && !again {
+        if !self.say_status(now) && turn.is_empty() && !again {
             return;
         }
         if let Err(error) = self.session.turn(turn).await {
@@ -286,7 +309,7 @@ where
         }
         if self.wants_jobs() && self.lease_after <= now {
             self.measure_disk();
-            turn.lease = Some(self.request());
+            turn.lease = Some(self.request(now));
             (self.asked_at, self.offers_more, self.asked_ahead) = (now, false, self.ahead() > 0);
         } else if self.is_draining() && self.session.awaits_lease() && self.recalled_at.is_none() {
             self.recalled_at = Some(now);
@@ -352,6 +375,9 @@ where
         if let Some(fault) = frame.fault {
             self.on_fault(fault, now);
         }
+        if let Some(leave) = frame.leave {
+            self.leave(if leave.at_once { Leaving::Stopped } else { Leaving::Drained });
+        }
         if frame.drain {
             tracing::info!(node = self.session.node(), "the node is stopping; moving to another");
             self.connecting = Some(self.session.new_wire().boxed());
@@ -391,8 +417,10 @@ where
     fn on_lease(&mut self, lease: Lease, now: Instant) {
         let (id, attempt) = (lease.job_id, lease.attempt);
         let needs = lease.needs.unwrap_or_default();
-        let starts = self.prefetch.len() == 0 && self.free().is_some_and(|(_, left)| left.fits(&needs));
-        let taken = match self.is_draining() || !(starts || self.prefetch.has_room()) {
+        let starts = self.prefetch.len() == 0 && self.has_room()(&needs, &lease.counts);
+        // A request that is sent again on a new stream offers the time that was left when it was made.
+        let is_late = self.worker.lifetime.left_s(now).is_some_and(|left| lease.run_s > left.max(1));
+        let taken = match self.is_draining() || is_late || !(starts || self.prefetch.has_room()) {
             true => Taken::Busy,
             false => self.held.insert(lease, now, if starts { unix_ms() } else { 0 }),
         };
@@ -408,9 +436,8 @@ where
     fn start_prefetched(&mut self, now: Instant) {
         self.prefetch.forget(now);
         while let Some(deadline) = self.prefetch.deadline() {
-            let (back, free) = (self.is_draining() || deadline <= now, self.free());
-            let leaves =
-                |job: &Job| back || job.stop().is_some() || free.is_some_and(|(_, left)| left.fits(&job.needs));
+            let (back, has_room) = (self.is_draining() || deadline <= now, self.has_room());
+            let leaves = |job: &Job| back || job.stop().is_some() || has_room(&job.needs, &job.counts);
             let Some(job) = self.prefetch.pop_if(leaves) else { return };
             match job.stop() {
                 Some(_) => self.on_done(Ok((job.id, job.attempt, JobOutcome::cancelled())), now),
@@ -487,6 +514,7 @@ where
         self.report.refused += ack.refused.len() as u64;
         if ack.retry.is_empty() {
             self.again_backoff.reset();
+            self.worker.lifetime.is_heard();
         } else {
             self.again_at = now + self.again_backoff.wait();
         }

@@ -1,9 +1,12 @@
 //! What a worker has free, and how it asks for jobs.
 
 use super::{Run, unix_ms};
-use crate::limits::LEASE_WAIT_MAX;
-use moso_proto::v1::{LeaseRequest, Resources};
-use std::time::Duration;
+use moso_proto::counts::{self, Counts};
+use moso_proto::v1::{LeaseRequest, Resources, WorkerStatus};
+use std::time::{Duration, Instant};
+
+/// Minimum time between two reports of the worker's status.
+const STATUS_PAUSE: Duration = Duration::from_secs(1);
 
 impl<F> Run<F> {
     /// How many more jobs can run, and with what. `None`: none.
@@ -18,13 +21,20 @@ impl<F> Run<F> {
         Some((slots, left))
     }
 
-    pub(super) fn request(&self) -> LeaseRequest {
+    /// Says whether a job with these needs could start now.
+    pub(super) fn has_room(&self) -> impl Fn(&Resources, &Counts) -> bool + use<F> {
+        let (free, counts) = (self.free(), self.held.leave_of(&self.worker.counts));
+        move |needs, named| free.is_some_and(|(_, left)| left.fits(needs)) && counts::room(&counts, named) > 0
+    }
+
+    pub(super) fn request(&self, now: Instant) -> LeaseRequest {
         let (slots, left) = self.free().unwrap_or_default();
-        let ahead = self.ahead();
+        let (ahead, all) = (self.ahead(), &self.worker.counts);
+        let (wait, remaining_s) = self.worker.lifetime.request(now);
         // Prefetched jobs must only fit the machine one by one. A request for them does not wait, as later jobs may be
         // long.
         let (jobs, left, wait) = match ahead {
-            0 => (slots, left, LEASE_WAIT_MAX),
+            0 => (slots, left, wait),
             _ => (ahead, self.worker.machine, Duration::ZERO),
         };
         let asked = &self.worker.request;
@@ -40,8 +50,45 @@ impl<F> Run<F> {
             total: (ahead == 0 && left != Resources::default()).then_some(left),
             capacity: (left != Resources::default()).then(|| offer.least(self.worker.machine)),
             endings: if left == self.worker.machine { Vec::new() } else { self.held.endings(unix_ms()) },
+            remaining_s: remaining_s
+                .into_iter()
+                .chain((asked.remaining_s > 0).then_some(asked.remaining_s))
+                .min()
+                .unwrap_or(0),
+            counts: if ahead == 0 { self.held.leave_of(all) } else { all.clone() },
+            capacity_counts: all.clone(),
             ..asked.clone()
         }
+    }
+
+    /// Has the status looked at soon, as it may have changed.
+    pub(super) fn check_status(&mut self, now: Instant) {
+        self.status_at.get_or_insert(now.max(self.status_checked_at + STATUS_PAUSE));
+    }
+
+    /// Gives the session the status if that is due and has changed, and says whether it has.
+    pub(super) fn say_status(&mut self, now: Instant) -> bool {
+        if self.status_at.take_if(|at| *at <= now).is_none() {
+            return false;
+        }
+        self.status_checked_at = now;
+        let status = WorkerStatus {
+            free: self.free().map(|(_, left)| left),
+            counts: self.worker.counts.clone(),
+            free_counts: self.held.leave_of(&self.worker.counts),
+            // The node counts it down.
+            remaining_s: None,
+            draining: self.is_draining(),
+            allocation: self.worker.allocation.clone(),
+            finished: self.report.finished,
+            failed: self.report.failed,
+        };
+        let is_new = self.status.as_ref() != Some(&status);
+        if is_new {
+            self.session.say(WorkerStatus { remaining_s: self.worker.lifetime.left_s(now), ..status.clone() });
+            self.status = Some(status);
+        }
+        is_new
     }
 
     /// Others may fill the disk too, or make room. What running jobs have asked for may not be written yet.

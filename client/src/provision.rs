@@ -1,0 +1,49 @@
+//! For those who start and stop workers.
+
+use crate::client::Client;
+use crate::error::Result;
+use crate::pool::{Connection, Node};
+use crate::sites::too_old;
+use moso_proto::MESSAGE_BYTES_MAX;
+use moso_proto::v1::provisioning_client::ProvisioningClient;
+use moso_proto::v1::{Demand, DemandRequest, Leave, StopWorkersRequest};
+
+impl Client {
+    /// The ready jobs that a kind of worker could take if it were large enough, as far as caps let them start.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error). The caller must be allowed to take jobs from the worker's queues, and the cluster must
+    /// have no older nodes.
+    pub async fn demand(&self, request: DemandRequest) -> Result<Vec<Demand>> {
+        let ask = |node: Node, call| async move { provisioning(&node).demand(call).await.map_err(too_old) };
+        Ok(self.call(None, request, ask).await?.demands)
+    }
+
+    /// Asks the worker of this name, or all workers of this machine, to end after their running jobs. Returns their names.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error). Only operators may ask the workers of other users.
+    pub async fn drain_workers(&self, name: &str) -> Result<Vec<String>> {
+        self.ask_to_leave(name, false).await
+    }
+
+    /// Like [`drain_workers`](Self::drain_workers), but they stop their jobs and give them back.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn stop_workers(&self, name: &str) -> Result<Vec<String>> {
+        self.ask_to_leave(name, true).await
+    }
+
+    async fn ask_to_leave(&self, name: &str, at_once: bool) -> Result<Vec<String>> {
+        let ask = |node: Node, call| async move { provisioning(&node).stop_workers(call).await.map_err(too_old) };
+        Ok(self
+            .call(None, StopWorkersRequest { name: name.to_owned(), leave: Some(Leave { at_once }) }, ask)
+            .await?
+            .names)
+    }
+}
+
+fn provisioning(node: &Node) -> ProvisioningClient<Connection> {
+    ProvisioningClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
