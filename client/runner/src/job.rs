@@ -1,25 +1,34 @@
 //! Runs one job, from its body to its outcome.
 
 use crate::cache::TaskCache;
+use crate::container::Runtime;
+use crate::environment;
 use crate::log::Log;
+use crate::machine::gpus::Gpus;
+use crate::machine::scratch::Scratches;
+use crate::process::memory::{Excess, Memory};
 use crate::process::{Cause, Ended, Process};
 use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
-use moso_client::{Client, Code, Command, Job, JobOutcome, Phase, StagedCommand, Stop};
+use moso_client::{Client, Code, Command, Job, JobOutcome, Leaving, Phase, StagedCommand, Stop};
 use moso_data::outputs::Outputs;
 use moso_data::storage::rucio;
 use moso_data::{Error, Extension, Location, LogStore};
+use moso_proto::counts::{self, GPU};
 use moso_proto::object::Queue;
 use moso_proto::pilot::error::{NOT_RUN, OUT_OF_MEMORY, STAGE_IN, STAGE_OUT, WALL_TIME};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// When a signal ends a job, how long to wait for the same signal to reach the worker.
 const SAME_SIGNAL: Duration = Duration::from_millis(500);
+/// A job that has succeeded waits only for this part of its run time.
+const SAME_SIGNAL_PART: u32 = 200;
 
 /// What a [`Runner`](crate::Runner) tells its program.
 #[derive(Clone, Copy, Debug)]
@@ -41,16 +50,34 @@ pub enum Event<'a> {
         /// Why it failed.
         reason: &'a str,
     },
+    /// The runner ends by itself.
+    Leaving(Leaving),
 }
 
-pub(crate) type Listener = Box<dyn Fn(Event<'_>) + Send + Sync>;
+/// How far a runner is with its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stopping {
+    No,
+    /// It was told to stop.
+    Yes,
+    /// It is about to be killed, and its jobs may have got SIGTERM already.
+    Evicted,
+}
+
+pub(crate) type Listener = Arc<dyn Fn(Event<'_>) + Send + Sync>;
 
 /// What the jobs of a runner share.
 pub(crate) struct Host {
     pub cache: TaskCache,
     pub queues: BTreeMap<String, Queue>,
-    /// Whether the runner was told to stop.
-    pub stopping: watch::Receiver<bool>,
+    pub stopping: watch::Receiver<Stopping>,
+    /// A batch system may signal the jobs together with the runner.
+    pub is_in_allocation: bool,
+    pub gpus: Gpus,
+    pub memory: Memory,
+    pub runtime: Option<Runtime>,
+    /// For jobs that have asked for disk space, and for the others.
+    pub scratches: [Scratches; 2],
     pub listener: Listener,
 }
 
@@ -140,7 +167,13 @@ impl Host {
 
     async fn run_staged(&self, job: &Job, stage: &Stage<'_>) -> Attempt {
         let streams = stage.streams(job).await?;
-        let (mut ended, disk_kib) = stage.measure(Box::pin(self.run_process(job, stage, streams.as_ref()))).await;
+        // Without a place for temporary files, most jobs still do their work.
+        let scratch = self.scratches[usize::from(job.needs.disk_mib == 0)].take(&self.cache.guard);
+        let scratch =
+            scratch.inspect_err(|error| tracing::warn!("job {} has no scratch folder in {error}", job.id)).ok();
+        let (path, started) = (scratch.as_ref().map(|scratch| &*scratch.path), Instant::now());
+        let (mut ended, disk_kib) =
+            stage.measure(path, Box::pin(self.run_process(job, stage, path, streams.as_ref()))).await;
         let mut closed = Ok(());
         if let Some(streams) = streams {
             closed = Box::pin(close_streams(streams, ended.as_mut().ok())).await;
@@ -151,46 +184,74 @@ impl Host {
             JobOutcome::failed("worker", NOT_RUN, format!("cannot start {}{folder}: {error}", argv[0]))
         })?;
         (self.listener)(Event::Ended { job, ended: &ended });
-        if ended_with_worker(&ended, self.stopping.clone()).await {
+        let ran = self.is_in_allocation.then(|| started.elapsed());
+        if ended_with_worker(&ended, ran, self.stopping.clone()).await {
             return Ok(with_usage(JobOutcome::released(), &ended));
         }
-        let outcome = outcome(&ended).disk_peak(disk_kib);
+        let attempt = self.conclude(job, stage, &ended, closed, disk_kib).await;
+        // Only now, because an output may be a link to a file there.
+        if let Some(scratch) = scratch {
+            scratch.end().await;
+        }
+        attempt
+    }
+
+    /// Publishes the outputs of a job that has succeeded. `closed`: whether all that it printed was written.
+    async fn conclude(
+        &self,
+        job: &Job,
+        stage: &Stage<'_>,
+        ended: &Ended,
+        closed: moso_data::Result<()>,
+        disk_kib: u64,
+    ) -> Attempt {
+        let outcome = outcome(ended).disk_peak(disk_kib);
         if outcome.outcome() != Outcome::Finished {
             // A full disk ends the job by SIGPIPE, which alone would not tell why.
             let told = closed.err().map(|error| error.to_string());
             return Ok(told.into_iter().fold(outcome, |outcome, why| outcome.error("worker", STAGE_OUT, why)));
         }
-        closed.map_err(|error| with_usage(JobOutcome::failed("worker", STAGE_OUT, error.to_string()), &ended))?;
+        closed.map_err(|error| with_usage(JobOutcome::failed("worker", STAGE_OUT, error.to_string()), ended))?;
         tokio::select! {
             published = Box::pin(stage.publish(job)) => match published {
                 Ok(mut outputs) => {
                     outputs.notes.extend(ended.left.clone());
                     Ok(if outputs == Outputs::default() { outcome } else { outcome.details(outputs.encode()) })
                 }
-                Err(failure) => Err(with_usage(failure, &ended).disk_peak(disk_kib)),
+                Err(failure) => Err(with_usage(failure, ended).disk_peak(disk_kib)),
             },
             _ = job.stopped_at_once() => Ok(JobOutcome::cancelled()),
         }
     }
 
-    async fn run_process(&self, job: &Job, stage: &Stage<'_>, streams: Option<&Streams>) -> io::Result<Ended> {
+    async fn run_process(
+        &self,
+        job: &Job,
+        stage: &Stage<'_>,
+        scratch: Option<&Path>,
+        streams: Option<&Streams>,
+    ) -> io::Result<Ended> {
+        let gpus =
+            self.gpus.take(counts::get(&job.counts, GPU)).ok_or_else(|| io::Error::other("too few GPUs are free"))?;
+        let mut command = stage.command.clone();
+        environment::add_to(&mut command, job, stage.index(job), scratch, gpus.variables());
+        if let Some(image) = &stage.image {
+            let runtime =
+                self.runtime.as_ref().ok_or_else(|| io::Error::other("this worker has no Apptainer on its PATH"))?;
+            let folders = stage.folders_used().into_iter().chain(scratch.map(Path::to_owned));
+            command = runtime.wrap(&command, image, folders.collect(), gpus.container_option());
+        }
         let [stdout, stderr] = streams.map_or([None; 2], |streams| streams.files.each_ref().map(Option::as_ref));
+        let is_evicted = || *self.stopping.borrow() == Stopping::Evicted;
         let mut process = stage
             .output_folders()
-            .fold(Process::new(&stage.command), Process::writes_to)
+            .fold(Process::new(&command), Process::writes_to)
             .prints_to(stdout, stderr)
             .on_wait(|why| job.set_waits(why))
-            .env("MOSO_JOB_ID", job.id)
-            .env("MOSO_TASK_ID", job.task)
-            .env("MOSO_ARRAY_INDEX", stage.index(job))
-            .env("MOSO_ATTEMPT", job.attempt)
-            .env("MOSO_QUEUE", &job.queue)
-            .env("MOSO_CORES", job.needs.cores.max(1))
             .guard(&self.cache.guard)
+            .memory(self.memory.watch(job.needs.memory_mib, &self.cache.guard))
+            .hurries_if(&is_evicted)
             .on_usage(|cpu, kib| job.set_usage(cpu, kib));
-        if job.needs.memory_mib > 0 {
-            process = process.env("MOSO_MEMORY_MIB", job.needs.memory_mib);
-        }
         if let Some(time) = job.wall_time {
             process = process.wall_time(time);
         }
@@ -220,13 +281,22 @@ async fn close_streams(streams: Streams, ended: Option<&mut Ended>) -> moso_data
 }
 
 /// Whether the signal that stops the worker also ended the job, as when systemd stops a service. The job then runs
-/// again elsewhere.
-async fn ended_with_worker(ended: &Ended, mut stopping: watch::Receiver<bool>) -> bool {
+/// again elsewhere. `ran`: its run time, if a batch system may have sent the signal. The job may have caught it, and its
+/// exit code then tells nothing.
+async fn ended_with_worker(ended: &Ended, ran: Option<Duration>, mut stopping: watch::Receiver<Stopping>) -> bool {
     // A shell exits with this code when the signal has ended its command.
     let by_signal = [Signal::SIGTERM, Signal::SIGINT].iter().any(|signal| ended.exit_code == 128 + *signal as i32);
-    ended.cause == Cause::Exited
-        && by_signal
-        && tokio::time::timeout(SAME_SIGNAL, stopping.wait_for(|stops| *stops)).await.is_ok_and(|told| told.is_ok())
+    let (wait, least) = match ran {
+        _ if ended.cause != Cause::Exited => return false,
+        _ if by_signal => (SAME_SIGNAL, Stopping::Yes),
+        Some(ran) if ended.exit_code == 0 => (SAME_SIGNAL.min(ran / SAME_SIGNAL_PART), Stopping::Evicted),
+        Some(_) => (SAME_SIGNAL, Stopping::Evicted),
+        None => return false,
+    };
+    if wait < Duration::from_millis(1) {
+        return *stopping.borrow() >= least;
+    }
+    tokio::time::timeout(wait, stopping.wait_for(|stops| *stops >= least)).await.is_ok_and(|told| told.is_ok())
 }
 
 fn outcome(ended: &Ended) -> JobOutcome {
@@ -249,6 +319,15 @@ fn outcome(ended: &Ended) -> JobOutcome {
             ended.exit_code,
             ended.exit(),
         ),
+        Cause::Memory(excess) => {
+            let text = match excess {
+                Excess::Own(mib) => format!("exceeded its memory of {mib} MiB"),
+                Excess::Workers(mib) => {
+                    format!("asked for no memory, and took the most when the worker's {mib} MiB ran out")
+                }
+            };
+            JobOutcome::failed("worker", OUT_OF_MEMORY, text).error("exe", ended.exit_code, why(ended))
+        }
         Cause::Stopped(_) => JobOutcome::cancelled(),
     };
     with_usage(outcome, ended)
@@ -296,13 +375,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_job_that_the_workers_own_signal_ended_is_given_back() {
-        let (stopping, stopped) = watch::channel(false);
-        let job = ended(Cause::Exited, 143);
-        assert!(!ended_with_worker(&job, stopped.clone()).await);
-        stopping.send_replace(true);
-        assert!(ended_with_worker(&job, stopped.clone()).await);
-        assert!(!ended_with_worker(&ended(Cause::Exited, 1), stopped.clone()).await);
-        assert!(!ended_with_worker(&ended(Cause::WallTime, 143), stopped).await);
+        let (stopping, stopped) = watch::channel(Stopping::No);
+        let goes_back = async |cause, code, ran| ended_with_worker(&ended(cause, code), ran, stopped.clone()).await;
+        assert!(!goes_back(Cause::Exited, 143, None).await);
+        stopping.send_replace(Stopping::Yes);
+        assert!(goes_back(Cause::Exited, 143, None).await);
+        assert!(!goes_back(Cause::Exited, 1, None).await);
+        assert!(!goes_back(Cause::WallTime, 143, None).await);
+        let in_allocation = Some(Duration::from_secs(1));
+        assert!(!goes_back(Cause::Exited, 0, in_allocation).await);
+        stopping.send_replace(Stopping::Evicted);
+        assert!(goes_back(Cause::Exited, 0, in_allocation).await && goes_back(Cause::Exited, 1, in_allocation).await);
     }
 
     #[test]

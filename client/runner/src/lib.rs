@@ -1,6 +1,6 @@
 //! Runs moso's jobs as processes on Linux, as `moso worker` does.
 //!
-//! A [`Runner`] leases commands that fit this machine's cores, memory and disk. It gives each job its files, runs it in
+//! A [`Runner`] leases commands that fit this machine's cores, memory, disk and GPUs. It gives each job its files, runs it in
 //! a process group of its own, measures it, keeps its log, and publishes its output once it has succeeded. If the
 //! program is killed, a second process ends its jobs and deletes their folders.
 //!
@@ -43,15 +43,21 @@
 #![warn(missing_docs)]
 
 mod cache;
+mod container;
+mod environment;
 mod job;
 mod log;
+mod machine;
 mod process;
 mod rescue;
 mod runner;
 mod stage;
 
+pub use container::has_container_runtime;
 pub use job::Event;
+pub use machine::allocation::Allocation;
 pub use process::guard::{Guard, guard_jobs};
+pub use process::memory::Excess;
 pub use process::orphans::adopt_orphans;
 pub use process::{Cause, Ended, Process};
-pub use runner::{Error, Runner, RunnerHandle, hide_environment};
+pub use runner::{BODY_TYPES, END_MARGIN, Error, Runner, RunnerHandle, hide_environment};

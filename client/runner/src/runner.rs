@@ -1,18 +1,34 @@
 //! A worker that runs commands: what it offers, how it starts and how it stops.
 
 use crate::cache::TaskCache;
-use crate::job::{self, Event, Host, Listener};
+use crate::container::Runtime;
+use crate::job::{self, Event, Host, Listener, Stopping};
+use crate::machine::allocation::Allocation;
+use crate::machine::gpus::{self, Gpus};
+use crate::machine::limits::Limits;
+use crate::machine::scratch::Scratches;
+use crate::process::cgroup::Cgroups;
 use crate::process::guard::Guard;
-use moso_client::v1::{LeaseRequest, Resources};
-use moso_client::{Client, StagedCommand, Worker, WorkerHandle, WorkerReport, this_machine};
+use crate::process::memory::Memory;
+use moso_client::v1::{self, LeaseRequest, Resources};
+use moso_client::{Client, StagedCommand, Worker, WorkerHandle, WorkerReport, control_group_limits, this_machine};
 use moso_data::locality::folder_of_tag;
+use moso_proto::counts::GPU;
 use moso_proto::object::{Queue, kind::QUEUE};
+use moso_proto::worker::CONTAINERS;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
+
+/// How long before the end of its time a runner stops its jobs: they get ten seconds, and then it reports them.
+pub const END_MARGIN: Duration = Duration::from_secs(20);
+/// The types of body that a runner can run.
+pub const BODY_TYPES: [&str; 3] =
+    [moso_client::Command::BODY_TYPE, StagedCommand::BODY_TYPE, StagedCommand::STEP_BODY_TYPE];
 
 /// Why a runner could not start or go on.
 #[derive(Debug, thiserror::Error)]
@@ -52,30 +68,28 @@ pub fn hide_environment() -> Result<(), Error> {
 #[derive(Clone, Debug)]
 pub struct RunnerHandle {
     worker: WorkerHandle,
-    stopping: watch::Sender<bool>,
+    stopping: watch::Sender<Stopping>,
 }
 
 impl RunnerHandle {
     /// Takes no more jobs. [`Runner::run`] returns once the running ones have ended.
     pub fn drain(&self) {
-        self.stopping.send_replace(true);
+        self.stopping.send_modify(|now| *now = Stopping::Yes.max(*now));
         self.worker.drain();
     }
 
     /// Also kills the running jobs, and returns them to their queues.
     pub fn abort(&self) {
-        self.stopping.send_replace(true);
+        self.stopping.send_modify(|now| *now = Stopping::Yes.max(*now));
         self.worker.abort();
     }
-}
 
-/// The resources that the caller has set. `None`: those of the machine.
-#[derive(Clone, Copy, Debug, Default)]
-struct Limits {
-    slots: Option<u32>,
-    cores: Option<u32>,
-    memory_mib: Option<u32>,
-    disk_mib: Option<u32>,
+    /// Like [`abort`](Self::abort), when a batch system is about to kill this process. Jobs get two seconds instead of
+    /// ten, and those that the same signal has ended are returned too, whatever their exit code.
+    pub fn evict(&self) {
+        self.stopping.send_replace(Stopping::Evicted);
+        self.worker.abort();
+    }
 }
 
 /// Leases commands and runs them as processes. See the [crate's example](crate).
@@ -83,12 +97,15 @@ struct Limits {
 pub struct Runner {
     client: Client,
     worker: Worker,
-    stopping: watch::Sender<bool>,
+    stopping: watch::Sender<Stopping>,
     queues: Vec<String>,
     limits: Limits,
     offer: LeaseRequest,
     name: Option<String>,
-    folder: PathBuf,
+    folder: Option<PathBuf>,
+    allocation: Option<Allocation>,
+    ends_at: Option<Instant>,
+    cut_off_timeout: Option<Duration>,
     guard: Option<Command>,
     listener: Listener,
 }
@@ -99,14 +116,17 @@ impl Runner {
         Runner {
             client: client.clone(),
             worker: Worker::new(client).prefetch_cautiously(),
-            stopping: watch::Sender::new(false),
+            stopping: watch::Sender::new(Stopping::No),
             queues: Vec::new(),
             limits: Limits::default(),
             offer: LeaseRequest::default(),
             name: None,
-            folder: ".".into(),
+            folder: None,
+            allocation: None,
+            ends_at: None,
+            cut_off_timeout: None,
             guard: None,
-            listener: Box::new(|_| {}),
+            listener: Arc::new(|_| {}),
         }
     }
 
@@ -142,6 +162,47 @@ impl Runner {
         self
     }
 
+    /// GPUs for all jobs together, of which each job sees only its own. 0: not counted, and each job sees all. Default:
+    /// those of this machine.
+    pub fn gpus(mut self, gpus: u32) -> Self {
+        self.limits.gpus = Some(gpus);
+        self
+    }
+
+    /// See [`Worker::count`]. For GPUs, use [`gpus`](Self::gpus).
+    pub fn count(mut self, name: &str, count: u32) -> Self {
+        if name == GPU {
+            return self.gpus(count);
+        }
+        self.worker = self.worker.count(name, count);
+        self
+    }
+
+    /// Offers no more than this allocation has, and ends before it does.
+    pub fn allocation(mut self, allocation: Allocation) -> Self {
+        self.allocation = Some(allocation);
+        self
+    }
+
+    /// Has ended by this time. It takes only jobs that are expected to end [earlier](END_MARGIN), and then gives back
+    /// those that still run.
+    pub fn ends_at(mut self, time: Instant) -> Self {
+        self.ends_at = Some(time);
+        self
+    }
+
+    /// See [`Worker::idle_timeout`].
+    pub fn idle_timeout(mut self, time: Duration) -> Self {
+        self.worker = self.worker.idle_timeout(time);
+        self
+    }
+
+    /// See [`Worker::cut_off_timeout`].
+    pub fn cut_off_timeout(mut self, time: Duration) -> Self {
+        (self.worker, self.cut_off_timeout) = (self.worker.cut_off_timeout(time), Some(time));
+        self
+    }
+
     /// See [`Worker::prefetch`]. Default: [`Worker::prefetch_cautiously`].
     pub fn prefetch(mut self, jobs: usize) -> Self {
         self.worker = self.worker.prefetch(jobs);
@@ -166,9 +227,10 @@ impl Runner {
         self
     }
 
-    /// Where the runner creates its scratch folder for jobs with files. Default: the working directory.
+    /// Where jobs get their folders. Default: the allocation's folder for temporary files. Without one, jobs with files
+    /// or with a need for disk space use the working directory, and the others the system's temporary folder.
     pub fn folder(mut self, folder: impl Into<PathBuf>) -> Self {
-        self.folder = folder.into();
+        self.folder = Some(folder.into());
         self
     }
 
@@ -179,9 +241,9 @@ impl Runner {
         self
     }
 
-    /// Calls a function for each job that ends. It must not block.
+    /// Calls a function for each job that ends, and when the runner leaves. It must not block.
     pub fn on_event(mut self, listener: impl Fn(Event<'_>) + Send + Sync + 'static) -> Self {
-        self.listener = Box::new(listener);
+        self.listener = Arc::new(listener);
         self
     }
 
@@ -198,70 +260,84 @@ impl Runner {
         if self.queues.iter().any(String::is_empty) {
             return Err(Error::Invalid("the name of a queue must not be empty".into()));
         }
-        let folder = std::path::absolute(&self.folder).map_err(failed("cannot find the working directory"))?;
-        let (each, all) = self.limits.offers(Resources { disk_mib: free_mib(&folder)?, ..this_machine() });
+        let chosen = self.folder.take().or_else(|| self.allocation.as_ref()?.scratch.clone());
+        let folder = std::path::absolute(chosen.as_deref().unwrap_or(Path::new(".")));
+        let folder = folder.map_err(failed("cannot find the working directory"))?;
+        let disk_mib = free_mib(&folder)?;
         let mut stopping = self.stopping.subscribe();
         let queues = tokio::select! {
-            queues = read_queues(&self.client, &self.queues) => queues?,
-            _ = stopping.wait_for(|stopping| *stopping) => return Ok(WorkerReport::default()),
+            queues = read_queues(&self.client, &self.queues, self.cut_off_timeout) => queues?,
+            _ = stopping.wait_for(|stopping| *stopping > Stopping::No) => return Ok(WorkerReport::default()),
         };
         let seen =
             queues.values().flat_map(|queue| &queue.tags).filter(|tag| folder_of_tag(tag).is_some_and(Path::is_dir));
-        self.offer.tags.extend(seen.cloned());
-        let body_types = [moso_client::Command::BODY_TYPE, StagedCommand::BODY_TYPE, StagedCommand::STEP_BODY_TYPE];
-        self.offer.body_types = body_types.map(str::to_owned).into();
-        let offer =
-            LeaseRequest { cores: each.cores, memory_mib: each.memory_mib, disk_mib: each.disk_mib, ..self.offer };
-        let name = format!("{}:{}", self.name.unwrap_or_else(host_name), std::process::id());
-        let mut worker = self.queues.into_iter().fold(self.worker, Worker::queue).name(name).machine(all).offer(offer);
+        let (runtime, is_in_allocation) = (Runtime::find(), self.allocation.is_some());
+        self.offer.tags.extend(seen.cloned().chain(runtime.as_ref().map(|_| CONTAINERS.to_owned())));
+        let found = self.allocation.as_ref().map_or_else(gpus::find, |allocation| allocation.gpus.clone());
+        let gpus = self.limits.gpus(found, is_in_allocation);
+        let allowed =
+            control_group_limits().least(self.allocation.as_ref().map(|found| found.resources).unwrap_or_default());
+        let worker =
+            self.worker(&folder, self.limits.offers(Resources { disk_mib, ..this_machine() }, allowed), gpus.len());
+        let memory = Memory::new(allowed.memory_mib, Cgroups::prepare());
+        let guard = self.guard.map_or_else(Guard::start, Guard::start_program);
+        let guard = guard.map_err(failed("cannot start the process that ends jobs if this worker is killed"))?;
+        let temporary = chosen.map_or_else(std::env::temp_dir, |_| folder.clone());
+        let host = Arc::new(Host {
+            scratches: [folder.clone(), temporary].map(Scratches::new),
+            cache: TaskCache::new(&self.client, folder, guard),
+            gpus: Gpus::new(gpus),
+            listener: self.listener,
+            queues,
+            stopping,
+            is_in_allocation,
+            memory,
+            runtime,
+        });
+        Ok(worker.run(move |job| Box::pin(job::run(job, host.clone()))).await?)
+    }
+
+    /// The worker that leases the jobs, with what each of them may use and what all may.
+    fn worker(&self, folder: &Path, (each, all): (Resources, Resources), gpus: usize) -> Worker {
+        let (Resources { cores, memory_mib, disk_mib }, body_types) = (each, BODY_TYPES.map(str::to_owned).into());
+        let offer = LeaseRequest { cores, memory_mib, disk_mib, body_types, ..self.offer.clone() };
+        let name = format!("{}:{}", self.name.clone().unwrap_or_else(host_name), std::process::id());
+        let mut worker =
+            self.queues.iter().fold(self.worker.clone(), Worker::queue).name(name).machine(all).offer(offer);
         if let Some(slots) = self.limits.slots {
             worker = worker.slots(slots as usize);
         }
+        if gpus > 0 {
+            worker = worker.count(GPU, gpus as u32);
+        }
         if self.limits.disk_mib.is_none() {
-            let folder = folder.clone();
+            let folder = folder.to_owned();
             worker = worker.free_disk(move || free_mib(&folder).ok());
         }
-        let guard = self.guard.map_or_else(Guard::start, Guard::start_program);
-        let guard = guard.map_err(failed("cannot start the process that ends jobs if this worker is killed"))?;
-        let cache = TaskCache::new(&self.client, folder, guard);
-        let host = Arc::new(Host { cache, queues, stopping, listener: self.listener });
-        Ok(worker.run(move |job| Box::pin(job::run(job, host.clone()))).await?)
+        if let Some(Allocation { system, id, name, .. }) = self.allocation.clone() {
+            worker = worker.allocation(v1::Allocation { system: system.into(), id, name });
+        }
+        if let Some(end) = self.allocation.iter().filter_map(|found| found.ends_at).chain(self.ends_at).min() {
+            worker = worker.ends_at(end.checked_sub(END_MARGIN).unwrap_or(end));
+        }
+        let listener = self.listener.clone();
+        worker.on_leave(move |why| listener(Event::Leaving(why)))
     }
 }
 
-impl Limits {
-    /// What each job may use, and what all may use together. 0: not limited.
-    fn offers(self, found: Resources) -> (Resources, Resources) {
-        let Limits { slots, cores, memory_mib, disk_mib } = self;
-        let Some(slots) = slots else {
-            let all = Resources {
-                cores: cores.unwrap_or(found.cores),
-                memory_mib: memory_mib.unwrap_or(found.memory_mib),
-                disk_mib: disk_mib.unwrap_or(found.disk_mib),
-            };
-            return (Resources::default(), all);
-        };
-        let each = Resources {
-            cores: cores.unwrap_or(found.cores.max(slots)),
-            memory_mib: memory_mib.unwrap_or(0),
-            disk_mib: disk_mib.unwrap_or(0),
-        };
-        let all = Resources {
-            cores: 0,
-            memory_mib: memory_mib.map_or(found.memory_mib, |_| 0),
-            disk_mib: disk_mib.map_or(found.disk_mib, |_| 0),
-        };
-        (each, all)
-    }
-}
-
-/// The settings of those queues that exist. Waits for a cluster that does not answer.
-async fn read_queues(client: &Client, names: &[String]) -> Result<BTreeMap<String, Queue>, Error> {
-    let mut queues = BTreeMap::new();
+/// The settings of those queues that exist. Waits for a cluster that does not answer, up to `patience`.
+async fn read_queues(
+    client: &Client,
+    names: &[String],
+    patience: Option<Duration>,
+) -> Result<BTreeMap<String, Queue>, Error> {
+    let (mut queues, started) = (BTreeMap::new(), Instant::now());
     for name in names {
         let found = loop {
             match client.find_object::<Queue>(QUEUE, name).await {
-                Err(error) if error.is_retryable() => tokio::time::sleep(std::time::Duration::from_millis(200)).await,
+                Err(error) if error.is_retryable() && patience.is_none_or(|most| started.elapsed() < most) => {
+                    tokio::time::sleep(Duration::from_millis(200)).await;
+                }
                 found => break found?,
             }
         };
@@ -280,20 +356,4 @@ fn free_mib(folder: &Path) -> Result<u32, Error> {
 fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     if name.is_empty() { "worker".into() } else { name }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slots_are_counted_instead_of_cores() {
-        let of = |cores, memory_mib, disk_mib| Resources { cores, memory_mib, disk_mib };
-        let machine = of(4, 8_000, 50_000);
-        let offers = |slots, cores, memory_mib, disk_mib| Limits { slots, cores, memory_mib, disk_mib }.offers(machine);
-        assert_eq!(offers(None, None, None, None), (of(0, 0, 0), machine));
-        assert_eq!(offers(None, Some(2), Some(1_024), Some(0)), (of(0, 0, 0), of(2, 1_024, 0)));
-        assert_eq!(offers(Some(8), None, None, None), (of(8, 0, 0), of(0, 8_000, 50_000)));
-        assert_eq!(offers(Some(8), Some(1), Some(1_024), None), (of(1, 1_024, 0), of(0, 0, 50_000)));
-    }
 }

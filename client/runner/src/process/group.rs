@@ -86,6 +86,12 @@ impl<'a> Group<'a> {
         live.fold((ended, 0), |sum, (cpu, kib)| (sum.0 + cpu, sum.1 + kib))
     }
 
+    /// All processes that are known now. `others`: those that were left when the first had ended.
+    pub fn members(&self, others: &[i32]) -> BTreeSet<i32> {
+        let first = self.pid.as_raw();
+        family::with_descendants([&[first], others, &orphans::claim(first, &self.family)].concat())
+    }
+
     /// The processes that still run once the first one has ended. `prints`: the pipe for their output is open.
     pub fn others(&mut self, prints: bool) -> Vec<i32> {
         self.is_empty = orphans::are_none();

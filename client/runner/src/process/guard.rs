@@ -35,7 +35,7 @@ awk '/^-/ { delete left[substr($0, 2)]; next } /^=/ { mark = $0; next } { left[$
           for (line in left) if (line ~ /^\//) print line }' |
 while IFS= read -r line; do
     case $line in
-        /*) rm -rf -- "$line" || { sleep 1; rm -rf -- "$line"; } ;;
+        /*) rm -rf -- "$line" || { sleep 1; rmdir -- "$line" || rm -rf -- "$line"; } ;;
         =?*) for search in 1 2 3; do
             for pid in $(grep -lsF "MOSO_MARK$line" /proc/[0-9]*/environ | cut -d / -f 3); do tree "$pid"; done
         done ;;
@@ -185,7 +185,8 @@ fn watch(input: impl BufRead) {
 /// Deletes a folder, in which processes that were just killed may still create files.
 fn delete(folder: &Path) {
     for _ in 0..DELETIONS_MAX {
-        match moso_data::overwrite::remove_folder(folder) {
+        // A control group is removed with its files.
+        match std::fs::remove_dir(folder).or_else(|_| moso_data::overwrite::remove_folder(folder)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => std::thread::sleep(DELETION_WAIT),
             _ => return,
         }

@@ -1,11 +1,14 @@
 //! Runs a job's command as a process group. Keeps the end of its output and measures its CPU time and memory.
 
+pub mod cgroup;
 mod exit;
 mod family;
 mod group;
 pub mod guard;
+pub mod memory;
 mod oom;
 pub mod orphans;
+mod printed;
 mod rest;
 mod usage;
 
@@ -13,35 +16,35 @@ use bytes::Bytes;
 use exit::Exit;
 use group::Group;
 use guard::Guard;
-use moso_client::limits::OUTPUT_BYTES_MAX;
+use memory::{Excess, Watch};
 use moso_client::{Command, Stop};
 use nix::sys::signal::Signal;
+use printed::Printed;
 use rest::Rest;
 use std::ffi::OsString;
 use std::fs::File;
 use std::future::Future;
-use std::io::{self, Write as _};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Interval, sleep_until};
 
 /// Time between SIGTERM and SIGKILL, in which a job can save its work.
 const GRACE: Duration = Duration::from_secs(10);
-/// The same, when the job may already be running elsewhere.
+/// The same, when the job may already be running elsewhere, or the worker is about to be killed.
 const GRACE_FENCED: Duration = Duration::from_secs(2);
 /// How often memory is read.
 const SAMPLE: Duration = Duration::from_millis(500);
+/// When to look again at a job that seems to have too much.
+const SAMPLE_AGAIN: Duration = Duration::from_millis(50);
 /// Shorter jobs are not measured: that would cost more than they do, and the kernel counts CPU time in such steps.
 const SAMPLE_FIRST: Duration = Duration::from_millis(10);
 /// How long to read what is left in the pipe after the group has ended.
 const DRAIN: Duration = Duration::from_secs(1);
-/// Maximum size of a whole log, bytes. A job that prints more is out of control, and would fill everybody's disk.
-const LOG_BYTES_MAX: usize = 1 << 30;
 /// How long processes that are left after the first one has ended may do nothing.
 const REST_IDLE: Duration = Duration::from_secs(60);
 /// Stands for "never" in timers that are not armed.
@@ -60,6 +63,8 @@ pub enum Cause {
     Exited,
     /// It exceeded its wall time.
     WallTime,
+    /// It took too much memory.
+    Memory(Excess),
     /// The runner ended it, for this reason.
     Stopped(Stop),
 }
@@ -98,36 +103,6 @@ impl Ended {
     }
 }
 
-/// The last bytes of the output, and a file for all of it.
-struct Tail {
-    bytes: Vec<u8>,
-    log: Option<File>,
-    logged: usize,
-}
-
-impl Tail {
-    fn push(&mut self, bytes: &[u8]) {
-        self.bytes.extend_from_slice(bytes);
-        self.logged += bytes.len();
-        if self.logged > LOG_BYTES_MAX || self.log.as_mut().is_some_and(|log| log.write_all(bytes).is_err()) {
-            self.log = None;
-        }
-        if self.bytes.len() > 4 * OUTPUT_BYTES_MAX {
-            self.cut();
-        }
-    }
-
-    fn cut(&mut self) {
-        let start = self.bytes.len().saturating_sub(OUTPUT_BYTES_MAX);
-        self.bytes.drain(..start);
-    }
-
-    fn take(mut self) -> Bytes {
-        self.cut();
-        self.bytes.into()
-    }
-}
-
 /// Gets the CPU time and the peak memory in KiB.
 type UsageListener<'a> = Box<dyn Fn(Duration, u64) + Send + Sync + 'a>;
 
@@ -148,6 +123,9 @@ pub struct Process<'a> {
     files: [Option<&'a File>; 2],
     outputs: Vec<&'a Path>,
     idle_max: Duration,
+    memory: Option<Watch<'a>>,
+    /// Says whether the worker is about to be killed.
+    is_urgent: &'a (dyn Fn() -> bool + Sync),
 }
 
 impl<'a> Process<'a> {
@@ -164,6 +142,8 @@ impl<'a> Process<'a> {
             files: [None; 2],
             outputs: Vec::new(),
             idle_max: REST_IDLE,
+            memory: None,
+            is_urgent: &|| false,
         }
     }
 
@@ -176,6 +156,18 @@ impl<'a> Process<'a> {
     /// Ends the process after this time.
     pub fn wall_time(mut self, time: Duration) -> Self {
         self.wall_time = Some(time);
+        self
+    }
+
+    /// Kills the process if it takes too much memory.
+    pub(crate) fn memory(mut self, watch: Watch<'a>) -> Self {
+        self.memory = Some(watch);
+        self
+    }
+
+    /// Shortens the time between SIGTERM and SIGKILL once this says so.
+    pub(crate) fn hurries_if(mut self, is_urgent: &'a (dyn Fn() -> bool + Sync)) -> Self {
+        self.is_urgent = is_urgent;
         self
     }
 
@@ -235,11 +227,23 @@ impl<'a> Process<'a> {
 }
 
 async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Result<Ended> {
-    let Process { command, env, wall_time, guard, on_usage, on_wait, log, files, outputs, idle_max } = process;
+    let Process {
+        command,
+        env,
+        wall_time,
+        guard,
+        on_usage,
+        on_wait,
+        log,
+        files,
+        outputs,
+        idle_max,
+        mut memory,
+        is_urgent,
+    } = process;
     let started = Instant::now();
     let (mut group, pipe) = spawn(command, &env, files, guard)?;
-    let mut printed =
-        Printed { pipe, is_open: true, buffer: vec![0; 16 * 1024], tail: Tail { bytes: Vec::new(), log, logged: 0 } };
+    let mut printed = Printed::new(pipe, log);
     let (mut exit, mut rest) = (Exit::of(&group.child)?, Rest::new(&outputs, idle_max, &on_wait));
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
     let (mut cause, mut kill_at, mut used) = (Cause::Exited, None, (Duration::ZERO, 0));
@@ -260,6 +264,13 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
                 kills_before.get_or_insert_with(oom::kills);
                 used = measure(&group, &rest, used);
                 on_usage(used.0, used.1);
+                if is_urgent() {
+                    kill_at = kill_at.map(|at| at.min(Instant::now() + GRACE_FENCED));
+                }
+                if let Some(excess) = look(memory.as_mut(), &group, &rest.others, used.1, &mut sample).await {
+                    cause = if cause == Cause::Exited { Cause::Memory(excess) } else { cause };
+                    kill_at = Some(Instant::now());
+                }
             }
             () = printed.read(), if printed.is_open => {}
             why = &mut stop, if kill_at.is_none() => {
@@ -286,16 +297,39 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     if started.elapsed() >= SAMPLE_FIRST {
         used.0 = used.0.max(usage::cpu_of(group.pid.as_raw()) + rest.cpu().max(group.detached_usage().0));
     }
+    let (output, (left, is_cut)) = (last_words(printed, &group).await, rest.end());
+    let cause = memory.as_ref().and_then(Watch::killed).filter(|_| cause == Cause::Exited).map_or(cause, Cause::Memory);
+    let is_killed = cause == Cause::Exited && exit_code == 128 + Signal::SIGKILL as i32;
+    let has_lacked = || kills_before.flatten().is_some_and(|before| oom::kills() > Some(before));
+    let lacked_memory = is_killed && memory.as_ref().and_then(Watch::has_lacked).unwrap_or_else(has_lacked);
+    let (cpu, memory_peak_kib) = (used.0, used.1.max(group.end()));
+    Ok(Ended { cause, exit_code, signal, output, cpu, memory_peak_kib, left, is_cut, lacked_memory })
+}
+
+/// Looks whether a job has too much memory.
+async fn look(
+    memory: Option<&mut Watch<'_>>,
+    group: &Group<'_>,
+    others: &[i32],
+    peak_kib: u64,
+    sample: &mut Interval,
+) -> Option<Excess> {
+    let memory = memory?;
+    let excess = memory.look(group.pid.as_raw(), peak_kib, || group.members(others)).await;
+    if memory.is_over() {
+        sample.reset_after(SAMPLE_AGAIN);
+    }
+    excess
+}
+
+/// The end of the output of a job whose first process has ended.
+async fn last_words(mut printed: Printed, group: &Group<'_>) -> Bytes {
     if printed.has_writers() {
         group.kill_rest();
         // A process that was not found may keep the pipe open. Dropping the group then searches for it.
         let _ = tokio::time::timeout(DRAIN, printed.drain()).await;
     }
-    let (left, is_cut) = rest.end();
-    let is_killed = cause == Cause::Exited && exit_code == 128 + Signal::SIGKILL as i32;
-    let lacked_memory = is_killed && kills_before.flatten().is_some_and(|before| oom::kills() > Some(before));
-    let (cpu, memory_peak_kib, output) = (used.0, used.1.max(group.end()), printed.tail.take());
-    Ok(Ended { cause, exit_code, signal, output, cpu, memory_peak_kib, left, is_cut, lacked_memory })
+    printed.take()
 }
 
 /// The CPU time and the most memory, KiB, so far. What was seen `before` stays, since a process that is killed does not
@@ -304,42 +338,6 @@ fn measure(group: &Group<'_>, rest: &Rest<'_>, before: (Duration, u64)) -> (Dura
     let (cpu, kib) = usage::of_tree(group.pid.as_raw(), &rest.others);
     let (more_cpu, more_kib) = if rest.others.is_empty() { group.detached_usage() } else { Default::default() };
     (before.0.max(cpu + more_cpu), before.1.max(kib + more_kib))
-}
-
-/// The pipe with the command's output.
-struct Printed {
-    pipe: pipe::Receiver,
-    is_open: bool,
-    buffer: Vec<u8>,
-    tail: Tail,
-}
-
-impl Printed {
-    async fn read(&mut self) {
-        match self.pipe.read(&mut self.buffer).await {
-            Ok(0) | Err(_) => self.is_open = false,
-            Ok(count) => self.tail.push(&self.buffer[..count]),
-        }
-    }
-
-    /// Whether the pipe's end has not been seen yet. It is asked directly, since the runtime may not have heard of it.
-    fn has_writers(&mut self) -> bool {
-        // The first call may bring the last words.
-        for _ in 0..2 {
-            match self.is_open.then(|| rustix::io::read(&self.pipe, &mut self.buffer[..])) {
-                Some(Ok(0)) => self.is_open = false,
-                Some(Ok(count)) => self.tail.push(&self.buffer[..count]),
-                _ => break,
-            }
-        }
-        self.is_open
-    }
-
-    async fn drain(&mut self) {
-        while self.is_open {
-            self.read().await;
-        }
-    }
 }
 
 fn grace(stop: Stop) -> Duration {

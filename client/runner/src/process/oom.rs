@@ -13,7 +13,7 @@ pub fn kills() -> Option<u64> {
     kills_in(&COUNTER)
 }
 
-fn kills_in(file: &Path) -> Option<u64> {
+pub fn kills_in(file: &Path) -> Option<u64> {
     read_to_string(file).ok()?.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
 }
 

@@ -1,6 +1,7 @@
 //! These tests run real processes.
 
 use super::*;
+use moso_client::limits::OUTPUT_BYTES_MAX;
 use std::future::pending;
 use std::path::Path;
 use std::sync::Mutex;

@@ -12,16 +12,15 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of files that are looked at, so that a measurement does not take the disk from the jobs.
 const FILES_MAX: usize = 100_000;
 
-/// Runs `work`, and returns with its result the most that the folder has held without the copies of inputs, KiB. 0: there
-/// is no folder.
-pub async fn peak_during<T>(folder: Option<&Path>, work: impl Future<Output = T>) -> (T, u64) {
-    let Some(folder) = folder else { return (work.await, 0) };
+/// Runs `work`, and returns with its result the most that the folders have held without the copies of inputs, KiB.
+pub async fn peak_during<T>(own: Option<&Path>, scratch: Option<&Path>, work: impl Future<Output = T>) -> (T, u64) {
+    let all = async || measure(own).await + measure(scratch).await;
     let mut peak_kib = 0;
     let watch = async {
         let mut pause = PAUSE_FIRST;
         loop {
             tokio::time::sleep(pause).await;
-            peak_kib = measure(folder).await.max(peak_kib);
+            peak_kib = all().await.max(peak_kib);
             pause = PAUSE_MAX.min(pause * 2);
         }
     };
@@ -29,11 +28,12 @@ pub async fn peak_during<T>(folder: Option<&Path>, work: impl Future<Output = T>
         result = work => result,
         () = watch => unreachable!("it never ends"),
     };
-    (result, measure(folder).await.max(peak_kib))
+    // The shortest jobs, which have no files, cannot afford a last look.
+    (result, if own.is_some() { all().await.max(peak_kib) } else { peak_kib })
 }
 
-async fn measure(folder: &Path) -> u64 {
-    let folder = folder.to_owned();
+async fn measure(folder: Option<&Path>) -> u64 {
+    let Some(folder) = folder.map(Path::to_owned) else { return 0 };
     tokio::task::spawn_blocking(move || used_kib(folder)).await.unwrap_or(0)
 }
 

@@ -38,6 +38,8 @@ const NAMES_MAX: usize = 10;
 /// A job's files on this machine. They are deleted when this is dropped, except for the outputs that were published.
 pub struct Stage<'a> {
     pub command: Command,
+    /// The container in which the command runs.
+    pub image: Option<String>,
     cache: &'a TaskCache,
     /// The storage of the job's queue in Rucio.
     site: Option<&'a str>,
@@ -61,9 +63,10 @@ impl<'a> Stage<'a> {
         cache: &'a TaskCache,
         site: Option<&'a str>,
     ) -> std::result::Result<Self, JobOutcome> {
-        let command = std::mem::take(&mut staged.command);
+        let (command, image) = (std::mem::take(&mut staged.command), staged.image.take());
         let (folders, inputs, parameters, streams, outputs, built, sent) = Default::default();
-        let mut stage = Stage { command, cache, site, folders, inputs, parameters, streams, outputs, built, sent };
+        let mut stage =
+            Stage { command, image, cache, site, folders, inputs, parameters, streams, outputs, built, sent };
         if staged == StagedCommand::default() {
             return Ok(stage);
         }
@@ -106,9 +109,16 @@ impl<'a> Stage<'a> {
         self.outputs.iter().filter_map(|output| output.written.parent())
     }
 
-    /// Awaits the job's process. Also returns the most that it has kept in its own folder, KiB; 0: it has none.
-    pub async fn measure<T>(&self, process: impl Future<Output = T>) -> (T, u64) {
-        disk::peak_during(self.folders.first().map(PathBuf::as_path), process).await
+    /// The folders in which the job reads and writes. An input that is a link needs the folder of its file too.
+    pub fn folders_used(&self) -> BTreeSet<PathBuf> {
+        let inputs = self.inputs.files.iter().map(|input| Path::new(&input.path)).filter(|path| path.is_absolute());
+        let inputs = inputs.flat_map(|path| [Some(path.to_owned()), path.canonicalize().ok()]).flatten();
+        inputs.filter_map(|file| Some(file.parent()?.to_owned())).chain(self.folders.iter().cloned()).collect()
+    }
+
+    /// Awaits the job's process. Also returns the most that it has kept in its own folder and in `scratch`, KiB.
+    pub async fn measure<T>(&self, scratch: Option<&Path>, process: impl Future<Output = T>) -> (T, u64) {
+        disk::peak_during(self.folders.first().map(PathBuf::as_path), scratch, process).await
     }
 
     /// Puts the job's seed and events into its environment, and returns them by their placeholders.

@@ -1,0 +1,97 @@
+//! Runs a command in a container, under Apptainer or Singularity.
+
+use moso_client::Command;
+use rustix::fs::Access;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// Maximum number of folders that are mounted one by one. If there are more, their parents are.
+const MOUNTS_MAX: usize = 32;
+
+/// A container runtime.
+pub struct Runtime {
+    program: String,
+    /// What the variables begin with that it sets in the container, whatever the image says.
+    prefix: &'static str,
+}
+
+/// Whether a runtime for [containers](moso_client::StagedCommand::image) is on the `PATH`.
+pub fn has_container_runtime() -> bool {
+    Runtime::find().is_some()
+}
+
+impl Runtime {
+    pub fn find() -> Option<Runtime> {
+        let folders: Vec<PathBuf> =
+            std::env::split_paths(&std::env::var_os("PATH")?).filter(|path| path.is_absolute()).collect();
+        [("apptainer", "APPTAINERENV_"), ("singularity", "SINGULARITYENV_")].into_iter().find_map(|(name, prefix)| {
+            let runs = |path: &PathBuf| path.is_file() && rustix::fs::access(path, Access::EXEC_OK).is_ok();
+            Some(Runtime {
+                program: folders.iter().map(|folder| folder.join(name)).find(runs)?.to_str()?.to_owned(),
+                prefix,
+            })
+        })
+    }
+
+    /// The command that runs another in an image, with its variables and working folder, and with these folders at the
+    /// same paths. `option`: the one for GPUs.
+    pub fn wrap(
+        &self,
+        command: &Command,
+        image: &str,
+        mut folders: BTreeSet<PathBuf>,
+        option: Option<&str>,
+    ) -> Command {
+        // Without --no-eval, a shell would read the arguments and variables.
+        let mut argv =
+            vec![self.program.clone(), "--silent".into(), "--nocolor".into(), "exec".into(), "--no-eval".into()];
+        argv.extend(option.map(str::to_owned));
+        if let Ok(folder) = std::path::absolute(command.cwd.as_deref().unwrap_or(".")) {
+            argv.extend(["--pwd".into(), folder.to_string_lossy().into_owned()]);
+            folders.insert(folder);
+        }
+        for folder in outermost(folders) {
+            // The option is a line of CSV.
+            let path = folder.to_string_lossy().replace('"', "\"\"");
+            argv.extend(["--mount".into(), format!("type=bind,\"src={path}\",\"dst={path}\"")]);
+        }
+        // The image comes from the job's body, and must not be read as an option.
+        argv.push(if image.starts_with('-') { format!("./{image}") } else { image.to_owned() });
+        argv.extend(command.argv.iter().cloned());
+        let env = command.env.iter().map(|(name, value)| (format!("{}{name}", self.prefix), value.clone()));
+        // The runtime unpacks images there, if it cannot mount them.
+        let own = command.env.get_key_value("TMPDIR").map(|(name, value)| (name.clone(), value.clone()));
+        Command { argv, env: env.chain(own).collect(), cwd: command.cwd.clone() }
+    }
+}
+
+/// Few folders that contain all of these. Never the root, which would hide the image.
+fn outermost(mut folders: BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
+    let depth = |path: &Path| path.components().count();
+    folders.retain(|folder| depth(folder) > 1);
+    loop {
+        let all = folders.clone();
+        folders.retain(|folder| !folder.ancestors().skip(1).any(|above| all.contains(above)));
+        let deepest = folders.iter().map(|folder| depth(folder)).max().unwrap_or(0);
+        if folders.len() <= MOUNTS_MAX || deepest <= 2 {
+            return folders;
+        }
+        folders = folders.iter().map(|folder| folder.components().take(deepest - 1).collect()).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_folders_are_mounted_by_their_parent() {
+        let few = ["/", "/home/a", "/home/a/out", "/data/run1"].map(PathBuf::from);
+        assert_eq!(Vec::from_iter(outermost(few.clone().into())), ["/data/run1", "/home/a"].map(PathBuf::from));
+        let many = (0..100).map(|run| PathBuf::from(format!("/data/2026/run{run}"))).chain(few);
+        assert_eq!(
+            Vec::from_iter(outermost(many.collect())),
+            ["/data/2026", "/data/run1", "/home/a"].map(PathBuf::from)
+        );
+    }
+}

@@ -1,0 +1,147 @@
+//! Finds the GPUs, and gives each job its own.
+
+use rustix::fs::Access;
+use std::collections::BTreeSet;
+use std::fs::{read_dir, read_to_string};
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+const CUDA: &str = "CUDA_VISIBLE_DEVICES";
+const ROCR: &str = "ROCR_VISIBLE_DEVICES";
+/// With AMD's driver, these and [`CUDA`] choose among the devices that [`ROCR`] leaves.
+const OTHERS: [&str; 2] = ["HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
+
+/// The devices in a list such as `0,1`. As for CUDA, it ends at a word that stands for none.
+pub fn list(text: &str) -> Vec<String> {
+    let ids =
+        text.split(',').map(str::trim).take_while(|id| !matches!(*id, "" | "-1" | "NoDevFiles" | "none" | "void"));
+    let mut seen = BTreeSet::new();
+    ids.filter(|id| seen.insert(*id)).map(str::to_owned).collect()
+}
+
+/// The devices to which the environment limits this process. `None`: it sets no limit.
+pub fn named(variable: &dyn Fn(&str) -> Option<String>) -> Option<Vec<String>> {
+    variable(CUDA).or_else(|| variable(ROCR)).map(|text| list(&text))
+}
+
+/// The devices that this process may use.
+pub fn find() -> Vec<String> {
+    named(&|name| std::env::var(name).ok()).unwrap_or_else(|| installed(Path::new("/")))
+}
+
+/// What the kernel's drivers list. NVIDIA's devices are named by their UUIDs, because CUDA numbers them in an order of
+/// its own.
+fn installed(root: &Path) -> Vec<String> {
+    let texts = |folder: &str, file: &str| {
+        let entries = read_dir(root.join(folder)).into_iter().flatten().flatten();
+        let paths: BTreeSet<_> = entries.map(|entry| entry.path().join(file)).collect();
+        paths.into_iter().filter_map(|path| read_to_string(path).ok())
+    };
+    let field = |text: &str, name: &str| text.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()));
+    // A container sees the whole list, but has only its own devices.
+    let may_use = |device: String| rustix::fs::access(root.join("dev").join(device), Access::WRITE_OK).is_ok();
+    let nvidia = texts("proc/driver/nvidia/gpus", "information")
+        .filter(|text| field(text, "Device Minor:").is_some_and(|minor| may_use(format!("nvidia{minor}"))));
+    let nvidia: Vec<String> = nvidia.filter_map(|text| field(&text, "GPU UUID:")).collect();
+    let amd = texts("sys/class/kfd/kfd/topology/nodes", "properties")
+        .filter(|text| field(text, "drm_render_minor ").is_some_and(|minor| may_use(format!("dri/renderD{minor}"))));
+    if nvidia.is_empty() { (0..amd.count()).map(|at| at.to_string()).collect() } else { nvidia }
+}
+
+/// The GPUs of a worker.
+pub struct Gpus {
+    ids: Vec<String>,
+    is_amd: bool,
+    /// Positions in `ids`.
+    free: Mutex<BTreeSet<usize>>,
+}
+
+/// The GPUs of a job, free again when dropped.
+pub struct Taken<'a> {
+    all: &'a Gpus,
+    own: Vec<usize>,
+}
+
+impl Gpus {
+    pub fn new(ids: Vec<String>) -> Gpus {
+        let is_set = |name| std::env::var_os(name).is_some();
+        let is_amd =
+            !Path::new("/dev/nvidiactl").exists() && (Path::new("/dev/kfd").exists() || is_set(ROCR) && !is_set(CUDA));
+        Gpus { free: Mutex::new((0..ids.len()).collect()), ids, is_amd }
+    }
+
+    /// `None`: too few are free.
+    pub fn take(&self, count: u32) -> Option<Taken<'_>> {
+        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = (free.len() >= count as usize).then(|| (0..count).filter_map(|_| free.pop_first()).collect())?;
+        Some(Taken { all: self, own })
+    }
+}
+
+impl Taken<'_> {
+    /// The variables that show a job its own devices, and no others.
+    pub fn variables(&self) -> Vec<(&'static str, String)> {
+        if self.all.ids.is_empty() {
+            return Vec::new();
+        }
+        let ids = self.own.iter().map(|at| &*self.all.ids[*at]).collect::<Vec<_>>().join(",");
+        let (first, second) = if self.all.is_amd { (ROCR, CUDA) } else { (CUDA, ROCR) };
+        let positions = || (0..self.own.len()).map(|at| at.to_string()).collect::<Vec<_>>().join(",");
+        let inherited = OTHERS.into_iter().chain([second]).filter(|name| std::env::var_os(name).is_some());
+        let mut all: Vec<_> =
+            inherited.map(|name| (name, if self.all.is_amd { positions() } else { ids.clone() })).collect();
+        all.push((first, ids));
+        all
+    }
+
+    /// Apptainer's option that brings the driver into a container. `None`: the job has no GPU.
+    pub fn container_option(&self) -> Option<&'static str> {
+        (!self.own.is_empty()).then_some(if self.all.is_amd { "--rocm" } else { "--nv" })
+    }
+}
+
+impl Drop for Taken<'_> {
+    fn drop(&mut self) {
+        self.all.free.lock().unwrap_or_else(PoisonError::into_inner).extend(&self.own);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_belongs_to_one_job_at_a_time() {
+        let gpus = Gpus { is_amd: false, ..Gpus::new(list("3, GPU-a,3,7,-1,9")) };
+        let seen = |taken: &Taken<'_>| taken.variables().pop().unwrap();
+        let (two, one, none) = (gpus.take(2).unwrap(), gpus.take(1).unwrap(), gpus.take(0).unwrap());
+        assert_eq!([&two, &one, &none].map(seen), [(CUDA, "3,GPU-a".into()), (CUDA, "7".into()), (CUDA, "".into())]);
+        assert!(gpus.take(1).is_none());
+        drop(two);
+        assert_eq!(seen(&gpus.take(1).unwrap()).1, "3");
+    }
+
+    #[test]
+    fn only_devices_that_can_be_opened_are_found() {
+        let with = |files: &[(&str, &str)]| {
+            let root = tempfile::tempdir().unwrap();
+            for (file, text) in files {
+                std::fs::create_dir_all(root.path().join(file).parent().unwrap()).unwrap();
+                std::fs::write(root.path().join(file), text).unwrap();
+            }
+            installed(root.path())
+        };
+        let nvidia = [
+            ("proc/driver/nvidia/gpus/0000:01:00.0/information", "GPU UUID: \t GPU-a\nDevice Minor: \t 0\n"),
+            ("proc/driver/nvidia/gpus/0000:02:00.0/information", "GPU UUID: \t GPU-b\nDevice Minor: \t 1\n"),
+            ("dev/nvidia1", ""),
+        ];
+        assert_eq!(with(&nvidia), ["GPU-b"]);
+        let amd = [
+            ("sys/class/kfd/kfd/topology/nodes/0/properties", "drm_render_minor 0\n"),
+            ("sys/class/kfd/kfd/topology/nodes/1/properties", "drm_render_minor 128\n"),
+            ("dev/dri/renderD128", ""),
+        ];
+        assert_eq!(with(&amd), ["0"]);
+    }
+}

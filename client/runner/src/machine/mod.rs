@@ -1,0 +1,6 @@
+//! What the machine has for jobs, and how it is divided among them.
+
+pub mod allocation;
+pub mod gpus;
+pub mod limits;
+pub mod scratch;

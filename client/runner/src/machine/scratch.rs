@@ -1,0 +1,96 @@
+//! A folder for the temporary files of each job.
+
+use crate::process::guard::Guard;
+use moso_data::overwrite::remove_folder;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::{fs, io};
+
+const MODE: u32 = 0o700;
+
+/// The folders below one parent. Most jobs leave theirs empty, and it goes to the next: creating and deleting a folder
+/// would cost a short job more than looking into it.
+pub struct Scratches {
+    parent: PathBuf,
+    spare: Mutex<Vec<PathBuf>>,
+}
+
+/// An empty folder, whose content is deleted when this is dropped.
+pub struct Scratch<'a> {
+    pub path: PathBuf,
+    from: &'a Scratches,
+    guard: &'a Guard,
+}
+
+impl Scratches {
+    pub fn new(parent: PathBuf) -> Scratches {
+        Scratches { parent, spare: Mutex::default() }
+    }
+
+    pub fn take<'a>(&'a self, guard: &'a Guard) -> io::Result<Scratch<'a>> {
+        let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let path = match spare {
+            Some(path) if is_intact(&path) => path,
+            spoilt => {
+                // Cleaners of /tmp delete folders that have been idle for days.
+                spoilt.inspect(|path| delete(path, guard));
+                self.create().inspect(|path| guard.add_folder(path))?
+            }
+        };
+        Ok(Scratch { path, from: self, guard })
+    }
+
+    fn create(&self) -> io::Result<PathBuf> {
+        let mut builder = tempfile::Builder::new();
+        let made = builder
+            .prefix(".moso-job-")
+            .disable_cleanup(true)
+            .make_in(&self.parent, |path| fs::DirBuilder::new().mode(MODE).create(path));
+        let told =
+            |error: io::Error| io::Error::new(error.kind(), format!("{}: {}", self.parent.display(), error.kind()));
+        Ok(made.map_err(told)?.path().to_owned())
+    }
+}
+
+fn is_intact(path: &Path) -> bool {
+    let is_own = |folder: fs::Metadata| {
+        folder.is_dir() && folder.mode() & 0o7777 == MODE && folder.uid() == rustix::process::geteuid().as_raw()
+    };
+    path.symlink_metadata().is_ok_and(is_own)
+}
+
+fn delete(path: &Path, guard: &Guard) {
+    match remove_folder(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::warn!("cannot delete {}: {error}", path.display())
+        }
+        _ => guard.remove_folder(path),
+    }
+}
+
+impl Scratch<'_> {
+    /// Like dropping it, but a large folder holds up no other job.
+    pub async fn end(self) {
+        if !is_empty(&self.path) {
+            let path = self.path.clone();
+            // If this fails, dropping says why.
+            let _ = tokio::task::spawn_blocking(move || remove_folder(&path)).await;
+            return;
+        }
+        let mut this = self;
+        this.from.spare.lock().unwrap_or_else(PoisonError::into_inner).push(std::mem::take(&mut this.path));
+    }
+}
+
+fn is_empty(path: &Path) -> bool {
+    fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
+}
+
+impl Drop for Scratch<'_> {
+    fn drop(&mut self) {
+        if !self.path.as_os_str().is_empty() {
+            delete(&self.path, self.guard);
+        }
+    }
+}
