@@ -13,9 +13,9 @@ const CRATES: &[(&str, &[&str])] = &[
     ("node/panda/src", &["limits", "node", "http", "job", "rucio", "service", "legacy", "task", "calls"]),
     ("node/uploads/src", &["limits", "host", "disk", "names", "stored", "receive"]),
     ("bench/src", &["args", "harness", "chaos", "scenarios", "compare"]),
-    ("ops/src", &["error", "format", "overview", "web", "cli"]),
+    ("ops/src", &["error", "format", "overview", "provision", "web", "cli"]),
     ("client/data/src", &[]),
-    ("client/runner/src", &["rescue", "process", "cache", "log", "stage", "job", "runner"]),
+    ("client/runner/src", &["rescue", "process", "machine", "cache", "log", "stage", "job", "runner"]),
     ("client/history/src", &["error", "time", "files", "column", "sum", "query", "export", "mirror", "copy", "source"]),
     ("client/parquet/src", &["error", "row", "access", "file", "listing", "draft", "day", "merge"]),
 ];

@@ -4,6 +4,7 @@ mod cli;
 mod error;
 mod format;
 mod overview;
+mod provision;
 mod web;
 
 use std::ffi::OsString;

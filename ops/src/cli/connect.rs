@@ -32,6 +32,9 @@ pub struct Identity {
     /// Private key of --cert (PEM).
     #[arg(long, global = true, env = "MOSO_KEY", value_name = "FILE", requires = "cert", help_heading = "Connection")]
     key: Option<PathBuf>,
+    /// Reach the cluster only through this address, such as a tunnel or relay that leads to its first node.
+    #[arg(long, global = true, env = "MOSO_VIA", value_name = "HOST:PORT", help_heading = "Connection")]
+    via: Option<String>,
     /// MOSO_TOKEN is for another cluster.
     #[arg(skip)]
     ignores_token: bool,
@@ -49,6 +52,7 @@ impl Identity {
         if is_variable("connect") && is_elsewhere.unwrap_or(is_option("context")) {
             addresses.clear();
             self.ignores_token = true;
+            self.via.take_if(|_| is_variable("via"));
             let files = [&mut self.ca, &mut self.token_file, &mut self.cert, &mut self.key];
             for (id, file) in ["ca", "token_file", "cert", "key"].into_iter().zip(files) {
                 file.take_if(|_| is_variable(id));
@@ -65,6 +69,7 @@ impl Identity {
         (discovery.ca, discovery.token_file) = (given(&self.ca), given(&self.token_file));
         (discovery.cert, discovery.key) = (given(&self.cert), given(&self.key));
         discovery.context = self.context.clone().filter(|name| !name.is_empty());
+        discovery.via = self.via.clone().filter(|address| !address.is_empty());
         discovery.token.take_if(|_| self.ignores_token);
         discovery
     }
@@ -97,12 +102,16 @@ pub async fn client(cluster: &Discovery) -> Result<Client, ConnectError> {
     cluster.connect(ClientOptions { retry_budget: RETRY_BUDGET, ..ClientOptions::default() }).await
 }
 
-/// Like [`client`], but waits for a cluster that does not answer yet.
-pub async fn client_when_up(cluster: &Discovery) -> Result<Client, ConnectError> {
-    let mut last = String::new();
+/// Like [`client`], but waits for a cluster that does not answer yet, up to `patience`.
+pub async fn client_when_up(cluster: &Discovery, patience: Option<Duration>) -> Result<Client, ConnectError> {
+    let (mut last, started) = (String::new(), std::time::Instant::now());
     loop {
         let text = match client(cluster).await {
-            Err(ConnectError::Cluster(error @ moso_client::Error::Unreachable { .. })) => error.to_string(),
+            Err(ConnectError::Cluster(error @ moso_client::Error::Unreachable { .. }))
+                if patience.is_none_or(|most| started.elapsed() < most) =>
+            {
+                error.to_string()
+            }
             result => return result,
         };
         if text != last {

@@ -3,7 +3,9 @@
 use super::last::{LAST, Named};
 pub use crate::format::parse::duration;
 use crate::format::text::now_ms;
+use moso_proto::counts;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 /// Maximum number of ids in one range; nodes accept no more in one call.
 const IDS_MAX: u64 = 10_000;
@@ -30,6 +32,27 @@ pub fn mebibytes(text: &str) -> Result<u32, String> {
     let number: u32 =
         digits.parse().map_err(|_| "expected a size such as 500M, 2G or 1T, or a number of MiB".to_owned())?;
     number.checked_mul(factor).ok_or_else(|| "too large".to_owned())
+}
+
+/// `fpga=2`.
+pub fn count(text: &str) -> Result<(String, u32), String> {
+    let (name, count) = text.split_once('=').ok_or("expected NAME=NUMBER, such as fpga=2")?;
+    let name = name.trim().to_lowercase();
+    let name = if name == "gpus" { counts::GPU.to_owned() } else { name };
+    if !counts::is_name(&name) {
+        return Err(format!("a name has 1 to {} letters, digits or _", counts::NAME_BYTES_MAX));
+    } else if ["cpu", "cpus", "core", "cores", "mem", "memory", "disk"].contains(&&*name) {
+        return Err("cores, memory and disk have options of their own".into());
+    }
+    Ok((
+        name,
+        count.trim().parse().ok().filter(|count| *count > 0).ok_or("expected a whole number of at least 1 after =")?,
+    ))
+}
+
+/// A duration, or `0` or `never` for none.
+pub fn timeout(text: &str) -> Result<Duration, String> {
+    if text == "0" || text.eq_ignore_ascii_case("never") { Ok(Duration::ZERO) } else { duration(text) }
 }
 
 /// A point in time in Unix ms, from a wait such as `10m` or a date such as `2030-01-31T12:00:00Z`.

@@ -18,7 +18,9 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use moso_client::Discovery;
 use output::{Output, Wanted};
 use std::ffi::OsStr;
-use user::{act, data, history, jobs, login, logs, notify, status, submit, tasks, wait, watch, web, worker, workers};
+use user::{
+    act, data, history, jobs, login, logs, notify, provision, status, submit, tasks, wait, watch, web, worker, workers,
+};
 
 /// moso: a job queue for computing sites, without a central database.
 ///
@@ -101,13 +103,18 @@ enum Command {
     Submit(Box<submit::Submit>),
     /// Run jobs of a queue as processes on this machine.
     ///
-    /// Takes jobs for which cores, memory and disk space are left.
+    /// Takes jobs for which cores, memory, disk space and GPUs are left. In a batch job of Slurm or HTCondor, it offers
+    /// only what that has, and ends when it is idle.
     ///
     /// Jobs see MOSO_JOB_ID, MOSO_TASK_ID, MOSO_ARRAY_INDEX (the number of the job), MOSO_ATTEMPT (from 1),
-    /// MOSO_QUEUE, MOSO_CORES and, if they asked for memory, MOSO_MEMORY_MIB.
-    Worker(worker::WorkerArgs),
-    /// List the connected workers, and those that fell silent.
+    /// MOSO_QUEUE, MOSO_CORES, MOSO_SCRATCH (a folder of their own) and, if they asked for memory, MOSO_MEMORY_MIB.
+    Worker(Box<worker::WorkerArgs>),
+    /// List the connected workers, and those that fell silent; drain or stop one.
     Workers(workers::Workers),
+    /// Start workers in Slurm or HTCondor while jobs wait for them; Ctrl-C stops that.
+    ///
+    /// Workers end by themselves when they are idle. Batch jobs that wait in vain are cancelled.
+    Provision(Box<provision::Provision>),
     /// Say whether all is well, what runs, and when it will end.
     Status(status::Status),
     /// Show the same as `moso status`, and keep it up to date.
@@ -196,18 +203,16 @@ fn definition(is_empty: impl Fn(&OsStr) -> bool) -> clap::Command {
 impl Args {
     /// Whether the command runs until it is stopped.
     pub fn keeps_running(&self) -> bool {
-        matches!(self.command, Command::Up(_) | Command::Worker(_) | Command::Web(_))
+        matches!(self.command, Command::Up(_) | Command::Worker(_) | Command::Provision(_) | Command::Web(_))
     }
 }
 
-pub fn run(args: Args) -> Result<()> {
+pub fn run(mut args: Args) -> Result<()> {
     if let Command::GuardJobs = args.command {
         return Ok(moso_runner::guard_jobs()?);
     }
-    if matches!(args.command, Command::Worker(_))
-        && let Err(error) = moso_runner::adopt_orphans()
-    {
-        tracing::warn!("processes that leave their job's process group may outlive the job: {error}");
+    if let Command::Worker(worker) = &mut args.command {
+        worker.prepare();
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.context("cannot start the async runtime")?.block_on(run_async(args))
@@ -253,7 +258,8 @@ impl Command {
     async fn run_on_cluster(self, cluster: &Discovery, out: &Output) -> Result<()> {
         connect::note_local_cluster(cluster);
         let client = match self {
-            Command::Worker(_) => connect::client_when_up(cluster).await?,
+            Command::Worker(worker) => return worker.run(cluster, out).await,
+            Command::Provision(_) => connect::client_when_up(cluster, None).await?,
             _ => connect::client(cluster).await?,
         };
         match self {
@@ -271,7 +277,7 @@ impl Command {
             Command::Rules { command } => command.unwrap_or(rules::Rules::Show).run(&client, out).await,
             Command::Settings(settings) => settings.run(&client, out).await,
             Command::Submit(submit) => submit.run(&client, out).await,
-            Command::Worker(worker) => worker.run(&client, out).await,
+            Command::Provision(provision) => provision.run(&client, cluster, out).await,
             Command::Task(task) => task.run(&client, out).await,
             Command::Tasks(tasks) => tasks.run(&client, out).await,
             Command::Job(job) => job.run(&client, out).await,
@@ -291,6 +297,7 @@ impl Command {
             | Command::Logout(_)
             | Command::Context { .. }
             | Command::Node
+            | Command::Worker(_)
             | Command::Ca(_)
             | Command::History(_)
             | Command::Token(_)

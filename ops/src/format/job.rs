@@ -1,9 +1,11 @@
 //! A job as text and as JSON.
 
 use super::text::{self, fields};
+use super::worker;
 use bytes::Bytes;
 use moso_data::JobFiles;
 use moso_proto::JobState;
+use moso_proto::counts;
 use moso_proto::pilot::error;
 use moso_proto::v1::{Attempt, ErrorPair, JobView, Needs};
 use serde_json::{Value, json};
@@ -163,16 +165,18 @@ pub fn needs(needs: Option<&Needs>) -> String {
     let Some(needs) = needs else {
         return String::new();
     };
+    let tags: Vec<&str> = needs.tags.iter().map(String::as_str).filter(|tag| counts::of_tag(tag).is_none()).collect();
     let number = |value: u32, unit: &str| (value > 0).then(|| format!("{value} {unit}"));
     let wall_time = text::span_ms(u64::from(needs.wall_time_s) * 1_000);
     [
         (needs.cores > 0).then(|| text::cores(needs.cores)),
+        Some(worker::counted(&counts::of_tags(&needs.tags))).filter(|text| !text.is_empty()),
         number(needs.memory_mib, "MiB memory"),
         number(needs.disk_mib, "MiB disk"),
         (!wall_time.is_empty()).then_some(wall_time),
         (needs.expected_s > 0).then(|| format!("about {}", text::span_ms(u64::from(needs.expected_s) * 1_000))),
         (!needs.resource_type.is_empty()).then(|| needs.resource_type.clone()),
-        (!needs.tags.is_empty()).then(|| format!("tags {}", needs.tags.join(" "))),
+        (!tags.is_empty()).then(|| format!("tags {}", tags.join(" "))),
     ]
     .into_iter()
     .flatten()

@@ -12,3 +12,4 @@ pub mod states;
 pub mod task;
 pub mod terminal;
 pub mod text;
+pub mod worker;

@@ -4,7 +4,7 @@ use super::filter::{Filter, address};
 use crate::format::{task as tasks, text};
 use crate::overview::progress::{self, Progress};
 use moso_proto::JobState;
-use moso_proto::v1::{Resources, Selector, TaskView};
+use moso_proto::v1::{Selector, TaskView};
 use std::borrow::Borrow;
 
 pub use text::{count, counted};
@@ -95,12 +95,7 @@ pub const RUNNING: &str = "sent,starting,running";
 pub const WAITING: &str = "defined,waiting,throttled";
 
 /// Cores and memory, such as `8 cores, 16.0 GiB`.
-pub fn room(room: &Option<Resources>) -> String {
-    let Resources { cores, memory_mib, .. } = room.unwrap_or_default();
-    let cores = (cores > 0).then(|| text::cores(cores));
-    let memory = (memory_mib > 0).then(|| text::bytes(u64::from(memory_mib) << 20));
-    cores.into_iter().chain(memory).collect::<Vec<_>>().join(", ")
-}
+pub use crate::format::worker::{batch_job as worker_batch_job, free, offer, state as worker_state, time_left};
 
 /// A part in percent, with as many digits as say something.
 pub fn percent(part: impl Borrow<f64>) -> String {

@@ -12,6 +12,7 @@ pub mod logs;
 mod many;
 pub mod notify;
 mod plan;
+pub mod provision;
 pub mod status;
 mod steps;
 pub mod submit;

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use clap::Args;
 use moso_client::{Client, Command};
 use moso_data::FileTask;
+use moso_proto::counts::{self, GPU};
 use moso_proto::object::LIMIT;
 use moso_proto::v1::{FailurePolicy, Needs, RetryPolicy, TaskSpec};
 use std::path::PathBuf;
@@ -69,12 +70,21 @@ pub struct Submit {
     /// Cores of each job.
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     cores: u32,
-    /// Memory of each job, such as 2G or 500M.
+    /// Memory of each job, such as 2G or 500M. A job that takes more fails.
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
     memory: u32,
     /// Scratch space of each job, such as 20G. Default: the size of the input that is copied for it.
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
     disk: u32,
+    /// GPUs of each job. It sees these, and no others.
+    #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
+    gpus: u32,
+    /// Something else that workers have a number of, and how many each job takes, such as fpga=1; may be repeated.
+    #[arg(long = "resource", value_parser = input::count, value_name = "NAME=N")]
+    resources: Vec<(String, u32)>,
+    /// Run the command in this container, under Apptainer: a file that the workers see or that is sent, or docker://NAME.
+    #[arg(long, conflicts_with = "body_file")]
+    image: Option<String>,
     /// Maximum run time of each job, such as 2h.
     #[arg(long, value_parser = input::seconds, value_name = "TIME")]
     wall_time: Option<u32>,
@@ -144,10 +154,11 @@ impl Submit {
         }
         self.queue = names::queue(client, &self.queue).await;
         let plan = self.plan.plan(client).await?;
+        let image = self.image.take();
         let (steps, notify, key) =
             (std::mem::take(&mut self.steps), std::mem::take(&mut self.notify), self.task_key.take());
         let task = notify.into_iter().fold(FileTask::new(self.task()?).plan(plan), FileTask::notify);
-        let task = key.iter().fold(steps.add_to(task), FileTask::key);
+        let task = key.iter().fold(steps.add_to(image.into_iter().fold(task, FileTask::image)), FileTask::key);
         let submitted = files.add_to(client, many.add_to(task, &argv)?).await?.submit(client).await?;
         match key.filter(|_| submitted.reply.repeated) {
             Some(key) => say(format!("task {} has the key {key:?} already: nothing new was submitted", submitted.id())),
@@ -180,6 +191,9 @@ impl Submit {
             backoff_ceiling_ms: if wait_ms > RETRY_WAIT_MS_MAX { wait_ms } else { 0 },
             ..RetryPolicy::default()
         };
+        let counted = self.resources.into_iter().chain((self.gpus > 0).then(|| (GPU.to_owned(), self.gpus)));
+        let limits = self.uses.iter().map(|name| format!("{LIMIT}{name}"));
+        let tags = self.tags.into_iter().chain(limits).chain(counted.map(|(name, count)| counts::tag(&name, count)));
         let name = if self.name.is_empty() { program_name(&self.argv) } else { self.name };
         Ok(TaskSpec {
             name,
@@ -197,7 +211,7 @@ impl Submit {
                 disk_mib: self.disk,
                 wall_time_s: self.wall_time.unwrap_or(0),
                 resource_type: self.resource_type,
-                tags: self.tags.into_iter().chain(self.uses.iter().map(|name| format!("{LIMIT}{name}"))).collect(),
+                tags: tags.collect(),
                 ..Needs::default()
             }),
             retry: (retry != RetryPolicy::default()).then_some(retry),

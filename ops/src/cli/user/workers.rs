@@ -1,15 +1,18 @@
 //! `moso workers`.
 
+use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table};
-use crate::format::text;
+use crate::format::{text, worker};
 use crate::overview::names;
 use anyhow::Result;
-use clap::Args;
+use clap::{Args, Subcommand};
 use moso_client::Client;
 use moso_proto::v1::{WorkerList, WorkersRequest};
 
 #[derive(Debug, Args)]
 pub struct Workers {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// Only workers that take jobs from this queue.
     #[arg(long, default_value = "", hide_default_value = true)]
     queue: String,
@@ -18,8 +21,41 @@ pub struct Workers {
     limit: u32,
 }
 
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Have a worker take no more jobs, and end after those that it runs.
+    Drain {
+        /// The worker's name, or a machine's for all of its workers.
+        name: String,
+    },
+    /// Have a worker end now. Its jobs go back to their queues, and lose no attempt.
+    Stop {
+        /// The worker's name, or a machine's for all of its workers.
+        name: String,
+    },
+}
+
+impl Command {
+    async fn run(self, client: &Client, out: &Output) -> Result<()> {
+        let (names, what) = match self {
+            Command::Drain { name } => (client.drain_workers(&name).await?, "ends after its running jobs"),
+            Command::Stop { name } => (client.stop_workers(&name).await?, "gives its jobs back and ends"),
+        };
+        out.show(&serde_json::json!({ "workers": names }), |_| {
+            names.iter().map(|name| format!("{name} {what}")).collect::<Vec<_>>().join("\n")
+        })
+    }
+}
+
 impl Workers {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
+        match self.command {
+            Some(_) if !self.queue.is_empty() => {
+                return Err(Usage("--queue only chooses the workers that are listed".into()).into());
+            }
+            Some(command) => return command.run(client, out).await,
+            None => {}
+        }
         let list = client
             .workers(WorkersRequest { queue: names::queue(client, &self.queue).await, limit: self.limit })
             .await?;
@@ -35,12 +71,13 @@ fn show(list: &WorkerList) -> String {
     if list.workers.is_empty() {
         return "no worker is connected: `moso worker --queue NAME` starts one. PanDA's pilots are not listed".into();
     }
-    let mut table = Table::new(["WORKER", "STATE", "JOBS", "CORES", "MEMORY", "QUEUES", "LAST HEARD"]);
-    for worker in &list.workers {
-        let (offer, state) = (worker.capacity.unwrap_or_default(), if worker.silent { "silent" } else { "connected" });
-        let memory = if offer.memory_mib > 0 { text::bytes(u64::from(offer.memory_mib) << 20) } else { String::new() };
-        let (cores, heard) = (text::some(offer.cores.into()), text::time(worker.heard_ms));
-        table.row([&worker.name, &state, &worker.jobs, &cores, &memory, &worker.queues.join(","), &heard]);
+    let mut table =
+        Table::new(["WORKER", "STATE", "JOBS", "OFFERS", "FREE", "TIME LEFT", "BATCH JOB", "QUEUES", "LAST HEARD"]);
+    for one in &list.workers {
+        let [offer, free, left, batch_job] =
+            [worker::offer, worker::free, worker::time_left, worker::batch_job].map(|show| show(one));
+        let (queues, heard) = (one.queues.join(","), text::time(one.heard_ms));
+        table.row([&one.name, &worker::state(one), &one.jobs, &offer, &free, &left, &batch_job, &queues, &heard]);
     }
-    table.render()
+    table.without_empty("TIME LEFT").without_empty("BATCH JOB").render()
 }

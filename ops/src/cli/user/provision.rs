@@ -1,0 +1,334 @@
+//! `moso provision`: starts workers in a batch system while there are jobs for them.
+
+use crate::cli::exit::Usage;
+use crate::cli::input;
+use crate::cli::output::{Output, say};
+use crate::format::{terminal, text};
+use crate::overview::names;
+use crate::provision::batch::{BatchSystem, Request};
+use crate::provision::condor::Condor;
+use crate::provision::folder::Folder;
+use crate::provision::plan::{Planner, Policy, Seen};
+use crate::provision::room::Room;
+use crate::provision::rounds::{Provisioner, WORKERS_MAX, too_large};
+use crate::provision::slurm::Slurm;
+use anyhow::{Context as _, Result, anyhow};
+use clap::{Args, ValueEnum, value_parser};
+use moso_client::{Client, Discovery, Token, is_loopback};
+use moso_data::locality::folder_of_tag;
+use moso_proto::counts::{Counts, GPU};
+use moso_proto::object::{Queue, kind::QUEUE};
+use moso_proto::v1::{LeaseRequest, Resources};
+use moso_proto::worker::CONTAINERS;
+use moso_runner::{BODY_TYPES, END_MARGIN, has_container_runtime};
+use std::io::Write as _;
+use std::path::PathBuf;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// What a worker needs of its time to start and to wait for its first job, s.
+const START_S: u32 = 10;
+const WAIT_MAX_S: u32 = 30;
+/// HTCondor's own default would fit hardly any job.
+const CONDOR_MIB_PER_CORE: u32 = 2_000;
+const NAME_CHARS_MAX: usize = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+enum System {
+    Slurm,
+    #[value(alias = "htcondor")]
+    Condor,
+}
+
+#[derive(Debug, Args)]
+pub struct Provision {
+    /// The batch system, whose commands must be on the PATH.
+    #[arg(ignore_case = true)]
+    system: System,
+    /// Queue from which the workers take jobs; may be repeated, in order of preference.
+    #[arg(long = "queue", short, required = true)]
+    queues: Vec<String>,
+    /// Most batch jobs at a time, waiting or running. Each is one worker.
+    #[arg(long, default_value_t = 10, value_name = "N", value_parser = value_parser!(u32).range(1..=i64::from(WORKERS_MAX)))]
+    max_workers: u32,
+    /// Most batch jobs that wait at a time.
+    #[arg(long, default_value_t = 10, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    max_waiting: u32,
+    /// Most submissions in an hour.
+    #[arg(long, default_value_t = 200, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    max_per_hour: u32,
+    /// Time limit of each batch job, such as 4h.
+    #[arg(long, value_parser = time_limit, value_name = "TIME")]
+    time: u32,
+    /// Cores of each worker.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=100_000))]
+    cores: u32,
+    /// Memory of each worker, such as 64G. Default: what Slurm gives; in HTCondor 2000M for each core.
+    #[arg(long, value_parser = input::mebibytes, value_name = "SIZE")]
+    memory: Option<u32>,
+    /// Scratch space of each worker, such as 100G.
+    #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
+    disk: u32,
+    /// GPUs of each worker.
+    #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
+    gpus: u32,
+    /// Something else that each worker has a number of, such as fpga=2; may be repeated.
+    #[arg(long = "resource", value_parser = input::count, value_name = "NAME=N")]
+    resources: Vec<(String, u32)>,
+    /// Tag that the workers offer; may be repeated.
+    #[arg(long = "tag")]
+    tags: Vec<String>,
+    /// The workers have Apptainer, for example by --setup, although this machine has not.
+    #[arg(long)]
+    containers: bool,
+    /// A worker ends once it has had no job for this long.
+    #[arg(long, default_value = "30s", value_parser = input::seconds, value_name = "TIME")]
+    idle_timeout: u32,
+    /// Line of shell that runs before the worker, such as 'module load cuda'; may be repeated.
+    #[arg(long, value_name = "LINE")]
+    setup: Vec<String>,
+    /// Leave out one of the provisioner's own options for the batch system, such as mem; may be repeated.
+    #[arg(long, value_name = "OPTION")]
+    omit: Vec<String>,
+    /// Name of the batch jobs, by which they are found again. Default: made from the queues and the workers' kind.
+    #[arg(long, value_parser = job_name)]
+    name: Option<String>,
+    /// Where a folder is made for the workers' credentials and logs; Slurm's nodes must see it. Default:
+    /// ~/.local/state/moso.
+    #[arg(long, value_name = "FOLDER")]
+    folder: Option<PathBuf>,
+    /// Path of `moso` on the workers' machines. Default: this program, which HTCondor copies there.
+    #[arg(long, value_name = "PATH")]
+    program: Option<String>,
+    /// Token for the workers, which their jobs can read. Default: your own credentials.
+    #[arg(long, value_name = "FILE")]
+    worker_token_file: Option<PathBuf>,
+    /// The only address that the workers can reach, such as a tunnel on the login node; their --via.
+    #[arg(long, value_name = "HOST:PORT")]
+    worker_via: Option<String>,
+    /// How often the batch system is asked while nothing is to be submitted.
+    #[arg(long, default_value = "30s", value_parser = input::seconds, value_name = "TIME")]
+    interval: u32,
+    /// Show the script, and how many batch jobs would be submitted now. Nothing is changed.
+    #[arg(long)]
+    dry_run: bool,
+    /// Options for sbatch, or lines for HTCondor's submit file.
+    #[arg(last = true, value_name = "FOR THE BATCH SYSTEM")]
+    extra: Vec<String>,
+}
+
+fn time_limit(text: &str) -> Result<u32, String> {
+    input::seconds(text).and_then(|seconds| if seconds < 60 { Err("must be at least 1m".into()) } else { Ok(seconds) })
+}
+
+fn is_plain(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "-_.".contains(c)
+}
+
+fn job_name(text: &str) -> Result<String, String> {
+    let is_good = text.starts_with(char::is_alphanumeric) && text.len() <= NAME_CHARS_MAX && text.chars().all(is_plain);
+    is_good.then(|| text.to_owned()).ok_or_else(|| {
+        format!("must be up to {NAME_CHARS_MAX} letters, digits, - _ or ., and begin with a letter or digit")
+    })
+}
+
+impl Provision {
+    pub async fn run(mut self, client: &Client, cluster: &Discovery, out: &Output) -> Result<()> {
+        for queue in &mut self.queues {
+            *queue = names::queue(client, queue).await;
+        }
+        self.gpus =
+            self.resources.extract_if(.., |(name, _)| name == GPU).fold(self.gpus, |most, (_, count)| most.max(count));
+        let name = match self.name.clone() {
+            Some(name) => name,
+            None => self.default_name(&client.cluster().await?.cluster),
+        };
+        let (request, folder) = self.request(name.clone(), cluster)?;
+        let policy = |system| Policy {
+            system,
+            name,
+            worker: self.room(),
+            max_workers: self.max_workers as usize,
+            max_waiting: self.max_waiting as usize,
+            max_per_hour: self.max_per_hour as usize,
+        };
+        let system: Box<dyn BatchSystem> = match self.system {
+            System::Slurm => Box::new(Slurm::new(request).map_err(Usage)?),
+            System::Condor => Box::new(Condor::new(request).map_err(Usage)?),
+        };
+        let mut provisioner = Provisioner {
+            client,
+            system: &*system,
+            folder,
+            planner: Planner::new(policy(system.name())),
+            worker: self.offer(client).await?,
+            interval_s: self.interval.into(),
+            say: &log,
+            said: Default::default(),
+        };
+        if self.dry_run { dry_run(&mut provisioner, out).await } else { until_stopped(&mut provisioner).await }
+    }
+
+    /// Provisioners for other kinds of worker get other names, and so do not count each other's batch jobs.
+    fn default_name(&self, cluster: &str) -> String {
+        let kind = serde_json::json!([
+            cluster,
+            self.queues,
+            self.time,
+            self.cores,
+            self.memory,
+            self.disk,
+            self.gpus,
+            self.resources,
+            self.tags,
+            self.extra
+        ]);
+        let queue: String = self.queues[0].chars().filter(|c| is_plain(*c)).take(NAME_CHARS_MAX / 2).collect();
+        format!("moso-{queue}-{:08x}", crc32c::crc32c(kind.to_string().as_bytes()))
+    }
+
+    fn resources(&self) -> Resources {
+        let default = if self.system == System::Condor { self.cores * CONDOR_MIB_PER_CORE } else { 0 };
+        Resources { cores: self.cores, memory_mib: self.memory.unwrap_or(default), disk_mib: self.disk }
+    }
+
+    fn room(&self) -> Room {
+        let counts: Counts =
+            self.resources.iter().cloned().chain((self.gpus > 0).then(|| (GPU.into(), self.gpus))).collect();
+        let time_s = self.time - END_MARGIN.as_secs() as u32 - START_S - WAIT_MAX_S.min(self.time / 20);
+        Room { resources: self.resources(), counts, time_s }
+    }
+
+    /// What the workers will ask for. They are taken to see the folders that their queues name.
+    async fn offer(&self, client: &Client) -> Result<LeaseRequest> {
+        let mut tags = self.tags.clone();
+        for name in &self.queues {
+            let queue = client.find_object::<Queue>(QUEUE, name).await?.map(|(queue, _)| queue);
+            tags.extend(queue.into_iter().flat_map(|queue| queue.tags).filter(|tag| folder_of_tag(tag).is_some()));
+        }
+        tags.extend((self.containers || has_container_runtime()).then(|| CONTAINERS.to_owned()));
+        Ok(LeaseRequest {
+            queues: self.queues.clone(),
+            tags,
+            body_types: BODY_TYPES.map(str::to_owned).into(),
+            ..LeaseRequest::default()
+        })
+    }
+
+    fn request(&self, name: String, cluster: &Discovery) -> Result<(Request, Folder)> {
+        let mut direct = cluster.clone();
+        direct.via = None;
+        let settings = direct.settings()?;
+        if self.worker_via.is_none() && settings.addresses.iter().all(|address| is_loopback(address)) {
+            say(format!(
+                "only workers on this machine can reach {}: others need --worker-via",
+                settings.addresses.join(",")
+            ));
+        }
+        let mut arguments = vec![format!("--connect={}", settings.addresses.join(","))];
+        arguments.extend(self.worker_via.iter().map(|via| format!("--via={via}")));
+        arguments.extend(self.queues.iter().map(|queue| format!("--queue={queue}")));
+        arguments.extend(self.tags.iter().map(|tag| format!("--tag={tag}")));
+        arguments.extend(self.resources.iter().map(|(name, count)| format!("--resource={name}={count}")));
+        arguments.extend((self.disk > 0).then(|| format!("--disk={}M", self.disk)));
+        arguments.extend([format!("--time-limit={}s", self.time), format!("--idle-timeout={}s", self.idle_timeout)]);
+        let (ca, identity) = settings.tls.map(|tls| (tls.ca, tls.identity)).unzip();
+        let token = self.worker_token_file.clone().map(Token::File).or(settings.token);
+        let (cert, key) = identity.flatten().filter(|_| token.is_none()).unzip();
+        let files = [("--ca", "ca.pem", ca), ("--cert", "cert.pem", cert), ("--key", "key.pem", key)];
+        let files = files.into_iter().map(|(option, name, path)| (option, name, path.map(Token::File))).chain([(
+            "--token-file",
+            "token",
+            token,
+        )]);
+        let (options, files) = files.filter_map(|(option, name, from)| Some(((option, name), (name, from?)))).unzip();
+        let folder = Folder { path: self.folder_for(&name)?, files };
+        let request = Request {
+            name,
+            resources: self.resources(),
+            gpus: self.gpus,
+            time_s: self.time,
+            folder: folder.path.clone(),
+            own_program: std::env::current_exe().context("cannot find this program: give --program")?,
+            program: self.program.clone(),
+            arguments,
+            files: options,
+            setup: self.setup.clone(),
+            extra: self.extra.clone(),
+            omit: self.omit.iter().map(|name| name.trim_start_matches('-').to_owned()).collect(),
+        };
+        Ok((request, folder))
+    }
+
+    fn folder_for(&self, name: &str) -> Result<PathBuf> {
+        let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+        let state = state.or_else(|| Some(std::env::home_dir()?.join(".local/state"))).map(|state| state.join("moso"));
+        // Each has a subfolder, so that no file of the user's or of another provisioner is replaced.
+        let parent =
+            self.folder.clone().or(state).ok_or_else(|| Usage("there is no home folder: give --folder".into()))?;
+        let folder = std::path::absolute(parent.join(name))?;
+        match folder.to_str().is_some_and(|text| !text.contains(|c: char| c.is_control() || "\"\\".contains(c))) {
+            true => Ok(folder),
+            false => Err(Usage(format!(
+                "a batch system cannot be given the folder {folder:?}: choose another with --folder"
+            ))
+            .into()),
+        }
+    }
+}
+
+fn log(line: &str) {
+    // The provisioner must go on when its terminal is closed.
+    let _ = writeln!(std::io::stderr(), "{} {}", text::time(text::now_ms()), terminal::line(line));
+}
+
+async fn until_stopped(provisioner: &mut Provisioner<'_>) -> Result<()> {
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let system = provisioner.system;
+    // A controller that is away comes back, but a missing command does not.
+    if let Err(words) = provisioner.list().await
+        && words.starts_with("cannot start")
+    {
+        return Err(anyhow!(
+            "{words}. Run this where {}'s commands are on the PATH, such as on a login node",
+            system.name()
+        ));
+    }
+    provisioner.folder.refresh()?;
+    let name = &provisioner.planner.policy.name;
+    log(&format!("batch jobs are named {name}, and their logs go to {}", provisioner.folder.path.display()));
+    tokio::select! {
+        error = provisioner.run() => return Err(error.into()),
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+    if provisioner.planner.alive() > 0 {
+        log(&format!(
+            "the batch jobs stay until they are idle, and this command finds them again; `{}` ends them",
+            system.cancel_all()
+        ));
+    }
+    Ok(())
+}
+
+async fn dry_run(provisioner: &mut Provisioner<'_>, out: &Output) -> Result<()> {
+    let (demand, listed) = (provisioner.demand(String::new(), String::new()).await?, provisioner.list().await);
+    let request = moso_proto::v1::WorkersRequest { queue: provisioner.worker.queues[0].clone(), limit: WORKERS_MAX };
+    let workers = provisioner.client.workers(request).await?.workers;
+    let listed = listed.or_else(|words| {
+        say(format!("{} does not answer, and is taken to have no workers: {words}", provisioner.system.name()));
+        Ok(Vec::new())
+    });
+    let plan = provisioner.planner.decide(Seen { now_s: 0, demand: &demand, workers: &workers, listed });
+    plan.unfit.iter().take(1).for_each(|jobs| say(too_large(&jobs.each, &provisioner.planner.new_worker())));
+    let (call, file) = (provisioner.system.submit(), provisioner.system.script_file());
+    let value = serde_json::json!({ "command": call.argv, "input": call.input, "script": file.as_ref().map(|(_, script)| script), "submit": plan.submit });
+    out.show(&value, |_| {
+        let script = file.iter().map(|(name, script)| format!("# {name}:\n{script}\n")).collect::<String>();
+        format!(
+            "{script}{} <<'END'\n{}END\n# {} would be submitted now",
+            call.line(),
+            call.input,
+            text::counted(plan.submit as u64, "batch job")
+        )
+    })
+}
