@@ -15,7 +15,10 @@ const CRATES: &[(&str, &[&str])] = &[
     ("bench/src", &["args", "harness", "chaos", "scenarios", "compare"]),
     ("ops/src", &["error", "format", "overview", "provision", "web", "cli"]),
     ("client/data/src", &[]),
-    ("client/runner/src", &["rescue", "process", "machine", "cache", "log", "stage", "job", "runner"]),
+    (
+        "client/runner/src",
+        &["rescue", "process", "machine", "container", "environment", "cache", "log", "stage", "job", "runner"],
+    ),
     ("client/history/src", &["error", "time", "files", "column", "sum", "query", "export", "mirror", "copy", "source"]),
     ("client/parquet/src", &["error", "row", "access", "file", "listing", "draft", "day", "merge"]),
 ];

@@ -220,13 +220,26 @@ impl TaskFiles {
     /// # Errors
     /// [`Error::Refused`] if the task has no files, or if the cluster has forgotten their manifest or some of the jobs.
     pub async fn open(client: &Client, id: u64) -> Result<TaskFiles> {
+        TaskFiles::open_for(client, id, &[]).await
+    }
+
+    /// Like [`open`](Self::open), for a list of the files or rows in these states, or in all if none is given. The jobs
+    /// that wait, which may be millions, are read only if the list can have them.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn open_for(client: &Client, id: u64, wanted: &[FileState]) -> Result<TaskFiles> {
         // Read before its jobs, so that each job that it counts as finished must be among them.
         let task = client.task(id).await?;
         let Some(manifest) = Manifest::of(client, &task).await? else {
             refuse!("task {id} has no files, or the cluster has deleted their list");
         };
         let (mut records, mut merges) = (HashMap::new(), BTreeMap::new());
-        let mut jobs = client.stream_jobs(Selector { tasks: vec![id], ..Selector::default() });
+        let may_wait = |state: &FileState| matches!(state, FileState::Waiting | FileState::Missing);
+        let needs_all = wanted.is_empty() || wanted.iter().any(may_wait);
+        let states = JobState::ALL.into_iter().filter(|state| !needs_all && (state.is_final() || state.is_leased()));
+        let states = states.map(|state| state.name().to_owned()).collect();
+        let mut jobs = client.stream_jobs(Selector { tasks: vec![id], states, ..Selector::default() });
         let finished = JobState::Finished.name();
         while let Some(job) = jobs.try_next().await? {
             match place(&task, &job) {

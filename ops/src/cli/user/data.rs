@@ -79,7 +79,8 @@ impl Data {
                     }
                     return list(find(&[what]).await?.into_iter().map(|file| Row::new(file, "", None)), out);
                 };
-                let task = open(task.to_read(client).await?).await?;
+                let id = names::task(client, task.to_read(client).await?).await?.task_id;
+                let task = TaskFiles::open_for(client, id, &states).await?;
                 if task.has_rows() {
                     return list_rows(&task.rows(&states).await?, out);
                 }
