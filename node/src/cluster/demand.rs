@@ -57,7 +57,7 @@ impl Router {
             let started =
                 started.entry(queue.id).or_insert_with(|| usage.queue_leased.get(&queue.id).copied().unwrap_or(0));
             if queue.queue.max_running > 0 {
-                jobs = jobs.min(u64::from(queue.queue.max_running).saturating_sub(*started));
+                jobs = jobs.min(queue.queue.max_running.saturating_sub(*started));
             }
             jobs = within_caps(&class, jobs, meta, &usage, &mut free);
             *started += jobs;
