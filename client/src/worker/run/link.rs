@@ -23,6 +23,7 @@ impl<F> Run<F> {
 
     pub(super) fn leave(&mut self, why: Leaving) {
         (self.worker.on_leave)(why);
+        self.is_time_up |= why == Leaving::TimeIsUp;
         if why == Leaving::CutOff {
             let addresses = self.session.node().to_owned();
             let unheard = Error::Unreachable { addresses, reason: "it does not answer, or records no results".into() };

@@ -4,7 +4,7 @@ mod link;
 mod offer;
 
 use crate::error::{Error, Result};
-use crate::limits::{FRAME_RESULTS_MAX, UNACKED_MAX};
+use crate::limits::{ERRORS_MAX, FRAME_RESULTS_MAX, UNACKED_MAX};
 use crate::retry::Backoff;
 use crate::session::{Session, Turn};
 use crate::wire::Wire;
@@ -16,8 +16,9 @@ use crate::worker::prefetch::Prefetch;
 use crate::worker::{Control, Worker, WorkerReport};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use moso_proto::pilot::error::WALL_TIME;
 use moso_proto::v1::{
-    JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, Outcome, Resources, ResultAck, WorkerStatus,
+    ErrorPair, JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, Outcome, Resources, ResultAck, WorkerStatus,
 };
 use rand::Rng;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -103,6 +104,7 @@ pub(crate) struct Run<F> {
     unreached: Option<Error>,
     /// The worker waits no longer for the cluster to record its results.
     has_given_up: bool,
+    is_time_up: bool,
     /// What the node was last told, when to look whether that still holds, and when that was last done.
     status: Option<WorkerStatus>,
     status_at: Option<Instant>,
@@ -158,6 +160,7 @@ where
             failure: None,
             unreached: None,
             has_given_up: false,
+            is_time_up: false,
             status: None,
             status_at: Some(now),
             status_checked_at: now,
@@ -481,6 +484,12 @@ where
         // The job was not killed, so another worker should run it.
         if result.outcome() == Outcome::Cancelled && matches!(ended.stop, Some(Stop::Fenced | Stop::Shutdown)) {
             result.set_outcome(Outcome::Released);
+        }
+        // By this error the cluster knows that the job needs a worker that stays longer.
+        if result.outcome() == Outcome::Released && self.is_time_up && ended.started_ms > 0 {
+            let text = format!("its worker's time was up after it had run for {} s", took.as_secs());
+            result.errors.insert(0, ErrorPair { source: "worker".into(), code: WALL_TIME, text });
+            result.errors.truncate(ERRORS_MAX);
         }
         // However a job ends, it has used what it said while it ran.
         let Progress { cpu_ms, memory_peak_kib, .. } = &*ended.progress;

@@ -178,7 +178,7 @@ impl Machine {
             _ if given_back => key.avoid,
             _ => 0,
         };
-        let more = self.more_for(job, then, report);
+        let more = self.more_for(job, then, given_back, report);
         let task = &self.tasks[&job.task];
         let of_task = &self.classes.get(task.class).key;
         let cores = if task.array { of_task.cores } else { key.cores };

@@ -67,10 +67,13 @@ impl Machine {
         &self,
         job: &Job,
         then: Option<Then>,
+        given_back: bool,
         report: &Report,
     ) -> Option<impl Fn(&mut ClassKey) + use<>> {
         let (key, is_old) = (&self.classes.get(job.class).key, self.level < level::PLACEMENT);
-        let more = More::after(key, then, report, job.ran_ms(self.now_ms)).filter(|_| !is_old);
+        let ran_ms = job.ran_ms(self.now_ms);
+        let outlasted = More::after_release(key, report, ran_ms).filter(|_| given_back);
+        let more = outlasted.or_else(|| More::after(key, then, report, ran_ms)).filter(|_| !is_old);
         let old = then.filter(|then| is_old && matches!(then, Then::Memory { .. }));
         let old_mib = old.map(|then| then.memory_mib(key.memory_mib, report.memory_peak_kib));
         (more.is_some() || old_mib.is_some()).then_some(move |key: &mut ClassKey| match more {

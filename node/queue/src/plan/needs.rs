@@ -82,6 +82,21 @@ impl More {
         ((memory_mib, expected_s) != (key.memory_mib, key.expected_s)).then_some(More { memory_mib, expected_s })
     }
 
+    /// What a job asks for once its worker has given it back. If the worker's time was up, the job goes only to workers
+    /// that stay longer, or it would begin again and again.
+    pub fn after_release(key: &ClassKey, report: &Report, ran_ms: u64) -> Option<More> {
+        let is_late =
+            |(source, code, _): &(Box<str>, i32, Box<str>)| (&**source, *code) == ("worker", error::WALL_TIME);
+        let ran_s = ran_ms / 1_000;
+        if !report.errors.iter().any(is_late) || ran_s == 0 || ran_s < key.expected_s.into() {
+            return None;
+        }
+        // Rounding up at once could rule out a worker that stays just long enough.
+        let least_s = Some(rounded_down(ran_s)).filter(|least_s| *least_s > key.expected_s);
+        let expected_s = least_s.unwrap_or_else(|| rounded(ran_s + 1)).min(WALL_TIME_S_MAX);
+        Some(More { memory_mib: key.memory_mib, expected_s })
+    }
+
     /// What follows the last failure of a job that runs again, if no rule of its task matches.
     pub fn by_default(report: &Report) -> Option<Then> {
         let lacked = report.errors.iter().any(|(_, code, _)| error::NO_MEMORY.contains(&code.saturating_abs()));

@@ -121,6 +121,9 @@ pub enum Command {
         /// The pilot's error code.
         #[arg(key, optional)]
         pilot: Option<i32>,
+        /// That of moso's worker.
+        #[arg(key, optional)]
+        worker: Option<i32>,
         #[arg(key, optional)]
         error: Option<String>,
     },
@@ -337,7 +340,8 @@ impl Command {
     }
 
     fn results(&self, machine: &Machine) -> Result<command::Command, Box<dyn Error>> {
-        let Command::Result { outcome, jobs, attempt, session, exit, then, error, memory, cpu, disk, pilot } = self
+        let Command::Result { outcome, jobs, attempt, session, exit, then, error, memory, cpu, disk, pilot, worker } =
+            self
         else {
             unreachable!()
         };
@@ -350,10 +354,11 @@ impl Command {
             other => return Err(format!("no outcome {other}").into()),
         };
         let held_by = jobs.first().and_then(|&seq| machine.job(seq)).map_or(7, |job| job.session);
-        let of_pilot = pilot.map(|code| ("pilot".into(), code, "".into()));
+        let others = [("pilot", pilot), ("worker", worker)].into_iter();
+        let others = others.filter_map(|(source, code)| Some((source.into(), (*code)?, "".into())));
         let report = Report {
             exit_code: *exit,
-            errors: error.iter().map(|text| ("exe".into(), *exit, text.as_str().into())).chain(of_pilot).collect(),
+            errors: error.iter().map(|text| ("exe".into(), *exit, text.as_str().into())).chain(others).collect(),
             memory_peak_kib: memory * 1024,
             cpu_ms: *cpu,
             disk_peak_kib: disk * 1024,
