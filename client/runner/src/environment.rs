@@ -1,5 +1,6 @@
 //! The variables that tell a job who it is and what it may use.
 
+use crate::machine::scratch::MISSING;
 use moso_client::{Command, Job};
 use std::path::Path;
 use std::sync::LazyLock;
@@ -43,7 +44,8 @@ pub fn add_to(command: &mut Command, job: &Job, index: String, scratch: Option<&
         ("MOSO_CORES", cores),
     ];
     let memory = (job.needs.memory_mib > 0).then(|| ("MOSO_MEMORY_MIB", job.needs.memory_mib.to_string()));
-    let own = own.into_iter().chain(memory).chain(scratch.map(|path| ("MOSO_SCRATCH", path))).chain(gpus);
+    let own =
+        own.into_iter().chain(memory).chain([("MOSO_SCRATCH", scratch.unwrap_or_else(|| MISSING.into()))]).chain(gpus);
     env.extend(own.map(|(name, value)| (name.to_owned(), value)));
     env.extend(
         job.counts.iter().map(|(name, count)| (format!("MOSO_COUNT_{}", name.to_uppercase()), count.to_string())),

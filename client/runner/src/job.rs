@@ -169,6 +169,7 @@ impl Host {
         let streams = stage.streams(job).await?;
         // Without a place for temporary files, most jobs still do their work.
         let scratch = self.scratches[usize::from(job.needs.disk_mib == 0)].take(&self.cache.guard);
+        let lack = scratch.as_ref().err().map(|error| format!("had no scratch folder in {error}"));
         let scratch =
             scratch.inspect_err(|error| tracing::warn!("job {} has no scratch folder in {error}", job.id)).ok();
         let (path, started) = (scratch.as_ref().map(|scratch| &*scratch.path), Instant::now());
@@ -193,7 +194,11 @@ impl Host {
         if let Some(scratch) = scratch {
             scratch.end().await;
         }
-        attempt
+        let told = |outcome: JobOutcome| match lack.as_ref().filter(|_| outcome.outcome() == Outcome::Failed) {
+            Some(lack) => outcome.error("scratch", 0, lack),
+            None => outcome,
+        };
+        attempt.map(told).map_err(told)
     }
 
     /// Publishes the outputs of a job that has succeeded. `closed`: whether all that it printed was written.

@@ -260,6 +260,9 @@ impl Runner {
         if self.queues.iter().any(String::is_empty) {
             return Err(Error::Invalid("the name of a queue must not be empty".into()));
         }
+        if let Some(folder) = self.folder.clone() {
+            Scratches::new(folder).check().map_err(failed("cannot make scratch folders"))?;
+        }
         let chosen = self.folder.take().or_else(|| self.allocation.as_ref()?.scratch.clone());
         let folder = std::path::absolute(chosen.as_deref().unwrap_or(Path::new(".")));
         let folder = folder.map_err(failed("cannot find the working directory"))?;

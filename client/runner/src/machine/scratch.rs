@@ -8,6 +8,8 @@ use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 const MODE: u32 = 0o700;
+/// Stands for a folder that could not be made. With an empty variable, `rm -r $MOSO_SCRATCH/*` would begin at the root.
+pub const MISSING: &str = "/dev/null/no-scratch-folder";
 
 /// The folders below one parent. Most jobs leave theirs empty, and it goes to the next: creating and deleting a folder
 /// would cost a short job more than looking into it.
@@ -39,6 +41,11 @@ impl Scratches {
             }
         };
         Ok(Scratch { path, from: self, guard })
+    }
+
+    /// Fails if no folder can be made.
+    pub fn check(&self) -> io::Result<()> {
+        fs::remove_dir(self.create()?)
     }
 
     fn create(&self) -> io::Result<PathBuf> {
