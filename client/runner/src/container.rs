@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 /// Maximum number of folders that are mounted one by one. If there are more, their parents are.
 const MOUNTS_MAX: usize = 32;
+/// Mounting these would replace the image's programs.
+const SYSTEM: [&str; 6] = ["/bin", "/etc", "/lib", "/lib64", "/sbin", "/usr"];
 
 /// A container runtime.
 pub struct Runtime {
@@ -46,9 +48,13 @@ impl Runtime {
         let mut argv =
             vec![self.program.clone(), "--silent".into(), "--nocolor".into(), "exec".into(), "--no-eval".into()];
         argv.extend(option.map(str::to_owned));
-        if let Ok(folder) = std::path::absolute(command.cwd.as_deref().unwrap_or(".")) {
+        let mut cwd = command.cwd.clone();
+        if let Ok(folder) = std::path::absolute(cwd.as_deref().unwrap_or(".")) {
             argv.extend(["--pwd".into(), folder.to_string_lossy().into_owned()]);
-            folders.insert(folder);
+            match is_of_image(&folder) {
+                true => cwd = None,
+                false => _ = folders.insert(folder),
+            }
         }
         for folder in outermost(folders) {
             // The option is a line of CSV.
@@ -58,11 +64,22 @@ impl Runtime {
         // The image comes from the job's body, and must not be read as an option.
         argv.push(if image.starts_with('-') { format!("./{image}") } else { image.to_owned() });
         argv.extend(command.argv.iter().cloned());
-        let env = command.env.iter().map(|(name, value)| (format!("{}{name}", self.prefix), value.clone()));
+        // The runtime sets those with its prefix by a script, which gives up at a name that a shell does not allow.
+        let outside = |name: &String| if is_identifier(name) { format!("{}{name}", self.prefix) } else { name.clone() };
+        let env = command.env.iter().map(|(name, value)| (outside(name), value.clone()));
         // The runtime unpacks images there, if it cannot mount them.
         let own = command.env.get_key_value("TMPDIR").map(|(name, value)| (name.clone(), value.clone()));
-        Command { argv, env: env.chain(own).collect(), cwd: command.cwd.clone() }
+        Command { argv, env: env.chain(own).collect(), cwd }
     }
+}
+
+/// Whether a working folder is the image's own, and not one of this machine.
+fn is_of_image(folder: &Path) -> bool {
+    !folder.is_dir() || SYSTEM.iter().any(|system| folder.starts_with(system))
+}
+
+fn is_identifier(name: &str) -> bool {
+    name.starts_with(|c: char| !c.is_ascii_digit()) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// Few folders that contain all of these. Never the root, which would hide the image.
@@ -83,6 +100,21 @@ fn outermost(mut folders: BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_working_folder_may_be_in_the_image_and_an_odd_name_spoils_no_variable() {
+        let runtime = Runtime { program: "apptainer".into(), prefix: "ENV_" };
+        for folder in ["/usr", "/only/in/the/image"] {
+            let env = [("a.b".to_owned(), "1".to_owned()), ("C".to_owned(), "2".to_owned())].into();
+            let command = Command { argv: vec!["ls".into()], env, cwd: Some(folder.into()) };
+            let wrapped = runtime.wrap(&command, "x.sif", BTreeSet::new(), None);
+            assert_eq!(wrapped.argv[5..], ["--pwd", folder, "x.sif", "ls"]);
+            assert_eq!(
+                (wrapped.cwd, Vec::from_iter(wrapped.env.into_keys())),
+                (None, vec!["ENV_C".into(), "a.b".into()])
+            );
+        }
+    }
 
     #[test]
     fn many_folders_are_mounted_by_their_parent() {

@@ -25,6 +25,9 @@ static INHERITED: LazyLock<Vec<&str>> = LazyLock::new(|| {
     names.into_iter().filter(|name| std::env::var_os(name).is_some()).collect()
 });
 
+const TRES: &str = "SLURM_TRES_PER_TASK";
+static PER_TASK: LazyLock<Option<String>> = LazyLock::new(|| std::env::var(TRES).ok());
+
 /// Adds a job's variables to its command. The command's own settings of threads and of `TMPDIR` stay.
 pub fn add_to(command: &mut Command, job: &Job, index: String, scratch: Option<&Path>, gpus: Vec<(&str, String)>) {
     let (cores, env) = (job.needs.cores.max(1).to_string(), &mut command.env);
@@ -34,6 +37,11 @@ pub fn add_to(command: &mut Command, job: &Job, index: String, scratch: Option<&
     let defaults = THREADS.iter().chain(&*INHERITED).map(|name| (*name, threads.clone()));
     for (name, value) in defaults.chain(scratch.clone().map(|path| ("TMPDIR", path))) {
         env.entry(name.to_owned()).or_insert(value);
+    }
+    // `srun` and `mpiexec` refuse to start if this contradicts `SLURM_CPUS_PER_TASK`.
+    if let (Some(all), Some(cpus)) = (&*PER_TASK, env.get("SLURM_CPUS_PER_TASK")) {
+        let own = with_cpus(all, cpus);
+        env.entry(TRES.to_owned()).or_insert(own);
     }
     let own = [
         ("MOSO_JOB_ID", job.id.to_string()),
@@ -50,4 +58,24 @@ pub fn add_to(command: &mut Command, job: &Job, index: String, scratch: Option<&
     env.extend(
         job.counts.iter().map(|(name, count)| (format!("MOSO_COUNT_{}", name.to_uppercase()), count.to_string())),
     );
+}
+
+/// A list of Slurm's such as `cpu=4,gres/gpu=1`, with another number of CPUs.
+fn with_cpus(list: &str, cpus: &str) -> String {
+    let change = |part: &str| match ["cpu=", "cpu:"].into_iter().find(|start| part.starts_with(start)) {
+        Some(start) => format!("{start}{cpus}"),
+        None => part.to_owned(),
+    };
+    list.split(',').map(change).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_the_cpus_of_slurms_list_change() {
+        assert_eq!(
+            ["cpu=4,gres/gpu=4", "cpu:32"].map(|list| super::with_cpus(list, "1")),
+            ["cpu=1,gres/gpu=4", "cpu:1"]
+        );
+    }
 }

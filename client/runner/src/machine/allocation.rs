@@ -60,12 +60,13 @@ fn of_slurm(variable: Variables<'_>) -> Option<Allocation> {
     let (id, cores) = (variable("SLURM_JOB_ID")?, number("SLURM_CPUS_ON_NODE")?);
     let per_core = || Some(number("SLURM_MEM_PER_CPU")?.saturating_mul(cores));
     let mut gpus = gpus::named(variable).unwrap_or_default();
-    let per_gpu =
-        Some(gpus.len() as u32).zip(number("SLURM_MEM_PER_GPU")).map(|(gpus, each)| each.saturating_mul(gpus));
+    let on_node = number("SLURM_GPUS_ON_NODE");
+    let per_gpu = number("SLURM_MEM_PER_GPU").map(|each| each.saturating_mul(on_node.unwrap_or(gpus.len() as u32)));
     let memory_mib = number("SLURM_MEM_PER_NODE").or_else(per_core).or(per_gpu).unwrap_or(0);
     // `srun` may start several workers on a node, and each is told of all that they have together.
     let tasks = variable("SLURM_GTIDS").map_or(1, |ids| ids.split(',').count());
-    if tasks > 1 && number("SLURM_GPUS_PER_TASK").is_none() && variable("SLURM_GPU_BIND").is_none() {
+    let is_bound = || ["SLURM_GPUS_PER_TASK", "SLURM_GPU_BIND"].into_iter().any(|name| variable(name).is_some());
+    if tasks > 1 && on_node.map_or_else(|| !is_bound(), |all| gpus.len() == all as usize) {
         gpus = gpus.into_iter().skip(number("SLURM_LOCALID").unwrap_or(0) as usize).step_by(tasks).collect();
     }
     let part = |all: u32| (all / tasks as u32).max(all.min(1));
@@ -171,6 +172,10 @@ mod tests {
         );
         let second = "SLURM_CPUS_ON_NODE=8 SLURM_GTIDS=4,5 SLURM_LOCALID=1 CUDA_VISIBLE_DEVICES=0,1,2,3";
         assert_eq!(of(second), Some((4, 0, "1,3".into())));
+        let bound = "SLURM_CPUS_ON_NODE=2 SLURM_GTIDS=0,1 SLURM_LOCALID=1 SLURM_GPUS_ON_NODE=2 SLURM_MEM_PER_GPU=300";
+        for seen in ["1", "0,1"] {
+            assert_eq!(of(&format!("{bound} CUDA_VISIBLE_DEVICES={seen}")), Some((1, 300, "1".into())));
+        }
     }
 
     #[test]

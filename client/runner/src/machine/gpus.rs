@@ -8,8 +8,9 @@ use std::sync::{Mutex, PoisonError};
 
 const CUDA: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR: &str = "ROCR_VISIBLE_DEVICES";
+const HIP: &str = "HIP_VISIBLE_DEVICES";
 /// With AMD's driver, these and [`CUDA`] choose among the devices that [`ROCR`] leaves.
-const OTHERS: [&str; 2] = ["HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
+const OTHERS: [&str; 2] = [HIP, "GPU_DEVICE_ORDINAL"];
 
 /// The devices in a list such as `0,1`. As for CUDA, it ends at a word that stands for none.
 pub fn list(text: &str) -> Vec<String> {
@@ -21,7 +22,26 @@ pub fn list(text: &str) -> Vec<String> {
 
 /// The devices to which the environment limits this process. `None`: it sets no limit.
 pub fn named(variable: &dyn Fn(&str) -> Option<String>) -> Option<Vec<String>> {
-    variable(CUDA).or_else(|| variable(ROCR)).map(|text| list(&text))
+    let of = |name| variable(name).map(|text| list(&text));
+    match is_amd(variable) {
+        true => chosen(of(ROCR), of(HIP).or_else(|| of(CUDA))),
+        false => of(CUDA).or_else(|| of(ROCR)),
+    }
+}
+
+/// The devices at these positions among those that are `left`. Slurm sets both lists to the same devices.
+fn chosen(left: Option<Vec<String>>, positions: Option<Vec<String>>) -> Option<Vec<String>> {
+    match (left, positions) {
+        (Some(left), Some(positions)) if left != positions => {
+            Some(positions.iter().map_while(|at| left.get(at.parse::<usize>().ok()?).cloned()).collect())
+        }
+        (left, positions) => left.or(positions),
+    }
+}
+
+fn is_amd(variable: &dyn Fn(&str) -> Option<String>) -> bool {
+    let is_named = variable(HIP).is_some() || variable(ROCR).is_some() && variable(CUDA).is_none();
+    !Path::new("/dev/nvidiactl").exists() && (Path::new("/dev/kfd").exists() || is_named)
 }
 
 /// The devices that this process may use.
@@ -42,7 +62,11 @@ fn installed(root: &Path) -> Vec<String> {
     let may_use = |device: String| rustix::fs::access(root.join("dev").join(device), Access::WRITE_OK).is_ok();
     let nvidia = texts("proc/driver/nvidia/gpus", "information")
         .filter(|text| field(text, "Device Minor:").is_some_and(|minor| may_use(format!("nvidia{minor}"))));
-    let nvidia: Vec<String> = nvidia.filter_map(|text| field(&text, "GPU UUID:")).collect();
+    let (unread, nvidia): (Vec<String>, Vec<String>) =
+        nvidia.filter_map(|text| field(&text, "GPU UUID:")).partition(|id| id.contains('?'));
+    if !unread.is_empty() {
+        tracing::warn!("{} GPUs are not offered, since the driver cannot read them: see `nvidia-smi`", unread.len());
+    }
     let amd = texts("sys/class/kfd/kfd/topology/nodes", "properties")
         .filter(|text| field(text, "drm_render_minor ").is_some_and(|minor| may_use(format!("dri/renderD{minor}"))));
     if nvidia.is_empty() { (0..amd.count()).map(|at| at.to_string()).collect() } else { nvidia }
@@ -64,9 +88,7 @@ pub struct Taken<'a> {
 
 impl Gpus {
     pub fn new(ids: Vec<String>) -> Gpus {
-        let is_set = |name| std::env::var_os(name).is_some();
-        let is_amd =
-            !Path::new("/dev/nvidiactl").exists() && (Path::new("/dev/kfd").exists() || is_set(ROCR) && !is_set(CUDA));
+        let is_amd = is_amd(&|name| std::env::var(name).ok());
         Gpus { free: Mutex::new((0..ids.len()).collect()), ids, is_amd }
     }
 
@@ -122,6 +144,15 @@ mod tests {
     }
 
     #[test]
+    fn amds_lists_choose_among_each_other() {
+        let of = |left: Option<&str>, positions: Option<&str>| chosen(left.map(list), positions.map(list)).unwrap();
+        assert_eq!(
+            [of(Some("4,5"), Some("1")), of(Some("5"), Some("5")), of(None, Some("5")), of(Some("5"), None)],
+            [["5"]; 4]
+        );
+    }
+
+    #[test]
     fn only_devices_that_can_be_opened_are_found() {
         let with = |files: &[(&str, &str)]| {
             let root = tempfile::tempdir().unwrap();
@@ -134,7 +165,9 @@ mod tests {
         let nvidia = [
             ("proc/driver/nvidia/gpus/0000:01:00.0/information", "GPU UUID: \t GPU-a\nDevice Minor: \t 0\n"),
             ("proc/driver/nvidia/gpus/0000:02:00.0/information", "GPU UUID: \t GPU-b\nDevice Minor: \t 1\n"),
+            ("proc/driver/nvidia/gpus/0000:03:00.0/information", "GPU UUID: \t GPU-??\nDevice Minor: \t 2\n"),
             ("dev/nvidia1", ""),
+            ("dev/nvidia2", ""),
         ];
         assert_eq!(with(&nvidia), ["GPU-b"]);
         let amd = [

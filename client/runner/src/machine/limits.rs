@@ -47,6 +47,9 @@ impl Limits {
             Some(count) if found.is_empty() && !is_in_allocation => {
                 return (0..count).map(|at| at.to_string()).collect();
             }
+            Some(count) if count as usize > found.len() => {
+                tracing::warn!("{count} GPUs cannot be offered: this worker may use only {}", found.len());
+            }
             Some(count) => found.truncate(count as usize),
             None => {}
         }

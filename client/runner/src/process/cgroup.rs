@@ -91,7 +91,7 @@ impl Cgroup<'_> {
     pub fn was_full(&self) -> bool {
         let read = |file: &str| fs::read_to_string(self.path.join(file)).unwrap_or_default();
         match self.all.is_v2 {
-            true => !read("memory.events").lines().any(|line| line == "max 0"),
+            true => !read("memory.events").lines().any(|line| line == "oom 0"),
             false => {
                 read("memory.max_usage_in_bytes").trim().parse().unwrap_or(0_u64) + (1 << 20)
                     >= read("memory.limit_in_bytes").trim().parse().unwrap_or(0)

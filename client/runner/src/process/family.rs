@@ -16,6 +16,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub const MARK: &str = "MOSO_MARK";
 /// Maximum number of searches for one killing. Only processes of another user, which cannot be stopped, use it up.
 const SEARCHES_MAX: usize = 100;
+/// Apptainer serves an image by these. They get no SIGTERM, since a job that saves its work still needs its programs.
+const FILE_SERVERS: [&str; 5] = ["squashfuse_ll", "squashfuse", "fuse-overlayfs", "fuse2fs", "gocryptfs"];
 
 /// A mark that no other on this machine begins with. Whoever looks for the mark `parent` also finds this one.
 pub fn new_mark(parent: &str) -> String {
@@ -72,7 +74,9 @@ impl Family {
         for stat in with_descendants(roots).into_iter().filter_map(stat) {
             if !self.ids.contains(&stat.pgrp) {
                 self.seen.insert((stat.pid, stat.starttime));
-                send(stat.pid, Signal::SIGTERM);
+                if !FILE_SERVERS.contains(&&*stat.comm) {
+                    send(stat.pid, Signal::SIGTERM);
+                }
             }
         }
     }

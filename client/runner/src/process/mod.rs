@@ -302,7 +302,9 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     let is_killed = cause == Cause::Exited && exit_code == 128 + Signal::SIGKILL as i32;
     let has_lacked = || kills_before.flatten().is_some_and(|before| oom::kills() > Some(before));
     let lacked_memory = is_killed && memory.as_ref().and_then(Watch::has_lacked).unwrap_or_else(has_lacked);
-    let (cpu, memory_peak_kib) = (used.0, used.1.max(group.end()));
+    // The last growth falls between two looks.
+    let limit_kib = if let Cause::Memory(Excess::Own(mib)) = cause { u64::from(mib) << 10 } else { 0 };
+    let (cpu, memory_peak_kib) = (used.0, used.1.max(group.end()).max(limit_kib));
     Ok(Ended { cause, exit_code, signal, output, cpu, memory_peak_kib, left, is_cut, lacked_memory })
 }
 
