@@ -187,7 +187,8 @@ impl Visit<'_> {
             let mut finer = query.clone().since(since.min(query.since));
             finer.by[0] = column.into();
             if finer.by != query.by
-                && let Some(groups) = self.history_sums(&finer).await?
+                // The cache may still hold the finer answer from before the first job ended.
+                && let Some(groups) = self.history_sums(&finer).await?.filter(|groups| !groups.is_empty())
             {
                 found = (groups, finer.since);
             }

@@ -14,7 +14,7 @@ use moso_history::{DAY, Query, Sum};
 use moso_proto::JobState;
 use moso_proto::exclusion;
 use moso_proto::object::{Queue, QueueState, kind};
-use moso_proto::pool::is_pool;
+use moso_proto::pool::{Patterns, is_pool};
 use moso_proto::v1::{CountRequest, Explanation, ListRequest, LiveCount, Selector, WorkerList, WorkersRequest};
 use moso_proto::view::QueueView;
 use serde::Serialize;
@@ -66,13 +66,21 @@ impl Ended {
     }
 
     /// The attempts that failed, in percent.
-    fn failed(&self) -> u64 {
-        self.failed_attempts * 100 / self.attempts.max(1)
+    fn failed(&self) -> String {
+        percent(self.failed_attempts, self.attempts)
     }
 
     /// The jobs that did not finish, in percent.
-    fn lost(&self) -> u64 {
-        (self.jobs - self.finished) * 100 / self.jobs.max(1)
+    fn lost(&self) -> String {
+        percent(self.jobs - self.finished, self.jobs)
+    }
+}
+
+/// Only none is 0.
+fn percent(part: u64, all: u64) -> String {
+    match part * 100 / all.max(1) {
+        0 if part > 0 => "< 1".to_owned(),
+        whole => whole.to_string(),
     }
 }
 
@@ -129,6 +137,8 @@ pub struct QueuePage {
     settings: Queue,
     exclusions: Vec<Decision>,
     counts: QueueView,
+    /// Jobs that are ready for this queue and for others.
+    shared: u64,
     day: Option<Chart>,
     ended: Option<Ended>,
     /// Whose jobs wait and run here.
@@ -153,6 +163,8 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         visit.list_jobs(ListRequest { selector: Some(ready), limit: 1, cursor: "newest".to_owned() }),
     )?;
     users.truncate(USERS);
+    let has_it = |view: &&QueueView| !is_pool(name) && is_pool(&view.queue) && Patterns::new(&view.queue).have(name);
+    let shared = cluster.queues.iter().filter(has_it).map(|pool| pool.ready).sum();
     let counts = cluster.queues.into_iter().find(|view| view.queue == name).unwrap_or_default();
     let example = match ready.jobs.first() {
         Some(job) => Some(visit.explain(job.job_id).await?),
@@ -166,6 +178,8 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
     Ok(QueuePage {
         verdict: if is_excluded {
             "It is excluded."
+        } else if counts.ready == 0 && shared > 0 {
+            "No job waits for it alone, but some wait for any of several queues."
         } else {
             verdict(&settings, &counts, example.as_ref().is_some_and(is_stuck))
         },
@@ -180,6 +194,7 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         failures: by_error(&*failed, &selector, ERRORS),
         name: name.to_owned(),
         counts,
+        shared,
     })
 }
 

@@ -41,6 +41,13 @@ pub struct WorkerPage {
     history: String,
 }
 
+impl WorkerPage {
+    /// The jobs are listed a moment after the worker was asked.
+    fn count(&self) -> u32 {
+        self.worker.jobs.max(self.jobs.len() as u32)
+    }
+}
+
 pub async fn one(visit: &Visit<'_>, name: &str) -> Result<WorkerPage, PageError> {
     let all = visit.workers(WorkersRequest { limit: SEARCHED, ..WorkersRequest::default() }).await?.workers;
     let missing = || PageError::new(StatusCode::NOT_FOUND, format!("no worker named {name:?} is connected"));
