@@ -49,7 +49,7 @@ fn options(cluster: &Cluster, token: Option<String>) -> ClientOptions {
     }
 }
 
-async fn user(cluster: &Cluster, name: &str, groups: &[&str], roles: &[&str]) -> Client {
+pub async fn user(cluster: &Cluster, name: &str, groups: &[&str], roles: &[&str]) -> Client {
     let options = options(cluster, Some(token(cluster, name, groups, roles)));
     Client::connect_with(cluster.nodes.addrs(), options).await.unwrap()
 }

@@ -1,5 +1,8 @@
 //! Workers: commands, killed workers, draining.
 
+mod lifetime;
+mod resources;
+
 use crate::common::{Cluster, Program, failure, program, report, retry, take_one, task, until};
 use moso_client::Command;
 use moso_client::v1::{Needs, Selector, TaskSpec};
@@ -8,11 +11,24 @@ use nix::sys::signal::Signal;
 use std::path::Path;
 
 pub fn worker(cluster: &Cluster, queue: &str, slots: &str) -> Program {
-    let connect = cluster.nodes.addrs().join(",");
+    Program::start(of_queue(cluster, queue).args(["--slots", slots]))
+}
+
+fn of_queue(cluster: &Cluster, queue: &str) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(program("moso"));
-    command.args(["--output", "json", "--connect", &connect, "worker", "--queue", queue, "--slots", slots]);
-    command.env("MOSO_LOG", "warn");
-    Program::start(&mut command)
+    command.args(["--output", "json", "--connect", &cluster.nodes.addrs().join(","), "worker", "--queue", queue]);
+    command
+}
+
+/// A worker for the queue `Q`.
+fn command(cluster: &Cluster, options: &str) -> tokio::process::Command {
+    let mut command = of_queue(cluster, "Q");
+    command.args(options.split_whitespace());
+    command
+}
+
+fn start(cluster: &Cluster, options: &str) -> Program {
+    Program::start(&mut command(cluster, options))
 }
 
 /// A task whose jobs run a shell script.

@@ -158,3 +158,15 @@ impl Call {
 pub fn words(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(WORDS_MAX).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::provision::slurm::Slurm;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_that_hangs_is_ended() {
+        let answer = Call::new(["sleep", "600"]).run(&Slurm::new(Request::default()).unwrap()).await;
+        assert_eq!(answer.unwrap_err(), "sleep has not ended within 60 s");
+    }
+}

@@ -1,15 +1,25 @@
 //! HTCondor: `condor_submit`, `condor_q` and `condor_rm`. It copies the program and the credentials to the worker.
 
-use super::batch::{BatchJob, BatchSystem, Call, Request, State};
+use super::batch::{BatchJob, BatchSystem, Call, Request, State, words};
 use crate::format::text;
 use serde::Deserialize;
 
 const SCRIPT: &str = "worker.sh";
 /// The lines that can be left out.
-const OWN: [&str; 4] = ["request_cpus", "request_memory", "request_gpus", "request_disk"];
+const OWN: [&str; 5] = ["request_cpus", "request_memory", "request_gpus", "request_disk", "+MaxRuntime"];
 /// The user's lines that would break the count of workers, or their start.
-const REFUSED: [&str; 7] =
-    ["queue", "batch_name", "executable", "arguments", "transfer_input_files", "+jobbatchname", "my.jobbatchname"];
+const REFUSED: [&str; 10] = [
+    "queue",
+    "initialdir",
+    "initial_dir",
+    "should_transfer_files",
+    "batch_name",
+    "executable",
+    "arguments",
+    "transfer_input_files",
+    "+jobbatchname",
+    "my.jobbatchname",
+];
 
 pub struct Condor(Request);
 
@@ -21,6 +31,8 @@ struct Ad {
     job_status: u32,
     #[serde(default)]
     hold_reason: String,
+    #[serde(default)]
+    last_rej_match_reason: String,
 }
 
 impl Condor {
@@ -56,15 +68,19 @@ impl BatchSystem for Condor {
     fn script_file(&self) -> Option<(&'static str, String)> {
         let copy = || format!("./{}", self.0.own_program.file_name().unwrap_or_default().to_string_lossy());
         let program = text::quoted(&self.0.program.clone().unwrap_or_else(copy));
-        // The user's lines may leave the folder. HTCondor gives a job no PATH of its own.
+        // The user's lines may leave the folder. HTCondor gives a job no PATH or HOME, and `module` comes from a profile.
         let commands = self.0.commands(&program, ".").replace("\nexec ", "\ncd \"$_CONDOR_SCRATCH_DIR\"\nexec ");
-        Some((SCRIPT, format!("#!/bin/bash\nexport PATH\n{commands}")))
+        let login = if self.0.setup.is_empty() { "" } else { " -l" };
+        Some((SCRIPT, format!("#!/bin/bash{login}\nexport PATH HOME=~\n{commands}")))
     }
 
     fn submit(&self) -> Call {
-        let Request { name, resources, gpus, folder, own_program, program, files, extra, omit, .. } = &self.0;
+        let Request { name, resources, gpus, time_s, folder, own_program, program, files, extra, omit, .. } = &self.0;
         let disk_kib = u64::from(resources.disk_mib) << 10;
-        let values = [resources.cores.into(), resources.memory_mib.into(), (*gpus).into(), disk_kib];
+        // HTCondor has no time limit of its own. This is CERN's attribute, for which a flavour stands too.
+        let has_flavour = extra.iter().any(|line| line.to_lowercase().contains("jobflavour"));
+        let time_s = if has_flavour { 0 } else { *time_s };
+        let values = [resources.cores.into(), resources.memory_mib.into(), (*gpus).into(), disk_kib, time_s.into()];
         let wanted =
             OWN.into_iter().zip(values).filter(|(key, value)| *value > 0 && !omit.iter().any(|name| name == key));
         let copied =
@@ -78,7 +94,6 @@ impl BatchSystem for Condor {
             format!("transfer_input_files = {}", copied.join(", ")),
             "transfer_output_files = \"\"".into(),
             "error = $(ClusterId).$(ProcId).log".into(),
-            "stream_error = true".into(),
         ];
         lines.extend(wanted.map(|(key, value)| format!("{key} = {value}")).chain(extra.iter().cloned()));
         Call { input: lines.join("\n") + "\nqueue\n", ..Call::new(["condor_submit", "-terse", "-"]) }
@@ -90,7 +105,7 @@ impl BatchSystem for Condor {
     }
 
     fn list(&self) -> Call {
-        let (attributes, own) = ("ClusterId,ProcId,JobStatus,HoldReason", self.own());
+        let (attributes, own) = ("ClusterId,ProcId,JobStatus,HoldReason,LastRejMatchReason", self.own());
         Call::new(["condor_q", "-json", "-attributes", attributes, "-constraint", &own])
     }
 
@@ -105,7 +120,11 @@ impl BatchSystem for Condor {
                 5 => State::Held,
                 _ => State::Unknown,
             };
-            let reason = if state == State::Held { super::batch::words(&ad.hold_reason) } else { String::new() };
+            let reason = match state {
+                State::Held => words(&ad.hold_reason),
+                State::Waiting => words(&ad.last_rej_match_reason),
+                _ => String::new(),
+            };
             BatchJob { id: format!("{}.{}", ad.cluster_id, ad.proc_id), state, reason }
         };
         Some(ads.into_iter().map(job).collect())

@@ -50,7 +50,9 @@ impl Folder {
         log.seek(SeekFrom::Start(log.metadata().ok()?.len().saturating_sub(TAIL_BYTES)))
             .and_then(|_| log.read_to_end(&mut tail))
             .ok()?;
-        String::from_utf8_lossy(&tail).lines().map(super::batch::words).rfind(|line| !line.is_empty())
+        // Slurm adds this after the line that says why.
+        let says_little = |line: &str| line.is_empty() || line.contains("CANCELLED AT") && !line.contains("DUE TO");
+        String::from_utf8_lossy(&tail).lines().map(super::batch::words).rfind(|line| !says_little(line))
     }
 
     pub fn delete_old_logs(&self) {

@@ -75,8 +75,15 @@ impl Slurm {
         Ok(Slurm { clusters: clusters.or_else(of_environment).filter(|names| !names.is_empty()), request })
     }
 
+    /// Whether the user has neither left out nor replaced one of the [`OWN`] options.
+    fn asks(&self, option: &str) -> bool {
+        let mut others = OWN.iter().filter(|(own, _)| *own == option).flat_map(|(_, others)| *others);
+        !others.any(|other| value(&self.request.extra, other).is_some())
+            && !self.request.omit.iter().any(|name| name == option)
+    }
+
     fn script(&self) -> String {
-        let Request { name, resources, gpus, time_s, folder, own_program, program, extra, omit, .. } = &self.request;
+        let Request { name, resources, gpus, time_s, folder, own_program, program, .. } = &self.request;
         let size = |mib: u32| (mib > 0).then(|| format!("{mib}M"));
         let values = [
             Some("1".to_owned()),
@@ -88,13 +95,8 @@ impl Slurm {
             Some(time_s.div_ceil(60).to_string()),
             (*time_s >= WARNED_FROM_S).then(|| "B:USR1@60".to_owned()),
         ];
-        let lines = OWN.into_iter().zip(values).filter_map(|((option, others), given)| {
-            let is_replaced = others.iter().any(|other| value(extra, other).is_some());
-            Some(format!(
-                "#SBATCH --{option}={}\n",
-                given.filter(|_| !is_replaced && !omit.iter().any(|name| name == option))?
-            ))
-        });
+        let asked = OWN.into_iter().zip(values).filter(|((option, _), _)| self.asks(option));
+        let lines = asked.filter_map(|((option, _), given)| Some(format!("#SBATCH --{option}={}\n", given?)));
         let folder = folder.to_string_lossy();
         let program = program.clone().unwrap_or_else(|| own_program.to_string_lossy().into_owned());
         let (lines, commands) = (lines.collect::<String>(), self.request.commands(&text::quoted(&program), &folder));
@@ -132,7 +134,13 @@ impl BatchSystem for Slurm {
     fn submit(&self) -> Call {
         let mut call = Call { input: self.script(), ..Call::new(["sbatch", "--parsable"]) };
         call.argv.extend(self.clusters.iter().map(|names| format!("--clusters={names}")));
-        call.argv.extend(self.request.extra.iter().cloned());
+        let Request { name, gpus, extra, .. } = &self.request;
+        call.argv.extend(extra.iter().cloned());
+        // The user's list replaces the script's as a whole.
+        let others = value(extra, "--gres").filter(|list| !list.contains("gpu") && self.asks("gres") && *gpus > 0);
+        call.argv.extend(others.map(|list| format!("--gres={list},gpu:{gpus}").replace("=none,", "=")));
+        // The last one counts, and `sbatch` accepts abbreviations that are not refused here.
+        call.argv.push(format!("--job-name={name}"));
         call
     }
 
@@ -210,6 +218,8 @@ mod tests {
         };
         assert_eq!(lines("-p gpu -N1", ""), "cpus-per-task=8 mem=100M gres=gpu:2 time=11 signal=B:USR1@60");
         assert_eq!(lines("--gpus=a100:2 --time-min=5", "mem signal"), "cpus-per-task=8 time=11");
+        let line = slurm("--gres lscratch:100 --job=x", "").unwrap().submit().argv.join(" ");
+        assert!(line.ends_with("--job=x --gres=lscratch:100,gpu:2 --job-name=own"), "{line}");
         for (extra, omit) in [("-Jx", ""), ("--nodes 2", ""), ("--time=5", ""), ("script.sh", ""), ("", "job-name")] {
             assert!(slurm(extra, omit).is_err(), "{extra} {omit}");
         }

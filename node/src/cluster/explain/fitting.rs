@@ -85,7 +85,7 @@ impl Fitting {
             Mismatch::Count => self.lacking_count(class),
             Mismatch::Time => {
                 let most = grouped(most(|o| o.remaining_s));
-                format!("runs for another {} s; the longest for {most}", grouped(class.run_s()))
+                format!("stays for {} s; the longest has {most} s left for jobs", grouped(class.run_s()))
             }
             Mismatch::ResourceType => format!("takes jobs of the type {}", class.resource_type),
             Mismatch::Tags => self.lacking_tags(class),

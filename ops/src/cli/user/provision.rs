@@ -28,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// What a worker needs of its time to start and to wait for its first job, s.
 const START_S: u32 = 10;
 const WAIT_MAX_S: u32 = 30;
-/// HTCondor's own default would fit hardly any job.
+/// HTCondor's own defaults for memory and disk would fit hardly any job.
 const CONDOR_MIB_PER_CORE: u32 = 2_000;
 const NAME_CHARS_MAX: usize = 64;
 
@@ -65,9 +65,9 @@ pub struct Provision {
     /// Memory of each worker, such as 64G. Default: what Slurm gives; in HTCondor 2000M for each core.
     #[arg(long, value_parser = input::mebibytes, value_name = "SIZE")]
     memory: Option<u32>,
-    /// Scratch space of each worker, such as 100G.
-    #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
-    disk: u32,
+    /// Scratch space of each worker, such as 100G. Default: what is free there; in HTCondor 2000M for each core.
+    #[arg(long, value_parser = input::mebibytes, value_name = "SIZE")]
+    disk: Option<u32>,
     /// GPUs of each worker.
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
     gpus: u32,
@@ -188,7 +188,11 @@ impl Provision {
 
     fn resources(&self) -> Resources {
         let default = if self.system == System::Condor { self.cores * CONDOR_MIB_PER_CORE } else { 0 };
-        Resources { cores: self.cores, memory_mib: self.memory.unwrap_or(default), disk_mib: self.disk }
+        Resources {
+            cores: self.cores,
+            memory_mib: self.memory.unwrap_or(default),
+            disk_mib: self.disk.unwrap_or(default),
+        }
     }
 
     fn room(&self) -> Room {
@@ -229,11 +233,16 @@ impl Provision {
         arguments.extend(self.queues.iter().map(|queue| format!("--queue={queue}")));
         arguments.extend(self.tags.iter().map(|tag| format!("--tag={tag}")));
         arguments.extend(self.resources.iter().map(|(name, count)| format!("--resource={name}={count}")));
-        arguments.extend((self.disk > 0).then(|| format!("--disk={}M", self.disk)));
+        arguments.extend(Some(self.resources().disk_mib).filter(|mib| *mib > 0).map(|mib| format!("--disk={mib}M")));
         arguments.extend([format!("--time-limit={}s", self.time), format!("--idle-timeout={}s", self.idle_timeout)]);
         let (ca, identity) = settings.tls.map(|tls| (tls.ca, tls.identity)).unzip();
         let token = self.worker_token_file.clone().map(Token::File).or(settings.token);
         let (cert, key) = identity.flatten().filter(|_| token.is_none()).unzip();
+        if self.worker_token_file.is_none() && (token.is_some() || key.is_some()) {
+            say(
+                "the workers get your credentials, and all jobs that they run can read them: --worker-token-file gives others",
+            );
+        }
         let files = [("--ca", "ca.pem", ca), ("--cert", "cert.pem", cert), ("--key", "key.pem", key)];
         let files = files.into_iter().map(|(option, name, path)| (option, name, path.map(Token::File))).chain([(
             "--token-file",

@@ -21,6 +21,8 @@ const START_S: u64 = 600;
 const UNNEEDED_S: u64 = 60;
 /// A held batch job is left for this long to whoever has held it.
 const HELD_S: u64 = 600;
+/// Earlier failures are forgotten once a worker has ended a job, or has run jobs for this long.
+const PROVEN_S: u64 = 120;
 /// A worker is stopped once so many jobs have failed there and none has finished, while they finish elsewhere.
 const FAILURES_MAX: u64 = 20;
 
@@ -54,7 +56,7 @@ pub struct Plan {
     pub cancel: Vec<String>,
     /// Workers to stop.
     pub stop: Vec<String>,
-    /// A batch job that has ended without having been of use. Its log may say why.
+    /// A batch job that has ended without having been of use, or whose worker was killed. Its log may say why.
     pub wasted: Option<String>,
     /// Jobs that fit no such worker.
     pub unfit: Vec<Jobs>,
@@ -70,7 +72,11 @@ struct Known {
     is_listed: bool,
     unneeded_since_s: Option<u64>,
     has_connected: bool,
-    has_worked: bool,
+    /// Since when its worker has had jobs, and whether that has shown that workers can be of use.
+    works_since_s: Option<u64>,
+    is_proven: bool,
+    /// Its worker is gone without having said so.
+    is_silent: bool,
     is_cancelled: bool,
     is_stopped: bool,
 }
@@ -118,8 +124,8 @@ impl Planner {
         let (mut waiting, unfit): (Vec<_>, _) =
             Jobs::of(demand).into_iter().partition(|jobs| new.holds(&jobs.each) > 0);
         let mut plan = Plan { unfit, stop: self.failing(workers), ..Plan::default() };
-        let mut wasted = ended.into_iter().filter(|known| known.is_stopped || !known.has_worked && !known.is_cancelled);
-        if let Some(known) = wasted.next_back().filter(|_| !waiting.is_empty()) {
+        let is_unused = |known: &Known| known.works_since_s.is_none() && !known.is_cancelled && !waiting.is_empty();
+        if let Some(known) = ended.into_iter().rfind(|known| known.is_stopped || known.is_silent || is_unused(known)) {
             self.fail(note::wasted(&known, self.policy.system), now_s);
             plan.wasted = Some(known.job.id);
         }
@@ -136,12 +142,15 @@ impl Planner {
     /// Notes what the workers do. Call it more often than a worker stays idle.
     pub fn see(&mut self, workers: &[WorkerView], now_s: u64) {
         self.memory.take_if(|(_, at_s)| now_s >= *at_s + HOUR_S);
-        for (id, worker, status) in own(&self.policy, workers) {
+        for (id, worker, status) in all_own(&self.policy, workers) {
             let Some(known) = self.known.values_mut().find(|known| known.job.number() == id) else { continue };
-            known.has_connected = true;
-            let works = worker.jobs > 0 || status.finished + status.failed > 0;
-            if works && !std::mem::replace(&mut known.has_worked, true) {
-                (self.failures, self.paused_until_s) = (0, 0);
+            (known.has_connected, known.is_silent) = (true, worker.silent);
+            let has_ended_one = status.finished + status.failed > 0;
+            if !worker.silent && (worker.jobs > 0 || has_ended_one) {
+                let has_lasted = now_s >= *known.works_since_s.get_or_insert(now_s) + PROVEN_S;
+                if (has_ended_one || has_lasted) && !std::mem::replace(&mut known.is_proven, true) {
+                    (self.failures, self.paused_until_s) = (0, 0);
+                }
             }
             self.memory = self.memory.max(worker.capacity.map(|all| (all.memory_mib, now_s)));
         }
@@ -174,7 +183,9 @@ impl Planner {
         let trials = match self.failures {
             0 => usize::MAX,
             _ if now_s < self.paused_until_s => 0,
-            _ => self.known.values().all(|known| known.has_worked || known.job.state == State::Held).into(),
+            _ => {
+                self.known.values().all(|known| known.works_since_s.is_some() || known.job.state == State::Held).into()
+            }
         };
         let left = [(max_workers, self.known.len()), (max_waiting, waiting), (max_per_hour, lately)];
         left.into_iter().map(|(most, used)| most.saturating_sub(used)).fold(trials, usize::min)
@@ -278,7 +289,15 @@ fn own<'a>(
     policy: &'a Policy,
     workers: &'a [WorkerView],
 ) -> impl Iterator<Item = (&'a str, &'a WorkerView, &'a WorkerStatus)> {
-    workers.iter().filter(|worker| !worker.silent).filter_map(|worker| {
+    all_own(policy, workers).filter(|(_, worker, _)| !worker.silent)
+}
+
+/// The same with those that have fallen silent.
+fn all_own<'a>(
+    policy: &'a Policy,
+    workers: &'a [WorkerView],
+) -> impl Iterator<Item = (&'a str, &'a WorkerView, &'a WorkerStatus)> {
+    workers.iter().filter_map(|worker| {
         let status = worker.status.as_ref()?;
         let found =
             status.allocation.as_ref().filter(|found| found.system == policy.system && found.name == policy.name)?;
@@ -295,7 +314,9 @@ impl Known {
             is_listed: false,
             unneeded_since_s: None,
             has_connected: false,
-            has_worked: false,
+            works_since_s: None,
+            is_proven: false,
+            is_silent: false,
             is_cancelled: false,
             is_stopped: false,
         }

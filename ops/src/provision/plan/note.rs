@@ -1,6 +1,6 @@
 //! What the provisioner tells its user and the owners of waiting jobs.
 
-use super::{HOUR_S, Known, Planner};
+use super::{HELD_S, HOUR_S, Known, Planner};
 use crate::format::{terminal, text};
 use crate::provision::batch::State;
 use std::collections::BTreeSet;
@@ -13,6 +13,7 @@ const REASONS_MAX: usize = 3;
 pub(super) fn wasted(known: &Known, system: &str) -> String {
     let what = match known {
         Known { is_stopped: true, .. } => "was stopped, because all its jobs failed",
+        Known { is_silent: true, .. } => "has ended, and its worker was killed without warning",
         Known { has_connected: true, .. } => "has ended, and its worker got no job",
         _ => "has ended before its worker connected",
     };
@@ -35,15 +36,20 @@ impl Planner {
             })
         };
         let runs = |known: &Known| matches!(known.job.state, State::Running | State::Unknown);
-        let pause = || format!("{}; the next is tried after {}", self.trouble, text::span_ms(self.pause_s() * 1_000));
+        let pause = || match self.is_limited {
+            true => format!("{}; the next is tried after {}", self.trouble, text::span_ms(self.pause_s() * 1_000)),
+            false => self.trouble.clone(),
+        };
+        let limit = self.limit(now_s).filter(|_| self.is_limited);
         let parts = [
             self.silence.as_ref().map(|words| format!("{system} does not answer: {words}")),
             those("waiting", &|known| known.job.state == State::Waiting),
-            those("held", &|known| known.job.state == State::Held),
+            those("held", &|known| known.job.state == State::Held)
+                .map(|held| format!("{held} (cancelled unless released within {})", text::span_ms(HELD_S * 1_000))),
             those("starting", &|known| runs(known) && !known.has_connected),
             those("running", &|known| runs(known) && known.has_connected),
-            (self.failures > 0 && self.is_limited).then(pause),
-            self.limit(now_s).filter(|_| self.is_limited),
+            (self.failures > 0 && limit.is_none()).then(pause),
+            limit,
         ];
         let mut note = terminal::line(&parts.into_iter().flatten().collect::<Vec<_>>().join("; "));
         note.truncate(note.floor_char_boundary(BYTES_MAX));

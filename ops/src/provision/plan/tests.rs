@@ -217,3 +217,30 @@ fn held_batch_jobs_are_replaced_and_then_removed() {
     assert_eq!(round(&mut planner, 60, &small(4), held.clone(), &[]), Plan { submit: 1, ..Plan::default() });
     assert_eq!(round(&mut planner, 630, &small(0), held, &[]).cancel, ["1"]);
 }
+
+#[test]
+fn a_held_batch_job_that_blocks_the_only_place_promises_no_other() {
+    let mut planner = planner();
+    planner.policy.max_workers = 1;
+    round(&mut planner, 0, &small(4), listed(&[State::Waiting]), &[]);
+    round(&mut planner, 30, &small(4), listed(&[State::Held]), &[]);
+    let note = "1 worker is held in Slurm (cancelled unless released within 10m); --max-workers 1 allows no more";
+    assert_eq!(planner.note(30), note);
+}
+
+#[test]
+fn workers_that_are_killed_soon_after_their_start_make_it_slower() {
+    let (mut planner, mut tries) = (planner(), Vec::new());
+    for now_s in 0..400 {
+        if round(&mut planner, now_s, &small(1), Vec::new(), &[]).submit > 0 {
+            let busy = WorkerView { jobs: 1, ..worker(1, |_| {}) };
+            round(&mut planner, now_s, &small(0), listed(&[State::Running]), std::slice::from_ref(&busy));
+            planner.see(&[WorkerView { silent: true, ..busy }], now_s);
+            // Its job still counts as running.
+            assert!(round(&mut planner, now_s, &[], listed(&[State::Ended]), &[]).wasted.is_some());
+            assert_eq!(planner.note(now_s), "Slurm job 1 has ended, and its worker was killed without warning");
+            tries.push(now_s);
+        }
+    }
+    assert_eq!(tries, [0, 10, 30, 70, 150, 310]);
+}
