@@ -308,6 +308,8 @@ fn all_own<'a>(
 impl Known {
     fn new(job: BatchJob, now_s: u64) -> Known {
         Known {
+            // A provisioner that has just started cannot know what came of one that is ending.
+            is_cancelled: job.state == State::Ending,
             job,
             first_s: now_s,
             since_s: now_s,
@@ -317,7 +319,6 @@ impl Known {
             works_since_s: None,
             is_proven: false,
             is_silent: false,
-            is_cancelled: false,
             is_stopped: false,
         }
     }

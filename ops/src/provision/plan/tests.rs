@@ -146,6 +146,8 @@ fn the_list_decides_which_batch_jobs_exist() {
     assert_eq!(round(&mut planner, 15, &small(1), Vec::new(), &[]).submit, 1);
     // After a restart.
     assert_eq!(first(&small(8), &[State::Waiting, State::Running], &[]), 0);
+    round(&mut planner, 20, &small(1), listed(&[State::Ending]), &[]);
+    assert_eq!(round(&mut planner, 25, &small(1), Vec::new(), &[]).wasted, None);
 }
 
 #[test]
