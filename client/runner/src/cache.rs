@@ -1,5 +1,6 @@
 //! What a worker keeps for the jobs of a task, so that it asks the cluster only once.
 
+use crate::machine::leftovers::{Held, WORKER};
 use crate::process::guard::Guard;
 use moso_client::Client;
 use moso_data::bundle::STAMP_BYTES;
@@ -45,7 +46,7 @@ pub struct TaskCache {
     pub guard: Guard,
     /// Where `folder` is created.
     parent: PathBuf,
-    folder: OnceCell<PathBuf>,
+    folder: OnceCell<Held>,
     manifests: Recent<Arc<Manifest>>,
     /// Archives on this machine. Each is deleted once it is neither kept nor being unpacked.
     bundles: Recent<Arc<TempPath>>,
@@ -60,18 +61,18 @@ impl TaskCache {
     /// A folder for the jobs of this worker, which is deleted when the worker has ended, however it ends.
     pub async fn folder(&self) -> Result<&PathBuf> {
         let make = || async {
-            let folder = tempfile::Builder::new().prefix(".moso-worker-").tempdir_in(&self.parent);
+            let folder = Held::create(&self.parent, WORKER, 0o777);
             let cannot = |error| {
                 Error::io(
                     format!("cannot create a folder in the worker's working folder {}", self.parent.display()),
                     error,
                 )
             };
-            let folder = folder.map_err(cannot)?.keep();
-            self.guard.add_folder(&folder);
+            let folder = folder.map_err(cannot)?;
+            self.guard.add_folder(&folder.path);
             Ok(folder)
         };
-        self.folder.get_or_try_init(make).await
+        self.folder.get_or_try_init(make).await.map(|held| &held.path)
     }
 
     pub async fn manifest(&self, name: &str) -> Result<Arc<Manifest>> {

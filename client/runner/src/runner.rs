@@ -5,6 +5,7 @@ use crate::container::Runtime;
 use crate::job::{self, Event, Host, Listener, Stopping};
 use crate::machine::allocation::Allocation;
 use crate::machine::gpus::{self, Gpus};
+use crate::machine::leftovers;
 use crate::machine::limits::Limits;
 use crate::machine::scratch::Scratches;
 use crate::process::cgroup::Cgroups;
@@ -16,7 +17,7 @@ use moso_data::locality::folder_of_tag;
 use moso_proto::counts::GPU;
 use moso_proto::object::{Queue, kind::QUEUE};
 use moso_proto::worker::CONTAINERS;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -286,6 +287,10 @@ impl Runner {
         let guard = self.guard.map_or_else(Guard::start, Guard::start_program);
         let guard = guard.map_err(failed("cannot start the process that ends jobs if this worker is killed"))?;
         let temporary = chosen.map_or_else(std::env::temp_dir, |_| folder.clone());
+        for parent in BTreeSet::from([folder.clone(), temporary.clone()]) {
+            // Unlike a task, a thread does not hold up the end of the program.
+            std::thread::spawn(move || leftovers::delete_in(&parent, leftovers::GUARD_TIME));
+        }
         let host = Arc::new(Host {
             scratches: [folder.clone(), temporary].map(Scratches::new),
             cache: TaskCache::new(&self.client, folder, guard),

@@ -2,5 +2,6 @@
 
 pub mod allocation;
 pub mod gpus;
+pub mod leftovers;
 pub mod limits;
 pub mod scratch;

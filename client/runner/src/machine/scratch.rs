@@ -1,8 +1,9 @@
 //! A folder for the temporary files of each job.
 
+use super::leftovers::{Held, JOB};
 use crate::process::guard::Guard;
 use moso_data::overwrite::remove_folder;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
@@ -15,12 +16,14 @@ pub const MISSING: &str = "/dev/null/no-scratch-folder";
 /// would cost a short job more than looking into it.
 pub struct Scratches {
     parent: PathBuf,
-    spare: Mutex<Vec<PathBuf>>,
+    spare: Mutex<Vec<Held>>,
 }
 
 /// An empty folder, whose content is deleted when this is dropped.
 pub struct Scratch<'a> {
     pub path: PathBuf,
+    /// `None`: it has gone to the next job.
+    held: Option<Held>,
     from: &'a Scratches,
     guard: &'a Guard,
 }
@@ -32,31 +35,26 @@ impl Scratches {
 
     pub fn take<'a>(&'a self, guard: &'a Guard) -> io::Result<Scratch<'a>> {
         let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let path = match spare {
-            Some(path) if is_intact(&path) => path,
+        let held = match spare {
+            Some(held) if is_intact(&held.path) => held,
             spoilt => {
                 // Cleaners of /tmp delete folders that have been idle for days.
-                spoilt.inspect(|path| delete(path, guard));
-                self.create().inspect(|path| guard.add_folder(path))?
+                spoilt.inspect(|held| delete(&held.path, guard));
+                self.create().inspect(|held| guard.add_folder(&held.path))?
             }
         };
-        Ok(Scratch { path, from: self, guard })
+        Ok(Scratch { path: held.path.clone(), held: Some(held), from: self, guard })
     }
 
     /// Fails if no folder can be made.
     pub fn check(&self) -> io::Result<()> {
-        fs::remove_dir(self.create()?)
+        fs::remove_dir(&self.create()?.path)
     }
 
-    fn create(&self) -> io::Result<PathBuf> {
-        let mut builder = tempfile::Builder::new();
-        let made = builder
-            .prefix(".moso-job-")
-            .disable_cleanup(true)
-            .make_in(&self.parent, |path| fs::DirBuilder::new().mode(MODE).create(path));
+    fn create(&self) -> io::Result<Held> {
         let told =
             |error: io::Error| io::Error::new(error.kind(), format!("{}: {}", self.parent.display(), error.kind()));
-        Ok(made.map_err(told)?.path().to_owned())
+        Held::create(&self.parent, JOB, MODE).map_err(told)
     }
 }
 
@@ -86,7 +84,7 @@ impl Scratch<'_> {
             return;
         }
         let mut this = self;
-        this.from.spare.lock().unwrap_or_else(PoisonError::into_inner).push(std::mem::take(&mut this.path));
+        this.from.spare.lock().unwrap_or_else(PoisonError::into_inner).extend(this.held.take());
     }
 }
 
@@ -96,7 +94,7 @@ fn is_empty(path: &Path) -> bool {
 
 impl Drop for Scratch<'_> {
     fn drop(&mut self) {
-        if !self.path.as_os_str().is_empty() {
+        if self.held.is_some() {
             delete(&self.path, self.guard);
         }
     }
