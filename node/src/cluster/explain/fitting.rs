@@ -25,6 +25,14 @@ impl Fitting {
         let seen = seen.filter_map(|(offer, age_ms)| Some((offer_at(queue, offer.clone().into(), now_ms)?, *age_ms)));
         let mut seen: Vec<(WorkerOffer, u64)> = seen.collect();
         let (coming, unfit) = provisioned(workers, queue, class, now_ms);
+        if !unfit.is_empty() {
+            // No more will come like those that have asked, so only the time counts that these still have.
+            seen.retain_mut(|(offer, age_ms)| {
+                let had_s = offer.remaining_s;
+                offer.remaining_s = had_s.saturating_sub((*age_ms / 1_000) as u32);
+                had_s == 0 || offer.remaining_s > 0
+            });
+        }
         seen.extend(unfit.into_iter().map(|offer| (offer, 0)));
         // The resources that the operator declared for the queue's workers.
         let declared = WorkerOffer::declared(queue, class);
