@@ -27,7 +27,7 @@ use tokio::sync::watch;
 
 /// When a signal ends a job, how long to wait for the same signal to reach the worker.
 const SAME_SIGNAL: Duration = Duration::from_millis(500);
-/// A job that has succeeded waits only for this part of its run time.
+/// A job that has succeeded, and has no handler for SIGTERM, waits only for this part of its run time.
 const SAME_SIGNAL_PART: u32 = 200;
 
 /// What a [`Runner`](crate::Runner) tells its program.
@@ -294,6 +294,8 @@ async fn ended_with_worker(ended: &Ended, ran: Option<Duration>, mut stopping: w
     let (wait, least) = match ran {
         _ if ended.cause != Cause::Exited => return false,
         _ if by_signal => (SAME_SIGNAL, Stopping::Yes),
+        // A busy machine can leave many milliseconds between the job's signal and the worker's.
+        Some(ran) if ended.exit_code == 0 && ended.catches_sigterm => (SAME_SIGNAL.min(ran * 2), Stopping::Evicted),
         Some(ran) if ended.exit_code == 0 => (SAME_SIGNAL.min(ran / SAME_SIGNAL_PART), Stopping::Evicted),
         Some(_) => (SAME_SIGNAL, Stopping::Evicted),
         None => return false,
@@ -364,6 +366,7 @@ mod tests {
             left: None,
             is_cut: false,
             lacked_memory: false,
+            catches_sigterm: false,
         }
     }
 
@@ -391,6 +394,20 @@ mod tests {
         assert!(!goes_back(Cause::Exited, 0, in_allocation).await);
         stopping.send_replace(Stopping::Evicted);
         assert!(goes_back(Cause::Exited, 0, in_allocation).await && goes_back(Cause::Exited, 1, in_allocation).await);
+    }
+
+    #[tokio::test]
+    async fn a_job_that_catches_the_signal_is_given_back_although_the_worker_gets_it_later() {
+        let command = Command::new(["sh", "-c", "trap 'exit 0' TERM; sleep 0.1; kill $$; sleep 600"]);
+        let ended = Process::new(&command).run(std::future::pending()).await.unwrap();
+        assert!(ended.exit_code == 0 && ended.catches_sigterm, "{ended:?}");
+        tokio::time::pause();
+        let (stopping, stopped) = watch::channel(Stopping::No);
+        let evict = async {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            stopping.send_replace(Stopping::Evicted);
+        };
+        assert!(tokio::join!(ended_with_worker(&ended, Some(Duration::from_secs(1)), stopped), evict).0);
     }
 
     #[test]

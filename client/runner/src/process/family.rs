@@ -86,6 +86,11 @@ pub fn stat(pid: i32) -> Option<procfs::process::Stat> {
     Process::new(pid).and_then(|process| process.stat()).ok()
 }
 
+/// This can be read until the process is reaped.
+pub fn catches_sigterm(pid: i32) -> bool {
+    stat(pid).is_some_and(|stat| stat.sigcatch & (1 << (Signal::SIGTERM as u32 - 1)) != 0)
+}
+
 fn is_marked(pid: i32, mark: &str) -> bool {
     let (environment, wanted) = (std::fs::read(format!("/proc/{pid}/environ")), format!("{MARK}={mark}"));
     environment.is_ok_and(|all| all.split(|&byte| byte == 0).any(|variable| variable.starts_with(wanted.as_bytes())))

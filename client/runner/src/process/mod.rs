@@ -91,6 +91,8 @@ pub struct Ended {
     pub is_cut: bool,
     /// It ended by SIGKILL, and the kernel has killed a process for a lack of memory while it ran.
     pub lacked_memory: bool,
+    /// Its first process was seen with a handler for SIGTERM.
+    pub(crate) catches_sigterm: bool,
 }
 
 impl Ended {
@@ -248,7 +250,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
     let (mut cause, mut kill_at, mut used) = (Cause::Exited, None, (Duration::ZERO, 0));
     let mut sample = tokio::time::interval_at(started + SAMPLE_FIRST, SAMPLE);
-    let mut kills_before = None;
+    let (mut kills_before, mut catches_sigterm) = (None, false);
     tokio::pin!(stop);
     let (exit_code, signal) = loop {
         let first = group.ended()?;
@@ -262,6 +264,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
             () = rest.next_look(), if first.is_some() => {}
             _ = sample.tick() => {
                 kills_before.get_or_insert_with(oom::kills);
+                catches_sigterm |= family::catches_sigterm(group.pid.as_raw());
                 used = measure(&group, &rest, used);
                 on_usage(used.0, used.1);
                 if is_urgent() {
@@ -295,6 +298,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         }
     };
     if started.elapsed() >= SAMPLE_FIRST {
+        catches_sigterm |= family::catches_sigterm(group.pid.as_raw());
         used.0 = used.0.max(usage::cpu_of(group.pid.as_raw()) + rest.cpu().max(group.detached_usage().0));
     }
     let (output, (left, is_cut)) = (last_words(printed, &group).await, rest.end());
@@ -305,7 +309,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     // The last growth falls between two looks.
     let limit_kib = if let Cause::Memory(Excess::Own(mib)) = cause { u64::from(mib) << 10 } else { 0 };
     let (cpu, memory_peak_kib) = (used.0, used.1.max(group.end()).max(limit_kib));
-    Ok(Ended { cause, exit_code, signal, output, cpu, memory_peak_kib, left, is_cut, lacked_memory })
+    Ok(Ended { cause, exit_code, signal, output, cpu, memory_peak_kib, left, is_cut, lacked_memory, catches_sigterm })
 }
 
 /// Looks whether a job has too much memory.
