@@ -1,6 +1,7 @@
 //! Three nodes and a client.
 
 use super::{DEADLINE, eventually, http};
+use moso_client::proto::id::{TaskId, shard_of_submission};
 use moso_client::proto::object::{Queue, Setting, kind};
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{
@@ -110,6 +111,14 @@ impl Cluster {
 
     pub async fn submit_array(&self, task: TaskSpec, jobs: u32) -> SubmitReply {
         self.client.submit(Submission::new(task).array(jobs)).await.unwrap()
+    }
+
+    /// Submits to another shard than that of a task. Within a shard, an owner's tasks start in the order of submission.
+    pub async fn submit_apart(&self, task: TaskSpec, jobs: u32, from: u64) -> SubmitReply {
+        let shards = LocalOptions::default().shards;
+        let mut submissions = std::iter::repeat_with(|| Submission::new(task.clone()).array(jobs));
+        let apart = submissions.find(|new| Some(shard_of_submission(&new.id(), shards)) != TaskId(from).shard());
+        self.client.submit(apart.unwrap()).await.unwrap()
     }
 
     pub async fn session(&self, worker: &str) -> Session {

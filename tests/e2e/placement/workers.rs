@@ -56,7 +56,7 @@ async fn a_wide_job_gets_its_turn_among_narrow_ones_of_equal_priority() {
     let narrow = cluster.submit_array(common::task("Q"), 1_000_000).await.task_id;
     let _worker = start(&cluster, Arc::new(Semaphore::new(0)));
     until("narrow jobs run", async || common::counts(&cluster.task(narrow).await).contains_key("finished")).await;
-    let wide = cluster.submit_array(TaskSpec { needs: needs(4, 0), ..common::task("Q") }, 3).await.task_id;
+    let wide = cluster.submit_apart(TaskSpec { needs: needs(4, 0), ..common::task("Q") }, 3, narrow).await.task_id;
     cluster.ended_task(wide).await;
 }
 

@@ -34,7 +34,7 @@ async fn no_two_jobs_share_a_gpu_and_one_that_needs_all_gets_its_turn() {
     let _worker = Program::start(command(&cluster, "--cores 8").env("CUDA_VISIBLE_DEVICES", "4,5,6,7"));
     let counts = async || cluster.task(narrow).await;
     until("narrow jobs run", async || common::counts(&counts().await).get("finished") > Some(&20)).await;
-    let wide = cluster.submit_array(counted("gpu=4", &script), 1).await.first_job_id;
+    let wide = cluster.submit_apart(counted("gpu=4", &script), 1, narrow).await.first_job_id;
     let mut seen: Vec<String> = output(&cluster, wide).await.split_whitespace().map(str::to_owned).collect();
     seen.sort();
     assert_eq!(seen, ["4", "5", "6", "7"]);
