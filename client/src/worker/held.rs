@@ -42,6 +42,8 @@ struct Entry {
 pub(crate) struct Ended {
     pub started_ms: u64,
     pub spare_attempt: bool,
+    pub needs: Resources,
+    pub counts: Counts,
     pub stop: Option<Stop>,
     pub progress: Arc<Progress>,
 }
@@ -160,7 +162,8 @@ impl Held {
             self.fence = None;
         }
         let stop = *entry.stop.borrow();
-        Some(Ended { started_ms: entry.started_ms, spare_attempt: entry.spare_attempt, stop, progress: entry.progress })
+        let Entry { started_ms, spare_attempt, needs, counts, progress, .. } = entry;
+        Some(Ended { started_ms, spare_attempt, needs, counts, stop, progress })
     }
 
     /// The shortest interval that a lease asks for; `None`: there are no jobs.

@@ -16,6 +16,7 @@ use crate::worker::prefetch::Prefetch;
 use crate::worker::{Control, Worker, WorkerReport};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use moso_proto::counts::Counts;
 use moso_proto::pilot::error::WALL_TIME;
 use moso_proto::v1::{
     ErrorPair, JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, Outcome, Resources, ResultAck, WorkerStatus,
@@ -38,11 +39,6 @@ const ROOM_WAIT: Duration = Duration::from_millis(10);
 /// If an empty answer comes faster than this, the node did not wait for jobs. The worker then pauses before the next
 /// request.
 const EMPTY_FAST: Duration = Duration::from_millis(100);
-/// When a job ends, the worker has more to offer than its open request says. It replaces the request once that is as old
-/// as this part of the job's run time, or as the next. After short jobs it waits that long too: the answer to a young
-/// request may be on its way, and both together would bring more jobs than fit.
-const OFFER_AGAIN_PART: u32 = 50;
-const OFFER_AGAIN: Duration = Duration::from_secs(1);
 /// Without an answer to a recalled request after this time, the node must have forgotten it.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A long sleep for when something else always wakes the loop.
@@ -86,6 +82,8 @@ pub(crate) struct Run<F> {
     asked_at: Instant,
     /// The last request was for jobs to prefetch.
     asked_ahead: bool,
+    /// What it offered for each job.
+    offered: (Resources, Counts),
     /// More of the machine is free than the open request says.
     offers_more: bool,
     /// Ask for no jobs before this time.
@@ -149,6 +147,7 @@ where
             results_since: None,
             asked_at: now,
             asked_ahead: false,
+            offered: Default::default(),
             offers_more: false,
             lease_after: now,
             lease_backoff: Backoff::new(),
@@ -312,7 +311,8 @@ where
         }
         if self.wants_jobs() && self.lease_after <= now {
             self.measure_disk();
-            turn.lease = Some(self.request(now));
+            let request = turn.lease.insert(self.request(now));
+            self.offered = (request.total.unwrap_or_default(), request.counts.clone());
             (self.asked_at, self.offers_more, self.asked_ahead) = (now, false, self.ahead() > 0);
         } else if self.is_draining() && self.session.awaits_lease() && self.recalled_at.is_none() {
             self.recalled_at = Some(now);
@@ -470,11 +470,7 @@ where
         let (id, attempt, outcome) = done.expect("a job's task catches its panics and is aborted only with the worker");
         let ended = self.held.remove(id, attempt).expect("a job is held until its task has ended");
         let took = Duration::from_millis(unix_ms().saturating_sub(ended.started_ms));
-        if self.worker.machine != Resources::default() && self.session.awaits_lease() && !self.asked_ahead {
-            self.offers_more = true;
-            let pause = if took < OFFER_AGAIN { OFFER_AGAIN } else { OFFER_AGAIN.min(took / OFFER_AGAIN_PART) };
-            self.lease_after = self.lease_after.max(self.asked_at + pause);
-        }
+        self.offer_again(&ended, took);
         self.prefetch.ended(took, outcome.outcome() == Outcome::Finished && ended.spare_attempt, now);
         if ended.stop == Some(Stop::Lost) {
             self.report.lost += 1;

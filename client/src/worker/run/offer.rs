@@ -1,12 +1,19 @@
 //! What a worker has free, and how it asks for jobs.
 
 use super::{Run, unix_ms};
+use crate::worker::held::Ended;
 use moso_proto::counts::{self, Counts};
 use moso_proto::v1::{LeaseRequest, Resources, WorkerStatus};
 use std::time::{Duration, Instant};
 
 /// Minimum time between two reports of the worker's status.
 const STATUS_PAUSE: Duration = Duration::from_secs(1);
+/// When a job ends, the worker has more to offer than its open request says. It replaces the request once that is as old
+/// as this part of the job's run time, or as the next. After short jobs it waits that long too: the answer to a young
+/// request may be on its way, and both together would bring more jobs than fit. That is unlikely if the request had no
+/// room for a job like the one that has ended.
+const OFFER_AGAIN_PART: u32 = 50;
+const OFFER_AGAIN: Duration = Duration::from_secs(1);
 
 impl<F> Run<F> {
     /// How many more jobs can run, and with what. `None`: none.
@@ -58,6 +65,17 @@ impl<F> Run<F> {
             counts: if ahead == 0 { self.held.leave_of(all) } else { all.clone() },
             capacity_counts: all.clone(),
             ..asked.clone()
+        }
+    }
+
+    /// Has the open request replaced, because a job has ended.
+    pub(super) fn offer_again(&mut self, ended: &Ended, took: Duration) {
+        let is_divided = self.worker.machine != Resources::default() || !self.worker.counts.is_empty();
+        if is_divided && self.session.awaits_lease() && !self.asked_ahead {
+            let had_room = self.offered.0.fits(&ended.needs) && counts::room(&self.offered.1, &ended.counts) > 0;
+            let pause = if had_room && took < OFFER_AGAIN { OFFER_AGAIN } else { took / OFFER_AGAIN_PART };
+            self.lease_after = self.lease_after.max(self.asked_at + pause.min(OFFER_AGAIN));
+            self.offers_more = true;
         }
     }
 
