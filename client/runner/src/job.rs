@@ -27,8 +27,11 @@ use tokio::sync::watch;
 
 /// When a signal ends a job, how long to wait for the same signal to reach the worker.
 const SAME_SIGNAL: Duration = Duration::from_millis(500);
-/// A job that has succeeded, and has no handler for SIGTERM, waits only for this part of its run time.
+/// A job that has succeeded waits only for this part of its run time, because its slot is idle meanwhile.
 const SAME_SIGNAL_PART: u32 = 200;
+/// If it has a handler for SIGTERM, its result then waits for this long without the slot. A busy machine can leave many
+/// milliseconds between the job's signal and the worker's.
+const WITHHELD: Duration = Duration::from_secs(1);
 
 /// What a [`Runner`](crate::Runner) tells its program.
 #[derive(Clone, Copy, Debug)]
@@ -189,7 +192,12 @@ impl Host {
         if ended_with_worker(&ended, ran, self.stopping.clone()).await {
             return Ok(with_usage(JobOutcome::released(), &ended));
         }
-        let attempt = self.conclude(job, stage, &ended, closed, disk_kib).await;
+        let mut attempt = self.conclude(job, stage, &ended, closed, disk_kib).await;
+        if ended.cause == Cause::Exited && ended.catches_sigterm {
+            // It may have exited with 0 at the batch system's signal, and an output may be missing for that reason.
+            let withhold = |outcome: JobOutcome| outcome.unless_evicted_within(WITHHELD);
+            attempt = attempt.map(withhold).map_err(withhold);
+        }
         // Only now, because an output may be a link to a file there.
         if let Some(scratch) = scratch {
             scratch.end().await;
@@ -256,6 +264,7 @@ impl Host {
             .guard(&self.cache.guard)
             .memory(self.memory.watch(job.needs.memory_mib, &self.cache.guard))
             .hurries_if(&is_evicted)
+            .notes_handler(self.is_in_allocation)
             .on_usage(|cpu, kib| job.set_usage(cpu, kib));
         if let Some(time) = job.wall_time {
             process = process.wall_time(time);
@@ -294,8 +303,6 @@ async fn ended_with_worker(ended: &Ended, ran: Option<Duration>, mut stopping: w
     let (wait, least) = match ran {
         _ if ended.cause != Cause::Exited => return false,
         _ if by_signal => (SAME_SIGNAL, Stopping::Yes),
-        // A busy machine can leave many milliseconds between the job's signal and the worker's.
-        Some(ran) if ended.exit_code == 0 && ended.catches_sigterm => (SAME_SIGNAL.min(ran * 2), Stopping::Evicted),
         Some(ran) if ended.exit_code == 0 => (SAME_SIGNAL.min(ran / SAME_SIGNAL_PART), Stopping::Evicted),
         Some(_) => (SAME_SIGNAL, Stopping::Evicted),
         None => return false,
@@ -394,20 +401,6 @@ mod tests {
         assert!(!goes_back(Cause::Exited, 0, in_allocation).await);
         stopping.send_replace(Stopping::Evicted);
         assert!(goes_back(Cause::Exited, 0, in_allocation).await && goes_back(Cause::Exited, 1, in_allocation).await);
-    }
-
-    #[tokio::test]
-    async fn a_job_that_catches_the_signal_is_given_back_although_the_worker_gets_it_later() {
-        let command = Command::new(["sh", "-c", "trap 'exit 0' TERM; sleep 0.1; kill $$; sleep 600"]);
-        let ended = Process::new(&command).run(std::future::pending()).await.unwrap();
-        assert!(ended.exit_code == 0 && ended.catches_sigterm, "{ended:?}");
-        tokio::time::pause();
-        let (stopping, stopped) = watch::channel(Stopping::No);
-        let evict = async {
-            tokio::time::sleep(Duration::from_millis(300)).await;
-            stopping.send_replace(Stopping::Evicted);
-        };
-        assert!(tokio::join!(ended_with_worker(&ended, Some(Duration::from_secs(1)), stopped), evict).0);
     }
 
     #[test]

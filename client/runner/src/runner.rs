@@ -89,7 +89,7 @@ impl RunnerHandle {
     /// ten, and those that the same signal has ended are returned too, whatever their exit code.
     pub fn evict(&self) {
         self.stopping.send_replace(Stopping::Evicted);
-        self.worker.abort();
+        self.worker.evict();
     }
 }
 

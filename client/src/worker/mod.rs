@@ -7,6 +7,7 @@ pub(crate) mod machine;
 pub(crate) mod outcome;
 mod prefetch;
 mod run;
+mod withheld;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -27,6 +28,7 @@ pub(crate) enum Control {
     Run,
     Drain,
     Abort,
+    Evict,
 }
 
 /// Stops a running [`Worker`].
@@ -46,6 +48,12 @@ impl WorkerHandle {
     /// [`JobOutcome::released`] go to another worker.
     pub fn abort(&self) {
         self.raise(Control::Abort);
+    }
+
+    /// Like [`abort`](Self::abort), when a batch system is about to kill this process. It also returns the jobs whose
+    /// outcome is still [withheld](JobOutcome::unless_evicted_within).
+    pub fn evict(&self) {
+        self.raise(Control::Evict);
     }
 
     fn raise(&self, to: Control) {

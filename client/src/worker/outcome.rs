@@ -9,11 +9,12 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobOutcome {
     result: JobResult,
+    pub(super) withheld: Duration,
 }
 
 impl JobOutcome {
     fn new(outcome: Outcome) -> Self {
-        JobOutcome { result: JobResult { outcome: outcome.into(), ..JobResult::default() } }
+        JobOutcome { result: JobResult { outcome: outcome.into(), ..JobResult::default() }, withheld: Duration::ZERO }
     }
 
     /// Success.
@@ -52,6 +53,13 @@ impl JobOutcome {
     pub fn output(mut self, output: impl Into<Bytes>) -> Self {
         let output = output.into();
         self.result.output = output.slice(output.len().saturating_sub(OUTPUT_BYTES_MAX)..);
+        self
+    }
+
+    /// Reports this outcome only after a pause, during which the next job already runs. If the worker is
+    /// [evicted](crate::WorkerHandle::evict) meanwhile, the job runs again: a batch system may have signalled it first.
+    pub fn unless_evicted_within(mut self, pause: Duration) -> Self {
+        self.withheld = pause;
         self
     }
 

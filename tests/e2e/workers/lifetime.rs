@@ -3,11 +3,12 @@
 use super::{shell, start, waits_in};
 use crate::common::{Cluster, Program, eventually, program, refusal, retry, until};
 use crate::security::{secure, token, user};
-use moso_client::Code;
 use moso_client::v1::{Needs, TaskSpec, WorkersRequest};
+use moso_client::{Code, Job, JobOutcome, Worker};
 use moso_local::LocalOptions;
 use nix::sys::signal::Signal;
 use std::path::Path;
+use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
 
@@ -122,4 +123,33 @@ async fn a_worker_works_through_a_tunnel_and_only_its_own_user_stops_it() {
     eventually("the worker is told", async || ann.stop_workers("far").await.ok()).await;
     assert_eq!(worker.end().await.json()["finished"], 20);
     relay.abort();
+}
+
+#[tokio::test]
+async fn a_withheld_result_frees_its_slot_and_an_eviction_takes_it_back() {
+    let cluster = cluster().await;
+    let task = TaskSpec { retry: retry(1, 0), ..crate::common::task("Q") };
+    let first = cluster.submit_array(task, 2).await.first_job_id;
+    let worker = Worker::new(&cluster.client).queue("Q").slots(1);
+    let handle = worker.handle();
+    let pause = |job: &Job| if job.index == 0 { Duration::from_secs(3_600) } else { Duration::from_millis(10) };
+    let run = move |job: Job| async move { JobOutcome::finished().unless_evicted_within(pause(&job)) };
+    let working = tokio::spawn(worker.run(run));
+    cluster.job_in(first + 1, "finished").await;
+    handle.evict();
+    let report = working.await.unwrap().unwrap();
+    assert_eq!((report.finished, report.released), (1, 1));
+    cluster.job_in(first, "activated").await;
+}
+
+#[tokio::test]
+async fn a_job_that_exits_with_0_at_a_batch_systems_signal_is_reported_a_second_later() {
+    let cluster = cluster().await;
+    let job = cluster.submit_array(shell("Q", "trap 'exit 0' TERM; date +%s%3N; kill $$; sleep 600"), 1).await;
+    let _worker = Program::start(
+        super::command(&cluster, "--slots 1").envs([("SLURM_JOB_ID", "7"), ("SLURM_CPUS_ON_NODE", "1")]),
+    );
+    let view = cluster.job_in(job.first_job_id, "finished").await;
+    let signalled_ms: u64 = String::from_utf8_lossy(&view.output).trim().parse().unwrap();
+    assert!(view.ended_ms >= signalled_ms + 1_000, "{view:?}");
 }

@@ -128,6 +128,7 @@ pub struct Process<'a> {
     memory: Option<Watch<'a>>,
     /// Says whether the worker is about to be killed.
     is_urgent: &'a (dyn Fn() -> bool + Sync),
+    notes_handler: bool,
 }
 
 impl<'a> Process<'a> {
@@ -146,6 +147,7 @@ impl<'a> Process<'a> {
             idle_max: REST_IDLE,
             memory: None,
             is_urgent: &|| false,
+            notes_handler: false,
         }
     }
 
@@ -164,6 +166,12 @@ impl<'a> Process<'a> {
     /// Kills the process if it takes too much memory.
     pub(crate) fn memory(mut self, watch: Watch<'a>) -> Self {
         self.memory = Some(watch);
+        self
+    }
+
+    /// Finds out whether the command has a handler for SIGTERM, which costs a few percent of the shortest command.
+    pub(crate) fn notes_handler(mut self, notes: bool) -> Self {
+        self.notes_handler = notes;
         self
     }
 
@@ -242,6 +250,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         idle_max,
         mut memory,
         is_urgent,
+        notes_handler,
     } = process;
     let started = Instant::now();
     let (mut group, pipe) = spawn(command, &env, files, guard)?;
@@ -264,7 +273,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
             () = rest.next_look(), if first.is_some() => {}
             _ = sample.tick() => {
                 kills_before.get_or_insert_with(oom::kills);
-                catches_sigterm |= family::catches_sigterm(group.pid.as_raw());
+                catches_sigterm |= notes_handler && family::catches_sigterm(group.pid.as_raw());
                 used = measure(&group, &rest, used);
                 on_usage(used.0, used.1);
                 if is_urgent() {
@@ -297,8 +306,8 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
             }
         }
     };
+    catches_sigterm |= notes_handler && family::catches_sigterm(group.pid.as_raw());
     if started.elapsed() >= SAMPLE_FIRST {
-        catches_sigterm |= family::catches_sigterm(group.pid.as_raw());
         used.0 = used.0.max(usage::cpu_of(group.pid.as_raw()) + rest.cpu().max(group.detached_usage().0));
     }
     let (output, (left, is_cut)) = (last_words(printed, &group).await, rest.end());

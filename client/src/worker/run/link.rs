@@ -80,7 +80,7 @@ impl<F> Run<F> {
 
     pub(super) fn on_no_wire(&mut self, error: Error) {
         tracing::warn!(session = self.session.number(), %error, "no node accepts the session");
-        if self.is_final(&error) || self.control() == Control::Abort {
+        if self.is_final(&error) || self.control() >= Control::Abort {
             self.held.stop_all();
             self.failure.get_or_insert(error);
         } else {

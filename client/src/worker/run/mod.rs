@@ -13,6 +13,7 @@ use crate::worker::job::{Job, Progress, Stop};
 use crate::worker::lifetime::Leaving;
 use crate::worker::outcome::JobOutcome;
 use crate::worker::prefetch::Prefetch;
+use crate::worker::withheld::Withheld;
 use crate::worker::{Control, Worker, WorkerReport};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -79,6 +80,7 @@ pub(crate) struct Run<F> {
     /// Results for the next turn, and since when the first one has been waiting.
     results: Vec<JobResult>,
     results_since: Option<Instant>,
+    withheld: Withheld,
     asked_at: Instant,
     /// The last request was for jobs to prefetch.
     asked_ahead: bool,
@@ -145,6 +147,7 @@ where
             tasks: JoinSet::new(),
             results: Vec::new(),
             results_since: None,
+            withheld: Withheld::default(),
             asked_at: now,
             asked_ahead: false,
             offered: Default::default(),
@@ -179,6 +182,9 @@ where
             while let Some(done) = self.tasks.try_join_next() {
                 self.on_done(done, Instant::now());
             }
+            while let Some(result) = self.withheld.pop(self.control() == Control::Evict, Instant::now()) {
+                self.push(result, Instant::now());
+            }
             let fenced = self.held.fence(Instant::now());
             if fenced > 0 {
                 tracing::warn!(fenced, "stopping jobs because their heartbeats are not answered");
@@ -198,7 +204,7 @@ where
     }
 
     fn is_done(&self) -> bool {
-        let idle = self.is_draining() && self.held.is_empty() && self.tasks.is_empty();
+        let idle = self.is_draining() && self.held.is_empty() && self.tasks.is_empty() && self.withheld.is_empty();
         let recalled = self.recalled_at.is_some_and(|at| at.elapsed() >= RECALL_TIMEOUT);
         let reported =
             self.results.is_empty() && self.session.unacked() == 0 && (recalled || !self.session.awaits_lease());
@@ -228,7 +234,12 @@ where
     fn wake_at(&self, now: Instant) -> Instant {
         let mut wake = now + IDLE;
         let mut due = |at: Instant| wake = wake.min(at);
-        self.held.fence_at().into_iter().chain(self.prefetch.deadline()).for_each(&mut due);
+        self.held
+            .fence_at()
+            .into_iter()
+            .chain(self.prefetch.deadline())
+            .chain(self.withheld.deadline())
+            .for_each(&mut due);
         self.worker.lifetime.next().into_iter().for_each(|(at, _)| due(at));
         if let Some(at) = self.recalled_at
             && self.session.awaits_lease()
@@ -328,7 +339,9 @@ where
         if let Some(beat) = &mut turn.heartbeat {
             // These jobs have ended, but are not reported yet. If such a job was leased again, the newer attempt
             // counts.
-            for result in self.results.iter().filter(|result| !self.held.holds(result.job_id)) {
+            for result in
+                self.results.iter().chain(self.withheld.iter()).filter(|result| !self.held.holds(result.job_id))
+            {
                 beat.jobs.push(result.job_id);
                 beat.attempts.push(result.attempt);
                 beat.phases.push(0);
@@ -351,7 +364,7 @@ where
             Event::Wire(Err(error)) => self.on_no_wire(error),
             Event::Done(done) => self.on_done(done, now),
             Event::Control => {
-                if self.control() == Control::Abort {
+                if self.control() >= Control::Abort {
                     self.held.stop_all();
                 }
             }
@@ -476,6 +489,7 @@ where
             self.report.lost += 1;
             return;
         }
+        let pause = outcome.withheld;
         let mut result = outcome.into_result(id, attempt, ended.started_ms);
         // The job was not killed, so another worker should run it.
         if result.outcome() == Outcome::Cancelled && matches!(ended.stop, Some(Stop::Fenced | Stop::Shutdown)) {
@@ -492,7 +506,10 @@ where
         for (reported, said) in [(&mut result.cpu_ms, cpu_ms), (&mut result.memory_peak_kib, memory_peak_kib)] {
             *reported = if *reported == 0 { said.load(Ordering::Relaxed) } else { *reported };
         }
-        self.push(result, now);
+        match pause.is_zero() {
+            true => self.push(result, now),
+            false => self.withheld.push(result, now + pause),
+        }
     }
 
     fn push(&mut self, result: JobResult, now: Instant) {
