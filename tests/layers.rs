@@ -13,8 +13,9 @@ const CRATES: &[(&str, &[&str])] = &[
     ("node/panda/src", &["limits", "node", "http", "job", "rucio", "service", "legacy", "task", "calls"]),
     ("node/uploads/src", &["limits", "host", "disk", "names", "stored", "receive"]),
     ("bench/src", &["args", "harness", "chaos", "scenarios", "compare"]),
-    ("ops/src", &["error", "format", "overview", "provision", "web", "cli"]),
+    ("ops/src", &["error", "format", "provision", "web", "cli"]),
     ("client/data/src", &[]),
+    ("client/overview/src", &["terminal", "text", "parse", "names", "waits", "progress"]),
     (
         "client/runner/src",
         &["rescue", "process", "machine", "container", "environment", "cache", "log", "stage", "job", "runner"],

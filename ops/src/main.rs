@@ -3,7 +3,6 @@
 mod cli;
 mod error;
 mod format;
-mod overview;
 mod provision;
 mod web;
 

@@ -1,54 +1,13 @@
 //! Parses what users type: durations, sizes, points in time, assignments.
 
 use super::last::{LAST, Named};
-pub use crate::format::parse::duration;
+pub use crate::format::parse::{count, duration, mebibytes, seconds};
 use crate::format::text::now_ms;
-use moso_proto::counts;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Maximum number of ids in one range; nodes accept no more in one call.
 const IDS_MAX: u64 = 10_000;
-
-/// A duration of at least a second, in s.
-pub fn seconds(text: &str) -> Result<u32, String> {
-    let seconds = duration(text)?.as_secs();
-    match u32::try_from(seconds) {
-        Ok(0) => Err("must be at least 1s".into()),
-        Ok(seconds) => Ok(seconds),
-        Err(_) => Err("too long".into()),
-    }
-}
-
-/// Parses `500M`, `2G`, `1T`, or a number of MiB; returns MiB.
-pub fn mebibytes(text: &str) -> Result<u32, String> {
-    let text = text.trim_end_matches("iB").trim_end_matches('B');
-    let (digits, factor) = match text.char_indices().last() {
-        Some((end, 'M' | 'm')) => (&text[..end], 1),
-        Some((end, 'G' | 'g')) => (&text[..end], 1024),
-        Some((end, 'T' | 't')) => (&text[..end], 1024 * 1024),
-        _ => (text, 1),
-    };
-    let number: u32 =
-        digits.parse().map_err(|_| "expected a size such as 500M, 2G or 1T, or a number of MiB".to_owned())?;
-    number.checked_mul(factor).ok_or_else(|| "too large".to_owned())
-}
-
-/// `fpga=2`.
-pub fn count(text: &str) -> Result<(String, u32), String> {
-    let (name, count) = text.split_once('=').ok_or("expected NAME=NUMBER, such as fpga=2")?;
-    let name = name.trim().to_lowercase();
-    let name = if name == "gpus" { counts::GPU.to_owned() } else { name };
-    if !counts::is_name(&name) {
-        return Err(format!("a name has 1 to {} letters, digits or _", counts::NAME_BYTES_MAX));
-    } else if ["cpu", "cpus", "core", "cores", "mem", "memory", "disk"].contains(&&*name) {
-        return Err("cores, memory and disk have options of their own".into());
-    }
-    Ok((
-        name,
-        count.trim().parse().ok().filter(|count| *count > 0).ok_or("expected a whole number of at least 1 after =")?,
-    ))
-}
 
 /// A duration, or `0` or `never` for none.
 pub fn timeout(text: &str) -> Result<Duration, String> {

@@ -2,11 +2,11 @@
 
 use super::exit::Usage;
 use super::output::say;
-use crate::overview::names::{self, SEARCHED, not_found};
 use anyhow::Result;
 use moso_client::Client;
 use moso_client::local::{private_file, read_private, write_private};
 use moso_client::v1::{SubmitReply, TaskView};
+use moso_overview::names::{self, SEARCHED, not_found};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 

@@ -6,10 +6,9 @@ pub mod exclusions;
 pub mod health;
 pub mod job;
 pub mod limits;
-pub mod parse;
 pub mod shares;
 pub mod states;
 pub mod task;
-pub mod terminal;
-pub mod text;
 pub mod worker;
+
+pub use moso_overview::{parse, terminal, text};

@@ -5,9 +5,9 @@ use super::errors::{Failure, by_error};
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::exclusions::Decision;
 use crate::format::health;
-use crate::overview::waits::{self, Totals, Wait};
 use askama::Template;
 use moso_history::DAY;
+use moso_overview::waits::{self, Totals, Wait};
 use moso_proto::exclusion::State;
 use moso_proto::health::Status;
 use moso_proto::pool::is_pool;
@@ -86,7 +86,7 @@ fn failing(mut all: Vec<Decision>) -> Vec<Problem> {
     }
 }
 
-fn waiting(Wait { text, queue, job }: Wait) -> Problem {
+fn waiting(Wait { text, queue, job, .. }: Wait) -> Problem {
     let page = match job {
         0 if queue.is_empty() => "/queues".into(),
         0 => show::queue(&queue),

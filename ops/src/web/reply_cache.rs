@@ -1,11 +1,11 @@
 //! The nodes' replies, cached for a moment, so that many readers cost them no more than one.
 
 use super::Visit;
-use crate::overview::names;
-use crate::overview::progress::Progress;
-use crate::overview::waits::{self, Wait};
 use moso_client::{Client, Error};
 use moso_data::JobFiles;
+use moso_overview::names;
+use moso_overview::progress::Progress;
+use moso_overview::waits::{self, Wait};
 use moso_proto::health::Status;
 use moso_proto::v1::{
     CountRequest, Explanation, JobList, JobView, ListRequest, LiveCount, Selector, TaskList, TaskView, WorkerList,
@@ -179,7 +179,9 @@ impl Visit<'_> {
         let asked = Progress::ask(&self.replies.client, task);
         let known = self.replies.get_for(STEADY, ("progress", task.task_id, &task.state), asked).await;
         let Progress { jobs_per_s, expected_end_ms, waits, .. } = known.unwrap_or_default();
-        Progress { jobs_per_s, expected_end_ms, waits, ..Progress::of(task) }
+        let mut now = Progress::of(task);
+        (now.jobs_per_s, now.expected_end_ms, now.waits) = (jobs_per_s, expected_end_ms, waits);
+        now
     }
 
     pub async fn waits(&self, cluster: &Cluster) -> Result<Vec<Wait>, Error> {

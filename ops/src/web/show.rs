@@ -2,7 +2,7 @@
 
 use super::filter::{Filter, address};
 use crate::format::{task as tasks, text};
-use crate::overview::progress::{self, Progress};
+use moso_overview::progress::{self, Progress};
 use moso_proto::JobState;
 use moso_proto::v1::{Selector, TaskView};
 use std::borrow::Borrow;

@@ -5,13 +5,13 @@ use crate::cli::input;
 use crate::cli::output::{Output, Table};
 use crate::format::exclusions::{self, Decision};
 use crate::format::{health, terminal, text};
-use crate::overview::progress::Progress;
-use crate::overview::waits::{self, Totals};
 use anyhow::Result;
 use clap::Args;
 use console::{Term, truncate_str};
 use futures::future::join_all;
 use moso_client::Client;
+use moso_overview::progress::Progress;
+use moso_overview::waits::{self, Totals};
 use moso_proto::TaskState;
 use moso_proto::v1::{Selector, TaskView};
 use moso_proto::view::QueueView;
@@ -123,7 +123,7 @@ impl Top {
 }
 
 fn show(now: &Now) -> String {
-    let Totals { running, ready, waiting, workers, nodes, nodes_up } = now.totals;
+    let Totals { running, ready, waiting, workers, nodes, nodes_up, .. } = now.totals;
     let [running, ready, waiting] = [running, ready, waiting].map(text::count);
     let mut shown = format!(
         "cluster {}: {nodes_up} of {nodes} nodes up, {}; jobs: {running} running, {ready} ready, {waiting} waiting\n",

@@ -9,12 +9,12 @@ use crate::cli::exit::Usage;
 use crate::cli::output::{Output, say};
 use crate::cli::{input, last};
 use crate::format::text;
-use crate::overview::{names, waits};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use clap::Args;
 use moso_client::{Client, Command};
 use moso_data::FileTask;
+use moso_overview::{names, waits};
 use moso_proto::counts::{self, GPU};
 use moso_proto::object::LIMIT;
 use moso_proto::v1::{FailurePolicy, Needs, RetryPolicy, TaskSpec};
@@ -25,10 +25,6 @@ use std::time::Duration;
 const RETRY_WAIT_MS_MAX: u32 = 3_600_000;
 /// A warning is not worth a longer wait.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum length of a name that is made from a command, in characters.
-const NAME_CHARS_MAX: usize = 64;
-/// Programs that run a script, which they read from standard input if they are given none.
-const INTERPRETERS: [&str; 9] = ["sh", "bash", "dash", "zsh", "ksh", "python", "python3", "perl", "ruby"];
 
 #[derive(Debug, Args)]
 pub struct Submit {
@@ -194,7 +190,7 @@ impl Submit {
         let counted = self.resources.into_iter().chain((self.gpus > 0).then(|| (GPU.to_owned(), self.gpus)));
         let limits = self.uses.iter().map(|name| format!("{LIMIT}{name}"));
         let tags = self.tags.into_iter().chain(limits).chain(counted.map(|(name, count)| counts::tag(&name, count)));
-        let name = if self.name.is_empty() { program_name(&self.argv) } else { self.name };
+        let name = if self.name.is_empty() { names::of_program(&self.argv) } else { self.name };
         Ok(TaskSpec {
             name,
             queue: self.queue,
@@ -232,31 +228,11 @@ impl Submit {
         if self.argv.is_empty() {
             return Err(Usage("give a command after --, or --body-file and --body-type".into()).into());
         }
-        if let [program, rest @ ..] = &self.argv[..]
-            && INTERPRETERS.contains(&file_name(program))
-            && matches!(rest.first().map(String::as_str), None | Some("-" | "-s"))
-        {
-            let text = format!("jobs have no standard input, so {program} needs its script as an argument or a file");
-            return Err(Usage(text).into());
-        }
+        names::check_script(&self.argv).map_err(Usage)?;
         let command =
             Command { argv: self.argv.clone(), env: self.env.iter().cloned().collect(), cwd: self.cwd.clone() };
         Ok((Command::BODY_TYPE.into(), command.encode()))
     }
-}
-
-fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
-}
-
-/// The program, or the script that it runs. Other arguments may be secret, and everybody can see a task's name.
-fn program_name(argv: &[String]) -> String {
-    let name = match argv {
-        [program, script, ..] if INTERPRETERS.contains(&file_name(program)) && !script.starts_with('-') => script,
-        [program, ..] => program,
-        [] => return String::new(),
-    };
-    file_name(name).chars().take(NAME_CHARS_MAX).collect()
 }
 
 /// Warns if there are workers, and none of them can run a job.

@@ -9,11 +9,11 @@ use crate::cli::{input, last};
 use crate::format::task::{count, counts, has_failed_job, job_ids, step_counts};
 use crate::format::text::fields;
 use crate::format::{states, text};
-use crate::overview::names;
-use crate::overview::progress::Progress;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use moso_client::Client;
+use moso_overview::names;
+use moso_overview::progress::Progress;
 use moso_proto::v1::{Selector, TaskView};
 use moso_proto::{JobState, TaskState};
 

@@ -3,10 +3,10 @@
 use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table};
 use crate::format::{text, worker};
-use crate::overview::names;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use moso_client::Client;
+use moso_overview::names;
 use moso_proto::v1::{WorkerList, WorkersRequest};
 
 #[derive(Debug, Args)]

@@ -1,7 +1,7 @@
 //! How far a task is, how fast it goes, and when it will end.
 
 use super::waits;
-use crate::format::text;
+use crate::text;
 use moso_client::{Client, Error};
 use moso_proto::JobState;
 use moso_proto::step::Role;
@@ -16,6 +16,7 @@ const SHORT_MS: f64 = 2_000.0;
 const STILL_MS: u64 = 5_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[non_exhaustive]
 pub struct Progress {
     /// Of all steps.
     pub jobs: u64,

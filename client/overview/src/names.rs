@@ -1,4 +1,4 @@
-//! Finds tasks and queues by their names, and says what a number is if it is not of the kind that was asked for.
+//! Names tasks, finds tasks and queues by their names, and says what a number is if it is not of the kind that was asked for.
 
 use moso_client::{Client, Code, Error};
 use moso_proto::object::{Queue, kind::QUEUE};
@@ -7,6 +7,10 @@ use moso_proto::v1::{FindRequest, Selector, TaskView};
 
 /// Names have no index, so only this many of the newest tasks are searched.
 pub const SEARCHED: u32 = 9_999;
+/// Maximum length of a name that is made from a command, in characters.
+const NAME_CHARS_MAX: usize = 64;
+/// Programs that run a script, which they read from standard input if they are given none.
+const INTERPRETERS: [&str; 9] = ["sh", "bash", "dash", "zsh", "ksh", "python", "python3", "perl", "ruby"];
 
 /// The tasks that match a selector and have this text in their name, in any letter case; the newest first. Also returns
 /// whether older ones were not searched.
@@ -69,4 +73,29 @@ pub async fn no_job(client: &Client, id: u64, error: Error) -> Error {
             "there is no job {id}: that is a task. `moso task {id}` shows it, and `moso jobs --task {id}` its jobs"
         ))
     })
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// The program, or the script that it runs. Other arguments may be secret, and everybody can see a task's name.
+pub fn of_program(argv: &[String]) -> String {
+    let name = match argv {
+        [program, script, ..] if INTERPRETERS.contains(&file_name(program)) && !script.starts_with('-') => script,
+        [program, ..] => program,
+        [] => return String::new(),
+    };
+    file_name(name).chars().take(NAME_CHARS_MAX).collect()
+}
+
+/// Refuses an interpreter that would read its script from standard input.
+pub fn check_script(argv: &[String]) -> Result<(), String> {
+    if let [program, rest @ ..] = argv
+        && INTERPRETERS.contains(&file_name(program))
+        && matches!(rest.first().map(String::as_str), None | Some("-" | "-s"))
+    {
+        return Err(format!("jobs have no standard input, so {program} needs its script as an argument or a file"));
+    }
+    Ok(())
 }

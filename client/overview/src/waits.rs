@@ -1,6 +1,6 @@
 //! Finds the queues whose ready jobs will not start by themselves, and says why.
 
-use crate::format::text;
+use crate::text;
 use futures::future::try_join_all;
 use moso_client::{Client, Code, Error};
 use moso_proto::JobState;
@@ -18,6 +18,7 @@ const NAMED: usize = 5;
 const WORKERS_MAX: u32 = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
 pub struct Wait {
     pub text: String,
     /// Empty: it is about several.
@@ -28,6 +29,7 @@ pub struct Wait {
 
 /// The live jobs and workers of all queues.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
+#[non_exhaustive]
 pub struct Totals {
     pub running: u64,
     pub ready: u64,
