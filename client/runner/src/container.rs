@@ -56,6 +56,9 @@ impl Runtime {
                 false => _ = folders.insert(folder),
             }
         }
+        folders.extend(
+            command.env.get("TMPDIR").map(PathBuf::from).filter(|path| path.is_absolute() && !is_of_image(path)),
+        );
         for folder in outermost(folders) {
             // The option is a line of CSV.
             let path = folder.to_string_lossy().replace('"', "\"\"");

@@ -172,6 +172,8 @@ impl BatchSystem for Slurm {
             let state = state(name, reason);
             let reason = match reason {
                 "None" if matches!(state, State::Ended | State::Unknown) => name,
+                // Slurm keeps the reason for which it waited.
+                _ if name == "CANCELLED" => name,
                 "None" => "",
                 reason => reason,
             };

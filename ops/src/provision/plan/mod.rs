@@ -71,6 +71,8 @@ struct Known {
     since_s: u64,
     is_listed: bool,
     unneeded_since_s: Option<u64>,
+    /// It was seen without a worker, so its worker is new when it is first seen.
+    was_empty: bool,
     has_connected: bool,
     /// Since when its worker has had jobs, and whether that has shown that workers can be of use.
     works_since_s: Option<u64>,
@@ -94,6 +96,8 @@ pub struct Planner {
     silence: Option<String>,
     /// The most memory that a worker has had, and when that was seen. The batch system chooses it if the user does not.
     memory: Option<(u32, u64)>,
+    /// The same for the time that a worker has had left when it connected, s. A slow start takes from it.
+    time: Option<(u32, u64)>,
     /// More workers were wanted than the limits allow.
     is_limited: bool,
 }
@@ -110,6 +114,7 @@ impl Planner {
             trouble,
             silence: None,
             memory: None,
+            time: None,
             is_limited: false,
         }
     }
@@ -142,8 +147,12 @@ impl Planner {
     /// Notes what the workers do. Call it more often than a worker stays idle.
     pub fn see(&mut self, workers: &[WorkerView], now_s: u64) {
         self.memory.take_if(|(_, at_s)| now_s >= *at_s + HOUR_S);
+        self.time.take_if(|(_, at_s)| now_s >= *at_s + HOUR_S);
         for (id, worker, status) in all_own(&self.policy, workers) {
             let Some(known) = self.known.values_mut().find(|known| known.job.number() == id) else { continue };
+            if known.was_empty && !known.has_connected {
+                self.time = self.time.max(status.remaining_s.map(|left_s| (left_s.max(1), now_s)));
+            }
             (known.has_connected, known.is_silent) = (true, worker.silent);
             let has_ended_one = status.finished + status.failed > 0;
             if !worker.silent && (worker.jobs > 0 || has_ended_one) {
@@ -154,6 +163,7 @@ impl Planner {
             }
             self.memory = self.memory.max(worker.capacity.map(|all| (all.memory_mib, now_s)));
         }
+        self.known.values_mut().for_each(|known| known.was_empty |= !known.has_connected);
     }
 
     /// The batch system has accepted a batch job, or has refused it with these words.
@@ -207,6 +217,7 @@ impl Planner {
         if room.resources.memory_mib == 0 {
             room.resources.memory_mib = self.memory.map_or(0, |(mib, _)| mib);
         }
+        room.time_s = self.time.map_or(room.time_s, |(left_s, _)| left_s.min(room.time_s));
         room
     }
 
@@ -230,7 +241,9 @@ impl Planner {
         }
         let is_young = |_: &String, known: &mut Known| !known.is_listed && now_s < known.first_s + UNLISTED_S;
         self.known.extend(before.extract_if(.., is_young));
-        ended.extend(before.into_values());
+        // Why they waited is not why they have ended.
+        let gone = |known: Known| Known { job: BatchJob { reason: String::new(), ..known.job }, ..known };
+        ended.extend(before.into_values().map(gone));
         ended
     }
 
@@ -315,6 +328,7 @@ impl Known {
             since_s: now_s,
             is_listed: false,
             unneeded_since_s: None,
+            was_empty: false,
             has_connected: false,
             works_since_s: None,
             is_proven: false,

@@ -87,6 +87,15 @@ fn the_memory_that_the_batch_system_gives_is_learned() {
 }
 
 #[test]
+fn the_time_that_a_slow_start_leaves_is_learned() {
+    let (mut own, long) = (planner(), jobs(1, Needs { wall_time_s: 3_550, ..Needs::default() }));
+    let (running, late) = (|| listed(&[State::Running]), [worker(1, |status| status.remaining_s = Some(3_500))]);
+    assert_eq!(round(&mut own, 0, &long, running(), &[]).unfit, []);
+    assert_eq!(round(&mut own, 90, &long, running(), &late).unfit.len(), 1);
+    assert_eq!(round(&mut planner(), 0, &long, running(), &late).submit, 1, "this worker may be old");
+}
+
+#[test]
 fn idle_and_coming_workers_are_subtracted() {
     let (states, idle) = ([State::Running, State::Running, State::Waiting], [worker(1, |_| {})]);
     assert_eq!([first(&small(12), &states, &idle), first(&small(13), &states, &idle)], [0, 1]);
