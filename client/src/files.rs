@@ -28,10 +28,10 @@ impl Client {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn put_job_file(&self, job_id: u64, attempt: u32, content: Bytes) -> Result<FileView> {
-        self.put(FileBytes { data: content, job_id, attempt }).await
+        self.put(FileBytes { data: content, job_id, attempt, value: false }).await
     }
 
-    async fn put(&self, whole: FileBytes) -> Result<FileView> {
+    pub(crate) async fn put(&self, whole: FileBytes) -> Result<FileView> {
         let put = |node, call: Request<FileBytes>| async move {
             let mut first = call.into_inner();
             let mut rest = first.data.split_off(first.data.len().min(MESSAGE_BYTES));
@@ -51,6 +51,15 @@ impl Client {
     pub async fn keep_file(&self, name: &str, task_id: u64) -> Result<FileView> {
         let request = KeepRequest { name: name.to_owned(), task_id };
         self.call(None, request, |node, call| async move { files(&node).keep_file(call).await }).await
+    }
+
+    /// Deletes a file of the caller's before its time.
+    ///
+    /// # Errors
+    /// [`Code::WrongState`](crate::Code::WrongState) if it was [submitted with a task](Self::submit_task).
+    pub async fn delete_file(&self, name: &str) -> Result<FileView> {
+        let request = FileView { name: name.to_owned(), ..FileView::default() };
+        self.call(None, request, |node, call| async move { files(&node).delete_file(call).await }).await
     }
 
     /// Reads at most `bytes` bytes of a file, from the offset `at`.

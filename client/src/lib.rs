@@ -64,6 +64,7 @@
 
 mod admin;
 mod backup;
+pub mod calls;
 mod client;
 mod command;
 mod discover;

@@ -29,6 +29,14 @@ impl Submission {
         Submission { id: new_id(), task, jobs: Vec::new(), array: 0, plan: None }
     }
 
+    /// Takes another id, which leads to this one of so many shards.
+    pub(crate) fn in_shard(mut self, shard: u16, shards: u16) -> Self {
+        while (1..=shards).contains(&shard) && shard_of_submission(&self.id, shards).0 != shard {
+            self.id = new_id();
+        }
+        self
+    }
+
     /// Adds jobs, each with its own body. They get consecutive ids in this order.
     pub fn jobs(mut self, jobs: Vec<JobSpec>) -> Self {
         self.jobs.extend(jobs);

@@ -13,7 +13,7 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 /// Makes an older node, which lacks the service, answer like a newer one whose cluster still has older nodes.
-fn upgraded(status: Status) -> Status {
+pub(crate) fn upgraded(status: Status) -> Status {
     if status.code() != tonic::Code::Unimplemented {
         return status;
     }

@@ -79,6 +79,8 @@ pub struct ShardSlot {
     /// Index up to which the log may be truncated, according to the leader: every replica has these entries on disk, or
     /// is sent a snapshot.
     pub matched: AtomicU64,
+    /// Told whenever jobs have ended; only while the shard is led here.
+    pub ended: tokio::sync::Notify,
 }
 
 impl ShardSlot {
@@ -100,6 +102,7 @@ impl ShardSlot {
             pending: Default::default(),
             has_effects: Default::default(),
             matched: Default::default(),
+            ended: Default::default(),
         }
     }
 

@@ -1,6 +1,6 @@
-"""Makes the wheel: as pip's build backend from the source, and for `ops/package` from a program that is built.
+"""Makes the wheel: as pip's build backend from the source, and for `ops/package` from a program and a module that are built.
 
-usage: moso_wheel.py TREE FOLDER PLATFORM LEVEL
+usage: moso_wheel.py TREE MODULE FOLDER PLATFORM LEVEL
 
 maturin puts either a program or an extension module into a wheel, and only one that it has compiled itself. It would
 also leave RocksDB to cargo, which takes half an hour longer than `ops/rocksdb`.
@@ -30,6 +30,7 @@ else:
 ROOT = Path(__file__).resolve().parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
 CARGO = tomllib.loads((ROOT / "Cargo.toml").read_text("utf-8"))["workspace"]["package"]
+PACKAGE = ROOT / "client/python/moso"
 # Cargo's 1.0.0-rc.1 is Python's 1.0.0rc1.
 _release, _, _candidate = CARGO["version"].partition("-")
 VERSION = _release + _candidate.replace(".", "")
@@ -52,13 +53,19 @@ def metadata() -> bytes:
         ("Summary", PROJECT["description"]),
         ("License", CARGO["license"]),
         *(("Classifier", classifier) for classifier in PROJECT["classifiers"]),
+        ("Requires-Python", PROJECT["requires-python"]),
+        *(("Requires-Dist", requirement) for requirement in PROJECT["dependencies"]),
         ("Description-Content-Type", "text/markdown"),
     ]
     head = "".join(f"{name}: {value}\n" for name, value in fields)
     return head.encode() + b"\n" + (ROOT / PROJECT["readme"]).read_bytes()
 
 
-def contents(tree: Path, tag: str) -> Iterator[tuple[str, bytes]]:
+def contents(tree: Path, module: Path, tag: str) -> Iterator[tuple[str, bytes]]:
+    for file in sorted(PACKAGE.iterdir()):
+        if file.suffix in (".py", ".pyi", ".typed"):
+            yield f"moso/{file.name}", file.read_bytes()
+    yield "moso/_native.abi3.so", module.read_bytes()
     yield f"{NAME}.data/scripts/moso", (tree / "bin/moso").read_bytes()
     yield f"{NAME}.data/scripts/moso-node", NODE
     for file in sorted((tree / "share").rglob("*")):
@@ -69,9 +76,9 @@ def contents(tree: Path, tag: str) -> Iterator[tuple[str, bytes]]:
     yield f"{NAME}.dist-info/WHEEL", f"Wheel-Version: 1.0\nGenerator: moso\nRoot-Is-Purelib: false\nTag: {tag}\n".encode()
 
 
-def write_wheel(tree: Path, folder: Path, platform: str, level: int) -> str:
-    """Packs what `ops/packaging/tree` has collected, and returns the name of the file."""
-    tag = f"py3-none-{platform}"
+def write_wheel(tree: Path, module: Path, folder: Path, platform: str, level: int) -> str:
+    """Packs what `ops/packaging/tree` has collected and the Python package, and returns the name of the file."""
+    tag = f"cp39-abi3-{platform}"
     name = f"{NAME}-{tag}.whl"
     when = time.gmtime(max(ZIP_EPOCH, int(os.environ.get("SOURCE_DATE_EPOCH") or time.time())))[:6]
     with zipfile.ZipFile(folder / name, "w") as wheel:
@@ -82,7 +89,7 @@ def write_wheel(tree: Path, folder: Path, platform: str, level: int) -> str:
             wheel.writestr(entry, data, zipfile.ZIP_DEFLATED, level)
 
         record = ""
-        for path, data in contents(tree, tag):
+        for path, data in contents(tree, module, tag):
             add(path, data)
             digest = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).rstrip(b"=").decode()
             record += f"{path},sha256={digest},{len(data)}\n"
@@ -90,24 +97,29 @@ def write_wheel(tree: Path, folder: Path, platform: str, level: int) -> str:
     return name
 
 
-def compile_program() -> str:
+def compile_all() -> tuple[str, str]:
+    """Returns the paths of the program and of the module."""
     if sys.platform != "linux" or not shutil.which("cargo"):
         sys.exit(NEEDS)
-    build = ["cargo", "build", "--release", "--locked", "-p", "moso", "--message-format", "json-render-diagnostics"]
+    build = ["cargo", "build", "--release", "--locked", "-p", "moso", "-p", "moso-python"]
+    build += ["--message-format", "json-render-diagnostics"]
     try:
         subprocess.run([ROOT / "ops/rocksdb"], check=True)
         lines = subprocess.check_output(build, cwd=ROOT).splitlines()
     except subprocess.CalledProcessError as error:
         sys.exit(f"{error.cmd[0]} failed. {NEEDS}")
-    return [message["executable"] for message in map(json.loads, lines) if message.get("executable")][-1]
+    files = {Path(file).name: file for line in lines for file in json.loads(line).get("filenames", [])}
+    return files["moso"], files["libmoso_python.so"]
 
 
 def build_wheel(wheel_directory, config_settings=None, metadata_directory=None) -> str:
     if config_settings:
         sys.exit(f"moso's build has no settings, but got {', '.join(config_settings)}. Cargo's variables apply.")
     with tempfile.TemporaryDirectory() as tree:
-        subprocess.run([ROOT / "ops/packaging/tree", compile_program(), tree, "--strip-debug"], check=True)
-        return write_wheel(Path(tree), Path(wheel_directory), sysconfig.get_platform().replace("-", "_"), 1)
+        (program, built), module = compile_all(), Path(tree, "module")
+        subprocess.run([ROOT / "ops/packaging/tree", program, tree, "--strip-debug"], check=True)
+        subprocess.run(["strip", "--strip-debug", "-o", module, built], check=True)
+        return write_wheel(Path(tree), module, Path(wheel_directory), sysconfig.get_platform().replace("-", "_"), 1)
 
 
 def prepare_metadata_for_build_wheel(metadata_directory, config_settings=None) -> str:
@@ -130,4 +142,4 @@ def build_sdist(sdist_directory, config_settings=None) -> str:
 
 
 if __name__ == "__main__":
-    write_wheel(Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3], int(sys.argv[4]))
+    write_wheel(Path(sys.argv[1]), Path(sys.argv[2]), Path(sys.argv[3]), sys.argv[4], int(sys.argv[5]))

@@ -8,6 +8,7 @@
 pub mod backup;
 #[cfg(feature = "messages")]
 mod batch_job;
+pub mod call;
 #[cfg(feature = "tokens")]
 pub mod certificate;
 pub mod code;

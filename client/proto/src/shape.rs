@@ -144,7 +144,7 @@ without_lists! {
     SubmitReply SubmitAnswers JobView JobList TaskView TaskList Explanation ActReply AgainReply NodeFrame Object
     ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList
     NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest LoginOfferRequest
-    DryRunReply BatchJobRequest JobIds DemandReply StopWorkersRequest StoppedWorkers
+    DryRunReply BatchJobRequest JobIds DemandReply StopWorkersRequest StoppedWorkers AwaitRequest JobEnds
 }
 
 /// The first list of `M` that has too many items. Malformed messages are scanned up to the first error; decoding

@@ -1,100 +1,34 @@
 //! Runs one job, from its body to its outcome.
 
-use crate::cache::TaskCache;
-use crate::container::Runtime;
+use crate::call;
 use crate::environment;
+use crate::host::{Event, Host, Stopping};
 use crate::log::Log;
-use crate::machine::gpus::Gpus;
-use crate::machine::scratch::Scratches;
-use crate::process::memory::{Excess, Memory};
+use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
 use crate::process::{Cause, Ended, Process};
 use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
-use moso_client::{Client, Code, Command, Job, JobOutcome, Leaving, Phase, StagedCommand, Stop};
+use moso_client::{Client, Code, Command, Job, JobOutcome, Phase, StagedCommand};
 use moso_data::outputs::Outputs;
 use moso_data::storage::rucio;
 use moso_data::{Error, Extension, Location, LogStore};
+use moso_proto::call::PYTHON;
 use moso_proto::counts::{self, GPU};
 use moso_proto::object::Queue;
-use moso_proto::pilot::error::{NOT_RUN, OUT_OF_MEMORY, STAGE_IN, STAGE_OUT, WALL_TIME};
-use nix::sys::signal::Signal;
-use std::collections::BTreeMap;
+use moso_proto::pilot::error::{NOT_RUN, STAGE_IN, STAGE_OUT};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::watch;
 
-/// When a signal ends a job, how long to wait for the same signal to reach the worker.
-const SAME_SIGNAL: Duration = Duration::from_millis(500);
-/// A job that has succeeded waits only for this part of its run time, because its slot is idle meanwhile.
-const SAME_SIGNAL_PART: u32 = 200;
-/// If it has a handler for SIGTERM, its result then waits for this long without the slot. A busy machine can leave many
+/// The result of a job with a handler for SIGTERM waits for this long, without its slot. A busy machine can leave many
 /// milliseconds between the job's signal and the worker's.
 const WITHHELD: Duration = Duration::from_secs(1);
 
-/// What a [`Runner`](crate::Runner) tells its program.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub enum Event<'a> {
-    /// A job's process has ended.
-    #[non_exhaustive]
-    Ended {
-        /// The job.
-        job: &'a Job,
-        /// How it ended, and what it used.
-        ended: &'a Ended,
-    },
-    /// A job has failed before its process started, or its output could not be published.
-    #[non_exhaustive]
-    Failed {
-        /// The job.
-        job: &'a Job,
-        /// Why it failed.
-        reason: &'a str,
-    },
-    /// The runner ends by itself.
-    Leaving(Leaving),
-}
-
-/// How far a runner is with its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stopping {
-    No,
-    /// It was told to stop.
-    Yes,
-    /// It is about to be killed, and its jobs may have got SIGTERM already.
-    Evicted,
-}
-
-pub(crate) type Listener = Arc<dyn Fn(Event<'_>) + Send + Sync>;
-
-/// What the jobs of a runner share.
-pub(crate) struct Host {
-    pub cache: TaskCache,
-    pub queues: BTreeMap<String, Queue>,
-    pub stopping: watch::Receiver<Stopping>,
-    /// A batch system may signal the jobs together with the runner.
-    pub is_in_allocation: bool,
-    pub gpus: Gpus,
-    pub memory: Memory,
-    pub runtime: Option<Runtime>,
-    /// For jobs that have asked for disk space, and for the others.
-    pub scratches: [Scratches; 2],
-    pub listener: Listener,
-}
-
 pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
-    let ended = match StagedCommand::decode(&job.body_type, &job.body) {
-        Ok(StagedCommand { closes: Some(dataset), also_closes, .. }) => {
-            Box::pin(close(&job, [vec![dataset], also_closes].concat())).await
-        }
-        Ok(StagedCommand { watches: Some(rest_s), .. }) => Box::pin(look(&job, &host.cache.client, rest_s)).await,
-        Ok(StagedCommand { brings: Some((dataset, site)), .. }) => {
-            Box::pin(bring(&job, &host.cache.client, &dataset, &site)).await
-        }
-        Ok(staged) => host.run_command(&job, staged).await,
-        Err(error) => Err(JobOutcome::failed("worker", NOT_RUN, error.to_string()).no_retry()),
+    let ended = match job.body_type == PYTHON {
+        true => call::run(&job, &host).await,
+        false => Box::pin(run_body(&job, &host)).await,
     };
     ended.unwrap_or_else(|failure| {
         let reason = failure.result().errors.first().map_or("", |error| &error.text);
@@ -103,8 +37,19 @@ pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
     })
 }
 
-/// An outcome, or as `Err` a failure that is not the command's own.
-type Attempt = Result<JobOutcome, JobOutcome>;
+async fn run_body(job: &Job, host: &Host) -> Attempt {
+    match StagedCommand::decode(&job.body_type, &job.body) {
+        Ok(StagedCommand { closes: Some(dataset), also_closes, .. }) => {
+            Box::pin(close(job, [vec![dataset], also_closes].concat())).await
+        }
+        Ok(StagedCommand { watches: Some(rest_s), .. }) => Box::pin(look(job, &host.cache.client, rest_s)).await,
+        Ok(StagedCommand { brings: Some((dataset, site)), .. }) => {
+            Box::pin(bring(job, &host.cache.client, &dataset, &site)).await
+        }
+        Ok(staged) => host.run_command(job, staged).await,
+        Err(error) => Err(JobOutcome::failed("worker", NOT_RUN, error.to_string()).no_retry()),
+    }
+}
 
 async fn close(job: &Job, datasets: Vec<String>) -> Attempt {
     let patience = patience(job, Duration::MAX);
@@ -246,6 +191,7 @@ impl Host {
     ) -> io::Result<Ended> {
         let gpus =
             self.gpus.take(counts::get(&job.counts, GPU)).ok_or_else(|| io::Error::other("too few GPUs are free"))?;
+        self.interpreters.make_room(gpus.devices()).await;
         let mut command = stage.command.clone();
         environment::add_to(&mut command, job, stage.index(job), scratch, gpus.variables());
         if let Some(image) = &stage.image {
@@ -292,129 +238,4 @@ async fn close_streams(streams: Streams, ended: Option<&mut Ended>) -> moso_data
     let (output, closed) = blocking(move || Ok(streams.close(&others))).await?;
     ended.into_iter().for_each(|ended| ended.output = output.clone());
     closed
-}
-
-/// Whether the signal that stops the worker also ended the job, as when systemd stops a service. The job then runs
-/// again elsewhere. `ran`: its run time, if a batch system may have sent the signal. The job may have caught it, and its
-/// exit code then tells nothing.
-async fn ended_with_worker(ended: &Ended, ran: Option<Duration>, mut stopping: watch::Receiver<Stopping>) -> bool {
-    // A shell exits with this code when the signal has ended its command.
-    let by_signal = [Signal::SIGTERM, Signal::SIGINT].iter().any(|signal| ended.exit_code == 128 + *signal as i32);
-    let (wait, least) = match ran {
-        _ if ended.cause != Cause::Exited => return false,
-        _ if by_signal => (SAME_SIGNAL, Stopping::Yes),
-        Some(ran) if ended.exit_code == 0 => (SAME_SIGNAL.min(ran / SAME_SIGNAL_PART), Stopping::Evicted),
-        Some(_) => (SAME_SIGNAL, Stopping::Evicted),
-        None => return false,
-    };
-    if wait < Duration::from_millis(1) {
-        return *stopping.borrow() >= least;
-    }
-    tokio::time::timeout(wait, stopping.wait_for(|stops| *stops >= least)).await.is_ok_and(|told| told.is_ok())
-}
-
-fn outcome(ended: &Ended) -> JobOutcome {
-    let outcome = match ended.cause {
-        Cause::Exited | Cause::Stopped(Stop::SoftKilled) if ended.is_cut => {
-            let left = ended.left.as_deref().unwrap_or_default();
-            JobOutcome::failed("worker", STAGE_OUT, format!("an output may be cut short: {left}"))
-        }
-        // A job that was asked to end, and did so successfully, has done its work.
-        Cause::Exited | Cause::Stopped(Stop::SoftKilled) if ended.exit_code == 0 => JobOutcome::finished(),
-        Cause::Exited if ended.lacked_memory => JobOutcome::failed(
-            "worker",
-            OUT_OF_MEMORY,
-            "killed for a lack of memory",
-        )
-        .error("exe", ended.exit_code, why(ended)),
-        Cause::Exited => JobOutcome::failed("exe", ended.exit_code, why(ended)),
-        Cause::WallTime => JobOutcome::failed("worker", WALL_TIME, "exceeded its wall time").error(
-            "exe",
-            ended.exit_code,
-            ended.exit(),
-        ),
-        Cause::Memory(excess) => {
-            let text = match excess {
-                Excess::Own(mib) => format!("exceeded its memory of {mib} MiB"),
-                Excess::Workers(mib) => {
-                    format!("asked for no memory, and took the most when the worker's {mib} MiB ran out")
-                }
-            };
-            JobOutcome::failed("worker", OUT_OF_MEMORY, text).error("exe", ended.exit_code, why(ended))
-        }
-        Cause::Stopped(_) => JobOutcome::cancelled(),
-    };
-    with_usage(outcome, ended)
-}
-
-fn with_usage(outcome: JobOutcome, ended: &Ended) -> JobOutcome {
-    outcome.exit_code(ended.exit_code).output(ended.output.clone()).usage(ended.cpu, ended.memory_peak_kib)
-}
-
-/// How the command ended and its last line, by which people and retry rules tell failures apart.
-fn why(ended: &Ended) -> String {
-    let output = String::from_utf8_lossy(&ended.output);
-    let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
-    last.map_or_else(|| ended.exit(), |last| format!("{}: {last}", ended.exit()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn ended(cause: Cause, exit_code: i32) -> Ended {
-        Ended {
-            cause,
-            exit_code,
-            signal: (exit_code > 128).then_some(exit_code - 128),
-            output: "printed\nno table\n\n".into(),
-            cpu: Duration::from_millis(1_500),
-            memory_peak_kib: 2_048,
-            left: None,
-            is_cut: false,
-            lacked_memory: false,
-            catches_sigterm: false,
-        }
-    }
-
-    #[test]
-    fn a_nonzero_exit_code_is_a_failure() {
-        let outcome = outcome(&ended(Cause::Exited, 3));
-        let result = outcome.result();
-        assert_eq!(result.outcome(), Outcome::Failed);
-        assert_eq!((result.exit_code, result.cpu_ms, result.memory_peak_kib), (3, 1_500, 2_048));
-        let error = &result.errors[0];
-        assert_eq!((error.source.as_str(), error.code, error.text.as_str()), ("exe", 3, "exit code 3: no table"));
-        assert_eq!(result.output, "printed\nno table\n\n");
-    }
-
-    #[tokio::test]
-    async fn a_job_that_the_workers_own_signal_ended_is_given_back() {
-        let (stopping, stopped) = watch::channel(Stopping::No);
-        let goes_back = async |cause, code, ran| ended_with_worker(&ended(cause, code), ran, stopped.clone()).await;
-        assert!(!goes_back(Cause::Exited, 143, None).await);
-        stopping.send_replace(Stopping::Yes);
-        assert!(goes_back(Cause::Exited, 143, None).await);
-        assert!(!goes_back(Cause::Exited, 1, None).await);
-        assert!(!goes_back(Cause::WallTime, 143, None).await);
-        let in_allocation = Some(Duration::from_secs(1));
-        assert!(!goes_back(Cause::Exited, 0, in_allocation).await);
-        stopping.send_replace(Stopping::Evicted);
-        assert!(goes_back(Cause::Exited, 0, in_allocation).await && goes_back(Cause::Exited, 1, in_allocation).await);
-    }
-
-    #[test]
-    fn the_cause_of_the_end_decides_the_outcome() {
-        let of = |cause, code| outcome(&ended(cause, code)).outcome();
-        assert_eq!(of(Cause::Exited, 0), Outcome::Finished);
-        assert_eq!(of(Cause::Stopped(Stop::SoftKilled), 0), Outcome::Finished);
-        assert_eq!(of(Cause::Stopped(Stop::SoftKilled), 143), Outcome::Cancelled);
-        assert_eq!(of(Cause::Stopped(Stop::Killed), 0), Outcome::Cancelled);
-        assert_eq!(of(Cause::WallTime, 0), Outcome::Failed);
-        let killed = outcome(&Ended { lacked_memory: true, ..ended(Cause::Exited, 137) });
-        assert_eq!(killed.result().errors.iter().map(|error| error.code).collect::<Vec<_>>(), [OUT_OF_MEMORY, 137]);
-        let late = outcome(&ended(Cause::WallTime, 143));
-        assert_eq!(late.result().errors[0].code, WALL_TIME);
-        assert_eq!(late.result().errors[1].text, "killed by SIGTERM");
-    }
 }

@@ -43,21 +43,26 @@
 #![warn(missing_docs)]
 
 mod cache;
+mod call;
 mod container;
 mod environment;
+mod host;
 mod job;
 mod log;
 mod machine;
+mod outcome;
 mod process;
+mod python;
 mod rescue;
 mod runner;
 mod stage;
 
 pub use container::has_container_runtime;
-pub use job::Event;
+pub use host::Event;
 pub use machine::allocation::Allocation;
 pub use process::guard::{Guard, guard_jobs};
 pub use process::memory::Excess;
 pub use process::orphans::adopt_orphans;
 pub use process::{Cause, Ended, Process};
+pub use python::Python;
 pub use runner::{BODY_TYPES, END_MARGIN, Error, Runner, RunnerHandle, hide_environment};

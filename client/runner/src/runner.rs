@@ -2,7 +2,8 @@
 
 use crate::cache::TaskCache;
 use crate::container::Runtime;
-use crate::job::{self, Event, Host, Listener, Stopping};
+use crate::host::{Event, Host, Listener, Stopping};
+use crate::job;
 use crate::machine::allocation::Allocation;
 use crate::machine::gpus::{self, Gpus};
 use crate::machine::leftovers;
@@ -11,6 +12,9 @@ use crate::machine::scratch::Scratches;
 use crate::process::cgroup::Cgroups;
 use crate::process::guard::Guard;
 use crate::process::memory::Memory;
+use crate::python::Python;
+use crate::python::idle::Idle;
+use moso_client::calls::CallReader;
 use moso_client::v1::{self, LeaseRequest, Resources};
 use moso_client::{Client, StagedCommand, Worker, WorkerHandle, WorkerReport, control_group_limits, this_machine};
 use moso_data::locality::folder_of_tag;
@@ -28,8 +32,12 @@ use tokio::sync::watch;
 /// How long before the end of its time a runner stops its jobs: they get ten seconds, and then it reports them.
 pub const END_MARGIN: Duration = Duration::from_secs(20);
 /// The types of body that a runner can run.
-pub const BODY_TYPES: [&str; 3] =
-    [moso_client::Command::BODY_TYPE, StagedCommand::BODY_TYPE, StagedCommand::STEP_BODY_TYPE];
+pub const BODY_TYPES: [&str; 4] = [
+    moso_client::Command::BODY_TYPE,
+    StagedCommand::BODY_TYPE,
+    StagedCommand::STEP_BODY_TYPE,
+    moso_proto::call::PYTHON,
+];
 
 /// Why a runner could not start or go on.
 #[derive(Debug, thiserror::Error)]
@@ -108,6 +116,7 @@ pub struct Runner {
     ends_at: Option<Instant>,
     cut_off_timeout: Option<Duration>,
     guard: Option<Command>,
+    pythons: Vec<String>,
     listener: Listener,
 }
 
@@ -127,6 +136,7 @@ impl Runner {
             ends_at: None,
             cut_off_timeout: None,
             guard: None,
+            pythons: Vec::new(),
             listener: Arc::new(|_| {}),
         }
     }
@@ -222,6 +232,12 @@ impl Runner {
         self
     }
 
+    /// Adds a Python program for the calls of functions that were made with its version. Default: see [`Python::find`].
+    pub fn python(mut self, program: impl Into<String>) -> Self {
+        self.pythons.push(program.into());
+        self
+    }
+
     /// The machine's name, for people. Default: the host name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
@@ -273,6 +289,8 @@ impl Runner {
             queues = read_queues(&self.client, &self.queues, self.cut_off_timeout) => queues?,
             _ = stopping.wait_for(|stopping| *stopping > Stopping::No) => return Ok(WorkerReport::default()),
         };
+        let pythons = Python::find(&self.pythons).await.map_err(Error::Invalid)?;
+        self.offer.tags.extend(pythons.iter().map(Python::tag));
         let seen =
             queues.values().flat_map(|queue| &queue.tags).filter(|tag| folder_of_tag(tag).is_some_and(Path::is_dir));
         let (runtime, is_in_allocation) = (Runtime::find(), self.allocation.is_some());
@@ -301,8 +319,15 @@ impl Runner {
             is_in_allocation,
             memory,
             runtime,
+            pythons,
+            calls: CallReader::new(&self.client),
+            interpreters: Idle::new(allowed.least(this_machine()), self.limits.slots),
         });
-        Ok(worker.run(move |job| Box::pin(job::run(job, host.clone()))).await?)
+        let shared = host.clone();
+        tokio::select! {
+            report = worker.run(move |job| Box::pin(job::run(job, shared.clone()))) => Ok(report?),
+            never = host.interpreters.tend() => match never {},
+        }
     }
 
     /// The worker that leases the jobs, with what each of them may use and what all may.

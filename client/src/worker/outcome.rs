@@ -2,7 +2,7 @@
 
 use crate::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX, OUTPUT_BYTES_MAX};
 use bytes::Bytes;
-use moso_proto::v1::{ErrorPair, JobResult, Outcome};
+use moso_proto::v1::{Data, ErrorPair, JobResult, Outcome};
 use std::time::Duration;
 
 /// How a job ended, with the details to record.
@@ -53,6 +53,12 @@ impl JobOutcome {
     pub fn output(mut self, output: impl Into<Bytes>) -> Self {
         let output = output.into();
         self.result.output = output.slice(output.len().saturating_sub(OUTPUT_BYTES_MAX)..);
+        self
+    }
+
+    /// Sets what the job returns to its owner: see [`Client::store_value`](crate::Client::store_value).
+    pub fn value(mut self, value: Data) -> Self {
+        self.result.value = Some(value);
         self
     }
 

@@ -2,6 +2,7 @@
 
 use crate::class::ClassKey;
 use crate::meta::QueueEntry;
+use moso_proto::call::python_of;
 use moso_proto::counts::{self, Counts};
 use moso_proto::object::LIMIT;
 use moso_proto::pilot;
@@ -105,8 +106,9 @@ impl WorkerOffer {
         let mut offer = WorkerOffer::described(queue, class);
         if !queue.queue.tags.is_empty() {
             offer.tags = queue.queue.tags.iter().map(|tag| (**tag).into()).collect();
-            // Workers find out themselves whether they have a container runtime.
+            // Workers find out themselves whether they have a container runtime, and which Python.
             offer.tags.push(CONTAINERS.into());
+            offer.tags.extend(class.tags.iter().filter(|tag| python_of(tag).is_some()).map(|tag| (**tag).into()));
             offer.tags.sort_unstable();
         }
         let or = |described: u32, own: u32| if described == 0 { own } else { described };

@@ -7,4 +7,5 @@ pub mod error;
 pub mod hints;
 pub mod limits;
 pub mod process;
+pub mod values;
 pub mod views;

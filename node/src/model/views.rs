@@ -162,7 +162,7 @@ pub fn ended_job(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobVi
         .iter()
         .map(|(source, code, text)| v1::ErrorPair { source: source.to_string(), code: *code, text: text.to_string() })
         .collect();
-    view.output = output.clone();
+    view.output = super::values::split(output).0;
     view.details = details.clone();
     view.cpu_ms = *cpu_ms;
     view.memory_peak_kib = *memory_peak_kib;

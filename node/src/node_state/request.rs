@@ -42,6 +42,8 @@ pub struct LeasedJob {
     /// Another attempt is allowed after this one.
     pub spare_attempt: bool,
     pub body_type: Arc<str>,
+    /// Only if its worker needs it.
+    pub owner: Option<Arc<str>>,
     /// Maximum run time, s; 0: unlimited.
     pub wall_time_s: u32,
     /// Probable run time, s; 0: unknown.
@@ -298,6 +300,7 @@ pub(crate) mod tests {
             attempt: 2,
             spare_attempt: false,
             body_type: "".into(),
+            owner: None,
             wall_time_s: 0,
             run_s: 0,
             priority: 0,

@@ -305,6 +305,7 @@ fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry) -> v1::Le
         counts: job.counts.clone(),
         task_id: ShardId(shard).id(job.task),
         index: job.index,
+        owner: job.owner.as_deref().unwrap_or_default().to_owned(),
         spare_attempt: job.spare_attempt,
     }
 }

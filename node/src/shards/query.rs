@@ -2,6 +2,7 @@
 
 mod archive;
 mod attempts;
+mod awaited;
 mod batch_jobs;
 mod blobs;
 mod classes;
@@ -24,6 +25,7 @@ mod targets;
 mod window;
 mod workflows;
 
+pub use awaited::Awaited;
 pub use batch_jobs::{BATCH_JOB_ATTEMPTS_MAX, BatchCall, StoredWorker, decode_batch_job, sweep_batch_jobs};
 pub use blobs::{BlobCall, Keep, expired_blobs};
 pub use classes::Classes;
@@ -170,6 +172,8 @@ pub enum QueryCall {
     },
     /// Like `Classes`, for these queues and pools.
     ClassesIn(std::collections::BTreeSet<u32>),
+    /// Returns an encoded `v1::JobEnds`.
+    Await(Awaited),
 }
 
 /// For each class: queue, resource type, label, and live jobs by state.
@@ -287,6 +291,7 @@ pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<By
             }
             _ => Err(Fault::new(Code::Internal, "another node sent a command that is not an action")),
         },
+        QueryCall::Await(awaited) => Ok(Box::pin(asked.awaited(awaited)).await?.encode_to_vec().into()),
         QueryCall::Rerun(call) => Ok(rerun::run(local, shard, call, None).await?.pack()),
         QueryCall::Workflow(call) => Box::pin(workflows::run(asked, call)).await,
         QueryCall::Blob(call) => Box::pin(blobs::run(local, shard, call)).await,

@@ -92,6 +92,11 @@ impl From<Blob> for StoredFile {
 }
 
 impl StoredFile {
+    /// Whether it was submitted with a workflow that may still need it.
+    pub fn is_submitted(&self) -> bool {
+        matches!(&self.place, Place::Blob(blob) if !blob.shards.is_empty())
+    }
+
     pub fn legacy(name: &str, map: &Map<String, Value>) -> StoredFile {
         let [bytes, expires_ms, task] =
             ["size", "expires_ms", "task"].map(|field| map.get(field).and_then(Value::as_u64).unwrap_or(0));

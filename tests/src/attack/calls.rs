@@ -14,7 +14,7 @@ use rand::{RngCore, SeedableRng, rngs::SmallRng};
 use std::time::Instant;
 
 const SESSION: &str = "/moso.v1.Workers/Session";
-const METHODS: [&str; 29] = [
+const METHODS: [&str; 30] = [
     "Jobs/Submit",
     "Jobs/SubmitStream",
     "Jobs/Extend",
@@ -33,6 +33,7 @@ const METHODS: [&str; 29] = [
     "Tasks/Amend",
     "Tasks/GetInputs",
     "Tasks/FindTasks",
+    "Tasks/AwaitJobs",
     "Workers/Session",
     "Admin/PutObject",
     "Admin/GetObject",

@@ -19,6 +19,7 @@ fn submit() -> Command {
     let step =
         |array| Submit { submission: id(), class: class.clone(), array, body: "run".into(), ..Submit::default() };
     let options = WorkflowOptions {
+        grows_to: 0,
         key: "fit".into(),
         unique_below: Some(1),
         note: "{}".into(),

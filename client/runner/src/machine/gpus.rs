@@ -101,6 +101,11 @@ impl Gpus {
 }
 
 impl Taken<'_> {
+    /// The positions of the devices among all of the worker's.
+    pub fn devices(&self) -> &[usize] {
+        &self.own
+    }
+
     /// The variables that show a job its own devices, and no others.
     pub fn variables(&self) -> Vec<(&'static str, String)> {
         if self.all.ids.is_empty() {

@@ -8,7 +8,7 @@ pub mod guard;
 pub mod memory;
 mod oom;
 pub mod orphans;
-mod printed;
+pub mod printed;
 mod rest;
 mod usage;
 
@@ -129,6 +129,7 @@ pub struct Process<'a> {
     /// Says whether the worker is about to be killed.
     is_urgent: &'a (dyn Fn() -> bool + Sync),
     notes_handler: bool,
+    input: Option<OwnedFd>,
 }
 
 impl<'a> Process<'a> {
@@ -148,6 +149,7 @@ impl<'a> Process<'a> {
             memory: None,
             is_urgent: &|| false,
             notes_handler: false,
+            input: None,
         }
     }
 
@@ -172,6 +174,12 @@ impl<'a> Process<'a> {
     /// Finds out whether the command has a handler for SIGTERM, which costs a few percent of the shortest command.
     pub(crate) fn notes_handler(mut self, notes: bool) -> Self {
         self.notes_handler = notes;
+        self
+    }
+
+    /// Gives the command this as its standard input.
+    pub(crate) fn reads(mut self, input: OwnedFd) -> Self {
+        self.input = Some(input);
         self
     }
 
@@ -251,9 +259,10 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         mut memory,
         is_urgent,
         notes_handler,
+        input,
     } = process;
     let started = Instant::now();
-    let (mut group, pipe) = spawn(command, &env, files, guard)?;
+    let (mut group, pipe) = spawn(command, &env, (input, files), guard)?;
     let mut printed = Printed::new(pipe, log);
     let (mut exit, mut rest) = (Exit::of(&group.child)?, Rest::new(&outputs, idle_max, &on_wait));
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
@@ -366,7 +375,7 @@ fn grace(stop: Stop) -> Duration {
 fn spawn<'a>(
     command: &Command,
     env: &[(&str, String)],
-    files: [Option<&File>; 2],
+    (input, files): (Option<OwnedFd>, [Option<&File>; 2]),
     guard: Option<&'a Guard>,
 ) -> io::Result<(Group<'a>, pipe::Receiver)> {
     let (printed, output) = io::pipe()?;
@@ -386,7 +395,7 @@ fn spawn<'a>(
         .args(args)
         .envs(&command.env)
         .envs(env.iter().map(|(name, value)| (name, value)))
-        .stdin(Stdio::null())
+        .stdin(input.map_or_else(Stdio::null, Stdio::from))
         .stdout(stdout?)
         .stderr(stderr?);
     if let Some(folder) = &command.cwd {

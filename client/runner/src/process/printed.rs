@@ -9,6 +9,8 @@ use tokio::net::unix::pipe;
 
 /// Maximum size of a whole log, bytes. A job that prints more is out of control, and would fill everybody's disk.
 const LOG_BYTES_MAX: usize = 1 << 30;
+/// So many reads empty the largest pipe.
+const PIPE_READS_MAX: usize = 64;
 
 /// The last bytes of the output, and a file for all of it.
 struct Tail {
@@ -56,6 +58,18 @@ impl Printed {
     /// The end of the output.
     pub fn take(self) -> Bytes {
         self.tail.take()
+    }
+
+    /// The end of what has been printed up to now. What follows is kept apart from it, and goes to this log.
+    pub fn take_so_far(&mut self, log: Option<File>) -> Bytes {
+        // A thread that prints without end must not hold up the worker.
+        for _ in 0..PIPE_READS_MAX {
+            match rustix::io::read(&self.pipe, &mut self.buffer[..]) {
+                Ok(count @ 1..) => self.tail.push(&self.buffer[..count]),
+                _ => break,
+            }
+        }
+        std::mem::replace(&mut self.tail, Tail { bytes: Vec::new(), log, logged: 0 }).take()
     }
 
     pub async fn read(&mut self) {

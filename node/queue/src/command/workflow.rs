@@ -41,6 +41,8 @@ pub struct WorkflowOptions {
     /// Maximum number of the owner's workflows in this shard.
     pub quota: u64,
     pub input: Input,
+    /// The work gets numbers for at least this many jobs.
+    pub grows_to: u32,
 }
 
 /// Where the input of a workflow's work is.

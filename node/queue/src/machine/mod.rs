@@ -232,6 +232,12 @@ impl Machine {
         let (_, task) = self.tasks.range(..job).next_back()?;
         task.position(job).map(|_| &**task)
     }
+    /// Whether this is a job that has not ended.
+    pub fn is_live(&self, job: u64) -> bool {
+        let waits =
+            |task: &Task| task.position(job).is_some_and(|at| task.is_unmade(at) && task.rest_end_of(at).is_none());
+        self.job(job).is_some() || self.task_of(job).is_some_and(waits)
+    }
     pub fn classes(&self) -> &ClassTable {
         &self.classes
     }

@@ -139,6 +139,7 @@ impl Context<'_> {
             parent: fields.maybe("parent")?.map(|size| (7, size, any_end)),
             registers: fields.take("registers", false)?,
             quota: fields.take("quota", 100)?,
+            grows_to: fields.take("grows_to", 0)?,
             input: Input {
                 near: fields.runs("near")?,
                 brought_to: fields.text("brought_to"),

@@ -167,6 +167,7 @@ pub fn workflow() -> BoxedStrategy<SubmitWorkflow> {
                 registers,
                 quota,
                 input,
+                grows_to: 0,
             }
         },
     );

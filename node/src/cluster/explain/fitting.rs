@@ -2,6 +2,7 @@
 
 use crate::node_state::NodeState;
 use crate::node_state::offers::{Workers, offer_at};
+use moso_proto::call::python_of;
 use moso_proto::worker::CONTAINERS;
 use moso_proto::{counts, pilot};
 use moso_queue::ClassKey;
@@ -122,6 +123,15 @@ impl Fitting {
     fn lacking_tags(&self, class: &ClassKey) -> String {
         let has_runtime = |offer: &WorkerOffer| offer.tags.iter().any(|tag| **tag == *CONTAINERS);
         let tags: Vec<&str> = class.tags.iter().map(|tag| &**tag).filter(|tag| counts::of_tag(tag).is_none()).collect();
+        let offered = || self.offers.iter().flat_map(|offer| &offer.tags).filter_map(|tag| python_of(tag));
+        if let Some(python) =
+            tags.iter().find_map(|tag| python_of(tag)).filter(|own| offered().all(|other| other != *own))
+        {
+            let others =
+                offered().collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ");
+            let others = if others.is_empty() { others } else { format!(", only {others}") };
+            return format!("has Python {python} with cloudpickle{others}: see `moso worker --python`");
+        }
         match tags.contains(&CONTAINERS) && !self.offers.iter().any(has_runtime) {
             true => "has Apptainer on its PATH, which the job's image needs".to_owned(),
             false => format!("offers all the tags {}", tags.join(", ")),

@@ -7,6 +7,7 @@ use crate::serve::status::{invalid, status_of};
 use crate::shards::query::MetaQueryCall;
 use bytes::Bytes;
 use futures::StreamExt as _;
+use moso_proto::call::VALUE_BYTES_MAX;
 use moso_proto::object::kind;
 use moso_proto::step::{Role, build_file};
 use moso_proto::v1::{self, files_server::Files};
@@ -40,22 +41,27 @@ impl FilesApi {
     async fn put(
         &self,
         who: &Principal,
-        made_by: Option<(u64, u32)>,
+        (made_by, is_value): (Option<(u64, u32)>, bool),
         content: impl Stream<Item = Result<Bytes, Status>> + Unpin,
     ) -> Result<StoredFile, Fault> {
         match made_by {
-            Some(attempt) => drop(self.running(who, attempt).await?),
+            Some(attempt) => drop(self.running(who, attempt, is_value).await?),
+            None if is_value => return Err(invalid("a return value needs its job and attempt")),
             None if who.submitter || who.operator => {}
             None => return Err(Fault::new(Code::Forbidden, "only those who may submit tasks may send files")),
         }
-        let (content, _permit) = self.receive(content).await?;
+        let (content, _permit) =
+            self.receive(content, if is_value { VALUE_BYTES_MAX as u64 } else { FILE_BYTES_MAX }).await?;
         let Some(attempt) = made_by else {
             return self.uploads.store(Naming::new(&names::random(), &who.user, ""), content).await;
         };
         // The attempt may have been lost while its file arrived.
-        let job = self.running(who, attempt).await?;
-        let (name, task) =
-            if job.step == Role::Build.name() { (build_file(job.task_id), job.task_id) } else { (names::random(), 0) };
+        let job = self.running(who, attempt, is_value).await?;
+        let (name, task) = match job.step == Role::Build.name() {
+            _ if is_value => (names::of_value(), job.task_id),
+            true => (build_file(job.task_id), job.task_id),
+            false => (names::random(), 0),
+        };
         self.uploads.store(Naming { task, replaces_foreign: true, ..Naming::new(&name, &job.owner, "") }, content).await
     }
 
@@ -63,6 +69,7 @@ impl FilesApi {
     async fn receive(
         &self,
         mut parts: impl Stream<Item = Result<Bytes, Status>> + Unpin,
+        bytes_max: u64,
     ) -> Result<(Content, Option<SemaphorePermit<'_>>), Fault> {
         let (began, first) = (Instant::now(), parts.next().await);
         let mut rest = parts.peekable();
@@ -75,19 +82,21 @@ impl FilesApi {
         }
         let busy = || Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, "too many uploads at this node") };
         let permit = self.uploads.admit().ok_or_else(busy)?;
-        let file = self.uploads.receive(tokio_stream::iter(first).chain(rest), FILE_BYTES_MAX, began).await;
-        Ok((Content::File(file.map_err(fault)?), Some(permit)))
+        let file = self.uploads.receive(tokio_stream::iter(first).chain(rest), bytes_max, began).await;
+        Ok((Content::File(file.map_err(|why| fault(why, bytes_max))?), Some(permit)))
     }
 
-    /// The job of a build or a watch, if this attempt has its lease.
-    async fn running(&self, who: &Principal, (id, attempt): (u64, u32)) -> Result<v1::JobView, Fault> {
+    /// The job of a build or a watch, or any that returns a value, if this attempt has its lease.
+    async fn running(&self, who: &Principal, (id, attempt): (u64, u32), is_value: bool) -> Result<v1::JobView, Fault> {
         let is_held = |job: &v1::JobView| {
             let is_leased = job.attempt == attempt && job.state.parse().is_ok_and(JobState::is_leased);
-            is_leased && who.may_work(&job.queue) && matches!(Role::named(&job.step), Some(Role::Build | Role::Watch))
+            let may_store = is_value || matches!(Role::named(&job.step), Some(Role::Build | Role::Watch));
+            is_leased && who.may_work(&job.queue) && may_store
         };
         match self.jobs.job(id, false).await {
             Ok(job) if is_held(&job) => Ok(job),
             Err(fault) if fault.code != Code::NotFound => Err(fault),
+            _ if is_value => Err(Fault::new(Code::Forbidden, "only the running attempt of a job may store its value")),
             _ => Err(Fault::new(Code::Forbidden, "only the running build or watch of a task may store a file for it")),
         }
     }
@@ -101,6 +110,15 @@ impl FilesApi {
         let file = self.uploads.stored(&name).await?;
         file.filter(|file| names::is_own(&file.name) && owns(who, file)).ok_or_else(|| missing(&name))?;
         self.uploads.renew(&name, &who.user, Some(task_id)).await?.ok_or_else(|| missing(&name))
+    }
+
+    async fn delete(&self, who: &Principal, name: &str) -> Result<StoredFile, Fault> {
+        let file = self.uploads.stored(name).await?;
+        let file = file.filter(|file| names::is_own(&file.name) && owns(who, file)).ok_or_else(|| missing(name))?;
+        if file.is_submitted() || name == build_file(file.task) {
+            return Err(Fault::new(Code::WrongState, format!("{name} is part of a task, and is deleted with it")));
+        }
+        self.uploads.remove(file.clone()).await.map(|()| file)
     }
 
     /// The files that are kept for a task.
@@ -127,9 +145,9 @@ impl FilesApi {
     }
 }
 
-fn fault(rejected: Rejected) -> Fault {
+fn fault(rejected: Rejected, bytes_max: u64) -> Fault {
     match rejected {
-        Rejected::TooLarge => invalid(format!("the file is too large: the maximum is {FILE_BYTES_MAX} bytes")),
+        Rejected::TooLarge => invalid(format!("the file is too large: the maximum is {bytes_max} bytes")),
         Rejected::TooSlow => invalid("the upload is too slow"),
         Rejected::Broken(error) => invalid(format!("the upload broke off: {error}")),
         Rejected::Fault(fault) => fault,
@@ -145,7 +163,7 @@ fn owns(who: &Principal, file: &StoredFile) -> bool {
 }
 
 fn may_read(who: &Principal, file: &StoredFile) -> bool {
-    names::is_own(&file.name) && (who.worker != Queues::None || owns(who, file))
+    names::is_own(&file.name) && (who.worker != Queues::None && !names::is_value(&file.name) || owns(who, file))
 }
 
 /// The error for a missing file and for another user's file alike, so that nobody learns which names others use.
@@ -165,7 +183,7 @@ impl Files for FilesApi {
         let who = caller(&request)?;
         let mut parts = request.into_inner();
         let first = parts.message().await?.unwrap_or_default();
-        let made_by = (first.job_id > 0).then_some((first.job_id, first.attempt));
+        let made_by = ((first.job_id > 0).then_some((first.job_id, first.attempt)), first.value);
         let content = tokio_stream::once(Ok(first)).chain(parts).map(|part| part.map(|part| part.data));
         answer(self.put(&who, made_by, content).await)
     }
@@ -173,6 +191,11 @@ impl Files for FilesApi {
     async fn keep_file(&self, request: Request<v1::KeepRequest>) -> Result<Response<v1::FileView>, Status> {
         let who = caller(&request)?;
         answer(self.keep(&who, request.into_inner()).await)
+    }
+
+    async fn delete_file(&self, request: Request<v1::FileView>) -> Result<Response<v1::FileView>, Status> {
+        let who = caller(&request)?;
+        answer(self.delete(&who, &request.into_inner().name).await)
     }
 
     async fn get_file(&self, request: Request<v1::FilePart>) -> Result<Response<Self::GetFileStream>, Status> {

@@ -2,9 +2,11 @@
 
 use crate::model::hints::WorkerSignal;
 use crate::model::limits::RESULTS_BYTES_MAX;
+use crate::model::values;
 use crate::node_state::Counters;
 use crate::node_state::sessions::Push;
 use crate::serve::status::invalid;
+use moso_proto::call::VALUE_INLINE_BYTES_MAX;
 use moso_proto::{Code, JobId, v1};
 use moso_queue::Fault;
 use moso_queue::command::{JobResult, Outcome, Reply, ResultStatus};
@@ -123,6 +125,15 @@ pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
             "the details of a result must be a JSON object of at most {DETAILS_BYTES_MAX} bytes"
         )));
     }
+    let output = match &result.value {
+        Some(value) if value.bytes.len() + value.file.len() > VALUE_INLINE_BYTES_MAX => {
+            let text =
+                format!("a result holds a value of up to {VALUE_INLINE_BYTES_MAX} bytes: store a larger one as a file");
+            return Err(Fault::new(Code::TooLarge, text));
+        }
+        Some(value) => values::join(&result.output, value),
+        None => result.output,
+    };
     let report = Report {
         exit_code: result.exit_code,
         errors: result
@@ -133,7 +144,7 @@ pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
                 (moso_queue::codec::cut(&e.source, 64).into(), e.code, text.into())
             })
             .collect(),
-        output: result.output,
+        output,
         cpu_ms: result.cpu_ms,
         memory_peak_kib: result.memory_peak_kib,
         disk_peak_kib: result.disk_peak_kib,

@@ -2,6 +2,7 @@
 
 mod admission;
 mod amend;
+mod awaited;
 mod ended;
 mod extend;
 mod find;

@@ -23,6 +23,11 @@ impl Tasks for JobsApi {
         self.answer(self.inputs_for(&who, request.into_inner()).await)
     }
 
+    async fn await_jobs(&self, request: Request<v1::AwaitRequest>) -> Result<Response<v1::JobEnds>, Status> {
+        let who = caller(&request)?;
+        self.answer(self.await_for(&who, request.into_inner()).await)
+    }
+
     async fn find_tasks(&self, request: Request<v1::FindRequest>) -> Result<Response<v1::TaskList>, Status> {
         let (who, mut request) = (caller(&request)?, request.into_inner());
         if request.owner.is_empty() && !request.key.is_empty() {

@@ -43,6 +43,8 @@ impl Kind {
             "Session" => Kind { share: share::RUNNING, bytes: STREAM_BYTES, stream: true, ..question },
             "ListJobs" | "ListTasks" | "ListEnded" | "ListObjects" | "ListWorkers" | "CountLive" | "History"
             | "Cluster" | "FindTasks" | "GetInputs" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
+            // It mostly waits, and its reply is small for a list.
+            "AwaitJobs" => Kind { bytes: 4 * STREAM_BYTES, ..question },
             "DryRun" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
             _ => question,
         }

@@ -129,6 +129,9 @@ impl Kind for JobShard {
             let core = group.raft.core_ref();
             wake_waiting(core.state(), group.shard, class, core.index(), cx.node_state);
         }
+        if !events.outcomes.is_empty() {
+            slot.ended.notify_waiters();
+        }
         for (queue, share, state, jobs) in events.outcomes.drain(..) {
             group.kind.outcomes.add(queue, share, state, jobs);
         }

@@ -20,7 +20,7 @@ use moso_proto::counts::{Counts, GPU};
 use moso_proto::object::{Queue, kind::QUEUE};
 use moso_proto::v1::{LeaseRequest, Resources};
 use moso_proto::worker::CONTAINERS;
-use moso_runner::{BODY_TYPES, END_MARGIN, has_container_runtime};
+use moso_runner::{BODY_TYPES, END_MARGIN, Python, has_container_runtime};
 use std::io::Write as _;
 use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
@@ -80,6 +80,9 @@ pub struct Provision {
     /// The workers have Apptainer, for example by --setup, although this machine has not.
     #[arg(long)]
     containers: bool,
+    /// As for `moso worker`. It must be on this machine too.
+    #[arg(long = "python", value_name = "PROGRAM")]
+    pythons: Vec<String>,
     /// A worker ends once it has had no job for this long.
     #[arg(long, default_value = "30s", value_parser = input::seconds, value_name = "TIME")]
     idle_timeout: u32,
@@ -210,6 +213,7 @@ impl Provision {
             tags.extend(queue.into_iter().flat_map(|queue| queue.tags).filter(|tag| folder_of_tag(tag).is_some()));
         }
         tags.extend((self.containers || has_container_runtime()).then(|| CONTAINERS.to_owned()));
+        tags.extend(Python::find(&self.pythons).await.map_err(Usage)?.iter().map(Python::tag));
         Ok(LeaseRequest {
             queues: self.queues.clone(),
             tags,
@@ -231,6 +235,7 @@ impl Provision {
         let mut arguments = vec![format!("--connect={}", settings.addresses.join(","))];
         arguments.extend(self.worker_via.iter().map(|via| format!("--via={via}")));
         arguments.extend(self.queues.iter().map(|queue| format!("--queue={queue}")));
+        arguments.extend(self.pythons.iter().map(|program| format!("--python={program}")));
         arguments.extend(self.tags.iter().map(|tag| format!("--tag={tag}")));
         arguments.extend(self.resources.iter().map(|(name, count)| format!("--resource={name}={count}")));
         arguments.extend(Some(self.resources().disk_mib).filter(|mib| *mib > 0).map(|mib| format!("--disk={mib}M")));

@@ -75,6 +75,10 @@ pub struct WorkerArgs {
     /// Tag that this machine offers; may be repeated.
     #[arg(long = "tag")]
     tags: Vec<String>,
+    /// Python for the calls of `moso.Executor`, with the package cloudpickle; may be repeated for several versions. Default:
+    /// python3 beside this program, and on the PATH.
+    #[arg(long = "python", value_name = "PROGRAM")]
+    pythons: Vec<String>,
     #[arg(skip)]
     allocation: Option<Allocation>,
 }
@@ -137,6 +141,7 @@ impl WorkerArgs {
         runner = self.resources.into_iter().fold(runner, |runner, (name, count)| runner.count(&name, count));
         runner = self.scratch.into_iter().fold(runner, Runner::folder);
         runner = self.queues.into_iter().fold(runner, Runner::queue);
+        runner = self.pythons.into_iter().fold(runner, Runner::python);
         runner = self.tags.into_iter().fold(runner, Runner::tag);
         runner = self.node_name.into_iter().fold(runner, Runner::name);
         runner = self.slots.into_iter().fold(runner, Runner::slots);

@@ -110,10 +110,21 @@ impl Machine {
     fn add_steps(&mut self, submit: SubmitWorkflow, effects: &mut Effects) -> (Workflow, Vec<Box<str>>) {
         let SubmitWorkflow { mut work, build, merge, watch, close, options } = submit;
         let WorkflowOptions {
-            key, note, files, notify, merge: (size, partial), watch_s, parent, registers, input, ..
+            key,
+            note,
+            files,
+            notify,
+            merge: (size, partial),
+            watch_s,
+            parent,
+            registers,
+            input,
+            grows_to,
+            ..
         } = options;
         let (seq, owner, body) = (self.next_seq, work.class.owner.clone(), fingerprint(&work.body));
-        let work_room = room(seq, work.array.max(if watch.is_some() { WATCHED_JOBS } else { 0 }));
+        let work_room =
+            room(seq, work.array.max(grows_to.div_ceil(2)).max(if watch.is_some() { WATCHED_JOBS } else { 0 }));
         work.array = if parent.is_some() { 0 } else { work.array };
         work.plan.iter_mut().filter(|_| watch.is_some()).for_each(|plan| plan.goal = 0);
         self.add_step(work, (Role::Work, work_room), build.is_some(), &input, effects);

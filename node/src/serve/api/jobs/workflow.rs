@@ -48,7 +48,11 @@ impl JobsApi {
     ) -> Result<v1::SubmitReply, Fault> {
         self.needs_steps().await?;
         let content = check::content(&task.encode_to_vec());
-        let v1::TaskSubmission { work, plan, build, merge, parent, key, files, notify, watch, close, near } = task;
+        let v1::TaskSubmission { work, plan, build, merge, parent, key, files, notify, watch, close, near, grows_to } =
+            task;
+        if grows_to > ARRAY_JOBS_MAX {
+            return Err(invalid(format!("a task can grow to {ARRAY_JOBS_MAX} jobs, not to {grows_to}")));
+        }
         let (mut request, plan) = (work.unwrap_or_default(), plan.unwrap_or_default());
         if !request.jobs.is_empty() {
             return Err(invalid("the work of a task with steps must be an array, not a list of jobs"));
@@ -73,6 +77,7 @@ impl JobsApi {
             parent: parent.map(|parent| (parent.task_id, parent.jobs_per_job, parent.any_end)),
             watch_s,
             input,
+            grows_to,
             registers: extras.registers,
             quota: self.meta().setting(&setting::USER_TASKS_MAX),
             ..WorkflowOptions::default()

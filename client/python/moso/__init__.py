@@ -1,0 +1,37 @@
+"""Runs Python functions and commands on a moso cluster.
+
+    import moso
+
+    with moso.Executor(queue="CERN") as pool:
+        print(list(pool.map(abs, [-1, -2])))
+
+`Executor` runs functions, `submit` commands over files, `task` finds either again, `history` sums up what has ended, and `worker`
+pulls jobs. All find the cluster as the command `moso` does, unless they are given a `Client`.
+"""
+
+from ._native import VERSION as __version__  # noqa: N811
+from .client import Client
+from .errors import Error, Incomplete, JobFailed, NotFound, RemoteError, Unavailable
+from .executor import Executor
+from .tasks import Task, history, submit, submit_jobs, task
+from .workers import Job, Worker, worker
+
+__all__ = [
+    "Client",
+    "Error",
+    "Executor",
+    "Incomplete",
+    "Job",
+    "JobFailed",
+    "NotFound",
+    "RemoteError",
+    "Task",
+    "Unavailable",
+    "Worker",
+    "__version__",
+    "history",
+    "submit",
+    "submit_jobs",
+    "task",
+    "worker",
+]

@@ -1,0 +1,244 @@
+"""Tasks, as the command `moso` and the pages show them."""
+
+from __future__ import annotations
+
+import json
+import operator
+import os
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Union
+
+from . import _native, pickles
+from .client import Client, native
+from .errors import Incomplete
+from .options import Options, duration, encode
+from .waiting import PATIENCE, Warner
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+Path = Union[str, "os.PathLike[str]"]
+# How often progress is shown anew, in seconds.
+PROGRESS_EVERY = 1.0
+UNSUCCESSFUL = ["failed", "cancelled", "closed"]
+
+
+class Task:
+    """A task of the cluster. Each attribute but `id` asks the cluster."""
+
+    def __init__(self, client: _native.Client, id: int) -> None:
+        self._client = client
+        self.id = id
+
+    def __repr__(self) -> str:
+        return f"moso.task({self.id})"
+
+    def view(self) -> dict[str, Any]:
+        """The task as `moso task --json` has it."""
+        view: dict[str, Any] = json.loads(self._client.task(self.id))
+        return view
+
+    @property
+    def state(self) -> str:
+        """pending, scouting, ready, running or paused; at its end done, finished (in part), failed or aborted."""
+        return str(self.view()["state"])
+
+    @property
+    def counts(self) -> dict[str, int]:
+        """The number of its jobs in each state."""
+        return {count["state"]: count["jobs"] for count in self.view()["counts"]}
+
+    def wait(self, timeout: float | None = None, *, progress: bool = False) -> bool:
+        """Waits for its end, and returns whether it has succeeded. Ctrl-C ends the wait, but not the task.
+
+        Raises:
+            TimeoutError: It has not ended after `timeout` seconds.
+        """
+        from .progress import Display
+
+        deadline = None if timeout is None else time.monotonic() + timeout
+        display, warner, first = Display(), Warner(self._client), self.view()["first_job_id"]
+        try:
+            while True:
+                step = PROGRESS_EVERY if progress else PATIENCE
+                self._client.wait(self.id, step if deadline is None else min(step, deadline - time.monotonic()))
+                view = self.view()
+                if progress:
+                    display.show(*self._client.progress(self.id))
+                if view["ended_ms"]:
+                    return bool(view["succeeded"])
+                if deadline is not None and time.monotonic() >= deadline:
+                    raise TimeoutError(f"task {self.id} has not ended after {timeout} s: it is {view['state']}")
+                if not progress:
+                    warner.waits_for(first)
+        finally:
+            display.end()
+
+    def jobs(self, *states: str) -> Iterator[dict[str, Any]]:
+        """Its jobs, or those in these states, as rows for `pandas.DataFrame`. One that ends meanwhile may come twice."""
+        cursor = ""
+        while True:
+            rows, cursor = self._client.jobs(self.id, list(states), cursor)
+            yield from json.loads(rows)
+            if not cursor:
+                return
+
+    def errors(self) -> list[dict[str, Any]]:
+        """The `jobs` that have ended without success, each with its `error` and the end of its `output`."""
+        return list(self.jobs(*UNSUCCESSFUL))
+
+    def retry(self) -> int:
+        """Runs the jobs again that have ended without success, and returns their number."""
+        return self._client.retry(self.id)
+
+    def kill(self) -> int:
+        """Kills its jobs, and returns their number."""
+        return self._client.kill([], [self.id], False)
+
+    def results(self, *, return_exceptions: bool = False) -> Iterator[Any]:
+        """What its calls return, in their order, as they end. They are unpickled, so read only tasks that you trust.
+
+        Args:
+            return_exceptions: Yield the exception of a job, once for all of its chunk, instead of raising it.
+
+        Raises:
+            Incomplete: After the last result of a named map that was not submitted to its end.
+        """
+        ends, warner, read = _native.InOrder(self._client), Warner(self._client), 0
+        while True:
+            first, jobs, is_whole = self._client.is_whole(self.id)
+            if read == jobs:
+                break
+            ends.add(first + read, first + jobs)
+            while read < jobs:
+                for end in ends.next(PATIENCE):
+                    read += 1
+                    warner.heard()
+                    try:
+                        values = pickles.values(self._client, end, deletes=False)
+                    except Exception as error:
+                        if not return_exceptions:
+                            raise
+                        values = [error]
+                    yield from values
+                warner.waits_for(first + read)
+        if not is_whole:
+            raise Incomplete(f"only {jobs} jobs of task {self.id} were submitted so far: run its map again to submit the rest")
+
+
+def task(which: int | str, *, client: Client | None = None) -> Task:
+    """The task with this number, or yours with this key or name. Of several with a name, it is the newest."""
+    cluster = native(client)
+    found = Task(cluster, cluster.find(which) if isinstance(which, str) and not which.isdecimal() else int(which))
+    found.view()
+    return found
+
+
+def _words(words: Path | Iterable[Path] | None) -> list[str]:
+    if words is None:
+        return []
+    return [os.fspath(words)] if isinstance(words, (str, os.PathLike)) else [os.fspath(word) for word in words]
+
+
+def _argv(command: str | Sequence[Path]) -> list[str]:
+    if not command:
+        raise ValueError("the command is empty")
+    return ["sh", "-c", command] if isinstance(command, str) else _words(command)
+
+
+def submit(
+    command: str | Sequence[Path],
+    *,
+    count: int | None = None,
+    input: Path | Iterable[Path] | Task | None = None,
+    files_per_job: int | None = None,
+    size_per_job: str | int | None = None,
+    output: Path | None = None,
+    overwrite: bool = False,
+    merge: tuple[str | Sequence[Path], Path] | None = None,
+    send: Path | Iterable[Path] | None = None,
+    image: Path | None = None,
+    env: Mapping[str, str] | None = None,
+    cwd: Path | None = None,
+    stdout: Path | None = None,
+    stderr: Path | None = None,
+    after: Iterable[Task] = (),
+    name: str | None = None,
+    key: str | None = None,
+    client: Client | None = None,
+    **options: Unpack[Options],
+) -> Task:
+    """Submits a command, as `moso submit` does with the options of these names. Text is run by `sh`, and a list without a shell.
+
+    Args:
+        count: So many jobs run the command. Default: one, or as many as `input` needs.
+        input: The files that the jobs read, or a task whose outputs they read. `{input}` in the command stands for a job's.
+        output: Where the jobs write. `{output}` in the command stands for a job's file.
+        merge: A command that merges `{inputs}` into `{output}`, and where that is.
+        key: Makes a repeat harmless: your task with this key is returned, if the cluster remembers one.
+    """
+    inputs = [] if isinstance(input, Task) else _words(input)
+    if input is not None and not inputs and not isinstance(input, Task):
+        raise ValueError("input names no files")
+    if input is not None and count is not None:
+        raise ValueError("give count or input, not both: the files decide the number of jobs")
+    if input is None and (files_per_job is not None or size_per_job is not None):
+        raise ValueError("files_per_job and size_per_job need an input")
+    for what, number in (("count", count), ("files_per_job", files_per_job)):
+        if number is not None and number < 1:
+            raise ValueError(f"{what} must be at least 1, not {number}")
+    paths = {"output": output, "image": image, "cwd": cwd, "stdout": stdout, "stderr": stderr}
+    work = {
+        "argv": _argv(command),
+        "env": dict(env or {}),
+        "name": name,
+        "key": key,
+        "count": count and operator.index(count),
+        "input": inputs,
+        "follows": input.id if isinstance(input, Task) else None,
+        "files_per_job": files_per_job and operator.index(files_per_job),
+        "size_per_job": None if size_per_job is None else str(size_per_job),
+        "overwrite": overwrite,
+        "send": _words(send),
+        "merge": merge and (_argv(merge[0]), os.fspath(merge[1])),
+        "after": [earlier.id for earlier in after],
+        **{what: None if path is None else os.fspath(path) for what, path in paths.items()},
+    }
+    encoded, cluster = encode(options), native(client)
+    return Task(cluster, cluster.submit_command(encoded, json.dumps(work)))
+
+
+def submit_jobs(
+    bodies: Iterable[bytes | str], *, body_type: str = "data", name: str = "", client: Client | None = None, **options: Unpack[Options]
+) -> Task:
+    """Submits a job for each of up to 10,000 bodies, for a `worker` that takes this `body_type`. Text is sent as UTF-8."""
+    if isinstance(bodies, (bytes, str)):
+        raise TypeError("bodies must be several, such as a list")
+    encoded = [body.encode() if isinstance(body, str) else bytes(memoryview(body)) for body in bodies]
+    task_options, cluster = encode(options), native(client)
+    return Task(cluster, cluster.submit_bodies(task_options, name, body_type, encoded))
+
+
+def history(
+    by: str | Sequence[str] = (),
+    *,
+    where: Mapping[str, object] | None = None,
+    since: str | float | timedelta = "7d",
+    folder: Path | None = None,
+    client: Client | None = None,
+) -> list[dict[str, Any]]:
+    """Sums up the jobs that have ended, as `moso history` does. The rows make a table for `pandas.DataFrame`.
+
+    Args:
+        by: The columns by which to group, such as "queue", "owner", "day" or "error".
+        where: Columns, each with the value that a job must have.
+        folder: Where the history is, also s3://BUCKET/KEY. Default: `$MOSO_HISTORY`, or the cluster's if it is on this machine.
+    """
+    folder = folder or os.environ.get("MOSO_HISTORY") or None
+    columns = [column.strip().lower() for column in (by.split(",") if isinstance(by, str) else by)]
+    only = [(column, str(value.id if isinstance(value, Task) else value)) for column, value in (where or {}).items()]
+    cluster = native(client) if folder is None else _native.Client([], None, None, [None] * 4)
+    rows: list[dict[str, Any]] = json.loads(cluster.history(columns, only, duration(since), folder))
+    return rows

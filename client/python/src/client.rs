@@ -1,0 +1,160 @@
+//! A connection to a cluster. Requests and answers with many fields are JSON.
+
+use crate::error::Result;
+use crate::runtime::{Local, wait, within};
+use crate::{spec, tasks};
+use bytes::Bytes;
+use moso_client::calls::NamedMap;
+use moso_client::v1::{Data, JobSpec, TaskSpec};
+use moso_client::{ClientOptions, Discovery, Secret, Submission};
+use moso_overview::{names, terminal, waits};
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use serde_json::to_string;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[pyclass(frozen, module = "moso._native")]
+pub struct Client {
+    discovery: Discovery,
+    /// Locked only with the GIL, so never during a fork.
+    connected: Mutex<Option<Local<moso_client::Client>>>,
+}
+
+impl Client {
+    fn connected(&self) -> MutexGuard<'_, Option<Local<moso_client::Client>>> {
+        self.connected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Connects once in each process.
+    pub fn get(&self, py: Python<'_>) -> PyResult<moso_client::Client> {
+        if let Some(client) = self.connected().as_ref().and_then(|local| local.get().ok()) {
+            return Ok(client.clone());
+        }
+        let discovery = self.discovery.clone();
+        let client = wait(py, async move { Ok(discovery.connect(ClientOptions::default()).await?) })?;
+        *self.connected() = Some(Local::new(client.clone()));
+        Ok(client)
+    }
+
+    pub fn ask<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
+        &self,
+        py: Python<'_>,
+        work: impl FnOnce(moso_client::Client) -> F,
+    ) -> PyResult<T> {
+        wait(py, work(self.get(py)?))
+    }
+}
+
+#[pymethods]
+impl Client {
+    #[new]
+    fn new(
+        addresses: Vec<String>,
+        context: Option<String>,
+        token: Option<String>,
+        files: [Option<PathBuf>; 4],
+    ) -> Self {
+        let (mut found, [ca, token_file, cert, key]) = (Discovery::from_env(), files);
+        // What is given replaces the variables that would contradict it.
+        if !addresses.is_empty() || context.is_some() {
+            (found.addresses, found.context) = (addresses, context);
+        }
+        if token.is_some() || token_file.is_some() || cert.is_some() || key.is_some() {
+            (found.token, found.token_file, found.cert, found.key) = (token.map(Secret::new), token_file, cert, key);
+        }
+        found.ca = ca.or(found.ca);
+        Client { discovery: found, connected: Mutex::default() }
+    }
+
+    fn connect(&self, py: Python<'_>) -> PyResult<Vec<String>> {
+        Ok(self.get(py)?.addresses())
+    }
+
+    fn submit_command(&self, py: Python<'_>, options: String, command: String) -> PyResult<u64> {
+        self.ask(py, |client| async move { tasks::submit(&client, &options, &command).await })
+    }
+
+    fn submit_bodies(
+        &self,
+        py: Python<'_>,
+        options: String,
+        name: String,
+        body_type: String,
+        bodies: Vec<Vec<u8>>,
+    ) -> PyResult<u64> {
+        self.ask(py, |client| async move {
+            let task = TaskSpec { name, body_type, ..spec::task(&client, &options).await? };
+            let jobs = bodies.into_iter().map(|body| JobSpec { body: body.into(), ..JobSpec::default() });
+            Ok(client.submit(Submission::new(task).jobs(jobs.collect())).await?.task_id)
+        })
+    }
+
+    fn find(&self, py: Python<'_>, name: String) -> PyResult<u64> {
+        self.ask(py, |client| async move { tasks::find(&client, &name).await })
+    }
+
+    fn task(&self, py: Python<'_>, id: u64) -> PyResult<String> {
+        self.ask(py, |client| async move { Ok(to_string(&names::task(&client, id).await?)?) })
+    }
+
+    fn wait(&self, py: Python<'_>, id: u64, seconds: Option<f64>) -> PyResult<bool> {
+        self.ask(py, |client| async move {
+            within(seconds, tasks::until_ended(&client, id)).await.transpose().map(|end| end.is_some())
+        })
+    }
+
+    fn progress(&self, py: Python<'_>, id: u64) -> PyResult<(u64, u64, String)> {
+        self.ask(py, |client| async move { tasks::progress(&client, id).await })
+    }
+
+    fn jobs(&self, py: Python<'_>, id: u64, states: Vec<String>, cursor: String) -> PyResult<(String, String)> {
+        self.ask(py, |client| async move { tasks::jobs(&client, id, states, cursor).await })
+    }
+
+    fn explain(&self, py: Python<'_>, job: u64) -> PyResult<(String, bool)> {
+        self.ask(py, |client| async move {
+            let explanation = client.explain(job).await?;
+            Ok((terminal::line(&explanation.verdict), waits::has_no_place(&explanation)))
+        })
+    }
+
+    fn retry(&self, py: Python<'_>, id: u64) -> PyResult<u64> {
+        self.ask(py, |client| async move { tasks::retry(&client, id).await })
+    }
+
+    fn kill(&self, py: Python<'_>, jobs: Vec<u64>, of_tasks: Vec<u64>, spares_running: bool) -> PyResult<u64> {
+        self.ask(py, |client| async move { tasks::kill(&client, jobs, of_tasks, spares_running).await })
+    }
+
+    fn is_whole(&self, py: Python<'_>, id: u64) -> PyResult<(u64, u32, bool)> {
+        self.ask(py, |client| async move {
+            let task = client.task(id).await?;
+            // The body is read after the task, and knows at least as many jobs.
+            let call = NamedMap::body_of(&client, &task).await?;
+            Ok(call.map_or((task.first_job_id, task.jobs, true), |call| (task.first_job_id, call.jobs, call.is_whole)))
+        })
+    }
+
+    fn read_file<'py>(&self, py: Python<'py>, file: String) -> PyResult<Bound<'py, PyBytes>> {
+        let data = Data { file, ..Data::default() };
+        let bytes: Bytes = self.ask(py, |client| async move { Ok(client.read_data(data).await?) })?;
+        Ok(PyBytes::new(py, &bytes))
+    }
+
+    fn delete_file(&self, py: Python<'_>, file: String) -> PyResult<()> {
+        self.ask(py, |client| async move { Ok(client.delete_file(&file).await.map(drop)?) })
+    }
+
+    fn history(
+        &self,
+        py: Python<'_>,
+        by: Vec<String>,
+        only: Vec<(String, String)>,
+        since: String,
+        folder: Option<PathBuf>,
+    ) -> PyResult<String> {
+        let client = if folder.is_none() { Some(self.get(py)?) } else { None };
+        wait(py, async move { tasks::history(client, folder, (by, only, &since)).await })
+    }
+}

@@ -1,0 +1,71 @@
+//! Turns the crates' errors into the package's exceptions.
+
+use moso_client::{Code, ConnectError};
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+
+pyo3::import_exception!(moso.errors, Error);
+pyo3::import_exception!(moso.errors, NotFound);
+pyo3::import_exception!(moso.errors, Unavailable);
+
+pub type Result<T> = std::result::Result<T, Failure>;
+
+/// It becomes an exception only on the caller's thread, because the runtime's threads must not touch Python.
+pub enum Failure {
+    Cluster(moso_client::Error),
+    /// An argument is wrong.
+    Invalid(String),
+    Other(String),
+}
+
+impl From<moso_client::Error> for Failure {
+    fn from(error: moso_client::Error) -> Self {
+        Failure::Cluster(error)
+    }
+}
+
+impl From<ConnectError> for Failure {
+    fn from(error: ConnectError) -> Self {
+        match error {
+            ConnectError::Cluster(error) => error.into(),
+            error => Failure::Other(error.to_string()),
+        }
+    }
+}
+
+impl From<moso_data::Error> for Failure {
+    fn from(error: moso_data::Error) -> Self {
+        match error {
+            moso_data::Error::Cluster(error) => error.into(),
+            moso_data::Error::Invalid(_) => Failure::Invalid(error.to_string()),
+            error => Failure::Other(error.to_string()),
+        }
+    }
+}
+
+impl From<moso_history::Error> for Failure {
+    fn from(error: moso_history::Error) -> Self {
+        match error {
+            moso_history::Error::Invalid(_) => Failure::Invalid(error.to_string()),
+            error => Failure::Other(error.to_string()),
+        }
+    }
+}
+
+impl From<serde_json::Error> for Failure {
+    fn from(error: serde_json::Error) -> Self {
+        Failure::Invalid(error.to_string())
+    }
+}
+
+impl From<Failure> for PyErr {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Cluster(error) if error.is_retryable() => Unavailable::new_err(error.to_string()),
+            Failure::Cluster(error) if error.code() == Some(Code::NotFound) => NotFound::new_err(error.to_string()),
+            Failure::Cluster(error) => Error::new_err(error.to_string()),
+            Failure::Invalid(text) => PyValueError::new_err(text),
+            Failure::Other(text) => Error::new_err(text),
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! The module `moso._native`, which binds the client crates. `moso/_native.pyi` describes it, and the rest of the package
+//! gives it the shape that Python's users expect.
+
+mod calls;
+mod client;
+mod error;
+mod runtime;
+mod spec;
+mod tasks;
+mod worker;
+
+#[pyo3::pymodule]
+mod _native {
+    #[pymodule_export]
+    use super::{
+        calls::{Calls, Ends, InOrder, NamedMap},
+        client::Client,
+        worker::{Job, Worker},
+    };
+
+    #[pymodule_export]
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+}

@@ -1,0 +1,123 @@
+//! A worker whose jobs Python's threads take. Its heartbeats need no GIL.
+
+use crate::client::Client;
+use crate::error::Failure;
+use crate::runtime::{self, Local, Running, wait};
+use moso_client::v1::LeaseRequest;
+use moso_client::{JobOutcome, WorkerHandle};
+use moso_proto::pilot::error::{STAGE_OUT, WALL_TIME};
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+use tokio::sync::{Mutex, mpsc, oneshot};
+
+/// What a job has returned, and the text of its exception.
+type Answer = (Option<Vec<u8>>, Option<String>);
+
+#[pyclass(frozen, module = "moso._native")]
+pub struct Job {
+    job: moso_client::Job,
+    began: Instant,
+    answer: std::sync::Mutex<Option<oneshot::Sender<Answer>>>,
+}
+
+fn is_late(job: &moso_client::Job, began: Instant) -> bool {
+    job.wall_time.is_some_and(|time| began.elapsed() > time)
+}
+
+#[pymethods]
+impl Job {
+    fn fields<'py>(&self, py: Python<'py>) -> (u64, u64, u32, u32, &str, Bound<'py, PyBytes>) {
+        let job = &self.job;
+        (job.id, job.task, job.index, job.attempt, &job.queue, PyBytes::new(py, &job.body))
+    }
+
+    fn must_stop(&self) -> bool {
+        self.job.stop().is_some() || is_late(&self.job, self.began)
+    }
+
+    fn end(&self, value: Option<Vec<u8>>, error: Option<String>) {
+        if let Some(answer) = self.answer.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            // The worker may have ended.
+            let _ = answer.send((value, error));
+        }
+    }
+}
+
+async fn run(client: moso_client::Client, job: moso_client::Job, threads: mpsc::UnboundedSender<Job>) -> JobOutcome {
+    let ((answer, answered), began) = (oneshot::channel(), Instant::now());
+    let _ = threads.send(Job { job: job.clone(), began, answer: Some(answer).into() });
+    let Ok((value, error)) = answered.await else { return JobOutcome::released() };
+    // A function that returns early because it must stop has not done its work.
+    if job.stop().is_some() {
+        return JobOutcome::cancelled();
+    } else if is_late(&job, began) {
+        return JobOutcome::failed("worker", WALL_TIME, "exceeded its wall time");
+    }
+    let outcome = error.map_or_else(JobOutcome::finished, |text| JobOutcome::failed("exe", 1, text).exit_code(1));
+    let Some(value) = value else { return outcome };
+    match client.store_value(&job, value.into()).await {
+        Ok(value) => outcome.value(value),
+        Err(error) => {
+            JobOutcome::failed("worker", STAGE_OUT, format!("cannot store the return value: {error}")).no_retry()
+        }
+    }
+}
+
+struct Work {
+    handle: WorkerHandle,
+    jobs: Arc<Mutex<mpsc::UnboundedReceiver<Job>>>,
+    ended: Arc<Mutex<mpsc::Receiver<moso_client::Result<(u64, u64)>>>>,
+    _running: Running,
+}
+
+#[pyclass(frozen, module = "moso._native")]
+pub struct Worker(Local<Work>);
+
+#[pymethods]
+impl Worker {
+    #[new]
+    fn new(
+        py: Python<'_>,
+        client: &Client,
+        queues: Vec<String>,
+        slots: usize,
+        offer: (String, Vec<String>),
+        name: String,
+    ) -> PyResult<Self> {
+        let (client, (body_type, tags)) = (client.get(py)?, offer);
+        let offer = LeaseRequest { body_types: vec![body_type], tags, ..LeaseRequest::default() };
+        let ((threads, jobs), (end, ended)) = (mpsc::unbounded_channel(), mpsc::channel(1));
+        let worker = queues.into_iter().fold(moso_client::Worker::new(&client), moso_client::Worker::queue);
+        let worker = worker.slots(slots).offer(offer).name(name);
+        let handle = worker.handle();
+        let running = runtime::spawn(py, async move {
+            let report = worker.run(move |job| run(client.clone(), job, threads.clone())).await;
+            let _ = end.send(report.map(|report| (report.finished, report.failed))).await;
+        })?;
+        Ok(Worker(Local::new(Work {
+            handle,
+            jobs: Arc::new(jobs.into()),
+            ended: Arc::new(ended.into()),
+            _running: running,
+        })))
+    }
+
+    fn next(&self, py: Python<'_>) -> PyResult<Option<Job>> {
+        let jobs = self.0.get()?.jobs.clone();
+        wait(py, async move { Ok(jobs.lock().await.recv().await) })
+    }
+
+    fn stop(&self, at_once: bool) -> PyResult<()> {
+        self.0.get().map(|work| if at_once { work.handle.abort() } else { work.handle.drain() })
+    }
+
+    fn join(&self, py: Python<'_>) -> PyResult<(u64, u64)> {
+        let ended = self.0.get()?.ended.clone();
+        wait(
+            py,
+            async move { Ok(ended.lock().await.recv().await.ok_or(Failure::Other("the worker has ended".into()))??) },
+        )
+    }
+}

@@ -1,0 +1,230 @@
+//! Runs a job that calls a Python function.
+
+use crate::environment;
+use crate::host::{Host, Stopping};
+use crate::log::Log;
+use crate::machine::gpus::Taken;
+use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
+use crate::process::printed::Printed;
+use crate::process::{Cause, Ended, Process};
+use crate::python::interpreter::{Interpreter, Line, Purpose, Reply, SERVE, Usage};
+use bytes::Bytes;
+use moso_client::v1::Outcome;
+use moso_client::{Code, Command, Job, JobOutcome, Stop};
+use moso_data::LogStore;
+use moso_proto::call::VALUE_BYTES_MAX;
+use moso_proto::counts::{self, GPU};
+use moso_proto::pilot::error::{NOT_RUN, STAGE_IN, STAGE_OUT};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::net::unix::pipe;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// How often a running call reports what it uses.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// How long an interpreter may live on after its socket has broken.
+const END_WAIT: Duration = Duration::from_secs(5);
+
+/// The part of a [`Purpose::setup`] that the worker needs.
+#[derive(Deserialize)]
+struct Setup {
+    python: String,
+    #[serde(default)]
+    env: BTreeMap<String, String>,
+}
+
+fn not_run(why: impl ToString) -> JobOutcome {
+    JobOutcome::failed("worker", NOT_RUN, why.to_string())
+}
+
+pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
+    let (function, arguments) = tokio::select! {
+        biased;
+        read = host.calls.read(job) => read.map_err(|error| {
+            let failure = JobOutcome::failed("worker", STAGE_IN, format!("cannot read the call: {error}"));
+            if error.code() == Some(Code::Invalid) { failure.no_retry() } else { failure }
+        })?,
+        _ = job.stopped() => return Ok(JobOutcome::cancelled()),
+    };
+    let line_end = function.iter().position(|&byte| byte == b'\n');
+    let setup =
+        function.slice(..line_end.ok_or_else(|| not_run("the job is no call of a Python function").no_retry())?);
+    let gpus = host.gpus.take(counts::get(&job.counts, GPU)).ok_or_else(|| not_run("too few GPUs are free"))?;
+    let (owner, queue, counts) = (job.owner.clone(), job.queue.clone(), job.counts.clone());
+    let purpose = Purpose { owner, queue, needs: job.needs, counts, gpus: gpus.devices().to_vec(), setup };
+    loop {
+        let mut interpreter = match host.interpreters.take(&purpose) {
+            Some(interpreter) => interpreter,
+            None => {
+                host.interpreters.make_room(&purpose.gpus).await;
+                // A copy, so that the interpreter does not keep the whole function in memory.
+                start(job, host, Purpose { setup: Bytes::copy_from_slice(&purpose.setup), ..purpose.clone() }, &gpus)?
+            }
+        };
+        let log = open_log(job, host, &mut interpreter).await;
+        let answer = converse(job, &mut interpreter, &function, &arguments).await;
+        let output = interpreter.printed.take_so_far(None);
+        if let Some(log) = log {
+            Box::pin(log.finish(job)).await;
+        }
+        match answer {
+            Ok(Reply::Outdated) => interpreter.process.shutdown().await,
+            Ok(Reply::Ended { value, error, cpu }) => {
+                // An exception would come again, and is the call's result.
+                let ended = error.map_or_else(JobOutcome::finished, |text| {
+                    JobOutcome::failed("exe", 1, text).exit_code(1).no_retry()
+                });
+                let ended = ended.output(output).usage(cpu, interpreter.memory_peak_kib());
+                host.interpreters.put(interpreter);
+                return returned(job, host, ended, value).await;
+            }
+            Err(ended) => {
+                return broken(
+                    host,
+                    Ended { output, ..ended.map_err(|error| not_run(format!("cannot run Python: {error}")))? },
+                )
+                .await;
+            }
+        }
+    }
+}
+
+async fn open_log(job: &Job, host: &Host, interpreter: &mut Interpreter) -> Option<Log> {
+    let store = host.queues.get(&job.queue).and_then(LogStore::of_queue)?;
+    let created = Box::pin(Log::create(&store, job, &host.cache)).await;
+    let (log, file) = created.inspect_err(|error| tracing::warn!("job {} runs without a log: {error}", job.id)).ok()?;
+    interpreter.printed.take_so_far(Some(file));
+    Some(log)
+}
+
+async fn returned(job: &Job, host: &Host, ended: JobOutcome, value: Bytes) -> Attempt {
+    let stored = tokio::select! {
+        biased;
+        stored = host.cache.client.store_value(job, value) => stored,
+        _ = job.stopped_at_once() => return Ok(JobOutcome::cancelled()),
+    };
+    let cannot = |error| JobOutcome::failed("worker", STAGE_OUT, format!("cannot store the return value: {error}"));
+    let ended = ended.value(stored.map_err(|error| cannot(error).no_retry())?);
+    if ended.outcome() == Outcome::Finished { Ok(ended) } else { Err(ended) }
+}
+
+/// The outcome of a call during which its interpreter has ended.
+async fn broken(host: &Host, ended: Ended) -> Attempt {
+    if ended_with_worker(&ended, host.is_in_allocation.then_some(Duration::MAX), host.stopping.clone()).await {
+        return Ok(with_usage(JobOutcome::released(), &ended));
+    }
+    let outcome = match outcome(&ended) {
+        outcome if outcome.outcome() != Outcome::Finished => outcome,
+        _ if ended.cause != Cause::Exited => JobOutcome::cancelled(),
+        _ => with_usage(JobOutcome::failed("worker", NOT_RUN, "Python has exited with 0 during the call"), &ended)
+            .output(ended.output),
+    };
+    if outcome.outcome() == Outcome::Failed { Err(outcome) } else { Ok(outcome) }
+}
+
+/// Makes the call. `Err`: how the interpreter has ended instead.
+async fn converse(
+    job: &Job,
+    interpreter: &mut Interpreter,
+    function: &Bytes,
+    arguments: &Bytes,
+) -> Result<Reply, io::Result<Ended>> {
+    let Interpreter { line, printed, usage, stop, process, .. } = interpreter;
+    let (began, cpu_before_ms) = (Instant::now(), usage.0.load(Relaxed));
+    let cpu = || Duration::from_millis(usage.0.load(Relaxed) - cpu_before_ms);
+    let (mut look_at, mut broken_at, mut is_late) = (began + REPORT_EVERY, None, false);
+    let mut call = std::pin::pin!(line.call(job, function, arguments));
+    loop {
+        let mut why = None;
+        tokio::select! {
+            biased;
+            reply = &mut call, if broken_at.is_none() && stop.is_some() => match reply {
+                Ok(reply) => return Ok(reply),
+                Err(_) => broken_at = Some(Instant::now()),
+            },
+            Some(ended) = process.join_next() => {
+                let ended = ended.map_err(|error| Err(io::Error::other(error)))?;
+                let cause = |own| match own {
+                    _ if is_late => Cause::WallTime,
+                    Cause::Stopped(_) if job.stop().is_none() => Cause::Exited,
+                    own => own,
+                };
+                return Err(ended.map(|ended| Ended { cause: cause(ended.cause), cpu: cpu(), ..ended }));
+            }
+            told = job.stopped(), if stop.is_some() => why = Some(told),
+            () = tokio::time::sleep_until(look_at) => {
+                look_at += REPORT_EVERY;
+                job.set_usage(cpu(), usage.1.load(Relaxed));
+                is_late |= stop.is_some() && job.wall_time.is_some_and(|time| began.elapsed() >= time);
+                why = (is_late || broken_at.is_some_and(|at| at.elapsed() >= END_WAIT)).then_some(Stop::Killed);
+            }
+            () = printed.read(), if printed.is_open => {}
+        }
+        if let Some((why, stop)) = why.and_then(|why| Some((why, stop.take()?))) {
+            // It may have ended just now.
+            let _ = stop.send(why);
+        }
+    }
+}
+
+fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Result<Interpreter, JobOutcome> {
+    let Setup { python, env } = serde_json::from_slice(&purpose.setup)
+        .map_err(|error| not_run(format!("the job is no call of a Python function: {error}")).no_retry())?;
+    let program = host.pythons.iter().find(|own| own.version == python);
+    let program =
+        &program.ok_or_else(|| not_run(format!("this worker has no Python {python} with cloudpickle")))?.program;
+    let command = Command { env, ..Command::new([program, "-c", SERVE, &VALUE_BYTES_MAX.to_string()]) };
+    let started = || {
+        let ((socket, its_socket), (printed, its_output)) = (UnixStream::pair()?, io::pipe()?);
+        socket.set_nonblocking(true)?;
+        let line = Line::new(tokio::net::UnixStream::from_std(socket)?);
+        let printed = Printed::new(pipe::Receiver::from_owned_fd(printed.into())?, None);
+        let ((stop, stopped), usage, mut process) = (oneshot::channel(), Arc::<Usage>::default(), JoinSet::new());
+        let start = Start {
+            command,
+            job: job.clone(),
+            gpus: gpus.variables(),
+            socket: its_socket.into(),
+            output: OwnedFd::from(its_output).into(),
+        };
+        process.spawn(start.watch(host.clone(), usage.clone(), stopped));
+        Ok(Interpreter { purpose, line, printed, usage, stop: Some(stop), process })
+    };
+    started().map_err(|error: io::Error| not_run(format!("cannot start Python: {error}")))
+}
+
+/// What an interpreter's process is started with.
+struct Start {
+    command: Command,
+    /// Its first one.
+    job: Job,
+    gpus: Vec<(&'static str, String)>,
+    socket: OwnedFd,
+    output: File,
+}
+
+impl Start {
+    async fn watch(self, host: Arc<Host>, usage: Arc<Usage>, stopped: oneshot::Receiver<Stop>) -> io::Result<Ended> {
+        let (Start { mut command, job, gpus, socket, output }, guard) = (self, &host.cache.guard);
+        let scratch = host.scratches[usize::from(job.needs.disk_mib == 0)].take(guard)?;
+        environment::add_to(&mut command, &job, job.index.to_string(), Some(&scratch.path), gpus);
+        command.cwd = Some(scratch.path.to_string_lossy().into_owned());
+        let is_evicted = || *host.stopping.borrow() == Stopping::Evicted;
+        let process = Process::new(&command).reads(socket).prints_to(Some(&output), Some(&output)).guard(guard);
+        let process = process.memory(host.memory.watch(job.needs.memory_mib, guard)).hurries_if(&is_evicted);
+        let process = process.idle_max(Duration::ZERO).on_usage(|cpu, kib| {
+            usage.0.store(cpu.as_millis() as u64, Relaxed);
+            usage.1.store(kib, Relaxed);
+        });
+        Box::pin(process.run(async { stopped.await.unwrap_or(Stop::Shutdown) })).await
+    }
+}

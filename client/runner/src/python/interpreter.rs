@@ -1,0 +1,105 @@
+//! The worker's side of the conversation with one interpreter. `serve.py` is the other side, and describes the messages.
+
+use crate::process::Ended;
+use crate::process::printed::Printed;
+use bytes::{Buf as _, BufMut as _, Bytes};
+use moso_client::v1::Resources;
+use moso_client::{Job, Stop};
+use moso_proto::call::VALUE_BYTES_MAX;
+use moso_proto::counts::Counts;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::UnixStream;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+/// The program that an interpreter runs.
+pub const SERVE: &str = include_str!("serve.py");
+const REPLY_HEAD_BYTES: usize = 17;
+
+/// What the calls of one interpreter have in common.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Purpose {
+    pub owner: String,
+    pub queue: String,
+    pub needs: Resources,
+    pub counts: Counts,
+    pub gpus: Vec<usize>,
+    /// JSON with the version of Python, the variables, the working folder and the module path.
+    pub setup: Bytes,
+}
+
+pub enum Reply {
+    /// `error`: the call has raised this exception, which is then its value.
+    Ended { value: Bytes, error: Option<String>, cpu: Duration },
+    /// A module has changed since the interpreter has loaded it, so the call has not begun.
+    Outdated,
+}
+
+/// What an interpreter has used so far: CPU time in ms, and the most memory in KiB.
+#[derive(Default)]
+pub struct Usage(pub AtomicU64, pub AtomicU64);
+
+/// Killed when dropped.
+pub struct Interpreter {
+    pub purpose: Purpose,
+    pub line: Line,
+    pub printed: Printed,
+    pub usage: Arc<Usage>,
+    pub stop: Option<oneshot::Sender<Stop>>,
+    /// The one task that watches its processes.
+    pub process: JoinSet<io::Result<Ended>>,
+}
+
+impl Interpreter {
+    pub fn memory_peak_kib(&self) -> u64 {
+        self.usage.1.load(Ordering::Relaxed)
+    }
+
+    pub fn has_ended(&mut self) -> bool {
+        self.process.try_join_next().is_some() || self.process.is_empty()
+    }
+}
+
+pub struct Line {
+    socket: BufReader<UnixStream>,
+    /// The interpreter keeps the last one.
+    function: Bytes,
+}
+
+impl Line {
+    pub fn new(socket: UnixStream) -> Self {
+        Line { socket: BufReader::new(socket), function: Bytes::new() }
+    }
+
+    pub async fn call(&mut self, job: &Job, function: &Bytes, arguments: &Bytes) -> io::Result<Reply> {
+        let is_known = std::ptr::eq(&self.function[..], &function[..]) || self.function == *function;
+        self.function = function.clone();
+        let (function, mut head) = (if is_known { &[][..] } else { function }, Vec::with_capacity(32));
+        [job.id, job.task].into_iter().for_each(|id| head.put_u64_le(id));
+        [job.index, job.attempt, function.len() as u32, arguments.len() as u32]
+            .into_iter()
+            .for_each(|n| head.put_u32_le(n));
+        self.socket.write_all_buf(&mut bytes::Buf::chain(&head[..], function).chain(&arguments[..])).await?;
+
+        let mut head = [0; REPLY_HEAD_BYTES];
+        self.socket.read_exact(&mut head).await?;
+        let mut head = &head[..];
+        let (kind, cpu) = (head.get_u8(), Duration::from_micros(head.get_u64_le()));
+        let (text, value) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
+        if kind > 2 || text.max(value) > VALUE_BYTES_MAX {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the call has written to the worker's socket"));
+        }
+        let mut rest = vec![0; text + value];
+        self.socket.read_exact(&mut rest).await?;
+        let error = (kind == 1).then(|| String::from_utf8_lossy(&rest[..text]).into_owned());
+        Ok(if kind == 2 {
+            Reply::Outdated
+        } else {
+            Reply::Ended { value: Bytes::from(rest).slice(text..), error, cpu }
+        })
+    }
+}

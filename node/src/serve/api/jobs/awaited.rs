@@ -1,0 +1,42 @@
+//! Waits for jobs on behalf of their owner.
+
+use super::{JobsApi, decode};
+use crate::serve::status::invalid;
+use crate::shards::query::{Awaited, QueryCall};
+use moso_proto::call::AWAITED_MAX;
+use moso_proto::{Code, v1};
+use moso_queue::Fault;
+use moso_queue::rights::Principal;
+
+impl JobsApi {
+    pub(in crate::serve) async fn await_for(
+        &self,
+        who: &Principal,
+        request: v1::AwaitRequest,
+    ) -> Result<v1::JobEnds, Fault> {
+        self.needs_steps().await?;
+        let v1::AwaitRequest { first, jobs, wait_ms } = request;
+        let count: u64 = jobs.iter().copied().map(u64::from).sum();
+        if first.len() != jobs.len() || jobs.contains(&0) || !(1..=AWAITED_MAX as u64).contains(&count) {
+            return Err(invalid(format!(
+                "name 1 to {AWAITED_MAX} jobs, by a first one and a length for each run, not {count}"
+            )));
+        }
+        let (shard, _) = self.job_shard(first[0])?;
+        let run = |(first, jobs): (u64, u32)| match self.job_shard(first)? {
+            (own, seq) if own == shard => Ok(seq..seq + u64::from(jobs)),
+            _ => Err(invalid(format!("job {first} is not in shard {shard} like the first: ask each shard by itself"))),
+        };
+        let jobs = first.into_iter().zip(jobs).map(run).collect::<Result<_, _>>()?;
+        let owner = (!who.operator && !who.is_anyone()).then(|| who.user.to_string());
+        let _watch = self.watches.try_acquire().map_err(|_| self.full("calls that wait for jobs"))?;
+        let (call, mut stopping) = (QueryCall::Await(Awaited { jobs, wait_ms, owner }), self.stopping.clone());
+        tokio::select! {
+            reply = self.router.query(shard, &call) => match reply {
+                Err(fault) if fault.code == Code::Forbidden => Err(self.guard.forbid(who, "body of a job", fault.message)),
+                reply => decode(reply?),
+            },
+            _ = stopping.wait_for(|stops| *stops) => Err(Fault::new(Code::Unavailable, "this node is stopping")),
+        }
+    }
+}
