@@ -9,6 +9,7 @@
 pulls jobs. All find the cluster as the command `moso` does, unless they are given a `Client`.
 """
 
+from . import joblib_hook
 from ._native import VERSION as __version__  # noqa: N811
 from .client import Client
 from .errors import Error, Incomplete, JobFailed, NotFound, RemoteError, Unavailable
@@ -35,3 +36,5 @@ __all__ = [
     "task",
     "worker",
 ]
+
+joblib_hook.install()
