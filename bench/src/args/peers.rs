@@ -55,6 +55,8 @@ pub enum Part {
     Limits,
     /// Commands that do nothing, run by a worker
     Commands,
+    /// Python functions that do nothing, in two worker processes
+    Calls,
 }
 
 /// A node of the bare replicated log that `compare` starts.

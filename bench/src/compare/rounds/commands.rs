@@ -1,12 +1,11 @@
 //! Runs `true` many times, from the submission to the last result, with moso's worker and with other programs.
 
 use super::folder;
+use super::programs::{Site, has_module, output};
 use super::table::Tables;
 use crate::args::{Common, Compare};
-use anyhow::{Context, Result, ensure};
-use moso_local::{LocalCluster, LocalOptions};
+use anyhow::{Context, Result};
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Instant;
 use tokio::process::Command;
 
@@ -55,9 +54,7 @@ async fn rate(runner: &Runner, folder: &Path, mut jobs: u32, slots: u32) -> Resu
         }
         Runner::Moso(options) => moso(folder, jobs, slots, options).await?,
         Runner::Python(module, part) => {
-            let find = format!("import importlib.util as u; assert u.find_spec('{module}')");
-            if output(Command::new("python3").args(["-c", &find])).await.is_err() {
-                eprintln!("left out: `pip install {module}` adds it");
+            if !has_module(module, &format!("`pip install {module}` adds it")).await {
                 return Ok(None);
             }
             jobs /= part;
@@ -71,33 +68,13 @@ async fn rate(runner: &Runner, folder: &Path, mut jobs: u32, slots: u32) -> Resu
 }
 
 async fn moso(folder: &Path, jobs: u32, slots: u32, options: &[&str]) -> Result<f64> {
-    let mut cluster =
-        LocalCluster::start(LocalOptions { data: Some(folder.into()), ..LocalOptions::default() }).await?;
-    let (program, nodes) = (std::env::current_exe()?.with_file_name("moso"), cluster.addrs().join(","));
-    let moso = |args: &str| {
-        let mut moso = Command::new(&program);
-        moso.args(["--connect", &nodes]).args(args.split(' ')).current_dir(folder).kill_on_drop(true);
-        // Leaves the user's own `last` task alone.
-        moso.env("XDG_RUNTIME_DIR", folder);
-        moso
-    };
-    output(&mut moso("queue create bench")).await.context("`moso` must lie beside `moso-bench`")?;
-    let mut worker = moso(&format!("worker --queue bench --slots {slots}"));
-    let mut worker = worker.args(options).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let site = Site::start(folder, slots, options).await?;
     // The command fails unless all jobs have finished.
-    let seconds = timed(&mut moso(&format!("submit --queue bench --count {jobs} --wait -- true"))).await?;
-    worker.kill().await?;
-    cluster.stop().await?;
-    Ok(seconds)
+    let seconds = timed(&mut site.moso(&format!("submit --queue bench --count {jobs} --wait -- true"))).await?;
+    site.stop().await.map(|()| seconds)
 }
 
 async fn timed(command: &mut Command) -> Result<f64> {
     let start = Instant::now();
     output(command).await.map(|_| start.elapsed().as_secs_f64())
-}
-
-async fn output(command: &mut Command) -> Result<String> {
-    let done = command.output().await.with_context(|| format!("{:?}", command.as_std()))?;
-    ensure!(done.status.success(), "{:?}: {}", command.as_std(), String::from_utf8_lossy(&done.stderr));
-    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
 }

@@ -1,7 +1,9 @@
 //! `compare`: the same load on moso and on other servers in turns, how they relate, and what this machine allows.
 
+mod calls;
 mod commands;
 mod limits;
+mod programs;
 mod queues;
 mod table;
 
@@ -13,7 +15,7 @@ use tempfile::TempDir;
 
 /// Runs the comparison, and blocks the thread meanwhile. `true`: every run passed its own checks.
 pub fn run(common: &Common, args: &Compare) -> Result<bool> {
-    let names: Vec<&str> = queues::names().chain(commands::names()).collect();
+    let names: Vec<&str> = queues::names().chain(commands::names()).chain(calls::names()).collect();
     ensure!(
         names.iter().any(|name| args.wants(name)),
         "--only matches no server; the servers are: {}",
@@ -28,6 +30,7 @@ pub fn run(common: &Common, args: &Compare) -> Result<bool> {
             Part::Batches => queues::batches(common, args, &mut tables),
             Part::Quiet => queues::quiet(common, args, &mut tables),
             Part::Commands => commands::measure(common, args, &mut tables),
+            Part::Calls => calls::measure(common, args, &mut tables),
             Part::Limits => limits::measure(common, &mut tables),
         })
     });
