@@ -10,7 +10,7 @@ pulls jobs. All find the cluster as the command `moso` does, unless they are giv
 """
 
 from . import joblib_hook
-from ._native import VERSION as __version__  # noqa: N811
+from ._native import VERSION as __version__
 from .client import Client
 from .errors import Error, Incomplete, JobFailed, NotFound, RemoteError, Unavailable
 from .executor import Executor

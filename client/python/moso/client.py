@@ -26,7 +26,9 @@ class Client:
         key: str | os.PathLike[str] | None = None,
     ) -> None:
         addresses = [part.strip() for part in (connect.split(",") if isinstance(connect, str) else connect)]
-        files: list[str | os.PathLike[str] | None] = [None if file is None else os.path.abspath(file) for file in (ca, token_file, cert, key)]
+        files: list[str | os.PathLike[str] | None] = [
+            None if file is None else os.path.abspath(file) for file in (ca, token_file, cert, key)
+        ]
         self._native = _native.Client([address for address in addresses if address], context, token, files)
         self._addresses = self._native.connect()
 

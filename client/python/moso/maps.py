@@ -158,7 +158,12 @@ def chunks(calls: Iterator[tuple[Any, ...]], size: int) -> Iterator[list[tuple[A
 
 
 def results(
-    client: _native.Client, feeder: Feeder, ahead: int | None, deadline: float | None, deletes: bool, on_start: Callable[[], object]
+    client: _native.Client,
+    feeder: Feeder,
+    ahead: int | None,
+    deadline: float | None,
+    deletes: bool,
+    on_start: Callable[[], object],
 ) -> Iterator[Any]:
     """The values in order. `ahead`: so many jobs are submitted before their turn. Ending early cancels the rest."""
     on_start()

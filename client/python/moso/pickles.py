@@ -115,7 +115,7 @@ def exception(job: int, line: str, traceback: str, whole: bytes | None, parts: b
         else:
             kind, arguments, attributes = pickle.loads(parts or b"")
             found = kind.__new__(kind)
-            found.args = arguments
+            BaseException.__setattr__(found, "args", arguments)
             vars(found).update(attributes)
             str(found)
         error = found if isinstance(found, BaseException) else error

@@ -211,7 +211,12 @@ def submit(
 
 
 def submit_jobs(
-    bodies: Iterable[bytes | str], *, body_type: str = "data", name: str = "", client: Client | None = None, **options: Unpack[Options]
+    bodies: Iterable[bytes | str],
+    *,
+    body_type: str = "data",
+    name: str = "",
+    client: Client | None = None,
+    **options: Unpack[Options],
 ) -> Task:
     """Submits a job for each of up to 10,000 bodies, for a `worker` that takes this `body_type`. Text is sent as UTF-8."""
     if isinstance(bodies, (bytes, str)):

@@ -81,7 +81,9 @@ class Worker:
                     whole = pickles.dumps(error)
                 except Exception:
                     whole = None
-                leased.end(b"E" + pickle.dumps((line, text, whole, None), pickles.PROTOCOL), line.encode(errors="replace").decode())
+                leased.end(
+                    b"E" + pickle.dumps((line, text, whole, None), pickles.PROTOCOL), line.encode(errors="replace").decode()
+                )
 
 
 def worker(

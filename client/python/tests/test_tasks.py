@@ -1,0 +1,85 @@
+from __future__ import annotations
+
+import os
+import re
+import sys
+import threading
+from pathlib import Path
+from types import SimpleNamespace
+
+import moso
+import pytest
+from conftest import Queue, printed, until
+
+README = Path(__file__).parents[1] / "README.md"
+
+
+def test_a_task_over_files_is_followed_mended_and_found_again(
+    queue: Queue, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "in").mkdir()
+    for name in "ab":
+        (tmp_path / "in" / name).write_text(name)
+    queue.start_worker()
+    script = f'if [ -e {tmp_path}/ok ] || grep -q a "$0"; then cp "$0" "$1"; else echo no calibration; exit 3; fi'
+    command = ["sh", "-c", script, "{input}", "{output}"]
+    task = moso.submit(command, input=tmp_path / "in", output=tmp_path / "out", queue=queue.name, max_attempts=1, name="copy")
+    assert not task.wait(progress=True)
+    assert "2 of 2 jobs ended, 1 without success" in capsys.readouterr().err
+    assert [(job["index"], job["error"]) for job in task.errors()] == [(1, "exit code 3: no calibration")]
+    (tmp_path / "ok").touch()
+    assert task.retry() == 1 and task.wait()
+    assert sorted(file.read_text() for file in (tmp_path / "out").iterdir() if file.is_file()) == ["a", "b"]
+    assert (moso.task("copy").id, task.state, task.counts) == (task.id, "done", {"finished": 2})
+    with pytest.raises(moso.Error, match="no call of a function"):
+        next(task.results())
+    with pytest.raises(moso.NotFound):
+        moso.task("other")
+    rows = until(lambda: [row for row in moso.history(by=["queue"], where={"task": task}) if row["finished"] == 2])
+    assert rows[0]["queue"] == queue.name
+
+
+def test_a_wait_can_time_out_and_shows_its_progress_in_a_notebook(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    shown: list[dict[str, str]] = []
+    display = SimpleNamespace(display=lambda forms, **_: shown.append(forms))
+    monkeypatch.setitem(sys.modules, "IPython", SimpleNamespace(get_ipython=lambda: SimpleNamespace(kernel=1), display=display))
+    with pytest.raises(TimeoutError):
+        moso.submit("true", count=3, queue=queue.name).wait(0.1, progress=True)
+    assert shown[0]["text/html"].startswith('<progress value="0" max="3">')
+
+
+def test_a_worker_pulls_its_jobs_and_leaves_the_others(queue: Queue) -> None:
+    @moso.worker(queue=queue.name, slots=2, client=moso.Client(token_file=queue.cluster.worker))
+    def run(job: moso.Job) -> object:
+        if job.body == b"wait":
+            until(lambda: job.must_stop)
+        return 12 // int(job.body) if job.attempt > 1 or job.index else int("the first attempt fails")
+
+    command = moso.submit("true", queue=queue.name)
+    task, waits = moso.submit_jobs(["3", "0", b"4"], queue=queue.name), moso.submit_jobs(["wait"], queue=queue.name)
+    thread = threading.Thread(target=run)
+    thread.start()
+    try:
+        first, error, last = task.results(return_exceptions=True)
+        until(lambda: "running" in waits.counts)
+    finally:
+        run.stop(at_once=True)
+        thread.join()
+    assert (first, type(error), last) == (4, ZeroDivisionError, 3)
+    assert command.counts == waits.counts == {"activated": 1}
+
+
+def test_the_import_loads_no_other_library() -> None:
+    source = "import moso, sys; print(*sorted({name.split('.')[0] for name, module in sys.modules.items() if 'site-packages' in str(module)}))"
+    assert set(printed(source).split()) - {"_distutils_hack"} <= {"moso", "cloudpickle"}
+
+
+def test_the_examples_of_the_manual_print_what_they_say(queue: Queue, tmp_path: Path) -> None:
+    queue.start_worker()
+    examples = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
+    own = [example for example in examples if not re.search(r"import (dask|joblib|parsl)|from (coffea|joblib|parsl)", example)]
+    assert len(own) >= 4
+    variables = {**os.environ, "MOSO_TOKEN_FILE": str(queue.cluster.operator)}
+    for example in own:
+        output = printed(example.replace("CERN", queue.name), cwd=tmp_path, env=variables)
+        assert output.splitlines() == re.findall(r"print\(.*\) +# (.*)", example)
