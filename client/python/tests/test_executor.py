@@ -9,6 +9,7 @@ import time
 import weakref
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any, cast
 
 import moso
 import pytest
@@ -123,7 +124,7 @@ def test_a_call_has_its_folder_and_variables_but_no_credentials(queue: Queue, tm
 def test_wrong_options_are_refused_by_name(queue: Queue) -> None:
     for options, words in [({"memory": "lots"}, "memory="), ({"wall_time": "2"}, "wall_time="), ({"cores": 0}, "cores")]:
         with pytest.raises(ValueError, match=words):
-            queue.pool(**options)
+            queue.pool(**cast("dict[str, Any]", options))
     with pytest.raises(TypeError, match="'mem'"):
         queue.pool(mem="4G")
     with pytest.raises(moso.Error, match="NOWHERE"):

@@ -12,7 +12,7 @@ import threading
 import time
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import moso
 import pytest
@@ -29,7 +29,7 @@ def wait_for(file: Path) -> str:
     return file.name
 
 
-def job_of(future: cf.Future[object]) -> int:
+def job_of(future: cf.Future[Any]) -> int:
     return int(until(lambda: getattr(future, "job", None)))
 
 
@@ -110,7 +110,7 @@ def test_what_cannot_be_pickled_or_unpickled_fails_only_its_future(pool: moso.Ex
 
         return Local()
 
-    calls = [
+    calls: list[cf.Future[Any]] = [
         pool.submit(Unreadable),
         pool.submit(id, Unreadable()),
         pool.submit(threading.Lock),
