@@ -202,7 +202,7 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
     started().map_err(|error: io::Error| not_run(format!("cannot start Python: {error}")))
 }
 
-/// What an interpreter's process is started with.
+/// The command, devices and files of a new interpreter.
 struct Start {
     command: Command,
     /// Its first one.

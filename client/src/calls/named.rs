@@ -47,7 +47,7 @@ impl NamedMap {
         Ok(NamedMap { client: client.clone(), spec, function, grows_to, task, body })
     }
 
-    /// What a task says about its calls. `None`: it is no named map.
+    /// Reads the body of a task's jobs. `None`: the task is not a named map.
     ///
     /// # Errors
     /// See [`Error`].

@@ -69,7 +69,7 @@ pub struct Job {
     /// What it takes of the things that the worker [counts](crate::Worker::count), such as GPUs.
     pub counts: Counts,
     /// Only of [calls of Python functions](moso_proto::call::PYTHON); otherwise empty.
-    pub owner: String,
+    pub owner: Box<str>,
     stop: watch::Receiver<Option<Stop>>,
     progress: Arc<Progress>,
 }
@@ -87,7 +87,7 @@ impl Job {
             wall_time: (lease.wall_time_s > 0).then(|| Duration::from_secs(lease.wall_time_s.into())),
             needs: lease.needs.unwrap_or_default(),
             counts: lease.counts,
-            owner: lease.owner,
+            owner: lease.owner.into(),
             stop,
             progress,
         }

@@ -23,7 +23,7 @@ const REPLY_HEAD_BYTES: usize = 17;
 /// What the calls of one interpreter have in common.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Purpose {
-    pub owner: String,
+    pub owner: Box<str>,
     pub queue: String,
     pub needs: Resources,
     pub counts: Counts,
