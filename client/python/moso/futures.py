@@ -73,8 +73,8 @@ class Futures:
         """`is_chunk`: the arguments are those of several calls, and the result is a list."""
         future = Future(self, is_chunk)
         with self.changed:
-            # A callback that waited would hold up the results for which the others wait.
-            while self.unsent_bytes > UNSENT_BYTES and threading.current_thread() not in self.threads:
+            # Only for the network. Room under `most` comes from the thread that runs callbacks, which may need the caller.
+            while self.unsent_bytes > UNSENT_BYTES and self.room() > 0 and threading.current_thread() not in self.threads:
                 self.changed.wait()
             if self.is_closed:
                 raise RuntimeError("cannot schedule new futures after shutdown")
@@ -174,6 +174,7 @@ class Futures:
                     self.to_kill += [job] if future.cancelled() else []
                 for job, file in files:
                     self.sent[job]._file = file
+                self.changed.notify_all()
             self.ends.add(first, end)
             for future in futures if self.kills else ():
                 future.cancel()
@@ -194,15 +195,18 @@ class Futures:
                 warner.heard()
             else:
                 warner.waits_for(oldest)
-            for end in ends:
-                self.collect(end)
-            self.forget([end[0] for end in ends])
+            self.collect_ended(ends)
             del ends
 
-    def collect(self, end: _native.End) -> None:
-        future = self.sent.get(end[0])
-        if future is None:
-            return
+    def collect_ended(self, ends: list[_native.End]) -> None:
+        ended = [(self.sent.get(end[0]), end) for end in ends]
+        # First, so that slow callbacks do not hold up the next calls.
+        self.forget([end[0] for end in ends])
+        for future, end in ended:
+            if future is not None:
+                self.collect(future, end)
+
+    def collect(self, future: Future, end: _native.End) -> None:
         if future.cancelled() or (self.cancels and end[2] is not None and end[2][0] in ("cancelled", "closed")):
             future.cancel()
         else:

@@ -5,6 +5,7 @@ import functools
 import gc
 import os
 import subprocess
+import threading
 import time
 import weakref
 from collections.abc import Iterator
@@ -90,6 +91,22 @@ def test_a_shutdown_can_cancel_what_has_not_begun(queue: Queue, tmp_path: Path) 
     assert first.result() == 7
     with pytest.raises(RuntimeError, match="after shutdown"):
         pool.submit(slow)
+
+
+def test_a_caller_may_hold_a_lock_that_its_callbacks_need(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("moso.futures.UNSENT_BYTES", 0)
+    pool, lock = queue.pool(max_workers=1), threading.Lock()
+
+    def callback(_: object) -> None:
+        with lock:
+            pass
+
+    with lock:
+        calls = [pool.submit(abs, 0)]
+        calls[0].add_done_callback(callback)
+        queue.start_worker()
+        calls += [pool.submit(abs, -number) for number in range(1, 6)]
+    assert [call.result() for call in calls] == list(range(6))
 
 
 def test_the_executor_keeps_no_result(pool: moso.Executor) -> None:
