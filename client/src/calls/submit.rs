@@ -10,12 +10,12 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_proto::v1::{Call, Data, JobSpec, TaskSpec};
 use prost::Message as _;
 use ring::digest::{SHA256, digest};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// A function up to this size is in the body of each job, bytes. The name of a file would not be much shorter.
-const FUNCTION_INLINE_BYTES: usize = 128;
+/// A function up to this size is in the body of each job, bytes. It is mostly a name, and a file would delay each submission.
+const FUNCTION_INLINE_BYTES: usize = 512;
 /// So is a function up to this size that is called only once, because a file costs more.
 const FUNCTION_ONCE_BYTES: usize = 4 << 10;
 /// Maximum size of arguments in a body, bytes: half of what a cluster allows by default.
@@ -27,8 +27,6 @@ const TASK_BYTES_MAX: usize = 2 << 20;
 const FUNCTIONS_MAX: usize = 10_000;
 /// After this time a function is stored again, because the cluster deletes files after some days.
 const FUNCTION_AGE_MAX: Duration = Duration::from_secs(3_600);
-/// Most tasks have ended by then, and need not keep their files.
-const KEEP_AFTER: Duration = Duration::from_secs(2);
 /// Number of files that are sent at once. A node takes eight large ones from all its clients.
 const UPLOADS: usize = 4;
 
@@ -85,7 +83,7 @@ impl Calls {
         let submission = submission.in_shard(self.shard.unwrap_or(0), self.client.pool().shards());
         let reply = patiently(|| self.client.submit(submission.clone())).await?;
         self.shard = shard_of_task(reply.task_id);
-        self.keep(&bodies, reply.task_id);
+        self.keep(&bodies, reply.task_id).await;
         let files = files.into_iter().map(|(at, name)| (reply.first_job_id + at as u64, name)).collect();
         Ok(Sent { task: reply.task_id, jobs: reply.first_job_id..reply.first_job_id + u64::from(reply.jobs), files })
     }
@@ -126,22 +124,17 @@ impl Calls {
         Ok(files)
     }
 
-    /// Has the task keep its files, which matters only if it waits for days. So nobody waits for this.
-    fn keep(&self, calls: &[Call], task: u64) {
+    /// Has the task keep its files, in case it waits for longer than the cluster keeps others.
+    async fn keep(&self, calls: &[Call], task: u64) {
         let all = calls.iter().flat_map(|call| [&call.function, &call.arguments]).flatten();
-        let names: std::collections::BTreeSet<&String> =
-            all.map(|data| &data.file).filter(|name| !name.is_empty()).collect();
-        let (names, client): (Vec<String>, _) = (names.into_iter().cloned().collect(), self.client.clone());
-        tokio::spawn(async move {
-            tokio::time::sleep(KEEP_AFTER).await;
-            if !names.is_empty() && client.task(task).await.is_ok_and(|view| view.ended_ms == 0) {
-                for name in names {
-                    if let Err(error) = client.keep_file(&name, task).await {
-                        tracing::debug!(%error, "task {task} does not keep {name}");
-                    }
-                }
+        let names: BTreeSet<String> = all.filter(|data| !data.file.is_empty()).map(|data| data.file.clone()).collect();
+        let keep = |name: String| async move {
+            // The task is submitted, so this must not look like a failed submission.
+            if let Err(error) = self.client.keep_file(&name, task).await {
+                tracing::warn!("task {task} loses its file {name} if it waits for days: {error}");
             }
-        });
+        };
+        stream::iter(names).for_each_concurrent(UPLOADS, keep).await;
     }
 }
 
