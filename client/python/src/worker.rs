@@ -12,6 +12,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
+/// The numbers of jobs that have finished and failed.
+type Report = moso_client::Result<(u64, u64)>;
 /// What a job has returned, and the text of its exception.
 type Answer = (Option<Vec<u8>>, Option<String>);
 
@@ -68,7 +70,7 @@ async fn run(client: moso_client::Client, job: moso_client::Job, threads: mpsc::
 struct Work {
     handle: WorkerHandle,
     jobs: Arc<Mutex<mpsc::UnboundedReceiver<Job>>>,
-    ended: Arc<Mutex<mpsc::Receiver<moso_client::Result<(u64, u64)>>>>,
+    ended: Arc<Mutex<mpsc::Receiver<Report>>>,
     _running: Running,
 }
 

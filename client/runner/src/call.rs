@@ -67,7 +67,8 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
             None => {
                 host.interpreters.make_room(&purpose.gpus).await;
                 // A copy, so that the interpreter does not keep the whole function in memory.
-                start(job, host, Purpose { setup: Bytes::copy_from_slice(&purpose.setup), ..purpose.clone() }, &gpus)?
+                start(job, host, Purpose { setup: Bytes::copy_from_slice(&purpose.setup), ..purpose.clone() }, &gpus)
+                    .map_err(not_run)?
             }
         };
         let log = open_log(job, host, &mut interpreter).await;
@@ -176,12 +177,11 @@ async fn converse(
     }
 }
 
-fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Result<Interpreter, JobOutcome> {
+fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Result<Interpreter, String> {
     let Setup { python, env } = serde_json::from_slice(&purpose.setup)
-        .map_err(|error| not_run(format!("the job is no call of a Python function: {error}")).no_retry())?;
+        .map_err(|error| format!("the job is no call of a Python function: {error}"))?;
     let program = host.pythons.iter().find(|own| own.version == python);
-    let program =
-        &program.ok_or_else(|| not_run(format!("this worker has no Python {python} with cloudpickle")))?.program;
+    let program = &program.ok_or_else(|| format!("this worker has no Python {python} with cloudpickle"))?.program;
     let command = Command { env, ..Command::new([program, "-c", SERVE, &VALUE_BYTES_MAX.to_string()]) };
     let started = || {
         let ((socket, its_socket), (printed, its_output)) = (UnixStream::pair()?, io::pipe()?);
@@ -199,7 +199,7 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
         process.spawn(start.watch(host.clone(), usage.clone(), stopped));
         Ok(Interpreter { purpose, line, printed, usage, stop: Some(stop), process })
     };
-    started().map_err(|error: io::Error| not_run(format!("cannot start Python: {error}")))
+    started().map_err(|error: io::Error| format!("cannot start Python: {error}"))
 }
 
 /// The command, devices and files of a new interpreter.
