@@ -9,13 +9,30 @@
 pulls jobs. All find the cluster as the command `moso` does, unless they are given a `Client`.
 """
 
+import importlib
+from typing import TYPE_CHECKING
+
 from . import joblib_hook
 from ._native import VERSION as __version__
 from .client import Client
 from .errors import Error, Incomplete, JobFailed, NotFound, RemoteError, Unavailable
-from .executor import Executor
-from .tasks import Task, history, submit, submit_jobs, task
-from .workers import Job, Worker, worker
+
+if TYPE_CHECKING:
+    from .executor import Executor
+    from .tasks import Task, history, submit, submit_jobs, task
+    from .workers import Job, Worker, worker
+else:
+
+    def __getattr__(name: str) -> object:
+        """Loads these at their first use, because cloudpickle and logging take most of the time of an import."""
+        for module in ("executor", "tasks", "workers") if name in __all__ else ():
+            if name in vars(found := importlib.import_module(f".{module}", __name__)):
+                return globals().setdefault(name, getattr(found, name))
+        raise AttributeError(f"module 'moso' has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
+
 
 __all__ = [
     "Client",
