@@ -1,7 +1,7 @@
 //! Keeps a job's return value at the end of its output, so that records have the format that all versions read.
 //!
 //! After the printed text come the value or the name of its file, their length in two bytes, whether it is a file, and
-//! [`MARK`].
+//! `MARK`.
 
 use bytes::{BufMut as _, Bytes};
 use moso_proto::v1::Data;
