@@ -87,7 +87,7 @@ pub fn some(number: u64) -> String {
     }
 }
 
-/// Ids in order, as ranges such as `5-9`. Cut after [`RANGES_MAX`].
+/// Ids in order, as ranges such as `5-9`. A long list is cut short.
 pub fn ids(ids: &[u64]) -> String {
     let mut ids = ids.to_vec();
     ids.sort_unstable();
