@@ -9,6 +9,7 @@ mod backup;
 mod bad_input;
 mod bench;
 mod browser;
+mod calls;
 mod cli;
 mod clocks;
 mod config;

@@ -167,7 +167,7 @@ pub fn workflow() -> BoxedStrategy<SubmitWorkflow> {
                 registers,
                 quota,
                 input,
-                grows_to: 0,
+                grows_to: if merge.0 == 1 { 100_000 } else { 0 },
             }
         },
     );

@@ -64,7 +64,7 @@ fn submit(env: &mut Env, watch: &Watch, shard: u16) -> Vec<Command> {
         return Vec::new();
     }
     let options = WorkflowOptions {
-        grows_to: 0,
+        grows_to: if key == "m" { 100_000 } else { 0 },
         key: key.into(),
         unique_below: (!key.is_empty()).then(|| oracle.machine().next_seq()),
         note: "".into(),
