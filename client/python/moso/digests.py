@@ -12,42 +12,47 @@ import sys
 import types
 from typing import Any
 
-from .pickles import PLAIN, dumps
+import cloudpickle
+
+from .pickles import PLAIN, PROTOCOL
 
 
 class Digest:
     def __init__(self) -> None:
         self.hash = hashlib.sha256()
-        # The objects that contain the current one, with their depth.
-        self.around: dict[int, int] = {}
 
     def value(self) -> bytes:
         return self.hash.digest()
 
     def add(self, value: object) -> None:
-        kind = type(value)
-        if isinstance(value, (bytes, bytearray)):
-            self.hash.update(b"b%d:" % len(value))
-            self.hash.update(value)
-        elif kind in PLAIN:
-            # Unlike repr, hex has no limit on the number of digits.
-            text = hex(value) if isinstance(value, int) and kind is int else repr(value)
-            self.hash.update(text.encode(errors="backslashreplace") + b",")
-        elif id(value) in self.around:
-            self.hash.update(b"@%d," % self.around[id(value)])
-        else:
-            self.around[id(value)] = len(self.around)
-            self.hash.update(f"{kind.__qualname__}(".encode())
-            for part in self.parts(value):
-                self.add(part)
-            self.hash.update(b")")
-            del self.around[id(value)]
+        self.hash.update(Walk().of(value))
+
+
+class Walk:
+    """Looks at each object once, however many others refer to it."""
+
+    def __init__(self) -> None:
+        # By `id`, with the object, so that no other gets that. One that contains the current object has only its depth.
+        self.seen: dict[int, tuple[bytes, object]] = {}
+        self.depth = 0
 
     def of(self, value: object) -> bytes:
-        inner = Digest()
-        inner.around = self.around
-        inner.add(value)
-        return inner.value()
+        kind = type(value)
+        if isinstance(value, (bytes, bytearray)):
+            return b"b" + hashlib.sha256(value).digest()
+        if kind in PLAIN:
+            # Unlike repr, hex has no limit on the number of digits.
+            text = hex(value) if isinstance(value, int) and kind is int else repr(value)
+            return text.encode(errors="backslashreplace") + b","
+        if id(value) not in self.seen:
+            self.seen[id(value)] = (b"@%d," % self.depth, value)
+            self.depth += 1
+            whole = hashlib.sha256(f"{kind.__qualname__}(".encode())
+            for part in self.parts(value):
+                whole.update(self.of(part))
+            self.depth -= 1
+            self.seen[id(value)] = (b"(" + whole.digest(), value)
+        return self.seen[id(value)][0]
 
     def parts(self, value: Any) -> Any:
         kind = type(value)
@@ -67,7 +72,7 @@ class Digest:
             reduce = copyreg.dispatch_table.get(kind)
             reduced = reduce(value) if reduce else value.__reduce_ex__(4)
         except Exception:
-            return [dumps(value)]
+            return [cloudpickle.dumps(value, PROTOCOL)]
         if isinstance(reduced, str):
             return [reduced]
         return [*reduced[:3], *(list(items or ()) for items in reduced[3:5])]
@@ -84,12 +89,16 @@ def definition(value: types.FunctionType | type) -> list[object]:
     """Of a function or class that travels by value."""
     if isinstance(value, type):
         members = {name: getattr(own, "__func__", getattr(own, "fget", own)) for name, own in vars(value).items()}
-        # The rest is what Python and its decorators add, some of which has addresses.
-        own = {name: own for name, own in members.items() if isinstance(own, types.FunctionType) or not name.startswith("_")}
+        own = {name: own for name, own in members.items() if isinstance(own, types.FunctionType) or not is_added(name)}
         return [value.__qualname__, value.__bases__, sorted(own.items(), key=lambda item: item[0])]
     used = {name: value.__globals__[name] for name in sorted(names(value.__code__)) if name in value.__globals__}
     cells = [content(cell) for cell in value.__closure__ or ()]
-    return [value.__code__, value.__defaults__, value.__kwdefaults__, cells, used]
+    return [value.__code__, value.__defaults__, value.__kwdefaults__, cells, used, vars(value)]
+
+
+def is_added(name: str) -> bool:
+    """Whether Python or its decorators give a class this attribute. Some of these have addresses."""
+    return (name.startswith("_") and name.endswith("_")) or name.startswith("_abc_")
 
 
 def names(code: types.CodeType) -> set[str]:

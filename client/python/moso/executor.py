@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import atexit
 import concurrent.futures
 import operator
 import os
 import time
 import weakref
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from . import _native, maps, pickles
 from .client import Client, native
-from .futures import Futures
+from .limited import LimitedMap
 from .options import Options, encode
+from .work import Work
 
 if TYPE_CHECKING:
     from typing_extensions import ParamSpec, Unpack
@@ -30,65 +29,6 @@ CALLS_AT_ONCE = 1_000
 BUFFER_JOBS = 10_000
 # A named map of an input without a length can have so many jobs.
 NAMED_JOBS = 4_000_000
-
-
-class _Work:
-    """What an executor has begun in one process. It outlives the executor, until all calls have ended."""
-
-    def __init__(self, client: _native.Client, options: str, most: int | None) -> None:
-        self.pid, self.client, self.most = os.getpid(), client, most
-        self.calls = _native.Calls(client, options)
-        self.futures: list[Futures] = []
-        # Maps whose results nobody has begun to read.
-        self.unstarted: dict[maps.Feeder, None] = {}
-
-    def started(self) -> Futures:
-        if not self.futures:
-            new = Futures(self.client, self.calls, self.most)
-            # Another thread may have been faster.
-            self.futures.append(new)
-            if self.futures[0] is not new:
-                new.close()
-        return self.futures[0]
-
-    def close(self, cancels: bool = False, kills: bool = False) -> None:
-        if self.pid != os.getpid():
-            return
-        for futures in self.futures:
-            futures.close(cancels, kills)
-        for feeder in list(self.unstarted):
-            if cancels or kills:
-                feeder.is_done, feeder.error = True, feeder.error or concurrent.futures.CancelledError()
-                feeder.sink.cancel()
-                self.unstarted.pop(feeder, None)
-
-    def join(self) -> None:
-        if self.pid != os.getpid():
-            return
-        for feeder in list(self.unstarted):
-            feeder.feed_all()
-            maps.await_all(self.client, feeder)
-            self.unstarted.pop(feeder, None)
-        for futures in self.futures:
-            futures.join()
-        _unfinished.discard(self)
-
-    def is_idle(self) -> bool:
-        return not self.unstarted and not any(thread.is_alive() for futures in self.futures for thread in futures.threads)
-
-
-_unfinished: set[_Work] = set()
-
-
-@atexit.register
-def _finish() -> None:
-    """As with the standard executors, a program ends only after its calls. Named maps need not wait."""
-    for work in list(_unfinished):
-        for feeder in [feeder for feeder in work.unstarted if isinstance(feeder.sink, maps.Named) and work.pid == os.getpid()]:
-            feeder.feed_all()
-            del work.unstarted[feeder]
-        work.close()
-        work.join()
 
 
 class Executor(concurrent.futures.Executor):
@@ -121,18 +61,17 @@ class Executor(concurrent.futures.Executor):
         self._client, self._is_closed = native(client), False
         self._work = self._new_work()
 
-    def _new_work(self) -> _Work:
-        work = _Work(self._client, self._options, self._most)
-        _unfinished.difference_update([old for old in list(_unfinished) if old.pid != work.pid or old.is_idle()])
+    def _new_work(self) -> Work:
+        work = Work(self._client, self._options, self._most)
         weakref.finalize(self, work.close).atexit = False
         return work
 
-    def _open_work(self) -> _Work:
+    def _open_work(self) -> Work:
         if self._is_closed:
             raise RuntimeError("cannot schedule new futures after shutdown")
         if self._work.pid != os.getpid():
             self._work = self._new_work()
-        _unfinished.add(self._work)
+        self._work.hold()
         return self._work
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> concurrent.futures.Future[T]:
@@ -157,7 +96,7 @@ class Executor(concurrent.futures.Executor):
     ) -> Iterator[T]:
         """Like `map`, with a job for each `chunksize` calls. Leaving the results before their end cancels the rest.
 
-        Inputs with a length are submitted before this returns. Others are read as the results are, and may be endless.
+        Inputs with a length are submitted before this returns. Others are read 10,000 jobs ahead of the results, and may be endless.
 
         Args:
             timeout: Seconds from now, after which a missing result raises `TimeoutError`.
@@ -176,7 +115,10 @@ class Executor(concurrent.futures.Executor):
         ahead = buffersize or (None if lengths else BUFFER_JOBS)
         calls = zip(*iterables)
         if self._most is not None:
-            return self._map_of_futures(work, (pickles.name_of(fn), function), maps.chunks(calls, chunksize), ahead, deadline)
+            limited = LimitedMap(work, (pickles.name_of(fn), function), maps.chunks(calls, chunksize), ahead)
+            work.maps[limited] = None
+            limited.begin()
+            return limited.results(deadline, self)
         ends = _native.InOrder(self._client)
         if name is None:
             feeder = maps.Feeder(calls, chunksize, maps.Plain(self._client, work.calls, pickles.name_of(fn), function), ends)
@@ -188,35 +130,9 @@ class Executor(concurrent.futures.Executor):
             digest.add((fn, chunksize, self._setup.env))
             feeder = maps.Feeder(calls, chunksize, maps.Named(task, digest), ends)
             maps.resume(feeder, task, digest, name)
-        maps.begin(feeder, ahead)
-        work.unstarted[feeder] = None
-        return maps.results(self._client, feeder, ahead, deadline, name is None, lambda: work.unstarted.pop(feeder, None))
-
-    def _map_of_futures(
-        self, work: _Work, function: tuple[str, bytes], chunks: Iterator[list[Any]], ahead: int | None, deadline: float | None
-    ) -> Iterator[Any]:
-        """Only futures wait for their turn under `max_workers`."""
-        futures = work.started()
-        open_calls: deque[concurrent.futures.Future[Any]] = deque()
-
-        def fill() -> None:
-            while (ahead is None or len(open_calls) < ahead) and (chunk := next(chunks, None)):
-                open_calls.append(futures.submit(*function, pickles.dumps(chunk), is_chunk=True))
-
-        def results() -> Iterator[Any]:
-            try:
-                while open_calls:
-                    values = deque(open_calls[0].result(None if deadline is None else deadline - time.monotonic()))
-                    open_calls.popleft()
-                    while values:
-                        yield values.popleft()
-                    fill()
-            finally:
-                while open_calls:
-                    open_calls.pop().cancel()
-
-        fill()
-        return results()
+        results = maps.Results(work, feeder, ahead)
+        results.begin()
+        return results.read(deadline)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Takes no more calls, and with `wait` waits for the others. `cancel_futures` cancels those that have not begun."""
@@ -228,8 +144,8 @@ class Executor(concurrent.futures.Executor):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> Literal[False]:
-        # Ctrl-C reaches the processes of a local pool too.
-        if isinstance(error, KeyboardInterrupt):
-            self._work.close(kills=True)
+        self._is_closed = True
+        self._work.end(error)
+        # For a subclass.
         self.shutdown()
         return False

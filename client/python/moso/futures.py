@@ -8,7 +8,7 @@ import threading
 from collections import deque
 from typing import Any
 
-from . import _native, pickles
+from . import _native, values
 from .errors import Error
 from .waiting import PATIENCE, Warner, log
 
@@ -74,7 +74,7 @@ class Futures:
         future = Future(self, is_chunk)
         with self.changed:
             # Only for the network. Room under `most` comes from the thread that runs callbacks, which may need the caller.
-            while self.unsent_bytes > UNSENT_BYTES and self.room() > 0 and threading.current_thread() not in self.threads:
+            while self.unsent_bytes > UNSENT_BYTES and self.room() > 0 and not self.is_own_thread():
                 self.changed.wait()
             if self.is_closed:
                 raise RuntimeError("cannot schedule new futures after shutdown")
@@ -107,8 +107,10 @@ class Futures:
 
     def join(self) -> None:
         for thread in self.threads:
-            if thread is not threading.current_thread():
-                thread.join()
+            thread.join()
+
+    def is_own_thread(self) -> bool:
+        return threading.current_thread() in self.threads
 
     def room(self) -> int:
         return BATCH_CALLS if self.most is None else min(BATCH_CALLS, self.most - len(self.sent))
@@ -199,23 +201,23 @@ class Futures:
             del ends
 
     def collect_ended(self, ends: list[_native.End]) -> None:
-        ended = [(self.sent.get(end[0]), end) for end in ends]
         # First, so that slow callbacks do not hold up the next calls.
-        self.forget([end[0] for end in ends])
-        for future, end in ended:
-            if future is not None:
+        futures = {future.job: future for future in self.forget([end[0] for end in ends])}
+        files = [future._file for future in futures.values() if future._file]
+        for end in values.fetch(self.client, ends, deletes=True):
+            if future := futures.pop(end[0], None):
                 self.collect(future, end)
+        if files:
+            self.client.delete_files(files)
 
-    def collect(self, future: Future, end: _native.End) -> None:
-        if future.cancelled() or (self.cancels and end[2] is not None and end[2][0] in ("cancelled", "closed")):
+    def collect(self, future: Future, end: values.Fetched) -> None:
+        if future.cancelled() or (self.cancels and values.is_cancelled(end)):
             future.cancel()
+            return
+        try:
+            returned = values.unpickled(end)
+        except BaseException as error:
+            # The frames here would keep the future alive.
+            future._end(None, error.with_traceback(None))
         else:
-            try:
-                values = pickles.values(self.client, end, deletes=True)
-            except BaseException as error:
-                # The frames here would keep the future alive.
-                future._end(None, error.with_traceback(None))
-            else:
-                future._end(values if future._is_chunk else values[0], None)
-        if future._file:
-            pickles.delete(self.client, future._file)
+            future._end(returned if future._is_chunk else returned[0], None)

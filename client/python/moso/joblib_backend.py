@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import threading
+from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import Any, cast
 
 from joblib.parallel import (  # type: ignore[import-untyped, import-not-found, unused-ignore]
@@ -18,6 +18,7 @@ from joblib.parallel import (  # type: ignore[import-untyped, import-not-found, 
 from . import pickles
 from .executor import Executor
 from .options import Options, encode
+from .waiting import log
 
 # What `n_jobs=-1` stands for. The workers of the moment are no measure, because more may start while jobs wait. joblib keeps
 # twice as many batches in the cluster, each with its arguments, and libraries cut their data into this many parts.
@@ -42,6 +43,35 @@ def checked(options: dict[str, Any]) -> dict[str, Any]:
     return options
 
 
+class Callbacks:
+    """Runs joblib's in a thread: they wait for a lock that it holds in `submit`, which may wait for the executor's threads.
+
+    A `ThreadPoolExecutor` would refuse them after the end of the main thread.
+    """
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        # The first one is running.
+        self.due: deque[Callable[[], object]] = deque()
+
+    def add(self, callback: Callable[[], object]) -> None:
+        with self.lock:
+            self.due.append(callback)
+            if len(self.due) == 1:
+                threading.Thread(target=self.run, name="moso-joblib", daemon=True).start()
+
+    def run(self) -> None:
+        while True:
+            try:
+                self.due[0]()
+            except Exception:
+                log.exception("moso: a callback of joblib has failed")
+            with self.lock:
+                self.due.popleft()
+                if not self.due:
+                    return
+
+
 class MosoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc, unused-ignore]
     """Runs each batch of calls as a job. It takes the keywords of `moso.Executor`, with `n_jobs` for `max_workers`."""
 
@@ -56,8 +86,7 @@ class MosoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc,
         self._pool: Executor | None = None
         # With the `Parallel` of each, because all within one `parallel_config` share the back end.
         self._open: dict[Future[Any], object] = {}
-        # Callbacks wait for a lock that joblib holds in `submit`, which may wait for the executor's own threads.
-        self._callbacks = ThreadPoolExecutor(1, "moso-joblib")
+        self._callbacks = Callbacks()
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         if n_jobs == 0:
@@ -82,23 +111,18 @@ class MosoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc,
             with self._lock:
                 self._pool = self._pool or Executor(**self._settings)
                 future = self._pool.submit(runner(pickles.name_of(func.items[0][0])), func)
-        except Exception as error:  # noqa: BLE001
+        except Exception as error:
             # Raised in a callback, it would be lost, and joblib would wait for ever.
             future = Future()
             future.set_exception(error)
         self._open[future] = getattr(callback, "parallel", None)
         future.add_done_callback(self._open.pop)
         if callback:
-            future.add_done_callback(lambda ended: self._call_back(callback, ended))
+            future.add_done_callback(lambda ended: self._callbacks.add(functools.partial(callback, ended)))
         return future
 
     # Its name before joblib 1.5.
     apply_async = submit
-
-    def _call_back(self, callback: Callable[[Future[Any]], object], future: Future[Any]) -> None:
-        # It refuses once the program ends, when nobody will read the rest of a generator.
-        with contextlib.suppress(RuntimeError):
-            self._callbacks.submit(callback, future)
 
     def retrieve_result_callback(self, out: Future[Any]) -> Any:
         return out.result()

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import concurrent.futures
-import contextlib
 import itertools
+import os
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Protocol
 
-from . import _native, pickles
+from . import _native, pickles, values
 from .errors import Error
 from .waiting import PATIENCE, Warner, log
 
 if TYPE_CHECKING:
     from .digests import Digest
+    from .work import Work
 
 # Limits of the jobs that are submitted at once. The first ones are few, so that workers begin soon.
 BATCH_JOBS_FIRST = 100
@@ -31,7 +33,8 @@ class Sink(Protocol):
 
     def has_read(self, job: int) -> None: ...
 
-    def cancel(self) -> None: ...
+    def cancel(self, kills: bool) -> None:
+        """Cancels the jobs that have not begun. `kills` the others too."""
 
 
 class Plain:
@@ -41,7 +44,9 @@ class Plain:
         self.client, self.calls, self.name, self.function = client, calls, name, function
         # With their last jobs.
         self.tasks: deque[tuple[int, int]] = deque()
+        # Those with arguments: by job, and after its end.
         self.files: dict[int, str] = {}
+        self.used: list[str] = []
 
     def send(self, jobs: list[bytes], is_last: bool) -> Iterator[tuple[int, int]]:
         while jobs:
@@ -52,18 +57,30 @@ class Plain:
             yield first, end
 
     def has_read(self, job: int) -> None:
-        if job == self.tasks[0][1]:
+        if self.tasks and job == self.tasks[0][1]:
             self.tasks.popleft()
         if job in self.files:
-            pickles.delete(self.client, self.files.pop(job))
+            self.used.append(self.files.pop(job))
+        if len(self.used) >= values.READS:
+            self.delete()
 
-    def cancel(self) -> None:
-        tasks, self.tasks = [task for task, _ in self.tasks], deque()
+    def delete(self) -> None:
+        used, self.used = self.used, []
+        if used:
+            self.client.delete_files(used)
+
+    def cancel(self, kills: bool) -> None:
+        tasks = [task for task, _ in list(self.tasks)]
         try:
             if tasks:
-                self.client.kill([], tasks, False)
+                self.client.kill([], tasks, not kills)
         except Error as error:
             log.warning("moso: the rest of a map may still run, as in task %d: %s", tasks[0], error)
+            return
+        if kills:
+            self.used += self.files.values()
+            self.tasks, self.files = deque(), {}
+            self.delete()
 
 
 class Named:
@@ -78,7 +95,7 @@ class Named:
     def has_read(self, job: int) -> None:
         pass
 
-    def cancel(self) -> None:
+    def cancel(self, kills: bool) -> None:
         pass
 
 
@@ -97,6 +114,8 @@ class Feeder:
         # Jobs whose results have not been read.
         self.unread: deque[range] = deque()
         self.unread_jobs = 0
+        # One thread may read results while another shuts the executor down.
+        self.lock = threading.RLock()
 
     def peek(self) -> list[tuple[Any, ...]] | None:
         """The calls of the next job. `None`: the input has ended."""
@@ -118,11 +137,19 @@ class Feeder:
 
     def feed(self, most: int | None = None) -> None:
         """Submits one batch of at most so many jobs."""
+        with self.lock:
+            try:
+                if not self.is_done:
+                    self.feed_batch(most)
+            except BaseException:
+                # Calls that were read are lost, and the map must not go on as if they were not.
+                self.is_done, self.error = True, Error("the map was interrupted while it submitted calls")
+                raise
+
+    def feed_batch(self, most: int | None) -> None:
         jobs: list[bytes] = []
         size, deadline = 0, time.monotonic() + BATCH_SECONDS
         most, self.batch_jobs = min(most or BATCH_JOBS, self.batch_jobs), min(BATCH_JOBS, 4 * self.batch_jobs)
-        # If this is interrupted, calls that were read are lost, and the map must not go on as if they were not.
-        self.is_done, self.error = True, Error("the map was interrupted while it submitted calls")
         error = None
         try:
             while len(jobs) < most and size < BATCH_BYTES and (chunk := self.peek()) is not None:
@@ -139,15 +166,19 @@ class Feeder:
         is_last = error is None and self.has_peeked and self.ahead is None
         for first, end in self.sink.send(jobs, is_last) if jobs else ():
             self.has_jobs(first, end)
-        self.is_done, self.error = is_last or error is not None, error
+        if is_last or error is not None:
+            self.error, self.is_done = error, True
 
-    def feed_all(self) -> None:
-        while not self.is_done:
-            self.feed()
+    def feed_all(self, ahead: int | None) -> None:
+        """Until so many jobs are unread."""
+        while not self.is_done and (ahead is None or self.unread_jobs < ahead):
+            self.feed(ahead and ahead - self.unread_jobs)
 
     def has_read(self, job: int) -> None:
         self.unread_jobs -= 1
-        if job == self.unread[0][-1]:
+        if rest := self.unread[0][1:]:
+            self.unread[0] = rest
+        else:
             self.unread.popleft()
         self.sink.has_read(job)
 
@@ -155,48 +186,6 @@ class Feeder:
 def chunks(calls: Iterator[tuple[Any, ...]], size: int) -> Iterator[list[tuple[Any, ...]]]:
     while chunk := list(itertools.islice(calls, size)):
         yield chunk
-
-
-def results(
-    client: _native.Client,
-    feeder: Feeder,
-    ahead: int | None,
-    deadline: float | None,
-    deletes: bool,
-    on_start: Callable[[], object],
-) -> Iterator[Any]:
-    """The values in order. `ahead`: so many jobs are submitted before their turn. Ending early cancels the rest."""
-    on_start()
-    warner, job = Warner(client), 0
-    try:
-        while feeder.unread or not feeder.is_done:
-            if not feeder.is_done and (ahead is None or 2 * feeder.unread_jobs <= ahead):
-                feeder.feed(ahead and ahead - feeder.unread_jobs)
-            wants_more = not feeder.is_done and (ahead is None or 2 * feeder.unread_jobs <= ahead)
-            left = None if deadline is None else deadline - time.monotonic()
-            # A result that is there is returned, however late it is asked for.
-            wait = BATCH_SECONDS / 5 if wants_more else PATIENCE if left is None else min(PATIENCE, left if left > 0 else 1.0)
-            ends = deque(feeder.ends.next(wait))
-            if ends:
-                warner.heard()
-            elif feeder.unread:
-                if deadline is not None and time.monotonic() >= deadline:
-                    raise concurrent.futures.TimeoutError
-                warner.waits_for(job + 1 if job + 1 in feeder.unread[0] else feeder.unread[0][0])
-            while ends:
-                job = ends[0][0]
-                feeder.has_read(job)
-                values = deque(pickles.values(client, ends.popleft(), deletes))
-                while values:
-                    yield values.popleft()
-        if feeder.error:
-            raise feeder.error
-    finally:
-        # In a forked child, the jobs are the parent's.
-        with contextlib.suppress(Error):
-            feeder.ends.add(0, 0)
-            feeder.is_done = True
-            feeder.sink.cancel()
 
 
 def resume(feeder: Feeder, task: _native.NamedMap, digest: Digest, name: str) -> None:
@@ -217,24 +206,94 @@ def resume(feeder: Feeder, task: _native.NamedMap, digest: Digest, name: str) ->
         log.warning("moso: the map %r had more input when it was begun", name)
 
 
-def begin(feeder: Feeder, ahead: int | None) -> None:
-    """Submits what is due before any result is read. An input that fails at once raises here, as in the standard library."""
-    try:
-        if ahead is None:
-            feeder.feed_all()
-        deadline = time.monotonic() + BATCH_SECONDS
-        while ahead and not feeder.is_done and feeder.unread_jobs < ahead and time.monotonic() < deadline:
-            feeder.feed(ahead - feeder.unread_jobs)
-        if feeder.error:
+class Results:
+    """A map from its beginning to its last result."""
+
+    def __init__(self, work: Work, feeder: Feeder, ahead: int | None) -> None:
+        """`ahead`: so many jobs are submitted before their turn."""
+        self.work, self.client, self.feeder, self.ahead = work, work.client, feeder, ahead
+        self.is_named = isinstance(feeder.sink, Named)
+        self.is_read = self.is_cancelled = False
+
+    def begin(self) -> None:
+        """Submits what is due before any result is read. An input that fails there raises, as in the standard library."""
+        try:
+            self.feeder.feed_all(self.ahead)
+            if self.feeder.error:
+                raise self.feeder.error
+        except BaseException:
+            self.feeder.sink.cancel(kills=True)
+            raise
+        self.work.maps[self] = None
+
+    def read(self, deadline: float | None) -> Iterator[Any]:
+        """The values in order. Ending early cancels the rest."""
+        self.is_read = True
+        feeder, warner = self.feeder, Warner(self.client)
+        try:
+            while feeder.unread or not feeder.is_done:
+                for end in values.fetch(self.client, self.next_ends(deadline, warner), not self.is_named):
+                    feeder.has_read(end[0])
+                    if self.is_cancelled and values.is_cancelled(end):
+                        raise concurrent.futures.CancelledError
+                    returned = deque(values.unpickled(end))
+                    del end
+                    while returned:
+                        yield returned.popleft()
+            if feeder.error:
+                raise feeder.error
+        finally:
+            self.work.maps.pop(self, None)
+            # In a forked child, the jobs are the parent's.
+            if self.work.pid == os.getpid():
+                self.cancel(kills=True)
+
+    def wants_more(self) -> bool:
+        return not self.feeder.is_done and (self.ahead is None or 2 * self.feeder.unread_jobs <= self.ahead)
+
+    def next_ends(self, deadline: float | None, warner: Warner) -> list[_native.End]:
+        feeder = self.feeder
+        if self.wants_more():
+            feeder.feed(self.ahead and self.ahead - feeder.unread_jobs)
+        left = None if deadline is None else deadline - time.monotonic()
+        # A result that is there is returned, however late it is asked for.
+        is_late = left is not None and left <= 0
+        wait = 1.0 if is_late else BATCH_SECONDS / 5 if self.wants_more() else min(PATIENCE, left or PATIENCE)
+        ends = feeder.ends.next(wait)
+        if ends:
+            warner.heard()
+        elif feeder.unread:
+            if deadline is not None and time.monotonic() >= deadline:
+                raise concurrent.futures.TimeoutError
+            warner.waits_for(feeder.unread[0][0])
+        return ends
+
+    def cancel(self, kills: bool) -> None:
+        self.is_cancelled = not self.is_named
+        if not self.feeder.is_done:
+            self.feeder.is_done, self.feeder.error = True, concurrent.futures.CancelledError()
+        self.feeder.sink.cancel(kills)
+        if self.is_named:
+            self.work.maps.pop(self, None)
+
+    def finish(self, submits: bool, waits_if_named: bool) -> None:
+        feeder, waited = self.feeder, 0
+        submits = submits and not feeder.is_done
+        while True:
+            if waits_if_named or not self.is_named:
+                ranges = list(feeder.unread)[waited:]
+                waited += len(ranges)
+                await_all(self.client, ranges)
+            if feeder.is_done or self.is_read or not submits:
+                break
+            feeder.feed_all(feeder.unread_jobs + max(self.ahead or 0, BATCH_JOBS))
+        if submits and feeder.error and not self.is_read:
             raise feeder.error
-    except BaseException:
-        feeder.sink.cancel()
-        raise
 
 
-def await_all(client: _native.Client, feeder: Feeder) -> None:
-    """Waits for the jobs of a map, and leaves their results to be read."""
-    ends, warner, left = _native.InOrder(client), Warner(client), deque(feeder.unread)
+def await_all(client: _native.Client, ranges: list[range]) -> None:
+    """Waits for jobs, and leaves their results to be read."""
+    ends, warner, left = _native.InOrder(client), Warner(client), deque(ranges)
     for jobs in left:
         ends.add(jobs.start, jobs.stop)
     while left:

@@ -2,31 +2,62 @@
 
 from __future__ import annotations
 
-import contextlib
+import io
 import json
 import os
 import pickle
 import site
 import sys
+import weakref
+from collections import ChainMap
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from types import CodeType
+from typing import Any, ClassVar
 
 import cloudpickle
-
-from .errors import Error, JobFailed, RemoteError, RemoteTraceback
-
-if TYPE_CHECKING:
-    from . import _native
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 PROTOCOL = 5
 # Pickle takes these by itself, several times as fast.
 PLAIN = frozenset([type(None), bool, int, float, str, bytes])
+# Those that have travelled by value, by their `id`.
+_sent_classes: weakref.WeakValueDictionary[int, type] = weakref.WeakValueDictionary()
+
+
+def _of_code(code: CodeType) -> object:
+    """cloudpickle replaces the name of the file, without which a traceback can show neither that nor its lines."""
+    make, fields = cloudpickle.Pickler.dispatch_table[CodeType](code)
+    return make, tuple(code.co_filename if isinstance(field, str) and field == "<dynamic-code>" else field for field in fields)
+
+
+class _Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
+    dispatch_table: ClassVar[Any] = ChainMap({CodeType: _of_code}, *cloudpickle.Pickler.dispatch_table.maps)
+
+    def reducer_override(self, value: object) -> Any:
+        reduced = super().reducer_override(value)
+        if reduced is not NotImplemented and isinstance(value, type):
+            _sent_classes[id(value)] = value
+        return reduced
+
+
+class _Unpickler(pickle.Unpickler):
+    """cloudpickle would overwrite a class that comes back, with methods that see the variables of the time of the call."""
+
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        if name == "_class_setstate" and module.startswith("cloudpickle"):
+            return lambda kind, state: kind if id(kind) in _sent_classes else found(kind, state)
+        return found
+
+
+def loads(pickled: bytes | memoryview) -> Any:
+    return _Unpickler(io.BytesIO(pickled)).load() if _sent_classes else pickle.loads(pickled)
 
 
 def dumps(value: object) -> bytes:
-    pickled: bytes = cloudpickle.dumps(value, PROTOCOL)
-    return pickled
+    file = io.BytesIO()
+    _Pickler(file, PROTOCOL).dump(value)
+    return file.getvalue()
 
 
 def of_call(positional: tuple[Any, ...], named: dict[str, Any]) -> bytes:
@@ -76,49 +107,3 @@ def name_of(function: object) -> str:
     function = getattr(function, "func", function)
     name = getattr(function, "__name__", None)
     return (name if isinstance(name, str) else type(function).__name__)[:60]
-
-
-def values(client: _native.Client, end: _native.End, deletes: bool) -> list[Any]:
-    """What the calls of a job have returned; or raises what one has raised. `deletes`: nobody will ask for them again."""
-    job, value, failure = end
-    if isinstance(value, str):
-        file, value = value, client.read_file(value)
-        if deletes:
-            delete(client, file)
-    if value is None:
-        if failure is None:
-            raise Error(f"job {job} has returned no value, because it is no call of a function: see its `output` in `jobs()`")
-        state, why = failure
-        raise JobFailed(f"job {job} is {state}: {why}" if state else why)
-    kind, pickled = value[:1], memoryview(value)[1:]
-    if kind == b"V":
-        return [pickle.loads(pickled)]
-    if kind == b"L":
-        chunk: list[Any] = pickle.loads(pickled)
-        return chunk
-    if kind == b"E":
-        raise exception(job, *pickle.loads(pickled))
-    raise Error(f"job {job} has returned bytes that are not from Python")
-
-
-def delete(client: _native.Client, file: str) -> None:
-    # The cluster does it some days later anyway.
-    with contextlib.suppress(Error):
-        client.delete_file(file)
-
-
-def exception(job: int, line: str, traceback: str, whole: bytes | None, parts: bytes | None) -> BaseException:
-    error: BaseException = RemoteError(line)
-    with contextlib.suppress(Exception):
-        if whole is not None:
-            found = pickle.loads(whole)
-        else:
-            kind, arguments, attributes = pickle.loads(parts or b"")
-            found = kind.__new__(kind)
-            BaseException.__setattr__(found, "args", arguments)
-            vars(found).update(attributes)
-            str(found)
-        error = found if isinstance(found, BaseException) else error
-    # A frozen data class would refuse an assignment.
-    BaseException.__setattr__(error, "__cause__", RemoteTraceback(f"in job {job}\n{traceback.rstrip()}"))
-    return error

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Union
 
-from . import _native, pickles
+from . import _native, values
 from .client import Client, native
 from .errors import Incomplete
 from .options import Options, duration, encode
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 Path = Union[str, "os.PathLike[str]"]
 # How often progress is shown anew, in seconds.
 PROGRESS_EVERY = 1.0
+WAITING = ["activated"]
 UNSUCCESSFUL = ["failed", "cancelled", "closed"]
 
 
@@ -89,6 +90,12 @@ class Task:
         """The `jobs` that have ended without success, each with its `error` and the end of its `output`."""
         return list(self.jobs(*UNSUCCESSFUL))
 
+    def explain(self) -> str | None:
+        """Why one of its jobs finds no worker or open queue, as `moso explain` says. `None`: it only waits for its turn, if at all."""
+        waiting = next(self.jobs(*WAITING), None)
+        why, has_no_place = self._client.explain(waiting["id"]) if waiting else ("", False)
+        return why if has_no_place else None
+
     def retry(self) -> int:
         """Runs the jobs again that have ended without success, and returns their number."""
         return self._client.retry(self.id)
@@ -113,16 +120,16 @@ class Task:
                 break
             ends.add(first + read, first + jobs)
             while read < jobs:
-                for end in ends.next(PATIENCE):
+                for end in values.fetch(self._client, ends.next(PATIENCE), deletes=False):
                     read += 1
                     warner.heard()
                     try:
-                        values = pickles.values(self._client, end, deletes=False)
+                        returned = values.unpickled(end)
                     except Exception as error:
                         if not return_exceptions:
                             raise
-                        values = [error]
-                    yield from values
+                        returned = [error]
+                    yield from returned
                 warner.waits_for(first + read)
         if not is_whole:
             raise Incomplete(f"only {jobs} jobs of task {self.id} were submitted so far: run its map again to submit the rest")

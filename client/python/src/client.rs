@@ -1,9 +1,11 @@
 //! A connection to a cluster. Requests and answers with many fields are JSON.
 
-use crate::error::Result;
+use crate::error::{Failure, Result};
 use crate::runtime::{Local, wait, within};
 use crate::{spec, tasks};
 use bytes::Bytes;
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
 use moso_client::calls::NamedMap;
 use moso_client::v1::{Data, JobSpec, TaskSpec};
 use moso_client::{ClientOptions, Discovery, Secret, Submission};
@@ -13,6 +15,8 @@ use pyo3::types::PyBytes;
 use serde_json::to_string;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+const DELETES_AT_ONCE: usize = 32;
 
 #[pyclass(frozen, module = "moso._native")]
 pub struct Client {
@@ -136,14 +140,25 @@ impl Client {
         })
     }
 
-    fn read_file<'py>(&self, py: Python<'py>, file: String) -> PyResult<Bound<'py, PyBytes>> {
-        let data = Data { file, ..Data::default() };
-        let bytes: Bytes = self.ask(py, |client| async move { Ok(client.read_data(data).await?) })?;
-        Ok(PyBytes::new(py, &bytes))
+    /// All at once, because each takes several round trips. An exception stands in the place of its file.
+    fn read_files<'py>(&self, py: Python<'py>, files: Vec<String>) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        let all = self.ask(py, |client| async move {
+            Ok(join_all(files.into_iter().map(|file| client.read_data(Data { file, ..Data::default() }))).await)
+        })?;
+        let for_python = |read: moso_client::Result<Bytes>| match read {
+            Ok(bytes) => PyBytes::new(py, &bytes).into_any(),
+            Err(error) => PyErr::from(Failure::from(error)).into_value(py).into_bound(py).into_any(),
+        };
+        Ok(all.into_iter().map(for_python).collect())
     }
 
-    fn delete_file(&self, py: Python<'_>, file: String) -> PyResult<()> {
-        self.ask(py, |client| async move { Ok(client.delete_file(&file).await.map(drop)?) })
+    fn delete_files(&self, py: Python<'_>, files: Vec<String>) -> PyResult<()> {
+        self.ask(py, |client| async move {
+            // If that fails, the cluster does it some days later.
+            let delete = async |file: String| drop(client.delete_file(&file).await);
+            stream::iter(files).for_each_concurrent(DELETES_AT_ONCE, delete).await;
+            Ok(())
+        })
     }
 
     fn history(

@@ -15,6 +15,7 @@ from typing import Any, cast
 import moso
 import pytest
 from conftest import PROGRAM, Queue, printed, script, until
+from moso.digests import Digest
 
 
 def test_values_and_arguments_of_any_size_come_back_in_order(pool: moso.Executor) -> None:
@@ -63,6 +64,31 @@ def test_an_input_that_fails_raises_after_the_results_before_it(pool: moso.Execu
     assert [next(results) for _ in range(5)] == list(range(5))
     with pytest.raises(OSError, match="the list is gone"):
         next(results)
+
+
+def test_a_slow_input_is_read_before_map_returns(pool: moso.Executor) -> None:
+    factor = [1]
+    results = pool.map(abs, (time.sleep(0.05) or factor[0] for _ in range(10)))  # type: ignore[func-returns-value]
+    factor[0] = 2
+    assert sum(results) == 10
+
+
+def test_a_digest_sees_all_that_travels_and_each_object_once() -> None:
+    def of(cut: int, scale: int) -> bytes:
+        class Selection:
+            _cut = cut
+
+        def analyse() -> object:
+            return Selection
+
+        vars(analyse)["scale"] = scale
+        mesh: list[list[object]] = [[] for _ in range(50)]
+        for node in mesh:
+            node += mesh
+        (digest := Digest()).add((analyse, mesh))
+        return digest.value()
+
+    assert len({of(1, 1), of(1, 1), of(2, 1), of(1, 2)}) == 3
 
 
 def test_a_timeout_or_an_exception_cancels_the_rest_of_a_map(queue: Queue, pool: moso.Executor) -> None:
@@ -159,8 +185,7 @@ def test_only_the_owner_reads_a_value(queue: Queue) -> None:
             next(moso.task(task.id, client=other).results())
         ends = moso._native.InOrder(task._client)
         ends.add(task.id + 2, task.id + 3)
-        with pytest.raises(moso.NotFound):
-            other._native.read_file(str(ends.next(None)[0][1]))
+        assert isinstance(other._native.read_files([str(ends.next(None)[0][1])])[0], moso.NotFound)
     shown = subprocess.check_output([PROGRAM, "--token-file", queue.cluster.token("bob"), "job", str(task.id + 1)], text=True)
     assert "finished" in shown and "secret" not in shown.replace("secrets", "")
 

@@ -16,7 +16,7 @@ from typing import Any, NoReturn
 
 import moso
 import pytest
-from conftest import Queue, printed, script, until
+from conftest import Queue, printed, until
 from moso import pickles
 
 LIMIT = 100 << 20
@@ -44,6 +44,7 @@ def test_a_call_waits_for_its_version_of_python_and_says_so(
     until(lambda: "has Python 3.99 with cloudpickle" in caplog.text)
     assert own in caplog.text.partition("only")[2]
     assert "Python 3.99" in queue.cluster.run("explain", job)["verdict"]
+    assert "Python 3.99" in str(moso.task(queue.cluster.run("job", job)["task_id"]).explain())
     assert queue.cluster.run("job", job)["attempt"] == 0
 
 
@@ -96,6 +97,20 @@ def test_an_exception_comes_back_whatever_its_constructor_wants(pool: moso.Execu
     assert pool.submit(raises, Frozen, 7).exception() == Frozen(7)
     error = pool.submit(lambda: raises(KeyError, threading.Lock())).exception()
     assert isinstance(error, moso.RemoteError) and str(error).startswith("KeyError: ") and "in raises" in str(error.__cause__)
+
+
+CELL = """
+import linecache, moso, sys
+source = "def half(runs):\\n    return runs // 0\\n"
+linecache.cache["/nowhere/cell.py"] = (len(source), None, source.splitlines(True), "/nowhere/cell.py")
+exec(compile(source, "/nowhere/cell.py", "exec"))
+print(moso.Executor(queue=sys.argv[1]).submit(half, 1).exception().__cause__)
+"""
+
+
+def test_a_traceback_shows_the_lines_of_a_notebook(queue: Queue) -> None:
+    queue.start_worker()
+    assert 'File "/nowhere/cell.py", line 2, in half\n    return runs // 0\nZeroDivisionError' in printed(CELL, queue.name)
 
 
 class Unreadable:
@@ -234,13 +249,18 @@ def test_an_executor_works_on_both_sides_of_a_fork(queue: Queue) -> None:
     assert printed(FORK, queue.name) == "[0, 2, 4, 6, 8, 10, 12, 14] 9\n"
 
 
-@pytest.mark.parametrize("waits", ["pool.submit(time.sleep, 600).result()", "list(pool.map(time.sleep, [600] * 9))"])
-def test_ctrl_c_ends_the_wait_and_kills_the_calls(queue: Queue, waits: str) -> None:
+CLASS = """
+import moso, sys
+SCALE = 2
+class Run:
+    def scale(self): return SCALE
+pool = moso.Executor(queue=sys.argv[1])
+run = pool.submit(Run).result()
+SCALE = 3
+print(type(run) is Run, run.scale(), pool.submit(Run.scale, run).result())
+"""
+
+
+def test_a_class_that_comes_back_leaves_the_original_alone(queue: Queue) -> None:
     queue.start_worker()
-    source = "import moso, signal, sys, time\nsignal.signal(signal.SIGINT, signal.default_int_handler)\n"
-    with script(f"{source}with moso.Executor(queue=sys.argv[1]) as pool: {waits}", queue.name) as process:
-        task = moso.task(until(queue.tasks)[0]["task_id"])
-        until(lambda: "running" in task.counts)
-        process.send_signal(signal.SIGINT)
-        assert process.wait() == -signal.SIGINT
-    assert not task.wait()
+    assert printed(CLASS, queue.name) == "True 3 3\n"

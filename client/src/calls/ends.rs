@@ -68,12 +68,14 @@ pub struct InOrder {
     jobs: VecDeque<Range<u64>>,
     /// Those that have ended before their turn.
     early: BTreeMap<u64, JobEnd>,
+    /// At most one. It goes on if `next` is dropped, because a caller may wait for less than a round trip each time.
+    call: JoinSet<Result<Vec<JobEnd>>>,
 }
 
 impl InOrder {
     /// Without jobs.
     pub fn new(client: &Client) -> Self {
-        InOrder { client: client.clone(), jobs: VecDeque::new(), early: BTreeMap::new() }
+        InOrder { client: client.clone(), jobs: VecDeque::new(), early: BTreeMap::new(), call: JoinSet::new() }
     }
 
     /// Adds jobs of the caller's, each only once.
@@ -97,8 +99,15 @@ impl InOrder {
                 remove_first(&mut self.jobs, ends.len() as u64);
                 return Ok(ends);
             }
-            let open = runs(first_of(&self.jobs).filter(|job| !self.early.contains_key(job)));
-            self.early.extend(ask(&self.client, &open, WAIT).await?.into_iter().map(|end| (end.job_id, end)));
+            if self.call.is_empty() {
+                let open = runs(first_of(&self.jobs).filter(|job| !self.early.contains_key(job)));
+                let client = self.client.clone();
+                self.call.spawn(async move { ask(&client, &open, WAIT).await });
+            }
+            if let Some(answered) = self.call.join_next().await {
+                let ends = answered.expect("a call is aborted only when this is dropped")?;
+                self.early.extend(ends.into_iter().map(|end| (end.job_id, end)));
+            }
         }
     }
 }

@@ -155,10 +155,8 @@ class Executor(RemoteExecutor):
 
     def explain(self, info: SubmittedJobInfo, view: dict[str, Any]) -> None:
         """Nobody should wait for ever for a worker that the cluster lacks."""
-        if all(count["state"] != "running" for count in view["counts"]):
-            why, has_no_place = self.client._native.explain(view["first_job_id"])
-            if has_no_place:
-                self.say_once(info.job.name, f"moso: {info.job.name} waits: {why}")
+        if all(count["state"] != "running" for count in view["counts"]) and (why := info.aux["task"].explain()):
+            self.say_once(info.job.name, f"moso: {info.job.name} waits: {why}")
 
     def say_once(self, topic: str, text: str) -> None:
         if topic not in self.said:
