@@ -108,8 +108,10 @@ class Executor(concurrent.futures.Executor):
         for what, number in (("chunksize", chunksize), ("buffersize", 1 if buffersize is None else buffersize)):
             if operator.index(number) < 1:
                 raise ValueError(f"{what} must be >= 1.")
-        if name is not None and (self._most is not None or not name):
-            raise ValueError("a named map needs a name, and goes on without this process, so max_workers cannot limit it")
+        if name == "":
+            raise ValueError("the name of a map must not be empty")
+        if name is not None and self._most is not None:
+            raise ValueError("a named map goes on without this process, so max_workers cannot limit it: leave out one of them")
         work, function = self._open_work(), self._setup.of_function(fn)
         lengths = [len(iterable) for iterable in iterables if isinstance(iterable, Sized)]
         ahead = buffersize or (None if lengths else BUFFER_JOBS)
@@ -126,8 +128,15 @@ class Executor(concurrent.futures.Executor):
             from .digests import Digest
 
             jobs = -(-min(lengths) // chunksize) if lengths else NAMED_JOBS
-            task, digest = _native.NamedMap(self._client, self._options, name, function, jobs), Digest()
-            digest.add((fn, chunksize, self._setup.env))
+            task = _native.NamedMap(self._client, self._options, name, function, jobs)
+            digest = Digest(
+                {
+                    "another function, or other values of its variables": fn,
+                    "another chunksize": chunksize,
+                    "another env": sorted(self._setup.env.items()),
+                    "another working folder (cwd)": self._setup.folder(),
+                }
+            )
             feeder = maps.Feeder(calls, chunksize, maps.Named(task, digest), ends)
             maps.resume(feeder, task, digest, name)
         results = maps.Results(work, feeder, ahead)

@@ -197,8 +197,8 @@ def resume(feeder: Feeder, task: _native.NamedMap, digest: Digest, name: str) ->
     taken = sum(feeder.take() is not None for _ in range(end - first))
     if taken < end - first or digest.value() != before:
         raise Error(
-            f"task {number} is the map {name!r}, but of another function, other arguments or another chunksize: choose a new"
-            f" name, or read its results with moso.task({name!r}).results()"
+            f"task {number} is the map {name!r}, but with {digest.difference(before)}: choose a new name, or read its results"
+            f" with moso.task({name!r}).results()"
         )
     feeder.has_jobs(first, end)
     feeder.is_done = feeder.peek() is None

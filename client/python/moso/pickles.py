@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import io
 import json
 import os
@@ -11,7 +12,7 @@ import sys
 import weakref
 from collections import ChainMap
 from collections.abc import Callable, Mapping
-from types import CodeType
+from types import CodeType, ModuleType
 from typing import Any, ClassVar
 
 import cloudpickle
@@ -34,6 +35,10 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
     dispatch_table: ClassVar[Any] = ChainMap({CodeType: _of_code}, *cloudpickle.Pickler.dispatch_table.maps)
 
     def reducer_override(self, value: object) -> Any:
+        if type(value).__name__ == "memmap" and getattr(value, "mode", None) in ("r+", "w+") and "numpy" in sys.modules:
+            # What a call wrote to its copy would never reach the file, so the copy is read-only.
+            numpy = sys.modules["numpy"]
+            return numpy.asarray, (numpy.asarray(value),), False, None, None, numpy.ndarray.setflags
         reduced = super().reducer_override(value)
         if reduced is not NotImplemented and isinstance(value, type):
             _sent_classes[id(value)] = value
@@ -74,12 +79,28 @@ class Setup:
             if not isinstance(name, str) or not isinstance(value, str):
                 raise TypeError(f"env must map text to text, not {name!r} to {value!r}")
         self.env, self.cwd = dict(env), None if cwd is None else os.path.abspath(cwd)
-        self.executor = os.urandom(8).hex().encode()
         self.last: tuple[object, bytes] = (None, b"")
+        # How many modules there were, and the user's own among them with their specifications, which a reload replaces.
+        self.modules: tuple[int, dict[str, object]] = (0, {})
+        self.executor = b""
+
+    def folder(self) -> str:
+        return self.cwd or os.getcwd()
+
+    def follow_reloads(self) -> None:
+        """After a reload, this executor takes a new name, so that workers look for changed modules."""
+        count, own = self.modules
+        is_reloaded = any(spec_of(sys.modules.get(name)) is not spec for name, spec in own.items())
+        if is_reloaded or not self.executor:
+            self.executor = os.urandom(8).hex().encode()
+        if is_reloaded or count != len(sys.modules):
+            modules = sys.modules.copy()
+            self.modules = (len(modules), {name: spec_of(module) for name, module in modules.items() if is_own(module)})
 
     def head(self) -> bytes:
         """It follows changes of the working folder and of the module path."""
-        now = (self.cwd or os.getcwd(), list(sys.path))
+        self.follow_reloads()
+        now = (self.folder(), list(sys.path), self.executor)
         before, head = self.last
         if before != now:
             setup = {"python": PYTHON, "env": self.env, "cwd": now[0], "needs_cwd": self.cwd is not None, "path": own_folders()}
@@ -100,6 +121,23 @@ def own_folders() -> list[str]:
     folders = (os.path.abspath(folder) for folder in sys.path if isinstance(folder, str))
     own = (folder for folder in folders if folder not in installed and not f"{folder}/".startswith(f"{library}/"))
     return list(dict.fromkeys(folder for folder in own if os.path.exists(folder)))
+
+
+def spec_of(module: object) -> object:
+    # Lazy modules would load at the first look at an attribute.
+    return object.__getattribute__(module, "__dict__").get("__spec__") if issubclass(type(module), ModuleType) else None
+
+
+@functools.cache
+def installed_folders() -> tuple[str, ...]:
+    folders = (os.path.dirname(os.__file__), *site.getsitepackages(), site.getusersitepackages())
+    return tuple(f"{folder}/" for folder in folders)
+
+
+def is_own(module: object) -> bool:
+    """Whether this is a module that the user may edit."""
+    file = getattr(spec_of(module), "origin", None)
+    return isinstance(file, str) and file.endswith(".py") and not file.startswith(installed_folders())
 
 
 def name_of(function: object) -> str:

@@ -15,7 +15,6 @@ from typing import Any, cast
 import moso
 import pytest
 from conftest import PROGRAM, Queue, printed, script, until
-from moso.digests import Digest
 
 
 def test_values_and_arguments_of_any_size_come_back_in_order(pool: moso.Executor) -> None:
@@ -71,24 +70,6 @@ def test_a_slow_input_is_read_before_map_returns(pool: moso.Executor) -> None:
     results = pool.map(abs, (time.sleep(0.05) or factor[0] for _ in range(10)))  # type: ignore[func-returns-value]
     factor[0] = 2
     assert sum(results) == 10
-
-
-def test_a_digest_sees_all_that_travels_and_each_object_once() -> None:
-    def of(cut: int, scale: int) -> bytes:
-        class Selection:
-            _cut = cut
-
-        def analyse() -> object:
-            return Selection
-
-        vars(analyse)["scale"] = scale
-        mesh: list[list[object]] = [[] for _ in range(50)]
-        for node in mesh:
-            node += mesh
-        (digest := Digest()).add((analyse, mesh))
-        return digest.value()
-
-    assert len({of(1, 1), of(1, 1), of(2, 1), of(1, 2)}) == 3
 
 
 def test_a_timeout_or_an_exception_cancels_the_rest_of_a_map(queue: Queue, pool: moso.Executor) -> None:

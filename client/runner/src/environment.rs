@@ -7,11 +7,12 @@ use std::sync::LazyLock;
 
 const OMP: &str = "OMP_NUM_THREADS";
 /// Without these, libraries start a thread for each core of the machine.
-const THREADS: [&str; 9] = [
+const THREADS: [&str; 10] = [
     OMP,
     "GOMAXPROCS",
     "JULIA_NUM_THREADS",
     "MKL_NUM_THREADS",
+    "NUMBA_NUM_THREADS",
     "NUMEXPR_NUM_THREADS",
     "OPENBLAS_NUM_THREADS",
     "PYTHON_CPU_COUNT",

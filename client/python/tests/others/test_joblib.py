@@ -6,6 +6,7 @@ import sys
 import time
 
 import moso
+import numpy
 import pytest
 from joblib import Parallel, delayed, parallel_config
 from observe import assert_has, await_killed, hang, job_in, until, variables
@@ -94,3 +95,12 @@ def test_one_parallel_does_not_end_another(tmp_path):
 def test_arguments_that_fill_the_executor_do_not_stop_it(monkeypatch):
     monkeypatch.setattr("moso.futures.UNSENT_BYTES", 1000)
     assert Parallel(2, backend="moso", pre_dispatch="all")(delayed(len)(bytes(5000)) for _ in range(30)) == [5000] * 30
+
+
+def test_a_memmap_can_be_read_but_a_write_to_its_copy_raises(tmp_path):
+    shared = numpy.memmap(tmp_path / "shared", mode="w+", shape=(4, 2), dtype="i8")
+    shared[:] = 3
+    with parallel_config(backend="moso"):
+        assert Parallel()(delayed(numpy.sum)(part) for part in (shared, shared[:, 1])) == [24, 12]
+        with pytest.raises(ValueError, match="read-only"):
+            Parallel()([delayed(numpy.copyto)(shared, 1)])

@@ -19,12 +19,16 @@ sys.path[:] = [folder for folder in sys.path if folder]
 
 import contextlib
 import importlib
+import io
 import json
 import os
 import pickle
+import signal
 import struct
 import time
 import traceback
+import types
+from collections.abc import Callable
 from typing import Any
 
 import cloudpickle
@@ -42,15 +46,46 @@ PLAIN = (type(None), bool, int, float, str, bytes)
 TRACEBACK_MAX = 100_000
 LIMIT = int(sys.argv.pop())
 STARTED = time.time()
+NO_SCRIPT = types.ModuleType("__main__")
 
 
 def dumps(value: object) -> bytes:
     return pickle.dumps(value, PROTOCOL) if type(value) in PLAIN else cloudpickle.dumps(value, PROTOCOL)
 
 
+class Script(types.ModuleType):
+    """A job's `__main__`. Plain pickle, and so multiprocessing, looks there for the functions and classes that came with the call."""
+
+    def __init__(self) -> None:
+        super().__init__("__main__")
+        self.__readers: list[pickle.Unpickler] = []
+
+    def __call__(self, pickled: bytes) -> Any:
+        """Unpickles. A method with a name would hide the script's function of that name."""
+        self.__readers.append(reader := pickle.Unpickler(io.BytesIO(pickled)))
+        return reader.load()
+
+    def __getattr__(self, name: str) -> object:
+        for reader in reversed(self.__readers) if not name.startswith("__") else ():
+            for _, value in sorted(reader.memo.copy().items()):
+                if isinstance(value, (types.FunctionType, type)) and (value.__module__, value.__qualname__) == ("__main__", name):
+                    setattr(self, name, value)
+                    return value
+        raise AttributeError(f"only what a call uses travels with it, and {name!r} of the script has not")
+
+
 def call(function: bytes, arguments: bytes) -> bytes:
-    # Unpickled for each job, so that none sees what another has done to the function's variables.
-    run, given = pickle.loads(function), pickle.loads(arguments)
+    # Unpickled for each job, so that none sees what another has done to the function's variables or to its classes.
+    getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {}).clear()
+    sys.modules["__main__"] = load = Script()
+    try:
+        run, given = load(function), load(arguments)
+        return value_of(run, given)
+    finally:
+        sys.modules["__main__"] = NO_SCRIPT
+
+
+def value_of(run: Callable[..., object], given: Any) -> bytes:
     if isinstance(given, list):
         value = b"L" + dumps([run(*positional) for positional in given])
     else:
@@ -86,12 +121,45 @@ def raised(error: BaseException) -> tuple[str, bytes]:
     return line, b"E" + pickle.dumps((line, text, None, parts), PROTOCOL)
 
 
+class Variables:
+    """Undoes a job's changes of `os.environ`. Those that a module makes while it is imported stay, as the module does."""
+
+    def __init__(self) -> None:
+        self.before: dict[bytes, bytes | None] = {}
+        self.put, self.unset = os.putenv, os.unsetenv
+        # `os.environ` calls these before it changes.
+        os.putenv, os.unsetenv = self.noted(self.put), self.noted(self.unset)
+
+    def noted(self, change: Callable[..., None]) -> Callable[..., None]:
+        def note(name: str | bytes, *value: str | bytes) -> None:
+            change(name, *value)
+            key, frames = os.fsencode(name), traceback.walk_stack(sys._getframe())
+            if any(frame.f_code.co_filename == "<frozen importlib._bootstrap>" for frame, _ in frames):
+                self.before.pop(key, None)
+            else:
+                self.before.setdefault(key, os.environb.get(key))
+
+        return note
+
+    def reset(self, numbers: list[int]) -> None:
+        """Also sets the job's own variables."""
+        noting, (os.putenv, os.unsetenv) = (os.putenv, os.unsetenv), (self.put, self.unset)
+        while self.before:
+            key, value = self.before.popitem()
+            os.environb[key] = value or b""
+            if value is None:
+                del os.environb[key]
+        for name, number in zip(VARIABLES, numbers):
+            os.environ[name] = str(number)
+        os.putenv, os.unsetenv = noting
+
+
 class Surroundings:
-    """The working folder and the module path, which each call finds as its executor has set them."""
+    """The working folder, the umask and the module path, which each call finds as its executor has set them."""
 
     def __init__(self, setup: dict[str, Any]) -> None:
         self.setup = setup
-        self.scratch = os.getcwd()
+        self.scratch, self.umask = os.getcwd(), os.umask(0o077)
         self.executors: set[bytes] = set()
         sys.path[:0] = [folder for folder in setup["path"] if folder not in sys.path]
 
@@ -110,6 +178,7 @@ class Surroundings:
         return False
 
     def enter(self) -> None:
+        os.umask(self.umask)
         try:
             os.chdir(self.setup["cwd"])
         except OSError:
@@ -122,6 +191,7 @@ def serve() -> None:
     requests, replies = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(0), "wb")
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     pid, streams, surroundings, function = os.getpid(), (sys.stdout, sys.stderr), None, b""
+    variables = Variables()
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
     while len(head := requests.read(REQUEST.size)) == REQUEST.size:
         *numbers, function_bytes, argument_bytes = REQUEST.unpack(head)
@@ -131,14 +201,16 @@ def serve() -> None:
             surroundings = surroundings or Surroundings(json.loads(setup))
             kind = OUTDATED if surroundings.is_outdated_for(executor) else kind
         arguments = requests.read(argument_bytes)
-        for name, number in zip(VARIABLES, numbers):
-            os.environ[name] = str(number)
+        variables.reset(numbers)
         try:
             if surroundings and kind != OUTDATED:
                 surroundings.enter()
                 value = call(function, arguments)
         except BaseException as error:
             kind, (line, value) = RAISED, raised(error)
+        # An alarm would end a later call, and a stream that was replaced would take its output.
+        signal.alarm(0)
+        sys.stdout, sys.stderr = streams
         for stream in streams:
             with contextlib.suppress(OSError, ValueError):
                 stream.flush()
