@@ -7,31 +7,32 @@ notebook's files.
 from __future__ import annotations
 
 import copyreg
-import functools
 import hashlib
 import sys
 import types
-from collections.abc import Callable, Iterable
-from typing import Any, cast
+from collections.abc import Iterable
+from typing import Any
 
 import cloudpickle
 
-from .pickles import PLAIN, PROTOCOL, is_own
+from .pickles import PLAIN, PROTOCOL, Classes
+from .sources import Sources, find
 
 PART_BYTES = 16
 
 
 class Digest:
-    def __init__(self, fixed: dict[str, object]) -> None:
-        """`fixed`: what all calls have in common, by the words that say that it differs."""
-        self.fixed = {words: hashlib.sha256(Walk().of(value)).digest()[:PART_BYTES] for words, value in fixed.items()}
+    def __init__(self, name: str, fixed: dict[str, object]) -> None:
+        """`fixed`: what all calls of the map have in common, by the words that say that it differs."""
+        self.sources, self.classes = Sources(), Classes(name)
+        self.fixed = {words: hashlib.sha256(Walk(self).of(value)).digest()[:PART_BYTES] for words, value in fixed.items()}
         self.hash = hashlib.sha256()
 
     def value(self) -> bytes:
         return b"".join([*self.fixed.values(), self.hash.digest()])
 
     def add(self, arguments: object) -> None:
-        self.hash.update(Walk().of(arguments))
+        self.hash.update(Walk(self).of(arguments))
 
     def difference(self, before: bytes) -> str:
         """Says what an earlier `value` was made of, if it is not this one."""
@@ -42,14 +43,11 @@ class Digest:
 class Walk:
     """Looks at each object once, however many others refer to it."""
 
-    def __init__(self) -> None:
+    def __init__(self, digest: Digest) -> None:
+        self.sources, self.classes = digest.sources, digest.classes
         # By `id`, with the object, so that no other gets that. One that contains the current object has only its depth.
         self.seen: dict[int, tuple[bytes, object]] = {}
         self.depth = 0
-
-    @functools.cached_property
-    def imported(self) -> Walk:
-        return ImportedWalk()
 
     def of(self, value: object) -> bytes:
         kind = type(value)
@@ -78,43 +76,34 @@ class Walk:
         if kind in (set, frozenset):
             return sorted(map(self.of, value))
         if isinstance(value, types.ModuleType):
-            members = {name: own for name, own in vars(value).items() if not is_added(name)} if travels(value) else {}
-            return [value.__name__, members]
+            if travels(value):
+                return [value.__name__, {name: own for name, own in vars(value).items() if not is_added(name)}]
+            return [value.__name__, self.sources.digest([value.__name__])]
         if isinstance(value, types.CodeType):
             return [value.co_code, value.co_consts, value.co_names, value.co_varnames]
         if isinstance(value, (types.FunctionType, type)):
             module = home(value)
             if module is None or travels(module):
-                return definition(value, lambda _: True)
-            return [self.imported.of(value)]
+                return self.definition(value)
+            return [module, value.__qualname__]
         try:
             reduce = copyreg.dispatch_table.get(kind)
             reduced = reduce(value) if reduce else value.__reduce_ex__(4)
         except Exception:
             return [cloudpickle.dumps(value, PROTOCOL)]
         if isinstance(reduced, str):
-            return [reduced, self.imported.of(wrapped(value))]
+            return [reduced, self.sources.digest([str(getattr(value, "__module__", ""))])]
         return [*reduced[:3], *(list(items or ()) for items in reduced[3:5])]
 
-
-class ImportedWalk(Walk):
-    """Of what workers import, the code and the constants of the user's own modules count, and the names of others."""
-
-    def parts(self, value: Any) -> Any:
-        if isinstance(value, (types.FunctionType, type)):
-            # A decorator copies `__module__` to its own function.
-            module = value.__module__ if isinstance(value, type) else value.__globals__.get("__name__", "")
-            inner = definition(value, is_constant) if is_own(sys.modules.get(module)) else wrapped(value)
-            return [value.__module__, value.__qualname__, inner]
-        return [inner] if (inner := wrapped(value)) else super().parts(value)
-
-
-def wrapped(value: object) -> object:
-    """The function under a decorator such as `functools.cache`."""
-    try:
-        return object.__getattribute__(value, "__dict__").get("__wrapped__")
-    except AttributeError:
-        return None
+    def definition(self, value: types.FunctionType | type) -> list[object]:
+        """Of a function or class that travels by value."""
+        if isinstance(value, type):
+            return [self.classes.name(value), value.__bases__, members(value)]
+        read = sorted(names(value.__code__, "LOAD_GLOBAL", "LOAD_NAME"))
+        used = {name: value.__globals__[name] for name in read if name in value.__globals__}
+        cells = [content(cell) for cell in value.__closure__ or ()]
+        imported = self.sources.digest(modules(value, [*used.values(), *cells]))
+        return [value.__code__, value.__defaults__, value.__kwdefaults__, cells, used, vars(value), imported]
 
 
 def home(value: types.FunctionType | type) -> types.ModuleType | None:
@@ -131,41 +120,27 @@ def travels(module: types.ModuleType) -> bool:
     return name not in sys.modules or any(f"{name}.".startswith(f"{package}.") for package in registered)
 
 
-def is_constant(value: object) -> bool:
-    """Other variables may be caches, locks and the like, and `None` may stand for one that is not made yet."""
-    if type(value) in (tuple, frozenset):
-        return all(map(is_constant, cast(Iterable[object], value)))
-    is_code = issubclass(type(value), (types.FunctionType, type, types.ModuleType)) or wrapped(value) is not None
-    return is_code or (value is not None and type(value) in PLAIN)
+def members(kind: type) -> list[tuple[str, object]]:
+    all_of = {name: getattr(own, "__func__", getattr(own, "fget", own)) for name, own in vars(kind).items()}
+    own = {name: own for name, own in all_of.items() if isinstance(own, types.FunctionType) or not is_added(name)}
+    return sorted(own.items(), key=lambda item: item[0])
 
 
-def definition(value: types.FunctionType | type, counts: Callable[[object], bool]) -> list[object]:
-    """The code of a function or class, and those of its variables that count."""
-    if isinstance(value, type):
-        members = {name: getattr(own, "__func__", getattr(own, "fget", own)) for name, own in vars(value).items()}
-        used = {name: own for name, own in members.items() if isinstance(own, types.FunctionType) or not is_added(name)}
-        fixed: object = (value.__qualname__, value.__bases__)
-    else:
-        code, fixed = value.__code__, value.__code__
-        used = {name: value.__globals__[name] for name in names(code, "LOAD_GLOBAL", "LOAD_NAME") if name in value.__globals__}
-        used.update(zip(code.co_freevars, map(content, value.__closure__ or ())))
-        used.update({f"={name}": own for name, own in [*enumerate(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).items()]})
-        used.update({f".{name}": own for name, own in vars(value).items()})
-        used.update(attributes(used.values(), names(code, "LOAD_ATTR", "LOAD_METHOD")))
-    return [fixed, sorted(((name, own) for name, own in used.items() if counts(own)), key=lambda item: item[0])]
-
-
-def attributes(values: Iterable[object], wanted: set[str]) -> dict[str, object]:
-    """What code may read of the user's own modules among these values, such as `cuts.MASS`."""
-    found: dict[str, object] = {}
-    left = list(values)
+def modules(function: types.FunctionType, variables: Iterable[object]) -> set[str]:
+    """Names of those that a function may import, or reach through its variables, such as `analysis.cuts`."""
+    code, package = function.__code__, function.__globals__.get("__package__")
+    found = names(code, "IMPORT_NAME")
+    # A relative import begins at one of the packages above.
+    while package:
+        found |= {f"{package}.{name}".rstrip(".") for name in names(code, "IMPORT_NAME")}
+        package = package.rpartition(".")[0]
+    found |= {own.__name__ for own in variables if isinstance(own, types.ModuleType) and not travels(own)}
+    left, attributes = list(found), names(code, "LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM")
     while left:
-        if is_own(module := left.pop()):
-            members = vars(module)
-            more = {f"{members['__name__']}.{name}": members[name] for name in wanted & members.keys()}
-            more = {name: own for name, own in more.items() if name not in found and is_constant(own)}
-            found.update(more)
-            left += more.values()
+        if (spec := find(name := left.pop())) and spec.submodule_search_locations:
+            inner = [f"{name}.{attribute}" for attribute in attributes]
+            found.update(inner)
+            left += inner
     return found
 
 

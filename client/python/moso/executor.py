@@ -121,27 +121,30 @@ class Executor(concurrent.futures.Executor):
             work.maps[limited] = None
             limited.begin()
             return limited.results(deadline, self)
-        ends = _native.InOrder(self._client)
         if name is None:
-            feeder = maps.Feeder(calls, chunksize, maps.Plain(self._client, work.calls, pickles.name_of(fn), function), ends)
+            sink = maps.Plain(self._client, work.calls, pickles.name_of(fn), function)
+            feeder = maps.Feeder(calls, chunksize, sink, _native.InOrder(self._client))
         else:
-            from .digests import Digest
-
             jobs = -(-min(lengths) // chunksize) if lengths else NAMED_JOBS
-            task = _native.NamedMap(self._client, self._options, name, function, jobs)
-            digest = Digest(
-                {
-                    "another function, or other values of its variables": fn,
-                    "another chunksize": chunksize,
-                    "another env": sorted(self._setup.env.items()),
-                    "another working folder (cwd)": self._setup.folder(),
-                }
-            )
-            feeder = maps.Feeder(calls, chunksize, maps.Named(task, digest), ends)
-            maps.resume(feeder, task, digest, name)
+            feeder = self._resume(name, fn, calls, chunksize, jobs)
         results = maps.Results(work, feeder, ahead)
         results.begin()
         return results.read(deadline)
+
+    def _resume(self, name: str, fn: Callable[..., T], calls: Iterator[tuple[Any, ...]], chunksize: int, jobs: int) -> maps.Feeder:
+        from .digests import Digest
+
+        fixed: dict[str, object] = {
+            "another function, or other variables or modules that it uses": fn,
+            "another chunksize": chunksize,
+            "another env": sorted(self._setup.env.items()),
+            "another working folder (cwd)": self._setup.folder(),
+        }
+        digest = Digest(name, fixed)
+        task = _native.NamedMap(self._client, self._options, name, self._setup.of_function(fn, digest.classes), jobs)
+        feeder = maps.Feeder(calls, chunksize, maps.Named(task, digest), _native.InOrder(self._client))
+        maps.resume(feeder, task, digest, name)
+        return feeder
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Takes no more calls, and with `wait` waits for the others. `cancel_futures` cancels those that have not begun."""

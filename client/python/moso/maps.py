@@ -8,7 +8,7 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Protocol
 
 from . import _native, pickles, values
@@ -105,7 +105,8 @@ class Feeder:
     def __init__(self, calls: Iterator[tuple[Any, ...]], chunksize: int, sink: Sink, ends: _native.InOrder) -> None:
         self.chunks = chunks(calls, chunksize)
         self.sink, self.ends = sink, ends
-        self.on_chunk: Callable[[object], None] | None = None
+        # Of a named map.
+        self.digest: Digest | None = None
         self.ahead: list[tuple[Any, ...]] | None = None
         self.has_peeked = self.is_done = False
         # What the input has raised. It comes after the results before it.
@@ -125,8 +126,8 @@ class Feeder:
 
     def take(self) -> list[tuple[Any, ...]] | None:
         chunk, self.has_peeked = self.peek(), False
-        if chunk is not None and self.on_chunk:
-            self.on_chunk(chunk)
+        if chunk is not None and self.digest:
+            self.digest.add(chunk)
         return chunk
 
     def has_jobs(self, first: int, end: int) -> None:
@@ -150,16 +151,16 @@ class Feeder:
         jobs: list[bytes] = []
         size, deadline = 0, time.monotonic() + BATCH_SECONDS
         most, self.batch_jobs = min(most or BATCH_JOBS, self.batch_jobs), min(BATCH_JOBS, 4 * self.batch_jobs)
-        error = None
+        error, classes = None, self.digest.classes if self.digest else None
         try:
             while len(jobs) < most and size < BATCH_BYTES and (chunk := self.peek()) is not None:
-                jobs.append(pickles.of_call(chunk[0], {}) if len(chunk) == 1 else pickles.dumps(chunk))
+                jobs.append(pickles.of_call(chunk[0], {}, classes) if len(chunk) == 1 else pickles.dumps(chunk, classes))
                 self.take()
                 size += len(jobs[-1])
                 if time.monotonic() > deadline:
                     most = 0
             # The last jobs of a named map must say that they are the last.
-            if self.on_chunk:
+            if self.digest:
                 self.peek()
         except Exception as raised:
             error = raised
@@ -191,7 +192,7 @@ def chunks(calls: Iterator[tuple[Any, ...]], size: int) -> Iterator[list[tuple[A
 def resume(feeder: Feeder, task: _native.NamedMap, digest: Digest, name: str) -> None:
     """Passes over the calls that an earlier process has submitted, if they are the same."""
     number, first, end, before, was_whole = task.state()
-    feeder.on_chunk = digest.add
+    feeder.digest = digest
     if number is None:
         return
     taken = sum(feeder.take() is not None for _ in range(end - first))

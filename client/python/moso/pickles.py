@@ -10,7 +10,7 @@ import pickle
 import site
 import sys
 import weakref
-from collections import ChainMap
+from collections import ChainMap, Counter
 from collections.abc import Callable, Mapping
 from types import CodeType, ModuleType
 from typing import Any, ClassVar
@@ -23,6 +23,53 @@ PROTOCOL = 5
 PLAIN = frozenset([type(None), bool, int, float, str, bytes])
 # Those that have travelled by value, by their `id`.
 _sent_classes: weakref.WeakValueDictionary[int, type] = weakref.WeakValueDictionary()
+# Those of this process's named maps.
+_named_classes: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
+# cloudpickle begins a class with these. Their last argument but one tells it from all others.
+CLASS_MAKERS = ("_make_skeleton_class", "_make_skeleton_enum")
+# A shorter pickle has no class by value.
+CLASS_BYTES_MIN = 64
+
+
+class Classes:
+    """Names the classes of a named map alike in each process. By cloudpickle's random numbers, each would have its own."""
+
+    def __init__(self, map_name: str) -> None:
+        self.map_name = map_name
+        # By `id`, with the class, so that no other gets that.
+        self.names: dict[int, tuple[str, type]] = {}
+        self.counts: Counter[str] = Counter()
+
+    def name(self, kind: type) -> str:
+        if id(kind) not in self.names:
+            path = f"{kind.__module__}:{kind.__qualname__}"
+            self.counts[path] += 1
+            name = f"{path}:{self.counts[path]}:{self.map_name}"
+            self.names[id(kind)], _named_classes[name] = (name, kind), kind
+        return self.names[id(kind)][0]
+
+
+def _class_here(name: object) -> type | None:
+    """That of a named map: as this process has given it to the map, or else as pickle would find it."""
+    if not isinstance(name, str) or name.count(":") < 3:
+        return None
+    found: object = _named_classes.get(name)
+    module, path, count, _ = name.split(":", 3)
+    if found is None and count == "1":
+        found = functools.reduce(lambda outer, inner: getattr(outer, inner, None), path.split("."), sys.modules.get(module))
+    if not isinstance(found, type):
+        return None
+    _sent_classes[id(found)] = found
+    return found
+
+
+def _is_shared_array(value: Any) -> bool:
+    """Whether this is a writable `numpy.memmap`, or a view of one."""
+    while type(value).__name__ in ("memmap", "ndarray") and type(value).__module__ == "numpy":
+        if getattr(value, "mode", None) in ("r+", "w+"):
+            return True
+        value = value.base
+    return False
 
 
 def _of_code(code: CodeType) -> object:
@@ -33,15 +80,19 @@ def _of_code(code: CodeType) -> object:
 
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
     dispatch_table: ClassVar[Any] = ChainMap({CodeType: _of_code}, *cloudpickle.Pickler.dispatch_table.maps)
+    classes: Classes | None = None
 
     def reducer_override(self, value: object) -> Any:
-        if type(value).__name__ == "memmap" and getattr(value, "mode", None) in ("r+", "w+") and "numpy" in sys.modules:
+        if _is_shared_array(value):
             # What a call wrote to its copy would never reach the file, so the copy is read-only.
             numpy = sys.modules["numpy"]
-            return numpy.asarray, (numpy.asarray(value),), False, None, None, numpy.ndarray.setflags
+            return numpy.asarray, (numpy.array(value),), False, None, None, numpy.ndarray.setflags
         reduced = super().reducer_override(value)
         if reduced is not NotImplemented and isinstance(value, type):
             _sent_classes[id(value)] = value
+            make, arguments, *rest = reduced
+            if self.classes and make.__name__ in CLASS_MAKERS:
+                return make, (*arguments[:-2], self.classes.name(value), arguments[-1]), *rest
         return reduced
 
 
@@ -52,23 +103,26 @@ class _Unpickler(pickle.Unpickler):
         found = super().find_class(module, name)
         if name == "_class_setstate" and module.startswith("cloudpickle"):
             return lambda kind, state: kind if id(kind) in _sent_classes else found(kind, state)
+        if name in CLASS_MAKERS and module.startswith("cloudpickle"):
+            return lambda *arguments: found(*arguments) if (own := _class_here(arguments[-2])) is None else own
         return found
 
 
 def loads(pickled: bytes | memoryview) -> Any:
-    return _Unpickler(io.BytesIO(pickled)).load() if _sent_classes else pickle.loads(pickled)
+    return _Unpickler(io.BytesIO(pickled)).load() if len(pickled) >= CLASS_BYTES_MIN else pickle.loads(pickled)
 
 
-def dumps(value: object) -> bytes:
-    file = io.BytesIO()
-    _Pickler(file, PROTOCOL).dump(value)
+def dumps(value: object, classes: Classes | None = None) -> bytes:
+    pickler = _Pickler(file := io.BytesIO(), PROTOCOL)
+    pickler.classes = classes
+    pickler.dump(value)
     return file.getvalue()
 
 
-def of_call(positional: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+def of_call(positional: tuple[Any, ...], named: dict[str, Any], classes: Classes | None = None) -> bytes:
     if not named and PLAIN.issuperset(map(type, positional)):
         return pickle.dumps((positional, named), PROTOCOL)
-    return dumps((positional, named))
+    return dumps((positional, named), classes)
 
 
 class Setup:
@@ -95,7 +149,7 @@ class Setup:
             self.executor = os.urandom(8).hex().encode()
         if is_reloaded or count != len(sys.modules):
             modules = sys.modules.copy()
-            self.modules = (len(modules), {name: spec_of(module) for name, module in modules.items() if is_own(module)})
+            self.modules = (len(modules), {name: spec for name, module in modules.items() if is_own(spec := spec_of(module))})
 
     def head(self) -> bytes:
         """It follows changes of the working folder and of the module path."""
@@ -108,10 +162,10 @@ class Setup:
             self.last = (now, head)
         return head
 
-    def of_function(self, function: Callable[..., object]) -> bytes:
+    def of_function(self, function: Callable[..., object], classes: Classes | None = None) -> bytes:
         if not callable(function):
             raise TypeError(f"{type(function).__name__!r} object is not callable")
-        return self.head() + dumps(function)
+        return self.head() + dumps(function, classes)
 
 
 def own_folders() -> list[str]:
@@ -134,9 +188,9 @@ def installed_folders() -> tuple[str, ...]:
     return tuple(f"{folder}/" for folder in folders)
 
 
-def is_own(module: object) -> bool:
-    """Whether this is a module that the user may edit."""
-    file = getattr(spec_of(module), "origin", None)
+def is_own(spec: object) -> bool:
+    """Whether this specifies a module that the user may edit."""
+    file = getattr(spec, "origin", None)
     return isinstance(file, str) and file.endswith(".py") and not file.startswith(installed_folders())
 
 

@@ -125,8 +125,9 @@ class Task:
                     warner.heard()
                     try:
                         returned = values.unpickled(end)
-                    except Exception as error:
-                        if not return_exceptions:
+                    except BaseException as error:
+                        # Ctrl-C here has no job as its cause.
+                        if not return_exceptions or not (isinstance(error, Exception) or values.is_remote(error)):
                             raise
                         returned = [error]
                     yield from returned

@@ -57,7 +57,7 @@ def unpickled(end: Fetched) -> list[Any]:
         if failure is None:
             raise Error(f"job {job} has returned no value, because it is no call of a function: see its `output` in `jobs()`")
         state, why = failure
-        raise JobFailed(f"job {job} is {state}: {why}" if state else why)
+        raise JobFailed(f"job {job} {'has' if state == 'failed' else 'is'} {state}: {why}" if state else why)
     kind, pickled = value[:1], memoryview(value)[1:]
     if kind == b"V":
         return [loads(pickled)]
@@ -67,6 +67,10 @@ def unpickled(end: Fetched) -> list[Any]:
     if kind == b"E":
         raise exception(job, *loads(pickled))
     raise Error(f"job {job} has returned bytes that are not from Python")
+
+
+def is_remote(error: BaseException) -> bool:
+    return isinstance(error.__cause__, RemoteTraceback)
 
 
 def with_source(frame: re.Match[str]) -> str:

@@ -22,63 +22,91 @@ def test_a_digest_sees_all_that_travels_and_each_object_once() -> None:
         mesh: list[list[object]] = [[] for _ in range(50)]
         for node in mesh:
             node += mesh
-        (digest := Digest({})).add((analyse, mesh))
+        (digest := Digest("map", {})).add((analyse, mesh))
         return digest.value()
 
     assert len({of(1, 1), of(1, 1), of(2, 1), of(1, 2)}) == 3
 
 
-OWN = """
-import functools, logging, os, threading
+FILES = {
+    "own.py": """
+import functools, os, threading
 import cuts
-LOG, LOCK, SEEN, table = logging.getLogger("own"), threading.Lock(), {os.getpid(): 0}, None
-SCALE = 1
-
-def guarded(function):
-    @functools.wraps(function)
-    def inner(run):
-        with LOCK:
-            return function(run)
-    return inner
-
+LOCK, SEEN, TABLE = threading.Lock(), {os.getpid(): 0}, {"scale": [101]}
 @functools.cache
-def offset():
-    return 20
-
-class Fit:
-    def of(self, run):
-        return run + 300
-
-@guarded
-def analyse(run, weight=4000):
-    LOG.debug("%s %s", SEEN, table)
-    return Fit().of(run) * SCALE * weight + offset() + cuts.MASS
-
-def plot():
-    return 50000
-"""
+def analyse(run):
+    from fits import shapes
+    return run * TABLE["scale"][0]
+""",
+    "cuts.py": "WIDTH, LIMIT = 102, 103\ndef heavy(): return LIMIT",
+    "fits/__init__.py": "",
+    "fits/shapes.py": "from .errors import *",
+    "fits/errors.py": "SIGMA = 104",
+    "fits/peaks.py": "MASS = 105",
+    "tools/late.py": "DELAY = 106",
+    "plots.py": "COLOUR = 107",
+}
 DIGEST = """
 import cloudpickle, sys
 sys.dont_write_bytecode = True
-import cuts, own
+import cuts, fits.peaks, own, plots
 from moso.digests import Digest
+def late():
+    from tools import late
+    return cuts.WIDTH + fits.peaks.MASS
 if sys.argv[1] == "by value":
     cloudpickle.register_pickle_by_value(cuts)
-print(Digest({"": (own.analyse, cuts.heavy, lambda: cuts.WIDTH)}).value().hex())
+print(Digest("map", {"": (own.analyse, cuts.heavy, late) if sys.argv[1] == "imported" else cuts.heavy}).value().hex())
 """
 
 
-@pytest.mark.parametrize("how", ["imported", "by value"])
-def test_a_digest_sees_the_edits_of_own_modules_that_matter(tmp_path: Path, how: str) -> None:
-    def after(old: str, new: str) -> str:
-        (tmp_path / "own.py").write_text(OWN.replace(old, new))
-        (tmp_path / "cuts.py").write_text("MASS, WIDTH, LIMIT = 91, 77, 88\ndef heavy(): return LIMIT".replace(old, new))
-        return printed(DIGEST, how, cwd=tmp_path)
+def digest_after(folder: Path, old: str, new: str, how: str = "imported") -> str:
+    for name, text in FILES.items():
+        (folder / name).parent.mkdir(exist_ok=True)
+        (folder / name).write_text(text.replace(old, new))
+    return printed(DIGEST, how, cwd=folder)
 
-    harmless = [("", ""), ("50000", "6"), ("SCALE = 1", "# A comment.\nSCALE = 1"), ("}, None", "}, []")]
-    assert len({after(*edit) for edit in harmless}) == 1
-    edits = [("", ""), ("SCALE = 1", "SCALE = 2"), *((number, "6") for number in ("20", "300", "4000", "91", "77", "88"))]
-    assert len({after(*edit) for edit in edits}) == len(edits)
+
+def test_a_digest_sees_the_edits_of_all_own_modules_that_a_function_imports(tmp_path: Path) -> None:
+    assert len({digest_after(tmp_path, *edit) for edit in [("", ""), ("107", "6"), ("LOCK,", "# A comment.\nLOCK,")]}) == 1
+    assert len({digest_after(tmp_path, str(number), "6") for number in range(100, 107)}) == 7
+    assert len({digest_after(tmp_path, number, "6", "by value") for number in ("100", "102", "103")}) == 2
+
+
+CLASSES = """
+import dataclasses, enum, moso, sys
+class Quality(enum.Enum):
+    GOOD = 1
+class Bad(Exception):
+    pass
+def main():
+    @dataclasses.dataclass
+    class Run:
+        number: int
+    def check(run):
+        if run.number == 3:
+            raise Bad
+        return run, isinstance(run, Run), Quality.GOOD
+    def runs():
+        yield from map(Run, range(int(sys.argv[2])))
+    if sys.argv[2] == "read":
+        *good, bad = moso.task("classes").results(return_exceptions=True)
+        assert [value[1:] for value in good] == [(True, Quality.GOOD)] * 3 and isinstance(bad, Bad)
+        return
+    try:
+        for number, value in enumerate(moso.Executor(queue=sys.argv[1]).map(check, runs(), name="classes")):
+            print(value == (Run(number), True, Quality.GOOD))
+    except Bad:
+        print("bad")
+main()
+"""
+
+
+def test_all_processes_of_a_named_map_have_the_same_classes(queue: Queue) -> None:
+    queue.start_worker()
+    assert printed(CLASSES, queue.name, 2).split() == ["True", "True"]
+    assert printed(CLASSES, queue.name, 4).split() == ["True", "True", "True", "bad"]
+    printed(CLASSES, queue.name, "read")
 
 
 def test_a_refusal_says_what_differs(queue: Queue, tmp_path: Path) -> None:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 from pathlib import Path
 
-from conftest import Queue, printed
+from conftest import Queue, printed, until
 
 LEAKS = """
 import moso, os, signal, sys
@@ -72,3 +74,15 @@ print(*pool.map(own.number, range(3)))
 def test_an_executor_follows_the_reload_of_a_module(queue: Queue, tmp_path: Path) -> None:
     queue.start_worker("--slots=1")
     assert printed(RELOADS, queue.name, cwd=tmp_path) == "1 1 1\n22 22 22\n"
+
+
+def test_the_processes_that_a_call_leaves_behind_end_with_it(queue: Queue) -> None:
+    queue.start_worker("--slots=1")
+    pool = queue.pool()
+    first = pool.submit(os.getpid).result()
+    assert pool.submit(subprocess.call, ["true"]).result() == 0
+    assert pool.submit(os.getpid).result() == first
+    child = pool.submit(lambda: subprocess.Popen(["sleep", "600"]).pid).result()
+    orphan = int(pool.submit(subprocess.check_output, "sleep 600 >&- & echo $!", shell=True).result())
+    until(lambda: not any(Path(f"/proc/{pid}/cwd").exists() for pid in (child, orphan)))
+    assert pool.submit(os.getpid).result() != first

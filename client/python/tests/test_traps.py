@@ -142,6 +142,11 @@ def test_an_exit_is_the_calls_exception(pool: moso.Executor) -> None:
     assert "exited with 0 during the call" in str(pool.submit(os._exit, 0).exception())
 
 
+def test_an_exit_can_be_returned_like_other_exceptions(pool: moso.Executor) -> None:
+    pool.map(lambda code: code or sys.exit(code), [1, 0, 2], name="exits")
+    assert list(map(type, moso.task("exits").results(return_exceptions=True))) == [int, SystemExit, int]
+
+
 def test_a_crash_costs_only_its_own_call_an_attempt(queue: Queue) -> None:
     def attempt(number: int) -> str:
         if number == 300:

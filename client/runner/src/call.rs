@@ -31,7 +31,7 @@ use tokio::time::Instant;
 
 /// How often a running call reports what it uses.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
-/// How long an interpreter may live on after its socket has broken.
+/// How long an interpreter may live on after its socket has broken or was closed.
 const END_WAIT: Duration = Duration::from_secs(5);
 
 /// The part of a [`Purpose::setup`] that the worker needs.
@@ -79,13 +79,17 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
         }
         match answer {
             Ok(Reply::Outdated) => interpreter.process.shutdown().await,
-            Ok(Reply::Ended { value, error, cpu }) => {
+            Ok(Reply::Ended { value, error, cpu, has_children }) => {
                 // An exception would come again, and is the call's result.
                 let ended = error.map_or_else(JobOutcome::finished, |text| {
                     JobOutcome::failed("exe", 1, text).exit_code(1).no_retry()
                 });
                 let ended = ended.output(output).usage(cpu, interpreter.memory_peak_kib());
-                host.interpreters.put(interpreter);
+                // Modules may count on their processes, so these end together with the interpreter.
+                match has_children {
+                    true => interpreter.end(END_WAIT).await,
+                    false => host.interpreters.put(interpreter),
+                }
                 return returned(job, host, ended, value).await;
             }
             Err(ended) => {

@@ -4,7 +4,6 @@
 
 import contextlib
 import math
-import os
 import uuid
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
@@ -105,7 +104,8 @@ class Executor(RemoteExecutor):
 
     def shared_folder(self) -> str | None:
         shared = self.workflow.storage_settings.shared_fs_usage
-        return os.getcwd() if SharedFSUsage.SOURCES in shared or SharedFSUsage.INPUT_OUTPUT in shared else None
+        # Not the current one, because each job obeys `workdir:` again.
+        return self.workflow.workdir_init if SharedFSUsage.SOURCES in shared or SharedFSUsage.INPUT_OUTPUT in shared else None
 
     def run_job(self, job: JobExecutorInterface) -> None:
         options, key = needs(job, self.executor_settings.queue), f"snakemake-{uuid.uuid4().hex}"

@@ -102,5 +102,6 @@ def test_a_memmap_can_be_read_but_a_write_to_its_copy_raises(tmp_path):
     shared[:] = 3
     with parallel_config(backend="moso"):
         assert Parallel()(delayed(numpy.sum)(part) for part in (shared, shared[:, 1])) == [24, 12]
-        with pytest.raises(ValueError, match="read-only"):
-            Parallel()([delayed(numpy.copyto)(shared, 1)])
+        for view in shared, numpy.asarray(shared)[1:]:
+            with pytest.raises(ValueError, match="read-only"):
+                Parallel()([delayed(numpy.copyto)(view, 1)])

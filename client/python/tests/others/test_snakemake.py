@@ -84,6 +84,11 @@ def test_a_failure_shows_its_output_and_only_snakemake_retries(start, tmp_path, 
     assert (tmp_path / "runs").read_text() == "ran\n" * (1 + retries)
 
 
+def test_a_workdir_is_entered_once(start, tmp_path):
+    assert start('workdir: "inner"\nrule one:\n  output: "out"\n  shell: "pwd > out"').wait() == 0
+    assert (tmp_path / "inner/out").read_text() == f"{tmp_path}/inner\n"
+
+
 def test_ctrl_c_kills_the_jobs(start, tmp_path):
     rules = """
         rule all:

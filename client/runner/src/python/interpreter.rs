@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 /// The program that an interpreter runs.
 pub const SERVE: &str = include_str!("serve.py");
-const REPLY_HEAD_BYTES: usize = 17;
+const REPLY_HEAD_BYTES: usize = 18;
 
 /// What the calls of one interpreter have in common.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,8 +33,8 @@ pub struct Purpose {
 }
 
 pub enum Reply {
-    /// `error`: the call has raised this exception, which is then its value.
-    Ended { value: Bytes, error: Option<String>, cpu: Duration },
+    /// `error`: the call has raised this exception, which is then its value. `has_children`: it has left processes behind.
+    Ended { value: Bytes, error: Option<String>, cpu: Duration, has_children: bool },
     /// A module has changed since the interpreter has loaded it, so the call has not begun.
     Outdated,
 }
@@ -57,6 +57,14 @@ pub struct Interpreter {
 impl Interpreter {
     pub fn memory_peak_kib(&self) -> u64 {
         self.usage.1.load(Ordering::Relaxed)
+    }
+
+    /// Lets Python end as after a script, so that libraries clean up. Whatever is left then, or after `wait`, is killed.
+    pub async fn end(self, wait: Duration) {
+        let Interpreter { line, mut process, stop: _stop, printed: _printed, .. } = self;
+        drop(line);
+        let _ = tokio::time::timeout(wait, process.join_next()).await;
+        process.shutdown().await;
     }
 
     pub fn has_ended(&mut self) -> bool {
@@ -88,7 +96,7 @@ impl Line {
         let mut head = [0; REPLY_HEAD_BYTES];
         self.socket.read_exact(&mut head).await?;
         let mut head = &head[..];
-        let (kind, cpu) = (head.get_u8(), Duration::from_micros(head.get_u64_le()));
+        let (kind, has_children, cpu) = (head.get_u8(), head.get_u8() > 0, Duration::from_micros(head.get_u64_le()));
         let (text, value) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
         if kind > 2 || text.max(value) > VALUE_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the call has written to the worker's socket"));
@@ -99,7 +107,7 @@ impl Line {
         Ok(if kind == 2 {
             Reply::Outdated
         } else {
-            Reply::Ended { value: Bytes::from(rest).slice(text..), error, cpu }
+            Reply::Ended { value: Bytes::from(rest).slice(text..), error, cpu, has_children }
         })
     }
 }

@@ -35,11 +35,12 @@ import cloudpickle
 
 # Job, task, index, attempt, and the lengths of the function and the arguments.
 REQUEST = struct.Struct("<QQIIII")
-# RETURNED, RAISED or OUTDATED, CPU time in microseconds, and the lengths of the text and the value.
-REPLY = struct.Struct("<BQII")
+# RETURNED, RAISED or OUTDATED, whether processes are left, CPU time in microseconds, and the lengths of the text and the value.
+REPLY = struct.Struct("<B?QII")
 RETURNED, RAISED, OUTDATED = range(3)
 VARIABLES = ("MOSO_JOB_ID", "MOSO_TASK_ID", "MOSO_ARRAY_INDEX", "MOSO_ATTEMPT")
 PROTOCOL = 5
+PR_SET_CHILD_SUBREAPER = 36
 # Pickle takes these by itself, several times as fast.
 PLAIN = (type(None), bool, int, float, str, bytes)
 # Longer tracebacks lose their middle, in characters.
@@ -187,7 +188,24 @@ class Surroundings:
             os.chdir(self.scratch)
 
 
+def adopt_orphans() -> None:
+    """So that `has_children` also knows of what a shell has left in the background."""
+    with contextlib.suppress(ImportError, AttributeError):
+        import ctypes
+
+        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+
+
+def has_children() -> bool:
+    try:
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:
+        return False
+    return True
+
+
 def serve() -> None:
+    adopt_orphans()
     requests, replies = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(0), "wb")
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     pid, streams, surroundings, function = os.getpid(), (sys.stdout, sys.stderr), None, b""
@@ -218,7 +236,7 @@ def serve() -> None:
             # The call has forked, and its child must not answer too.
             os._exit(kind)
         text = line.encode(errors="replace")
-        replies.write(REPLY.pack(kind, (time.process_time_ns() - began) // 1000, len(text), len(value)) + text)
+        replies.write(REPLY.pack(kind, has_children(), (time.process_time_ns() - began) // 1000, len(text), len(value)) + text)
         replies.write(value)
         replies.flush()
         del arguments, value

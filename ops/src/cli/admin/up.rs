@@ -138,7 +138,8 @@ fn announce(cluster: &LocalCluster, pages: &str, out: &Output) -> Result<()> {
     let ca = cluster.credentials().map(|credentials| &credentials.folder);
     let value = json!({ "addresses": api, "http": http, "panda": panda, "pages": pages, "folder": folder, "ca": ca });
     out.show(&value, |_| {
-        let mut text = format!("{} nodes are running; data and logs are in {folder}\n", api.len());
+        let nodes = if api.len() == 1 { "node is" } else { "nodes are" };
+        let mut text = format!("{} {nodes} running; data and logs are in {folder}\n", api.len());
         for (node, ((api, http), panda)) in api.iter().zip(&http).zip(&panda).enumerate() {
             text += &format!("node {}  gRPC {api}  {scheme}://{http}/  PanDA {scheme}://{panda}/\n", node + 1);
         }
