@@ -7,16 +7,17 @@ notebook's files.
 from __future__ import annotations
 
 import copyreg
+import enum
 import hashlib
 import sys
 import types
-from collections.abc import Iterable
+from collections.abc import Iterator
 from typing import Any
 
 import cloudpickle
 
 from .pickles import PLAIN, PROTOCOL, Classes
-from .sources import Sources, find
+from .sources import IMPORTERS, Sources, find, module_names
 
 PART_BYTES = 16
 
@@ -25,14 +26,31 @@ class Digest:
     def __init__(self, name: str, fixed: dict[str, object]) -> None:
         """`fixed`: what all calls of the map have in common, by the words that say that it differs."""
         self.sources, self.classes = Sources(), Classes(name)
-        self.fixed = {words: hashlib.sha256(Walk(self).of(value)).digest()[:PART_BYTES] for words, value in fixed.items()}
+        # Those that travel by value count by their names, and each once by its definition. As they refer to their members and
+        # these to them, a digest would otherwise depend on the order in which a set is read.
+        self.defined: set[str] = set()
+        self.undefined: dict[str, type] = {}
+        self.fixed = {words: hashlib.sha256(self.of(value)).digest()[:PART_BYTES] for words, value in fixed.items()}
         self.hash = hashlib.sha256()
+
+    def of(self, value: object) -> bytes:
+        whole = Walk(self).of(value)
+        while self.undefined:
+            self.defined.add(name := min(self.undefined))
+            kind = self.undefined.pop(name)
+            whole += Walk(self).of([kind.__bases__, members(kind)])
+        return whole
+
+    def name(self, kind: type) -> str:
+        if (name := self.classes.name(kind)) not in self.defined:
+            self.undefined[name] = kind
+        return name
 
     def value(self) -> bytes:
         return b"".join([*self.fixed.values(), self.hash.digest()])
 
     def add(self, arguments: object) -> None:
-        self.hash.update(Walk(self).of(arguments))
+        self.hash.update(self.of(arguments))
 
     def difference(self, before: bytes) -> str:
         """Says what an earlier `value` was made of, if it is not this one."""
@@ -44,7 +62,7 @@ class Walk:
     """Looks at each object once, however many others refer to it."""
 
     def __init__(self, digest: Digest) -> None:
-        self.sources, self.classes = digest.sources, digest.classes
+        self.sources, self.name = digest.sources, digest.name
         # By `id`, with the object, so that no other gets that. One that contains the current object has only its depth.
         self.seen: dict[int, tuple[bytes, object]] = {}
         self.depth = 0
@@ -98,7 +116,7 @@ class Walk:
     def definition(self, value: types.FunctionType | type) -> list[object]:
         """Of a function or class that travels by value."""
         if isinstance(value, type):
-            return [self.classes.name(value), value.__bases__, members(value)]
+            return [self.name(value)]
         read = sorted(names(value.__code__, "LOAD_GLOBAL", "LOAD_NAME"))
         used = {name: value.__globals__[name] for name in read if name in value.__globals__}
         cells = [content(cell) for cell in value.__closure__ or ()]
@@ -123,13 +141,17 @@ def travels(module: types.ModuleType) -> bool:
 def members(kind: type) -> list[tuple[str, object]]:
     all_of = {name: getattr(own, "__func__", getattr(own, "fget", own)) for name, own in vars(kind).items()}
     own = {name: own for name, own in all_of.items() if isinstance(own, types.FunctionType) or not is_added(name)}
+    if isinstance(kind, enum.EnumMeta):
+        own.update({name: member.value for name, member in dict[str, Any](kind.__members__).items()})
     return sorted(own.items(), key=lambda item: item[0])
 
 
-def modules(function: types.FunctionType, variables: Iterable[object]) -> set[str]:
+def modules(function: types.FunctionType, variables: list[object]) -> set[str]:
     """Names of those that a function may import, or reach through its variables, such as `analysis.cuts`."""
     code, package = function.__code__, function.__globals__.get("__package__")
     found = names(code, "IMPORT_NAME")
+    if not names(code, "LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM").isdisjoint(IMPORTERS):
+        found.update(module_names([*constants(code), *variables], package or ""))
     # A relative import begins at one of the packages above.
     while package:
         found |= {f"{package}.{name}".rstrip(".") for name in names(code, "IMPORT_NAME")}
@@ -155,6 +177,11 @@ def names(code: types.CodeType, *operations: str) -> set[str]:
 
     own = {step.argval for step in dis.get_instructions(code) if step.opname in operations}
     return own.union(*(names(inner, *operations) for inner in code.co_consts if isinstance(inner, types.CodeType)))
+
+
+def constants(code: types.CodeType) -> Iterator[object]:
+    for own in code.co_consts:
+        yield from constants(own) if isinstance(own, types.CodeType) else [own]
 
 
 def content(cell: types.CellType) -> object:

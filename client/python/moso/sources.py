@@ -13,6 +13,8 @@ from importlib.machinery import ModuleSpec
 
 from .pickles import is_own, spec_of
 
+IMPORTERS = ("import_module", "__import__")
+
 
 def find(name: str) -> ModuleSpec | None:
     """Without importing anything."""
@@ -28,9 +30,22 @@ def find(name: str) -> ModuleSpec | None:
     return None
 
 
+def module_names(constants: Iterable[object], package: str) -> Iterator[str]:
+    """Those that one of the `IMPORTERS` may be given."""
+    for text in constants:
+        if isinstance(text, (tuple, frozenset)):
+            yield from module_names(text, package)
+        elif isinstance(text, str) and text.replace(".", "").isidentifier():
+            with contextlib.suppress(ImportError):
+                yield importlib.util.resolve_name(text, package)
+
+
 def imports(tree: ast.AST, package: str) -> Iterator[str]:
     """Names that may be modules."""
-    for node in ast.walk(tree):
+    nodes = list(ast.walk(tree))
+    if any(getattr(node, "id", getattr(node, "attr", None)) in IMPORTERS for node in nodes):
+        yield from module_names((node.value for node in nodes if isinstance(node, ast.Constant)), package)
+    for node in nodes:
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):

@@ -80,17 +80,10 @@ def with_source(frame: re.Match[str]) -> str:
     return f"{frame[0]}\n{margin}    {source}" if source else frame[0]
 
 
-def exception(job: int, line: str, traceback: str, whole: bytes | None, parts: bytes | None) -> BaseException:
+def exception(job: int, line: str, traceback: str, whole: bytes | None) -> BaseException:
     error: BaseException = RemoteError(line)
     with contextlib.suppress(Exception):
-        if whole is not None:
-            found = loads(whole)
-        else:
-            kind, arguments, attributes = loads(parts or b"")
-            found = kind.__new__(kind)
-            BaseException.__setattr__(found, "args", arguments)
-            vars(found).update(attributes)
-            str(found)
+        found = None if whole is None else loads(whole)
         error = found if isinstance(found, BaseException) else error
     traceback = FRAME_WITHOUT_SOURCE.sub(with_source, traceback)
     # A frozen data class would refuse an assignment.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import copy
 import os
 import pickle
 import signal
@@ -15,7 +17,7 @@ from .waiting import log
 
 
 class Job:
-    """A job that this worker has leased."""
+    """A job that this worker has leased. It has an `id`, a `task`, an `index` in that, an `attempt`, a `queue` and a `body` of bytes."""
 
     def __init__(self, leased: _native.Job) -> None:
         self._leased = leased
@@ -34,6 +36,10 @@ class Worker:
     """What `@moso.worker` makes of a function. Calling it runs jobs until `stop`, Ctrl-C or SIGTERM."""
 
     def __init__(self, function: Callable[[Job], object], connect: Callable[[], _native.Worker], slots: int) -> None:
+        import inspect
+
+        if inspect.iscoroutinefunction(function):
+            raise TypeError("jobs run in threads, so their function cannot be async: call asyncio.run in a plain one")
         self.function = function
         self._connect, self._slots = connect, slots
         self._running: _native.Worker | None = None
@@ -77,13 +83,11 @@ class Worker:
                 leased.end(b"V" + pickles.dumps(self.function(Job(leased))), None)
             except BaseException as error:
                 line, text = traceback.format_exception_only(type(error), error)[-1].strip(), traceback.format_exc()
-                try:
-                    whole = pickles.dumps(error)
-                except Exception:
-                    whole = None
-                leased.end(
-                    b"E" + pickle.dumps((line, text, whole, None), pickles.PROTOCOL), line.encode(errors="replace").decode()
-                )
+                whole = None
+                # A constructor may want other arguments than it keeps. The reader then gets a `RemoteError`.
+                with contextlib.suppress(Exception):
+                    whole = pickles.dumps(error) if str(copy.copy(error)) == str(error) else None
+                leased.end(b"E" + pickle.dumps((line, text, whole), pickles.PROTOCOL), line.encode(errors="replace").decode())
 
 
 def worker(

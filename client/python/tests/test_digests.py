@@ -44,7 +44,9 @@ def analyse(run):
     "fits/errors.py": "SIGMA = 104",
     "fits/peaks.py": "MASS = 105",
     "tools/late.py": "DELAY = 106",
-    "plots.py": "COLOUR = 107",
+    "named.py": "import importlib\ndef get(): return importlib.import_module('deep')",
+    "deep.py": "DEPTH = 107",
+    "plots.py": "COLOUR = 108",
 }
 DIGEST = """
 import cloudpickle, sys
@@ -53,7 +55,7 @@ import cuts, fits.peaks, own, plots
 from moso.digests import Digest
 def late():
     from tools import late
-    return cuts.WIDTH + fits.peaks.MASS
+    return cuts.WIDTH + fits.peaks.MASS + __import__("named").get().DEPTH
 if sys.argv[1] == "by value":
     cloudpickle.register_pickle_by_value(cuts)
 print(Digest("map", {"": (own.analyse, cuts.heavy, late) if sys.argv[1] == "imported" else cuts.heavy}).value().hex())
@@ -68,9 +70,26 @@ def digest_after(folder: Path, old: str, new: str, how: str = "imported") -> str
 
 
 def test_a_digest_sees_the_edits_of_all_own_modules_that_a_function_imports(tmp_path: Path) -> None:
-    assert len({digest_after(tmp_path, *edit) for edit in [("", ""), ("107", "6"), ("LOCK,", "# A comment.\nLOCK,")]}) == 1
-    assert len({digest_after(tmp_path, str(number), "6") for number in range(100, 107)}) == 7
+    assert len({digest_after(tmp_path, *edit) for edit in [("", ""), ("108", "6"), ("LOCK,", "# A comment.\nLOCK,")]}) == 1
+    assert len({digest_after(tmp_path, str(number), "6") for number in range(100, 108)}) == 8
     assert len({digest_after(tmp_path, number, "6", "by value") for number in ("100", "102", "103")}) == 2
+
+
+SETS = """
+import dataclasses, enum, sys
+from moso.digests import Digest
+Colour = enum.Enum("Colour", dict(RED=1, GREEN=2, BLUE=3, GREY=int(sys.argv[1])))
+@dataclasses.dataclass(frozen=True)
+class Dot:
+    colour: Colour
+(digest := Digest("map", {})).add([set(Colour) - {Colour.GREY}, {Dot(Colour.RED), Dot(Colour.BLUE)}])
+print(digest.value().hex())
+"""
+
+
+def test_a_digest_does_not_depend_on_the_order_of_a_set() -> None:
+    [same] = {printed(SETS, 4, env={"PYTHONHASHSEED": str(seed)}) for seed in range(6)}
+    assert printed(SETS, 5) != same
 
 
 CLASSES = """

@@ -80,6 +80,11 @@ class Prefixed(Exception):
         super().__init__(f"bad {why}")
 
 
+class Gone(FileNotFoundError):
+    def __init__(self, path: str) -> None:
+        super().__init__(2, "gone", path)
+
+
 @dataclass(frozen=True)
 class Frozen(Exception):
     run: int
@@ -94,6 +99,9 @@ def test_an_exception_comes_back_whatever_its_constructor_wants(pool: moso.Execu
     assert isinstance(error, TwoArguments) and (str(error), error.run) == ("run 7: no events", 7)
     assert "in raises" in str(error.__cause__)
     assert str(pool.submit(raises, Prefixed, "run").exception()) == "bad run"
+    assert list(map(str, pool.submit(lambda: [Prefixed("run")]).result())) == ["bad run"]
+    error = pool.submit(raises, Gone, "/runs").exception()
+    assert isinstance(error, Gone) and (error.errno, error.filename, str(error)) == (2, "/runs", "[Errno 2] gone: '/runs'")
     assert pool.submit(raises, Frozen, 7).exception() == Frozen(7)
     error = pool.submit(lambda: raises(KeyError, threading.Lock())).exception()
     assert isinstance(error, moso.RemoteError) and str(error).startswith("KeyError: ") and "in raises" in str(error.__cause__)

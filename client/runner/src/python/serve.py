@@ -18,6 +18,7 @@ import sys
 sys.path[:] = [folder for folder in sys.path if folder]
 
 import contextlib
+import copy
 import importlib
 import io
 import json
@@ -29,7 +30,7 @@ import time
 import traceback
 import types
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 import cloudpickle
 
@@ -50,8 +51,38 @@ STARTED = time.time()
 NO_SCRIPT = types.ModuleType("__main__")
 
 
+def rebuilt(kind: type[BaseException], base: Any, arguments: tuple[object, ...], state: dict[str, object]) -> object:
+    """An exception, made by the constructor of its built-in base. This function travels with it."""
+    error = base.__new__(kind, *arguments)
+    base.__init__(error, *arguments)
+    for name, value in state.items():
+        # A frozen data class would refuse an assignment.
+        object.__setattr__(error, name, value)
+    return error
+
+
+def survives_pickle(error: BaseException) -> bool:
+    """Not if its constructor wants other arguments than it keeps."""
+    with contextlib.suppress(Exception):
+        return str(copy.copy(error)) == str(error)
+    return False
+
+
+class Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
+    def reducer_override(self, value: object) -> Any:
+        if issubclass(type(value), BaseException) and not survives_pickle(cast(BaseException, value)):
+            built_in = (kind for kind in type(value).__mro__ if kind.__module__ == "builtins")
+            base: Any = next(kind for kind in built_in if issubclass(kind, BaseException))
+            _, arguments, *state = base.__reduce__(value)
+            return rebuilt, (type(value), base, arguments, state[0] if state else {})
+        return super().reducer_override(value)
+
+
 def dumps(value: object) -> bytes:
-    return pickle.dumps(value, PROTOCOL) if type(value) in PLAIN else cloudpickle.dumps(value, PROTOCOL)
+    if type(value) in PLAIN:
+        return pickle.dumps(value, PROTOCOL)
+    Pickler(file := io.BytesIO(), PROTOCOL).dump(value)
+    return file.getvalue()
 
 
 class Script(types.ModuleType):
@@ -98,28 +129,20 @@ def value_of(run: Callable[..., object], given: Any) -> bytes:
 
 
 def raised(error: BaseException) -> tuple[str, bytes]:
-    """A line about the exception, and the pickle of that line, its traceback, and up to two pickles of itself.
-
-    The second has its class, arguments and attributes, for a class whose constructor wants other arguments than it keeps.
-    """
+    """A line about the exception, and the pickle of that line, its traceback, and its own pickle if it has one."""
     frames = error.__traceback__
     while frames and frames.tb_frame.f_globals is globals():
         frames = frames.tb_next
     text = "".join(traceback.format_exception(type(error), error, frames))
     if len(text) > TRACEBACK_MAX:
         text = f"{text[: TRACEBACK_MAX // 2]}\n...\n{text[-TRACEBACK_MAX // 2 :]}"
-    line, whole, parts = type(error).__qualname__, None, None
+    line, whole = type(error).__qualname__, None
     with contextlib.suppress(Exception):
         line = f"{line}: {str(error)[:1000]}".removesuffix(": ")
     with contextlib.suppress(Exception):
         pickled = dumps(error)
         whole = pickled if len(pickled) < LIMIT // 2 else None
-        if str(pickle.loads(pickled)) == str(error):
-            return line, b"E" + pickle.dumps((line, text, whole, None), PROTOCOL)
-    with contextlib.suppress(Exception):
-        pickled = dumps((type(error), error.args, vars(error)))
-        parts = pickled if len(pickled) < LIMIT // 2 else None
-    return line, b"E" + pickle.dumps((line, text, None, parts), PROTOCOL)
+    return line, b"E" + pickle.dumps((line, text, whole), PROTOCOL)
 
 
 class Variables:

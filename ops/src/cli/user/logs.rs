@@ -47,9 +47,9 @@ impl Logs {
             // The job may have run at a queue that keeps no logs.
             Err(error) if !output.is_empty() => say(format!("this is only the end of the output: {error}")),
             Err(error) => return Err(error.into()),
-            Ok(None) if attempt == job.attempt || kept.is_some() => {
-                say("only the end of the output is kept, unless the queue has a tag such as logs:file:/data/logs")
-            }
+            Ok(None) if attempt == job.attempt || kept.is_some() => say(
+                "at most the last 4 KiB of an output are kept, unless the queue has a tag such as logs:file:/data/logs",
+            ),
             Ok(None) => return Err(Usage(format!("nothing is kept of attempt {attempt} of job {}", job.job_id)).into()),
         }
         out.raw(&output)
