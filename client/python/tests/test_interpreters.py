@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 from pathlib import Path
+from typing import Any
 
 from conftest import Queue, printed, until
 
@@ -86,3 +87,11 @@ def test_the_processes_that_a_call_leaves_behind_end_with_it(queue: Queue) -> No
     orphan = int(pool.submit(subprocess.check_output, "sleep 600 >&- & echo $!", shell=True).result())
     until(lambda: not any(Path(f"/proc/{pid}/cwd").exists() for pid in (child, orphan)))
     assert pool.submit(os.getpid).result() != first
+
+
+def test_the_programs_of_a_call_know_its_job(queue: Queue) -> None:
+    queue.start_worker("--slots=1")
+    pool = queue.pool()
+    for _ in range(2):
+        call: Any = pool.submit(subprocess.check_output, ["printenv", "MOSO_JOB_ID"], text=True)
+        assert int(call.result()) == call.job

@@ -34,6 +34,13 @@ from typing import Any, cast
 
 import cloudpickle
 
+LIBC: Any = None
+# A Python that was built without libffi lacks it.
+with contextlib.suppress(ImportError):
+    import ctypes
+
+    LIBC = ctypes.CDLL(None)
+
 # Job, task, index, attempt, and the lengths of the function and the arguments.
 REQUEST = struct.Struct("<QQIIII")
 # RETURNED, RAISED or OUTDATED, whether processes are left, CPU time in microseconds, and the lengths of the text and the value.
@@ -151,6 +158,7 @@ class Variables:
     def __init__(self) -> None:
         self.before: dict[bytes, bytes | None] = {}
         self.put, self.unset = os.putenv, os.unsetenv
+        self.entries = {name.encode(): ctypes.create_string_buffer(64) for name in VARIABLES if LIBC}
         # `os.environ` calls these before it changes.
         os.putenv, os.unsetenv = self.noted(self.put), self.noted(self.unset)
 
@@ -165,6 +173,11 @@ class Variables:
 
         return note
 
+    def put_own(self, name: bytes, value: bytes) -> None:
+        """`os.putenv` never frees a value, which would cost 100 bytes for each job."""
+        self.entries[name].value = b"%b=%b" % (name, value)
+        LIBC.putenv(self.entries[name])
+
     def reset(self, numbers: list[int]) -> None:
         """Also sets the job's own variables."""
         noting, (os.putenv, os.unsetenv) = (os.putenv, os.unsetenv), (self.put, self.unset)
@@ -173,6 +186,7 @@ class Variables:
             os.environb[key] = value or b""
             if value is None:
                 del os.environb[key]
+        os.putenv = self.put_own if LIBC else self.put  # type: ignore[assignment]
         for name, number in zip(VARIABLES, numbers):
             os.environ[name] = str(number)
         os.putenv, os.unsetenv = noting
@@ -211,14 +225,6 @@ class Surroundings:
             os.chdir(self.scratch)
 
 
-def adopt_orphans() -> None:
-    """So that `has_children` also knows of what a shell has left in the background."""
-    with contextlib.suppress(ImportError, AttributeError):
-        import ctypes
-
-        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
-
-
 def has_children() -> bool:
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
@@ -228,7 +234,9 @@ def has_children() -> bool:
 
 
 def serve() -> None:
-    adopt_orphans()
+    if LIBC:
+        # So that `has_children` also knows of what a shell has left in the background.
+        LIBC.prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
     requests, replies = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(0), "wb")
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     pid, streams, surroundings, function = os.getpid(), (sys.stdout, sys.stderr), None, b""
