@@ -6,7 +6,8 @@ use moso_proto::{Code, JobId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-const CHUNK_BITS: u32 = 14;
+/// Small, because each array reserves tens of thousands of ids, and so gets a chunk of its own.
+const CHUNK_BITS: u32 = 8;
 /// Parts of the ledger, so that two threads seldom wait for each other.
 const SPLIT: usize = 64;
 

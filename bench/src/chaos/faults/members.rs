@@ -22,10 +22,11 @@ async fn client(site: &Site) -> Result<Client> {
 
 /// Destroys a shard's replica in place; a new one is built from a snapshot.
 pub(super) async fn replace(site: &mut Site, rng: &mut StdRng) -> Result<()> {
-    let node = site.draw_node(rng);
     let client = client(site).await?;
     let (known, _) = shard_table(&client).await?;
     let shard = rng.random_range(1..=known.replicas.len() as u16);
+    let nodes = &known.replicas[usize::from(shard) - 1];
+    let node = nodes[rng.random_range(0..nodes.len())];
     site.begin(FaultKind::ReplaceReplica, format!("shard {shard} on node {node}"));
     let started = Instant::now();
     let mut asked = false;
