@@ -2,7 +2,7 @@
 
 use crate::client::{Client, backups};
 use crate::error::{Error, Result};
-use crate::retry::Failure;
+use crate::net::retry::Failure;
 use bytes::Bytes;
 use moso_proto::backup::check_files;
 use moso_proto::v1::{BackupHead, BackupPart, BackupRequest, backup_part::Part};

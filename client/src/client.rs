@@ -2,9 +2,9 @@
 
 use crate::error::{Error, Result};
 use crate::login::Renewal;
+use crate::net::pool::{Connection, Connector, Node, Pool};
+use crate::net::submissions::Submissions;
 use crate::options::ClientOptions;
-use crate::pool::{Connection, Connector, Node, Pool};
-use crate::submissions::Submissions;
 use moso_proto::MESSAGE_BYTES_MAX;
 use moso_proto::v1::admin_client::AdminClient;
 use moso_proto::v1::backups_client::BackupsClient;

@@ -3,8 +3,8 @@
 use crate::client::Client;
 use crate::error::Error;
 use crate::login::Renewal;
+use crate::net::pool::Connector;
 use crate::options::ClientOptions;
-use crate::pool::Connector;
 use crate::settings::{Defaults, Settings};
 use moso_proto::{Code, Secret};
 use std::ffi::OsString;

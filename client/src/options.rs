@@ -1,6 +1,6 @@
 //! Options of a client.
 
-use crate::tls::{TlsOptions, Token};
+use crate::net::tls::{TlsOptions, Token};
 use std::time::Duration;
 
 /// Options of a [`Client`](crate::Client). The defaults suit users and workers.

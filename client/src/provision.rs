@@ -2,7 +2,7 @@
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::pool::{Connection, Node};
+use crate::net::pool::{Connection, Node};
 use crate::sites::too_old;
 use moso_proto::MESSAGE_BYTES_MAX;
 use moso_proto::v1::provisioning_client::ProvisioningClient;

@@ -2,7 +2,7 @@
 
 use crate::client::{Client, jobs};
 use crate::error::Result;
-use crate::pool::Node;
+use crate::net::pool::Node;
 use moso_proto::v1::{
     ActReply, ActRequest, AgainReply, AgainRequest, CountRequest, EndedList, EndedRequest, Explanation, JobList,
     JobRequest, JobView, ListRequest, LiveCount, NotifyReply, NotifyRequest, TaskList, TaskRequest, TaskView,

@@ -3,9 +3,9 @@
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::limits::{FRAME_RESULTS_MAX, FRAMES_ASIDE_MAX, LEASE_WAIT_MAX, UNACKED_MAX};
-use crate::retry::{Backoff, by_code};
-use crate::tls::Token;
-use crate::wire::Wire;
+use crate::net::retry::{Backoff, by_code};
+use crate::net::tls::Token;
+use crate::net::wire::Wire;
 use moso_proto::v1::{
     Fault, Heartbeat, Hello, JobResult, Lease, LeaseReply, LeaseRequest, Measures, NodeFrame, ResultAck, WorkerFrame,
     WorkerStatus,

@@ -2,8 +2,8 @@
 
 use crate::discover::{ConnectError, Discovery, is_loopback};
 use crate::login::{Claims, Context, Contexts, LOCAL};
+use crate::net::tls::{TlsOptions, Token, token_text};
 use crate::options::ClientOptions;
-use crate::tls::{TlsOptions, Token, token_text};
 use std::fmt;
 use std::time::SystemTime;
 

@@ -21,7 +21,7 @@ impl Client {
     /// See [`Error`].
     pub async fn status(&self) -> Result<Status> {
         let request = ClusterRequest { local: false };
-        let ask = |node: crate::pool::Node, call| async move {
+        let ask = |node: crate::net::pool::Node, call| async move {
             admin(&node).cluster(call).await.map(|reply| reply.map(|reply| (node.address, reply)))
         };
         let (asked, reply) = self.call(None, request, ask).await?;

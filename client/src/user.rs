@@ -2,7 +2,7 @@
 
 use crate::client::Client;
 use crate::login::Claims;
-use crate::tls::{self, token_text};
+use crate::net::tls::{self, token_text};
 use moso_proto::grant::Subject;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;

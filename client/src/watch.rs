@@ -2,8 +2,8 @@
 
 use crate::client::{Client, jobs};
 use crate::error::Result;
+use crate::net::retry::{Failure, Tries};
 use crate::query::shard_of_task;
-use crate::retry::{Failure, Tries};
 use futures::stream::{BoxStream, StreamExt, unfold};
 use moso_proto::TaskState;
 use moso_proto::v1::{TaskRequest, TaskView};

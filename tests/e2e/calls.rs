@@ -1,6 +1,6 @@
 //! Jobs that call functions and return values: who may read these, and that they outlast a restore.
 
-use crate::backup::{moso, restored};
+use crate::cluster::backup::{moso, restored};
 use crate::common::{Cluster, refusal, task};
 use crate::security::{secure, user};
 use bytes::Bytes;

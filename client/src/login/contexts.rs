@@ -264,7 +264,7 @@ impl Context {
 
     /// Whether this file has no authority that the context lacks, so that it cannot vouch for another cluster.
     pub(crate) fn trusts_all_of(&self, ca: &Path) -> Result<bool> {
-        let read = |path| crate::tls::certificates(path).map_err(ConnectError::of);
+        let read = |path| crate::net::tls::certificates(path).map_err(ConnectError::of);
         let own = self.ca();
         let own = read(&own)?;
         Ok(read(ca)?.iter().all(|certificate| own.contains(certificate)))

@@ -2,7 +2,7 @@
 
 use super::printable;
 use crate::discover::is_loopback;
-use crate::tls;
+use crate::net::tls;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use moso_proto::v1::LoginProvider;

@@ -7,7 +7,7 @@ use super::provider::{Failure, OAuth, TokenKind, Tokens};
 use super::{Claims, Context, Result, files, now_s};
 use crate::discover::ConnectError;
 use crate::error::Error;
-use crate::tls::Bearer;
+use crate::net::tls::Bearer;
 use moso_proto::Code;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 use super::{Context, Contexts, Fingerprint, Provider, Result, printable};
 use crate::discover::ConnectError;
 use crate::error::Error;
-use crate::pool::Connector;
-use crate::retry::{Backoff, Failure};
-use crate::tls::{self, Bearer, Tls};
+use crate::net::pool::Connector;
+use crate::net::retry::{Backoff, Failure};
+use crate::net::tls::{self, Bearer, Tls};
 use moso_proto::Code;
 use moso_proto::v1::login_client::LoginClient;
 use moso_proto::v1::{LoginOffer, LoginOfferRequest};

@@ -263,7 +263,7 @@ async fn after_a_restore_jobs_know_their_own_outputs_in_every_storage() {
     // Rucio cannot replace a file.
     for (run, kept) in [("1", ["1", "1", "1"]), ("2", ["2", "2", "1"])] {
         if run == "2" {
-            site.cluster = crate::backup::restored(&site.path("backup"), "restored", 1).await;
+            site.cluster = crate::cluster::backup::restored(&site.path("backup"), "restored", 1).await;
         }
         site.write("run", run);
         let worker = site.worker();

@@ -4,7 +4,7 @@ use super::client::Venv;
 use super::files::{acquired, update};
 use super::tasks::shown;
 use super::{QUEUE, knows_the_queue, pilots};
-use crate::backup::restored;
+use crate::cluster::backup::restored;
 use crate::common::{Program, http, run, until};
 use crate::data::{Site, names};
 use crate::steps::{CAT, site, steps};

@@ -3,7 +3,7 @@
 use super::files::{acquired, update};
 use super::tasks::{call, shown, submit, task};
 use super::{QUEUE, knows_the_queue, panda_cluster, pilots};
-use crate::backup::moso;
+use crate::cluster::backup::moso;
 use crate::common::{Cluster, http, until};
 use moso_client::proto::level;
 use moso_client::proto::object::{User, kind};

@@ -2,7 +2,7 @@
 
 use super::Run;
 use crate::error::Error;
-use crate::wire::Wire;
+use crate::net::wire::Wire;
 use crate::worker::Control;
 use crate::worker::lifetime::Leaving;
 use futures::FutureExt as _;

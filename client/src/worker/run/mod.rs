@@ -5,9 +5,9 @@ mod offer;
 
 use crate::error::{Error, Result};
 use crate::limits::{ERRORS_MAX, FRAME_RESULTS_MAX, UNACKED_MAX};
-use crate::retry::Backoff;
+use crate::net::retry::Backoff;
+use crate::net::wire::Wire;
 use crate::session::{Session, Turn};
-use crate::wire::Wire;
 use crate::worker::held::{Held, Taken};
 use crate::worker::job::{Job, Progress, Stop};
 use crate::worker::lifetime::Leaving;

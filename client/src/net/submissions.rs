@@ -3,7 +3,7 @@
 
 use crate::client::jobs;
 use crate::limits::{SUBMISSIONS_FRAME_BYTES, SUBMISSIONS_FRAME_MAX, SUBMISSIONS_QUEUED_MAX};
-use crate::pool::Node;
+use crate::net::pool::Node;
 use moso_proto::v1::{Fault, NumberedSubmission, SubmitAnswer, SubmitAnswers, SubmitFrame, SubmitReply, SubmitRequest};
 use moso_proto::{META_CODE, META_LEADER, META_RETRY_AFTER};
 use std::collections::HashMap;

@@ -2,7 +2,7 @@
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::pool::Node;
+use crate::net::pool::Node;
 use moso_proto::{Code, META_CODE, META_LEADER, META_RETRY_AFTER};
 use rand::Rng;
 use std::future::Future;

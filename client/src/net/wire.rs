@@ -3,7 +3,7 @@
 use crate::client::{Client, workers};
 use crate::error::{Error, Result};
 use crate::limits::FRAMES_QUEUED_MAX;
-use crate::retry::{Failure, Tries};
+use crate::net::retry::{Failure, Tries};
 use crate::session::NodeRef;
 use moso_proto::v1::{Hello, NodeFrame, WorkerFrame};
 use std::time::{Duration, Instant};

@@ -2,8 +2,8 @@
 
 use crate::error::{Error, Result};
 use crate::limits::NODES_MAX;
+use crate::net::tls::{Bearer, Tls, connect};
 use crate::options::ClientOptions;
-use crate::tls::{Bearer, Tls, connect};
 use futures::TryFutureExt;
 use hyper_util::rt::TokioIo;
 use moso_proto::corked::Corked;

@@ -1,0 +1,7 @@
+//! Connections to nodes: which node gets a call, over which stream, and when it is tried again.
+
+pub mod pool;
+pub mod retry;
+pub mod submissions;
+pub mod tls;
+pub mod wire;

@@ -1,0 +1,10 @@
+//! Running a cluster: its setup, members and backups, and what machines do to it.
+
+pub mod backup;
+mod clocks;
+mod config;
+mod disk;
+mod failover;
+mod machine;
+mod membership;
+mod setup;

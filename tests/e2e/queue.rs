@@ -1,0 +1,10 @@
+//! What happens to jobs and tasks, from their submission to the message about their end.
+
+mod actions;
+mod dispatch;
+mod following;
+mod jobs;
+mod messages;
+mod plans;
+mod pools;
+mod wishes;
