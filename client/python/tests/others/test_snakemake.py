@@ -26,6 +26,8 @@ class TestWorkflows(snakemake.common.tests.TestWorkflowsLocalStorageBase):
 def start(tmp_path):
     """Starts Snakemake on these rules. It writes to the file `said`."""
     started = []
+    # A shell's background job ignores Ctrl-C, and so would its children.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
     def start(rules, *options, **env):
         (tmp_path / "Snakefile").write_text(textwrap.dedent(rules))
