@@ -15,6 +15,7 @@ from . import _native, maps, pickles
 from .client import Client, native
 from .limited import LimitedMap
 from .options import Options, encode
+from .surroundings import Setup
 from .work import Work
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ class Executor(concurrent.futures.Executor):
         if max_workers is not None and operator.index(max_workers) <= 0:
             raise ValueError("max_workers must be greater than 0")
         self._most, self._max_workers = max_workers, max_workers or CALLS_AT_ONCE
-        self._options, self._setup = encode(options, python=pickles.PYTHON), pickles.Setup(env or {}, cwd)
+        self._options, self._setup = encode(options, python=pickles.PYTHON), Setup(env or {}, cwd)
         self._client, self._is_closed = native(client), False
         self._work = self._new_work()
 

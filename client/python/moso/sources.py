@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from importlib.machinery import ModuleSpec
 
-from .pickles import is_own, spec_of
+from .surroundings import is_own, spec_of
 
 IMPORTERS = ("import_module", "__import__")
 
