@@ -7,6 +7,7 @@ use crate::job::Reason;
 use crate::rows::Row;
 use bytes::{Bytes, BytesMut};
 use moso_proto::JobState;
+use std::collections::BTreeSet;
 
 /// Records wait in blocks of this size, because thousands of small allocations are slow to free on another thread.
 const BLOCK_BYTES: usize = 8 << 10;
@@ -69,6 +70,8 @@ pub struct Effects {
     pub rows: Vec<Row>,
     /// Jobs that became ready, with class and priority.
     pub ready: Vec<(u64, ClassId, i32)>,
+    /// Those of them that a worker gave back before they had begun, and that keep their place in their class.
+    pub returned: BTreeSet<u64>,
     /// Tasks whose array jobs became ready.
     pub ready_arrays: Vec<u64>,
     /// Jobs that wait for a time: Unix ms and number.
@@ -126,6 +129,7 @@ impl Effects {
         (self.submissions_below, self.submissions_from, self.jump) = (None, None, None);
         self.rows.clear();
         self.ready.clear();
+        self.returned.clear();
         self.ready_arrays.clear();
         self.timers.clear();
         self.leased.clear();

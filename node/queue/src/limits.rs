@@ -62,6 +62,9 @@ pub const FRESH_ID_MS: u64 = 5_000;
 pub const PRIORITY_MAX: i32 = 10_000;
 /// Priority of jobs whose submitter names none, and the highest one that needs no special right.
 pub const PRIORITY_DEFAULT: i32 = 1_000;
+/// Up to this attempt, a job that goes back before it has begun keeps its place. Later it goes last, so that a job that
+/// no worker wants holds up no others.
+pub const PLACE_KEPT_ATTEMPTS: u32 = 3;
 /// Maximum number of attempts of a job.
 pub const ATTEMPTS_MAX: u32 = 1_000;
 /// Maximum number of cores of a job: more than any machine has.

@@ -116,7 +116,7 @@ pub struct ReadyClass {
     key: Arc<ClassKey>,
     priority: i32,
     fifo: SegQueue<u64>,
-    /// Entries that came back after a dropped proposal. They are taken first.
+    /// Entries that came back after a dropped proposal, or from a worker that had not begun them. They are taken first.
     returned: SegQueue<u64>,
     len: AtomicI64,
     /// Number of entries in the class's queue.

@@ -58,8 +58,7 @@ impl Machine {
             progress.used.cpu_ms = report.cpu_ms;
             self.logged.insert(Logged { progress, lost_at: Some((key.queue, worker.clone())) });
         }
-        let has_run = job.started_ms > 0 || report.started_ms > 0 || report.cpu_ms > 0;
-        if has_run || !given_back {
+        if has_run(job, report) || !given_back {
             keep(&Attempt { is_counted: is_counted && !given_back, ..attempt }, effects);
         }
     }
@@ -148,4 +147,9 @@ fn with_progress(mut end: EndedJob, progress: &Progress) -> Attempt {
 fn keep(attempt: &Attempt, effects: &mut Effects) {
     let record = effects.record(|out| attempt.encode(out));
     effects.attempts.push((attempt.end.job.seq, attempt.end.ended_ms, record));
+}
+
+/// Whether a job's current attempt has begun, by its record or its worker's report.
+pub(super) fn has_run(job: &Job, report: &Report) -> bool {
+    job.started_ms > 0 || report.started_ms > 0 || report.cpu_ms > 0
 }

@@ -1,11 +1,12 @@
 //! Grants and ends leases, and records the workers' progress.
 
 use super::Machine;
+use super::attempts::has_run;
 use crate::class::ClassKey;
 use crate::command::Reply;
 use crate::effect::Effects;
 use crate::job::{Job, Reason, Report};
-use crate::limits::ATTEMPTS_MAX;
+use crate::limits::{ATTEMPTS_MAX, PLACE_KEPT_ATTEMPTS};
 use crate::plan::Then;
 use crate::task::Task;
 use moso_proto::{JobState, level};
@@ -147,6 +148,9 @@ impl Machine {
             self.jobs.edit(seq).expect("just set").ready_ms = ready_ms;
         } else {
             self.make_ready(seq, ready_ms, Reason::BackOff, effects);
+            if given_back && !has_run(&job, &report) && job.attempt <= PLACE_KEPT_ATTEMPTS {
+                effects.returned.insert(seq);
+            }
         }
     }
 

@@ -187,7 +187,8 @@ impl Leading {
                 .job(seq)
                 .is_some_and(|j| j.state == JobState::Activated && j.class == class && j.priority == priority)
             {
-                self.index.push(seq, class, &machine.classes().get(class).key, priority);
+                let add = if effects.returned.contains(&seq) { ReadyIndex::put_back } else { ReadyIndex::push };
+                add(&self.index, seq, class, &machine.classes().get(class).key, priority);
             }
         }
         for task in effects.ready_arrays.iter().filter_map(|&task| machine.task(task)) {

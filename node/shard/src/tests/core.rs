@@ -429,6 +429,18 @@ fn jobs_taken_from_the_index_and_given_back_are_leased_by_another() {
 }
 
 #[test]
+fn a_job_that_goes_back_before_it_has_begun_keeps_its_place_a_few_times() {
+    let mut one = One::new();
+    let first = one.submit(3, 0);
+    let order = [(); 5].map(|()| {
+        let lease = one.lease(5, 1)[0];
+        assert_eq!(one.result(5, lease, Outcome::Released), ResultStatus::Accepted);
+        lease.0 - first
+    });
+    assert_eq!(order, [0, 0, 0, 0, 1], "a job that no worker wants must not hold up the others");
+}
+
+#[test]
 fn a_job_taken_twice_is_leased_once() {
     let mut one = One::new();
     let seq = one.submit(1, 0);
