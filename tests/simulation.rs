@@ -58,6 +58,7 @@ fn fixed(part: u64) {
         ("members: targets reached", 40),
         ("members: replicas joined", 40),
         ("members: replicas destroyed", 40),
+        ("added shards: replicas created", 10),
         ("disks lost", 10),
         ("replicas found damaged", 10),
         ("workflows: done", 20),
@@ -109,4 +110,21 @@ fn a_seed_run_twice_gives_the_same_events() {
         assert_eq!(first.coverage, second.coverage, "seed {seed}");
     }
     assert_ne!(sim::run(14, false).hash, sim::run(17, false).hash);
+}
+
+#[test]
+fn clusters_add_shards() {
+    let mut coverage = Coverage::default();
+    (0..60).for_each(|seed| coverage.add(&sim::growth::run(seed)));
+    let least = [
+        ("shards made usable", 100),
+        ("late decisions refused", 100),
+        ("tasks in added shards", 100),
+        ("tasks in added shards after a restore", 100),
+        ("repeats", 1_000),
+        ("restores", 60),
+    ];
+    for (what, least) in least {
+        assert!(coverage.of(what) >= least, "{what}: at least {least} are expected\n{coverage}");
+    }
 }

@@ -6,6 +6,7 @@ use crate::net::pool::{Connection, Connector, Node, Pool};
 use crate::net::submissions::Submissions;
 use crate::options::ClientOptions;
 use moso_proto::MESSAGE_BYTES_MAX;
+use moso_proto::health::Status;
 use moso_proto::v1::admin_client::AdminClient;
 use moso_proto::v1::backups_client::BackupsClient;
 use moso_proto::v1::files_client::FilesClient;
@@ -112,7 +113,7 @@ impl Client {
             request.set_timeout(client.options().call_deadline);
             match admin(&node).cluster(request).await {
                 Ok(reply) => match parse(reply.get_ref()) {
-                    Ok(cluster) => client.pool().adopt(&cluster, Instant::now()),
+                    Ok(status) => client.pool().adopt(&status, Instant::now()),
                     Err(error) => tracing::warn!(%error, "cannot update the list of nodes"),
                 },
                 Err(status) => {
@@ -125,8 +126,8 @@ impl Client {
     }
 }
 
-fn parse(reply: &ClusterReply) -> Result<Cluster> {
-    serde_json::from_str(&reply.json).map_err(|error| Error::Defect {
+fn parse(reply: &ClusterReply) -> Result<Status> {
+    Status::from_json(&reply.json).map_err(|error| Error::Defect {
         node: "any".into(),
         message: format!("cannot parse its view of the cluster: {error}"),
     })

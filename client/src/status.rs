@@ -29,11 +29,11 @@ impl Client {
             node: "any".into(),
             message: format!("cannot parse its view of the cluster: {error}"),
         })?;
-        self.pool().adopt(&status.cluster, Instant::now());
+        self.pool().adopt(&status, Instant::now());
         if is_cut_off(&status)
             && let Some(other) = self.second_opinion(&asked).await
         {
-            self.pool().adopt(&other.cluster, Instant::now());
+            self.pool().adopt(&other, Instant::now());
             status = other;
         }
         if !is_cut_off(&status) {

@@ -3,20 +3,21 @@
 use crate::client::{Client, jobs};
 use crate::error::{Error, Result};
 use crate::limits::SUBMISSION_SHARED_BYTES_MAX;
+use crate::net::pool::new_id;
 use crate::query::shard_of_task;
 use bytes::Bytes;
 use moso_proto::id::shard_of_submission;
 use moso_proto::v1::{ExtendRequest, JobSpec, Needs, Plan, PlanRequest, SubmitReply, SubmitRequest, TaskSpec};
 use moso_proto::{Code, MESSAGE_BYTES_MAX};
-use rand::RngCore;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, OnceLock};
 use tonic::{Request, Response};
 
 /// A task and its jobs, ready to be submitted. It has an id, so submitting it again creates no second task while the
 /// cluster remembers the id. Another process can do so too, using [`with_id`](Self::with_id).
 #[derive(Clone, Debug)]
 pub struct Submission {
-    id: [u8; 16],
+    /// Chosen as late as possible, because only a client knows which shards are open. Clones share it.
+    id: Arc<OnceLock<[u8; 16]>>,
     task: TaskSpec,
     jobs: Vec<JobSpec>,
     array: u32,
@@ -26,15 +27,7 @@ pub struct Submission {
 impl Submission {
     /// A task without jobs. Add some with [`jobs`](Self::jobs), [`job`](Self::job) or [`array`](Self::array).
     pub fn new(task: TaskSpec) -> Self {
-        Submission { id: new_id(), task, jobs: Vec::new(), array: 0, plan: None }
-    }
-
-    /// Takes another id, which leads to this one of so many shards.
-    pub(crate) fn in_shard(mut self, shard: u16, shards: u16) -> Self {
-        while (1..=shards).contains(&shard) && shard_of_submission(&self.id, shards).0 != shard {
-            self.id = new_id();
-        }
-        self
+        Submission { id: Arc::default(), task, jobs: Vec::new(), array: 0, plan: None }
     }
 
     /// Adds jobs, each with its own body. They get consecutive ids in this order.
@@ -68,15 +61,17 @@ impl Submission {
         self
     }
 
-    /// Uses an existing id: 6 bytes of Unix time in ms, big endian, then 10 random bytes.
+    /// Uses an existing id: one of [`Client::submission_id`], or 6 bytes of Unix time in ms, big endian, then 10 random
+    /// bytes.
     pub fn with_id(mut self, id: [u8; 16]) -> Self {
-        self.id = id;
+        self.id = Arc::new(id.into());
         self
     }
 
-    /// The id. Store it to be able to repeat the submission after a restart.
+    /// The id. Store it to be able to repeat the submission after a restart. If it is asked for before the first
+    /// submission, it is made without regard to the cluster: for high rates, take one of [`Client::submission_id`].
     pub fn id(&self) -> [u8; 16] {
-        self.id
+        *self.id.get_or_init(new_id)
     }
 
     /// Estimated size of the request, at most a tenth too low.
@@ -104,7 +99,7 @@ impl Submission {
             });
         }
         Ok(SubmitRequest {
-            submission_id: Bytes::copy_from_slice(&self.id),
+            submission_id: Bytes::copy_from_slice(&self.id()),
             task: Some(self.task),
             jobs: self.jobs,
             array: self.array,
@@ -113,13 +108,18 @@ impl Submission {
 }
 
 impl Client {
+    /// A new id for [`Submission::with_id`], which leads to one of the shards that this cluster uses for new tasks now.
+    pub fn submission_id(&self) -> [u8; 16] {
+        self.pool().submission_id(None)
+    }
+
     /// Submits a task with its jobs. When this returns, a majority of the shard's replicas has recorded all of them.
     ///
     /// # Errors
     /// See [`Error`]. After [`Error::Unavailable`] or [`Error::Unreachable`] the task may or may not exist. It is safe
     /// to submit a clone of the same submission, which returns the first task's id.
     pub async fn submit(&self, mut submission: Submission) -> Result<SubmitReply> {
-        let id = submission.id;
+        let id = *submission.id.get_or_init(|| self.submission_id());
         let bytes = submission.bytes();
         let plan = submission.plan.take();
         let request = submission.into_request()?;
@@ -159,16 +159,6 @@ impl Client {
         let shard = shard_of_task(request.task_id);
         self.call(shard, request, |node, call| async move { jobs(&node).extend(call).await }).await
     }
-}
-
-/// A new id: 6 bytes of Unix time in ms, big endian, then 10 random bytes.
-pub(crate) fn new_id() -> [u8; 16] {
-    // If the clock is before 1970, the cluster refuses the id as too old.
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let mut id = [0; 16];
-    id[..6].copy_from_slice(&(now.as_millis() as u64).to_be_bytes()[2..]);
-    rand::rng().fill_bytes(&mut id[6..]);
-    id
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use crate::client::{Client, tasks};
 use crate::error::Result;
 use crate::query::shard_of_task;
-use crate::submit::new_id;
 use bytes::Bytes;
 use moso_proto::v1::{
     AgainReply, AmendRequest, FindRequest, Inputs, InputsRequest, SubmitReply, TaskList, TaskSubmission,
@@ -31,7 +30,7 @@ impl Client {
     pub async fn submit_task(&self, mut task: TaskSubmission) -> Result<SubmitReply> {
         let work = task.work.get_or_insert_default();
         if work.submission_id.is_empty() {
-            work.submission_id = Bytes::copy_from_slice(&new_id());
+            work.submission_id = Bytes::copy_from_slice(&self.submission_id());
         }
         self.call(None, task, |node, call| async move { tasks(&node).submit_task(call).await.map_err(upgraded) }).await
     }

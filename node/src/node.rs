@@ -17,9 +17,10 @@ use crate::net::notifier::Notifier;
 use crate::net::peer::{PeerConfig, Peers};
 use crate::net::runtime::{listen, within};
 use crate::net::tls;
+use crate::node_state::NodeState;
 use crate::node_state::inbox::{INBOX, Inbox};
 use crate::node_state::sessions::Sessions;
-use crate::node_state::{NodeState, ShardSlot};
+use crate::node_state::shards::Shards;
 use crate::serve::backup::{BackupSource, BackupsApi};
 use crate::serve::identity::{AuditTrail, Guard, Security, audit};
 use crate::serve::nodes::{Calls, Handler};
@@ -46,9 +47,11 @@ use crate::store::{self, DataFolder, LogOptions, SegmentLog, SharedOptions, Shar
 use metrics_exporter_prometheus::PrometheusHandle;
 use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
+use moso_shard::BOOTSTRAP;
 use moso_uploads::Sandboxes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -213,7 +216,7 @@ pub async fn run(
 /// Puts everything on disk. The log comes first, because it has what the states lack.
 fn close(node_state: &NodeState, log: &SegmentLog) -> Result<(), Error> {
     log.close()?;
-    node_state.shards.iter().filter_map(|slot| slot.store.load_full()).try_for_each(|store| store.flush())
+    node_state.shards.with_new().filter_map(|slot| slot.store.load_full()).try_for_each(|store| store.flush())
 }
 
 fn threads(source: std::io::Error) -> Error {
@@ -298,49 +301,69 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
     })?);
     let mailboxes: Vec<Arc<Mailbox>> = (0..config.reactors.max(1)).map(|_| Arc::default()).collect();
     crate::shards::replicas::finish_destroying(data, &log)?;
-    let own = bootstrap::peer_of(config.node);
     let opener = Opener { config, data, shared: &shared, log: &log };
     let meta = opener.meta().map_err(lost)?;
     let view = MetaView::new(meta.core().state())?;
-    let founds = view.version() == 0 && !config.join;
-    let table = if view.version() == 0 { bootstrap::shard_table(config) } else { view.shards().clone() };
-    let on_disk = store::replicas_on_disk(data)?;
-    let mut salvage = Salvage::new(opener)?;
-    let mut damaged = Vec::new();
-    let mut groups: Vec<AnyGroup> = Vec::new();
-    let mut slots = Vec::new();
-    for shard in 1..=config.shards {
-        let nodes = table.replicas.get(usize::from(shard) - 1).filter(|_| !config.join || view.version() > 0);
-        let slot = ShardSlot::new(shard, nodes.cloned().unwrap_or_default());
-        let newest =
-            on_disk.keys().filter(|key| key.0 == shard && node_of(key.1) == config.node).map(|key| key.1).max();
-        let founded =
-            nodes.filter(|nodes| founds && nodes.contains(&config.node)).map(|nodes| bootstrap::initial_members(nodes));
-        if let Some(peer) = newest.or(founded.as_ref().map(|_| own)) {
-            match salvage.open(shard, peer, founded.as_ref())? {
-                Some((store, group)) => {
-                    groups.push(AnyGroup::Jobs(group));
-                    let mailbox = &mailboxes[reactor_of(shard, mailboxes.len())];
-                    slot.inbox.store(Some(Arc::new(Inbox::new(INBOX, mailbox.waker()))));
-                    slot.store.store(Some(store));
-                    slot.local.store(peer, std::sync::atomic::Ordering::Release);
-                }
-                None => damaged.push(shard),
-            }
-        }
-        slots.push(slot);
-    }
+    let (shards, mut groups, damaged) = open_shards(opener, &view, &mailboxes)?;
+    // A crash may have come between the creation of a replica and the note of its incarnation.
+    let newest = shards.with_new().map(|slot| slot.local.load(Ordering::Relaxed) as u32).max();
+    folder.incarnations()?.is_new(newest.unwrap_or(0))?;
     let node_state = Arc::new(NodeState {
         meta_voters: arc_swap::ArcSwap::from_pointee(meta.voters()),
         meta_inbox: Some(Inbox::new(META_INBOX, mailboxes[0].waker())),
         damaged: arc_swap::ArcSwap::from_pointee(damaged),
         notifier: Notifier::new(config).map_err(|why| Error::Config(vec![why]))?,
-        ..NodeState::new(config.node, config.cluster.clone(), slots, clock, disk)
+        reactors: mailboxes.len(),
+        joins: config.join,
+        ..NodeState::new(config.node, config.cluster.clone(), shards, clock, disk)
     });
     node_state.set_others(config.members.iter().map(|member| member.node));
     meta.publish_objects(&node_state)?;
     groups.push(AnyGroup::Objects(meta));
     Ok(Built { mailboxes, node_state, groups, log, shared })
+}
+
+/// Opens the replicas of data shards. Also returns the shards whose replica is damaged.
+fn open_shards(
+    opener: Opener<'_>,
+    view: &MetaView,
+    mailboxes: &[Arc<Mailbox>],
+) -> Result<(Shards, Vec<AnyGroup>, Vec<u16>), Error> {
+    let Opener { config, data, log, .. } = opener;
+    let founds = view.version() == 0 && !config.join;
+    let table = if founds { bootstrap::shard_table(config, config.shards) } else { view.shards().clone() };
+    // The objects on disk may be as old as the cluster. Then only the log tells that a founding replica has moved away.
+    let has_run = log.load(0).last_index > BOOTSTRAP.index;
+    let on_disk = store::replicas_on_disk(data)?;
+    let shards = Shards::new(config.shards);
+    shards.know(store::identity::known_shards(data)?);
+    shards.stored.store(shards.known(), Ordering::Relaxed);
+    shards.extend(on_disk.keys().map(|(shard, _)| *shard).fold(table.replicas.len() as u16, u16::max));
+    let mut salvage = Salvage::new(opener)?;
+    let (mut groups, mut damaged) = (Vec::new(), Vec::new());
+    for slot in shards.with_new() {
+        let shard = slot.shard;
+        let nodes = table.replicas.get(usize::from(shard) - 1).cloned().unwrap_or_default();
+        let here = on_disk.keys().filter(|key| key.0 == shard && node_of(key.1) == config.node);
+        let is_founder = founds && nodes.contains(&config.node) && !(has_run && log.load(shard).last_index == 0);
+        let founded = is_founder.then(|| bootstrap::initial_members(&nodes));
+        slot.replicas.store(Arc::new(nodes));
+        let Some(peer) = here.map(|key| key.1).max().or(is_founder.then(|| bootstrap::peer_of(config.node))) else {
+            continue;
+        };
+        let founded = founded.filter(|_| peer == bootstrap::peer_of(config.node));
+        match salvage.open(shard, peer, founded.as_ref())? {
+            Some((store, group)) => {
+                groups.push(AnyGroup::Jobs(group));
+                let mailbox = &mailboxes[reactor_of(shard, mailboxes.len())];
+                slot.inbox.store(Some(Arc::new(Inbox::new(INBOX, mailbox.waker()))));
+                slot.store.store(Some(store));
+                slot.local.store(peer, Ordering::Release);
+            }
+            None => damaged.push(shard),
+        }
+    }
+    Ok((shards, groups, damaged))
 }
 
 /// Checks the disk. Starting needs space for one more log file and one memtable.
@@ -366,7 +389,7 @@ async fn give_leaderships_away(node_state: &NodeState, mailboxes: &[Arc<Mailbox>
     if node_state.hints.load().is_empty() {
         return;
     }
-    node_state.draining.store(true, std::sync::atomic::Ordering::Relaxed);
+    node_state.draining.store(true, Ordering::Relaxed);
     node_state.updates.all();
     mailboxes.iter().for_each(|m| m.drain());
     let deadline = tokio::time::Instant::now() + DRAIN;

@@ -13,6 +13,7 @@ pub mod registry;
 pub mod rejections;
 pub mod request;
 pub mod sessions;
+pub mod shards;
 mod sync;
 pub mod turns;
 pub mod updates;
@@ -28,6 +29,7 @@ use crate::node_state::offers::{Offers, Workers};
 use crate::node_state::parked::ParkedRequests;
 use crate::node_state::registry::{WorkerPage, WorkerRegistry};
 use crate::node_state::request::Request;
+use crate::node_state::shards::Shards;
 use crate::node_state::turns::Turns;
 use crate::node_state::updates::{NodeReport, Updates};
 use crate::node_state::waiting::WaitQueues;
@@ -36,10 +38,11 @@ use crate::store::state::StateStore;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam::queue::SegQueue;
 use crossbeam_skiplist::SkipSet;
-use moso_queue::ReadyIndex;
+use moso_proto::Code;
 use moso_queue::meta::MetaView;
 use moso_queue::ready::Popped;
 use moso_queue::share::ShareOrder;
+use moso_queue::{Fault, ReadyIndex};
 use moso_shard::objects::Objects;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -133,6 +136,8 @@ pub struct Counters {
     pub submissions: AtomicU64,
     /// Results accepted through this node.
     pub accepted: AtomicU64,
+    /// Raft messages to other nodes.
+    pub messages: AtomicU64,
 }
 
 impl Counters {
@@ -144,8 +149,11 @@ impl Counters {
 pub struct NodeState {
     pub node: u32,
     pub cluster: String,
-    /// Data shards, from shard 1.
-    pub shards: Vec<ShardSlot>,
+    pub shards: Shards,
+    /// Number of threads that own shards.
+    pub reactors: usize,
+    /// The node is not among those with which the cluster was created.
+    pub joins: bool,
     /// Number of the node that leads the meta group; 0: unknown.
     pub meta_leader: AtomicU32,
     /// Nodes that vote in the meta group.
@@ -190,11 +198,13 @@ pub struct NodeState {
 
 impl NodeState {
     /// The state of a node that knows no other nodes and has no replica of the meta group.
-    pub fn new(node: u32, cluster: String, shards: Vec<ShardSlot>, clock: Clock, disk: Arc<Disk>) -> Self {
+    pub fn new(node: u32, cluster: String, shards: Shards, clock: Clock, disk: Arc<Disk>) -> Self {
         NodeState {
             node,
             cluster,
             shards,
+            reactors: 1,
+            joins: false,
             meta_leader: Default::default(),
             meta_voters: Default::default(),
             meta_inbox: None,
@@ -225,7 +235,16 @@ impl NodeState {
     }
 
     pub fn shard(&self, shard: u16) -> Option<&ShardSlot> {
-        self.shards.get(usize::from(shard).checked_sub(1)?)
+        self.shards.get(shard)
+    }
+
+    /// Refuses callers until a node that joins has the cluster's objects, without which it would overlook shards.
+    pub fn check_joined(&self) -> Result<(), Fault> {
+        if self.joins && self.meta.load().version() == 0 {
+            let message = format!("node {} has not joined the cluster yet: ask another one", self.node);
+            return Err(Fault { retry_after_ms: 100, ..Fault::new(Code::Unavailable, message) });
+        }
+        Ok(())
     }
 
     /// The node that leads a group; 0: none known. `None` if there is no such group.
@@ -252,7 +271,7 @@ impl NodeState {
     }
 
     pub fn led_here(&self) -> impl Iterator<Item = &ShardSlot> {
-        self.shards.iter().filter(|s| s.leader() == self.node)
+        self.shards.with_new().filter(|s| s.leader() == self.node)
     }
 
     /// The shards led here whose leader has something to do for workflows or notifications.

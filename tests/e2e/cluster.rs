@@ -5,6 +5,7 @@ mod clocks;
 mod config;
 mod disk;
 mod failover;
+mod growth;
 mod machine;
 mod membership;
 mod setup;

@@ -66,8 +66,13 @@ impl Load {
         let count = bodies.len() as u32;
         let jobs = bodies.into_iter().map(|body| JobSpec { body, ..JobSpec::default() });
         let submission = Submission::new(task(&self.queues[self.queue_of(batch)])).jobs(jobs.collect());
-        let id = later(submission.id(), self.ahead_ms.load(Relaxed));
-        (submission.with_id(id), count)
+        match self.ahead_ms.load(Relaxed) {
+            0 => (submission, count),
+            ahead_ms => {
+                let id = later(submission.id(), ahead_ms);
+                (submission.with_id(id), count)
+            }
+        }
     }
 
     pub fn make(&self, run: u32, batch: u32, intended_us: u64) -> Vec<Bytes> {

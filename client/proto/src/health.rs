@@ -25,6 +25,10 @@ pub struct NodeHealth {
     pub history_fails: bool,
     /// The nodes that it hears, but cannot connect to.
     pub unreached: Vec<u32>,
+    /// Number of its threads that own shards.
+    pub reactors: u32,
+    /// Number of shards that it knows, also after a restart.
+    pub shards: u16,
 }
 
 /// The cluster with the health of its nodes. As JSON, it is a [`Cluster`] with further keys.
@@ -38,12 +42,22 @@ pub struct Status {
     pub time_ms: Option<u64>,
     /// An entry for each node; none from an older node.
     pub health: Vec<NodeHealth>,
+    /// Number of shards with which the cluster was created.
+    pub founding_shards: u16,
+    /// The shards that new tasks should go to; none from an older node.
+    pub open_shards: Vec<u16>,
 }
 
 impl Status {
     /// Puts the parts together.
     pub fn new(cluster: Cluster, time_ms: u64, health: Vec<NodeHealth>) -> Self {
-        Status { cluster, time_ms: Some(time_ms), health }
+        Status {
+            founding_shards: last_shard(&cluster),
+            cluster,
+            time_ms: Some(time_ms),
+            health,
+            open_shards: Vec::new(),
+        }
     }
 
     /// Reads a node's answer.
@@ -57,13 +71,22 @@ impl Status {
             time_ms: Option<u64>,
             #[serde(default)]
             health: Vec<NodeHealth>,
+            founding_shards: Option<u16>,
+            #[serde(default)]
+            open_shards: Vec<u16>,
         }
-        let Further { time_ms, health } = serde_json::from_str(json)?;
-        Ok(Status { cluster: serde_json::from_str(json)?, time_ms, health })
+        let Further { time_ms, health, founding_shards, open_shards } = serde_json::from_str(json)?;
+        let cluster = serde_json::from_str(json)?;
+        let founding_shards = founding_shards.unwrap_or_else(|| last_shard(&cluster));
+        Ok(Status { cluster, time_ms, health, founding_shards, open_shards })
     }
 
     /// The health of a node, with nothing set if it has not reported any.
     pub fn of(&self, node: u32) -> NodeHealth {
         self.health.iter().find(|health| health.node == node).cloned().unwrap_or_default()
     }
+}
+
+fn last_shard(cluster: &Cluster) -> u16 {
+    cluster.shards.iter().map(|shard| shard.shard).max().unwrap_or(0)
 }

@@ -81,12 +81,41 @@ id_type!(
     TaskId
 );
 
-/// The shard (1..=`shards`) of a submission: the FNV-1a hash of its id, so that all clients and nodes agree.
+/// The first byte of a submission id that names its shard, but for the two bits that belong to the time.
+const NAMES_SHARD: u8 = 0x80;
+const TIME_BITS: u8 = 0x03;
+
+/// The shard of a submission, on which all clients and nodes agree for ever: the one that its id [names](name_shard), or
+/// else one of the `shards` with which the cluster was created, by the FNV-1a hash of the id.
 pub fn shard_of_submission(submission: &[u8; 16], shards: u16) -> ShardId {
-    shard_of_bytes(submission, shards)
+    match names_shard(submission) {
+        true => ShardId(u16::from_be_bytes([submission[14], submission[15]])),
+        false => shard_of_bytes(submission, shards),
+    }
 }
 
-/// The shard (1..=`shards`) that a name chooses: that of a stored file, or an owner's key of a task.
+fn names_shard(submission: &[u8; 16]) -> bool {
+    submission[0] & !TIME_BITS == NAMES_SHARD
+}
+
+/// Makes a submission id lead to this shard: its highest bit is set, and its last two bytes are the shard's number.
+/// Clusters of version 0.2 refuse such ids.
+pub fn name_shard(mut submission: [u8; 16], shard: ShardId) -> [u8; 16] {
+    submission[0] |= NAMES_SHARD;
+    submission[14..].copy_from_slice(&shard.0.to_be_bytes());
+    submission
+}
+
+/// A submission id as its shard remembers it, so that it begins with its time.
+pub fn within_shard(mut submission: [u8; 16]) -> [u8; 16] {
+    if names_shard(&submission) {
+        submission[0] &= TIME_BITS;
+    }
+    submission
+}
+
+/// The shard that a name chooses, among the `shards` with which the cluster was created: that of a stored file, or an
+/// owner's key of a task.
 pub fn shard_of_name(owner: &str, name: &str, shards: u16) -> ShardId {
     shard_of_bytes(owner.as_bytes().iter().chain(&[0]).chain(name.as_bytes()), shards)
 }
@@ -112,6 +141,14 @@ mod tests {
         assert!(id.0 < 1 << 53);
         assert_eq!(JobId(17).shard(), None);
         assert_eq!(JobId(u64::MAX).shard(), None);
+    }
+
+    #[test]
+    fn an_id_that_names_its_shard_keeps_its_time() {
+        let plain = (1_800_000_000_000 << 80 | 77_u128 << 16).to_be_bytes();
+        let named = name_shard(plain, ShardId(SHARD_MAX));
+        assert_eq!([1, 6, 64].map(|shards| shard_of_submission(&named, shards)), [ShardId(SHARD_MAX); 3]);
+        assert_eq!((&within_shard(named)[..14], within_shard(plain)), (&plain[..14], plain));
     }
 
     #[test]

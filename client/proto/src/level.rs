@@ -46,3 +46,6 @@ pub const CLOCKS: u32 = 8;
 /// Since this level, a job's class says which workers can run it and which it prefers, every attempt is kept, failing
 /// queues and machines are excluded, and caps hold for groups and cores.
 pub const PLACEMENT: u32 = 8;
+
+/// Since this level, a cluster adds shards as nodes join.
+pub const MORE_SHARDS: u32 = 8;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 pub const FOUNDING_INCARNATION: u32 = 1;
 
 /// The id of a replica: its node in the upper half, its incarnation in the lower half. No two replicas in a cluster's
-/// lifetime have the same incarnation, except those with which it was created.
+/// lifetime have the same incarnation, except those with which it or one of its shards was created.
 pub fn replica_id(node: u32, incarnation: u32) -> u64 {
     u64::from(node) << 32 | u64::from(incarnation)
 }
@@ -107,6 +107,22 @@ impl ShardTable {
         let gone = gone.map(|(node, incarnation)| replica_id(node, incarnation));
         self.leaving.insert(shard, gone.into_iter().collect());
         Ok(())
+    }
+
+    /// Adds a shard with replicas on these nodes, and returns its number.
+    ///
+    /// # Errors
+    /// A message if no numbers are left.
+    pub fn add(&mut self, nodes: Vec<u32>) -> Result<u16, String> {
+        let shard = u16::try_from(self.replicas.len() + 1).ok().filter(|shard| *shard <= crate::id::SHARD_MAX);
+        let shard = shard.ok_or_else(|| format!("a cluster has at most {} shards", crate::id::SHARD_MAX))?;
+        let last = self.last_incarnation.max(FOUNDING_INCARNATION);
+        let next = last.checked_add(1).ok_or("no incarnations are left")?;
+        self.spell_out();
+        self.incarnations.push(vec![next; nodes.len()]);
+        self.replicas.push(nodes);
+        self.last_incarnation = next;
+        Ok(shard)
     }
 
     /// Records that the shard has the replicas that it should have.

@@ -3,7 +3,7 @@
 use super::patiently;
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::submit::new_id;
+use crate::net::pool::new_id;
 use bytes::Bytes;
 use moso_proto::Code;
 use moso_proto::v1::{

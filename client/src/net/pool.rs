@@ -7,10 +7,13 @@ use crate::options::ClientOptions;
 use futures::TryFutureExt;
 use hyper_util::rt::TokioIo;
 use moso_proto::corked::Corked;
-use moso_proto::view::Cluster;
+use moso_proto::health::Status;
+use moso_proto::id::{ShardId, name_shard, shard_of_submission};
+use rand::Rng as _;
+use rand::seq::IndexedRandom as _;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::io::AsyncWrite;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -55,7 +58,10 @@ struct State {
     /// Position of the round robin.
     turn: usize,
     leaders: HashMap<u16, Arc<str>>,
+    /// Number of shards with which the cluster was created; 0: not known yet.
     shards: u16,
+    /// The shards that new tasks should go to, in order.
+    open: Vec<u16>,
     refreshed: Option<Instant>,
 }
 
@@ -146,9 +152,24 @@ impl Pool {
         }
     }
 
-    /// Number of shards; 0 if it is not known yet.
+    /// Number of shards with which the cluster was created; 0 if it is not known yet.
     pub fn shards(&self) -> u16 {
         self.lock().shards
+    }
+
+    /// A new submission id that leads to this shard, or else to any open one.
+    pub fn submission_id(&self, shard: Option<u16>) -> [u8; 16] {
+        let (state, mut id) = (self.lock(), new_id());
+        let Some(chosen) = shard.or_else(|| state.open.choose(&mut rand::rng()).copied()) else { return id };
+        if chosen > state.shards {
+            return name_shard(id, ShardId(chosen));
+        }
+        // Plain ids where they will do, because every version and every cluster accepts them.
+        let wanted = if shard.is_some() { &[chosen] } else { &state.open[..] };
+        while wanted.binary_search(&shard_of_submission(&id, state.shards).0).is_err() {
+            rand::rng().fill(&mut id[12..]);
+        }
+        id
     }
 
     pub fn leader(&self, shard: u16) -> Option<Arc<str>> {
@@ -169,10 +190,12 @@ impl Pool {
     }
 
     /// Updates the nodes and leaders from the cluster's own list.
-    pub fn adopt(&self, cluster: &Cluster, now: Instant) {
-        let mut state = self.lock();
+    pub fn adopt(&self, status: &Status, now: Instant) {
+        let (mut state, cluster) = (self.lock(), &status.cluster);
         state.refreshed = Some(now);
-        state.shards = cluster.shards.iter().map(|s| s.shard).max().unwrap_or(0);
+        state.shards = status.founding_shards;
+        state.open = status.open_shards.iter().copied().filter(|shard| *shard > 0).collect();
+        state.open.sort_unstable();
         if !self.discover {
             return;
         }
@@ -270,6 +293,16 @@ impl Entry {
     }
 }
 
+/// A new id: 6 bytes of Unix time in ms, big endian, then 10 random bytes.
+pub(crate) fn new_id() -> [u8; 16] {
+    // If the clock is before 1970, the cluster refuses the id as too old.
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let mut id = [0; 16];
+    id[..6].copy_from_slice(&(now.as_millis() as u64).to_be_bytes()[2..]);
+    rand::rng().fill(&mut id[6..]);
+    id
+}
+
 fn corked<IO: AsyncWrite + Unpin>(stream: IO) -> TokioIo<Corked<IO>> {
     TokioIo::new(Corked::new(stream, WRITE_BYTES))
 }
@@ -294,16 +327,32 @@ fn endpoint(address: &str) -> Result<Endpoint> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use moso_proto::view::{NodeView, ShardView};
+    use moso_proto::view::{Cluster, NodeView, ShardView};
+    use std::collections::BTreeSet;
 
-    fn cluster() -> Cluster {
+    fn cluster() -> Status {
         let node = |id, api: &str| NodeView { id, api: api.into(), ..NodeView::default() };
         let shard = |shard, leader| ShardView { shard, leader, ..ShardView::default() };
-        Cluster {
+        let cluster = Cluster {
             nodes: vec![node(2, "b:2"), node(1, "a:1")],
             shards: vec![shard(0, 1), shard(1, 2), shard(2, 0)],
             ..Cluster::default()
-        }
+        };
+        Status::new(cluster, 0, Vec::new())
+    }
+
+    #[tokio::test]
+    async fn ids_lead_to_the_open_shards_and_are_plain_for_the_founding_ones() {
+        let pool = Pool::new(vec!["seed:9".into()], true, Connector::default()).unwrap();
+        let mut status = cluster();
+        (status.founding_shards, status.open_shards) = (64, vec![70, 3, 40]);
+        pool.adopt(&status, Instant::now());
+        let drawn = |shard| {
+            let ids = (0..300).map(|_| pool.submission_id(shard));
+            ids.map(|id| (shard_of_submission(&id, 64).0, id[0] < 0x80)).collect::<BTreeSet<_>>()
+        };
+        assert_eq!(drawn(None), [(3, true), (40, true), (70, false)].into());
+        assert_eq!((drawn(Some(9)), drawn(Some(65))), ([(9, true)].into(), [(65, false)].into()));
     }
 
     #[tokio::test]
@@ -318,7 +367,7 @@ mod tests {
         assert_eq!(&*pool.at(3).address, "b:2");
 
         let mut smaller = cluster();
-        smaller.nodes.remove(0);
+        smaller.cluster.nodes.remove(0);
         pool.adopt(&smaller, now);
         assert_eq!(pool.leader(1), None);
         for _ in 0..4 {

@@ -18,7 +18,7 @@ const CALL_ROWS: usize = 200;
 
 impl Router {
     fn shard_of_worker(&self, name: &str) -> u16 {
-        shard_of_name("", name, self.node_state.shards.len() as u16).0
+        shard_of_name("", name, self.node_state.shards.founding()).0
     }
 
     /// What is known of the workers with these names.

@@ -23,7 +23,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Router {
     fn blob_shard(&self, name: &str) -> u16 {
-        shard_of_name("", name, self.node_state.shards.len() as u16).0
+        shard_of_name("", name, self.node_state.shards.founding()).0
     }
 
     async fn blob_call(&self, shard: u16, call: BlobCall) -> Result<Option<Blob>, Fault> {

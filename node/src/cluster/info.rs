@@ -1,7 +1,7 @@
 //! The cluster as this node sees it: its own figures, and what the other nodes reported.
 
 use crate::cluster::hints::waiting;
-use crate::model::clock::Clock;
+use crate::model::clock::{Clock, day_of};
 use crate::model::hints::{Figures, ShardStatus};
 use crate::model::process;
 use crate::net::peer::Peers;
@@ -9,10 +9,12 @@ use crate::net::tls::{Tls, validity};
 use crate::node_state::NodeState;
 use crate::node_state::rejections::Rejections;
 use crate::node_state::sessions::Sessions;
+use crate::shards::mailbox::reactor_of;
 use moso_proto::health::{NodeHealth, Status};
 use moso_proto::object::LIMIT;
 use moso_proto::view::{Cluster, LimitView, NodeView, QueueView, Rejected, ShardView};
 use moso_queue::meta::MetaView;
+use moso_queue::meta::growth::{self, Led};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -42,6 +44,19 @@ fn limits(meta: &MetaView, leased: &BTreeMap<String, u64>) -> Vec<LimitView> {
     limits.map(view).collect()
 }
 
+fn open_shards(meta: &MetaView, status: &Status, day: u16) -> Vec<u16> {
+    let reactors: BTreeMap<u32, usize> =
+        status.health.iter().map(|of| (of.node, of.reactors.max(1) as usize)).collect();
+    let usable = status.cluster.shards.iter().filter(|view| (1..=meta.growth().usable).contains(&view.shard));
+    let led = usable.filter_map(|view| {
+        // Clients keep the list for a while, and an election is short.
+        let node = Some(view.leader).filter(|leader| *leader > 0).or(view.replicas.first().copied())?;
+        let count = *reactors.get(&node)?;
+        Some(Led { shard: view.shard, node, reactor: (reactor_of(view.shard, count), count), live: view.live })
+    });
+    growth::open(meta, &led.collect::<Vec<_>>(), day)
+}
+
 impl ClusterInfo {
     pub fn own(&self) -> NodeView {
         let node_state = &self.node_state;
@@ -55,7 +70,7 @@ impl ClusterInfo {
             up: true,
             version: env!("CARGO_PKG_VERSION").into(),
             leaders: node_state.led_here().count() as u32,
-            replicas: node_state.shards.iter().filter(|s| s.inbox.load().is_some()).count() as u32,
+            replicas: node_state.shards.with_new().filter(|s| s.inbox.load().is_some()).count() as u32,
             rss_bytes: process::rss_bytes(),
             cpu_us: process::cpu_us(),
             written_bytes: process::written_bytes(),
@@ -78,6 +93,8 @@ impl ClusterInfo {
         health.certificate_end_ms = validity.map(|validity| validity.end_ms);
         health.authority_end_ms = validity.map(|validity| validity.authority_end_ms);
         health.clock_off_ms = Some(self.clock.system_base_ms() - self.clock.base_of_ms(self.clock.wall_ms()));
+        health.reactors = self.node_state.reactors as u32;
+        health.shards = self.node_state.shards.stored.load(Ordering::Relaxed);
         health.history_fails = self.node_state.ends.fails.load(Ordering::Relaxed);
         let is_unreached = |node: &u32| self.peers.is_up(*node) && !self.peers.is_connected(*node);
         let meta = self.node_state.meta.load();
@@ -103,7 +120,10 @@ impl ClusterInfo {
             health.clock_off_ms = offsets.get(&id).copied().or(health.clock_off_ms);
             health
         });
-        Status::new(self.view(), self.clock.wall_ms(), health.collect())
+        let mut status = Status::new(self.view(), self.clock.wall_ms(), health.collect());
+        status.founding_shards = self.node_state.shards.founding();
+        status.open_shards = open_shards(&meta, &status, day_of(self.clock.wall_ms()));
+        status
     }
 
     fn view(&self) -> Cluster {

@@ -11,6 +11,7 @@ use crate::shards::query::MetaQueryCall;
 use crate::shards::replicas::LocalReplicas;
 use moso_proto::object::{Node, Setting, ShardTable, kind};
 use moso_proto::{level, setting};
+use moso_queue::meta::growth::{self, Report};
 use moso_queue::meta::placement::{self, Change};
 use moso_queue::meta::{MetaCommand, MetaView, SHARDS_NAME};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +50,8 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed
         meet(&local_replicas, &router, &view);
         let followed = match (local_replicas.follow(&view), local_replicas.clone()) {
             (Ok(missing), opener) if !missing.is_empty() => {
-                tokio::task::spawn_blocking(move || opener.open_missing(missing)).await
+                let view = view.clone();
+                tokio::task::spawn_blocking(move || opener.open_missing(missing, view.growth())).await
             }
             (result, _) => Ok(result.map(|_| Vec::new())),
         };
@@ -64,6 +66,9 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed
                 return;
             }
             Err(_) => {}
+        }
+        if let (Some(count), writer) = (local_replicas.unstored_shards(), local_replicas.clone()) {
+            let _ = tokio::task::spawn_blocking(move || writer.store_shards(count)).await;
         }
         tables.round(&local_replicas, &router, &view).await;
         announce(&local_replicas.config, &router, &view).await;
@@ -195,11 +200,39 @@ impl Controller {
         }
         self.up.retain(|node, _| view.node(*node).is_some());
         self.raise_level(node_state, view).await;
+        if self.grow(node_state, view).await {
+            return;
+        }
         let Some(version) = view.shards_version() else { return };
         let mut table = view.shards().clone();
         if self.settle(node_state, version, &mut table) || self.plan(node_state, view, &mut table) {
             put_table(&self.router, &table, version).await;
         }
+    }
+
+    /// Takes a step towards as many shards as the nodes can use. Returns whether that has changed the objects.
+    async fn grow(&self, node_state: &NodeState, view: &MetaView) -> bool {
+        let hints = node_state.hints.load_full();
+        let report = |node: u32| match node == node_state.node {
+            true => {
+                Some(Report { known: node_state.shards.stored.load(Ordering::Relaxed), reactors: node_state.reactors })
+            }
+            false => {
+                let health = hints.get(&node)?.load().node_health()?;
+                Some(Report { known: health.shards, reactors: health.reactors as usize })
+            }
+        };
+        let reports = self.steady(node_state).filter_map(|node| Some((node, report(node)?)));
+        let Some(command) = growth::next(view, &reports.collect()) else { return false };
+        tracing::info!(?command, "growth");
+        let made = self.router.meta_command(command.encode().into()).await;
+        made.inspect_err(|fault| tracing::info!(error = %fault.message, "a change was rejected")).is_ok()
+    }
+
+    /// The nodes that may get replicas.
+    fn steady(&self, node_state: &NodeState) -> impl Iterator<Item = u32> {
+        let steady = self.up.iter().filter(|(_, rounds)| **rounds >= UP_ROUNDS).map(|(node, _)| *node);
+        steady.filter(|&node| !node_state.is_draining(node))
     }
 
     /// Raises the cluster's feature level once every node supports a higher one.
@@ -241,8 +274,7 @@ impl Controller {
         if table.changing().count() as u64 >= view.setting(&setting::MOVES_MAX) {
             return false;
         }
-        let steady = self.up.iter().filter(|(_, rounds)| **rounds >= UP_ROUNDS).map(|(node, _)| *node);
-        let up: BTreeSet<u32> = steady.filter(|&node| !node_state.is_draining(node)).collect();
+        let up: BTreeSet<u32> = self.steady(node_state).collect();
         let Some(change) = placement::next(view, &up) else { return false };
         tracing::info!(?change, "placement");
         let made = match change {

@@ -73,7 +73,7 @@ impl Router {
         let mut pools = self.meta_query(&MetaQueryCall::List { kind: kind::QUEUE.into() }).await?;
         pools.retain(|pool| is_pool(&pool.name) && pool.author == AUTHOR && pool.time_ms < since_ms);
         let call = QueryCall::Workflow(WorkflowCall::Queues(since_ms));
-        for slot in &self.node_state.shards {
+        for slot in self.node_state.shards.iter() {
             if !pools.is_empty() {
                 let used: BTreeSet<u32> = unpack(&self.query(slot.shard, &call).await?)?;
                 pools.retain(|pool| !used.contains(&pool.id));

@@ -14,6 +14,7 @@ use moso_proto::pool::name_of;
 use moso_queue::Fault;
 use moso_queue::command::{Command, JobResult, Reply};
 use moso_queue::limits::NAME_BYTES_MAX;
+use moso_queue::meta::growth::{self, Growth};
 use moso_queue::meta::{MetaView, Object};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -187,6 +188,14 @@ impl Router {
     /// Reads objects at the meta group's leader.
     pub async fn meta_query(&self, query: &MetaQueryCall) -> Result<Vec<Object>, Fault> {
         retry(QUERY_TIMEOUT, || self.meta_query_once(query)).await
+    }
+
+    /// What the meta group's leader says about added shards.
+    pub async fn growth(&self) -> Result<Growth, Fault> {
+        let found =
+            self.meta_query(&MetaQueryCall::Get { kind: growth::KIND.into(), name: growth::NAME.into() }).await?;
+        let stored = found.first().and_then(|object| serde_json::from_str(&object.json).ok());
+        Ok(stored.unwrap_or_else(|| Growth::of(self.node_state.shards.founding())))
     }
 
     /// Returns the cluster's objects once they include those named (kind, name). This node may lag behind after a

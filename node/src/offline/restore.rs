@@ -8,7 +8,7 @@ use crate::store::{
     self, Applied, DataFolder, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateStore,
 };
 use moso_proto::backup::{Backup, BackupFile, BackupShard, LIST, LIST_BYTES_MAX};
-use moso_queue::meta::MetaMachine;
+use moso_queue::meta::{MetaMachine, MetaView};
 use moso_shard::{ConfState, HardState};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -36,7 +36,7 @@ pub struct Restored {
 pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
     let backup = read(dir)?;
     check(config, &backup, dir)?;
-    let table = bootstrap::shard_table(config);
+    let table = bootstrap::shard_table(config, backup.shards);
     let holds = |part: &&BackupShard| match usize::from(part.shard).checked_sub(1) {
         None => true,
         Some(place) => table.replicas[place].contains(&config.node),
@@ -93,9 +93,9 @@ fn check(config: &Config, backup: &Backup, dir: &Path) -> Result<()> {
                       cluster is created";
         return Err(Error::Config(vec![reason.to_owned()]));
     }
-    if config.shards != backup.shards {
+    if config.shards > backup.shards {
         let reason = format!(
-            "has {} shards, but the configuration has shards = {}: the number must be the same",
+            "has {} shards, but the configuration has shards = {}: it must be the same as in the old configuration",
             backup.shards, config.shards
         );
         return Err(Error::Backup { path: dir.to_owned(), reason });
@@ -195,9 +195,18 @@ impl RestoredState<'_> {
         if shard == 0 {
             let mut machine = MetaMachine::load(store.records()?.into_iter())?;
             level = machine.setting(&moso_proto::setting::FEATURE_LEVEL);
-            let new = bootstrap::bootstrap(config);
+            let founding = MetaView::new(&machine)?.growth().founding;
+            if config.shards != founding {
+                return Err(self.refuse(format!(
+                    "its cluster was created with {founding} shards, but the configuration has shards = {}: set it to \
+                     {founding}, empty {} and restore again",
+                    config.shards,
+                    config.data.display()
+                )));
+            }
+            let (new, table) = (bootstrap::bootstrap(config), bootstrap::shard_table(config, backup.shards));
             machine
-                .bootstrap_from_backup(backup.time_ms, &new.cluster, &new.nodes, &new.shards)
+                .bootstrap_from_backup(backup.time_ms, &new.cluster, &new.nodes, &table)
                 .map_err(|reason| self.refuse(format!("its objects cannot be used in the new cluster: {reason}")))?;
             for (key, value) in machine.take_dirty() {
                 match value {

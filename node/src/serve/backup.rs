@@ -196,7 +196,7 @@ impl BackupSource {
         let file = |(name, bytes): &(String, u64)| v1::BackupFile { name: name.clone(), bytes: *bytes };
         v1::BackupHead {
             cluster: self.local.node_state.cluster.clone(),
-            shards: self.local.node_state.shards.len() as u32,
+            shards: self.local.node_state.shards.known().into(),
             index: checkpoint.applied.index,
             term: checkpoint.applied.term,
             digest,

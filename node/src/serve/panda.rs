@@ -90,7 +90,7 @@ impl Node for ThisNode {
         // An unreadable header counts as a bad token, not as none.
         let authorization = head.headers.get(AUTHORIZATION).map(|value| value.to_str().unwrap_or_default());
         let caller = head.extensions.get::<ConnectInfo<Caller>>().map(|ConnectInfo(caller)| caller);
-        self.guard.identify(authorization, caller)
+        self.guard.identify_as_member(authorization, caller)
     }
 
     fn login_providers(&self) -> Vec<v1::LoginProvider> {
@@ -102,7 +102,7 @@ impl Node for ThisNode {
     }
 
     fn shards(&self) -> u16 {
-        self.node_state().shards.len() as u16
+        self.node_state().shards.known()
     }
 
     async fn submit(

@@ -8,7 +8,8 @@ use moso_proto::shards::replica_id;
 use moso_queue::meta::MetaView;
 use moso_shard::members::Members;
 use raft::eraftpb::ConfState;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
 /// Maximum voters of the meta group. The other nodes are learners.
 const META_VOTERS: usize = 5;
 
@@ -18,12 +19,12 @@ pub fn peer_of(node: u32) -> u64 {
 }
 
 /// Places replica k of shard s on node s + k, to spread leaders and replicas evenly.
-pub fn shard_table(config: &Config) -> ShardTable {
+pub fn shard_table(config: &Config, shards: u16) -> ShardTable {
     let mut nodes: Vec<u32> = config.members.iter().map(|m| m.node).collect();
     nodes.sort_unstable();
     let replicas = (config.replicas as usize).min(nodes.len());
     let place = |shard: usize| (0..replicas).map(|k| nodes[(shard + k) % nodes.len()]).collect();
-    ShardTable { replicas: (0..usize::from(config.shards)).map(place).collect(), ..ShardTable::default() }
+    ShardTable { replicas: (0..usize::from(shards)).map(place).collect(), ..ShardTable::default() }
 }
 
 /// The objects that the first leader of the meta group writes.
@@ -45,7 +46,7 @@ pub fn bootstrap(config: &Config) -> Bootstrap {
         })
         .collect();
     nodes.sort_unstable_by_key(|(node, _)| *node);
-    Bootstrap { cluster: config.cluster.clone(), nodes, shards: shard_table(config) }
+    Bootstrap { cluster: config.cluster.clone(), nodes, shards: shard_table(config, config.shards) }
 }
 
 /// The bootstrap members of a shard.
@@ -69,8 +70,8 @@ pub fn meta_voters(config: &Config) -> Vec<u32> {
     nodes
 }
 
-/// The voters and learners that the meta group should have. Voters keep their vote while their node is a member, up to
-/// an odd number of them; the nodes with the lowest numbers fill vacancies. A draining node gives up its vote if
+/// The voters and learners that the meta group should have: an odd number of voters, spread over the zones. Within that,
+/// voters keep their vote, and the nodes with the lowest numbers fill vacancies. A draining node gives up its vote if
 /// another node can take it.
 pub fn meta_members(view: &MetaView, now: &ConfState) -> Members {
     let all: Vec<u32> = view.nodes().keys().copied().collect();
@@ -80,6 +81,12 @@ pub fn meta_members(view: &MetaView, now: &ConfState) -> Members {
     let drains = |node: &u32| view.node(*node).is_some_and(|node| node.drain);
     let mut order = all.clone();
     order.sort_by_key(|node| (drains(node), !votes(node), *node));
+    let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut before_in_zone = |node: &u32| match view.node(*node).map_or("", |node| &node.zone) {
+        "" => 0,
+        zone => *seen.entry(zone).and_modify(|seen| *seen += 1).or_default(),
+    };
+    order.sort_by_cached_key(|node| (drains(node), before_in_zone(node)));
     let voters: BTreeSet<u64> = order.into_iter().take(count).map(peer_of).collect();
     let learners = all.into_iter().map(peer_of).filter(|peer| !voters.contains(peer)).collect();
     Members { voters, learners }

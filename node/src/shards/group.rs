@@ -17,8 +17,8 @@ use self::store::GroupStore;
 pub use self::store::{META_RECORD, put, remove};
 use crate::model::clock::Clock;
 use crate::model::error::Error;
-use crate::node_state::NodeState;
 use crate::node_state::request::{ConfirmedState, Query, Requested};
+use crate::node_state::{Counters, NodeState};
 use crate::shards::log_writer::{LogTask, LogWriter};
 use crate::shards::outbound::Outbound;
 use crate::shards::snapshot::{Loaded, Prepared};
@@ -326,7 +326,8 @@ struct GroupLog<'a> {
 
 impl Log for GroupLog<'_> {
     fn send(&mut self, messages: impl Iterator<Item = Message>) -> Vec<u64> {
-        self.cx.outbound.raft(self.shard, messages)
+        let count = |_: &Message| Counters::add(&self.cx.node_state.counters.messages, 1);
+        self.cx.outbound.raft(self.shard, messages.inspect(count))
     }
 
     fn append(&mut self, append: Append) {

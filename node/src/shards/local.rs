@@ -182,19 +182,21 @@ impl LocalShards {
 pub(crate) mod tests {
     use super::*;
     use crate::model::clock::Clock;
-    use crate::node_state::ShardSlot;
     use crate::node_state::inbox::Inbox;
+    use crate::node_state::shards::Shards;
     use crate::store::disk::{Disk, Limits};
     use std::sync::atomic::Ordering;
 
     /// A node that leads shard 1, and the shard's inbox, where the test acts as the reactor.
     pub(crate) fn leader() -> (Arc<LocalShards>, Arc<Inbox<Request>>) {
         let inbox = Arc::new(Inbox::new(8, Arc::default()));
-        let slot = ShardSlot::new(1, vec![1]);
+        let shards = Shards::new(1);
+        let slot = shards.get(1).unwrap();
+        slot.replicas.store(vec![1].into());
         slot.leader.store(1, Ordering::Relaxed);
         slot.inbox.store(Some(inbox.clone()));
         let disk = Disk::open(1, &std::env::temp_dir(), Limits { low: 0, reserve: 0 }, 3_000, 0).unwrap();
-        let node_state = NodeState::new(1, "test".to_owned(), vec![slot], Clock::default(), Arc::new(disk));
+        let node_state = NodeState::new(1, "test".to_owned(), shards, Clock::default(), Arc::new(disk));
         (Arc::new(LocalShards::new(Arc::new(node_state))), inbox)
     }
 

@@ -4,14 +4,15 @@ use crate::config::Config;
 use crate::model::error::Error;
 use crate::model::limits::{CACHE_SHARE_MAX, CACHE_SHARE_MIN, ENTRY_CACHE_BYTES};
 use crate::shards::bootstrap::{bootstrap, initial_meta_members, peer_of};
-use crate::shards::group::Group;
 use crate::shards::group::jobs::JobShard;
 use crate::shards::group::objects::MetaGroup;
+use crate::shards::group::{Group, META_RECORD};
 use crate::shards::machine::load_machine;
 use crate::shards::snapshot::{Loaded, Prepared};
 use crate::store::folders::replicas_on_disk;
 use crate::store::rocks::STATE_STORE;
 use crate::store::{self, Applied, SegmentLog, SharedRocks, StateStore};
+use moso_queue::machine::MetaRecord;
 use moso_queue::meta::{MetaMachine, MetaView};
 use moso_shard::core::Core;
 use moso_shard::jobs::Jobs;
@@ -58,6 +59,24 @@ impl Opener<'_> {
         let policy = crate::shards::maintenance::policy(&MetaView::default());
         let core = Core::new(replica, Jobs::new(machine, policy), applied, self.election_ms());
         Ok((store.clone(), Group::new(core, store, JobShard::default())))
+    }
+
+    /// Creates a replica of a shard that is added to the cluster, whole or not at all: one that a crash left without
+    /// members would wait for ever if that happened to most of them. The shard leaves out the first `skips` numbers.
+    pub fn create(&self, shard: u16, peer: u64, members: &ConfState, skips: u64) -> Result<(), Error> {
+        let (outgoing, dir) = (store::outgoing_dir(self.data), store::replica_dir(self.data, shard, peer));
+        let making = outgoing.join(format!("new-{shard}-{peer}"));
+        let io = |error| Error::io(format!("making {}", dir.display()), error);
+        std::fs::create_dir_all(&outgoing).map_err(io)?;
+        let store = StateStore::open(&making, shard, self.shared)?;
+        let mut batch = store.writer();
+        batch.put_meta(META_RECORD, &MetaRecord { next_seq: 1 + skips, ..MetaRecord::default() }.encode());
+        store.commit(batch, Applied { index: BOOTSTRAP.index, term: BOOTSTRAP.term }, Some(members))?;
+        store.flush()?;
+        bootstrap_replica(shard, &store, self.log, members)?;
+        drop(store);
+        std::fs::rename(&making, &dir).map_err(io)?;
+        std::fs::File::open(store::folders::shards_dir(self.data)).and_then(|folder| folder.sync_all()).map_err(io)
     }
 
     pub fn meta(&self) -> Result<Group<MetaGroup>, Error> {

@@ -16,6 +16,8 @@ use crate::store::state::StateStore;
 use crate::store::{self, Incarnations, SharedRocks};
 use moso_proto::shards::{FOUNDING_INCARNATION, node_of};
 use moso_queue::meta::MetaView;
+use moso_queue::meta::growth::Growth;
+use moso_shard::ConfState;
 use moso_shard::lifecycle::{Decision, Placement, decide};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,17 +48,13 @@ impl LocalReplicas {
             return Ok(Vec::new());
         }
         let table = view.shards();
-        if table.replicas.len() != self.node_state.shards.len() {
-            return Err(Error::Config(vec![format!(
-                "shards = {}: the cluster has {}",
-                self.node_state.shards.len(),
-                table.replicas.len()
-            )]));
+        let (configured, founding) = (self.config.shards, view.growth().founding);
+        if configured != founding {
+            return Err(Error::Config(vec![format!("shards = {configured}: the cluster was created with {founding}")]));
         }
         let mut wanted_here = Vec::new();
-        for slot in &self.node_state.shards {
+        for (slot, nodes) in self.node_state.shards.with_new().zip(&table.replicas) {
             let shard = slot.shard;
-            let nodes = &table.replicas[usize::from(shard) - 1];
             if **slot.replicas.load() != *nodes {
                 slot.replicas.store(Arc::new(nodes.clone()));
             }
@@ -83,28 +81,53 @@ impl LocalReplicas {
     ///
     /// # Errors
     /// A state or the log cannot be opened or written.
-    pub fn open_missing(&self, mut missing: Vec<(u64, u16)>) -> Result<Vec<u16>, Error> {
+    pub fn open_missing(&self, mut missing: Vec<(u64, u16)>, growth: &Growth) -> Result<Vec<u16>, Error> {
         let mut lost = Vec::new();
         // In the order in which the incarnations were assigned: otherwise a lower one would count as used before.
         missing.sort_unstable();
         for (peer, shard) in missing {
-            match self.incarnations.is_new(peer as u32)? {
-                true => self.open(shard, peer)?,
+            match self.incarnations.is_unused(peer as u32) {
+                true => self.open(shard, peer, growth)?,
                 false => lost.push(shard),
             }
         }
         Ok(lost)
     }
 
-    /// Opens a joining replica, which is empty until its leader sends a snapshot.
-    fn open(&self, shard: u16, peer: u64) -> Result<(), Error> {
+    /// The number of shards that this node should know, if that is not on disk yet: added ones count once they have a
+    /// leader, so that calls to all shards need not wait for them.
+    pub fn unstored_shards(&self) -> Option<u16> {
+        let shards = &self.node_state.shards;
+        let known = shards.known();
+        let led = shards.with_new().skip(known.into()).take_while(|slot| slot.leader() > 0).last();
+        Some(led.map_or(known, |slot| slot.shard)).filter(|count| *count > shards.stored.load(Ordering::Relaxed))
+    }
+
+    /// Blocks on the disk. If that is full, a later call tries again.
+    pub fn store_shards(&self, count: u16) {
+        match store::identity::store_known_shards(&self.config.data, count) {
+            Ok(()) => {
+                self.node_state.shards.know(count);
+                self.node_state.shards.stored.store(count, Ordering::Relaxed);
+            }
+            Err(error) => tracing::warn!(%error, "the added shards cannot be used until this node has noted them"),
+        }
+    }
+
+    /// Opens one of the first replicas of a shard, or a joining one, which is empty until its leader sends a snapshot.
+    fn open(&self, shard: u16, peer: u64, growth: &Growth) -> Result<(), Error> {
         // The log may be left over from a damaged or lost replica.
         if self.log.load(shard) != LogState::none() {
             self.log.remove(shard)?;
         }
         let opener = Opener { config: &self.config, data: &self.config.data, shared: &self.shared, log: &self.log };
+        let first = growth.first_replicas.get(&shard).filter(|first| first.contains(&peer));
+        if let Some(voters) = first.cloned() {
+            opener.create(shard, peer, &ConfState { voters, ..ConfState::default() }, growth.skips)?;
+        }
+        self.incarnations.is_new(peer as u32)?;
         let (store, group) = opener.group(shard, peer, None)?;
-        tracing::info!(shard, peer, "opened a joining replica");
+        tracing::info!(shard, peer, "opened a {} replica", if first.is_some() { "new shard's" } else { "joining" });
         let mailbox = &self.mailboxes[reactor_of(shard, self.mailboxes.len())];
         let Some(slot) = self.node_state.shard(shard) else { return Ok(()) };
         slot.store.store(Some(store));

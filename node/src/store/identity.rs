@@ -20,6 +20,7 @@ pub const FOLDER_FORMAT: u32 = 4;
 const IDENTITY: &str = "IDENTITY";
 const SEEN: &str = "SEEN";
 const REPLICAS: &str = "REPLICAS";
+const SHARDS: &str = "SHARDS";
 const LOCK: &str = "LOCK";
 /// Marks a folder into which a backup is being restored.
 const RESTORING: &str = "RESTORING";
@@ -203,6 +204,11 @@ struct IncarnationsFile {
 }
 
 impl Incarnations {
+    /// Whether this node never had a replica with this incarnation.
+    pub fn is_unused(&self, incarnation: u32) -> bool {
+        incarnation > *self.highest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Whether this node never had a replica with this incarnation. If so, records it.
     ///
     /// # Errors
@@ -216,6 +222,22 @@ impl Incarnations {
         *highest = incarnation;
         Ok(true)
     }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ShardsFile {
+    format: u32,
+    known: u16,
+}
+
+/// The number of shards that the node knows; 0: only the founding ones.
+pub fn known_shards(folder: &Path) -> Result<u16> {
+    Ok(read_sealed::<ShardsFile>(folder, SHARDS)?.map_or(0, |file| file.known))
+}
+
+pub fn store_known_shards(folder: &Path, known: u16) -> Result<()> {
+    write_sealed(folder, SHARDS, &ShardsFile { format: FOLDER_FORMAT, known })
 }
 
 /// The id of each other node's data folder when it first connected. Stored in a file.

@@ -6,6 +6,7 @@
 //!   IDENTITY     cluster and node that own the folder              identity.rs
 //!   SEEN         ids of the other nodes' data folders              identity.rs
 //!   REPLICAS     highest incarnation of a replica on this node     identity.rs
+//!   SHARDS       number of shards, once the cluster has added some  identity.rs
 //!   DAMAGED      damaged replicas, which must not run again        damaged.rs
 //!   RESERVE      space reserved for when the disk is full          ../disk/reserve.rs
 //!   log/         the Raft log of all shards: segments              log/
@@ -13,7 +14,7 @@
 //!   shards/S-P.I/  the same, if it is a snapshot from another node up to entry I
 //!   shards/damaged-S-P/  the state of a damaged replica            damaged.rs
 //!   sandboxes/   files uploaded by PanDA's clients                 moso-panda
-//!   outgoing/    snapshots being sent to other nodes; deleted at each start
+//!   outgoing/    snapshots being sent, and states being made; deleted at each start
 //! ```
 //!
 //! The log is synced before anything is acknowledged, but the state is not. After a crash, it contains the effects of a

@@ -9,8 +9,9 @@ use moso_node::cluster::hints;
 use moso_node::model::clock::Clock;
 use moso_node::model::hints::HintFrame;
 use moso_node::net::peer::frame::{Frame, ReadError};
+use moso_node::node_state::NodeState;
 use moso_node::node_state::sessions::Sessions;
-use moso_node::node_state::{NodeState, ShardSlot};
+use moso_node::node_state::shards::Shards;
 use moso_node::store::disk::{Disk, Limits};
 use moso_queue::Command;
 use moso_queue::meta::MetaCommand;
@@ -113,7 +114,8 @@ pub(super) fn call(data: &[u8]) {
 }
 
 fn node_state() -> NodeState {
-    let shards = (1..=SHARDS).map(|shard| ShardSlot::new(shard, vec![1, 2, 3])).collect();
+    let shards = Shards::new(SHARDS);
+    shards.iter().for_each(|slot| slot.replicas.store(vec![1, 2, 3].into()));
     let node_state = NodeState::new(1, "sample".to_owned(), shards, Clock::default(), DISK.clone());
     node_state.set_others([2, 3].into_iter());
     node_state

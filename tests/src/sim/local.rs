@@ -64,9 +64,22 @@ pub fn manage(around: &mut Around<'_>, replicas: &mut BTreeMap<u16, Local>) -> C
         match around.env.meta.decide(around.here.0, around.disk.number, shard, peer) {
             // Otherwise the replica was lost, and is about to be replaced.
             Decision::Open(peer) if around.disk.newest.get(&shard).is_none_or(|newest| peer > *newest) => {
-                around.env.cover.count("members: replicas joined");
+                let first = around.env.meta.initial_voters(shard).clone();
+                if first.contains(&peer) && !around.env.calm && !around.env.once_in(8) {
+                    continue;
+                }
+                // A node that hears of an added shard only once it is usable joins it.
+                let has_begun = around.watch.oracle(shard).committed() > BOOTSTRAP.index;
+                let creates = first.contains(&peer) && !(has_begun && around.env.once_in(2));
+                around.env.cover.count(if creates {
+                    "added shards: replicas created"
+                } else {
+                    "members: replicas joined"
+                });
                 around.disk.newest.insert(shard, peer);
-                let mut local = Local::new(peer, None);
+                let members =
+                    creates.then(|| ConfState { voters: first.into_iter().collect(), ..ConfState::default() });
+                let mut local = Local::new(peer, members);
                 local.open(around, shard)?;
                 replicas.insert(shard, local);
             }

@@ -13,6 +13,7 @@
 //! meta.rs planner.rs     the target members of the shards, and their changes
 //! calls.rs submitter.rs worker.rs operator.rs history.rs      clients, and what they were told
 //! workflows/             tasks with steps, effects and blobs: their clients and checks
+//! growth/                a run of its own: how a cluster adds shards
 //! oracle.rs gates.rs rules.rs members_log.rs stored.rs watch.rs      the invariants
 //! trace.rs coverage.rs trim.rs      the record of a run, counts, and minimising a failing plan
 //! world.rs     the run: first faults, then a calm phase in which all work must get done
@@ -25,6 +26,7 @@ mod env;
 mod faults;
 mod gates;
 mod group;
+pub mod growth;
 mod history;
 mod local;
 mod log;
@@ -85,6 +87,7 @@ impl Case {
         if self.seed % 5 == 4 {
             plan.add_wrong_clocks(self.seed % 20 == 19);
         }
+        plan.last_is_added = self.seed % 11 == 3 && plan.replicas >= 3;
         for what in &self.trims {
             trim::apply(&mut plan, what);
         }

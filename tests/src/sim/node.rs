@@ -56,7 +56,7 @@ impl Node {
     /// A node that has not started yet.
     pub fn new(env: &mut Env, node: usize) -> Node {
         let (mut replicas, mut disk) = (BTreeMap::new(), Disk::new(1));
-        for shard in 1..=env.plan.shards {
+        for shard in 1..=env.plan.shards - u16::from(env.plan.last_is_added) {
             let initial_voters = env.meta.initial_voters(shard);
             let members = ConfState { voters: initial_voters.iter().copied().collect(), ..ConfState::default() };
             if let Some(peer) = initial_voters.iter().find(|peer| node_of(**peer) == node) {

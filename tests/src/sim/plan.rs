@@ -145,6 +145,8 @@ plan! { |rng|
     wrong_clocks: bool = false,
     /// Whether the cluster gets to the newest feature level only when the faults end.
     upgrades: bool = false,
+    /// Whether nodes create their replicas of the last shard only while they run, each at its own time.
+    last_is_added: bool = false,
 }
 
 impl Plan {

@@ -76,7 +76,7 @@ impl Machine {
 
 /// How many of the `left` numbers a restore at `time_ms` skips. After a wrong clock the backup may be from the future,
 /// and a later restore must skip more then too.
-fn skipped_at(left: u64, backup_ms: u64, time_ms: u64) -> u64 {
+pub(crate) fn skipped_at(left: u64, backup_ms: u64, time_ms: u64) -> u64 {
     match backup_ms.saturating_sub(time_ms) {
         ..=JUMP_MS => skipped(left, time_ms.saturating_sub(backup_ms)),
         ahead_ms => skipped(left, AHEAD_MAX_MS << 8) - skipped(left, ahead_ms.min(AHEAD_MAX_MS)),

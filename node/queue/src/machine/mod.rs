@@ -45,6 +45,7 @@ use moso_proto::{JobState, ShardId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+pub(crate) use counters::skipped_at;
 pub(crate) use load::Loading;
 pub use load::MetaRecord;
 pub use submit::{CHECK_CLOCKS, submission_time_ms};

@@ -47,6 +47,10 @@ pub enum MetaCommand {
     },
     /// Records other actions and attempts in the audit log.
     Audit { events: Vec<AuditEvent> },
+    /// Adds shards with replicas on these nodes, if the shard table still has this version.
+    AddShards { nodes: Vec<Vec<u32>>, version: u64 },
+    /// Makes the added shards usable, because all nodes that the cluster had at this version know that many.
+    UseShards { shards: u16, version: u64 },
 }
 
 impl MetaCommand {

@@ -7,6 +7,7 @@ use moso_proto::shards::{FOUNDING_INCARNATION, node_of};
 use moso_proto::{Code, level, setting};
 
 mod audited;
+mod growth;
 mod restore;
 
 /// Author of the objects with which a cluster is created.
@@ -62,6 +63,8 @@ impl MetaMachine {
                 self.change(time_ms, event, (kind, name), json, expected_version)
             }
             MetaCommand::Audit { events } => self.record_events(time_ms, events),
+            MetaCommand::AddShards { nodes, version } => self.add_shards(time_ms, nodes, version),
+            MetaCommand::UseShards { shards, version } => self.use_shards(time_ms, shards, version),
         };
         Ok(match result {
             Ok(object) => MetaReply::Ok(object),
@@ -234,16 +237,17 @@ impl MetaMachine {
         Ok(())
     }
 
-    /// The number of shards must not change, and every replica must be on an existing node. Replica ids must not be
+    /// The number of shards must stay, and every replica must be on an existing node. Replica ids must not be
     /// reused: each replica keeps its id, or has a higher incarnation than all before.
     fn check_table(&self, table: &ShardTable) -> Result<(), Refusal> {
         let now = self.table();
         let shards = now.replicas.len();
         if table.replicas.len() != shards {
-            let message = format!(
-                "the cluster was made with {shards} shards; the number never changes (asked: {})",
-                table.replicas.len()
-            );
+            let asked = table.replicas.len();
+            let message = match self.setting(&setting::FEATURE_LEVEL) < level::MORE_SHARDS.into() {
+                true => format!("the cluster was made with {shards} shards; the number never changes (asked: {asked})"),
+                false => format!("the cluster has {shards} shards, not {asked}; it adds more by itself as nodes join"),
+            };
             return Err(Refusal::new(Code::Invalid, message));
         }
         for node in table.replicas.iter().flatten() {

@@ -8,6 +8,7 @@
 pub mod audit;
 mod check;
 pub mod command;
+pub mod growth;
 pub mod limits;
 pub mod machine;
 pub mod placement;

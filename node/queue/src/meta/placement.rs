@@ -1,9 +1,9 @@
 //! Decides which change the shard table needs next. Pure: the leader of the meta group calls this and writes the
 //! result, one shard at a time.
 //!
-//! In this order: draining nodes lose their replicas; every shard gets the right number of replicas; replicas are
-//! spread evenly over the nodes, those of a shard over different zones; then the preferred leaders are spread. Only
-//! numbers are balanced, because submissions are hashed, so all shards have about the same load.
+//! In this order: draining nodes lose their replicas; every shard gets the right number of replicas; those of a shard
+//! are spread over different zones, and all evenly over the nodes; then the preferred leaders are spread. Only numbers
+//! are balanced, because all shards have about the same load in the long run.
 
 use super::MetaView;
 use moso_proto::{ShardId, setting};
@@ -28,11 +28,11 @@ pub enum Change {
 pub fn next(view: &MetaView, up: &BTreeSet<u32>) -> Option<Change> {
     let plan = Plan::new(view, up);
     let change = plan.emptied().or_else(|| plan.counted());
-    let spread = || plan.spread().or_else(|| plan.spread_leaders());
+    let spread = || plan.spread_zones().or_else(|| plan.spread()).or_else(|| plan.spread_leaders());
     change.or_else(|| if view.setting(&setting::REBALANCE) == 1 { spread() } else { None })
 }
 
-struct Plan<'a> {
+pub(super) struct Plan<'a> {
     view: &'a MetaView,
     /// Nodes that may get replicas.
     able: BTreeSet<u32>,
@@ -43,7 +43,7 @@ struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    fn new(view: &'a MetaView, up: &BTreeSet<u32>) -> Self {
+    pub(super) fn new(view: &'a MetaView, up: &BTreeSet<u32>) -> Self {
         let able = view.nodes().iter().filter(|(id, node)| !node.drain && up.contains(id)).map(|(id, _)| *id).collect();
         let table = view.shards();
         let mut counts: BTreeMap<u32, usize> = view.nodes().keys().map(|&node| (node, 0)).collect();
@@ -82,6 +82,18 @@ impl<'a> Plan<'a> {
         able.min_by_key(|&node| (self.neighbours(node, beside), self.count(node), node))
     }
 
+    /// The nodes of a new shard, which is then counted. It is led by the node that leads fewest.
+    pub(super) fn place_new(&mut self, replicas: usize) -> Option<Vec<u32>> {
+        let leader = self.able.iter().copied().min_by_key(|node| (self.leaders.get(node), self.count(*node)))?;
+        let mut nodes = vec![leader];
+        while nodes.len() < replicas {
+            nodes.push(self.best(&nodes)?);
+        }
+        *self.leaders.entry(leader).or_default() += 1;
+        nodes.iter().for_each(|node| *self.counts.entry(*node).or_default() += 1);
+        Some(nodes)
+    }
+
     fn emptied(&self) -> Option<Change> {
         let moved = self.shards().find_map(|(shard, nodes)| {
             let from = nodes.iter().copied().find(|&node| self.drains(node))?;
@@ -114,6 +126,16 @@ impl<'a> Plan<'a> {
             let spare = nodes.get(1..)?.iter().copied().filter(|_| nodes.len() > wanted);
             let from = spare.max_by_key(|&node| (self.neighbours(node, nodes), self.count(node), node))?;
             Some(Change::Replace { shard, from: Some(from), to: None })
+        })
+    }
+
+    /// Moves a replica out of a zone that has more of its shard than another one.
+    fn spread_zones(&self) -> Option<Change> {
+        self.shards().find_map(|(shard, nodes)| {
+            let from = nodes.iter().copied().max_by_key(|&node| (self.neighbours(node, nodes), self.count(node)))?;
+            let crowd = Some(self.neighbours(from, nodes)).filter(|crowd| *crowd > 0)?;
+            let to = self.best(nodes).filter(|&to| self.neighbours(to, nodes) < crowd)?;
+            Some(Change::Replace { shard, from: Some(from), to: Some(to) })
         })
     }
 
@@ -254,13 +276,15 @@ mod tests {
 
     #[test]
     fn zones_keep_the_replicas_of_a_shard_apart() {
-        let mut cluster = Cluster::new(&["a", "b", "c", "a", "b", "c"], 12, 3);
-        cluster.settle();
-        for nodes in cluster.table().replicas {
-            let zones: BTreeSet<u32> = nodes.iter().map(|node| node % 3).collect();
-            assert_eq!(zones.len(), 3, "{nodes:?}");
+        for zones in [["a", "b", "c", "a", "b", "c"], ["a", "a", "b", "b", "c", "c"]] {
+            let mut cluster = Cluster::new(&zones, 12, 3);
+            cluster.settle();
+            for nodes in cluster.table().replicas {
+                let used: BTreeSet<&str> = nodes.iter().map(|node| zones[*node as usize - 1]).collect();
+                assert_eq!(used.len(), 3, "{nodes:?} in {zones:?}");
+            }
+            assert_eq!(cluster.counts(), [6; 6]);
         }
-        assert_eq!(cluster.counts(), [6; 6]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod users;
 
 pub use users::Traits;
 
+use super::growth::{self, Growth};
 use super::{MetaError, MetaMachine, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, Site, TIMEOUTS_NAME, check};
 use moso_proto::exclusion::{self, Exclusion, State};
 use moso_proto::object::account::Account;
@@ -110,6 +111,7 @@ pub struct MetaView {
     nodes: Arc<BTreeMap<u32, Node>>,
     shards: Arc<ShardTable>,
     shards_version: Option<u64>,
+    growth: Arc<Growth>,
     debug: Arc<BTreeMap<u64, String>>,
     queue_data: Arc<BTreeMap<String, Map<String, Value>>>,
     /// Which of [`LEGACY`] have objects.
@@ -203,7 +205,11 @@ impl MetaView {
         let limits = Some(self.limits.clone().unwrap_or_else(|| AllLimits::new(&self).into()));
         let (cluster, legacy) = (machine.cluster().to_owned(), LEGACY.map(|kind| machine.list(kind).next().is_some()));
         let readers = self.readers.clone().or_else(|| Some(readers(&self.queues).into()));
-        MetaView { version: machine.version(), cluster, pools: Some(pools), readers, limits, legacy, ..self }
+        let growth = match machine.get(growth::KIND, growth::NAME) {
+            Some(_) => self.growth.clone(),
+            None => Growth::of(self.shards.replicas.len() as u16).into(),
+        };
+        MetaView { version: machine.version(), cluster, pools: Some(pools), readers, limits, legacy, growth, ..self }
     }
 
     /// Whether the meta group may have tasks, uploads or notifications, whichever `kind` names. Otherwise nobody needs to
@@ -256,6 +262,7 @@ impl MetaView {
                 self.shards = Arc::new(object.map(typed).transpose()?.unwrap_or_default());
                 self.shards_version = object.map(|object| object.version);
             }
+            growth::KIND => self.growth = Arc::new(object.map(typed).transpose()?.unwrap_or_default()),
             kind::PANDA_DEBUG => {
                 let command: Option<Value> = object.map(typed).transpose()?;
                 if let Ok(job) = name.parse() {
@@ -430,6 +437,11 @@ impl MetaView {
     /// Empty before the cluster is created.
     pub fn shards(&self) -> &ShardTable {
         &self.shards
+    }
+
+    /// How many of these shards the cluster began with, and how many may have tasks.
+    pub fn growth(&self) -> &Growth {
+        &self.growth
     }
 
     /// `None` before the cluster is created.

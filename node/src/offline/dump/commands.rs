@@ -112,5 +112,7 @@ fn meta(command: &MetaCommand) -> Value {
             json!({ "change": kind, "name": name, "object": json, "expected": expected_version, "by": event })
         }
         MetaCommand::Audit { events } => json!({ "audit": events }),
+        MetaCommand::AddShards { nodes, version } => json!({ "add_shards": nodes, "expected": version }),
+        MetaCommand::UseShards { shards, version } => json!({ "use_shards": shards, "expected": version }),
     }
 }

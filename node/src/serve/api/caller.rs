@@ -21,7 +21,7 @@ pub fn identify(guard: &Guard, mut request: Request<()>) -> Result<Request<()>, 
     }
     // An unreadable header counts as a bad token, not as none.
     let authorization = request.metadata().get(AUTHORIZATION).map(|value| value.to_str().unwrap_or_default());
-    match guard.identify(authorization, request.extensions().get::<Caller>()) {
+    match guard.identify_as_member(authorization, request.extensions().get::<Caller>()) {
         Ok(principal) => {
             request.extensions_mut().insert(principal);
             Ok(request)

@@ -119,7 +119,12 @@ fn retry(policy: &v1::RetryPolicy) -> Result<RetryPolicy, Fault> {
     })
 }
 
+/// A submission's id, as its shard remembers it.
 pub fn submission_id(bytes: &[u8]) -> Result<[u8; 16], Fault> {
+    sent_id(bytes).map(moso_proto::id::within_shard)
+}
+
+pub fn sent_id(bytes: &[u8]) -> Result<[u8; 16], Fault> {
     bytes.try_into().map_err(|_| invalid(format!("submission_id has {} bytes, it must have 16", bytes.len())))
 }
 

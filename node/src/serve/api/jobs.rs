@@ -33,6 +33,7 @@ use crate::serve::identity::Guard;
 use crate::serve::status::{busy, invalid, status};
 use crate::shards::query::{Filter, From, Page, QueryCall, Right, RightfulTargets, Startable, Starter, Targets};
 use bytes::Bytes;
+use moso_proto::id::shard_of_name;
 use moso_proto::object::kind;
 use moso_proto::v1::{self, jobs_server::Jobs};
 use moso_proto::{Code, JobId, JobState, ShardId, level};
@@ -109,7 +110,12 @@ impl JobsApi {
     }
 
     fn shards(&self) -> u16 {
-        self.router.node_state.shards.len() as u16
+        self.router.node_state.shards.known()
+    }
+
+    /// The shard of an owner's key.
+    fn shard_of_key(&self, owner: &str, key: &str) -> ShardId {
+        shard_of_name(owner, key, self.router.node_state.shards.founding())
     }
 
     pub(super) fn answer<T>(&self, result: Result<T, Fault>) -> Result<Response<T>, Status> {

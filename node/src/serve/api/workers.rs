@@ -360,7 +360,7 @@ impl Session {
         let settled = (settled_request != 0).then_some(settled_request as u32);
         if settled.is_some() {
             // Shards without a job in this heartbeat may have leased jobs that the session does not know about.
-            for slot in &self.api.router.node_state.shards {
+            for slot in self.api.router.node_state.shards.iter() {
                 by_shard.entry(slot.shard).or_default();
             }
         }
@@ -416,7 +416,7 @@ impl Session {
             // Older nodes could not read it.
             result.disk_peak_kib *= u64::from(keeps_disk);
             let id = JobId(result.job_id);
-            match (id.shard().filter(|s| usize::from(s.0) <= self.api.router.node_state.shards.len()), read(result)) {
+            match (id.shard().filter(|s| s.0 <= self.api.router.node_state.shards.known()), read(result)) {
                 (Some(shard), Ok(result)) => valid.push((shard.0, result)),
                 (None, _) => ack.refused.push(refusal(id.0, 0, Code::NotFound, "no shard has a job with this number")),
                 (_, Err(fault)) => ack.refused.push(refusal(id.0, 0, fault.code, &fault.message)),

@@ -243,6 +243,16 @@ impl Guard {
         Ok(principal)
     }
 
+    /// Like [`identify`](Self::identify), for calls that only a member of the cluster can answer.
+    pub fn identify_as_member(
+        &self,
+        authorization: Option<&str>,
+        caller: Option<&Caller>,
+    ) -> std::result::Result<Arc<Principal>, Fault> {
+        let principal = self.identify(authorization, caller)?;
+        self.node_state.check_joined().map(|()| principal)
+    }
+
     /// Refuses users who are locked out or call too often.
     fn admit(&self, principal: &Principal) -> std::result::Result<(), Fault> {
         self.still_welcome(principal)?;

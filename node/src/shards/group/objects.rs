@@ -143,6 +143,8 @@ impl Group<MetaGroup> {
     /// The objects are inconsistent.
     pub fn publish_objects(&self, node_state: &NodeState) -> Result<(), Error> {
         let view = node_state.meta.load().follow(self.core().state())?;
+        node_state.shards.extend(view.shards().replicas.len() as u16);
+        node_state.shards.know(view.growth().usable);
         node_state.meta.store(Arc::new(view));
         node_state.meta_changed.notify_waiters();
         Ok(())

@@ -21,7 +21,7 @@ pub struct Up {
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
     nodes: u32,
-    /// Number of shards; cannot be changed later.
+    /// Number of shards to begin with.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=4095))]
     shards: u16,
     /// Folder for data and logs, from which a later `moso up` continues. Default: a temporary one, deleted at the end.

@@ -2,7 +2,9 @@
 
 use super::{AUTHOR_MOSO, Key, MetaMachine, check, check_bootstrap, kind};
 use crate::meta::SHARDS_NAME;
+use crate::meta::growth::Growth;
 use moso_proto::object::{Node, ShardTable};
+use moso_proto::{level, setting};
 
 impl MetaMachine {
     /// Replaces the cluster's name, nodes and shard table with those of a new cluster, in which no node was ever
@@ -11,8 +13,8 @@ impl MetaMachine {
     /// same arguments, so that they get the same records.
     ///
     /// # Errors
-    /// A message if the old cluster was never created or has a different number of shards, or the new one is invalid.
-    /// Nothing was changed.
+    /// A message if the old cluster was never created or its shards do not fit, or the new one is invalid. Nothing was
+    /// changed.
     pub fn bootstrap_from_backup(
         &mut self,
         time_ms: u64,
@@ -26,13 +28,14 @@ impl MetaMachine {
         // The incarnations are left out, so that no id can be mistaken for an old replica's.
         let table = ShardTable { replicas: shards.replicas.clone(), ..ShardTable::default() };
         check_bootstrap(cluster, nodes, &table).map_err(|refusal| refusal.message)?;
-        let had = self.table().replicas.len();
-        if had != table.replicas.len() {
-            return Err(format!(
-                "the backup has {had} shards, not {}: the number of shards never changes",
-                table.replicas.len()
-            ));
+        // Shards that were being added are empty, so the backup need not have them.
+        let (growth, count) = (self.growth(), table.replicas.len());
+        if !(usize::from(growth.usable)..=self.table().replicas.len()).contains(&count) {
+            return Err(format!("the backup has {} shards, not {count}", growth.usable));
         }
+        let earlier_skips = growth.skips_at(time_ms);
+        let growth =
+            Growth { usable: count as u16, backup_ms: Some(time_ms), earlier_skips, ..Growth::of(growth.founding) };
         let time_ms = time_ms.max(self.last_change_ms());
         self.edit_counters(|counters| (counters.cluster, counters.gone_nodes) = (cluster.to_owned(), Vec::new()));
         let gone: Vec<(String, u32)> = self
@@ -48,6 +51,10 @@ impl MetaMachine {
             record((kind::NODE.to_owned(), number.to_string()), check::to_json(node), *number);
         }
         record((kind::SHARDS.to_owned(), SHARDS_NAME.to_owned()), check::to_json(&table), 0);
+        // Below that level, some nodes may restore with a version that writes no such object.
+        if self.setting(&setting::FEATURE_LEVEL) >= level::MORE_SHARDS.into() {
+            self.record_growth(time_ms, &growth);
+        }
         Ok(())
     }
 }

@@ -15,14 +15,31 @@ const PAGE: u32 = 1_000;
 const SHARD_PAGE_MIN: usize = 10;
 
 /// Parses the position in each shard: a time, and how many records with that end time were read.
-fn read_cursor(cursor: &str, shards: usize) -> Option<Vec<(u64, u32)>> {
+fn read_cursor(cursor: &str) -> Option<Vec<(u64, u32)>> {
     let position =
         |text: &str| text.split_once('.').and_then(|(ms, read)| Some((ms.parse().ok()?, read.parse().ok()?)));
-    let positions: Option<Vec<_>> = cursor.split(',').map(position).collect();
-    positions.filter(|positions| positions.len() == shards)
+    cursor.split(',').map(position).collect()
 }
 
 impl JobsApi {
+    /// The positions in a cursor. Shards that were added since it was made are read from their beginning.
+    async fn positions(&self, cursor: &str) -> Result<Vec<(u64, u32)>, Fault> {
+        let (shards, foreign) = (usize::from(self.shards()), || invalid("the cursor is not from this cluster"));
+        let mut positions = read_cursor(cursor).ok_or_else(foreign)?;
+        if positions.len() < self.router.node_state.shards.founding().into() {
+            return Err(foreign());
+        }
+        // Another node may know shards that are being added. They are empty, or this one would know them too.
+        if positions.len() > shards {
+            let growth = self.router.growth().await?;
+            if positions.len() > usize::from(growth.usable) + growth.first_replicas.len() {
+                return Err(foreign());
+            }
+        }
+        positions.resize(shards, (Position::at(0).0, 0));
+        Ok(positions)
+    }
+
     pub(super) async fn ended(&self, who: &Principal, request: v1::EndedRequest) -> Result<v1::EndedList, Fault> {
         let v1::EndedRequest { tasks, from_ms, cursor, limit } = request;
         if self.meta().level() < level::PLANS {
@@ -32,7 +49,7 @@ impl JobsApi {
         let mut positions = match cursor.as_str() {
             "" if self.meta().level() >= level::CLOCKS => vec![(Position::at(from_ms).0, 0); shards],
             "" => vec![(from_ms, 0); shards],
-            cursor => read_cursor(cursor, shards).ok_or_else(|| invalid("the cursor is not from this cluster"))?,
+            cursor => self.positions(cursor).await?,
         };
         let limit = if limit == 0 { PAGE } else { limit.min(PAGE_MAX) } as usize;
         let limit = limit.div_ceil(shards).max(SHARD_PAGE_MIN);

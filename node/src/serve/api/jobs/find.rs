@@ -6,7 +6,6 @@ use crate::serve::api::check;
 use crate::serve::status::invalid;
 use crate::shards::query::{FindCall, Found, QueryCall, WorkflowCall};
 use futures::future::try_join_all;
-use moso_proto::id::shard_of_name;
 use moso_proto::{ShardId, v1};
 use moso_queue::Fault;
 use std::collections::BTreeMap;
@@ -26,7 +25,7 @@ impl JobsApi {
             .try_for_each(|(field, name)| check::name(field, name).map(drop))?;
         let limit = if limit == 0 { PAGE } else { limit.min(PAGE_MAX) } as usize;
         let mut cursor = read_cursor(&cursor)?;
-        let keyed = shard_of_name(&owner, &key, self.shards()).0;
+        let keyed = self.shard_of_key(&owner, &key).0;
         let ask = async |shard: u16| {
             let after = cursor.get(&shard).copied().unwrap_or((u64::MAX, u64::MAX));
             let call = FindCall { owner: owner.clone(), key: key.clone(), since_ms, after, limit };

@@ -47,11 +47,28 @@ impl JobsApi {
         if request.array > 0 && self.meta().level() < level::STEPS {
             Box::pin(self.router.has_steps()).await;
         }
+        let shard = self.shard_of_submission(&request.submission_id).await;
         let (submit, _admitted) = self.checked(who, request, plan).await?;
-        let shard = shard_of_submission(&submit.submission, self.shards());
+        let shard = shard?;
         self.check_shard_capacity(shard, &self.meta())?;
         let bytes: Bytes = check::encode(&submit).into();
         self.submitted(shard, self.router.command(shard.0, bytes).await?)
+    }
+
+    /// The shard to which a submission id leads.
+    pub(super) async fn shard_of_submission(&self, id: &[u8]) -> Result<ShardId, Fault> {
+        let shard = shard_of_submission(&check::sent_id(id)?, self.router.node_state.shards.founding());
+        let is_usable = |shard: ShardId| (1..=self.meta().growth().usable).contains(&shard.0);
+        if (1..=self.router.node_state.shards.founding()).contains(&shard.0) || is_usable(shard) {
+            return Ok(shard);
+        }
+        // This node may be behind the one that told the client of the shard.
+        match (1..=Box::pin(self.router.growth()).await?.usable).contains(&shard.0) {
+            true => Ok(shard),
+            false => Err(invalid(format!(
+                "submission_id names shard {shard}, which the cluster does not have: submit again with a new id"
+            ))),
+        }
     }
 
     /// Checks rights, names and limits, and makes the command.

@@ -6,7 +6,6 @@ use crate::serve::api::check;
 use crate::serve::status::invalid;
 use crate::shards::query::{Keep, QueryCall, WorkflowCall};
 use moso_panda::TaskExtras;
-use moso_proto::id::{shard_of_name, shard_of_submission};
 use moso_proto::step::Role;
 use moso_proto::{Code, JobState, ShardId, setting, v1};
 use moso_queue::Fault;
@@ -64,7 +63,7 @@ impl JobsApi {
             Some(parent) => self.expected_of(who, parent, &request, &plan).await?,
             None => (request.array, request.array.max(watch.is_some().into())),
         };
-        let spec = request.task.clone().unwrap_or_default();
+        let (id, spec) = (request.submission_id.clone(), request.task.clone().unwrap_or_default());
         // A follower's later jobs do not count towards its owner's limits before they exist.
         request.array = at_once;
         let (work, _admitted) = self.checked(who, request, plan).await?;
@@ -90,7 +89,7 @@ impl JobsApi {
             let own = build.plan.get_or_insert_default();
             (own.after, own.after_any) = (std::mem::take(&mut plan.after), plan.after_any);
         }
-        let shard = self.shard_for(&work, &options)?;
+        let shard = self.shard_for(&id, &work, &options).await?;
         self.check_shard_capacity(shard, &self.meta())?;
         let owner = Some(&*work.class.owner).filter(|_| !extras.any_files && !who.operator);
         let options = WorkflowOptions { files: self.keep_files(files, shard, owner).await?, ..options };
@@ -107,11 +106,11 @@ impl JobsApi {
     }
 
     /// A key must lead to its task. A follower goes to its parent, so that every backup has both at the same moment.
-    fn shard_for(&self, work: &Submit, options: &WorkflowOptions) -> Result<ShardId, Fault> {
+    async fn shard_for(&self, id: &[u8], work: &Submit, options: &WorkflowOptions) -> Result<ShardId, Fault> {
         Ok(match options.parent {
-            _ if !options.key.is_empty() => shard_of_name(&work.class.owner, &options.key, self.shards()),
+            _ if !options.key.is_empty() => self.shard_of_key(&work.class.owner, &options.key),
             Some((parent, ..)) => ShardId(self.job_shard(parent)?.0),
-            None => shard_of_submission(&work.submission, self.shards()),
+            None => self.shard_of_submission(id).await?,
         })
     }
 

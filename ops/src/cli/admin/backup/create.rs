@@ -23,17 +23,29 @@ const PAUSE: Duration = Duration::from_secs(3);
 /// Backs up the cluster to `dir`. The list of files comes last: a folder without it is not a backup.
 pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup> {
     make_empty(dir)?;
-    let shards = client.cluster().await?.shards.iter().map(|shard| shard.shard).max().unwrap_or(0);
+    let mut shards = client.cluster().await?.shards.iter().map(|shard| shard.shard).max().unwrap_or(0);
     let mut cluster: Option<String> = None;
     let mut parts = Vec::new();
-    // Shard 0, with the objects, comes last, so that it knows every queue, share and user that the jobs refer to.
-    for shard in (1..=shards).chain([0]) {
-        let (name, part) = take(client, dir, shard, shards).await?;
+    loop {
+        // Shard 0, with the objects, comes last, so that it knows every queue, share and user that the jobs refer to.
+        let shard = Some(parts.len() as u16 + 1).filter(|shard| *shard <= shards).unwrap_or(0);
+        let (head, part) = take(client, dir, shard).await?;
+        let name = head.cluster;
         if cluster.get_or_insert_with(|| name.clone()) != &name {
             bail!("shard {shard} belongs to cluster {name:?}, the others to {:?}", cluster.unwrap_or_default());
         }
+        shards = shards.max(head.shards.try_into()?);
+        if shard == 0 && parts.len() < shards.into() {
+            // The cluster has added shards meanwhile.
+            let folder = dir.join(Backup::folder(0));
+            std::fs::remove_dir_all(&folder).with_context(|| folder.display().to_string())?;
+            continue;
+        }
         out.note(format!("shard {shard}: {} live jobs, {}", part.live_jobs, text::bytes(part.bytes())))?;
         parts.push(part);
+        if shard == 0 {
+            break;
+        }
     }
     parts.rotate_right(1);
     let cluster = cluster.context("the cluster has no shards")?;
@@ -57,11 +69,11 @@ fn make_empty(dir: &Path) -> Result<()> {
 }
 
 /// Copies a shard. If the copy breaks off, deletes what has arrived and tries again.
-async fn take(client: &Client, dir: &Path, shard: u16, shards: u16) -> Result<(String, BackupShard)> {
+async fn take(client: &Client, dir: &Path, shard: u16) -> Result<(BackupHead, BackupShard)> {
     let folder = dir.join(Backup::folder(shard));
     let mut tries = 1;
     loop {
-        let error = match take_once(client, &folder, shard, shards).await {
+        let error = match take_once(client, &folder, shard).await {
             Ok(taken) => return Ok(taken),
             Err(error) => error,
         };
@@ -78,12 +90,9 @@ async fn take(client: &Client, dir: &Path, shard: u16, shards: u16) -> Result<(S
     }
 }
 
-async fn take_once(client: &Client, folder: &Path, shard: u16, shards: u16) -> Result<(String, BackupShard)> {
+async fn take_once(client: &Client, folder: &Path, shard: u16) -> Result<(BackupHead, BackupShard)> {
     let mut copy = client.backup(shard).await?;
     let head = copy.head().clone();
-    if head.shards != u32::from(shards) {
-        bail!("the shard's leader reports {} shards, but the cluster has {shards}", head.shards);
-    }
     private::create(folder).with_context(|| folder.display().to_string())?;
     let files = write_files(&mut copy, folder, &head).await?;
     folder::sync(folder)?;
@@ -99,7 +108,7 @@ async fn take_once(client: &Client, folder: &Path, shard: u16, shards: u16) -> R
         time_ms: head.time_ms,
         files,
     };
-    Ok((head.cluster, part))
+    Ok((head, part))
 }
 
 /// Writes the files as they arrive. Their names are safe: the client has checked them.

@@ -28,7 +28,7 @@ pub struct Init {
     /// A node's number for each host, to replace the lost folder of a running cluster. Default: 1, 2, 3 and so on.
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..=65_535), value_name = "N,…")]
     numbers: Vec<u32>,
-    /// Number of shards, which can never be changed.
+    /// Number of shards to begin with. The cluster adds more as nodes join.
     #[arg(long, default_value_t = Config::default().shards, value_parser = value_parser!(u16).range(1..=4_095))]
     shards: u16,
     /// Folder for the history of ended jobs, which all hosts share. Without it none is kept.

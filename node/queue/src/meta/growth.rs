@@ -1,0 +1,168 @@
+//! How a cluster gets more shards as nodes join, and which shards take new tasks.
+//!
+//! No task moves, and no hash changes: names and plain submission ids always choose among the *founding* shards, and only
+//! an id that names a later shard leads there. So a repeat finds its first submission whatever has happened since.
+//!
+//! A shard is added in three steps:
+//!
+//! 1. The table gets it, and its first replicas create it.
+//! 2. Each node that sees it has a leader *knows* it: it notes that on disk, and includes the shard wherever it asks all.
+//! 3. Once all nodes know it, it is *usable*. So no node, however late it hears of changes, overlooks a job.
+
+use super::placement::Plan;
+use super::{MetaCommand, MetaView};
+use moso_proto::id::SHARD_MAX;
+use moso_proto::{level, setting};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Kind and name of the object. Only the cluster writes it.
+pub const KIND: &str = "growth";
+pub const NAME: &str = "default";
+/// Maximum number of shards that are added at once, because each node opens its replicas one by one.
+pub const ADDED_MAX: usize = 16;
+/// Up to this many nodes, a cluster keeps the shards with which it was created.
+const SMALL_NODES: usize = 3;
+/// With fewer replicas, a shard that loses one before its first entry could never be mended, and would block all later ones.
+const REPLICAS_MIN: usize = 3;
+/// Minimum number of open shards that a node leads, so that one fills its next entry while the other waits for a sync.
+const NODE_SHARDS_MIN: usize = 2;
+/// Minimum number of open shards in all.
+const OPEN_MIN: usize = 6;
+/// A shard with this many more live jobs than another gives way to it, because large shards are slow to fail over.
+const BACKLOG_STEP: u64 = 1_000_000;
+
+/// It exists once the cluster has added shards, or was restored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Growth {
+    /// Number of shards with which the cluster was created.
+    pub founding: u16,
+    /// Number of shards that may have tasks.
+    pub usable: u16,
+    /// The replicas with which each of the other shards begins.
+    pub first_replicas: BTreeMap<u16, Vec<u64>>,
+    /// How many numbers these shards leave out, because the cluster of a backup may have had them too.
+    pub skips: u64,
+    /// When the last backup that was restored was made; `None`: there was no restore.
+    pub backup_ms: Option<u64>,
+    /// What the restores before that one have added to `skips`.
+    pub earlier_skips: u64,
+}
+
+impl Growth {
+    /// That of a cluster that has always had these shards.
+    pub fn of(shards: u16) -> Growth {
+        Growth { founding: shards, usable: shards, ..Growth::default() }
+    }
+
+    /// How many numbers a shard leaves out that is added at this time.
+    pub(super) fn skips_at(&self, time_ms: u64) -> u64 {
+        let left = crate::limits::SEQ_MAX.saturating_sub(self.earlier_skips);
+        self.earlier_skips + self.backup_ms.map_or(0, |backup_ms| crate::machine::skipped_at(left, backup_ms, time_ms))
+    }
+}
+
+/// What a node that is up has reported.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Report {
+    /// Number of shards that it knows, also after a restart.
+    pub known: u16,
+    pub reactors: usize,
+}
+
+/// The next step, if the nodes can use more shards. It needs a report of every node.
+pub fn next(view: &MetaView, reports: &BTreeMap<u32, Report>) -> Option<MetaCommand> {
+    let known = view.nodes().keys().map(|node| reports.get(node).map_or(0, |report| report.known)).min()?;
+    let (shards, version) = (view.shards().replicas.len(), view.shards_version()?);
+    if view.level() < level::MORE_SHARDS || known < view.growth().usable {
+        return None;
+    }
+    if usize::from(view.growth().usable) < shards {
+        let is_known = usize::from(known) >= shards;
+        return is_known.then_some(MetaCommand::UseShards { shards: shards as u16, version: view.version() });
+    }
+    let staying = view.nodes().iter().filter(|(_, node)| !node.drain);
+    let staying: BTreeSet<u32> = staying.map(|(node, _)| *node).collect();
+    let replicas = match view.setting(&setting::REPLICAS) as usize {
+        0 => view.shards().replicas.first()?.len(),
+        wanted => wanted,
+    };
+    if staying.len() <= SMALL_NODES || replicas < REPLICAS_MIN || view.setting(&setting::REBALANCE) == 0 {
+        return None;
+    }
+    let wanted: usize = staying.iter().map(|node| reports[node].reactors.max(NODE_SHARDS_MIN)).sum();
+    let missing = wanted.min(SHARD_MAX.into()).saturating_sub(shards).min(ADDED_MAX);
+    let mut plan = Plan::new(view, &staying);
+    let nodes: Vec<Vec<u32>> = (0..missing).map_while(|_| plan.place_new(replicas)).collect();
+    (!nodes.is_empty()).then_some(MetaCommand::AddShards { nodes, version })
+}
+
+/// A usable shard that has a leader.
+#[derive(Clone, Copy, Debug)]
+pub struct Led {
+    pub shard: u16,
+    pub node: u32,
+    /// Which of the node's reactors has it, and their number.
+    pub reactor: (usize, usize),
+    pub live: u64,
+}
+
+/// The shards that new tasks should go to: as many as the nodes' reactors can use, because the fewer shards share the
+/// work, the more jobs share an entry. The others take their turn on other days, so that the archives stay even.
+pub fn open(view: &MetaView, led: &[Led], day: u16) -> Vec<u16> {
+    let step = BACKLOG_STEP.min(view.setting(&setting::SHARD_JOBS_MAX) / 4);
+    let mut by_node: BTreeMap<u32, Vec<Led>> = BTreeMap::new();
+    led.iter().for_each(|led| by_node.entry(led.node).or_default().push(*led));
+    let least = OPEN_MIN.div_ceil(by_node.len().max(1)).max(NODE_SHARDS_MIN);
+    let mut open = Vec::new();
+    for mut shards in by_node.into_values() {
+        let count = shards[0].reactor.1.max(least);
+        let turn = usize::from(day) * count % shards.len();
+        shards.rotate_left(turn);
+        shards.sort_by_key(|led| led.live / step);
+        let mut taken: BTreeMap<usize, usize> = BTreeMap::new();
+        let order = |led: &Led| {
+            let before = taken.entry(led.reactor.0).and_modify(|taken| *taken += 1).or_default();
+            (led.live / step, *before)
+        };
+        shards.sort_by_cached_key(order);
+        open.extend(shards.iter().take(count).map(|led| led.shard));
+    }
+    open.sort_unstable();
+    open
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn led(shards: u16, nodes: u32, reactors: usize) -> Vec<Led> {
+        let of = |shard: u16| {
+            let reactor = (usize::from(shard) / 16 % reactors, reactors);
+            Led { shard, node: u32::from(shard) % nodes, reactor, live: 0 }
+        };
+        (1..=shards).map(of).collect()
+    }
+
+    #[test]
+    fn a_small_cluster_opens_six_shards_and_a_large_one_some_on_each_node() {
+        let view = MetaView::default();
+        for (shards, nodes, count) in [(6, 1, 6), (6, 2, 6), (6, 3, 6), (64, 1, 6), (64, 3, 6), (64, 27, 54)] {
+            let open = open(&view, &led(shards, nodes, 1), 9);
+            let leaders: BTreeSet<u32> = open.iter().map(|shard| u32::from(*shard) % nodes).collect();
+            assert_eq!((open.len(), leaders.len()), (count, nodes as usize), "{shards} shards, {nodes} nodes");
+        }
+        let reactors = open(&view, &led(64, 3, 4), 0).into_iter().map(|shard| (shard % 3, shard / 16 % 4));
+        assert_eq!(reactors.collect::<BTreeSet<_>>().len(), 12, "each reactor has work");
+    }
+
+    #[test]
+    fn all_shards_have_their_turn_but_one_with_a_long_backlog_waits() {
+        let (view, mut led) = (MetaView::default(), led(64, 3, 1));
+        let days = |led: &[Led]| (0..11).flat_map(|day| open(&view, led, day)).collect::<BTreeSet<_>>();
+        assert_eq!(days(&led).len(), 64);
+        led[4].live = BACKLOG_STEP;
+        assert!(!days(&led).contains(&5));
+    }
+}

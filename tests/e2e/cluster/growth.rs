@@ -1,0 +1,133 @@
+//! A cluster gets more shards as nodes join. Repeats, keys, readers of ends and backups survive that.
+
+use super::backup::{moso, restored};
+use crate::common::load::Load;
+use crate::common::{Cluster, eventually, refusal, task, until};
+use moso_client::proto::id::{ShardId, name_shard};
+use moso_client::proto::object::kind;
+use moso_client::v1::act_request::Action;
+use moso_client::v1::{EndedRequest, Selector, SubmitReply, SubmitRequest, TaskSubmission};
+use moso_client::{Code, Submission};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+const QUEUE: &str = "still";
+
+/// Adds nodes, and waits until each leads a shard that is open.
+async fn grow(cluster: &mut Cluster, nodes: u32) {
+    while cluster.nodes.nodes() < nodes {
+        let node = cluster.nodes.add_node().unwrap();
+        let object = cluster.nodes.object(node).unwrap();
+        cluster.client.put_object(kind::NODE, &node.to_string(), &object, Some(0)).await.unwrap();
+    }
+    until("each node leads its part", async || {
+        let status = cluster.client.status().await.unwrap();
+        let open = status.cluster.shards.iter().filter(|shard| status.open_shards.contains(&shard.shard));
+        status.open_shards.contains(&(2 * nodes as u16))
+            && open.map(|shard| shard.leader).collect::<BTreeSet<_>>() == (1..=nodes).collect()
+    })
+    .await;
+}
+
+fn in_shard(cluster: &Cluster, shard: u16) -> Submission {
+    let id = name_shard(cluster.client.submission_id(), ShardId(shard));
+    Submission::new(task(QUEUE)).job("x").with_id(id)
+}
+
+async fn with_key(cluster: &Cluster, key: usize) -> u64 {
+    let work = Some(SubmitRequest { task: Some(task(QUEUE)), array: 1, ..SubmitRequest::default() });
+    let task = TaskSubmission { work, key: format!("key-{key}"), ..TaskSubmission::default() };
+    cluster.client.submit_task(task).await.unwrap().task_id
+}
+
+/// Submissions as released clients make them, and tasks with keys.
+struct Known(Vec<(Submission, SubmitReply)>, Vec<u64>);
+
+impl Known {
+    async fn make(cluster: &Cluster) -> Known {
+        let mut known = Known(Vec::new(), Vec::new());
+        for key in 0..8 {
+            let submission = Submission::new(task(QUEUE)).job("x");
+            let id = submission.id();
+            known.add(cluster, submission.with_id(id)).await;
+            known.1.push(with_key(cluster, key).await);
+        }
+        known
+    }
+
+    async fn add(&mut self, cluster: &Cluster, submission: Submission) -> SubmitReply {
+        let reply = cluster.client.submit(submission.clone()).await.unwrap();
+        self.0.push((submission, reply));
+        reply
+    }
+
+    async fn check(&self, cluster: &Cluster) {
+        for (submission, reply) in &self.0 {
+            let again = cluster.client.submit(submission.clone()).await.unwrap();
+            assert_eq!((again.repeated, again.task_id), (true, reply.task_id));
+        }
+        for (key, task) in self.1.iter().enumerate() {
+            assert_eq!(with_key(cluster, key).await, *task);
+        }
+        let listed = cluster.list(Selector { queue: QUEUE.into(), ..Selector::default() }, 1_000).await;
+        assert_eq!(listed.len(), self.0.len() + self.1.len());
+    }
+}
+
+async fn back_up(cluster: &Cluster, dir: &Path) {
+    let run = moso(&cluster.nodes.addrs()[0], &["backup", "create", dir.to_str().unwrap()]).await;
+    assert_eq!(run.code, Some(0), "{run:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_join_under_load_get_shards_of_their_own() {
+    let mut cluster = Cluster::start().await;
+    cluster.has_steps().await;
+    cluster.queue(QUEUE).await;
+    let mut known = Known::make(&cluster).await;
+    let mut cursor = cluster.client.list_ended(EndedRequest::default()).await.unwrap().cursor;
+    let (code, message) = refusal(cluster.client.submit(in_shard(&cluster, 7)).await);
+    assert!(code == Code::Invalid && message.contains("names shard 7"), "{message}");
+    let load = Load::start(&cluster).await;
+    grow(&mut cluster, 5).await;
+    until("the load reaches the added shards", async || load.accepted().iter().any(|r| r.task_id >> 40 > 6)).await;
+    let last = known.add(&cluster, in_shard(&cluster, 10)).await;
+    cluster
+        .act(Selector { jobs: vec![last.first_job_id], ..Selector::default() }, Action::Kill(Default::default()))
+        .await;
+    load.settle(&cluster).await;
+    // No node has stored its objects yet.
+    (1..=5).for_each(|node| cluster.nodes.kill(node).unwrap());
+    cluster.nodes.start_nodes().await.unwrap();
+    known.check(&cluster).await;
+    eventually("a cursor from before finds the ends in the added shards", async || {
+        let request = EndedRequest { cursor: cursor.clone(), limit: 10_000, ..EndedRequest::default() };
+        let page = cluster.client.list_ended(request).await.unwrap();
+        cursor = page.cursor;
+        page.jobs.into_iter().find(|job| job.job_id == last.first_job_id)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_from_before_and_after_are_restored_and_no_number_is_used_twice() {
+    let (mut cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let [before, after] = ["before", "after"].map(|name| folder.path().join(name));
+    cluster.has_steps().await;
+    cluster.queue(QUEUE).await;
+    let mut known = Known::make(&cluster).await;
+    back_up(&cluster, &before).await;
+    grow(&mut cluster, 4).await;
+    let old = known.add(&cluster, in_shard(&cluster, 8)).await;
+    back_up(&cluster, &after).await;
+    drop(cluster);
+
+    known.check(&restored(&after, "after", 1).await).await;
+
+    let mut cluster = restored(&before, "before", 3).await;
+    known.0.pop();
+    grow(&mut cluster, 4).await;
+    let new = known.add(&cluster, in_shard(&cluster, 8)).await;
+    assert!(new.task_id > old.task_id + (1 << 32), "{new:?} after {old:?}");
+    known.check(&cluster).await;
+}
