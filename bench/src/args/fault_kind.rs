@@ -41,6 +41,8 @@ pub enum FaultKind {
     DiskFull,
     /// Move the wall clock of one node by an hour, and later back (libfaketime)
     ClockJump,
+    /// Kill all nodes of a zone, or cut them off, and time until all shards serve again (--zones)
+    LoseZone,
 }
 
 impl FaultKind {

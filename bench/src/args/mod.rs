@@ -14,7 +14,7 @@ pub use peers::Kind;
 pub use peers::Part;
 pub use peers::{BareNode, Compare, Peer};
 pub use placement::{BrokenSites, WideJobs};
-pub use sizes::{Against, Axis, Growth, Maintenance, Plans, Shares, Soak, Tasks, name_of};
+pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Shares, Soak, Tasks, name_of};
 
 use clap::{Args, Parser, Subcommand};
 use moso_local::LocalOptions;
@@ -118,6 +118,8 @@ pub enum Command {
     /// Compare the CPU time of a job with that of another version, on two clusters that get short runs in turns
     #[command(mut_arg("jobs", |jobs| jobs.default_value("4000").help("Jobs of each run")))]
     Against(Against),
+    /// Count the instructions, system calls, allocations, messages and bytes that a job costs the nodes (needs valgrind)
+    Counts(Counts),
     /// Time maintenance (restarts, replacing a node, backup, restore) of a cluster with many jobs, and what its users
     /// notice
     #[command(name = "upkeep")]
@@ -385,6 +387,21 @@ pub struct Chaos {
     /// Maximum run time of a job
     #[arg(long, default_value = "30s", value_parser = duration)]
     pub job_max: Duration,
+    /// Zones over which the nodes are spread; by default each has its own
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    pub zones: Option<u32>,
+    /// Time of a round trip between zones
+    #[arg(long, default_value = "0s", value_parser = humantime::parse_duration, requires = "zones")]
+    pub zone_delay: Duration,
+    /// Time of a round trip between workers and nodes
+    #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
+    pub worker_delay: Duration,
+    /// Time within which all shards must serve again after the loss of a zone
+    #[arg(long, default_value = "5s", value_parser = duration)]
+    pub failover_max: Duration,
+    /// Add up to three nodes before each fault, until there are this many
+    #[arg(long, value_name = "NODES", conflicts_with = "zones", value_parser = clap::value_parser!(u32).range(2..=99))]
+    pub grow_to: Option<u32>,
 }
 
 #[derive(Clone, Debug, Args, Serialize)]

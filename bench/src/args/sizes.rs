@@ -178,3 +178,25 @@ pub struct Against {
     #[command(flatten)]
     pub load: Lifecycle,
 }
+
+#[derive(Clone, Debug, Args)]
+pub struct Counts {
+    /// Jobs per submission and per lease request
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub batch: u32,
+    /// Bytes of a job's body
+    #[arg(long, default_value_t = 1024, value_parser = super::body_bytes)]
+    pub body: usize,
+    /// Submissions a second in the busy period; by default 25, or 8 with batches of 10 or more
+    #[arg(long, value_parser = super::positive)]
+    pub rate: Option<f64>,
+    /// Length of each of the two periods that are counted
+    #[arg(long, default_value = "20s", value_parser = super::duration)]
+    pub period: std::time::Duration,
+    /// Fail if a count for a job is above that in this file
+    #[arg(long, value_name = "FILE")]
+    pub budget: Option<std::path::PathBuf>,
+    /// Keep callgrind's files: node-N.2 is the quiet period, node-N.3 the busy one
+    #[arg(long, value_name = "DIR")]
+    pub profiles: Option<std::path::PathBuf>,
+}

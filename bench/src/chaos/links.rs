@@ -37,18 +37,18 @@ pub(super) struct LinkState {
 /// The proxies between all nodes. Dropping the value ends them.
 #[derive(Debug)]
 pub(super) struct Links {
-    nodes: u32,
+    pub nodes: u32,
     /// By the node that connects and the one it connects to.
     proxies: BTreeMap<(u32, u32), Proxy>,
 }
 
 impl Links {
-    pub async fn open(nodes: u32) -> Result<Links> {
+    /// `distance`: the delay of each direction of a link that is not impaired.
+    pub async fn open(nodes: u32, distance: impl Fn(u32, u32) -> Duration) -> Result<Links> {
         let mut proxies = BTreeMap::new();
         for from in 1..=nodes {
             for to in (1..=nodes).filter(|&to| to != from) {
-                let proxy = Proxy::open().await.context("a proxy between nodes cannot be opened on loopback")?;
-                proxies.insert((from, to), proxy);
+                proxies.insert((from, to), Proxy::open(distance(from, to)).await?);
             }
         }
         Ok(Links { nodes, proxies })
@@ -79,8 +79,7 @@ impl Links {
     /// Connects the proxy for `from` and `to` to the real address, and returns the address to dial.
     pub fn route(&self, from: u32, to: u32, real: &str) -> String {
         let Some(proxy) = self.proxies.get(&(from, to)) else { return real.to_owned() };
-        *proxy.link.target.lock() = real.to_owned();
-        proxy.address.to_string()
+        proxy.route(real)
     }
 }
 
@@ -88,6 +87,8 @@ impl Links {
 struct Link {
     /// The node's real address; empty until it is known.
     target: Mutex<String>,
+    /// Delay of each direction, besides that of its state.
+    distance: Duration,
     forward: watch::Sender<LinkState>,
     back: watch::Sender<LinkState>,
     reset: watch::Sender<u64>,
@@ -95,18 +96,25 @@ struct Link {
 
 /// Forwards each connection that it accepts to the other node. Dropping the proxy ends all its connections.
 #[derive(Debug)]
-struct Proxy {
+pub(super) struct Proxy {
     address: SocketAddr,
     link: Arc<Link>,
     listener: JoinHandle<()>,
 }
 
 impl Proxy {
-    async fn open() -> std::io::Result<Proxy> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        let (address, link) = (listener.local_addr()?, Arc::new(Link::default()));
+    pub async fn open(distance: Duration) -> Result<Proxy> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
+        let listener = listener.context("a proxy cannot be opened on loopback")?;
+        let (address, link) = (listener.local_addr()?, Arc::new(Link { distance, ..Link::default() }));
         let listener = tokio::spawn(listen(listener, link.clone()));
         Ok(Proxy { address, link, listener })
+    }
+
+    /// Connects the proxy to the real address, and returns the address to dial.
+    pub fn route(&self, real: &str) -> String {
+        *self.link.target.lock() = real.to_owned();
+        self.address.to_string()
     }
 
     fn reset(&self) {
@@ -150,8 +158,8 @@ async fn serve(mut near: TcpStream, link: Arc<Link>) {
     let _ = (near.set_nodelay(true), far.set_nodelay(true));
     let ((near_read, near_write), (far_read, far_write)) = (near.split(), far.split());
     let was_reset = tokio::select! {
-        () = pass(near_read, far_write, forward) => false,
-        () = pass(far_read, near_write, back) => false,
+        () = pass(near_read, far_write, forward, link.distance) => false,
+        () = pass(far_read, near_write, back, link.distance) => false,
         _ = reset.changed() => true,
     };
     if was_reset {
@@ -171,13 +179,13 @@ async fn clear(state: &mut watch::Receiver<LinkState>) {
     let _ = state.wait_for(|state| !state.cut).await;
 }
 
-async fn pass(mut read: ReadHalf<'_>, mut write: WriteHalf<'_>, state: watch::Receiver<LinkState>) {
+async fn pass(mut read: ReadHalf<'_>, mut write: WriteHalf<'_>, state: watch::Receiver<LinkState>, distance: Duration) {
     let (pieces, mut due) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES_MAX);
     let mut cut = state.clone();
     let reading = async move {
         let mut buffer = vec![0; READ_BYTES];
         while let Ok(length @ 1..) = read.read(&mut buffer).await {
-            let delay = state.borrow().delay;
+            let delay = distance + state.borrow().delay;
             if pieces.send((Instant::now() + delay, buffer[..length].to_vec())).await.is_err() {
                 return;
             }
@@ -231,7 +239,7 @@ mod tests {
     }
 
     async fn dial() -> (Links, TcpStream) {
-        let links = Links::open(2).await.unwrap();
+        let links = Links::open(2, |_, _| Duration::ZERO).await.unwrap();
         let stream = TcpStream::connect(links.route(1, 2, &node().await.0)).await.unwrap();
         (links, stream)
     }
@@ -247,7 +255,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_a_node_says_is_cut_on_both_connections_and_nothing_else() {
-        let links = Links::open(2).await.unwrap();
+        let links = Links::open(2, |_, _| Duration::ZERO).await.unwrap();
         let ((one, heard_by_one), (two, heard_by_two)) = (node().await, node().await);
         let mut to_two = TcpStream::connect(links.route(1, 2, &two)).await.unwrap();
         let mut to_one = TcpStream::connect(links.route(2, 1, &one)).await.unwrap();
@@ -283,6 +291,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_mended_link_keeps_its_distance() {
+        let links = Links::open(2, |_, _| WHILE / 2).await.unwrap();
+        let mut stream = TcpStream::connect(links.route(1, 2, &node().await.0)).await.unwrap();
+        links.mend();
+        let started = Instant::now();
+        assert_eq!(ask(&mut stream, 1).await.unwrap(), 2);
+        assert!(started.elapsed() >= WHILE, "{:?}", started.elapsed());
+    }
+
+    #[tokio::test]
     async fn a_reset_ends_connections_and_lets_new_ones_in() {
         let (links, mut stream) = dial().await;
         assert_eq!(ask(&mut stream, 1).await.unwrap(), 2);
@@ -295,7 +313,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_is_down_refuses() {
-        let links = Links::open(2).await.unwrap();
+        let links = Links::open(2, |_, _| Duration::ZERO).await.unwrap();
         // Bound without listening, so that no other program gets the port.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();

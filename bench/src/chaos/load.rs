@@ -50,6 +50,8 @@ impl Operations {
 pub(super) struct Load {
     /// This client has short timeouts, so that submitters and workers see unknown outcomes.
     pub client: Client,
+    /// The same for workers, which may be far away.
+    pub workers: Client,
     pub history: Arc<History>,
     pub operations: Mutex<Operations>,
     pub queue: String,
@@ -64,9 +66,16 @@ pub(super) struct Load {
 }
 
 impl Load {
-    pub fn new(client: Client, history: Arc<History>, queue: &str, backlog: u64, job_max: Duration) -> Load {
+    pub fn new(
+        [client, workers]: [Client; 2],
+        history: Arc<History>,
+        queue: &str,
+        backlog: u64,
+        job_max: Duration,
+    ) -> Load {
         Load {
             client,
+            workers,
             history,
             operations: Mutex::default(),
             queue: queue.to_owned(),
@@ -127,7 +136,7 @@ impl Load {
 
     /// The task's name and the jobs' bodies contain the submission's id.
     pub fn draw_submission(&self, rng: &mut StdRng) -> (Submission, u32) {
-        let id = Submission::new(TaskSpec::default()).id();
+        let id = self.client.submission_id();
         let body = |rng: &mut StdRng| {
             let mut body = id.to_vec();
             body.resize(id.len() + rng.random_range(0..=BODY_MAX), b'.');

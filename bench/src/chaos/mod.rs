@@ -31,7 +31,9 @@ use crate::harness::hook::Hook;
 use crate::harness::report::write_json;
 use anyhow::{Context, Result};
 use chains::Chains;
+use futures::future::try_join_all;
 use history::History;
+use links::Proxy;
 use load::{Load, Phase};
 use moso_client::{Client, ClientOptions};
 use moso_local::LocalOptions;
@@ -56,6 +58,8 @@ const CALL_DEADLINE: Duration = Duration::from_secs(3);
 const RETRY_BUDGET: Duration = Duration::from_secs(5);
 /// Chains of tasks that run at a time.
 const CHAINS: usize = 3;
+/// Nodes that join before each fault, if the cluster grows.
+const JOINING: u32 = 3;
 /// How long the load runs before the first fault.
 const WARM_UP: Duration = Duration::from_secs(2);
 
@@ -98,7 +102,8 @@ async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -
         common.seed,
         site.cluster.folder().display()
     );
-    let load = Arc::new(open_load(args, &site, history.clone()).await?);
+    let (load, _proxies) = open_load(args, &site, history.clone()).await?;
+    let load = Arc::new(load);
     let mut report = Report {
         command: "chaos".to_owned(),
         seed: common.seed,
@@ -112,7 +117,7 @@ async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -
     let mut crowd = Crowd::start(args, &load, Arc::new(chains), common.seed);
     let began = Instant::now();
     disturb(args, &kinds, &mut site, &load, &mut rng, &mut report.calm).await?;
-    report.seconds = began.elapsed().as_secs_f64();
+    (report.seconds, report.zone_failovers_ms) = (began.elapsed().as_secs_f64(), site.failovers_ms.clone());
     conclude(args, &mut site, &load, &mut crowd, &mut report).await?;
     site.cluster.stop().await.context("local cluster")?;
     Ok(report)
@@ -127,12 +132,19 @@ async fn operator(args: &Chaos, site: &Site) -> Result<Client> {
     Client::connect_with(site.cluster.addrs(), client_options(args.bound)).await.context("cluster")
 }
 
-async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<Load> {
+/// Also returns the proxies that delay the workers.
+async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<(Load, Vec<Proxy>)> {
     let queue = Queue { lease_ttl_ms: LEASE_MS, heartbeat_ms: HEARTBEAT_MS, ..Queue::default() };
     operator(args, site).await?.put_object(object_kind::QUEUE, QUEUE, &queue, None).await.context("queue")?;
     let options = ClientOptions { call_deadline: CALL_DEADLINE, ..client_options(RETRY_BUDGET) };
-    let client = Client::connect_with(site.cluster.addrs(), options).await.context("cluster")?;
-    Ok(Load::new(client, history, QUEUE, args.backlog, args.job_max))
+    let client = Client::connect_with(site.cluster.addrs(), options.clone()).await.context("cluster")?;
+    let (mut workers, mut proxies) = (client.clone(), Vec::new());
+    if !args.worker_delay.is_zero() {
+        proxies = try_join_all((0..site.cluster.nodes()).map(|_| Proxy::open(args.worker_delay / 2))).await?;
+        let far = proxies.iter().zip(site.cluster.addrs()).map(|(proxy, real)| proxy.route(&real));
+        workers = Client::connect_with(far, ClientOptions { discover: false, ..options }).await.context("cluster")?;
+    }
+    Ok((Load::new([client, workers], history, QUEUE, args.backlog, args.job_max), proxies))
 }
 
 /// The submitters and workers. Dropping the value ends them.
@@ -180,8 +192,12 @@ async fn disturb(
         let (before, since) = (load.operations.lock().sum(), Instant::now());
         site.pass(args.calm.mul_f64(rng.random_range(0.7..1.3))).await?;
         calm.add(since.elapsed().as_secs_f64(), load.operations.lock().sum() - before);
-        if args.faults.map_or(Instant::now() >= end, |faults| made >= faults) {
-            return Ok(());
+        let is_over = args.faults.map_or(Instant::now() >= end, |faults| made >= faults);
+        if let Some(nodes) = args.grow_to {
+            faults::add_nodes(site, if is_over { nodes } else { nodes.min(site.cluster.nodes() + JOINING) }).await?;
+        }
+        if is_over {
+            return if args.grow_to.is_some() { faults::await_parts(site).await } else { Ok(()) };
         }
         if bag.is_empty() {
             // Each kind occurs once before any is repeated.

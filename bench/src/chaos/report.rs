@@ -47,6 +47,8 @@ pub(super) struct Report {
     pub calm: Calm,
     pub faults: BTreeMap<String, KindImpact>,
     pub each_fault: Vec<Impact>,
+    /// For each loss of a zone, the time until all shards served again.
+    pub zone_failovers_ms: Vec<u64>,
     /// Kinds left out, with the reason.
     pub skipped: BTreeMap<String, String>,
     /// Attempts that were not answered.

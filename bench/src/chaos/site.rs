@@ -27,7 +27,10 @@ pub(super) struct Site {
     history: Arc<History>,
     /// Maximum duration of a fault, and of the recovery from one.
     hold_max: Duration,
-    recovery_max: Duration,
+    pub recovery_max: Duration,
+    failover_max: Duration,
+    /// For each loss of a zone, the time until all shards served again, ms.
+    pub failovers_ms: Vec<u64>,
     problems: Vec<String>,
     fault: u32,
     title: String,
@@ -38,11 +41,21 @@ pub(super) struct Site {
 struct FaultHooks {
     links: Links,
     clocks: Option<Clocks>,
+    zones: Option<u32>,
+}
+
+/// Neighbouring numbers share a zone, which is the harder case: a new cluster puts a shard on neighbours.
+fn zone_of(node: u32, nodes: u32, zones: Option<u32>) -> u32 {
+    zones.map_or(node, |zones| (node - 1) * zones / nodes + 1)
 }
 
 impl Hooks for FaultHooks {
     fn peer_address(&self, from: u32, to: u32, real: &str) -> String {
         self.links.route(from, to, real)
+    }
+
+    fn zone(&self, node: u32) -> String {
+        format!("zone-{}", zone_of(node, self.links.nodes, self.zones))
     }
 
     fn env(&self, node: u32) -> Vec<(String, String)> {
@@ -73,11 +86,14 @@ impl Site {
         }
         let clocks = match &tools.faketime {
             Ok(library) if kinds.contains(&FaultKind::ClockJump) => {
-                Some(Clocks::new(library.clone(), &folder, options.nodes)?)
+                Some(Clocks::new(library.clone(), &folder, args.grow_to.unwrap_or(0).max(options.nodes))?)
             }
             _ => None,
         };
-        let hooks = Arc::new(FaultHooks { links: Links::open(options.nodes).await?, clocks });
+        let (nodes, zones) = (options.nodes, args.zones);
+        let is_far = |from, to| zone_of(from, nodes, zones) != zone_of(to, nodes, zones);
+        let links = Links::open(nodes, |from, to| args.zone_delay / 2 * u32::from(is_far(from, to))).await?;
+        let hooks = Arc::new(FaultHooks { links, clocks, zones });
         (options.data, options.ready_timeout) = (Some(folder), args.bound);
         options.hooks = hooks.clone();
         Ok(Site {
@@ -87,6 +103,8 @@ impl Site {
             history,
             hold_max: args.hold_max,
             recovery_max: args.bound,
+            failover_max: args.failover_max,
+            failovers_ms: Vec::new(),
             problems: Vec::new(),
             fault: 0,
             title: "before the first fault".to_owned(),
@@ -96,6 +114,19 @@ impl Site {
 
     pub fn links(&self) -> &Links {
         &self.hooks.links
+    }
+
+    pub fn zone_of(&self, node: u32) -> u32 {
+        zone_of(node, self.hooks.links.nodes, self.hooks.zones)
+    }
+
+    /// Notes how long after the loss of a zone all shards served again.
+    pub fn served_again(&mut self, time: Duration) {
+        println!("           all shards serve again after {:.1} s", time.as_secs_f64());
+        self.failovers_ms.push(time.as_millis() as u64);
+        if time > self.failover_max {
+            self.problem(format!("that is more than the {:?} of --failover-max, in {}", self.failover_max, self.title));
+        }
     }
 
     pub fn clocks(&self) -> Result<&Clocks> {
@@ -108,7 +139,7 @@ impl Site {
 
     pub fn draw_pair(&self, rng: &mut StdRng) -> (u32, u32) {
         let a = self.draw_node(rng);
-        let others: Vec<u32> = self.links().others(a).collect();
+        let others: Vec<u32> = (1..=self.cluster.nodes()).filter(|other| *other != a).collect();
         (a, others[rng.random_range(0..others.len())])
     }
 

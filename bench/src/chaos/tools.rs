@@ -18,7 +18,9 @@ pub(super) struct Tools {
     pub strace: Result<(), String>,
     pub faketime: Result<PathBuf, String>,
     pub mount: Result<(), String>,
-    pub nodes: u32,
+    /// Whether all links between nodes can be impaired, and whether a zone can be lost.
+    pub links: Result<(), String>,
+    pub zones: Result<(), String>,
 }
 
 pub(super) type Skipped = (FaultKind, String);
@@ -28,7 +30,14 @@ impl Tools {
     pub async fn find(args: &Chaos, scratch: &Path, nodes: u32) -> Tools {
         let asked = |kind| args.kinds.is_empty() || args.kinds.contains(&kind);
         let untried = || "it was not asked for".to_owned();
-        let mut tools = Tools { strace: Err(untried()), faketime: Err(untried()), mount: Err(untried()), nodes };
+        let links = match args.grow_to {
+            Some(_) => Err("nodes that join are reached without proxies".to_owned()),
+            None if nodes < 2 => Err("a single node has no links to others".to_owned()),
+            None => Ok(()),
+        };
+        let has_zones = args.zones.is_some_and(|zones| zones.min(nodes) >= 3);
+        let zones = if has_zones { Ok(()) } else { Err("it needs --zones 3 or more, and as many nodes".to_owned()) };
+        let mut tools = Tools { strace: Err(untried()), faketime: Err(untried()), mount: Err(untried()), links, zones };
         if asked(FaultKind::SlowSync) || asked(FaultKind::SyncError) {
             tools.strace = strace();
         }
@@ -50,7 +59,8 @@ impl Tools {
             | FaultKind::PartitionOneWay
             | FaultKind::PartitionLink
             | FaultKind::SlowLink
-            | FaultKind::ResetLinks => (self.nodes < 2).then(|| "a single node has no links to others".to_owned()),
+            | FaultKind::ResetLinks => self.links.clone().err(),
+            FaultKind::LoseZone => self.zones.clone().err(),
             _ => None,
         }
     }
@@ -144,7 +154,7 @@ mod tests {
 
     fn tools() -> Tools {
         let none = || "it is not here".to_owned();
-        Tools { strace: Err(none()), faketime: Err(none()), mount: Ok(()), nodes: 3 }
+        Tools { strace: Err(none()), faketime: Err(none()), mount: Ok(()), links: Ok(()), zones: Ok(()) }
     }
 
     #[test]
@@ -170,7 +180,7 @@ mod tests {
         assert!(error.contains("clock-jump") && error.contains("it is not here"), "{error}");
         let (kinds, skipped) = tools().choose(&[FaultKind::Stop, FaultKind::DiskFull, FaultKind::Stop]).unwrap();
         assert_eq!((kinds, skipped.len()), (vec![FaultKind::Stop, FaultKind::DiskFull], 0));
-        let alone = Tools { nodes: 1, ..tools() };
+        let alone = Tools { links: Err("a single node".to_owned()), ..tools() };
         assert!(alone.choose(&[FaultKind::Partition]).is_err());
     }
 }

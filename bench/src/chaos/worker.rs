@@ -44,7 +44,7 @@ pub(super) async fn run(load: Arc<Load>, index: usize, seed: u64) {
         }
         let node = Some(NodeRef::Index(rng.random_range(0..1_000)));
         let options = SessionOptions { worker: format!("chaos-{index}-{life}"), node };
-        match load.client.session(options).await {
+        match load.workers.session(options).await {
             Ok(session) => live(load.clone(), session, rng.random()).await,
             Err(error) => {
                 tracing::debug!(%error, "no session");

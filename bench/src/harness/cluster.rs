@@ -84,6 +84,13 @@ impl Target {
         (1..=cluster.nodes()).map(used).sum()
     }
 
+    /// The process id and HTTP address of each node that was started here.
+    pub async fn processes(&self) -> Result<Vec<(u32, String)>> {
+        let cluster = self.own.as_ref().context("the cluster was not started here")?.lock().await;
+        let of = |(node, address)| Ok((cluster.pid(node).context("a node is down")?, address));
+        (1..).zip(cluster.http_addrs()).map(of).collect()
+    }
+
     /// PanDA's ports, if the cluster was started here.
     pub async fn panda_addresses(&self) -> Vec<String> {
         match &self.own {

@@ -4,6 +4,7 @@
 pub mod against;
 pub mod broken_sites;
 pub mod choice;
+pub mod counts;
 mod failover;
 pub mod growth;
 pub mod latency;

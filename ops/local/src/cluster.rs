@@ -30,7 +30,7 @@ const STOP_GRACE: Duration = Duration::from_secs(30);
 pub struct LocalOptions {
     /// Number of nodes. Default 3.
     pub nodes: u32,
-    /// Number of shards, 1..=4095; cannot be changed later. Default 6.
+    /// Number of shards with which the cluster is created, 1..=4095. Default 6.
     pub shards: u16,
     /// Replicas of each shard; the maximum is the number of nodes. Default 3, or 1 with fewer than three nodes.
     pub replicas: Option<u32>,
@@ -196,7 +196,7 @@ impl LocalCluster {
         let config = config_path(&self.folder, node);
         let log = log_path(&self.folder, node);
         let env = [self.options.env.clone(), self.options.hooks.env(node)].concat();
-        let process = Process::spawn(&self.binary, node, &config, log, &env)?;
+        let process = Process::spawn(&self.binary, node, &config, log, &env, &self.options.hooks.runner(node))?;
         self.processes[index] = Some(process);
         Ok(())
     }
@@ -232,7 +232,7 @@ impl LocalCluster {
 
     /// Starts one more node and returns its number. It waits to be admitted: see [`LocalCluster::object`].
     pub fn add_node(&mut self) -> Result<u32, LocalError> {
-        let node = self.record.join(&mut self.ports)?;
+        let node = self.record.join(&mut self.ports, &*self.options.hooks)?;
         if self.credentials.is_some() {
             Credentials::make(&self.folder, &self.record.cluster, std::iter::once(node))?;
         }
@@ -416,7 +416,8 @@ fn new_record(options: &LocalOptions, ports: &mut Ports) -> Result<Record, Local
     if !(1..=moso_proto::id::SHARD_MAX).contains(&options.shards) {
         return Err(LocalError::Options(format!("a cluster has 1 to {} shards", moso_proto::id::SHARD_MAX)));
     }
-    let record = Record::new(&options.cluster, options.nodes, options.shards, replicas, options.secure, ports)?;
+    let mut record = Record::new(&options.cluster, options.nodes, options.shards, replicas, options.secure, ports)?;
+    record.members.iter_mut().for_each(|member| member.zone = options.hooks.zone(member.node));
     match options.port {
         Some(first) => record.at_ports(first),
         None => Ok(record),

@@ -26,7 +26,7 @@ pub(super) struct Member {
 impl Member {
     fn new(node: u32, ports: &mut Ports) -> Result<Member, LocalError> {
         let (api, peer, http, panda) = (ports.choose()?, ports.choose()?, ports.choose()?, ports.choose()?);
-        Ok(Member { node, api, peer, http, panda, zone: format!("zone-{node}"), joined: false })
+        Ok(Member { node, api, peer, http, panda, zone: String::new(), joined: false })
     }
 }
 
@@ -88,9 +88,9 @@ impl Record {
     }
 
     /// Adds a node that joins, on free ports, which are added to `ports`.
-    pub fn join(&mut self, ports: &mut Ports) -> Result<u32, LocalError> {
+    pub fn join(&mut self, ports: &mut Ports, hooks: &dyn Hooks) -> Result<u32, LocalError> {
         let node = self.members.iter().map(|member| member.node).max().unwrap_or(0) + 1;
-        self.members.push(Member { joined: true, ..Member::new(node, ports)? });
+        self.members.push(Member { joined: true, zone: hooks.zone(node), ..Member::new(node, ports)? });
         Ok(node)
     }
 

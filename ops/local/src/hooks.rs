@@ -15,6 +15,17 @@ pub trait Hooks: std::fmt::Debug + Send + Sync {
         let _ = node;
         Vec::new()
     }
+
+    /// A program that runs the node, such as a profiler, with its arguments; empty: none.
+    fn runner(&self, node: u32) -> Vec<String> {
+        let _ = node;
+        Vec::new()
+    }
+
+    /// The zone of a new node.
+    fn zone(&self, node: u32) -> String {
+        format!("zone-{node}")
+    }
 }
 
 /// Hooks that change nothing.

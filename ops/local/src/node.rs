@@ -34,13 +34,19 @@ impl Process {
         config: &Path,
         log: PathBuf,
         env: &[(String, String)],
+        runner: &[String],
     ) -> Result<Self, LocalError> {
         let open = || File::options().create(true).append(true).mode(0o600).open(&log);
         let out = open().map_err(LocalError::io(log.display().to_string()))?;
         let err = open().map_err(LocalError::io(log.display().to_string()))?;
-        let child = Command::new(binary)
+        let program = runner.first().map_or(binary, Path::new);
+        let mut command = Command::new(program);
+        match runner {
             // Under this name, the program `moso` is a node too.
-            .arg0("moso-node")
+            [] => command.arg0("moso-node"),
+            [_, arguments @ ..] => command.args(arguments).arg(binary),
+        };
+        let child = command
             .arg("--config")
             .arg(config)
             .envs(env.iter().map(|(name, value)| (name, value)))
@@ -49,7 +55,7 @@ impl Process {
             .stderr(err)
             .process_group(0)
             .spawn()
-            .map_err(LocalError::io(format!("cannot start {}", binary.display())))?;
+            .map_err(LocalError::io(format!("cannot start {}", program.display())))?;
         let mut process = Process { node, log, child, watchdog: None };
         let watchdog = Watchdog::start(process.pid());
         process.watchdog = Some(watchdog.map_err(LocalError::io("cannot start /bin/sh, which watches a node"))?);

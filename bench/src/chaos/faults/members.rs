@@ -49,6 +49,40 @@ pub(super) async fn replace(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     Ok(())
 }
 
+/// Starts and admits further nodes, without waiting for what the cluster makes of them.
+pub async fn add_nodes(site: &mut Site, nodes: u32) -> Result<()> {
+    let client = client(site).await?;
+    while site.cluster.nodes() < nodes {
+        let node = site.cluster.add_node()?;
+        client.put_object(kind::NODE, &node.to_string(), &site.cluster.object(node)?, None).await?;
+        println!("           node {node} joins");
+    }
+    Ok(())
+}
+
+/// Waits until each node leads a shard that takes new tasks.
+pub async fn await_parts(site: &mut Site) -> Result<()> {
+    let (client, started) = (client(site).await?, Instant::now());
+    loop {
+        let status = client.status().await?;
+        let open = || status.cluster.shards.iter().filter(|shard| status.open_shards.contains(&shard.shard));
+        let leads = |node: &u32| open().filter(|shard| shard.leader == *node).count();
+        let parts: Vec<usize> = (1..=site.cluster.nodes()).map(|node| leads(&node)).collect();
+        if !parts.contains(&0) {
+            println!(
+                "           of {} shards, the nodes lead these open ones: {parts:?}",
+                status.cluster.shards.len() - 1
+            );
+            return Ok(());
+        }
+        if started.elapsed() > site.recovery_max {
+            site.problem(format!("after {:?}, some nodes lead no open shard: {parts:?}", site.recovery_max));
+            return Ok(());
+        }
+        site.pass(POLL).await?;
+    }
+}
+
 pub(super) async fn drain(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     let node = site.draw_node(rng);
     let hold = site.draw_hold(rng, DRAINED_S);

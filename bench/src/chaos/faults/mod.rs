@@ -3,6 +3,9 @@
 
 mod members;
 mod sync;
+mod zones;
+
+pub(super) use members::{add_nodes, await_parts};
 
 use super::links::LinkState;
 use super::site::Site;
@@ -56,6 +59,7 @@ pub(super) async fn make(kind: FaultKind, site: &mut Site, rng: &mut StdRng) -> 
         FaultKind::SyncError => sync::error(site, rng).await,
         FaultKind::DiskFull => fill_disk(site, rng).await,
         FaultKind::ClockJump => jump(site, rng).await,
+        FaultKind::LoseZone => zones::lose(site, rng).await,
     }
 }
 
