@@ -6,6 +6,7 @@
 //! fail because the disk is full are retried: see [`crate::store::disk`].
 
 use crate::model::clock::Clock;
+use crate::model::process::slowdown;
 use crate::net::runtime::Blocking;
 use crate::shards::outbound::Outbound;
 use crate::store::disk::Disk;
@@ -190,7 +191,7 @@ impl Shared {
         let took = start.elapsed();
         self.write_time.record(took.as_secs_f64());
         let usual = self.usual_us.load(Ordering::Relaxed);
-        self.usual_us.store((usual * 15 + took.as_micros() as u64) / 16, Ordering::Relaxed);
+        self.usual_us.store((usual * 15 + took.as_micros() as u64 / slowdown()) / 16, Ordering::Relaxed);
     }
 }
 

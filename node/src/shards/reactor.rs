@@ -4,6 +4,7 @@
 use crate::model::clock::Clock;
 use crate::model::error::Error;
 use crate::model::limits::UNWRITTEN_BYTES;
+use crate::model::process::slowdown;
 use crate::net::runtime::Blocking;
 use crate::node_state::NodeState;
 use crate::shards::group::{AnyGroup, Context, each_kind};
@@ -78,7 +79,7 @@ impl Reactor {
             self.take_mail(&mut dirty);
             self.take_requests(&mut dirty);
             if self.ticks.take_due(now, is_idle) {
-                let busy = std::mem::take(&mut worked_us) >= self.ticks.tick_ms * BUSY_PERMILLE;
+                let busy = std::mem::take(&mut worked_us) / slowdown() >= self.ticks.tick_ms * BUSY_PERMILLE;
                 load = match (busy, self.node_state.hints.load().is_empty()) {
                     (false, _) => Load::Light,
                     (true, false) => Load::Busy,

@@ -47,18 +47,19 @@ pub fn read(folder: &Path, node: u32, dump: usize) -> Result<Counted> {
 fn parse(text: &str) -> Option<Counted> {
     let words = |prefix: &str| text.lines().find_map(|line| line.strip_prefix(prefix)).map(str::split_whitespace);
     let total = |event: &str| words("totals:")?.nth(words("events:")?.position(|name| name == event)?)?.parse().ok();
-    let (mut caller, mut callee, mut allocations) = ("", "", 0);
+    let (mut caller, mut callee, mut allocations, mut clock_reads) = ("", "", 0, 0);
+    let count = |value: &str| value.split_whitespace().next()?.parse::<u64>().ok();
     for (key, value) in text.lines().filter_map(|line| line.split_once('=')) {
         match key {
             "fn" => caller = value,
             "cfn" => callee = value,
-            "calls" if ALLOCATORS.contains(&callee) && !ALLOCATORS.contains(&caller) => {
-                allocations += value.split_whitespace().next()?.parse::<u64>().ok()?;
-            }
+            "calls" if ALLOCATORS.contains(&callee) && !ALLOCATORS.contains(&caller) => allocations += count(value)?,
+            // Only under Valgrind is that a system call.
+            "calls" if callee.starts_with("clock_gettime") => clock_reads += count(value)?,
             _ => {}
         }
     }
-    Some(Counted { instructions: total("Ir")?, system_calls: total("sysCount")?, allocations })
+    Some(Counted { instructions: total("Ir")?, system_calls: total("sysCount")?.saturating_sub(clock_reads), allocations })
 }
 
 #[cfg(test)]
@@ -68,7 +69,8 @@ mod tests {
     #[test]
     fn an_allocation_counts_once() {
         let text = "events: Ir sysCount sysTime\nfn=push\n3 9\ncfn=realloc\ncalls=4 0\n3 80\ncfn=free\ncalls=2 0\n3 8\n\
-                    fn=realloc\ncfn=malloc\ncalls=4 0\n0 60\nfn=new\ncfn=_rjem_malloc\ncalls=1 0\n0 20\ntotals: 900 7 1\n";
+                    fn=realloc\ncfn=malloc\ncalls=4 0\n0 60\nfn=new\ncfn=_rjem_malloc\ncalls=1 0\n0 20\n\
+                    cfn=clock_gettime@@GLIBC_2.17\ncalls=2 0\n0 8 2\ntotals: 900 9 1\n";
         assert_eq!(parse(text), Some(Counted { instructions: 900, system_calls: 7, allocations: 5 }));
         assert_eq!(parse("events: Ir\ntotals: 900\n"), None);
     }

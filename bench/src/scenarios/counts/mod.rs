@@ -15,6 +15,7 @@ use crate::harness::report::write_json;
 use crate::harness::run::Run;
 use anyhow::{Context, Result, ensure};
 use callgrind::Callgrind;
+use futures::future::try_join_all;
 use moso_local::LocalOptions;
 use moso_proto::object::Queue;
 use serde::Serialize;
@@ -31,6 +32,19 @@ const QUIET_RATE: f64 = 3.0;
 const PAUSE: Duration = Duration::from_millis(700);
 /// Worker sessions for each node.
 const WORKERS: u32 = 2;
+
+const ENV: [(&str, &str); 6] = [
+    // It is off by default.
+    ("MOSO_NODE_HISTORY", ""),
+    // What the nodes do must not depend on the machine's size or speed.
+    ("MOSO_NODE_REACTORS", "1"),
+    ("MOSO_NODE_API_THREADS", "1"),
+    ("MOSO_SLOWDOWN", "1000"),
+    // jemalloc would empty its caches by the clock, and so for every job.
+    ("_RJEM_MALLOC_CONF", "tcache_gc_incr_bytes:1073741824"),
+    // Valgrind would count an instruction for each byte of `rep movsb`.
+    ("GLIBC_TUNABLES", "glibc.cpu.x86_rep_movsb_threshold=1073741824:glibc.cpu.x86_rep_stosb_threshold=1073741824"),
+];
 
 type Figures = BTreeMap<String, f64>;
 
@@ -51,10 +65,7 @@ pub async fn run(common: &Common, args: &Counts) -> Result<bool> {
     let options = LocalOptions {
         secure: false,
         hooks: Arc::new(Callgrind { folder: folder.clone() }),
-        // The history is off by default, and the threads must not depend on the machine.
-        env: [("MOSO_NODE_HISTORY", ""), ("MOSO_NODE_REACTORS", "1"), ("MOSO_NODE_API_THREADS", "1")]
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .into(),
+        env: ENV.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
         ready_timeout: common.timeout,
         ..common.own_cluster("counts")?
     };
@@ -93,7 +104,7 @@ async fn measure(common: &Common, args: &Counts, target: &Target, folder: &Path)
     }
     let rate = args.rate.unwrap_or(if args.batch < 10 { 25.0 } else { 8.0 });
     ensure!(rate >= 2.0 * QUIET_RATE, "--rate is {rate}, but must be at least {}", 2.0 * QUIET_RATE);
-    let (mut ended, mut totals, mut jobs) = (0, Vec::new(), Vec::new());
+    let (mut ended, mut totals, mut jobs, mut before) = (0, Vec::new(), Vec::new(), [0.0; 2]);
     // The first period warms up.
     for (rate, time) in [(rate, args.period / 2), (QUIET_RATE, args.period), (rate, args.period)] {
         let count = (rate * time.as_secs_f64()).ceil() as u32 * args.batch;
@@ -105,14 +116,17 @@ async fn measure(common: &Common, args: &Counts, target: &Target, folder: &Path)
         let is_late = !totals.is_empty() && Instant::now() > end;
         ensure!(!is_late, "the nodes cannot keep up with {rate} submissions a second: choose a lower --rate");
         sleep_until(end).await;
-        totals.push(read_totals(&nodes).await?);
-        futures::future::try_join_all(nodes.iter().map(|(pid, _)| callgrind::dump(*pid))).await?;
+        let (messages, written) = (messages(&nodes).await?, bytes_written(&nodes)?);
+        try_join_all(nodes.iter().map(|(pid, _)| callgrind::dump(*pid))).await?;
+        totals.push([messages - before[0], written - before[1]]);
+        // The nodes have written the dumps themselves.
+        before = [messages, bytes_written(&nodes)?];
         jobs.push(f64::from(count));
     }
     run.end().await?;
     ensure!(run.ledger.balance().problems().count() == 0, "not every job ended once: {:?}", run.ledger.balance());
     let period = |at: usize| -> Result<[f64; 5]> {
-        let mut sum = [0.0, 0.0, 0.0, totals[at][0] - totals[at - 1][0], totals[at][1] - totals[at - 1][1]];
+        let mut sum = [0.0, 0.0, 0.0, totals[at][0], totals[at][1]];
         for node in 1..=nodes.len() as u32 {
             let counted = callgrind::read(folder, node, at + 1)?;
             let counts = [counted.instructions, counted.system_calls, counted.allocations];
@@ -127,8 +141,18 @@ async fn measure(common: &Common, args: &Counts, target: &Target, folder: &Path)
     Ok((named(&per_job), named(&|at| (quiet[at] - jobs[1] * per_job(at)) / seconds)))
 }
 
-/// Messages and bytes written so far, by the nodes' own counters.
-async fn read_totals(nodes: &[(u32, String)]) -> Result<[f64; 2]> {
-    let all = futures::future::try_join_all(nodes.iter().map(|(_, address)| Metrics::read(address))).await?;
-    Ok(["moso_raft_messages_sent_total", "moso_written_bytes"].map(|name| all.iter().map(|of| of.get(name)).sum()))
+/// Raft messages so far.
+async fn messages(nodes: &[(u32, String)]) -> Result<f64> {
+    let all = try_join_all(nodes.iter().map(|(_, address)| Metrics::read(address))).await?;
+    Ok(all.iter().map(|metrics| metrics.get("moso_raft_messages_sent_total")).sum())
+}
+
+fn bytes_written(nodes: &[(u32, String)]) -> Result<f64> {
+    let of = |(pid, _): &(u32, String)| {
+        let path = format!("/proc/{pid}/io");
+        let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
+        let bytes = text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<f64>().ok());
+        bytes.with_context(|| format!("{path} has no write_bytes"))
+    };
+    nodes.iter().map(of).sum()
 }

@@ -5,7 +5,7 @@
 
 use super::Gate;
 use crate::model::clock::Clock;
-use crate::model::process::thread_cpu_us;
+use crate::model::process::{slowdown, thread_cpu_us};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::ThreadId;
@@ -145,7 +145,7 @@ pub async fn run(gate: Arc<Gate>, clock: Clock, taken: impl Fn() -> u64 + Send) 
         let due = if tick == IDLE_LOOK { clock.beat_after(tick).into_std() } else { Instant::now() + tick };
         let (work, length) = (Work::begin(due), due.saturating_duration_since(Instant::now()));
         tokio::time::sleep_until(due.into()).await;
-        let mut work_us = work.done_us();
+        let mut work_us = work.done_us() / slowdown();
         if tick == IDLE_LOOK {
             // Scale the work down to the usual interval.
             work_us /= (length.max(IDLE_LOOK).as_millis() / LOOK.as_millis()) as u64;
