@@ -187,7 +187,7 @@ pub struct Counts {
     /// Bytes of a job's body
     #[arg(long, default_value_t = 1024, value_parser = super::body_bytes)]
     pub body: usize,
-    /// Submissions a second in the busy period; by default 25, or 8 with batches of 10 or more
+    /// Submissions a second in the busy period; by default 23, or 7 with batches of 10 or more
     #[arg(long, value_parser = super::positive)]
     pub rate: Option<f64>,
     /// Length of each of the two periods that are counted

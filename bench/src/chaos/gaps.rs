@@ -5,6 +5,9 @@ use moso_proto::JobId;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
+/// A shard that has given no lease for this long before a fault rests, or does not exist yet.
+const IN_USE_NS: u64 = 2_000_000_000;
+
 /// A fault as clients noticed it.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Impact {
@@ -62,7 +65,9 @@ pub(super) fn impacts(events: &[Event]) -> Vec<Impact> {
                 impact.lasted_ms = ms(healed_ns - begin_ns);
                 impact.recovered_ms = ms(event.ns - healed_ns);
                 impact.gap_ms = ms(gap(&leases.all, begin_ns, event.ns));
-                let shards = leases.shards.values().map(|times| gap(times, begin_ns, event.ns));
+                let is_lately = |at: &u64| (begin_ns.saturating_sub(IN_USE_NS)..=begin_ns).contains(at);
+                let shards = leases.shards.values().filter(|times| times.iter().any(is_lately));
+                let shards = shards.map(|times| gap(times, begin_ns, event.ns));
                 impact.shard_gap_ms = ms(shards.max().unwrap_or(0));
             }
             _ => {}

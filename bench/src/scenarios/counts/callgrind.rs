@@ -59,7 +59,11 @@ fn parse(text: &str) -> Option<Counted> {
             _ => {}
         }
     }
-    Some(Counted { instructions: total("Ir")?, system_calls: total("sysCount")?.saturating_sub(clock_reads), allocations })
+    Some(Counted {
+        instructions: total("Ir")?,
+        system_calls: total("sysCount")?.saturating_sub(clock_reads),
+        allocations,
+    })
 }
 
 #[cfg(test)]

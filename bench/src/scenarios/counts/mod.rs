@@ -8,7 +8,7 @@ mod callgrind;
 
 use crate::args::{Common, Counts};
 use crate::harness::cluster::Target;
-use crate::harness::load::{Load, finish_all, make_queues, queue_names, submit_all};
+use crate::harness::load::{Load, finish_all, make_queues, queue_names};
 use crate::harness::mark::Bodies;
 use crate::harness::metrics::Metrics;
 use crate::harness::report::write_json;
@@ -17,6 +17,8 @@ use anyhow::{Context, Result, ensure};
 use callgrind::Callgrind;
 use futures::future::try_join_all;
 use moso_local::LocalOptions;
+use moso_proto::health::Status;
+use moso_proto::id::{ShardId, name_shard};
 use moso_proto::object::Queue;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -98,19 +100,21 @@ fn budget(path: &Path, load: &str) -> Result<Figures> {
 async fn measure(common: &Common, args: &Counts, target: &Target, folder: &Path) -> Result<(Figures, Figures)> {
     let (run, queues) = (Run::new(target.client().await?, None), queue_names("bench", 1));
     make_queues(&run, &queues, &Queue::default()).await?;
-    let nodes = target.processes().await?;
+    let (nodes, status) = (target.processes().await?, run.client.status().await?);
+    ensure!(!status.open_shards.is_empty(), "the nodes name no open shards: counts needs nodes of this version");
     for index in 0..WORKERS as usize * nodes.len() {
         run.spawn(finish_all(run.clone(), index, queues.clone(), args.batch));
     }
-    let rate = args.rate.unwrap_or(if args.batch < 10 { 25.0 } else { 8.0 });
+    // No multiples of the ticks, so that it does not matter when between two a period begins.
+    let rate = args.rate.unwrap_or(if args.batch < 10 { 23.0 } else { 7.0 });
     ensure!(rate >= 2.0 * QUIET_RATE, "--rate is {rate}, but must be at least {}", 2.0 * QUIET_RATE);
     let (mut ended, mut totals, mut jobs, mut before) = (0, Vec::new(), Vec::new(), [0.0; 2]);
     // The first period warms up.
-    for (rate, time) in [(rate, args.period / 2), (QUIET_RATE, args.period), (rate, args.period)] {
+    for (rate, time) in [(rate, args.period / 4), (QUIET_RATE, args.period), (rate, args.period)] {
         let count = (rate * time.as_secs_f64()).ceil() as u32 * args.batch;
         let load = Load::at_rate(Some(rate), queues.clone(), count, args.batch, Bodies::new(common.seed, args.body));
         let end = Instant::now() + time + PAUSE;
-        submit_all(run.clone(), load).await?;
+        submit_in_turns(&run, &load, &status).await?;
         ended += u64::from(count);
         ensure!(run.wait_ended(common.timeout, ended).await, "not every job has ended");
         let is_late = !totals.is_empty() && Instant::now() > end;
@@ -139,6 +143,17 @@ async fn measure(common: &Common, args: &Counts, target: &Target, folder: &Path)
     let named =
         |count: &dyn Fn(usize) -> f64| NAMES.iter().zip(0..).map(|(name, at)| ((*name).into(), count(at))).collect();
     Ok((named(&per_job), named(&|at| (quiet[at] - jobs[1] * per_job(at)) / seconds)))
+}
+
+/// Sends each submission to the next open shard. Random ones would share the followers' work now more, now less.
+async fn submit_in_turns(run: &Run, load: &Load, status: &Status) -> Result<()> {
+    let mut shards = status.open_shards.iter().cycle();
+    while let (Some(batch), Some(shard)) = (load.take().await, shards.next()) {
+        let id = name_shard(run.client.submission_id(), ShardId(*shard));
+        let (submission, jobs) = load.submission(run.number, batch, run.now_us());
+        run.submit((submission.with_id(id), jobs), run.now_us()).await?;
+    }
+    Ok(())
 }
 
 /// Raft messages so far.
