@@ -270,6 +270,7 @@ fn start_threads(
             ticks: Ticks::new(config.raft_tick_ms, config.heartbeat_ticks, config.election_ticks),
             policy_version: u64::MAX,
             due: BTreeMap::new(),
+            unfinished: Vec::new(),
         };
         events.handle().spawn(run_reactor(reactor, failed.clone()));
     }
@@ -310,7 +311,7 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
     folder.incarnations()?.is_new(newest.unwrap_or(0))?;
     let node_state = Arc::new(NodeState {
         meta_voters: arc_swap::ArcSwap::from_pointee(meta.voters()),
-        meta_inbox: Some(Inbox::new(META_INBOX, mailboxes[0].waker())),
+        meta_inbox: Some(Inbox::new(META_INBOX, 0, mailboxes[0].bell())),
         damaged: arc_swap::ArcSwap::from_pointee(damaged),
         notifier: Notifier::new(config).map_err(|why| Error::Config(vec![why]))?,
         reactors: mailboxes.len(),
@@ -356,7 +357,7 @@ fn open_shards(
             Some((store, group)) => {
                 groups.push(AnyGroup::Jobs(group));
                 let mailbox = &mailboxes[reactor_of(shard, mailboxes.len())];
-                slot.inbox.store(Some(Arc::new(Inbox::new(INBOX, mailbox.waker()))));
+                slot.inbox.store(Some(Arc::new(Inbox::new(INBOX, shard, mailbox.bell()))));
                 slot.store.store(Some(store));
                 slot.local.store(peer, Ordering::Release);
             }

@@ -1,13 +1,12 @@
 //! Inboxes and mailboxes: a message wakes the reactor, which never sleeps while there is one.
 
 use super::{found_out, orders};
-use moso_node::node_state::inbox::Inbox;
+use moso_node::node_state::inbox::{Bell, Inbox};
 use shuttle::sync::Mutex;
 use shuttle::sync::atomic::{AtomicUsize, Ordering};
 use shuttle::thread;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use tokio::sync::Notify;
 
 /// The steps of senders and of the reactor. Senders leave a message first, and then wake the reactor. The reactor
 /// sleeps only after it has found all boxes empty. An unpark before the park is kept, as a notification is by tokio.
@@ -94,8 +93,8 @@ fn waking_the_reactor_too_early_is_found() {
 fn a_real_inbox_wakes_its_reader() {
     const SENDERS: u64 = 3;
     const EACH: u64 = 30_000;
-    let (waker, runtime) = (Arc::new(Notify::new()), tokio::runtime::Builder::new_current_thread().build().unwrap());
-    let inbox = Inbox::new(64, waker.clone());
+    let (bell, runtime) = (Arc::<Bell>::default(), tokio::runtime::Builder::new_current_thread().build().unwrap());
+    let inbox = Inbox::new(64, 1, bell.clone());
     let mut taken = [0u64; SENDERS as usize];
     std::thread::scope(|scope| {
         for sender in 0..SENDERS {
@@ -112,15 +111,16 @@ fn a_real_inbox_wakes_its_reader() {
             });
         }
         while taken.iter().sum::<u64>() < SENDERS * EACH {
-            let mut any = false;
-            while let Some(((sender, number), _)) = inbox.take() {
+            let (mut any, mut rung) = (false, Vec::new());
+            bell.take(1, &mut rung);
+            while let Some(((sender, number), _)) = rung.first().and_then(|_| inbox.take()) {
                 let last = &mut taken[sender as usize];
                 assert_eq!(number, *last, "a sender's messages come in order, each once");
                 *last += 1;
                 any = true;
             }
             if !any {
-                runtime.block_on(waker.notified());
+                runtime.block_on(bell.notify.notified());
             }
         }
     });

@@ -78,7 +78,7 @@ pub const ENTRY_CACHE_BYTES: usize = 32 * MIB;
 pub const CACHE_SHARE_MIN: usize = 512 * KIB;
 /// Maximum part of the entry cache for one shard: a few entries of full size.
 pub const CACHE_SHARE_MAX: usize = 4 * MIB;
-/// Bytes of applied log that may wait to be written to the stores, for each reactor, divided among its shards. Jobs
+/// Bytes of applied log that may wait to be written to the stores, for each reactor, divided among its active shards. Jobs
 /// that end in the meantime are never written. With six shards on a reactor, they write as often as they flush.
 pub const UNWRITTEN_BYTES: usize = 144 * MIB;
 /// Memory of a node that no setting bounds, bytes: the program, its threads, log segments in memory, requests in

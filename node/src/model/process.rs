@@ -61,8 +61,9 @@ impl Drop for AbortOnPanic {
 /// How many times slower than usual the process runs, by `MOSO_SLOWDOWN`. A node under a profiler would otherwise take
 /// itself for overloaded, and do other work than the one that is to be measured.
 pub fn slowdown() -> u64 {
-    static FACTOR: std::sync::LazyLock<u64> =
-        std::sync::LazyLock::new(|| std::env::var("MOSO_SLOWDOWN").ok().and_then(|text| text.parse().ok()).unwrap_or(1));
+    static FACTOR: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| {
+        std::env::var("MOSO_SLOWDOWN").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
+    });
     (*FACTOR).max(1)
 }
 

@@ -1,8 +1,9 @@
 //! Requests waiting for a shard.
 
 use crossbeam::queue::SegQueue;
+use moso_proto::id::SHARD_MAX;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 use tokio::sync::Notify;
 
@@ -36,19 +37,51 @@ impl<R> Lane<R> {
     }
 }
 
+/// Wakes a reactor, and tells it which inboxes have requests, so that a shard at rest adds nothing to a turn.
+pub struct Bell {
+    pub notify: Notify,
+    /// A bit for each shard.
+    rung: [AtomicU64; (SHARD_MAX as usize + 1) / 64],
+}
+
+impl Default for Bell {
+    fn default() -> Self {
+        Bell { notify: Notify::new(), rung: std::array::from_fn(|_| AtomicU64::new(0)) }
+    }
+}
+
+impl Bell {
+    fn ring(&self, shard: u16) {
+        self.rung[usize::from(shard / 64)].fetch_or(1 << (shard % 64), Ordering::Release);
+        self.notify.notify_one();
+    }
+
+    /// Appends the shards up to `last` whose inboxes have got requests since the last call.
+    pub fn take(&self, last: u16, shards: &mut Vec<u16>) {
+        for (word, first) in self.rung.iter().zip((0..=last).step_by(64)) {
+            let mut bits = if word.load(Ordering::Relaxed) == 0 { 0 } else { word.swap(0, Ordering::Acquire) };
+            while bits != 0 {
+                shards.push(first + bits.trailing_zeros() as u16);
+                bits &= bits - 1;
+            }
+        }
+    }
+}
+
 /// Requests waiting for a shard. If it is full, callers are told at once to retry later.
 pub struct Inbox<R> {
     lane: Lane<R>,
     /// Requests for running jobs. They overtake all others.
     urgent: Lane<R>,
     capacity: usize,
-    waker: Arc<Notify>,
+    shard: u16,
+    bell: Arc<Bell>,
 }
 
 impl<R> Inbox<R> {
-    /// Creates an inbox with room for `capacity` urgent and as many other requests. `waker` wakes the reader.
-    pub fn new(capacity: usize, waker: Arc<Notify>) -> Self {
-        Inbox { lane: Lane::new(), urgent: Lane::new(), capacity, waker }
+    /// Creates an inbox with room for `capacity` urgent and as many other requests.
+    pub fn new(capacity: usize, shard: u16, bell: Arc<Bell>) -> Self {
+        Inbox { lane: Lane::new(), urgent: Lane::new(), capacity, shard, bell }
     }
 
     /// Adds a request, or returns it if the inbox is full.
@@ -60,14 +93,14 @@ impl<R> Inbox<R> {
     /// requests.
     pub fn send_within(&self, request: R, percent: usize) -> Result<(), R> {
         self.lane.push(request, (self.capacity * percent).div_ceil(100))?;
-        self.waker.notify_one();
+        self.wake();
         Ok(())
     }
 
     /// Adds a request that overtakes those that are not urgent.
     pub fn send_urgent(&self, request: R) -> Result<(), R> {
         self.urgent.push(request, self.capacity)?;
-        self.waker.notify_one();
+        self.wake();
         Ok(())
     }
 
@@ -81,7 +114,7 @@ impl<R> Inbox<R> {
     }
 
     pub fn wake(&self) {
-        self.waker.notify_one();
+        self.bell.ring(self.shard);
     }
 }
 
@@ -94,7 +127,7 @@ mod tests {
 
     #[test]
     fn an_inbox_keeps_room_for_more_important_requests() {
-        let inbox = Inbox::new(8, Arc::default());
+        let inbox = Inbox::new(8, 1, Arc::default());
         (0..4).for_each(|n| inbox.send_within(n, 50).unwrap());
         assert_eq!(inbox.send_within(4, 50), Err(4));
         (4..8).for_each(|n| inbox.send(n).unwrap());
@@ -105,8 +138,17 @@ mod tests {
     }
 
     #[test]
+    fn the_bell_names_each_inbox_with_new_requests_once() {
+        let (bell, mut shards) = (Arc::<Bell>::default(), Vec::new());
+        let inboxes = [0, 63, 64, 65, SHARD_MAX].map(|shard| Inbox::new(8, shard, bell.clone()));
+        [4, 0, 1, 2, 2].into_iter().for_each(|at: usize| inboxes[at].send(()).unwrap());
+        (0..2).for_each(|_| bell.take(SHARD_MAX, &mut shards));
+        assert_eq!(shards, [0, 63, 64, SHARD_MAX]);
+    }
+
+    #[test]
     fn urgent_requests_overtake_and_have_room_of_their_own() {
-        let inbox = Inbox::new(2, Arc::default());
+        let inbox = Inbox::new(2, 1, Arc::default());
         (0..2).for_each(|n| inbox.send(n).unwrap());
         assert_eq!(inbox.send(2), Err(2));
         (10..12).for_each(|n| inbox.send_urgent(n).unwrap());

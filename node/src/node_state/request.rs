@@ -319,7 +319,7 @@ pub(crate) mod tests {
 
     #[test]
     fn jobs_that_are_not_delivered_go_back() {
-        let inbox = Arc::new(Inbox::new(8, Arc::default()));
+        let inbox = Arc::new(Inbox::new(8, 1, Arc::default()));
         let (reply, mut answer) = LeaseReply::new(7, Arc::downgrade(&inbox));
         reply.send(Ok((1..=3).map(job).collect()));
         answer.try_recv().unwrap().unwrap().delivered(2);

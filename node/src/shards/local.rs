@@ -189,7 +189,7 @@ pub(crate) mod tests {
 
     /// A node that leads shard 1, and the shard's inbox, where the test acts as the reactor.
     pub(crate) fn leader() -> (Arc<LocalShards>, Arc<Inbox<Request>>) {
-        let inbox = Arc::new(Inbox::new(8, Arc::default()));
+        let inbox = Arc::new(Inbox::new(8, 1, Arc::default()));
         let shards = Shards::new(1);
         let slot = shards.get(1).unwrap();
         slot.replicas.store(vec![1].into());

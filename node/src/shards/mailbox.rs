@@ -1,12 +1,13 @@
 //! The queues through which other threads reach a reactor.
 
+use crate::node_state::inbox::Bell;
 use crate::shards::group::AnyGroup;
 use crate::shards::snapshot::Prepared;
 use crossbeam::queue::{ArrayQueue, SegQueue};
 use moso_shard::{Message, TransferProgress};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 /// Maximum queued Raft messages. More are dropped, and Raft resends them.
 pub const MESSAGES: usize = 16_384;
@@ -53,7 +54,7 @@ pub struct Mailbox {
     pub(crate) tasks: SegQueue<Task>,
     drain: AtomicBool,
     stop: AtomicBool,
-    waker: Arc<Notify>,
+    bell: Arc<Bell>,
 }
 
 impl Default for Mailbox {
@@ -66,7 +67,7 @@ impl Default for Mailbox {
             tasks: SegQueue::new(),
             drain: AtomicBool::new(false),
             stop: AtomicBool::new(false),
-            waker: Arc::default(),
+            bell: Arc::default(),
         }
     }
 }
@@ -80,7 +81,7 @@ impl Mailbox {
     }
 
     pub fn wake(&self) {
-        self.waker.notify_one();
+        self.bell.notify.notify_one();
     }
 
     pub fn persisted(&self, shard: u16, number: u64) {
@@ -125,8 +126,8 @@ impl Mailbox {
     }
 
     /// Wakes the reactor. Its inboxes share it.
-    pub fn waker(&self) -> Arc<Notify> {
-        self.waker.clone()
+    pub fn bell(&self) -> Arc<Bell> {
+        self.bell.clone()
     }
 }
 

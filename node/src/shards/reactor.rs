@@ -7,6 +7,7 @@ use crate::model::limits::UNWRITTEN_BYTES;
 use crate::model::process::slowdown;
 use crate::net::runtime::Blocking;
 use crate::node_state::NodeState;
+use crate::node_state::inbox::Bell;
 use crate::shards::group::{AnyGroup, Context, each_kind};
 use crate::shards::log_writer::LogWriter;
 use crate::shards::mailbox::{MESSAGES, Mailbox, Task};
@@ -25,6 +26,10 @@ use std::time::Duration;
 const BUSY_PERMILLE: u64 = 50;
 /// A busy reactor yields this often between turns, because a request passes several tasks on its way from the socket.
 const YIELDS_BUSY: u32 = 3;
+
+/// The memory for unwritten changes is divided among the groups that have some, but at least among as many as are open in
+/// a small cluster, and the meta group.
+const SHARING_MIN: usize = 7;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Load {
@@ -54,6 +59,8 @@ pub struct Reactor {
     pub policy_version: u64,
     /// When each group needs a turn even without input, ms.
     pub due: BTreeMap<u16, u64>,
+    /// Groups that may have requests or reads left, of which the bell will not tell again.
+    pub unfinished: Vec<u16>,
 }
 
 impl Reactor {
@@ -65,11 +72,11 @@ impl Reactor {
         let mut dirty: BTreeSet<u16> = self.groups.keys().copied().collect();
         let turn_time = metrics::histogram!("moso_stage_seconds", "stage" => "turn");
         let (mut worked_us, mut load) = (0, Load::Light);
-        let waker = self.mailbox.waker();
+        let bell = self.mailbox.bell();
         let (mut timer, mut timer_ms) = (pin!(tokio::time::sleep(Duration::ZERO)), 0);
         while !self.mailbox.is_stopped() {
             // This turn takes everything for which the reactor was woken so far.
-            waker.notified().now_or_never();
+            bell.notify.notified().now_or_never();
             let start = self.clock.mono_us();
             let (now, is_idle) = (self.clock.mono_ms(), self.clock.is_idle());
             for _ in 0..self.ticks.take_slept(now, is_idle) {
@@ -77,7 +84,7 @@ impl Reactor {
             }
             self.run_tasks(&mut dirty);
             self.take_mail(&mut dirty);
-            self.take_requests(&mut dirty);
+            self.take_requests(&bell, &mut dirty);
             if self.ticks.take_due(now, is_idle) {
                 let busy = std::mem::take(&mut worked_us) / slowdown() >= self.ticks.tick_ms * BUSY_PERMILLE;
                 load = match (busy, self.node_state.hints.load().is_empty()) {
@@ -97,7 +104,7 @@ impl Reactor {
                 }
                 tokio::select! {
                     biased;
-                    () = waker.notified() => {}
+                    () = bell.notify.notified() => {}
                     () = &mut timer => {}
                 }
             } else {
@@ -142,7 +149,7 @@ impl Reactor {
         }
     }
 
-    fn take_requests(&mut self, dirty: &mut BTreeSet<u16>) {
+    fn take_requests(&mut self, bell: &Bell, dirty: &mut BTreeSet<u16>) {
         let cx = Context {
             node_state: &self.node_state,
             outbound: &self.outbound,
@@ -150,18 +157,22 @@ impl Reactor {
             states: &self.states,
             clock: self.clock,
         };
-        for (&shard, group) in &mut self.groups {
-            if each_kind!(group, group => group.take_requests(&cx)) {
-                dirty.insert(shard);
-            }
-        }
+        bell.take(self.groups.last_key_value().map_or(0, |(shard, _)| *shard), &mut self.unfinished);
+        self.unfinished.sort_unstable();
+        self.unfinished.dedup();
+        let has_work = |group: &mut AnyGroup| each_kind!(group, group => group.take_requests(&cx));
+        self.unfinished.retain(|shard| self.groups.get_mut(shard).is_some_and(has_work));
+        dirty.extend(&self.unfinished);
     }
 
     fn tick(&mut self, now: u64) -> Result<(), Error> {
         self.refresh_policy();
+        self.end_retired();
         let draining = self.mailbox.is_draining();
         let yields = draining || self.node_state.disk.is_unwilling();
-        let write_bytes = UNWRITTEN_BYTES / self.groups.len().max(1);
+        let is_active = |group: &&AnyGroup| each_kind!(group, group => group.core().has_unwritten());
+        let sharing = self.groups.values().filter(is_active).count().max(self.groups.len().clamp(1, SHARING_MIN));
+        let write_bytes = UNWRITTEN_BYTES / sharing;
         for group in self.groups.values_mut() {
             each_kind!(group, group => {
                 group.tick(self.clock, write_bytes);
@@ -187,7 +198,11 @@ impl Reactor {
         }
         if before > 0 {
             dirty.extend(self.groups.keys());
+            self.end_retired();
         }
+    }
+
+    fn end_retired(&mut self) {
         let is_gone = |group: &AnyGroup| each_kind!(group, group => group.raft.is_gone());
         let gone: Vec<u16> = self.groups.iter().filter(|(_, group)| is_gone(group)).map(|(shard, _)| *shard).collect();
         for shard in gone {
@@ -199,6 +214,7 @@ impl Reactor {
         let now = self.clock.mono_ms();
         match task {
             Task::Add(group) => {
+                self.unfinished.push(group.shard());
                 self.groups.insert(group.shard(), *group);
                 // So that the next tick gives the new group the policy too.
                 self.policy_version = u64::MAX;
@@ -270,6 +286,9 @@ impl Reactor {
         for shard in std::mem::take(dirty) {
             if let Some(group) = self.groups.get_mut(&shard) {
                 let due = each_kind!(group, group => group.turn(&cx).map(|()| group.raft.due_ms()))?;
+                if each_kind!(group, group => group.raft.has_reads()) {
+                    self.unfinished.push(shard);
+                }
                 match due {
                     Some(due) => self.due.insert(shard, due),
                     None => self.due.remove(&shard),

@@ -131,7 +131,7 @@ impl LocalReplicas {
         let mailbox = &self.mailboxes[reactor_of(shard, self.mailboxes.len())];
         let Some(slot) = self.node_state.shard(shard) else { return Ok(()) };
         slot.store.store(Some(store));
-        slot.inbox.store(Some(Arc::new(Inbox::new(crate::node_state::inbox::INBOX, mailbox.waker()))));
+        slot.inbox.store(Some(Arc::new(Inbox::new(crate::node_state::inbox::INBOX, shard, mailbox.bell()))));
         slot.leader.store(0, Ordering::Relaxed);
         slot.local.store(peer, Ordering::Release);
         mailbox.task(Task::Add(Box::new(AnyGroup::Jobs(group))));
