@@ -30,7 +30,8 @@ const FUNCTION_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// Number of files that are sent at once. A node takes eight large ones from all its clients.
 const UPLOADS: usize = 4;
 
-/// Submits calls of functions, which it sends only once. Its tasks are in one shard, so that one call can wait for all.
+/// Submits calls of functions, which it sends only once. Its tasks stay in one shard while that is open, so that one
+/// call can wait for all.
 pub struct Calls {
     client: Client,
     task: TaskSpec,

@@ -157,9 +157,12 @@ impl Pool {
         self.lock().shards
     }
 
-    /// A new submission id that leads to this shard, or else to any open one.
+    /// A new submission id that leads to this shard as long as that is open, or else to any open one.
     pub fn submission_id(&self, shard: Option<u16>) -> [u8; 16] {
         let (state, mut id) = (self.lock(), new_id());
+        // Older nodes name no open shards.
+        let is_open = |shard: &u16| state.open.contains(shard) || state.open.is_empty() && *shard <= state.shards;
+        let shard = shard.filter(is_open);
         let Some(chosen) = shard.or_else(|| state.open.choose(&mut rand::rng()).copied()) else { return id };
         if chosen > state.shards {
             return name_shard(id, ShardId(chosen));
@@ -352,7 +355,8 @@ mod tests {
             ids.map(|id| (shard_of_submission(&id, 64).0, id[0] < 0x80)).collect::<BTreeSet<_>>()
         };
         assert_eq!(drawn(None), [(3, true), (40, true), (70, false)].into());
-        assert_eq!((drawn(Some(9)), drawn(Some(65))), ([(9, true)].into(), [(65, false)].into()));
+        assert_eq!((drawn(Some(3)), drawn(Some(70))), ([(3, true)].into(), [(70, false)].into()));
+        assert_eq!(drawn(Some(65)), drawn(None), "a restore has taken that shard away");
     }
 
     #[tokio::test]

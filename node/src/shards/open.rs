@@ -11,7 +11,7 @@ use crate::shards::machine::load_machine;
 use crate::shards::snapshot::{Loaded, Prepared};
 use crate::store::folders::replicas_on_disk;
 use crate::store::rocks::STATE_STORE;
-use crate::store::{self, Applied, SegmentLog, SharedRocks, StateStore};
+use crate::store::{self, Applied, SegmentLog, ShardAppend, SharedRocks, StateStore};
 use moso_queue::machine::MetaRecord;
 use moso_queue::meta::{MetaMachine, MetaView};
 use moso_shard::core::Core;
@@ -73,8 +73,10 @@ impl Opener<'_> {
         batch.put_meta(META_RECORD, &MetaRecord { next_seq: 1 + skips, ..MetaRecord::default() }.encode());
         store.commit(batch, Applied { index: BOOTSTRAP.index, term: BOOTSTRAP.term }, Some(members))?;
         store.flush()?;
-        bootstrap_replica(shard, &store, self.log, members)?;
         drop(store);
+        // Not a truncation, which would reach the disk only with the next append.
+        let restart = Some((BOOTSTRAP.index, BOOTSTRAP.term));
+        self.log.append(&[ShardAppend { shard, restart, ..ShardAppend::default() }])?;
         std::fs::rename(&making, &dir).map_err(io)?;
         std::fs::File::open(store::folders::shards_dir(self.data)).and_then(|folder| folder.sync_all()).map_err(io)
     }
@@ -196,4 +198,29 @@ pub fn open_store(
         std::fs::remove_dir_all(&dir).map_err(|error| Error::io(format!("removing {}", dir.display()), error))?;
     }
     Ok(Arc::new(store))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{LogOptions, SharedOptions};
+
+    #[test]
+    fn an_added_shard_is_whole_after_a_restart_before_its_first_entry() {
+        let (folder, config, peer) = (tempfile::tempdir().unwrap(), Config::default(), 1 << 32 | 5);
+        let (data, shared) = (folder.path(), SharedRocks::new(&SharedOptions::default()).unwrap());
+        [store::log_dir(data), store::folders::shards_dir(data)]
+            .iter()
+            .for_each(|dir| std::fs::create_dir(dir).unwrap());
+        let open_log =
+            || Arc::new(SegmentLog::open(&store::log_dir(data), &LogOptions { segment_bytes: 1 << 20 }).unwrap());
+        let members = ConfState { voters: vec![peer, 2 << 32 | 5, 3 << 32 | 5], ..ConfState::default() };
+        Opener { config: &config, data, shared: &shared, log: &open_log() }.create(7, peer, &members, 1_000).unwrap();
+
+        let log = open_log();
+        let (_, group) = Opener { config: &config, data, shared: &shared, log: &log }.group(7, peer, None).unwrap();
+        assert_eq!(group.core().state().next_seq(), 1_001);
+        assert_eq!(group.core().replica_ref().conf_state().voters.len(), 3);
+        assert_eq!(log.load(7).last_index, BOOTSTRAP.index, "otherwise it would refuse the first entry");
+    }
 }

@@ -20,7 +20,7 @@ pub const FOLDER_FORMAT: u32 = 4;
 const IDENTITY: &str = "IDENTITY";
 const SEEN: &str = "SEEN";
 const REPLICAS: &str = "REPLICAS";
-const SHARDS: &str = "SHARDS";
+const KNOWN_SHARDS: &str = "KNOWN_SHARDS";
 const LOCK: &str = "LOCK";
 /// Marks a folder into which a backup is being restored.
 const RESTORING: &str = "RESTORING";
@@ -138,6 +138,7 @@ impl DataFolder {
             || refuse(path, format!("contains no {IDENTITY}: it is not a node's data folder, or files are missing"));
         let identity = read_sealed::<Identity>(path, IDENTITY)?.ok_or_else(missing)?;
         read_sealed::<SeenFile>(path, SEEN)?;
+        known_shards(path)?;
         Ok((identity, lock))
     }
 
@@ -233,11 +234,11 @@ struct ShardsFile {
 
 /// The number of shards that the node knows; 0: only the founding ones.
 pub fn known_shards(folder: &Path) -> Result<u16> {
-    Ok(read_sealed::<ShardsFile>(folder, SHARDS)?.map_or(0, |file| file.known))
+    Ok(read_sealed::<ShardsFile>(folder, KNOWN_SHARDS)?.map_or(0, |file| file.known))
 }
 
 pub fn store_known_shards(folder: &Path, known: u16) -> Result<()> {
-    write_sealed(folder, SHARDS, &ShardsFile { format: FOLDER_FORMAT, known })
+    write_sealed(folder, KNOWN_SHARDS, &ShardsFile { format: FOLDER_FORMAT, known })
 }
 
 /// The id of each other node's data folder when it first connected. Stored in a file.

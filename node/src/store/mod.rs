@@ -6,7 +6,7 @@
 //!   IDENTITY     cluster and node that own the folder              identity.rs
 //!   SEEN         ids of the other nodes' data folders              identity.rs
 //!   REPLICAS     highest incarnation of a replica on this node     identity.rs
-//!   SHARDS       number of shards, once the cluster has added some  identity.rs
+//!   KNOWN_SHARDS their number, once the cluster has added some     identity.rs
 //!   DAMAGED      damaged replicas, which must not run again        damaged.rs
 //!   RESERVE      space reserved for when the disk is full          ../disk/reserve.rs
 //!   log/         the Raft log of all shards: segments              log/

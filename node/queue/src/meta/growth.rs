@@ -85,7 +85,8 @@ pub fn next(view: &MetaView, reports: &BTreeMap<u32, Report>) -> Option<MetaComm
     let staying = view.nodes().iter().filter(|(_, node)| !node.drain);
     let staying: BTreeSet<u32> = staying.map(|(node, _)| *node).collect();
     let replicas = match view.setting(&setting::REPLICAS) as usize {
-        0 => view.shards().replicas.first()?.len(),
+        // Placement ignores an even number.
+        wanted if wanted.is_multiple_of(2) => view.shards().replicas.first()?.len(),
         wanted => wanted,
     };
     if staying.len() <= SMALL_NODES || replicas < REPLICAS_MIN || view.setting(&setting::REBALANCE) == 0 {
@@ -118,16 +119,16 @@ pub fn open(view: &MetaView, led: &[Led], day: u16) -> Vec<u16> {
     let mut open = Vec::new();
     for mut shards in by_node.into_values() {
         let count = shards[0].reactor.1.max(least);
-        let turn = usize::from(day) * count % shards.len();
-        shards.rotate_left(turn);
-        shards.sort_by_key(|led| led.live / step);
-        let mut taken: BTreeMap<usize, usize> = BTreeMap::new();
-        let order = |led: &Led| {
-            let before = taken.entry(led.reactor.0).and_modify(|taken| *taken += 1).or_default();
-            (led.live / step, *before)
-        };
-        shards.sort_by_cached_key(order);
-        open.extend(shards.iter().take(count).map(|led| led.shard));
+        shards.sort_by_key(|led| led.reactor.0);
+        let reactors: Vec<&[Led]> = shards.chunk_by(|a, b| a.reactor.0 == b.reactor.0).collect();
+        let mut ranked = Vec::new();
+        for own in &reactors {
+            let turn = usize::from(day) * (count / reactors.len()).max(1) % own.len();
+            let in_turn = own[turn..].iter().chain(&own[..turn]).enumerate();
+            ranked.extend(in_turn.map(|(place, led)| (led.live / step, place, led.shard)));
+        }
+        ranked.sort_unstable();
+        open.extend(ranked.iter().take(count).map(|(.., shard)| *shard));
     }
     open.sort_unstable();
     open
@@ -159,7 +160,12 @@ mod tests {
 
     #[test]
     fn all_shards_have_their_turn_but_one_with_a_long_backlog_waits() {
-        let (view, mut led) = (MetaView::default(), led(64, 3, 1));
+        let view = MetaView::default();
+        for (shards, nodes, reactors) in [(64, 3, 2), (64, 4, 2), (256, 8, 4), (64, 1, 4)] {
+            let days = (0..64).flat_map(|day| open(&view, &led(shards, nodes, reactors), day));
+            assert_eq!(days.collect::<BTreeSet<_>>().len(), usize::from(shards), "{nodes} nodes, {reactors} reactors");
+        }
+        let mut led = led(64, 3, 1);
         let days = |led: &[Led]| (0..11).flat_map(|day| open(&view, led, day)).collect::<BTreeSet<_>>();
         assert_eq!(days(&led).len(), 64);
         led[4].live = BACKLOG_STEP;
