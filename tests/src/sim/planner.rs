@@ -13,6 +13,11 @@ use std::collections::BTreeMap;
 pub fn change(world: &mut World) {
     let env = &mut world.env;
     let shard = env.shard();
+    // The meta group leaves an added shard alone until it has had a leader.
+    let is_added = env.plan.last_is_added && shard == env.plan.shards;
+    if is_added && world.watch.oracle(shard).committed() <= moso_shard::BOOTSTRAP.index {
+        return;
+    }
     let hurried = env.once_in(4) && env.meta.is_unhurt(shard);
     if !env.meta.is_whole(shard) && !hurried {
         return;

@@ -26,8 +26,11 @@ pub enum Change {
 
 /// The next change, if any is needed. Only nodes in `up` get replicas.
 pub fn next(view: &MetaView, up: &BTreeSet<u32>) -> Option<Change> {
-    let plan = Plan::new(view, up);
-    let change = plan.emptied().or_else(|| plan.counted());
+    let mut plan = Plan::new(view, up);
+    let emptied = plan.emptied();
+    // A first replica that leaves the table before its node has heard of it is never created, and its shard may need it.
+    plan.changing.extend(view.growth().first_replicas.keys());
+    let change = emptied.or_else(|| plan.counted());
     let spread = || plan.spread_zones().or_else(|| plan.spread()).or_else(|| plan.spread_leaders());
     change.or_else(|| if view.setting(&setting::REBALANCE) == 1 { spread() } else { None })
 }
@@ -295,6 +298,18 @@ mod tests {
             cluster.settle();
             assert_eq!(cluster.counts().iter().sum::<usize>(), total);
         }
+    }
+
+    #[test]
+    fn an_added_shard_stays_where_it_is_until_it_is_usable() {
+        let mut cluster = Cluster::new(&["a", "b", "c", "a"], 4, 3);
+        let version = MetaView::new(&cluster.machine).unwrap().shards_version().unwrap();
+        cluster.apply(&MetaCommand::AddShards { nodes: vec![vec![1, 4, 2]], version });
+        cluster.settle();
+        assert_eq!(cluster.table().replicas[4], [1, 4, 2]);
+        cluster.apply(&MetaCommand::UseShards { shards: 5, version: cluster.machine.version() });
+        cluster.settle();
+        assert!(cluster.table().replicas[4].contains(&3), "two of them were in one zone");
     }
 
     #[test]
