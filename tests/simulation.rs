@@ -98,7 +98,7 @@ fn seeds_that_once_found_a_bug() {
     // A verdict on scouts that closed no job was not stored.
     run([9_000_200]);
     // The first replicas of an added shard were moved before their nodes had created them.
-    run([146]);
+    run([146, 1_510, 2_225]);
     // False alarms: a late vote made a leader of an old term; a target that had been told was removed and added again.
     run([38_008_595, 38_008_252]);
 }

@@ -11,13 +11,11 @@ use std::collections::BTreeMap;
 
 /// Changes a random shard's target, sometimes before the previous one is reached.
 pub fn change(world: &mut World) {
-    let env = &mut world.env;
-    let shard = env.shard();
-    // The meta group leaves an added shard alone until it has had a leader.
-    let is_added = env.plan.last_is_added && shard == env.plan.shards;
-    if is_added && world.watch.oracle(shard).committed() <= moso_shard::BOOTSTRAP.index {
+    let shard = world.env.shard();
+    if is_being_added(world, shard) {
         return;
     }
+    let env = &mut world.env;
     let hurried = env.once_in(4) && env.meta.is_unhurt(shard);
     if !env.meta.is_whole(shard) && !hurried {
         return;
@@ -47,6 +45,17 @@ pub fn change(world: &mut World) {
         world.env.cover.count(what);
         set_target(&mut world.env, shard, disks);
     }
+}
+
+/// Whether some of an added shard's first replicas may not exist yet. The meta group leaves such a shard alone.
+pub fn is_being_added(world: &World, shard: u16) -> bool {
+    let World { env, nodes, .. } = world;
+    let has_state = |peer: &u64| {
+        let group = nodes[node_of(*peer)].group(shard).map(|group| group.core().replica_ref());
+        group.is_some_and(|replica| replica.peer() == *peer && replica.applied_index() > 0)
+    };
+    let mut first = env.meta.initial_voters(shard).iter().filter(|peer| env.meta.newest(shard).names(**peer));
+    env.plan.last_is_added && shard == env.plan.shards && !first.all(has_state)
 }
 
 /// Replaces a replica that lost its data, once the operators have noticed.
