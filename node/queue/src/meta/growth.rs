@@ -63,7 +63,7 @@ impl Growth {
     }
 }
 
-/// What a node that is up has reported.
+/// The latest report of a node that is up.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Report {
     /// Number of shards that it knows, also after a restart.

@@ -25,7 +25,7 @@ pub struct Node {
     stored: u16,
 }
 
-/// What a shard's machine is made from. An empty entry stands for a restore.
+/// The entries from which a shard's machine is rebuilt. An empty entry stands for a restore.
 #[derive(Clone, Default)]
 struct Log {
     skips: u64,
