@@ -6,6 +6,7 @@ mod clocks;
 pub mod ends;
 pub mod inbox;
 pub mod live;
+pub mod names;
 pub mod offers;
 pub mod parked;
 pub mod places;
@@ -84,6 +85,8 @@ pub struct ShardSlot {
     pub matched: AtomicU64,
     /// Told whenever jobs have ended; only while the shard is led here.
     pub ended: tokio::sync::Notify,
+    /// Only if this node has a replica.
+    pub named: Mutex<names::Named>,
 }
 
 impl ShardSlot {
@@ -106,6 +109,7 @@ impl ShardSlot {
             has_effects: Default::default(),
             matched: Default::default(),
             ended: Default::default(),
+            named: Default::default(),
         }
     }
 

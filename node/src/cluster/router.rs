@@ -5,6 +5,7 @@ use crate::model::calls::{HeartbeatAnswer, HeartbeatCall, call, pack, unpack};
 use crate::model::caps::{Capped, QuotaCall, ShardQuota};
 use crate::net::peer::{CallError, Peers};
 use crate::node_state::NodeState;
+use crate::node_state::names::BEHIND_MAX;
 use crate::shards::local::{COMMAND_TIMEOUT, LocalShards, QUERY_TIMEOUT};
 use crate::shards::query::{self, MetaQueryCall, QueryCall};
 use bytes::Bytes;
@@ -27,8 +28,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(25);
 /// Maximum number of tries of a change while others interfere.
 const CONFLICTS_MAX: u64 = 100;
-/// Maximum time that a request waits for this node to learn of an object that exists.
-const BEHIND_MAX: Duration = Duration::from_millis(1_500);
 
 pub struct Router {
     pub node_state: Arc<NodeState>,

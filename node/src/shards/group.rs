@@ -45,6 +45,9 @@ pub trait Kind: Send + Sized + 'static {
     /// Takes requests from the inbox. Returns whether the group needs a turn.
     fn take_requests(group: &mut Group<Self>, cx: &Context<'_>) -> bool;
 
+    /// Publishes what a client may ask about as soon as it has a reply.
+    fn before_answers(_group: &mut Group<Self>, _cx: &Context<'_>) {}
+
     /// Sends the reply to a command.
     fn answer(group: &mut Group<Self>, waiter: Self::Waiter, answer: Answer<<Self::Machine as Machine>::Reply>);
 
@@ -199,6 +202,9 @@ impl<K: Kind> Group<K> {
         };
         if turned.applied || proposed.is_some() || out.role.is_some() {
             cx.clock.note_work();
+        }
+        if turned.applied || turned.restored {
+            K::before_answers(self, cx);
         }
         for (waiter, answer) in out.answers.drain(..) {
             K::answer(self, waiter, answer);

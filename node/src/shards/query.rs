@@ -263,7 +263,7 @@ fn store_of(local: &LocalShards, shard: u16) -> Result<Arc<StateStore>, Fault> {
 }
 
 pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<Bytes, Fault> {
-    let asked = ShardQuery { local, shard, meta: local.node_state.meta.load_full() };
+    let asked = ShardQuery { local, shard, meta: local.node_state.meta_for(shard).await? };
     match query {
         QueryCall::Job { seq, body } => Ok(asked.job(seq, body).await?.encode_to_vec().into()),
         QueryCall::Task { seq } => Ok(asked.task(seq).await?.encode_to_vec().into()),

@@ -7,6 +7,7 @@ pub use users::Traits;
 
 use super::growth::{self, Growth};
 use super::{MetaError, MetaMachine, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, Site, TIMEOUTS_NAME, check};
+use crate::class::Numbers;
 use moso_proto::exclusion::{self, Exclusion, State};
 use moso_proto::object::account::Account;
 use moso_proto::object::share_rules::ShareRules;
@@ -93,6 +94,8 @@ pub struct UserEntry {
 pub struct MetaView {
     version: u64,
     cluster: String,
+    /// The last numbers that were given out.
+    numbered: Numbers,
     queues: Arc<Named<QueueEntry>>,
     /// `None`: it must be recomputed.
     pools: Option<Arc<Pools>>,
@@ -209,7 +212,15 @@ impl MetaView {
             Some(_) => self.growth.clone(),
             None => Growth::of(self.shards.replicas.len() as u16).into(),
         };
-        MetaView { version: machine.version(), cluster, pools: Some(pools), readers, limits, legacy, growth, ..self }
+        let (version, counters) = (machine.version(), machine.counters());
+        let numbered = Numbers { queue: counters.queue, share: counters.share };
+        MetaView { version, cluster, numbered, pools: Some(pools), readers, limits, legacy, growth, ..self }
+    }
+
+    /// Whether the queue and the share with these numbers were created before this view. Only then does a missing one
+    /// mean that it was deleted.
+    pub fn has_numbered(&self, numbers: Numbers) -> bool {
+        numbers.queue <= self.numbered.queue && numbers.share <= self.numbered.share
     }
 
     /// Whether the meta group may have tasks, uploads or notifications, whichever `kind` names. Otherwise nobody needs to

@@ -1,7 +1,7 @@
 //! The table of classes, with the references to each and its jobs by state.
 
 use super::Marks;
-use crate::class::{ClassId, ClassKey};
+use crate::class::{ClassId, ClassKey, Numbers};
 use crate::codec::Get;
 use crate::effect::Effects;
 use crate::error::Error;
@@ -42,6 +42,8 @@ pub struct ClassTable {
     classes: Vec<Option<Class>>,
     free: BTreeSet<u32>,
     marks: Marks<ClassId>,
+    /// Volatile: the highest numbers that a class has had since the table was loaded.
+    named: Numbers,
 }
 
 impl ClassTable {
@@ -117,9 +119,16 @@ impl ClassTable {
             }
             self.classes.push(None);
         }
+        self.named =
+            Numbers { queue: self.named.queue.max(key.queue).max(key.avoid), share: self.named.share.max(key.share) };
         let key = Arc::new(key);
         self.by_key.insert(key.clone(), id);
         self.classes[at] = Some(Class { key, refs, counts: [0; STATES] });
+    }
+
+    /// The highest numbers of a queue and a share that this replica has seen.
+    pub fn named(&self) -> Numbers {
+        self.named
     }
 
     pub fn find(&self, id: ClassId) -> Option<&Class> {

@@ -81,11 +81,7 @@ impl Writer {
                 tracing::warn!(%error, "cannot prepare the history folder");
             }
         }
-        let meta = self.node_state.meta.load_full();
-        // Without the cluster's objects, neither the names of queues nor the feature level are known.
-        if meta.version() == 0 || self.waiting() >= WAITING_MAX {
-            return self;
-        }
+        let Some(meta) = self.objects().filter(|_| self.waiting() < WAITING_MAX) else { return self };
         let Taken { jobs, attempts, bytes, missed, begun } = self.node_state.ends.take();
         for unread in &mut self.archive {
             unread.whole.extend(&begun);
@@ -106,10 +102,19 @@ impl Writer {
         self
     }
 
+    /// The cluster's objects, if they have the names of all queues and the feature level.
+    fn objects(&self) -> Option<Arc<MetaView>> {
+        let (node_state, meta) = (&self.node_state, self.node_state.meta.load_full());
+        (meta.version() > 0 && !node_state.shards.iter().any(|slot| node_state.is_ahead_of(slot, &meta)))
+            .then_some(meta)
+    }
+
     /// Reads on in the archive, and writes what is due.
     pub fn write(mut self, stores: Stores, is_last: bool, pacer: &mut Pacer) -> Writer {
         let meta = self.node_state.meta.load_full();
-        Table::ALL.into_iter().for_each(|table| self.read(table, &stores, &meta, pacer));
+        if let Some(meta) = self.objects() {
+            Table::ALL.into_iter().for_each(|table| self.read(table, &stores, &meta, pacer));
+        }
         drop(stores);
         // Older nodes may share the folder until the cluster has this level.
         let layout = if meta.level() >= level::STEPS { Layout::Parts } else { Layout::Shards };

@@ -14,9 +14,11 @@ use crate::model::clock::day_of;
 use crate::model::error::Error;
 use crate::model::hints::{ShardStatus, Usage};
 use crate::node_state::NodeState;
+use crate::node_state::names::Named;
 use crate::node_state::request::{CommandReply, JobRequest, LeaseFor, LeaseReply, Request};
 use crate::shards::snapshot::Loaded;
 use moso_proto::{level, setting};
+use moso_queue::class::Numbers;
 use moso_queue::command::{Command, JobResult, Reply, is_submission};
 use moso_queue::job::{Progress, Used};
 use moso_queue::meta::MetaView;
@@ -62,6 +64,7 @@ pub struct JobShard {
     quotas: ShardQuotas,
     outcomes: Outcomes,
     lead: super::jumps::Lead,
+    named: Numbers,
 }
 
 impl Kind for JobShard {
@@ -94,6 +97,15 @@ impl Kind for JobShard {
             group.take(request, now, cx);
         }
         any
+    }
+
+    fn before_answers(group: &mut Group<Self>, cx: &Context<'_>) {
+        let numbers = group.core().state().classes().named();
+        if std::mem::replace(&mut group.kind.named, numbers) != numbers
+            && let Some(slot) = cx.node_state.shard(group.shard)
+        {
+            *slot.named.lock() = Named { numbers, since_ms: cx.clock.mono_ms() };
+        }
     }
 
     fn answer(group: &mut Group<Self>, waiter: Waiter, answer: Answer<Reply>) {
