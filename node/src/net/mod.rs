@@ -6,6 +6,7 @@ pub mod peer;
 pub mod runtime;
 pub mod tls;
 pub mod web;
+pub mod woken;
 
 use crate::model::limits::PEER_CONNECT_TIMEOUT;
 use std::io;

@@ -4,7 +4,6 @@
 mod acks;
 mod leasing;
 mod progress;
-mod woken;
 
 use super::caller::{caller, over_now};
 use super::frames::{Measured, fault_of, measured, merge, push_into, read, refusal, settle, split, tobekilled};
@@ -13,6 +12,7 @@ use crate::cluster::dispatch::{Dispatcher, Leases};
 use crate::cluster::router::Router;
 use crate::model::calls::HeartbeatCall;
 use crate::model::limits::{CALL_BEGIN_MAX, SLOW_MAX, STREAM_WINDOW_BYTES};
+use crate::net::woken::Woken;
 use crate::node_state::registry::Seen;
 use crate::node_state::sessions::{PUSHES, Push, STREAMS_MAX, Sessions};
 use crate::serve::gate::connection::Connection;
@@ -37,7 +37,6 @@ use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
-use woken::Woken;
 
 /// Maximum frames queued for a worker. Each may contain the bodies of many jobs. The session ends if the worker does
 /// not read them.

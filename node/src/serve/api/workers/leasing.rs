@@ -3,9 +3,9 @@
 
 use super::Session;
 use super::acks::Serving;
-use super::woken::Woken;
 use crate::cluster::dispatch::room::{Room, Wide};
 use crate::cluster::dispatch::{Ask, Leased, Leases};
+use crate::net::woken::Woken;
 use crate::serve::api::frames::fault_of;
 use crate::serve::api::offer::{offer, queues_of};
 use futures::future::BoxFuture;
