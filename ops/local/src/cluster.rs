@@ -1,5 +1,7 @@
 //! A cluster of node processes on loopback.
 
+mod growth;
+
 use super::LocalError;
 use super::config::{Record, config_path, log_path};
 use super::hooks::{Hooks, NoHooks};
@@ -188,6 +190,7 @@ impl LocalCluster {
         for node in 1..=self.nodes() {
             self.spawn(node)?;
         }
+        self.admit().await?;
         self.wait_ready().await
     }
 
@@ -203,9 +206,13 @@ impl LocalCluster {
 
     /// Waits until every running node is ready.
     pub async fn wait_ready(&mut self) -> Result<(), LocalError> {
+        self.wait_for(vec![false; self.processes.len()]).await
+    }
+
+    /// `ready`: for each node, whether there is no need to wait for it.
+    async fn wait_for(&mut self, mut ready: Vec<bool>) -> Result<(), LocalError> {
         let started = Instant::now();
         let timeout = self.options.ready_timeout;
-        let mut ready = vec![false; self.processes.len()];
         loop {
             for process in self.processes.iter_mut().flatten() {
                 process.check()?;

@@ -126,6 +126,11 @@ impl Record {
             write(&config_path(folder, member.node), &self.node_config(member, &data, hooks, files.as_ref()))?;
         }
         // Written last, so that a folder with a record is complete.
+        self.write_own(folder)
+    }
+
+    /// Writes only the record.
+    pub fn write_own(&self, folder: &Path) -> Result<(), LocalError> {
         let text = toml::to_string(self).expect("strings, numbers and tables are TOML");
         write(&Self::path(folder), &text)
     }

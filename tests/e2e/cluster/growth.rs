@@ -2,14 +2,16 @@
 
 use super::backup::{moso, restored};
 use crate::common::load::Load;
-use crate::common::{Cluster, eventually, refusal, task, until};
+use crate::common::{Cluster, Program, eventually, program, refusal, run, task, until};
 use moso_client::proto::id::{ShardId, name_shard};
 use moso_client::proto::object::kind;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{EndedRequest, Selector, SubmitReply, SubmitRequest, TaskSubmission};
 use moso_client::{Code, Submission};
+use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
 use std::path::Path;
+use tokio::process::Command;
 
 const QUEUE: &str = "still";
 
@@ -130,4 +132,35 @@ async fn backups_from_before_and_after_are_restored_and_no_number_is_used_twice(
     let new = known.add(&cluster, in_shard(&cluster, 8)).await;
     assert!(new.task_id > old.task_id + (1 << 32), "{new:?} after {old:?}");
     known.check(&cluster).await;
+}
+
+#[tokio::test]
+async fn the_cluster_of_moso_up_gets_more_nodes_and_keeps_its_jobs() {
+    let folder = tempfile::tempdir().unwrap();
+    let command = |line: &str| {
+        let mut command = Command::new(program("moso"));
+        command.args(line.split(' ')).current_dir(&folder).env_remove("MOSO_CONTEXT").env_remove("MOSO_CONNECT");
+        command.env("XDG_RUNTIME_DIR", folder.path()).env("XDG_CONFIG_HOME", folder.path());
+        command
+    };
+    let output = async |line: &str| Some(run(&mut command(line)).await).filter(|ran| ran.code == Some(0));
+    for (nodes, wanted) in [(" --nodes 1", 1), (" --nodes 3", 3), ("", 3)] {
+        let up = Program::start(&mut command(&format!("up --data data --shards 6{nodes}")));
+        until("each node leads a shard", async || {
+            let Some(ran) = output("cluster --json").await else { return false };
+            let status: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap();
+            status["nodes"].as_array().unwrap().iter().filter(|node| node["leaders"].as_u64() > Some(0)).count()
+                == wanted
+        })
+        .await;
+        if wanted == 1 {
+            output("queue create Q").await.unwrap();
+            output("submit --queue Q --name kept -- true").await.unwrap();
+        }
+        assert!(output("tasks").await.unwrap().stdout.contains("kept"));
+        up.signal(Signal::SIGTERM);
+        assert_eq!(up.end().await.code, Some(0));
+    }
+    let fewer = run(&mut command("up --data data --nodes 2")).await;
+    assert!(fewer.code != Some(0) && fewer.stderr.contains("holds a cluster with 3 nodes"), "{fewer:?}");
 }

@@ -18,9 +18,9 @@ const WATCH: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub struct Up {
-    /// Number of nodes.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=99))]
-    nodes: u32,
+    /// Number of nodes. The cluster in `--data` gets more if it has fewer. Default: as many as that has, or 3.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=99))]
+    nodes: Option<u32>,
     /// Number of shards to begin with.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=4095))]
     shards: u16,
@@ -46,8 +46,9 @@ impl Up {
             Some(folder) => Some(FolderLock::take(folder).await?),
             None => None,
         };
+        let found = self.data.as_deref().map(LocalCluster::nodes_in).transpose()?.flatten();
         let options = LocalOptions {
-            nodes: self.nodes,
+            nodes: self.nodes.or(found).unwrap_or(3),
             shards: self.shards,
             data: self.data,
             secure: !self.insecure,
@@ -55,6 +56,7 @@ impl Up {
             binary: Some(node_program()?),
             ..LocalOptions::default()
         };
+        LocalCluster::enlarge(&options)?;
         let start = LocalCluster::start(options);
         let mut cluster = tokio::select! {
             cluster = start => cluster?,
