@@ -23,7 +23,7 @@ use clap::Parser;
 use harness::cluster::until_interrupted;
 use scenarios::{
     against, broken_sites, choice, counts, growth, latency, lifecycle, maintenance, overload, pages, panda, plans,
-    replay, running, scale, shares, soak, tasks, wide_jobs,
+    replay, rest, running, scale, shares, soak, tasks, wide_jobs,
 };
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
@@ -74,6 +74,7 @@ async fn run(cli: &Cli) -> Result<bool> {
         Command::Chaos(args) => until_interrupted(chaos::run(common, args)).await,
         Command::Against(args) => until_interrupted(against::run(common, args)).await,
         Command::Counts(args) => until_interrupted(counts::run(common, args)).await,
+        Command::Rest(args) => until_interrupted(rest::run(common, args)).await,
         Command::Growth(args) => until_interrupted(growth::run(common, args)).await,
         Command::Maintenance(args) => until_interrupted(maintenance::run(common, args)).await,
         Command::Soak(args) => until_interrupted(soak::run(common, args)).await,

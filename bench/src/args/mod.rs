@@ -14,7 +14,7 @@ pub use peers::Kind;
 pub use peers::Part;
 pub use peers::{BareNode, Compare, Peer};
 pub use placement::{BrokenSites, WideJobs};
-pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Shares, Soak, Tasks, name_of};
+pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Rest, Shares, Soak, Tasks, name_of};
 
 use clap::{Args, Parser, Subcommand};
 use moso_local::LocalOptions;
@@ -120,6 +120,8 @@ pub enum Command {
     Against(Against),
     /// Count the instructions, system calls, allocations, messages and bytes that a job costs the nodes (needs valgrind)
     Counts(Counts),
+    /// Measure the CPU time of a node while nothing happens, in clusters of several sizes
+    Rest(Rest),
     /// Time maintenance (restarts, replacing a node, backup, restore) of a cluster with many jobs, and what its users
     /// notice
     #[command(name = "upkeep")]

@@ -200,3 +200,13 @@ pub struct Counts {
     #[arg(long, value_name = "DIR")]
     pub profiles: Option<std::path::PathBuf>,
 }
+
+#[derive(Clone, Debug, Args)]
+pub struct Rest {
+    /// Nodes of each cluster
+    #[arg(long, value_delimiter = ',', default_value = "3,27")]
+    pub sizes: Vec<u32>,
+    /// How long each cluster settles, and then how long it is measured
+    #[arg(long, default_value = "15s", value_parser = super::duration)]
+    pub period: std::time::Duration,
+}

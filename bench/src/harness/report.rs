@@ -143,6 +143,9 @@ pub struct Server {
     /// Growth of one node's resident memory per held job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes_per_running_job: Option<f64>,
+    /// The same at the end of the time for which the jobs are held, when the nodes have returned what they had freed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settled_bytes_per_running_job: Option<f64>,
     /// The same by the nodes' own count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counted_bytes_per_running_job: Option<f64>,
@@ -294,6 +297,7 @@ impl Report {
             ("nodes' CPU", server.cpu_us_per_job, "µs/job"),
             ("written to disk", server.disk_bytes_per_job, "bytes/job"),
             ("memory, one node", server.bytes_per_running_job, "bytes/running job"),
+            ("after holding them", server.settled_bytes_per_running_job, "bytes/running job"),
             ("by its own count", server.counted_bytes_per_running_job, "bytes/running job"),
             ("heartbeats", server.heartbeats_per_s, "jobs/s"),
         ];

@@ -15,6 +15,7 @@ pub mod pages;
 pub mod panda;
 pub mod plans;
 pub mod replay;
+pub mod rest;
 pub mod running;
 pub mod scale;
 pub mod shares;

@@ -64,6 +64,7 @@ pub async fn command(common: &Common, args: &Running, target: &Target) -> Result
         run: &run,
         monitor: &monitor,
         idle_cores: idle_cores(common, &monitor).await,
+        empty_rss: monitor.read(|meter| meter.rss_bytes()),
         checks: Checks::new(),
     };
     let good = stage.fill(&queues, released, &mut report).await;
@@ -97,6 +98,8 @@ struct Stage<'a> {
     run: &'a Arc<Run>,
     monitor: &'a Monitor,
     idle_cores: f64,
+    /// Resident memory of all nodes without jobs.
+    empty_rss: u64,
     checks: Checks,
 }
 
@@ -162,6 +165,9 @@ impl Stage<'_> {
         report.server.heartbeats_per_s = Some(used.heartbeats as f64 / seconds);
         let cores = used.cpu_us as f64 / 1e6 / seconds;
         report.server.heartbeat_cpu_cores = Some((cores - self.idle_cores).max(0.0));
+        let (nodes, rss) = self.monitor.read(|meter| (meter.nodes().max(1), meter.rss_bytes()));
+        let records = u64::from(args.jobs) * nodes;
+        report.server.settled_bytes_per_running_job = Some(rss.saturating_sub(self.empty_rss) as f64 / records as f64);
         if args.through == 0 {
             return;
         }
