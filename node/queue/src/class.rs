@@ -92,14 +92,12 @@ impl ClassKey {
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.put_u32(self.queue);
-        out.put_u32(self.share);
+        out.extend_from_slice([self.queue, self.share].map(u32::to_le_bytes).as_flattened());
         for text in [&self.owner, &self.group, &self.label, &self.resource_type] {
             out.put_str(text);
         }
-        for number in [self.cores, self.memory_mib, self.disk_mib, self.wall_time_s] {
-            out.put_u32(number);
-        }
+        let needs = [self.cores, self.memory_mib, self.disk_mib, self.wall_time_s];
+        out.extend_from_slice(needs.map(u32::to_le_bytes).as_flattened());
         let tags = self.tags.len().min(usize::from(MORE - 1));
         out.put_u8(tags as u8 | if self.avoid == 0 { 0 } else { AVOID } | if self.has_more() { MORE } else { 0 });
         for tag in self.tags.iter().take(tags) {
@@ -121,7 +119,10 @@ impl ClassKey {
             (get.shared_str()?, get.shared_str()?, get.shared_str()?, get.shared_str()?);
         let (cores, memory_mib, disk_mib, wall_time_s) = (get.u32()?, get.u32()?, get.u32()?, get.u32()?);
         let head = get.u8()?;
-        let tags = (0..head & !(AVOID | MORE)).map(|_| get.shared_str()).collect::<Result<_, _>>()?;
+        let mut tags = Vec::new();
+        for _ in 0..head & !(AVOID | MORE) {
+            tags.push(get.shared_str()?);
+        }
         let avoid = if head & AVOID != 0 { get.u32()? } else { 0 };
         if head & AVOID != 0 && avoid == 0 {
             return Err(get.damaged());

@@ -22,30 +22,39 @@ pub trait Put {
 }
 
 impl Put for Vec<u8> {
+    #[inline]
     fn put_u8(&mut self, value: u8) {
         self.push(value);
     }
+    #[inline]
     fn put_u16(&mut self, value: u16) {
         self.extend_from_slice(&value.to_le_bytes());
     }
+    #[inline]
     fn put_u32(&mut self, value: u32) {
         self.extend_from_slice(&value.to_le_bytes());
     }
+    #[inline]
     fn put_u64(&mut self, value: u64) {
         self.extend_from_slice(&value.to_le_bytes());
     }
+    #[inline]
     fn put_i32(&mut self, value: i32) {
         self.extend_from_slice(&value.to_le_bytes());
     }
     fn put_bytes(&mut self, value: &[u8]) {
         let len = u32::try_from(value.len()).expect("byte fields are bounded far below 4 GiB");
         self.put_u32(len);
-        self.extend_from_slice(value);
+        if len > 0 {
+            self.extend_from_slice(value);
+        }
     }
     fn put_str(&mut self, value: &str) {
         let value = cut(value, usize::from(u16::MAX));
         self.put_u16(value.len() as u16);
-        self.extend_from_slice(value.as_bytes());
+        if !value.is_empty() {
+            self.extend_from_slice(value.as_bytes());
+        }
     }
 }
 
@@ -108,24 +117,30 @@ impl Get {
         if self.left() == 0 { Ok(()) } else { Err(self.damaged()) }
     }
 
+    #[inline]
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
         let slice = self.bytes.get(self.at..self.at + N).ok_or(Error::Damaged { what: self.what, at: self.at })?;
         self.at += N;
         Ok(slice.try_into().expect("the slice has N bytes"))
     }
 
+    #[inline]
     pub fn u8(&mut self) -> Result<u8, Error> {
         Ok(self.array::<1>()?[0])
     }
+    #[inline]
     pub fn u16(&mut self) -> Result<u16, Error> {
         Ok(u16::from_le_bytes(self.array()?))
     }
+    #[inline]
     pub fn u32(&mut self) -> Result<u32, Error> {
         Ok(u32::from_le_bytes(self.array()?))
     }
+    #[inline]
     pub fn u64(&mut self) -> Result<u64, Error> {
         Ok(u64::from_le_bytes(self.array()?))
     }
+    #[inline]
     pub fn i32(&mut self) -> Result<i32, Error> {
         Ok(i32::from_le_bytes(self.array()?))
     }
@@ -146,12 +161,13 @@ impl Get {
     }
 
     /// A length, then the content, which shares the input's memory.
+    #[inline]
     pub fn bytes(&mut self) -> Result<Bytes, Error> {
         let len = self.u32()? as usize;
         if len > self.left() {
             return Err(self.damaged());
         }
-        let slice = self.bytes.slice(self.at..self.at + len);
+        let slice = if len == 0 { Bytes::new() } else { self.bytes.slice(self.at..self.at + len) };
         self.at += len;
         Ok(slice)
     }
@@ -167,6 +183,9 @@ impl Get {
 
     fn text(&mut self) -> Result<&str, Error> {
         let len = usize::from(self.u16()?);
+        if len == 0 {
+            return Ok("");
+        }
         let slice = self.bytes.get(self.at..self.at + len).ok_or(Error::Damaged { what: self.what, at: self.at })?;
         let text = std::str::from_utf8(slice).map_err(|_| Error::Damaged { what: self.what, at: self.at })?;
         self.at += len;

@@ -3,11 +3,12 @@
 //! as one batch.
 
 use crate::class::ClassId;
-use crate::job::Reason;
+use crate::job::{ClassKeyRef, EndedJob, Reason};
 use crate::rows::Row;
 use bytes::{Bytes, BytesMut};
 use moso_proto::JobState;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Records wait in blocks of this size, because thousands of small allocations are slow to free on another thread.
 const BLOCK_BYTES: usize = 8 << 10;
@@ -89,6 +90,9 @@ pub struct Effects {
     /// Buffer in which one record is encoded, and the block that it is then copied to.
     scratch: Vec<u8>,
     block: BytesMut,
+    /// The class of the last job that ended, and its encoding. The next job mostly has the same.
+    class: Option<ClassKeyRef>,
+    class_bytes: Vec<u8>,
 }
 
 /// A jump of the shard's time, in either direction.
@@ -99,10 +103,25 @@ pub struct Jump {
 }
 
 impl Effects {
-    /// Makes the record of an ended job or task.
+    /// Makes a record for the archive.
     pub(crate) fn record(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Bytes {
         self.scratch.clear();
         encode(&mut self.scratch);
+        self.take_record()
+    }
+
+    pub(crate) fn record_of(&mut self, job: &EndedJob) -> Bytes {
+        if !self.class.as_ref().is_some_and(|class| Arc::ptr_eq(class, &job.key)) {
+            self.class = Some(job.key.clone());
+            self.class_bytes.clear();
+            job.key.encode(&mut self.class_bytes);
+        }
+        self.scratch.clear();
+        job.encode_with(|out| out.extend_from_slice(&self.class_bytes), &mut self.scratch);
+        self.take_record()
+    }
+
+    fn take_record(&mut self) -> Bytes {
         if self.scratch.len() > BLOCK_BYTES {
             return std::mem::take(&mut self.scratch).into();
         }

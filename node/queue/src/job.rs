@@ -218,17 +218,12 @@ impl Job {
 
     /// Encodes the record. `worker`: name of the lease's holder.
     pub fn encode(&self, worker: &str, out: &mut Vec<u8>) {
-        out.put_u8(if self.home == 0 { FORMAT } else { FORMAT_HOME });
-        out.put_u8(self.state as u8);
-        out.put_u8(self.reason as u8);
-        out.put_u8(self.kill);
-        for number in [self.class.0, self.attempt, self.last_attempt, self.unmet, self.ttl_ms, self.request] {
-            out.put_u32(number);
-        }
-        out.put_i32(self.priority);
-        for number in [self.task, self.session, self.changed_ms, self.ready_ms, self.leased_ms, self.started_ms] {
-            out.put_u64(number);
-        }
+        let &Job { class, attempt, last_attempt, unmet, ttl_ms, request, priority, .. } = self;
+        let head = [if self.home == 0 { FORMAT } else { FORMAT_HOME }, self.state as u8, self.reason as u8, self.kill];
+        let short = [u32::from_le_bytes(head), class.0, attempt, last_attempt, unmet, ttl_ms, request, priority as u32];
+        out.extend_from_slice(short.map(u32::to_le_bytes).as_flattened());
+        let long = [self.task, self.session, self.changed_ms, self.ready_ms, self.leased_ms, self.started_ms];
+        out.extend_from_slice(long.map(u64::to_le_bytes).as_flattened());
         out.put_str(worker);
         if self.home != 0 {
             out.put_u32(self.home);
@@ -294,7 +289,7 @@ pub struct EndedJob {
     pub created_ms: u64,
     pub ended_ms: u64,
     /// Worker of the last attempt.
-    pub worker: Box<str>,
+    pub worker: std::sync::Arc<str>,
     pub report: Report,
     /// `None`: its task is not a workflow.
     pub step: Option<StepOf>,
@@ -362,9 +357,9 @@ impl fmt::Debug for Report {
 impl Report {
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_i32(self.exit_code);
-        out.put_u64(self.cpu_ms);
-        out.put_u64(self.memory_peak_kib);
-        out.put_u64(self.started_ms);
+        out.extend_from_slice(
+            [self.cpu_ms, self.memory_peak_kib, self.started_ms].map(u64::to_le_bytes).as_flattened(),
+        );
         let errors = self.errors.len().min(usize::from(DISK - 1));
         let disk = if self.disk_peak_kib > 0 { DISK } else { 0 };
         out.put_u8(errors as u8 | disk | if self.details.is_empty() { 0 } else { DETAILS });
@@ -389,8 +384,10 @@ impl Report {
         if head & DISK != 0 && disk_peak_kib == 0 || head & !(DETAILS | DISK) >= DISK {
             return Err(get.damaged());
         }
-        let errors = (0..head & (DISK - 1)).map(|_| Ok((get.str()?, get.i32()?, get.str()?)));
-        let errors = errors.collect::<Result<_, Error>>()?;
+        let mut errors = Vec::new();
+        for _ in 0..head & (DISK - 1) {
+            errors.push((get.str()?, get.i32()?, get.str()?));
+        }
         let output = get.bytes()?;
         let details = if head & DETAILS != 0 { get.bytes()? } else { Bytes::new() };
         if head & DETAILS != 0 && details.is_empty() {
@@ -412,11 +409,16 @@ impl EndedJob {
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_with(|out| self.key.encode(out), out);
+    }
+
+    /// `key` appends the encoded class.
+    pub(crate) fn encode_with(&self, key: impl FnOnce(&mut Vec<u8>), out: &mut Vec<u8>) {
         let start = out.len();
         self.job.encode(&self.worker, out);
         // The length of the first part is stored, so that each part can be decoded separately.
         let head = (out.len() - start) as u32;
-        self.key.encode(out);
+        key(out);
         out.put_u64(self.created_ms);
         out.put_u64(self.ended_ms);
         self.report.encode(out);
@@ -441,6 +443,6 @@ impl EndedJob {
         let report = Report::decode(&mut get)?;
         let step = if get.left() > 0 { Some(StepOf { workflow: get.u64()?, role: get.role()? }) } else { None };
         get.end()?;
-        Ok(EndedJob { job, key, created_ms, ended_ms, worker, report, step })
+        Ok(EndedJob { job, key, created_ms, ended_ms, worker: worker.into(), report, step })
     }
 }

@@ -468,7 +468,11 @@ fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
 /// Decodes a list whose items take at least `item_bytes` each.
 fn get_list<T>(get: &mut Get, item_bytes: usize, item: impl Fn(&mut Get) -> Result<T, Error>) -> Result<Vec<T>, Error> {
     let count = get.count(item_bytes)?;
-    (0..count).map(|_| item(get)).collect()
+    let mut items = Vec::with_capacity(count);
+    for _ in 0..count {
+        items.push(item(get)?);
+    }
+    Ok(items)
 }
 
 fn put_target(out: &mut Vec<u8>, target: &Target) {

@@ -56,7 +56,7 @@ impl Machine {
         let is_by_server = report.errors.first().is_some_and(|(source, ..)| **source == *pilot::SERVER);
         if is_by_server || !matches!(reason, Reason::WorkerFailed | Reason::Released) {
             progress.used.cpu_ms = report.cpu_ms;
-            self.logged.insert(Logged { progress, lost_at: Some((key.queue, worker.clone())) });
+            self.logged.insert(Logged { progress, lost_at: Some((key.queue, (**worker).into())) });
         }
         if has_run(job, report) || !given_back {
             keep(&Attempt { is_counted: is_counted && !given_back, ..attempt }, effects);
@@ -78,7 +78,7 @@ impl Machine {
         let mut end = self.end_of(job, (state, reason), report);
         let Logged { progress, lost_at } = self.logged.remove(&seq).filter(|_| was_lost).unwrap_or_default();
         if let Some((queue, worker)) = lost_at {
-            (Arc::make_mut(&mut end.key).queue, end.worker) = (queue, worker);
+            (Arc::make_mut(&mut end.key).queue, end.worker) = (queue, worker.into());
         }
         let late_after_cpu_ms = Some(progress.used.cpu_ms);
         keep(&Attempt { late_after_cpu_ms, is_counted: false, ..with_progress(end, &progress) }, effects);
@@ -125,7 +125,7 @@ impl Machine {
             key: self.classes.get(job.class).key.clone(),
             created_ms: task.created_ms,
             ended_ms: self.now_ms,
-            worker: self.worker(job.session).into(),
+            worker: self.holders.name(job.session),
             report: report.clone(),
             step: task.role.map(|role| StepOf { workflow: self.number_of(task), role }),
             job,

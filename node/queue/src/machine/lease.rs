@@ -24,8 +24,8 @@ impl Machine {
     ) -> Reply {
         let mut leased = Vec::with_capacity(jobs.len());
         for &seq in jobs {
-            if self.jobs.get(seq).is_none() && !self.make_array_job(seq, effects) {
-                continue;
+            if self.unmade > 0 && self.jobs.get(seq).is_none() {
+                self.make_array_job(seq, effects);
             }
             let now = self.now_ms;
             let Some(job) = self.jobs.edit_if(seq, |j| j.state == JobState::Activated) else { continue };
@@ -52,12 +52,11 @@ impl Machine {
         Reply::Leased(leased)
     }
 
-    /// Creates the record of an array job. `false`: there is no such job, or it is not ready.
-    fn make_array_job(&mut self, seq: u64, effects: &mut Effects) -> bool {
-        let Some(task) = self.task_of(seq).filter(|t| t.array && t.rest_state == JobState::Activated) else {
-            return false;
-        };
-        self.materialise(task.seq, seq, effects)
+    /// Creates the record of an array job, if there is such a job and it is ready.
+    fn make_array_job(&mut self, seq: u64, effects: &mut Effects) {
+        if let Some(task) = self.task_of(seq).filter(|t| t.array && t.rest_state == JobState::Activated) {
+            self.materialise(task.seq, seq, effects);
+        }
     }
 
     /// Creates the record of an array job, in the state that those without a record have.

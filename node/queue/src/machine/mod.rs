@@ -375,7 +375,7 @@ impl Machine {
                 *time_ms = jumps.caught_up_ms(*time_ms);
             }
         }
-        let worker: Box<str> = self.worker(job.session).into();
+        let worker = self.holders.name(job.session);
         let was_leased = job.state.is_leased();
         if was_leased {
             self.holders.release(job.session);
@@ -412,7 +412,7 @@ impl Machine {
         job.changed_ms = self.now_ms;
         let mut ended = EndedJob { job, key, created_ms, ended_ms: self.now_ms, worker, report, step };
         self.keep_last(&mut ended, was_leased, effects);
-        let record = effects.record(|out| ended.encode(out));
+        let record = effects.record_of(&ended);
         if step.is_some() {
             effects.rows.push(Row::Put(rows::ended_job(seq), record.clone()));
             let number =
@@ -426,6 +426,10 @@ impl Machine {
 
     /// Consequences of a job's end for the rest of its task.
     fn after_end(&mut self, task_seq: u64, seq: u64, state: JobState, pending: &mut Vec<End>, effects: &mut Effects) {
+        let task = self.tasks.get(&task_seq).expect("a task lives as long as its jobs");
+        if state != JobState::Failed && task.plan.is_none() && task.deps().is_none() {
+            return if task.is_live() { self.touch(task_seq) } else { self.settle_task(task_seq, effects) };
+        }
         self.tell_children(task_seq, seq, state, pending, effects);
         let task = self.tasks.get(&task_seq).expect("a task lives as long as its jobs");
         // Only once, when the limit is exceeded. Jobs that are still running then are not retried if they fail.

@@ -198,7 +198,7 @@ impl Machine {
     fn make_jobs(&mut self, task_seq: u64, class: ClassId, submit: &Submit, effects: &mut Effects) {
         let due = submit.not_before_ms <= self.now_ms;
         let task = &self.tasks[&task_seq];
-        let last_attempt = task.retry.max_attempts;
+        let (last_attempt, mut counts) = (task.retry.max_attempts, task.counts);
         let unmet = task.deps().map_or_else(Vec::new, |deps| deps.unmet(submit.jobs.len()));
         for (at, new) in submit.jobs.iter().enumerate() {
             let class = match &new.class {
@@ -230,10 +230,11 @@ impl Machine {
                 _ => {}
             }
             self.classes.counts_mut(class)[state as usize] += 1;
-            self.tasks.edit(task_seq).expect("just made").counts[state as usize] += 1;
+            counts[state as usize] += 1;
             self.jobs.insert(job);
             effects.bodies.push((seq, new.body.clone()));
         }
+        self.tasks.edit(task_seq).expect("just made").counts = counts;
     }
 
     pub(super) fn remember(&mut self, submission: [u8; 16], known: Known) {

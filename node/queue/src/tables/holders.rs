@@ -24,6 +24,11 @@ impl std::ops::Deref for Holders {
 }
 
 impl Holders {
+    /// The name of a session's worker. Empty if it holds no leases.
+    pub fn name(&self, session: u64) -> Arc<str> {
+        self.0.get(&session).map(|holder| holder.name.clone()).unwrap_or_default()
+    }
+
     /// Counts one more lease for a session. `name` only counts for its first one.
     pub fn retain(&mut self, session: u64, name: &str) {
         self.0.entry(session).or_insert_with(|| Holder { name: name.into(), leases: 0 }).leases += 1;

@@ -19,6 +19,8 @@ pub struct Slots {
     jobs: Slab,
     free: Vec<u32>,
     pages: BTreeMap<u64, Box<Page>>,
+    /// An empty page. When jobs come one by one, each would otherwise make its own.
+    spare: Option<Box<Page>>,
     /// Volatile: what workers have said about attempts.
     progress: BTreeMap<u64, Progress>,
     /// Volatile: attempts, and what holds them up.
@@ -152,7 +154,8 @@ impl Slots {
                 (self.jobs.len() - 1) as u32
             }
         };
-        let page = self.pages.entry(page).or_insert_with(|| Box::new(Page { slots: [NONE; PAGE], used: 0 }));
+        let empty = || self.spare.take().unwrap_or_else(|| Box::new(Page { slots: [NONE; PAGE], used: 0 }));
+        let page = self.pages.entry(page).or_insert_with(empty);
         assert_eq!(page.slots[at], NONE, "a sequence number is used once");
         page.slots[at] = slot;
         page.used += 1;
@@ -167,7 +170,7 @@ impl Slots {
         }
         page.used -= 1;
         if page.used == 0 {
-            self.pages.remove(&number);
+            self.spare = self.pages.remove(&number);
         }
         self.free.push(slot);
         self.progress.remove(&seq);
