@@ -9,6 +9,7 @@
 //!             each of the four: number u16 | ids, u64 each
 //! ```
 
+use super::crc::Sum;
 use super::keys::{be_u32, be_u64};
 use crate::model::limits::{CONF_MEMBERS_MAX, ENTRY_CONTEXT_BYTES_MAX};
 use bytes::{BufMut, Bytes};
@@ -47,6 +48,16 @@ pub fn check_entry(entry: &Entry) -> Result<(), &'static str> {
 
 /// Appends the value of an entry. An error says why it cannot be stored; nothing was written then.
 pub fn encode_entry(key: &[u8], entry: &Entry, out: &mut Vec<u8>) -> Result<(), &'static str> {
+    encode_summed(key, entry, None, out)
+}
+
+/// The same, with the checksum of the payload if that is known.
+pub(super) fn encode_summed(
+    key: &[u8],
+    entry: &Entry,
+    payload: Option<Sum>,
+    out: &mut Vec<u8>,
+) -> Result<(), &'static str> {
     check_entry(entry)?;
     let start = out.len();
     out.reserve(ENTRY_HEAD_BYTES + entry.context.len() + entry.data.len());
@@ -58,7 +69,10 @@ pub fn encode_entry(key: &[u8], entry: &Entry, out: &mut Vec<u8>) -> Result<(), 
     out.put_slice(&entry.context);
     out.put_slice(&entry.data);
     let value = &mut out[start..];
-    let crc = entry_crc(key, value);
+    let crc = match payload {
+        Some(sum) => sum.after(entry_crc(key, &value[..value.len() - sum.bytes])),
+        None => entry_crc(key, value),
+    };
     value[10..14].copy_from_slice(&crc.to_be_bytes());
     Ok(())
 }

@@ -87,12 +87,15 @@ impl Direct {
         written.map(|()| true)
     }
 
-    /// Writes one block, filled up with zeros, at a multiple of [`BLOCK`]. `false`: direct I/O is not possible.
-    pub fn write_block(&mut self, space: &Space, bytes: &[u8], at: u64) -> Result<bool> {
+    /// Writes one block at a multiple of [`BLOCK`]: the preface, the [tail](Direct::tail), and zeros. `false`: direct I/O
+    /// is not possible.
+    pub fn copy_tail(&mut self, space: &Space, preface: &[u8], at: u64) -> Result<bool> {
         let Some(file) = self.file.as_ref().filter(|_| !space.is_limited()) else { return Ok(false) };
         let block = aligned(&mut self.buffer, BLOCK);
-        block[..bytes.len()].copy_from_slice(bytes);
-        block[bytes.len()..].fill(0);
+        let end = preface.len() + self.tail.len();
+        block[..preface.len()].copy_from_slice(preface);
+        block[preface.len()..end].copy_from_slice(&self.tail);
+        block[end..].fill(0);
         space.write_at(file, block, at).map(|()| true)
     }
 

@@ -22,6 +22,7 @@
 //! the segment's salt and the batch's position. So neither remains of an earlier use of the file nor anything a user
 //! has sent can pass for a batch. The length has its own checksum, which makes searching for batches cheap.
 
+use crate::store::crc::Sum;
 use crate::store::keys::{be_u32, be_u64};
 use crate::store::value;
 use bytes::BufMut;
@@ -57,12 +58,11 @@ pub struct Head {
 
 impl Head {
     /// One of the two copies.
-    pub fn encode_once(&self) -> Vec<u8> {
-        let mut head = Vec::with_capacity(HEAD_USED);
-        head.put_slice(&MAGIC);
-        head.put_u64(self.number);
-        head.put_u64(self.salt);
-        head.put_u32(crc32c::crc32c(&head));
+    pub fn encode_once(&self) -> [u8; HEAD_USED] {
+        let mut head = [0; HEAD_USED];
+        head[..24].copy_from_slice([MAGIC, self.number.to_be_bytes(), self.salt.to_be_bytes()].as_flattened());
+        let crc = crc32c::crc32c(&head[..24]);
+        head[24..].copy_from_slice(&crc.to_be_bytes());
         head
     }
 
@@ -104,26 +104,31 @@ impl Head {
 
     /// The checksum of items at this position.
     pub fn crc(&self, at: u64, items: &[u8]) -> u32 {
-        let mut place = [0; 24];
-        place[..8].copy_from_slice(&self.number.to_be_bytes());
-        place[8..16].copy_from_slice(&self.salt.to_be_bytes());
-        place[16..].copy_from_slice(&at.to_be_bytes());
-        crc32c::crc32c_append(crc32c::crc32c(&place), items)
+        crc32c::crc32c_append(self.crc_of_place(at), items)
+    }
+
+    fn crc_of_place(&self, at: u64) -> u32 {
+        crc32c::crc32c([self.number, self.salt, at].map(u64::to_be_bytes).as_flattened())
     }
 
     /// Fills in the head of a batch, for which `batch` begins with an empty one.
     pub fn seal(&self, at: u64, batch: &mut Vec<u8>) {
-        self.seal_from(at, batch, 0);
+        self.seal_from(at, batch, 0, &[]);
     }
 
-    /// Like [`Head::seal`], for a batch that begins at `from` in a buffer.
-    pub fn seal_from(&self, at: u64, buffer: &mut Vec<u8>, from: usize) {
+    /// Like [`Head::seal`], for a batch that begins at `from` in a buffer. `summed`: parts of the buffer with known
+    /// checksums, in order and by their ends.
+    pub(super) fn seal_from(&self, at: u64, buffer: &mut Vec<u8>, from: usize, summed: &[(usize, Sum)]) {
+        let place = self.crc_of_place(at);
+        let (crc, rest) = summed.iter().fold((place, from + BATCH_HEAD_BYTES), |(crc, start), (end, sum)| {
+            (sum.after(crc32c::crc32c_append(crc, &buffer[start..end - sum.bytes])), *end)
+        });
+        let crc = crc32c::crc32c_append(crc, &buffer[rest..]);
         let batch = &mut buffer[from..];
         let length = (batch.len() - BATCH_HEAD_BYTES) as u32;
-        let crc = self.crc(at, &batch[BATCH_HEAD_BYTES..]);
         batch[..4].copy_from_slice(&MARKER.to_be_bytes());
         batch[4..8].copy_from_slice(&length.to_be_bytes());
-        let length_crc = self.crc(at, &length.to_be_bytes());
+        let length_crc = crc32c::crc32c_append(place, &length.to_be_bytes());
         batch[8..12].copy_from_slice(&crc.to_be_bytes());
         batch[12..16].copy_from_slice(&length_crc.to_be_bytes());
         let padded = batch.len().next_multiple_of(BATCH_HEAD_BYTES);
@@ -197,11 +202,17 @@ impl Item<'_> {
     }
 
     /// Appends an entry as an [`Item::Entry`]. Returns the size of its value, or why it cannot be stored.
-    pub fn encode_entry(shard: u16, entry: &Entry, out: &mut Vec<u8>) -> Result<usize, &'static str> {
+    pub(super) fn encode_entry(
+        shard: u16,
+        entry: &Entry,
+        payload: Option<Sum>,
+        out: &mut Vec<u8>,
+    ) -> Result<usize, &'static str> {
         let at = out.len();
         Item::Entry(entry.index, &[]).encode(shard, out);
         let start = out.len();
-        value::encode_entry(&value::entry_key(shard, entry.index), entry, out).inspect_err(|_| out.truncate(at))?;
+        value::encode_summed(&value::entry_key(shard, entry.index), entry, payload, out)
+            .inspect_err(|_| out.truncate(at))?;
         let bytes = out.len() - start;
         out[start - 4..start].copy_from_slice(&(bytes as u32).to_be_bytes());
         Ok(bytes)

@@ -77,6 +77,9 @@ impl Index {
     /// Drops the entries from this index on.
     pub fn drop_from(&mut self, shard: u16, from: u64) {
         let held = self.shards.entry(shard).or_default();
+        if from > held.last() {
+            return;
+        }
         let keep = from.saturating_sub(held.cut.0 + 1).min(held.entries.len() as u64) as usize;
         let dropped = held.entries.split_off(keep);
         self.release_all(dropped);

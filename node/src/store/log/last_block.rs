@@ -30,13 +30,16 @@ pub fn fits(end: u64) -> bool {
 
 /// A block of the head without its trailing zeros. `last` is the last block up to `end`, and [fits].
 pub fn encode(head: &Head, end: u64, last: &[u8]) -> Vec<u8> {
-    let mut block = Vec::with_capacity(COPY_AT + last.len());
-    block.extend(head.encode_once());
-    block.extend(head.crc(end, last).to_be_bytes());
-    block.extend(end.to_be_bytes());
-    block.resize(COPY_AT, 0);
-    block.extend(last);
-    block
+    [&preface(head, end, last), last].concat()
+}
+
+/// What such a block has before `last`.
+pub fn preface(head: &Head, end: u64, last: &[u8]) -> [u8; COPY_AT] {
+    let mut bytes = [0; COPY_AT];
+    bytes[..HEAD_USED].copy_from_slice(&head.encode_once());
+    bytes[HEAD_USED..END_AT].copy_from_slice(&head.crc(end, last).to_be_bytes());
+    bytes[END_AT..END_AT + 8].copy_from_slice(&end.to_be_bytes());
+    bytes
 }
 
 /// The copy in a block of the head, and where it belongs; `None`: there is none, or its write was interrupted.

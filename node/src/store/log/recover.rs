@@ -170,7 +170,8 @@ fn make_durable(dir: &Path, newest: &Found, bytes: &[u8], last: u64, end: u64) -
         }
         file.sync_all()?;
         let copied = bytes.get(end as usize / BLOCK * BLOCK..end as usize).filter(|_| last_block::fits(end));
-        let mut block = copied.map_or_else(|| head.encode_once(), |copied| last_block::encode(head, end, copied));
+        let mut block =
+            copied.map_or_else(|| head.encode_once().to_vec(), |copied| last_block::encode(head, end, copied));
         block.resize(BLOCK, 0);
         let mut places = last_block::PLACES;
         // If one head is damaged, that comes first.

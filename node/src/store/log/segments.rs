@@ -15,12 +15,13 @@ use super::spares::Spares;
 use super::{INDEX_MAX, LogOptions, LogState, ShardAppend};
 use crate::model::error::{Error, Result};
 use crate::model::limits::LOG_WRITE_BYTES_MAX;
+use crate::store::crc::Sum;
 use crate::store::identity::make_folder;
 use crate::store::presence::Present;
 use crate::store::value;
 use parking_lot::Mutex;
 use raft::eraftpb::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -73,6 +74,8 @@ struct Writer {
     /// The batch is gathered here, from `from` on.
     batch: Vec<u8>,
     from: usize,
+    /// The large payloads in the batch, by their ends.
+    summed: Vec<(usize, Sum)>,
 }
 
 impl Writer {
@@ -80,6 +83,7 @@ impl Writer {
     fn begin_batch(&mut self, bytes: usize) {
         self.from = self.direct.prepare(&mut self.batch, bytes + BATCH_HEAD_BYTES);
         self.batch.resize(self.from + BATCH_HEAD_BYTES, 0);
+        self.summed.clear();
     }
 
     /// Position in the segment at which the batch ends so far.
@@ -93,17 +97,17 @@ impl Writer {
         while !last_block::fits(self.end()) {
             Item::Segment(self.head.number, 0).encode(0, &mut self.batch);
         }
-        let Writer { head, file, present, direct, turn, at, batch, from, .. } = self;
-        head.seal_from(*at, batch, *from);
+        let Writer { head, file, present, direct, turn, at, batch, from, summed, .. } = self;
+        head.seal_from(*at, batch, *from, summed);
         let file = file.as_ref().expect("a segment is begun before a batch is gathered");
         if batch.len() > DIRECT_BYTES_MAX || !direct.write(space, batch, *from, *at)? {
             space.write_at(file, &batch[*from..], *at)?;
         }
         *at += (batch.len() - *from) as u64;
         direct.wrote(&batch[*from..], *at);
-        let (copy, place) = (last_block::encode(head, *at, direct.tail()), last_block::PLACES[*turn]);
-        if !direct.write_block(space, &copy, place)? {
-            space.write_at(file, &copy, place)?;
+        let (preface, place) = (last_block::preface(head, *at, direct.tail()), last_block::PLACES[*turn]);
+        if !direct.copy_tail(space, &preface, place)? {
+            space.write_at(file, &last_block::encode(head, *at, direct.tail()), place)?;
         }
         *turn = 1 - *turn;
         file.sync_data().map_err(|error| Error::fatal("syncing the Raft log", error))?;
@@ -167,6 +171,7 @@ impl SegmentLog {
             cuts: BTreeSet::new(),
             batch: Vec::new(),
             from: 0,
+            summed: Vec::new(),
         };
         SegmentLog {
             dir: dir.to_owned(),
@@ -334,7 +339,7 @@ impl SegmentLog {
         }
         writer.begin_batch(bytes);
         let index = self.index.lock();
-        for shard in std::mem::take(&mut writer.cuts) {
+        while let Some(shard) = writer.cuts.pop_first() {
             if let Some(held) = index.shards.get(&shard) {
                 Item::Cut(held.cut.0, held.cut.1).encode(shard, &mut writer.batch);
             }
@@ -345,12 +350,17 @@ impl SegmentLog {
     /// Checks the changes, before anything is written. Returns their approximate size.
     fn check(&self, batch: &[ShardAppend<'_>]) -> Result<usize> {
         let index = self.index.lock();
-        let mut last: BTreeMap<u16, u64> = BTreeMap::new();
+        // By shard.
+        let mut lasts: Vec<(u16, u64)> = Vec::with_capacity(batch.len());
         let mut bytes = 0;
         for append in batch {
             let held = index.shards.get(&append.shard);
             let mut cut = held.map_or(0, |held| held.cut.0);
-            let last = last.entry(append.shard).or_insert_with(|| held.map_or(0, |held| held.last()));
+            let at = lasts.binary_search_by_key(&append.shard, |(shard, _)| *shard).unwrap_or_else(|at| {
+                lasts.insert(at, (append.shard, held.map_or(0, |held| held.last())));
+                at
+            });
+            let last = &mut lasts[at].1;
             if let Some((index, _)) = append.restart {
                 if index <= cut || index > INDEX_MAX {
                     let reason = format!("log restarted at {index}, but already truncated to {cut}");
@@ -432,8 +442,10 @@ impl SegmentLog {
                 done.push(Done::Drop(shard, first.index));
             }
             for entry in append.entries {
-                let bytes = Item::encode_entry(shard, entry, &mut writer.batch)
+                let sum = Sum::of(&entry.data);
+                let bytes = Item::encode_entry(shard, entry, sum, &mut writer.batch)
                     .map_err(|reason| Error::contract(shard, format!("entry {}: {reason}", entry.index)))?;
+                writer.summed.extend(sum.map(|sum| (writer.batch.len(), sum)));
                 let at = writer.end() - bytes as u64;
                 let location = Location { segment: writer.head.number, at, bytes: bytes as u32, term: entry.term };
                 done.push(Done::Push(shard, location));

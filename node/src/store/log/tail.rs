@@ -4,12 +4,11 @@
 //! missing. If only a single bit is wrong, the batch was once complete, and may have been acknowledged.
 
 use super::format::{BATCH_HEAD_BYTES, Head};
+use crate::store::crc::POLYNOMIAL;
 use crate::store::keys::be_u32;
 
 /// Unit that a disk writes completely or not at all, bytes.
 const BLOCK: usize = 512;
-/// Polynomial of CRC-32C, with reversed bits.
-const POLYNOMIAL: u32 = 0x82f6_3b78;
 
 /// Whether the batch at `at` would be valid if one bit were different. For an incomplete batch of n bits, this is true
 /// by chance with probability n / 2³². Then the node refuses to start, which is safe.
