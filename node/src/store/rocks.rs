@@ -55,7 +55,9 @@ impl SharedRocks {
         let mut env = Env::new().map_err(|error| Error::fatal("creating RocksDB's environment", error))?;
         env.set_high_priority_background_threads(1);
         env.set_background_threads(1);
-        let cache = Cache::new_lru_cache(options.block_cache_bytes);
+        // Most bodies are read once, and would push everything else out of a common cache.
+        let bodies = Cache::new_lru_cache(options.block_cache_bytes / 4);
+        let cache = Cache::new_lru_cache(options.block_cache_bytes / 4 * 3);
         let memtables = WriteBufferManager::new_write_buffer_manager(options.memtable_bytes, false);
 
         let mut database = base_options(&env);
@@ -66,7 +68,7 @@ impl SharedRocks {
         database.set_max_open_files(options.open_files);
 
         let scanned = scanned_options(options, &cache);
-        let looked_up = table_options(options, &cache, true);
+        let looked_up = table_options(options, &bodies, true);
         let filed = filed_options(options, &cache);
         Ok(SharedRocks { database, scanned, looked_up, filed, memtables })
     }
@@ -90,7 +92,7 @@ impl SharedRocks {
         ColumnFamilyDescriptor::new(name, self.filed.clone())
     }
 
-    /// A column family for reads by key.
+    /// The column family of bodies, which are read by key.
     pub(super) fn looked_up(&self, name: &str) -> ColumnFamilyDescriptor {
         ColumnFamilyDescriptor::new(name, self.looked_up.clone())
     }
