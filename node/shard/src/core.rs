@@ -164,6 +164,15 @@ impl<M: Machine, T> Core<M, T> {
         !self.batches.is_empty()
     }
 
+    /// Whether [`Core::flush`] or [`Core::turn`] may do anything.
+    pub(crate) fn has_work(&self) -> bool {
+        self.replica.has_output()
+            || self.has_batches()
+            || self.stuck.is_some()
+            || !self.reads.is_empty()
+            || !self.serves && self.replica.leads()
+    }
+
     /// Whether a command of low priority is not applied yet.
     pub(crate) fn has_low(&self) -> bool {
         self.low_until.is_none_or(|index| index > self.applied.index)
@@ -335,8 +344,8 @@ impl<M: Machine, T> Core<M, T> {
     /// # Errors
     /// The replica is damaged or its log cannot be read: the node stops.
     pub fn turn(&mut self, now_ms: u64, out: &mut CoreOutput<M, T>) -> Result<(), Error> {
-        while let Some(output) = self.replica.take_output()? {
-            out.messages.extend(output.messages);
+        while let Some(mut output) = self.replica.take_output()? {
+            out.messages.append(&mut output.messages);
             out.appends.extend(output.append);
             if let Some(at) = output.restore {
                 self.restore(at, out);
@@ -368,8 +377,9 @@ impl<M: Machine, T> Core<M, T> {
             }
             index > applied
         });
-        let aborted = self.pending.take_aborted();
-        out.answers.extend(aborted.into_iter().flatten().flatten().map(|waiter| (waiter, Answer::Unknown)));
+        for waiters in self.pending.take_aborted() {
+            out.answers.extend(waiters.into_iter().flatten().map(|waiter| (waiter, Answer::Unknown)));
+        }
         Ok(())
     }
 

@@ -242,6 +242,12 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         Ok(proposed)
     }
 
+    /// Whether a turn has more to do than what is [due](Group::due_ms), and to write the state. Many messages and
+    /// finished appends lead to nothing.
+    pub fn has_work(&self) -> bool {
+        self.core.has_work() || !self.new_reads.is_empty() || !self.ready_reads.is_empty()
+    }
+
     /// When the next turn is due even if no input arrives, ms.
     pub fn due_ms(&self) -> Option<u64> {
         let reads = self.reads_wait.map(|(_, asked_ms)| asked_ms + 1);

@@ -109,11 +109,20 @@ pub struct PeerProgress {
     pub active: bool,
 }
 
-/// Adds `message` to `messages`. Splits appends larger than `bytes_max` or `APPEND_ENTRIES_MAX`.
+/// Splits appends larger than `bytes_max` or `APPEND_ENTRIES_MAX`.
 ///
 /// Raft merges a turn's appends to a peer into one message. It may become as large as the window of unanswered appends,
 /// which is more than a peer should have to buffer at once.
-pub(crate) fn push_split(message: Message, bytes_max: usize, messages: &mut Vec<Message>) {
+pub(crate) fn split_appends(messages: Vec<Message>, bytes_max: usize) -> Vec<Message> {
+    if messages.iter().all(|message| message.entries.len() < 2 || split_point(&message.entries, bytes_max).is_none()) {
+        return messages;
+    }
+    let mut parts = Vec::new();
+    messages.into_iter().for_each(|message| push_split(message, bytes_max, &mut parts));
+    parts
+}
+
+fn push_split(message: Message, bytes_max: usize, messages: &mut Vec<Message>) {
     let mut rest = message;
     if rest.get_msg_type() == MessageType::MsgAppend {
         while let Some(count) = split_point(&rest.entries, bytes_max) {
@@ -165,8 +174,7 @@ mod tests {
     }
 
     fn split(message: Message, bytes_max: usize) -> Vec<(u64, u64, usize)> {
-        let mut messages = Vec::new();
-        push_split(message, bytes_max, &mut messages);
+        let messages = split_appends(vec![message], bytes_max);
         messages.iter().map(|part| (part.index, part.log_term, part.entries.len())).collect()
     }
 

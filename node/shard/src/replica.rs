@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::inbound;
 use crate::limits::{ENTRY_BYTES_MAX, READS_PENDING_MAX, TRANSFER_LAG_MAX};
 use crate::members::{self, Members, Step};
-use crate::output::{Append, Committed, Output, Payload, PeerProgress, Position, Read, Role, push_split};
+use crate::output::{Append, Committed, Output, Payload, PeerProgress, Position, Read, Role, split_appends};
 use crate::storage::{BOOTSTRAP, Durable, LogReader, Storage, decode_change};
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, Entry, EntryType, HardState, Message, MessageType};
@@ -267,6 +267,11 @@ impl Replica {
         self.raw.report_unreachable(peer);
     }
 
+    /// Whether [`Replica::take_output`] has anything to return.
+    pub(crate) fn has_output(&self) -> bool {
+        self.raw.has_ready() || self.check_log().is_err()
+    }
+
     /// The owner's work since the last call. The owner calls this until it returns `None`, and processes every output
     /// in order.
     ///
@@ -281,22 +286,8 @@ impl Replica {
         let mut ready = self.raw.ready();
         self.check_log()?;
         self.last_number = ready.number();
-        let mut output = Output::default();
-        let mut after_write = Vec::new();
-        for message in ready.take_messages() {
-            if message.get_msg_type() == MessageType::MsgHeartbeat {
-                // It asks for everything that earlier ones did.
-                output
-                    .messages
-                    .retain(|earlier| (earlier.get_msg_type(), earlier.to) != (MessageType::MsgHeartbeat, message.to));
-            }
-            let message = self.aligned(message);
-            push_split(message, self.config.append_bytes_max, &mut output.messages);
-        }
-        for message in ready.take_persisted_messages() {
-            let message = self.aligned(message);
-            push_split(message, self.config.append_bytes_max, &mut after_write);
-        }
+        let mut output = Output { messages: self.sendable(ready.take_messages()), ..Output::default() };
+        let after_write = self.sendable(ready.take_persisted_messages());
         self.take_restore(ready.snapshot(), &mut output);
         // The storage needs the entries before raft drops them.
         let entries = ready.take_entries();
@@ -453,20 +444,33 @@ impl Replica {
         output.append = Some(Append { number: self.last_number, restart, entries, hard_state, messages: after_write });
     }
 
+    /// Raft's messages as they are sent.
+    fn sendable(&self, mut messages: Vec<Message>) -> Vec<Message> {
+        let is_beat = |message: &Message| message.get_msg_type() == MessageType::MsgHeartbeat;
+        for at in (0..messages.len()).rev() {
+            self.align(&mut messages[at]);
+            let (message, later) = (&messages[at], &messages[at + 1..]);
+            // A heartbeat asks for everything that earlier ones did.
+            if is_beat(message) && later.iter().any(|later| is_beat(later) && later.to == message.to) {
+                messages.remove(at);
+            }
+        }
+        split_appends(messages, self.config.append_bytes_max)
+    }
+
     /// Corrects the position of an append to the one before its entries.
     ///
     /// raft merges entries into an earlier append of the same turn to the same peer. If that one was empty it keeps its
     /// position, although the peer may have requested earlier entries since. If the term at the correct position is
     /// unknown, the entries are dropped, and the peer requests them again.
-    fn aligned(&self, mut message: Message) -> Message {
+    fn align(&self, message: &mut Message) {
         let before = message.entries.first().map(|first| first.index - 1);
         let append = message.get_msg_type() == MessageType::MsgAppend;
-        let Some(index) = before.filter(|index| append && *index != message.index) else { return message };
+        let Some(index) = before.filter(|index| append && *index != message.index) else { return };
         match self.raw.raft.raft_log.term(index) {
             Ok(log_term) if log_term <= message.term => (message.index, message.log_term) = (index, log_term),
             _ => drop(message.take_entries()),
         }
-        message
     }
 
     /// Tells raft up to where the log is on disk: up to the first append in flight.

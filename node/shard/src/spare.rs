@@ -46,7 +46,11 @@ impl Spares {
     pub fn sort(&mut self, replica: &Replica, messages: &mut Vec<Message>, now_ms: u64) {
         if !replica.leads() {
             // Messages of an earlier leadership are useless.
-            (self.held, self.bytes) = (VecDeque::new(), 0);
+            self.held.clear();
+            self.bytes = 0;
+            return;
+        }
+        if messages.is_empty() && self.held.is_empty() {
             return;
         }
         let now = (replica.term(), replica.voters_count());
@@ -54,12 +58,11 @@ impl Spares {
             self.chosen = now;
             self.choose(replica);
         }
-        if !self.peers.is_empty() || !self.held.is_empty() {
-            for message in std::mem::take(messages) {
-                match self.can_wait(&message) {
-                    true => self.hold(message, now_ms),
-                    false => messages.push(message),
-                }
+        let mut at = 0;
+        while let Some(message) = messages.get(at) {
+            match self.can_wait(message) {
+                true => self.hold(messages.remove(at), now_ms),
+                false => at += 1,
             }
         }
         let committed = replica.committed_index();

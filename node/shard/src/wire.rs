@@ -27,7 +27,7 @@ pub const VERSION: u8 = 1;
 const MESSAGE_HEADER_BYTES: usize = 4 + 8 * 8 + 4;
 const ENTRY_HEADER_BYTES: usize = 1 + 8 + 4;
 /// Payloads of at least this size are cheaper to share than to copy.
-const SHARED_BYTES_MIN: usize = 512;
+const SHARED_BYTES_MIN: usize = 4 << 10;
 
 // The receiver's buffer fits every message that a replica sends.
 const _: () = assert!(
@@ -68,6 +68,9 @@ pub fn message_bytes(message: &Message) -> usize {
 pub fn message_parts(message: &Message) -> Result<Vec<Bytes>> {
     let (own, shared) = write_message(message)?;
     let mut own = Bytes::from(own);
+    if shared.is_empty() {
+        return Ok(vec![own]);
+    }
     let (mut parts, mut written) = (Vec::with_capacity(2 * shared.len() + 1), 0);
     for (at, payload) in shared {
         parts.push(own.split_to(at - written));
@@ -89,15 +92,12 @@ fn write_message(message: &Message) -> Result<(Vec<u8>, Shared)> {
         return Err(Error::Refused("a message type that replicas do not send"));
     };
     check_encodable(message)?;
-    let mut out = Vec::with_capacity(MESSAGE_HEADER_BYTES + message.entries.len() * ENTRY_HEADER_BYTES);
+    let large = message.entries.iter().map(|entry| entry.data.len()).filter(|bytes| *bytes >= SHARED_BYTES_MIN);
+    // A buffer without spare room becomes `Bytes` without another allocation.
+    let mut out = Vec::with_capacity(message_bytes(message) - large.sum::<usize>());
     let mut shared = Vec::new();
-    out.put_u8(VERSION);
-    out.put_u8(*kind);
-    out.put_u8(u8::from(message.reject));
-    out.put_u8(message.context.len() as u8);
-    for number in counters(message) {
-        out.put_u64_le(number);
-    }
+    out.extend([VERSION, *kind, u8::from(message.reject), message.context.len() as u8]);
+    out.extend_from_slice(counters(message).map(u64::to_le_bytes).as_flattened());
     out.put_u32_le(message.entries.len() as u32);
     out.put_slice(&message.context);
     for entry in message.entries.iter() {

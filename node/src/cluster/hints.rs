@@ -1,5 +1,5 @@
 //! Hints between nodes: which shards have work, and how much is running. They only say where to ask first, so they may
-//! be late or lost without harm. A node sends all of them every 100 ms, or twice a second if nothing changes, and
+//! be late or lost without harm. A node sends all of them every 100 ms, or after 0.5 to 2 s if nothing changes, and
 //! changes to a queue's work at once.
 
 use crate::model::hints::{Figures, HintFrame, NodeHints, QueueHint, ShardHint, ShardStatus, Turn, Usage, rank_of};
@@ -25,6 +25,10 @@ const SHARE_OF_TIME: u32 = 50;
 const SPACING: Duration = Duration::from_millis(2);
 /// Interval at which the node's own figures are read from the system and sent.
 const FIGURES_EVERY: Duration = Duration::from_millis(500);
+/// At rest that interval is this long for each other node, because all nodes tell all others.
+const FIGURES_EVERY_PER_NODE: Duration = Duration::from_millis(75);
+/// Its maximum. With the wait for a beat, that is just less than pings wait for other frames.
+const FIGURES_EVERY_MAX: Duration = Duration::from_millis(1_650);
 /// Interval between reports of rejected calls.
 const REJECTED_EVERY: Duration = Duration::from_secs(3);
 
@@ -266,7 +270,8 @@ impl Reports {
             }
         };
         self.state = state;
-        if due(&mut self.figures, FIGURES_EVERY) {
+        let others = if node_state.clock.is_idle() { node_state.hints.load().len() as u32 } else { 0 };
+        if due(&mut self.figures, (FIGURES_EVERY_PER_NODE * others).clamp(FIGURES_EVERY, FIGURES_EVERY_MAX)) {
             tell_waiting(node_state, peers, &mut self.waiting);
             hints.node = Some(serde_json::to_string(&node()).expect("numbers, texts and lists are JSON"));
         }

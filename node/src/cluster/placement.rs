@@ -35,6 +35,7 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed
     let mut controller = Controller { router: router.clone(), up: BTreeMap::new() };
     let mut tables = Tables { read: BTreeMap::new() };
     let mut repair = Repair { router: router.clone(), node: node_state.node, lost: BTreeMap::new() };
+    let mut met = None;
     loop {
         let view = node_state.meta.load_full();
         if !router.peers.use_level(view.level()) {
@@ -47,7 +48,9 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed
             let _ = failed.send(true);
             return;
         }
-        meet(&local_replicas, &router, &view);
+        if met.replace(view.version()) != Some(view.version()) {
+            meet(&local_replicas, &router, &view);
+        }
         let followed = match (local_replicas.follow(&view), local_replicas.clone()) {
             (Ok(missing), opener) if !missing.is_empty() => {
                 let view = view.clone();

@@ -26,6 +26,9 @@ pub const IDLE_BEAT_MS: u64 = 300;
 /// A node is idle when its replicas have had no work for this long, ms.
 const IDLE_AFTER_MS: u64 = 1_000;
 
+/// Where monotonic times begin, ms, so that subtracting an age cannot underflow.
+pub const MONO_START_MS: u64 = 1_000_000;
+
 /// The day of a Unix time in ms, by which the archive files its records.
 pub fn day_of(time_ms: u64) -> u16 {
     u16::try_from(time_ms / DAY_MS).unwrap_or(u16::MAX)
@@ -48,34 +51,60 @@ pub fn off_text(ahead_ms: i64) -> String {
 /// Monotonic and wall clock. Clones share the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    start: Duration,
-    /// Unix time at `start`, ms.
+    start_us: u64,
+    /// Unix time at the start, ms.
     base_ms: &'static AtomicI64,
-    /// When a replica last had work, ms since `start`.
+    /// When a replica last had work, ms since the start.
     worked_ms: &'static AtomicU64,
+}
+
+/// What the methods of [`Clock`] with these names return at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading {
+    pub mono_us: u64,
+    pub mono_ms: u64,
+    pub wall_ms: u64,
+    pub is_idle: bool,
 }
 
 impl Default for Clock {
     /// Create only one in a process: it is never freed.
     fn default() -> Self {
-        let start = uptime();
-        Clock { start, base_ms: Box::leak(Box::new(AtomicI64::new(system_ms()))), worked_ms: Box::leak(Box::default()) }
+        let start_us = uptime_us();
+        Clock {
+            start_us,
+            base_ms: Box::leak(Box::new(AtomicI64::new(system_ms()))),
+            worked_ms: Box::leak(Box::default()),
+        }
     }
 }
 
 impl Clock {
-    fn elapsed(&self) -> Duration {
-        uptime().saturating_sub(self.start)
+    fn elapsed_ms(&self) -> u64 {
+        self.mono_us() / 1_000
     }
 
-    /// Milliseconds since the node started, plus 1,000,000, so that subtracting an age cannot underflow.
+    /// All times at once, for the price of one.
+    pub fn read(&self) -> Reading {
+        let mono_us = self.mono_us();
+        let ms = mono_us / 1_000;
+        Reading {
+            mono_us,
+            mono_ms: MONO_START_MS + ms,
+            wall_ms: u64::try_from(self.base_ms() + ms as i64).unwrap_or(0),
+            is_idle: ms >= self.worked_ms.load(Ordering::Relaxed) + IDLE_AFTER_MS,
+        }
+    }
+
+    /// Milliseconds since the node started, plus [`MONO_START_MS`].
     pub fn mono_ms(&self) -> u64 {
-        1_000_000 + self.elapsed().as_millis() as u64
+        MONO_START_MS + self.elapsed_ms()
     }
 
     /// Time left until [`Clock::mono_ms`] reaches this value.
     pub fn until(&self, mono_ms: u64) -> Duration {
-        Duration::from_millis(mono_ms.saturating_sub(1_000_000)).saturating_sub(self.elapsed())
+        Duration::from_millis(mono_ms.saturating_sub(MONO_START_MS))
+            .saturating_sub(Duration::from_micros(self.mono_us()))
     }
 
     /// The beat nearest to `time` from now. Periodic tasks sleep until beats, so that an idle node wakes once for all
@@ -87,22 +116,21 @@ impl Clock {
     }
 
     /// Records work, so that the node does not count as idle.
-    pub fn note_work(&self) {
-        self.worked_ms.store(self.elapsed().as_millis() as u64, Ordering::Relaxed);
+    pub fn note_work(&self, mono_ms: u64) {
+        self.worked_ms.store(mono_ms - MONO_START_MS, Ordering::Relaxed);
     }
 
     pub fn is_idle(&self) -> bool {
-        self.elapsed().as_millis() as u64 >= self.worked_ms.load(Ordering::Relaxed) + IDLE_AFTER_MS
+        self.read().is_idle
     }
 
     pub fn mono_us(&self) -> u64 {
-        self.elapsed().as_micros() as u64
+        uptime_us().saturating_sub(self.start_us)
     }
 
     /// Unix time in ms, as agreed in the cluster. Use it only for records, and to compare with times given by users.
     pub fn wall_ms(&self) -> u64 {
-        let ms = self.base_ms.load(Ordering::Relaxed) + self.elapsed().as_millis() as i64;
-        u64::try_from(ms).unwrap_or(0)
+        self.read().wall_ms
     }
 
     /// Unix time at this clock's start as agreed in the cluster, ms.
@@ -117,12 +145,12 @@ impl Clock {
 
     /// Unix time at this clock's start according to the system clock, ms. It jumps when the system clock is set.
     pub fn system_base_ms(&self) -> i64 {
-        system_ms() - self.elapsed().as_millis() as i64
+        system_ms() - self.elapsed_ms() as i64
     }
 
     /// Unix time at this clock's start, if it is now `wall_ms` on another node.
     pub fn base_of_ms(&self, wall_ms: u64) -> i64 {
-        i64::try_from(wall_ms).unwrap_or(i64::MAX) - self.elapsed().as_millis() as i64
+        i64::try_from(wall_ms).unwrap_or(i64::MAX) - self.elapsed_ms() as i64
     }
 
     /// Sets the wall time by the median of the nodes' system clocks, including this node's own. Returns how far this
@@ -152,8 +180,9 @@ fn agreed(now: i64, mut bases: Vec<i64>) -> i64 {
 
 /// Time since the machine was started. Unlike `Instant`, it includes the time for which the machine was suspended, in
 /// which other nodes may have taken over.
-fn uptime() -> Duration {
-    clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has this clock").into()
+fn uptime_us() -> u64 {
+    let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has this clock");
+    time.tv_sec() as u64 * 1_000_000 + time.tv_nsec() as u64 / 1_000
 }
 
 fn system_ms() -> i64 {

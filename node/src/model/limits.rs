@@ -33,9 +33,9 @@ pub const PEER_REFUSALS_LOGGED_MAX: usize = 64;
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for both sides to identify themselves.
 pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval between pings, which reveal a dead connection when there is no other traffic.
+/// Interval between pings, which reveal a dead connection. A ping waits as long again for other frames to leave with.
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
-/// A connection that receives nothing for this long, at least three pings, is considered dead.
+/// A connection that receives nothing for this long, at least two pings, is considered dead.
 pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// A node counts as up for this long after its last message, even while the connection to it is being restored.
 pub const PEER_HEARD_WITHIN: Duration = Duration::from_secs(3);

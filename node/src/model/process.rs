@@ -41,9 +41,9 @@ fn figure(file: &str, key: &str) -> u64 {
     // One call, as these files come whole.
     let mut buffer = [0; 8 << 10];
     let length = File::open(file).and_then(|mut file| file.read(&mut buffer)).unwrap_or(0);
-    let text = String::from_utf8_lossy(&buffer[..length]);
-    let number = text.lines().find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse().ok());
-    number.unwrap_or(0)
+    // The name of the program need not be UTF-8.
+    let line = buffer[..length].split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(key.as_bytes()));
+    line.and_then(|line| str::from_utf8(line).ok()?.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
 /// Held by the threads that own shards or their log. If one of them panicked and the process did not end, the node

@@ -8,11 +8,15 @@
 use crate::model::error::Error;
 use crate::model::process::AbortOnPanic;
 use crossbeam::channel::{Receiver, Sender, bounded};
+use futures::task::AtomicWaker;
+use parking_lot::Mutex;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
 /// Maximum wait for tasks when the node stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +30,33 @@ const TASKS_PER_POLL: u32 = 1_024;
 /// Stack size, the same as that of a main thread.
 const STACK_BYTES: usize = 8 << 20;
 
-type Call = Box<dyn FnOnce() + Send>;
+/// Returns the tasks to wake. From within the runtime that needs no system call.
+type Call = Box<dyn FnOnce() -> Vec<Waker> + Send>;
+
+/// The call in progress, for the standby thread.
+#[derive(Default)]
+struct Progress {
+    began: Mutex<Option<Instant>>,
+    standby: AtomicWaker,
+}
+
+impl Progress {
+    fn during<T>(&self, call: impl FnOnce() -> T) -> T {
+        *self.began.lock() = Some(Instant::now());
+        let result = call();
+        *self.began.lock() = None;
+        self.standby.wake();
+        result
+    }
+
+    async fn ended(&self, began: Instant) {
+        poll_fn(|context| {
+            self.standby.register(context.waker());
+            if *self.began.lock() == Some(began) { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
+    }
+}
 
 /// Dropping it ends the loop, without waiting for its tasks.
 pub struct EventLoop {
@@ -42,7 +72,7 @@ pub struct Blocking(mpsc::Sender<Call>);
 
 impl Blocking {
     /// Makes the call after the tasks that are ready have run. `false`: another call is waiting, or the loop has ended.
-    pub fn call(&self, call: impl FnOnce() + Send + 'static) -> bool {
+    pub fn call(&self, call: impl FnOnce() -> Vec<Waker> + Send + 'static) -> bool {
         self.0.try_send(Box::new(call)).is_ok()
     }
 }
@@ -57,14 +87,15 @@ impl EventLoop {
         let handle = runtime.handle().clone();
         let (blocking, calls) = mpsc::channel(1);
         let (stop, stopped) = oneshot::channel();
-        let (began, watched) = watch::channel(None);
+        let progress = Arc::new(Progress::default());
+        let watched = progress.clone();
         let (alert, alerts) = bounded(1);
         let shared = runtime.clone();
         let standby = std::thread::Builder::new().name("standby".into()).stack_size(STACK_BYTES);
-        let standby = standby.spawn(move || stand_by(&shared, &alerts, watched))?;
+        let standby = standby.spawn(move || stand_by(&shared, &alerts, &watched))?;
         let thread = std::thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(move || {
             let _guard = AbortOnPanic;
-            run(&runtime, calls, stopped, alert, began);
+            run(&runtime, calls, stopped, alert, &progress);
             standby.thread().unpark();
             let _ = standby.join();
             if let Some(runtime) = Arc::into_inner(runtime) {
@@ -96,9 +127,10 @@ fn run(
     mut calls: mpsc::Receiver<Call>,
     mut stopped: oneshot::Receiver<()>,
     alert: Sender<()>,
-    began: watch::Sender<Option<Instant>>,
+    progress: &Progress,
 ) {
-    let mut next = async || {
+    let mut next = async |woken: Vec<Waker>| {
+        woken.into_iter().for_each(Waker::wake);
         let call = tokio::select! {
             biased;
             call = calls.recv() => call,
@@ -108,20 +140,20 @@ fn run(
         tokio::task::yield_now().await;
         call
     };
-    while let Some(call) = runtime.block_on(next()) {
-        began.send_replace(Some(Instant::now()));
-        let _ = alert.try_send(());
-        call();
-        began.send_replace(None);
+    let mut woken = Vec::new();
+    while let Some(call) = runtime.block_on(next(woken)) {
+        woken = progress.during(|| {
+            let _ = alert.try_send(());
+            call()
+        });
     }
 }
 
-/// `began`: when the call in progress began.
-fn stand_by(runtime: &Runtime, alerts: &Receiver<()>, mut began: watch::Receiver<Option<Instant>>) {
+fn stand_by(runtime: &Runtime, alerts: &Receiver<()>, progress: &Progress) {
     loop {
-        let current = *began.borrow_and_update();
+        let current = *progress.began.lock();
         match current {
-            Some(since) if since.elapsed() >= HANGS_AFTER => drop(runtime.block_on(began.changed())),
+            Some(since) if since.elapsed() >= HANGS_AFTER => runtime.block_on(progress.ended(since)),
             None if alerts.recv().is_err() => return,
             _ => std::thread::park_timeout(CHECK_EVERY),
         }
@@ -154,6 +186,7 @@ mod tests {
             assert!(events.blocking().call(move || {
                 begin.send(thread()).unwrap();
                 released.recv().unwrap();
+                Vec::new()
             }));
             assert_eq!(begun.await.unwrap(), "events");
             let task = events.handle().spawn(async move {

@@ -2,6 +2,7 @@
 //! costly future that has not woken the task.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
@@ -56,6 +57,12 @@ impl Woken {
     pub fn force<T>(&self, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
         poll(&mut Context::from_waker(&self.waker))
     }
+}
+
+/// Polls a future only when it has woken its task.
+pub async fn when_woken<T>(future: impl Future<Output = T>) -> T {
+    let (woken, mut future) = (Woken::new().await, pin!(future));
+    poll_fn(|_| woken.poll(|context| future.as_mut().poll(context))).await
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! Requests waiting for a shard.
 
 use crossbeam::queue::SegQueue;
+use futures::task::AtomicWaker;
 use moso_proto::id::SHARD_MAX;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::task::Waker;
 use std::time::Instant;
-use tokio::sync::Notify;
 
 /// Requests in order of arrival, with their arrival times. Memory is allocated only as it fills, because a node may
 /// have thousands of shards, most of them with empty inboxes.
@@ -39,21 +40,49 @@ impl<R> Lane<R> {
 
 /// Wakes a reactor, and tells it which inboxes have requests, so that a shard at rest adds nothing to a turn.
 pub struct Bell {
-    pub notify: Notify,
+    /// Something has arrived since [`Bell::clear`].
+    has_news: AtomicBool,
+    reactor: AtomicWaker,
     /// A bit for each shard.
     rung: [AtomicU64; (SHARD_MAX as usize + 1) / 64],
 }
 
 impl Default for Bell {
     fn default() -> Self {
-        Bell { notify: Notify::new(), rung: std::array::from_fn(|_| AtomicU64::new(0)) }
+        let rung = std::array::from_fn(|_| AtomicU64::new(0));
+        Bell { has_news: AtomicBool::new(false), reactor: AtomicWaker::new(), rung }
     }
 }
 
 impl Bell {
     fn ring(&self, shard: u16) {
         self.rung[usize::from(shard / 64)].fetch_or(1 << (shard % 64), Ordering::Release);
-        self.notify.notify_one();
+        self.wake();
+    }
+
+    pub fn wake(&self) {
+        self.announce().into_iter().for_each(Waker::wake);
+    }
+
+    /// Like [`Bell::wake`], but the caller must wake the result.
+    #[must_use]
+    pub fn announce(&self) -> Option<Waker> {
+        if self.has_news.swap(true, Ordering::AcqRel) { None } else { self.reactor.take() }
+    }
+
+    /// The reactor calls this before it looks at its queues.
+    pub fn clear(&self) {
+        self.has_news.swap(false, Ordering::AcqRel);
+    }
+
+    pub fn has_news(&self) -> bool {
+        self.has_news.load(Ordering::Acquire)
+    }
+
+    /// Whether there is news. If not, the next wakes this task.
+    pub fn listen(&self, task: &Waker) -> bool {
+        self.reactor.register(task);
+        self.has_news()
     }
 
     /// Appends the shards up to `last` whose inboxes have got requests since the last call.
@@ -144,6 +173,16 @@ mod tests {
         [4, 0, 1, 2, 2].into_iter().for_each(|at: usize| inboxes[at].send(()).unwrap());
         (0..2).for_each(|_| bell.take(SHARD_MAX, &mut shards));
         assert_eq!(shards, [0, 63, 64, SHARD_MAX]);
+    }
+
+    #[test]
+    fn the_first_news_wakes_the_reactor_and_none_is_lost() {
+        let bell = Bell::default();
+        assert!(!bell.listen(Waker::noop()));
+        assert!(bell.announce().is_some() && bell.announce().is_none());
+        bell.clear();
+        bell.wake();
+        assert!(bell.listen(Waker::noop()), "it came while the reactor worked");
     }
 
     #[test]

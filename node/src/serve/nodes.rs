@@ -43,7 +43,8 @@ pub struct Handler {
 
 impl PeerHandler for Handler {
     fn raft(&self, from: u32, messages: Vec<(u16, Bytes)>) {
-        let mut woken = vec![false; self.mailboxes.len()];
+        // A bit for each reactor. Beyond 64 they share bits, and some wake in vain.
+        let mut woken = 0u64;
         let large = messages.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() > COPY_BYTES_MAX;
         for (shard, bytes) in messages {
             // The log's cache keeps small messages. As slices, they would keep large frames in memory.
@@ -59,9 +60,9 @@ impl PeerHandler for Handler {
             }
             let reactor = reactor_of(shard, self.mailboxes.len());
             self.mailboxes[reactor].message(shard, message);
-            woken[reactor] = true;
+            woken |= 1 << (reactor % 64);
         }
-        for (mailbox, _) in self.mailboxes.iter().zip(woken).filter(|(_, woken)| *woken) {
+        for (_, mailbox) in self.mailboxes.iter().enumerate().filter(|(at, _)| woken >> (at % 64) & 1 == 1) {
             mailbox.wake();
         }
     }

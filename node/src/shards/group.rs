@@ -15,7 +15,7 @@ mod waking;
 
 use self::store::GroupStore;
 pub use self::store::{META_RECORD, put, remove};
-use crate::model::clock::Clock;
+use crate::model::clock::{Clock, Reading};
 use crate::model::error::Error;
 use crate::node_state::request::{ConfirmedState, Query, Requested};
 use crate::node_state::{Counters, NodeState};
@@ -42,7 +42,7 @@ pub trait Kind: Send + Sized + 'static {
     /// Where to send the reply to a command.
     type Waiter: Send + 'static;
 
-    /// Takes requests from the inbox. Returns whether the group needs a turn.
+    /// Takes requests from the inbox, and rings its bell if it leaves some. Returns whether the group needs a turn.
     fn take_requests(group: &mut Group<Self>, cx: &Context<'_>) -> bool;
 
     /// Publishes what a client may ask about as soon as it has a reply.
@@ -61,6 +61,11 @@ pub trait Kind: Send + Sized + 'static {
         events: &mut <Self::Machine as Machine>::Events,
         cx: &Context<'_>,
     ) -> Result<(), Error>;
+
+    /// Whether there is certainly nothing new to publish.
+    fn is_published(_group: &Group<Self>, _now_ms: u64) -> bool {
+        false
+    }
 
     fn role_changed(&mut self) {}
 
@@ -101,8 +106,7 @@ pub struct Context<'a> {
 }
 
 pub struct Turned {
-    pub start: Instant,
-    pub took: Duration,
+    pub start: Reading,
     /// Index of the last proposed entry.
     pub proposed: Option<u64>,
     pub applied: bool,
@@ -122,7 +126,8 @@ pub struct Group<K: Kind> {
     pub shard: u16,
     pub raft: Raft<K>,
     store: GroupStore,
-    out: CoreOutput<K::Machine, K::Waiter>,
+    /// Kept to reuse its memory. `None` during a turn.
+    out: Option<Box<CoreOutput<K::Machine, K::Waiter>>>,
     kind: K,
     /// Whether the loss of acknowledged entries has been reported.
     damaged: bool,
@@ -135,7 +140,7 @@ impl<K: Kind> Group<K> {
             shard: core.replica_ref().shard(),
             raft: moso_shard::group::Group::new(core, GroupConfig::default()),
             store: GroupStore::new(store),
-            out: CoreOutput::default(),
+            out: None,
             kind,
             damaged: false,
         }
@@ -174,7 +179,13 @@ impl<K: Kind> Group<K> {
     /// Periodic work. The state is written after every `write_bytes` of log.
     pub fn tick(&mut self, clock: Clock, write_bytes: usize) {
         self.raft.config.write_bytes = write_bytes;
-        self.raft.core().tick(clock.mono_ms(), clock.wall_ms());
+        let now = clock.read();
+        self.raft.core().tick(now.mono_ms, now.wall_ms);
+    }
+
+    /// Whether a tick needs no turn after it.
+    pub fn rests(&self, now_ms: u64) -> bool {
+        !self.raft.has_work() && !self.core().has_unwritten() && self.store.is_done() && K::is_published(self, now_ms)
     }
 
     /// Runs one turn: proposes, applies, and sends messages and replies.
@@ -182,9 +193,9 @@ impl<K: Kind> Group<K> {
     /// # Errors
     /// The node must stop.
     pub fn turn(&mut self, cx: &Context<'_>) -> Result<(), Error> {
-        let mut out = std::mem::take(&mut self.out);
-        let (start, before) = (Instant::now(), self.core().replica_ref().applied_index());
-        let now = Now { mono_ms: cx.clock.mono_ms(), wall_ms: cx.clock.wall_ms() };
+        let mut out = self.out.take().unwrap_or_default();
+        let (start, before) = (cx.clock.read(), self.core().replica_ref().applied_index());
+        let now = Now { mono_ms: start.mono_ms, wall_ms: start.wall_ms };
         let proposed = self.raft.turn(now, &mut GroupLog { shard: self.shard, cx }, &mut self.store, &mut out)?;
         if self.store.hand_over(cx.states) {
             cx.node_state.disk.store_found_full();
@@ -195,13 +206,12 @@ impl<K: Kind> Group<K> {
         }
         let turned = Turned {
             start,
-            took: start.elapsed(),
             proposed,
             applied: self.core().replica_ref().applied_index() > before,
             restored: restored.is_some(),
         };
         if turned.applied || proposed.is_some() || out.role.is_some() {
-            cx.clock.note_work();
+            cx.clock.note_work(now.mono_ms);
         }
         if turned.applied || turned.restored {
             K::before_answers(self, cx);
@@ -214,7 +224,7 @@ impl<K: Kind> Group<K> {
         }
         self.serve_reads();
         K::publish(self, &turned, &mut out.events, cx)?;
-        self.out = out;
+        self.out = Some(out);
         Ok(())
     }
 
@@ -281,6 +291,9 @@ impl<K: Kind> Group<K> {
 
     fn serve_reads(&mut self) {
         self.raft.refused_reads().for_each(|query| query(None));
+        if !self.raft.has_reads() {
+            return;
+        }
         let start = Instant::now();
         while start.elapsed() < READS_PER_TURN
             && let Some(query) = self.raft.next_read()
@@ -321,6 +334,10 @@ pub(crate) use each_kind;
 impl AnyGroup {
     pub fn shard(&self) -> u16 {
         each_kind!(self, group => group.shard)
+    }
+
+    pub fn has_work(&self) -> bool {
+        each_kind!(self, group => group.raft.has_work())
     }
 }
 

@@ -17,7 +17,7 @@ use moso_shard::Append;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Instant;
+use std::task::Waker;
 
 /// Maximum queued tasks. Each shard has few appends in flight, so the queue fills only if the disk hangs. Reactors then
 /// block, and other nodes take over their leaderships.
@@ -61,7 +61,7 @@ struct Shared {
     log: Arc<SegmentLog>,
     disk: Arc<Disk>,
     outbound: Outbound,
-    persisted: Box<dyn Fn(u16, u64) + Send + Sync>,
+    persisted: Box<dyn Fn(u16, u64) -> Option<Waker> + Send + Sync>,
     clock: Clock,
     write_time: Histogram,
     /// Locked from taking tasks until they are reported, which keeps them in order.
@@ -73,12 +73,12 @@ struct Shared {
 }
 
 impl LogWriter {
-    /// Starts the writer, which reports the shard and number of each append on disk to `persisted`. It ends when all
-    /// handles are dropped.
+    /// Starts the writer, which reports the shard and number of each append on disk to `persisted`, and wakes the
+    /// task that this returns. It ends when all handles are dropped.
     pub fn start(
         log: Arc<SegmentLog>,
         outbound: Outbound,
-        persisted: impl Fn(u16, u64) + Send + Sync + 'static,
+        persisted: impl Fn(u16, u64) -> Option<Waker> + Send + Sync + 'static,
         disk: Arc<Disk>,
         clock: Clock,
     ) -> std::io::Result<(Self, std::thread::JoinHandle<()>)> {
@@ -98,7 +98,7 @@ impl LogWriter {
         let thread = std::thread::Builder::new().name("log-writer".into()).spawn(move || {
             let _guard = crate::model::process::AbortOnPanic;
             for () in woken {
-                while writer.write_next(&writer.tasks.lock()) {}
+                while writer.write_next(&writer.tasks.lock(), &mut Waker::wake) {}
             }
         })?;
         Ok((LogWriter { tasks, wake, shared }, thread))
@@ -140,13 +140,15 @@ impl LogWriter {
             && disk.refusal().is_none()
     }
 
-    fn write_here(&self) {
+    fn write_here(&self) -> Vec<Waker> {
+        let mut woken = Vec::new();
         if let Some(tasks) = self.shared.tasks.try_lock() {
-            self.shared.write_next(&tasks);
+            self.shared.write_next(&tasks, &mut |reactor| woken.push(reactor));
         }
         if !self.tasks.is_empty() {
             self.wake();
         }
+        woken
     }
 
     fn wake(&self) {
@@ -157,8 +159,8 @@ impl LogWriter {
 
 impl Shared {
     /// Makes one write of the oldest tasks, and reports them. `false`: there are none.
-    fn write_next(&self, queued: &Receiver<Box<LogTask>>) -> bool {
-        let (mut tasks, mut bytes) = (Vec::new(), 0);
+    fn write_next(&self, queued: &Receiver<Box<LogTask>>, wake: &mut dyn FnMut(Waker)) -> bool {
+        let (mut tasks, mut bytes) = (Vec::with_capacity(queued.len()), 0);
         while bytes < WRITE_BYTES_MAX
             && let Ok(task) = queued.try_recv()
         {
@@ -174,24 +176,24 @@ impl Shared {
             let LogTask::Append { shard, append } = task else { continue };
             // Raft repeats votes and acknowledgements that are dropped.
             self.outbound.raft(shard, append.messages.into_iter());
-            (self.persisted)(shard, append.number);
+            (self.persisted)(shard, append.number).into_iter().for_each(&mut *wake);
         }
         self.outbound.flush();
         true
     }
 
     fn write(&self, tasks: &[LogTask]) {
-        let start = Instant::now();
-        self.disk.pulse.begin(self.clock.mono_ms());
+        let start = self.clock.read();
+        self.disk.pulse.begin(start.mono_ms);
         if let Err(error) = write(&self.log, tasks) {
             tracing::error!(%error, "the log could not be written; stopping the node, because the disk's content is unknown");
             crate::store::presence::end_after(&error);
         }
         self.disk.pulse.end();
-        let took = start.elapsed();
-        self.write_time.record(took.as_secs_f64());
+        let took_us = self.clock.mono_us() - start.mono_us;
+        self.write_time.record(took_us as f64 / 1e6);
         let usual = self.usual_us.load(Ordering::Relaxed);
-        self.usual_us.store((usual * 15 + took.as_micros() as u64 / slowdown()) / 16, Ordering::Relaxed);
+        self.usual_us.store((usual * 15 + took_us / slowdown()) / 16, Ordering::Relaxed);
     }
 }
 

@@ -7,6 +7,7 @@ use crossbeam::queue::{ArrayQueue, SegQueue};
 use moso_shard::{Message, TransferProgress};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
 use tokio::sync::oneshot;
 
 /// Maximum queued Raft messages. More are dropped, and Raft resends them.
@@ -81,12 +82,14 @@ impl Mailbox {
     }
 
     pub fn wake(&self) {
-        self.bell.notify.notify_one();
+        self.bell.wake();
     }
 
-    pub fn persisted(&self, shard: u16, number: u64) {
+    /// Reports that an append is on disk. The caller must wake the result.
+    #[must_use]
+    pub fn persisted(&self, shard: u16, number: u64) -> Option<Waker> {
         self.persisted.push((shard, number));
-        self.wake();
+        self.bell.announce()
     }
 
     /// Reports that a shard's state is durable up to this index.

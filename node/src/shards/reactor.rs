@@ -14,13 +14,10 @@ use crate::shards::mailbox::{MESSAGES, Mailbox, Task};
 use crate::shards::maintenance::Maintenance;
 use crate::shards::outbound::Outbound;
 use crate::shards::state_writer::StateWriter;
-use crate::shards::ticks::Ticks;
-use futures::FutureExt as _;
-use std::collections::{BTreeMap, BTreeSet};
+use crate::shards::ticks::{Alarm, Ticks};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// A reactor is busy if its turns take this much of the time.
 const BUSY_PERMILLE: u64 = 50;
@@ -59,7 +56,7 @@ pub struct Reactor {
     pub policy_version: u64,
     /// When each group needs a turn even without input, ms.
     pub due: BTreeMap<u16, u64>,
-    /// Groups that may have requests or reads left, of which the bell will not tell again.
+    /// Groups that are new or have reads left, of which the bell does not tell.
     pub unfinished: Vec<u16>,
 }
 
@@ -69,72 +66,80 @@ impl Reactor {
     /// # Errors
     /// The node must stop.
     pub async fn run(mut self) -> Result<(), Error> {
-        let mut dirty: BTreeSet<u16> = self.groups.keys().copied().collect();
+        let mut dirty: Vec<u16> = self.groups.keys().copied().collect();
         let turn_time = metrics::histogram!("moso_stage_seconds", "stage" => "turn");
         let (mut worked_us, mut load) = (0, Load::Light);
-        let bell = self.mailbox.bell();
-        let (mut timer, mut timer_ms) = (pin!(tokio::time::sleep(Duration::ZERO)), 0);
-        while !self.mailbox.is_stopped() {
+        let (bell, mut alarm) = (self.mailbox.bell(), Alarm::new(self.clock));
+        loop {
             // This turn takes everything for which the reactor was woken so far.
-            bell.notify.notified().now_or_never();
-            let start = self.clock.mono_us();
-            let (now, is_idle) = (self.clock.mono_ms(), self.clock.is_idle());
-            for _ in 0..self.ticks.take_slept(now, is_idle) {
+            bell.clear();
+            if self.mailbox.is_stopped() {
+                break;
+            }
+            let start = self.clock.read();
+            let now = start.mono_ms;
+            for _ in 0..self.ticks.take_slept(now, start.is_idle) {
                 self.groups.values_mut().for_each(|group| each_kind!(group, group => group.replica().tick()));
             }
             self.run_tasks(&mut dirty);
             self.take_mail(&mut dirty);
             self.take_requests(&bell, &mut dirty);
-            if self.ticks.take_due(now, is_idle) {
-                let busy = std::mem::take(&mut worked_us) / slowdown() >= self.ticks.tick_ms * BUSY_PERMILLE;
-                load = match (busy, self.node_state.hints.load().is_empty()) {
-                    (false, _) => Load::Light,
-                    (true, false) => Load::Busy,
-                    (true, true) => Load::BusyAlone,
-                };
-                self.tick(now)?;
-                dirty.extend(self.groups.keys());
+            if self.ticks.take_due(now, start.is_idle) {
+                load = self.load(std::mem::take(&mut worked_us));
+                self.tick(now, &mut dirty)?;
             }
-            dirty.extend(self.due.extract_if(.., |_, due| *due <= now).map(|(shard, _)| shard));
-            if dirty.is_empty() {
-                let wake_ms = self.due.values().copied().fold(self.ticks.wake_ms(), u64::min);
-                if std::mem::replace(&mut timer_ms, wake_ms) != wake_ms || timer.is_elapsed() {
-                    // A timer that is reset to a later time still wakes the thread at the earlier one.
-                    timer.set(tokio::time::sleep(self.clock.until(wake_ms)));
-                }
-                tokio::select! {
-                    biased;
-                    () = bell.notify.notified() => {}
-                    () = &mut timer => {}
-                }
-            } else {
+            if self.due.values().any(|due| *due <= now) {
+                dirty.extend(self.due.extract_if(.., |_, due| *due <= now).map(|(shard, _)| shard));
+            }
+            if !dirty.is_empty() {
                 self.turn(&mut dirty, load)?;
-                let took_us = self.clock.mono_us() - start;
+                let took_us = self.clock.mono_us() - start.mono_us;
                 worked_us += took_us;
                 turn_time.record(took_us as f64 / 1e6);
             }
-            // The other tasks of this thread run first, so that their requests and messages share the next turn.
-            let yields = if load == Load::Busy { YIELDS_BUSY } else { 1 };
-            for _ in 0..yields {
-                tokio::task::yield_now().await;
-            }
+            self.pause(&bell, &mut alarm, load).await;
         }
         // The node flushes the stores once its reactors have ended.
         self.groups.values_mut().try_for_each(|group| each_kind!(group, group => group.write_state(true)).map(drop))
     }
 
-    fn take_mail(&mut self, dirty: &mut BTreeSet<u16>) {
+    /// Sleeps until there is work. The other tasks of this thread run in any case.
+    async fn pause(&mut self, bell: &Bell, alarm: &mut Alarm, load: Load) {
+        let wake_ms = self.due.values().copied().fold(self.ticks.wake_ms(), u64::min);
+        let has_slept = self.unfinished.is_empty() && !bell.has_news() && alarm.sleep(wake_ms, bell).await;
+        // Under load, more requests and messages then share the next turn.
+        let yields = match load {
+            Load::Light => u32::from(!has_slept),
+            Load::BusyAlone => 1,
+            Load::Busy => YIELDS_BUSY,
+        };
+        for _ in 0..yields {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// `worked_us`: duration of the turns since the last tick.
+    fn load(&self, worked_us: u64) -> Load {
+        let busy = worked_us / slowdown() >= self.ticks.tick_ms * BUSY_PERMILLE;
+        match (busy, self.node_state.hints.load().is_empty()) {
+            (false, _) => Load::Light,
+            (true, false) => Load::Busy,
+            (true, true) => Load::BusyAlone,
+        }
+    }
+
+    fn take_mail(&mut self, dirty: &mut Vec<u16>) {
         while let Some((shard, number)) = self.mailbox.persisted.pop() {
             if let Some(group) = self.groups.get_mut(&shard) {
                 each_kind!(group, group => group.persisted(number));
-                dirty.insert(shard);
+                dirty.extend(group.has_work().then_some(shard));
             }
         }
         for _ in 0..MESSAGES {
             let Some((shard, message)) = self.mailbox.messages.pop() else { break };
             if let Some(group) = self.groups.get_mut(&shard) {
                 each_kind!(group, group => group.step(*message));
-                dirty.insert(shard);
+                dirty.extend(group.has_work().then_some(shard));
             }
         }
         while let Some((shard, index)) = self.mailbox.flushed.pop() {
@@ -149,7 +154,7 @@ impl Reactor {
         }
     }
 
-    fn take_requests(&mut self, bell: &Bell, dirty: &mut BTreeSet<u16>) {
+    fn take_requests(&mut self, bell: &Bell, dirty: &mut Vec<u16>) {
         let cx = Context {
             node_state: &self.node_state,
             outbound: &self.outbound,
@@ -161,11 +166,10 @@ impl Reactor {
         self.unfinished.sort_unstable();
         self.unfinished.dedup();
         let has_work = |group: &mut AnyGroup| each_kind!(group, group => group.take_requests(&cx));
-        self.unfinished.retain(|shard| self.groups.get_mut(shard).is_some_and(has_work));
-        dirty.extend(&self.unfinished);
+        dirty.extend(self.unfinished.drain(..).filter(|shard| self.groups.get_mut(shard).is_some_and(has_work)));
     }
 
-    fn tick(&mut self, now: u64) -> Result<(), Error> {
+    fn tick(&mut self, now: u64, dirty: &mut Vec<u16>) -> Result<(), Error> {
         self.refresh_policy();
         self.end_retired();
         let draining = self.mailbox.is_draining();
@@ -177,7 +181,7 @@ impl Reactor {
             each_kind!(group, group => {
                 group.tick(self.clock, write_bytes);
                 if yields || group.replica().leader().is_none() {
-                    self.clock.note_work();
+                    self.clock.note_work(now);
                 }
                 if yields {
                     crate::shards::maintenance::give_away(group.replica(), &self.node_state, now);
@@ -185,21 +189,22 @@ impl Reactor {
                 if !draining {
                     self.maintenance.tick(group, &self.node_state, now)?;
                 }
+                dirty.extend((!group.rests(now)).then_some(group.shard));
             });
         }
         Ok(())
     }
 
-    fn run_tasks(&mut self, dirty: &mut BTreeSet<u16>) {
-        let before = self.mailbox.tasks.len();
-        for _ in 0..before {
+    fn run_tasks(&mut self, dirty: &mut Vec<u16>) {
+        if self.mailbox.tasks.is_empty() {
+            return;
+        }
+        for _ in 0..self.mailbox.tasks.len() {
             let Some(task) = self.mailbox.tasks.pop() else { break };
             self.run_task(task);
         }
-        if before > 0 {
-            dirty.extend(self.groups.keys());
-            self.end_retired();
-        }
+        dirty.extend(self.groups.keys());
+        self.end_retired();
     }
 
     fn end_retired(&mut self) {
@@ -275,7 +280,7 @@ impl Reactor {
         }
     }
 
-    fn turn(&mut self, dirty: &mut BTreeSet<u16>, load: Load) -> Result<(), Error> {
+    fn turn(&mut self, dirty: &mut Vec<u16>, load: Load) -> Result<(), Error> {
         let cx = Context {
             node_state: &self.node_state,
             outbound: &self.outbound,
@@ -283,7 +288,9 @@ impl Reactor {
             states: &self.states,
             clock: self.clock,
         };
-        for shard in std::mem::take(dirty) {
+        dirty.sort_unstable();
+        dirty.dedup();
+        for shard in dirty.drain(..) {
             if let Some(group) = self.groups.get_mut(&shard) {
                 let due = each_kind!(group, group => group.turn(&cx).map(|()| group.raft.due_ms()))?;
                 if each_kind!(group, group => group.raft.has_reads()) {

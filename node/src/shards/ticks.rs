@@ -5,7 +5,13 @@
 //! entries the node wakes only every 300 ms. Requests are served at once, but a start time or an expiry may be noticed
 //! that late.
 
-use crate::model::clock::IDLE_BEAT_MS;
+use crate::model::clock::{Clock, IDLE_BEAT_MS};
+use crate::node_state::inbox::Bell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::time::{Sleep, sleep};
 
 pub struct Ticks {
     pub tick_ms: u64,
@@ -46,6 +52,36 @@ impl Ticks {
         self.next_ms = now_ms + self.tick_ms - (now_ms % self.tick_ms).min(self.tick_ms / 25);
         self.passive = if is_idle { self.stride - 1 - now_ms / self.tick_ms % self.stride } else { 0 };
         true
+    }
+}
+
+/// A reactor's timer. It stays set from one sleep to the next, which mostly ends at the same time.
+pub struct Alarm {
+    clock: Clock,
+    timer: Pin<Box<Sleep>>,
+    at_ms: u64,
+}
+
+impl Alarm {
+    pub fn new(clock: Clock) -> Alarm {
+        Alarm { clock, timer: Box::pin(sleep(Duration::ZERO)), at_ms: 0 }
+    }
+
+    /// Waits for this time or the bell. `false`: there was no need to wait.
+    pub async fn sleep(&mut self, until_ms: u64, bell: &Bell) -> bool {
+        if std::mem::replace(&mut self.at_ms, until_ms) != until_ms || self.timer.is_elapsed() {
+            // A timer that is reset to a later time still wakes the thread at the earlier one.
+            self.timer.set(sleep(self.clock.until(until_ms)));
+        }
+        let mut has_slept = false;
+        poll_fn(|context| {
+            if bell.has_news() || bell.listen(context.waker()) || self.timer.as_mut().poll(context).is_ready() {
+                return Poll::Ready(has_slept);
+            }
+            has_slept = true;
+            Poll::Pending
+        })
+        .await
     }
 }
 

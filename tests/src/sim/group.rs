@@ -387,7 +387,12 @@ impl Group {
         folders.full = !around.env.calm && around.env.once_in(100);
         let (mut out, mut sent) = (std::mem::take(&mut self.out), Outgoing::default());
         let now = Now { mono_ms: around.mono_ms, wall_ms: around.wall_ms };
+        let is_needless = !self.raft.has_work() && self.raft.due_ms().is_none_or(|due_ms| due_ms > now.mono_ms);
+        let before = (self.core().serves(), self.core().replica_ref().applied_index());
         let turned = self.raft.turn(now, &mut sent, folders, &mut out);
+        let is_same = before == (self.core().serves(), self.core().replica_ref().applied_index()) && out.role.is_none();
+        let is_silent = sent.messages.is_empty() && sent.appends.is_empty() && out.answers.is_empty();
+        ensure_that!("a node may leave out a turn without work", !is_needless || is_same && is_silent, "it had some");
         folders.full = false;
         let early = self.raft.has_reads() && folders.write.is_some();
         ensure_that!("reads find everything in the store", !early, "a read is served during a write");

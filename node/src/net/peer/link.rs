@@ -2,13 +2,14 @@
 
 use super::CallError;
 use super::frame::{BODY_BYTES_MAX, Frame, FrameReader, ReadError};
+use super::incoming::Incoming;
 use super::outgoing::{Outgoing, length};
 use super::shared::Shared;
 use crate::model::limits::*;
 use crate::net::connect_any;
 use crate::net::tls::{ReadSide, WriteSide};
 use bytes::{Bytes, BytesMut};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -178,10 +179,11 @@ impl Link {
                 self.take(out);
             }
             let writer = Pin::new(&mut *writer);
-            let written = match out.is_empty() {
+            let written = match out.whole() {
                 // TLS may still hold encrypted bytes.
-                true => writer.poll_flush(context).map_ok(|()| None),
-                false => writer.poll_write_vectored(context, &out.slices()).map_ok(Some),
+                Some([]) => writer.poll_flush(context).map_ok(|()| None),
+                Some(bytes) => writer.poll_write(context, bytes).map_ok(Some),
+                None => writer.poll_write_vectored(context, &out.slices()).map_ok(Some),
             };
             match written {
                 Poll::Ready(Ok(None)) => return Poll::Ready(()),
@@ -260,7 +262,7 @@ impl Link {
         self.blocked.store(false, Ordering::Release);
         self.broken.store(false, Ordering::Release);
         self.queue.lock().open = true;
-        self.shared.hear(self.node);
+        self.shared.hear(self.node, Instant::now());
         self.shared.counts.connected();
         let open = Open { link: self };
         tracing::info!(node = self.node, address = %self.address, "peer connected");
@@ -273,20 +275,19 @@ impl Link {
         self.shared.handler.connection_lost(self.node);
     }
 
-    async fn receive(&self, mut reader: FrameReader<ReadSide>) {
-        loop {
-            match in_time(PEER_SILENCE_MAX, reader.next()).await {
-                Some(Ok(Frame::Answer { id, status, body })) => {
+    async fn receive(&self, reader: FrameReader<ReadSide>) {
+        let mut incoming = Incoming::new(reader, &self.shared, self.node);
+        while let Some(frame) = incoming.next().await {
+            match frame {
+                Frame::Answer { id, status, body } => {
                     if let Some(waiting) = self.calls.lock().remove(&id) {
                         // The caller may just have given up.
                         let _ = waiting.send((status, body));
                     }
                 }
-                Some(Ok(Frame::Pong)) => {}
-                Some(Ok(_) | Err(ReadError::Malformed(_))) => return self.shared.counts.malformed(),
-                Some(Err(ReadError::Closed)) | None => return,
+                Frame::Pong => {}
+                _ => return self.shared.counts.malformed(),
             }
-            self.shared.hear(self.node);
         }
     }
 
@@ -310,8 +311,8 @@ impl Link {
             tokio::select! {
                 // Other tasks may be about to send something too.
                 () = self.wake.notified() => tokio::task::yield_now().await,
-                // A little late, because a ping that leaves with hints needs no wake-up of its own.
-                () = sleep_until(ping_at + PEER_PING_INTERVAL * 2 / 5) => {}
+                // Late, because a ping that leaves with hints needs no wake-up of its own.
+                () = sleep_until(ping_at + PEER_PING_INTERVAL) => {}
             }
         }
     }
@@ -328,22 +329,18 @@ impl Link {
 
     /// Encodes about one write's worth of the queue to `out`.
     fn take(&self, out: &mut Outgoing) {
-        let mut taken = Vec::new();
+        let (mut queue, mut bytes) = (self.queue.lock(), 0);
+        while bytes < PEER_WRITE_BYTES_TARGET
+            && let Some(item) = queue.items.pop_front()
         {
-            let mut queue = self.queue.lock();
-            let mut bytes = 0;
-            while bytes < PEER_WRITE_BYTES_TARGET {
-                let Some(item) = queue.items.pop_front() else { break };
-                queue.bytes -= item.bytes();
-                bytes += item.bytes();
-                taken.push(item);
-            }
-        }
-        for item in taken {
-            match item {
+            let size = item.bytes();
+            queue.bytes -= size;
+            bytes += size;
+            // Encoding computes checksums, for which other threads need not wait.
+            MutexGuard::unlocked(&mut queue, || match item {
                 Item::Raft(shard, message) => out.raft(shard, message),
                 Item::Other(frame) => out.frame(&frame),
-            }
+            });
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Connections from other nodes.
 
 use super::frame::{BODY_BYTES_MAX, Frame, FrameReader, Handshake, ReadError};
+use super::incoming::Incoming;
 use super::link::in_time;
 use super::outgoing::empty;
 use super::shared::Shared;
 use super::{ANSWER_BUSY, ANSWER_TOO_LARGE};
 use crate::model::limits::*;
 use crate::net::tls::{ReadSide, WriteSide};
+use crate::net::woken::when_woken;
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Maximum replies queued for the writer. Half are for calls, which count as running until their reply is queued, and
 /// half for pongs and refusals.
@@ -120,26 +122,20 @@ async fn handshake(shared: &Shared, stream: TcpStream) -> Option<Identified> {
 async fn serve(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>, writer: WriteSide) {
     let replaced = shared.take_over(from);
     shared.counts.accepted();
-    shared.hear(from);
+    shared.hear(from, Instant::now());
     let (answers, outgoing) = mpsc::channel(ANSWERS_MAX);
     tokio::select! {
         () = receive(shared, from, reader, answers) => {}
-        () = send(writer, outgoing) => {}
+        () = when_woken(send(writer, outgoing)) => {}
         // The sender is dropped when the node connects again or is removed from the cluster.
-        _ = replaced => {}
+        _ = when_woken(replaced) => {}
     }
 }
 
-async fn receive(shared: &Arc<Shared>, from: u32, mut reader: FrameReader<ReadSide>, answers: mpsc::Sender<Frame>) {
-    let mut calls = JoinSet::new();
-    loop {
-        while calls.try_join_next().is_some() {}
-        let frame = match in_time(PEER_SILENCE_MAX, reader.next()).await {
-            Some(Ok(frame)) => frame,
-            Some(Err(ReadError::Malformed(_))) => return shared.counts.malformed(),
-            Some(Err(ReadError::Closed)) | None => return,
-        };
-        shared.hear(from);
+async fn receive(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>, answers: mpsc::Sender<Frame>) {
+    let (mut incoming, mut calls) = (Incoming::new(reader, shared, from), JoinSet::new());
+    while let Some(frame) = incoming.next().await {
+        while !calls.is_empty() && calls.try_join_next().is_some() {}
         match frame {
             Frame::Raft(messages) => shared.handler.raft(from, messages),
             Frame::Hints(body) => shared.handler.hints(from, body),

@@ -8,6 +8,7 @@
 mod counts;
 #[doc(hidden)]
 pub mod frame;
+mod incoming;
 mod link;
 mod listener;
 mod outgoing;
@@ -160,15 +161,18 @@ impl Peers {
     /// Tell Raft about that.
     pub fn send_raft(&self, to: u32, shard: u16, message: Vec<Bytes>) -> bool {
         let sent = self.links.load().get(&to).is_some_and(|link| link.send_raft(shard, message));
-        if !sent {
-            self.shared.counts.messages_dropped();
+        match sent {
+            true => _ = self.shared.has_queued.swap(true, Ordering::AcqRel),
+            false => self.shared.counts.messages_dropped(),
         }
         sent
     }
 
     /// Sends queued messages without blocking. Call this at the end of a turn.
     pub fn flush(&self) {
-        self.links.load().values().for_each(|link| link.flush());
+        if self.shared.has_queued.swap(false, Ordering::AcqRel) {
+            self.links.load().values().for_each(|link| link.flush());
+        }
     }
 
     /// Queues hints, like [`Peers::send_raft`]. They may be dropped silently.

@@ -44,6 +44,12 @@ impl Outgoing {
         self.parts.is_empty() && self.buffer.is_empty() && self.messages.is_empty()
     }
 
+    /// What to write next, if it is in one piece.
+    pub fn whole(&mut self) -> Option<&[u8]> {
+        self.end_frame();
+        self.parts.is_empty().then_some(&self.buffer)
+    }
+
     /// What to write next. Call [`Outgoing::advance`] with the number of bytes written.
     pub fn slices(&mut self) -> Vec<IoSlice<'_>> {
         self.end_frame();

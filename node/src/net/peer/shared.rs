@@ -10,7 +10,7 @@ use moso_proto::level;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -20,6 +20,8 @@ pub(super) struct Shared {
     pub(super) counts: Counters,
     pub(super) own: PeerConfig,
     pub(super) level_used: AtomicU32,
+    /// A Raft message was queued since the last flush.
+    pub(super) has_queued: AtomicBool,
     /// Highest feature levels that the other nodes support.
     levels: Mutex<BTreeMap<u32, u32>>,
     started: Instant,
@@ -40,6 +42,7 @@ impl Shared {
             counts: Counters::default(),
             own,
             level_used: AtomicU32::new(level::FIRST),
+            has_queued: AtomicBool::new(false),
             levels: Mutex::default(),
             started: Instant::now(),
             heard: ArcSwap::default(),
@@ -148,18 +151,18 @@ impl Shared {
     }
 
     /// Call this when something arrives from `node`.
-    pub(super) fn hear(&self, node: u32) {
+    pub(super) fn hear(&self, node: u32, now: Instant) {
         if let Some(heard) = self.heard.load().get(&node) {
-            heard.store(self.now_ms(), Relaxed);
+            heard.store(self.ms(now), Relaxed);
         }
     }
 
     pub(super) fn heard_recently(&self, node: u32) -> bool {
         let heard = self.heard.load().get(&node).map_or(0, |heard| heard.load(Relaxed));
-        heard != 0 && self.now_ms() - heard < PEER_HEARD_WITHIN.as_millis() as u64
+        heard != 0 && self.ms(Instant::now()).saturating_sub(heard) < PEER_HEARD_WITHIN.as_millis() as u64
     }
 
-    fn now_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64 + 1
+    fn ms(&self, time: Instant) -> u64 {
+        (time - self.started).as_millis() as u64 + 1
     }
 }

@@ -4,12 +4,14 @@ use super::caller::over_now;
 use super::frames::fault_of;
 use super::jobs::JobsApi;
 use crate::model::limits::{SLOW_MAX, SUBMISSIONS_MAX};
+use crate::net::woken::{Woken, when_woken};
 use crate::serve::status::{invalid, status};
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::rights::Principal;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -42,7 +44,8 @@ pub async fn serve(
     let mut out = v1::SubmitAnswers::default();
     // Since when replies have been waiting for the client.
     let mut since = Instant::now();
-    let (mut closed, mut stop) = (pin!(send.closed()), pin!(stops(&mut stopping)));
+    let (mut closed, mut stop) = (pin!(when_woken(send.closed())), pin!(when_woken(stops(&mut stopping))));
+    let arrived = Woken::new().await;
     loop {
         let waiting = !out.answers.is_empty();
         if !waiting {
@@ -52,7 +55,8 @@ pub async fn serve(
             // Submissions in progress may still succeed. The client repeats them, which is safe.
             () = &mut closed => return,
             () = &mut stop, if reading => reading = false,
-            frame = inbound.message(), if reading && out.answers.len() < ANSWERS_MAX => match frame {
+            frame = poll_fn(|_| arrived.poll(|context| inbound.poll_next_unpin(context))),
+                if reading && out.answers.len() < ANSWERS_MAX => match frame.transpose() {
                 Ok(Some(frame)) if frame.submissions.len() > FRAME_SUBMISSIONS_MAX => {
                     let fault = invalid(format!("at most {FRAME_SUBMISSIONS_MAX} submissions in one frame"));
                     let _ = send.try_send(Err(status(fault, &api.meta())));
@@ -81,7 +85,7 @@ pub async fn serve(
                 Ok(room) => room.send(Ok(std::mem::take(&mut out))),
                 Err(_) => return,
             },
-            () = tokio::time::sleep_until(since + SLOW_MAX), if waiting => return api.slow_reader(),
+            () = async { tokio::time::sleep_until(since + SLOW_MAX).await }, if waiting => return api.slow_reader(),
         }
         while let Some(Some(answer)) = under_way.next().now_or_never() {
             out.answers.push(answer);

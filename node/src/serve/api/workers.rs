@@ -12,7 +12,7 @@ use crate::cluster::dispatch::{Dispatcher, Leases};
 use crate::cluster::router::Router;
 use crate::model::calls::HeartbeatCall;
 use crate::model::limits::{CALL_BEGIN_MAX, SLOW_MAX, STREAM_WINDOW_BYTES};
-use crate::net::woken::Woken;
+use crate::net::woken::{Woken, when_woken};
 use crate::node_state::registry::Seen;
 use crate::node_state::sessions::{PUSHES, Push, STREAMS_MAX, Sessions};
 use crate::serve::gate::connection::Connection;
@@ -199,7 +199,8 @@ impl Session {
         let (mut parts, mut acks) = (InProgress::default(), HeldAcks::new());
         let (mut leasing, arrived) = (Leasing::new(Woken::new().await), Woken::new().await);
         let mut reading = self.take(first, &mut parts, &mut leasing, &mut acks)?;
-        let (mut over, mut closed) = (pin!(self.api.guard.over(&self.who)), pin!(send.closed()));
+        let (mut over, mut closed) =
+            (pin!(when_woken(self.api.guard.over(&self.who))), pin!(when_woken(send.closed())));
         loop {
             let mut out = v1::NodeFrame::default();
             let mut leases = Leases::default();

@@ -16,7 +16,6 @@ use moso_queue::command::{Command, Submit};
 use moso_shard::jobs::LeaseTo;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Instant;
 
 /// Maximum size of a submission that is examined for this.
 const EXAMINED_BYTES_MAX: usize = 512 << 10;
@@ -66,7 +65,7 @@ impl Group<JobShard> {
     }
 
     /// Proposes the lease, right after the submission.
-    pub(super) fn give(&mut self, Taker { seqs, to, reply }: Taker, now: Instant) {
+    pub(super) fn give(&mut self, Taker { seqs, to, reply }: Taker, now: u64) {
         let to = LeaseTo {
             session: to.session,
             worker: &to.worker,

@@ -13,9 +13,9 @@ use crate::model::caps::{Capped, QuotaCall, ShardQuota};
 use crate::model::clock::day_of;
 use crate::model::error::Error;
 use crate::model::hints::{ShardStatus, Usage};
-use crate::node_state::NodeState;
 use crate::node_state::names::Named;
 use crate::node_state::request::{CommandReply, JobRequest, LeaseFor, LeaseReply, Request};
+use crate::node_state::{NodeState, ShardSlot};
 use crate::shards::snapshot::Loaded;
 use moso_proto::{level, setting};
 use moso_queue::class::Numbers;
@@ -24,15 +24,14 @@ use moso_queue::job::{Progress, Used};
 use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::ready::Popped;
-use moso_queue::{Fault, Machine};
+use moso_queue::{Fault, Machine, ReadyIndex};
 use moso_shard::ConfState;
 use moso_shard::core::{Answer, Rejected};
 use moso_shard::jobs::{Events, Jobs, LeaseTo};
 use moso_shard::machine::Priority;
 use moso_shard::members::Members;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::sync::{Arc, Weak};
 
 /// Maximum requests taken from a shard's inbox in one turn, to bound the delay of other shards.
 const REQUESTS_PER_TURN: usize = 4_096;
@@ -47,11 +46,11 @@ const FLUSH_BYTES: u64 = 24 << 20;
 /// The state is also flushed after this time if anything was applied, ms.
 const FLUSH_MS: u64 = 300_000;
 
-/// Where to send the reply to a command, and when the shard received it.
+/// Where to send the reply to a command, and when the shard received it, monotonic µs.
 pub enum Waiter {
-    Command(CommandReply, Instant),
+    Command(CommandReply, u64),
     /// The last field is what was charged to the shard's quotas.
-    Lease(LeaseReply, Instant, Vec<(Capped, u64)>),
+    Lease(LeaseReply, u64, Vec<(Capped, u64)>),
 }
 
 /// What this node keeps for a shard of jobs besides its replica.
@@ -64,7 +63,9 @@ pub struct JobShard {
     quotas: ShardQuotas,
     outcomes: Outcomes,
     lead: super::jumps::Lead,
+    /// What was last published.
     named: Numbers,
+    index: Weak<ReadyIndex>,
 }
 
 impl Kind for JobShard {
@@ -87,19 +88,21 @@ impl Kind for JobShard {
             if work >= WORK_PER_TURN {
                 break;
             }
-            let Some((request, since)) = inbox.take() else { break };
-            let now = Instant::now();
+            let Some((request, since)) = inbox.take() else { return any };
+            let now = cx.clock.mono_us();
             if work == 0 {
-                group.kind.stages.queue.record(now - since);
+                group.kind.stages.queue.record(since.elapsed());
             }
             any = true;
             work += request.work();
             group.take(request, now, cx);
         }
+        inbox.wake();
         any
     }
 
     fn before_answers(group: &mut Group<Self>, cx: &Context<'_>) {
+        group.kind.stages.applied_us = cx.clock.mono_us();
         let numbers = group.core().state().classes().named();
         if std::mem::replace(&mut group.kind.named, numbers) != numbers
             && let Some(slot) = cx.node_state.shard(group.shard)
@@ -109,8 +112,8 @@ impl Kind for JobShard {
     }
 
     fn answer(group: &mut Group<Self>, waiter: Waiter, answer: Answer<Reply>) {
-        let (Waiter::Command(_, since) | Waiter::Lease(_, since, _)) = &waiter;
-        group.kind.stages.commit.record(since.elapsed());
+        let (Waiter::Command(_, since_us) | Waiter::Lease(_, since_us, _)) = &waiter;
+        group.kind.stages.answered(*since_us);
         if let Waiter::Lease(_, _, taken) = &waiter {
             group.kind.quotas.settled(taken);
         }
@@ -156,6 +159,7 @@ impl Kind for JobShard {
         let published = slot.index.load();
         let current = group.raft.core_ref().index();
         if published.as_ref().map(Arc::as_ptr) != current.map(Arc::as_ptr) {
+            group.kind.index = current.map(Arc::downgrade).unwrap_or_default();
             slot.index.store(current.cloned());
             if published.is_none() {
                 group.kind.quotas.begin(cx.clock.wall_ms(), cx.clock.mono_ms());
@@ -169,30 +173,17 @@ impl Kind for JobShard {
                 wake_all_queues(current, cx.node_state);
             }
         }
-        let now = cx.clock.mono_ms();
-        let leads = group.core().serves();
-        let at = (group.core().replica_ref().applied_index(), leads);
-        slot.applied.store(at.0, Ordering::Relaxed);
-        let every = if at == group.kind.usage_at { USAGE_IDLE_MS } else { USAGE_MS };
-        if now >= group.kind.usage_ms + every {
-            (group.kind.usage_ms, group.kind.usage_at) = (now, at);
-            if leads {
-                group.kind.lead.look(group.raft.core_ref().state(), cx.node_state);
-            }
-            group.kind.outcomes.publish(&cx.node_state.meta.load());
-            slot.usage.store(Arc::new(match leads {
-                true => usage(group.core().state(), &cx.node_state.meta.load()),
-                false => Usage::default(),
-            }));
-            let ready = if leads { ready(group.core().state()) } else { Default::default() };
-            // Jobs also become ready without a wake-up: when they are put back, or fed from arrays.
-            ready.keys().for_each(|&queue| drop(cx.node_state.busy.get_or_insert(queue)));
-            slot.ready.store(Arc::new(ready));
-            slot.status.store(Arc::new(group.status(leads)));
-            slot.has_effects.store(leads && group.core().state().has_effects_due(), Ordering::Relaxed);
-            slot.pending.store(group.core().has_pending(), Ordering::Relaxed);
+        slot.applied.store(group.core().replica_ref().applied_index(), Ordering::Relaxed);
+        if group.is_usage_due(turned.start.mono_ms) {
+            group.publish_usage(slot, turned.start.mono_ms, cx.node_state);
         }
         Ok(())
+    }
+
+    fn is_published(group: &Group<Self>, now_ms: u64) -> bool {
+        // A tick may replace the ready index.
+        let index_stays = |index: &Arc<_>| Weak::as_ptr(&group.kind.index) == Arc::as_ptr(index);
+        group.core().index().is_none_or(index_stays) && !group.is_usage_due(now_ms)
     }
 
     fn role_changed(&mut self) {
@@ -229,7 +220,37 @@ impl Kind for JobShard {
 }
 
 impl Group<JobShard> {
-    fn take(&mut self, request: Request, now: Instant, cx: &Context<'_>) {
+    fn usage_at(&self) -> (u64, bool) {
+        (self.core().replica_ref().applied_index(), self.core().serves())
+    }
+
+    fn is_usage_due(&self, now_ms: u64) -> bool {
+        now_ms >= self.kind.usage_ms + if self.usage_at() == self.kind.usage_at { USAGE_IDLE_MS } else { USAGE_MS }
+    }
+
+    fn publish_usage(&mut self, slot: &ShardSlot, now_ms: u64, node_state: &NodeState) {
+        let ((_, led), leads) = (self.kind.usage_at, self.core().serves());
+        (self.kind.usage_ms, self.kind.usage_at) = (now_ms, self.usage_at());
+        slot.status.store(Arc::new(self.status(leads)));
+        // The rest stays empty for as long as this replica follows.
+        if !leads && !led && self.kind.outcomes.is_empty() {
+            return;
+        }
+        let (machine, meta) = (self.raft.core_ref().state(), node_state.meta.load());
+        if leads {
+            self.kind.lead.look(machine, node_state);
+        }
+        self.kind.outcomes.publish(&meta);
+        slot.usage.store(Arc::new(if leads { usage(machine, &meta) } else { Usage::default() }));
+        let ready = if leads { ready(machine) } else { Default::default() };
+        // Jobs also become ready without a wake-up: when they are put back, or fed from arrays.
+        ready.keys().for_each(|&queue| drop(node_state.busy.get_or_insert(queue)));
+        slot.ready.store(Arc::new(ready));
+        slot.has_effects.store(leads && machine.has_effects_due(), Ordering::Relaxed);
+        slot.pending.store(self.core().has_pending(), Ordering::Relaxed);
+    }
+
+    fn take(&mut self, request: Request, now: u64, cx: &Context<'_>) {
         match request {
             Request::Command { bytes, reply } if is_submission(&bytes) => {
                 // The first tasks of a new cluster must not be stored as by an older version.
@@ -297,7 +318,7 @@ impl Group<JobShard> {
     }
 
     /// Returns whether the command will be proposed.
-    fn command(&mut self, bytes: &[u8], reply: CommandReply, now: Instant) -> bool {
+    fn command(&mut self, bytes: &[u8], reply: CommandReply, now: u64) -> bool {
         self.kind.stages.gather(now);
         let taken = self.raft.core().command(bytes, Waiter::Command(reply, now));
         taken.map_err(|(rejected, waiter)| self.reject(rejected, waiter)).is_ok()
@@ -334,7 +355,7 @@ impl Group<JobShard> {
         &mut self,
         popped: Vec<Popped>,
         to: &LeaseFor,
-        now: Instant,
+        now: u64,
         reply: LeaseReply,
         cx: &Context<'_>,
     ) -> Vec<Popped> {

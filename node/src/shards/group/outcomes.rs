@@ -14,6 +14,10 @@ impl Outcomes {
         *self.0.entry((queue, share, state)).or_default() += u64::from(jobs);
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn publish(&mut self, meta: &MetaView) {
         for ((queue, share, state), jobs) in std::mem::take(&mut self.0) {
             let queue = meta.queue_by_id(queue).filter(|queue| queue.id <= QUEUE_LABELS_MAX);

@@ -3,9 +3,8 @@
 use super::Turned;
 use metrics::Histogram;
 use std::collections::VecDeque;
-use std::time::Instant;
 
-/// Histograms of the stages, and the start times of stages in progress.
+/// Histograms of the stages, and the start times of stages in progress, monotonic µs.
 pub struct Stages {
     /// From the inbox to the reactor. Measured for the first request of each turn, which waited longest.
     pub queue: Histogram,
@@ -15,11 +14,13 @@ pub struct Stages {
     /// Measured for the last entry proposed in each turn.
     quorum: Histogram,
     /// From the reactor to the reply: batch, quorum and the write to the store. Measured for each command.
-    pub commit: Histogram,
+    commit: Histogram,
     /// Applying a turn's entries and sending messages.
     apply: Histogram,
-    gathered: Option<Instant>,
-    proposed: VecDeque<(u64, Instant)>,
+    /// When entries were last applied.
+    pub applied_us: u64,
+    gathered: Option<u64>,
+    proposed: VecDeque<(u64, u64)>,
 }
 
 impl Default for Stages {
@@ -31,6 +32,7 @@ impl Default for Stages {
             quorum: stage("quorum"),
             commit: stage("commit"),
             apply: stage("apply"),
+            applied_us: 0,
             gathered: None,
             proposed: VecDeque::new(),
         }
@@ -39,31 +41,38 @@ impl Default for Stages {
 
 impl Stages {
     /// A command was queued for the next proposal.
-    pub fn gather(&mut self, now: Instant) {
+    pub fn gather(&mut self, now: u64) {
         self.gathered.get_or_insert(now);
     }
 
-    fn proposed(&mut self, index: u64, now: Instant) {
+    fn proposed(&mut self, index: u64, now: u64) {
         if let Some(first) = self.gathered.take() {
-            self.batch.record(now - first);
+            self.batch.record(seconds(first, now));
         }
         self.proposed.push_back((index, now));
     }
 
     fn applied(&mut self, index: u64) {
         while let Some((_, since)) = self.proposed.front().filter(|(proposed, _)| *proposed <= index) {
-            self.quorum.record(since.elapsed());
+            self.quorum.record(seconds(*since, self.applied_us));
             self.proposed.pop_front();
+        }
+    }
+
+    /// A command that arrived at this time gets its reply.
+    pub fn answered(&self, since_us: u64) {
+        if since_us <= self.applied_us {
+            self.commit.record(seconds(since_us, self.applied_us));
         }
     }
 
     /// A turn has ended, with entries applied up to `applied`.
     pub fn turned(&mut self, turned: &Turned, applied: u64) {
         if let Some(index) = turned.proposed {
-            self.proposed(index, turned.start);
+            self.proposed(index, turned.start.mono_us);
         }
         if turned.applied {
-            self.apply.record(turned.took);
+            self.apply.record(seconds(turned.start.mono_us, self.applied_us));
         }
         self.applied(applied);
     }
@@ -73,4 +82,8 @@ impl Stages {
         self.gathered = None;
         self.proposed.clear();
     }
+}
+
+fn seconds(from_us: u64, to_us: u64) -> f64 {
+    to_us.saturating_sub(from_us) as f64 / 1e6
 }

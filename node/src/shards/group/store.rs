@@ -134,6 +134,10 @@ impl GroupStore {
         &self.current
     }
 
+    pub fn is_done(&self) -> bool {
+        self.write.is_none()
+    }
+
     pub fn in_progress(&self) -> Option<StateWrite> {
         self.write.clone()
     }
