@@ -11,6 +11,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
+use tikv_jemalloc_ctl::{background_thread, max_background_threads};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -81,10 +82,18 @@ fn check_open_files(config: &Config) -> Result<(), Error> {
     Ok(())
 }
 
+/// Without a thread of its own, jemalloc keeps what a thread has freed before it went to sleep.
+fn return_freed_memory() {
+    if let Err(error) = max_background_threads::write(1).and_then(|()| background_thread::write(true)) {
+        tracing::warn!(%error, "the allocator has no thread, so the node may keep memory that it has freed");
+    }
+}
+
 fn start(config: Config, cli: Cli) -> Result<(), Error> {
     let signals = |source| Error::Io { what: "listening for signals".into(), source };
     crate::hangup::survive().map_err(signals)?;
     check_open_files(&config)?;
+    return_freed_memory();
     let metrics = metrics()?;
     let runtime =
         runtime(config.api_threads).map_err(|source| Error::Io { what: "starting the threads".into(), source })?;

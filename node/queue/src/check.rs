@@ -248,7 +248,7 @@ fn check_totals(machine: &Machine) -> Result<(), String> {
     if bytes != machine.task_bytes {
         return Err(format!("{} bytes of tasks are counted, but there are {bytes}", machine.task_bytes));
     }
-    if let Some(id) = machine.known.keys().find(|id| submission_time_ms(id) < machine.dedup_floor_ms) {
+    if let Some((id, _)) = machine.known.iter().find(|(id, _)| submission_time_ms(id) < machine.dedup_floor_ms) {
         return Err(format!("submission {id:?} is remembered, but too old"));
     }
     if machine.known.len() > DEDUP_MAX {

@@ -266,18 +266,23 @@ impl Dispatcher {
         let mut look = Look::default();
         for &number in &ask.queues {
             let Some(queue) = meta.queue_by_id(number) else { continue };
-            if !queue.gives_leases(self.node_state().clock.wall_ms()) {
+            let now_ms = self.node_state().clock.wall_ms();
+            if !queue.gives_leases(now_ms) {
                 continue;
             }
-            let decided = meta.exclusion(&queue.name, machine_of(&ask.worker), self.node_state().clock.wall_ms());
-            if let Some((name, exclusion)) = decided.filter(|(_, decided)| decided.state != State::Included) {
+            let decided = meta.has_exclusions().then(|| meta.exclusion(&queue.name, machine_of(&ask.worker), now_ms));
+            if let Some((name, exclusion)) = decided.flatten().filter(|(_, decided)| decided.state != State::Included) {
                 self.probe(number, name, exclusion, ask, &mut look).await?;
             } else if let Some(task) = ask.task {
                 let shard = shard_of(task, self.node_state())?;
                 look.found(self.ask_shard(shard, ask.of(number, false), ask).await.map(|(leases, _)| leases))?;
             } else {
+                let candidates = self.candidates(&self.sources(number));
+                if candidates.is_empty() && ask.room.is_none() {
+                    continue;
+                }
                 let by_age = rand::rng().random_range(0..100) < meta.setting(&setting::SLOPPY_DISPATCH_PERCENT);
-                self.try_queue(ask.of(number, by_age), ask, &mut look).await?;
+                self.try_queue(ask.of(number, by_age), ask, candidates, &mut look).await?;
             }
             if !look.leased.leases.is_empty() || look.keeps_room {
                 break;
@@ -286,8 +291,13 @@ impl Dispatcher {
         Ok(look)
     }
 
-    async fn try_queue(&self, asked: LeaseAsk, ask: &Ask, look: &mut Look) -> Result<(), Fault> {
-        let mut candidates = self.candidates(&self.sources(asked.queue));
+    async fn try_queue(
+        &self,
+        asked: LeaseAsk,
+        ask: &Ask,
+        mut candidates: Vec<Candidate>,
+        look: &mut Look,
+    ) -> Result<(), Fault> {
         look.unfit |= !candidates.is_empty();
         let Some(mut search) = Search::new(&self.balances, self.node_state(), asked.queue, ask, &candidates) else {
             return self.try_shards(&mut candidates, &asked, ask, None, look).await;

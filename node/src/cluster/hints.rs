@@ -25,10 +25,10 @@ const SHARE_OF_TIME: u32 = 50;
 const SPACING: Duration = Duration::from_millis(2);
 /// Interval at which the node's own figures are read from the system and sent.
 const FIGURES_EVERY: Duration = Duration::from_millis(500);
-/// At rest that interval is this long for each other node, because all nodes tell all others.
-const FIGURES_EVERY_PER_NODE: Duration = Duration::from_millis(75);
-/// Its maximum. With the wait for a beat, that is just less than pings wait for other frames.
-const FIGURES_EVERY_MAX: Duration = Duration::from_millis(1_650);
+/// At rest that interval is at least this long for each other node, ms, because all nodes tell all others.
+const ROUND_MS_PER_NODE: u64 = 75;
+/// Its maximum, ms: a little less than pings wait for other frames.
+const ROUND_MS_MAX: u64 = 1_800;
 /// Interval between reports of rejected calls.
 const REJECTED_EVERY: Duration = Duration::from_secs(3);
 
@@ -158,6 +158,15 @@ fn due(last: &mut Option<Instant>, every: Duration) -> bool {
     due
 }
 
+/// In a large cluster at rest, all nodes report their figures at the same moments, so that each wakes once for many
+/// reports. Returns the number of the present round, and the time until the next.
+fn round(node_state: &NodeState) -> Option<(u64, Duration)> {
+    let round_ms = (ROUND_MS_PER_NODE * node_state.hints.load().len() as u64).min(ROUND_MS_MAX);
+    let now = node_state.clock.read();
+    (now.is_idle && Duration::from_millis(round_ms) > FIGURES_EVERY)
+        .then(|| (now.wall_ms / round_ms, Duration::from_millis(round_ms - now.wall_ms % round_ms)))
+}
+
 /// Reports to the other nodes which calls this one rejects, until it stops.
 pub async fn tell_rejected(node_state: Arc<NodeState>, peers: Arc<Peers>, rejections: Arc<Rejections>) {
     let mut told = Vec::new();
@@ -238,6 +247,8 @@ fn tell_turns(node_state: &NodeState, peers: &Peers, told: &mut Vec<Turn>) {
 struct Reports {
     /// When the node's figures were last reported.
     figures: Option<Instant>,
+    /// The last [`round`] in which they were.
+    round: u64,
     live: bool,
     waiting: bool,
     turns: Vec<Turn>,
@@ -270,8 +281,11 @@ impl Reports {
             }
         };
         self.state = state;
-        let others = if node_state.clock.is_idle() { node_state.hints.load().len() as u32 } else { 0 };
-        if due(&mut self.figures, (FIGURES_EVERY_PER_NODE * others).clamp(FIGURES_EVERY, FIGURES_EVERY_MAX)) {
+        let is_due = match round(node_state) {
+            Some((number, _)) => std::mem::replace(&mut self.round, number) != number,
+            None => due(&mut self.figures, FIGURES_EVERY),
+        };
+        if is_due {
             tell_waiting(node_state, peers, &mut self.waiting);
             hints.node = Some(serde_json::to_string(&node()).expect("numbers, texts and lists are JSON"));
         }
@@ -294,6 +308,7 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
             None => {
                 let hints = reports.next(&node_state, &peers, &node, everything);
                 all_at = node_state.clock.beat_after(INTERVAL.max(now.elapsed() * SHARE_OF_TIME));
+                all_at = round(&node_state).map_or(all_at, |(_, left)| all_at.min(Instant::now() + left));
                 hints.map(HintFrame::Hints)
             }
         };

@@ -11,6 +11,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
+use tokio::task::unconstrained;
 use tokio::time::{Sleep, sleep};
 
 pub struct Ticks {
@@ -55,7 +56,7 @@ impl Ticks {
     }
 }
 
-/// A reactor's timer. It stays set from one sleep to the next, which mostly ends at the same time.
+/// A reactor's timer, for one task. It stays set from one sleep to the next, which mostly ends at the same time.
 pub struct Alarm {
     clock: Clock,
     timer: Pin<Box<Sleep>>,
@@ -72,10 +73,12 @@ impl Alarm {
         if std::mem::replace(&mut self.at_ms, until_ms) != until_ms || self.timer.is_elapsed() {
             // A timer that is reset to a later time still wakes the thread at the earlier one.
             self.timer.set(sleep(self.clock.until(until_ms)));
+            // One poll registers the task, unless the runtime puts the poll off.
+            let _ = poll_fn(|context| Poll::Ready(Pin::new(&mut unconstrained(&mut self.timer)).poll(context))).await;
         }
         let mut has_slept = false;
         poll_fn(|context| {
-            if bell.has_news() || bell.listen(context.waker()) || self.timer.as_mut().poll(context).is_ready() {
+            if bell.has_news() || bell.listen(context.waker()) || self.timer.is_elapsed() {
                 return Poll::Ready(has_slept);
             }
             has_slept = true;

@@ -1,5 +1,9 @@
-//! Joins checksums (CRC-32C), so that a large payload is read once although several checksums cover it. The crate's own
-//! function for that takes longer than reading a megabyte.
+//! Checksums (CRC-32C) of payloads that may be large. `crc-fast` is quicker for those, and `crc32c` for small ones.
+//!
+//! Checksums can be joined, so that a payload is read once although several cover it. The crates' own functions for that
+//! take longer than reading it again.
+
+use crc_fast::CrcAlgorithm::Crc32Iscsi;
 
 /// The polynomial, with reversed bits.
 pub const POLYNOMIAL: u32 = 0x82f6_3b78;
@@ -26,6 +30,15 @@ const fn multiply(mut a: u32, mut b: u32) -> u32 {
     product
 }
 
+pub fn of(bytes: &[u8]) -> u32 {
+    if bytes.len() < JOINED_BYTES_MIN { crc32c::crc32c(bytes) } else { crc_fast::checksum(Crc32Iscsi, bytes) as u32 }
+}
+
+/// The checksum of these bytes after others, whose checksum is `before`.
+pub fn append(before: u32, bytes: &[u8]) -> u32 {
+    Sum::of(bytes).map_or_else(|| crc32c::crc32c_append(before, bytes), |sum| sum.after(before))
+}
+
 /// The checksum of some bytes alone.
 #[derive(Clone, Copy, Debug)]
 pub struct Sum {
@@ -40,7 +53,7 @@ impl Sum {
     pub fn of(bytes: &[u8]) -> Option<Sum> {
         (bytes.len() >= JOINED_BYTES_MIN).then(|| {
             let powers = ZEROS.iter().enumerate().filter(|(n, _)| bytes.len() >> n & 1 == 1).map(|(_, power)| *power);
-            Sum { crc: crc32c::crc32c(bytes), bytes: bytes.len(), factor: powers.fold(1 << 31, multiply) }
+            Sum { crc: of(bytes), bytes: bytes.len(), factor: powers.fold(1 << 31, multiply) }
         })
     }
 

@@ -103,6 +103,8 @@ impl SharedRocks {
 /// are compacted together, because hardly anything reads them.
 fn scanned_options(shared: &SharedOptions, cache: &Cache) -> Options {
     let mut options = table_options(shared, cache, false);
+    // Every lease writes a record again, so these memtables stay half full for as long as jobs run.
+    options.set_write_buffer_size(shared.write_buffer_bytes / 2);
     options.set_level_zero_file_num_compaction_trigger(24);
     options.set_max_bytes_for_level_base(8 * MIB as u64);
     options.set_target_file_size_base(MIB as u64 / 2);

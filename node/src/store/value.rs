@@ -118,7 +118,16 @@ pub fn decode_entry(key: &[u8], index: u64, bytes: Bytes) -> Decoded<Entry> {
 }
 
 fn entry_crc(key: &[u8], value: &[u8]) -> u32 {
-    let crc = crc32c::crc32c_append(crc32c::crc32c(key), &value[..10]);
+    // A call costs as much as 500 bytes.
+    let mut head = [0; ENTRY_KEY_BYTES + 10];
+    let crc = match key.len() {
+        ENTRY_KEY_BYTES => {
+            head[..ENTRY_KEY_BYTES].copy_from_slice(key);
+            head[ENTRY_KEY_BYTES..].copy_from_slice(&value[..10]);
+            crc32c::crc32c(&head)
+        }
+        _ => crc32c::crc32c_append(crc32c::crc32c(key), &value[..10]),
+    };
     crc32c::crc32c_append(crc, &value[14..])
 }
 

@@ -303,7 +303,7 @@ impl Machine {
             sum = sum.wrapping_add(fingerprint(u64::from(id.0), &buffer));
         }
         for (submission, known) in self.known.iter() {
-            sum = sum.wrapping_add(fingerprint(known.task ^ known.content ^ u64::from(known.jobs) << 40, submission));
+            sum = sum.wrapping_add(fingerprint(known.task ^ known.content ^ u64::from(known.jobs) << 40, &submission));
         }
         let tables = [self.workflows.digest(), self.notices.digest(), self.usage.digest(), self.counters.digest()];
         tables
@@ -353,8 +353,10 @@ impl Machine {
     /// Ends a job, and handles the consequences for its task.
     fn end_job(&mut self, seq: u64, state: JobState, reason: Reason, report: Report, effects: &mut Effects) {
         debug_assert!(state.is_final());
-        let (mut first, mut pending) = (Some((seq, state, reason, report)), Vec::new());
-        while let Some((seq, state, reason, report)) = first.take().or_else(|| pending.pop()) {
+        let Some(task) = self.end_one(seq, state, reason, report, effects) else { return };
+        let mut pending = Vec::new();
+        self.after_end(task, seq, state, &mut pending, effects);
+        while let Some((seq, state, reason, report)) = pending.pop() {
             let Some(task) = self.end_one(seq, state, reason, report, effects) else { continue };
             self.after_end(task, seq, state, &mut pending, effects);
         }

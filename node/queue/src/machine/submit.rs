@@ -243,10 +243,10 @@ impl Machine {
             return;
         }
         // Forget the oldest sixteenth at once, and make its time the floor, so that none of these can pass for new.
-        let keep = self.known.keys().nth(DEDUP_MAX / 16).map(submission_time_ms).unwrap_or(0);
+        let keep = self.known.iter().nth(DEDUP_MAX / 16).map_or(0, |(id, _)| submission_time_ms(&id));
         // Ids from a wrong clock must not crowd out recent ones. Their repeats are refused as too far ahead.
         let ahead = submission_at(self.now_ms.saturating_add(CLOCK_AHEAD_MAX_MS + 1).min(ID_TIME_MAX_MS));
-        match keep + JUMP_MS > self.now_ms && self.known.range(ahead..).next().is_some() {
+        match keep + JUMP_MS > self.now_ms && self.known.has_from(ahead) {
             true => self.known.forget_from(ahead),
             false => self.forget_below(keep + 1),
         }
@@ -255,8 +255,8 @@ impl Machine {
     pub(super) fn prune(&mut self, mut below_ms: u64) -> Reply {
         if self.level >= level::CLOCKS {
             // The floor rises only as far as it must, so that a wrong clock alone cannot lift it into the future.
-            let old = ..submission_at(below_ms.min(self.before_ms(DEDUP_WINDOW_MS)).min(ID_TIME_MAX_MS));
-            below_ms = self.known.range(old).next_back().map_or(0, |(id, _)| submission_time_ms(id) + 1);
+            let old = submission_at(below_ms.min(self.before_ms(DEDUP_WINDOW_MS)).min(ID_TIME_MAX_MS));
+            below_ms = self.known.last_below(old).map_or(0, |id| submission_time_ms(&id) + 1);
         }
         self.forget_below(below_ms);
         self.prune_notices();

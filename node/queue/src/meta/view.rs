@@ -359,6 +359,10 @@ impl MetaView {
         own.or(whole).map(|(name, exclusion)| (name.as_str(), exclusion))
     }
 
+    pub fn has_exclusions(&self) -> bool {
+        !self.exclusions.is_empty()
+    }
+
     /// Whether a machine at a queue gets no work but probes.
     pub fn is_excluded(&self, queue: &str, machine: &str, now_ms: u64) -> bool {
         self.exclusion(queue, machine, now_ms).is_some_and(|(_, exclusion)| exclusion.state != State::Included)

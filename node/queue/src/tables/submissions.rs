@@ -15,7 +15,8 @@ pub(crate) struct Known {
 
 #[derive(Default)]
 pub(crate) struct Submissions {
-    known: BTreeMap<[u8; 16], Known>,
+    /// By id. Numbers are quicker to compare than bytes.
+    known: BTreeMap<u128, Known>,
     /// Ids and records that the current entry has added.
     added: Vec<([u8; 16], [u8; 16])>,
     /// The current entry has forgotten the submissions with smaller ids.
@@ -24,33 +25,45 @@ pub(crate) struct Submissions {
     forgotten_from: Option<[u8; 16]>,
 }
 
-/// Gives read access only, as there is no `DerefMut`.
-impl std::ops::Deref for Submissions {
-    type Target = BTreeMap<[u8; 16], Known>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.known
-    }
-}
-
 impl Submissions {
+    pub fn len(&self) -> usize {
+        self.known.len()
+    }
+
+    pub fn get(&self, id: &[u8; 16]) -> Option<&Known> {
+        self.known.get(&u128::from_be_bytes(*id))
+    }
+
+    /// In the order of their ids.
+    pub fn iter(&self) -> impl Iterator<Item = ([u8; 16], &Known)> {
+        self.known.iter().map(|(id, known)| (id.to_be_bytes(), known))
+    }
+
+    pub fn has_from(&self, id: [u8; 16]) -> bool {
+        self.known.range(u128::from_be_bytes(id)..).next().is_some()
+    }
+
+    pub fn last_below(&self, id: [u8; 16]) -> Option<[u8; 16]> {
+        self.known.range(..u128::from_be_bytes(id)).next_back().map(|(id, _)| id.to_be_bytes())
+    }
+
     pub fn insert(&mut self, id: [u8; 16], known: Known) {
-        self.known.insert(id, known);
+        self.known.insert(u128::from_be_bytes(id), known);
         self.added.push((id, known.encode()));
     }
 
     pub fn forget_below(&mut self, id: [u8; 16]) {
-        self.known = self.known.split_off(&id);
+        self.known = self.known.split_off(&u128::from_be_bytes(id));
         self.forgotten_below = self.forgotten_below.max(Some(id));
     }
 
     pub fn forget_from(&mut self, id: [u8; 16]) {
-        self.known.split_off(&id);
+        self.known.split_off(&u128::from_be_bytes(id));
         self.forgotten_from = Some(id);
     }
 
     pub fn load(&mut self, id: [u8; 16], record: [u8; 16], _: Loading) {
-        self.known.insert(id, Known::decode(record));
+        self.known.insert(u128::from_be_bytes(id), Known::decode(record));
     }
 
     pub fn take_marks(&mut self, effects: &mut Effects) {

@@ -30,6 +30,8 @@ struct Silent {
 /// Leases by the time of their next check.
 pub struct LeaseTable {
     buckets: BTreeMap<u64, Vec<(u64, u32)>>,
+    /// Number of leases in them.
+    filed: usize,
     /// (time, session) of recent expiries, for the breaker.
     recent: VecDeque<(u64, u64)>,
     /// When the circuit breaker allows expiry again.
@@ -48,6 +50,7 @@ impl LeaseTable {
     pub fn new(machine: &mut Machine, now_ms: u64, policy: ExpiryPolicy) -> Self {
         let mut table = LeaseTable {
             buckets: BTreeMap::new(),
+            filed: 0,
             recent: VecDeque::new(),
             held_until_ms: 0,
             held: BTreeMap::new(),
@@ -75,6 +78,7 @@ impl LeaseTable {
     fn file(&mut self, lease: (u64, u32), due_ms: u64, now_ms: u64) {
         let look_ms = due_ms.min(now_ms + LEASE_LOOK_MS);
         self.buckets.entry(look_ms / LEASE_BUCKET_MS + 1).or_default().push(lease);
+        self.filed += 1;
     }
 
     pub fn leased(&mut self, machine: &mut Machine, seq: u64, now_ms: u64, policy: ExpiryPolicy) {
@@ -101,6 +105,7 @@ impl LeaseTable {
         let mut silent = Vec::new();
         let mut again = Vec::new();
         while let Some(bucket) = self.buckets.first_entry().filter(|b| *b.key() * LEASE_BUCKET_MS <= now_ms) {
+            self.filed -= bucket.get().len();
             for (seq, attempt) in bucket.remove() {
                 // A later lease of the same job is scheduled separately.
                 let Some(job) = machine.job(seq).filter(|j| j.state.is_leased() && j.attempt == attempt) else {
@@ -189,6 +194,7 @@ impl LeaseTable {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.buckets.values().map(|b| b.capacity() * 16 + 64).sum::<usize>() + self.held.len() * 24
+        // On average, a third of a bucket is spare.
+        self.filed * 24 + self.buckets.len() * 64 + self.held.len() * 24
     }
 }

@@ -20,7 +20,7 @@ use crate::model::limits::{
     CLUSTER_NAME_BYTES_MAX, PEER_BATCH_MESSAGES_MAX, PEER_FRAME_BYTES_MAX, PEER_GROW_BYTES, PEER_HANDSHAKE_BYTES_MAX,
     PEER_READ_BYTES,
 };
-use crate::store::StoreId;
+use crate::store::{StoreId, crc};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use moso_proto::level;
 use std::io;
@@ -193,7 +193,7 @@ pub fn encode_raft_head(shard: u16, parts: &[Bytes], out: &mut BytesMut) {
     out.put_u16_le(shard);
     out.put_u32_le(length as u32);
     let (head, rest) = out[start..].split_at_mut(HEAD_BYTES);
-    let crc = parts.iter().fold(crc32c::crc32c(rest), |crc, part| crc32c::crc32c_append(crc, part));
+    let crc = parts.iter().fold(crc::of(rest), |before, part| crc::append(before, part));
     head[4..].copy_from_slice(&crc.to_le_bytes());
 }
 
@@ -205,7 +205,7 @@ fn frame(out: &mut BytesMut, kind: u8, body: impl FnOnce(&mut BytesMut)) {
     let (head, rest) = out[start..].split_at_mut(HEAD_BYTES);
     debug_assert!(rest.len() <= PEER_FRAME_BYTES_MAX);
     head[..4].copy_from_slice(&(rest.len() as u32).to_le_bytes());
-    head[4..].copy_from_slice(&crc32c::crc32c(rest).to_le_bytes());
+    head[4..].copy_from_slice(&crc::of(rest).to_le_bytes());
 }
 
 fn decode_messages(mut bytes: Bytes) -> Result<Vec<(u16, Bytes)>, &'static str> {
@@ -257,7 +257,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
         let crc = self.head(4);
         let bytes = self.read_frame(length).await?;
-        if crc32c::crc32c(&bytes) != crc {
+        if crc::of(&bytes) != crc {
             return Err(ReadError::Malformed("a wrong checksum"));
         }
         Frame::decode(bytes).map_err(ReadError::Malformed)

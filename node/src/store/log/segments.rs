@@ -427,6 +427,7 @@ impl SegmentLog {
         let writer = &mut *writer;
         let bytes = self.check(batch)?;
         let mut done = self.gather(writer, bytes)?;
+        done.reserve(batch.iter().map(|append| append.entries.len() + 2).sum());
         for append in batch {
             let shard = append.shard;
             if let Some((index, term)) = append.restart {

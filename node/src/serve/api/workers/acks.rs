@@ -50,6 +50,9 @@ impl HeldAcks {
     /// continues.
     pub fn pass(&mut self, mut frame: v1::NodeFrame, more: bool) -> Option<v1::NodeFrame> {
         let held = self.acks.is_some();
+        if !held && frame.lease.is_some() {
+            return Some(frame);
+        }
         let newer = std::mem::replace(&mut frame.results, self.acks.take());
         merge(&mut frame, v1::NodeFrame { results: newer, ..v1::NodeFrame::default() });
         let results = frame.results.take();
