@@ -263,7 +263,25 @@ fn store_of(local: &LocalShards, shard: u16) -> Result<Arc<StateStore>, Fault> {
 }
 
 pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<Bytes, Fault> {
-    let asked = ShardQuery { local, shard, meta: local.node_state.meta_for(shard).await? };
+    use QueryCall::{Job, Jobs, Newest, Order, Task, Tasks};
+    let shows_names =
+        matches!(query, Job { .. } | Task { .. } | Jobs { .. } | Tasks { .. } | Newest { .. } | Order { .. });
+    loop {
+        let meta = local.node_state.meta_for(shard).await?;
+        let asked = ShardQuery { local, shard, meta: meta.clone() };
+        if !shows_names {
+            return Box::pin(answer(asked, query)).await;
+        }
+        let reply = Box::pin(answer(asked, query.clone())).await;
+        // The first job of a queue may have come during the read.
+        if local.node_state.shard(shard).is_none_or(|slot| !local.node_state.is_ahead_of(slot, &meta)) {
+            return reply;
+        }
+    }
+}
+
+async fn answer(asked: ShardQuery<'_>, query: QueryCall) -> Result<Bytes, Fault> {
+    let ShardQuery { local, shard, .. } = asked;
     match query {
         QueryCall::Job { seq, body } => Ok(asked.job(seq, body).await?.encode_to_vec().into()),
         QueryCall::Task { seq } => Ok(asked.task(seq).await?.encode_to_vec().into()),

@@ -81,7 +81,9 @@ impl Writer {
                 tracing::warn!(%error, "cannot prepare the history folder");
             }
         }
-        let Some(meta) = self.objects().filter(|_| self.waiting() < WAITING_MAX) else { return self };
+        if !self.knows_objects() || self.waiting() >= WAITING_MAX {
+            return self;
+        }
         let Taken { jobs, attempts, bytes, missed, begun } = self.node_state.ends.take();
         for unread in &mut self.archive {
             unread.whole.extend(&begun);
@@ -89,7 +91,7 @@ impl Writer {
         }
         let (bytes, attempts) = (Bytes::from(bytes), attempts.into_iter().map(|record| (Table::Attempts, record)));
         for (table, (shard, seq, place)) in attempts.chain(jobs.into_iter().map(|record| (Table::Jobs, record))) {
-            self.push(table, shard, (seq, bytes.slice(place)), &meta);
+            self.push(table, shard, (seq, bytes.slice(place)));
             if pacer.pause().is_err() {
                 break;
             }
@@ -102,18 +104,17 @@ impl Writer {
         self
     }
 
-    /// The cluster's objects, if they have the names of all queues and the feature level.
-    fn objects(&self) -> Option<Arc<MetaView>> {
-        let (node_state, meta) = (&self.node_state, self.node_state.meta.load_full());
-        (meta.version() > 0 && !node_state.shards.iter().any(|slot| node_state.is_ahead_of(slot, &meta)))
-            .then_some(meta)
+    /// Whether this node has the names of all queues, and the feature level.
+    fn knows_objects(&self) -> bool {
+        let (node_state, meta) = (&self.node_state, self.node_state.meta.load());
+        meta.version() > 0 && !node_state.shards.iter().any(|slot| node_state.is_ahead_of(slot, &meta))
     }
 
     /// Reads on in the archive, and writes what is due.
     pub fn write(mut self, stores: Stores, is_last: bool, pacer: &mut Pacer) -> Writer {
         let meta = self.node_state.meta.load_full();
-        if let Some(meta) = self.objects() {
-            Table::ALL.into_iter().for_each(|table| self.read(table, &stores, &meta, pacer));
+        if self.knows_objects() {
+            Table::ALL.into_iter().for_each(|table| self.read(table, &stores, pacer));
         }
         drop(stores);
         // Older nodes may share the folder until the cluster has this level.
@@ -142,11 +143,11 @@ impl Writer {
         self
     }
 
-    fn read(&mut self, table: Table, stores: &Stores, meta: &MetaView, pacer: &mut Pacer) {
+    fn read(&mut self, table: Table, stores: &Stores, pacer: &mut Pacer) {
         let most = WAITING_MAX.min(self.waiting() + FILE_JOBS);
         while self.waiting() < most && !pacer.is_stopping() && pacer.pause().is_ok() {
             match self.archive[table as usize].next_page(table, stores) {
-                Ok(Some((shard, page))) => page.into_iter().for_each(|record| self.push(table, shard, record, meta)),
+                Ok(Some((shard, page))) => page.into_iter().for_each(|record| self.push(table, shard, record)),
                 Ok(None) => break,
                 Err(error) => {
                     tracing::warn!(%error, "cannot read the archive for the history; will retry");
@@ -162,7 +163,9 @@ impl Writer {
         usize::max(of(Table::Attempts), of(Table::Jobs))
     }
 
-    fn push(&mut self, table: Table, shard: u16, (seq, record): (u64, Bytes), meta: &MetaView) {
+    fn push(&mut self, table: Table, shard: u16, (seq, record): (u64, Bytes)) {
+        // Reading takes long enough for a new queue to have jobs that ended.
+        let meta = &self.node_state.meta.load_full();
         let pushed = match table {
             Table::Attempts => Attempt::decode(seq, record).map(|attempt| self.push_attempt(shard, &attempt, meta)),
             Table::Jobs => EndedJob::decode(seq, record).map(|ended| self.push_job(shard, &ended, meta)),
