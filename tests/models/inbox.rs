@@ -6,10 +6,12 @@ use shuttle::sync::Mutex;
 use shuttle::sync::atomic::{AtomicUsize, Ordering};
 use shuttle::thread;
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 
 /// The steps of senders and of the reactor. Senders leave a message first, and then wake the reactor. The reactor
-/// sleeps only after it has found all boxes empty. An unpark before the park is kept, as a notification is by tokio.
+/// sleeps only after it has found all boxes empty. An unpark before the park is kept, as news is by the bell.
 fn reactor<const SENDERS: usize, const EACH: usize>(leaves_first: bool) {
     let boxes: Arc<[Mutex<VecDeque<usize>>; SENDERS]> = Arc::new(std::array::from_fn(|_| Mutex::default()));
     let reader = thread::current();
@@ -112,6 +114,7 @@ fn a_real_inbox_wakes_its_reader() {
         }
         while taken.iter().sum::<u64>() < SENDERS * EACH {
             let (mut any, mut rung) = (false, Vec::new());
+            bell.clear();
             bell.take(1, &mut rung);
             while let Some(((sender, number), _)) = rung.first().and_then(|_| inbox.take()) {
                 let last = &mut taken[sender as usize];
@@ -120,7 +123,8 @@ fn a_real_inbox_wakes_its_reader() {
                 any = true;
             }
             if !any {
-                runtime.block_on(bell.notify.notified());
+                runtime
+                    .block_on(poll_fn(|task| if bell.listen(task.waker()) { Poll::Ready(()) } else { Poll::Pending }));
             }
         }
     });

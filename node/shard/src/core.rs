@@ -170,6 +170,7 @@ impl<M: Machine, T> Core<M, T> {
             || self.has_batches()
             || self.stuck.is_some()
             || !self.reads.is_empty()
+            || self.writes_wait
             || !self.serves && self.replica.leads()
     }
 

@@ -93,7 +93,11 @@ impl Reactor {
             }
             if !dirty.is_empty() {
                 self.turn(&mut dirty, load)?;
-                let took_us = self.clock.mono_us() - start.mono_us;
+                let end = self.clock.read();
+                if !end.is_idle {
+                    self.ticks.end_rest();
+                }
+                let took_us = end.mono_us - start.mono_us;
                 worked_us += took_us;
                 turn_time.record(took_us as f64 / 1e6);
             }

@@ -43,6 +43,11 @@ impl Ticks {
         slept
     }
 
+    /// Work has come, so every tick needs a wake-up again.
+    pub fn end_rest(&mut self) {
+        self.passive = 0;
+    }
+
     /// Whether to tick now. Ticks that were missed in a stall are dropped: several in a row would start elections while
     /// the leader's messages are still unread.
     pub fn take_due(&mut self, now_ms: u64, is_idle: bool) -> bool {
