@@ -27,7 +27,7 @@ pub enum Command {
 /// Create this node's data folder from a backup.
 ///
 /// Run this on every node of a new cluster, with the same backup, before you start any of them. The cluster may have
-/// other nodes, addresses, replicas and another name than the original, but must have the same number of shards. A node
+/// other nodes, addresses, replicas and another name than the original, but must have the `shards` with which that began. A node
 /// that was left out would create shards of its own.
 #[derive(Debug, Args)]
 pub struct Restore {

@@ -28,6 +28,13 @@ const STARTS_MAX: u32 = 3;
 /// Maximum time for a node to exit after SIGTERM; then it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(30);
 
+/// Which nodes must be ready.
+#[derive(Clone, Copy, PartialEq)]
+enum Wanted {
+    Any,
+    All,
+}
+
 #[derive(Clone, Debug)]
 pub struct LocalOptions {
     /// Number of nodes. Default 3.
@@ -206,11 +213,12 @@ impl LocalCluster {
 
     /// Waits until every running node is ready.
     pub async fn wait_ready(&mut self) -> Result<(), LocalError> {
-        self.wait_for(vec![false; self.processes.len()]).await
+        self.wait_for(Wanted::All).await.map(drop)
     }
 
-    /// `ready`: for each node, whether there is no need to wait for it.
-    async fn wait_for(&mut self, mut ready: Vec<bool>) -> Result<(), LocalError> {
+    /// Returns the API addresses of the nodes that are ready.
+    async fn wait_for(&mut self, wanted: Wanted) -> Result<Vec<String>, LocalError> {
+        let mut ready = vec![false; self.processes.len()];
         let started = Instant::now();
         let timeout = self.options.ready_timeout;
         loop {
@@ -222,8 +230,14 @@ impl LocalCluster {
                 }
             }
             let mut missing = self.processes.iter().flatten();
-            let Some(process) = missing.find(|p| !ready[p.node as usize - 1]) else {
-                return Ok(());
+            let is_enough = wanted == Wanted::Any && ready.contains(&true);
+            let Some(process) = missing.find(|p| !is_enough && !ready[p.node as usize - 1]) else {
+                return Ok(self
+                    .addrs()
+                    .into_iter()
+                    .zip(ready)
+                    .filter_map(|(api, ready)| ready.then_some(api))
+                    .collect());
             };
             if started.elapsed() > timeout {
                 return Err(LocalError::NotReady {

@@ -136,8 +136,9 @@ impl Record {
     }
 
     fn node_config(&self, member: &Member, data: &Path, hooks: &dyn Hooks, files: Option<&NodeFiles>) -> String {
-        // Nodes that joined later are not part of the list that a cluster is created from.
-        let known = self.members.iter().filter(|other| !other.joined || other.node == member.node);
+        // Nodes that joined later are not part of the list that a cluster is created from. They know each other, because
+        // the first ones may have been removed.
+        let known = self.members.iter().filter(|other| !other.joined || member.joined && other.node <= member.node);
         let members = known
             .map(|other| {
                 let peer = match other.node == member.node {

@@ -144,8 +144,8 @@ async fn the_cluster_of_moso_up_gets_more_nodes_and_keeps_its_jobs() {
         command
     };
     let output = async |line: &str| Some(run(&mut command(line)).await).filter(|ran| ran.code == Some(0));
-    for (nodes, wanted) in [(" --nodes 1", 1), (" --nodes 3", 3), ("", 3)] {
-        let up = Program::start(&mut command(&format!("up --data data --shards 6{nodes}")));
+    for (nodes, wanted) in [(" --nodes 1 --shards 7", 1), (" --nodes 3", 3), ("", 2), (" --nodes 4", 3)] {
+        let up = Program::start(&mut command(&format!("up --data data{nodes}")));
         until("each node leads a shard", async || {
             let Some(ran) = output("cluster --json").await else { return false };
             let status: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap();
@@ -158,9 +158,12 @@ async fn the_cluster_of_moso_up_gets_more_nodes_and_keeps_its_jobs() {
             output("submit --queue Q --name kept -- true").await.unwrap();
         }
         assert!(output("tasks").await.unwrap().stdout.contains("kept"));
+        if nodes == " --nodes 3" {
+            output("cluster remove-node 1").await.unwrap();
+        }
         up.signal(Signal::SIGTERM);
         assert_eq!(up.end().await.code, Some(0));
     }
     let fewer = run(&mut command("up --data data --nodes 2")).await;
-    assert!(fewer.code != Some(0) && fewer.stderr.contains("holds a cluster with 3 nodes"), "{fewer:?}");
+    assert!(fewer.code != Some(0) && fewer.stderr.contains("holds a cluster with 4 nodes"), "{fewer:?}");
 }

@@ -1,17 +1,17 @@
 //! Adds nodes to the cluster in a folder, when it is started again.
 
-use super::{LocalCluster, LocalOptions, check_free, matching};
+use super::{LocalCluster, LocalOptions, Wanted, check_free, matching};
 use crate::LocalError;
 use crate::config::Record;
 use crate::ports::Ports;
-use moso_client::{Client, ClientOptions, Error};
+use moso_client::{Client, ClientOptions, Code, Error};
 use moso_proto::object::kind;
 use std::path::Path;
 
 impl LocalCluster {
-    /// Number of nodes of the cluster in this folder, if it holds one.
-    pub fn nodes_in(folder: &Path) -> Result<Option<u32>, LocalError> {
-        Ok(Record::read(folder)?.map(|record| record.members.len() as u32))
+    /// Numbers of nodes and of first shards of the cluster in this folder, if it holds one.
+    pub fn size_in(folder: &Path) -> Result<Option<(u32, u16)>, LocalError> {
+        Ok(Record::read(folder)?.map(|record| (record.members.len() as u32, record.shards)))
     }
 
     /// Gives the stopped cluster in the options' folder as many nodes as they ask for, if it has fewer. They join at the
@@ -20,8 +20,8 @@ impl LocalCluster {
         let Some(folder) = &options.data else { return Ok(()) };
         let smaller = Record::read(folder)?.filter(|record| (record.members.len() as u32) < options.nodes);
         let Some(record) = smaller else { return Ok(()) };
-        let (had, mut ports) = (record.members.len(), Ports::default());
-        let mut record = matching(record, &LocalOptions { nodes: had as u32, ..options.clone() }, folder)?;
+        let (nodes, mut ports) = (record.members.len() as u32, Ports::default());
+        let mut record = matching(record, &LocalOptions { nodes, ..options.clone() }, folder)?;
         record.addresses().for_each(|address| ports.reserve(address));
         while (record.members.len() as u32) < options.nodes {
             record.join(&mut ports, &*options.hooks)?;
@@ -35,23 +35,21 @@ impl LocalCluster {
         record.write_own(folder)
     }
 
-    /// Admits the added nodes that the cluster does not know yet.
+    /// Admits the added nodes that the cluster does not know yet, and ends those that were removed from it.
     pub(super) async fn admit(&mut self) -> Result<(), LocalError> {
-        let is_added: Vec<bool> = self.record.members.iter().map(|member| member.joined).collect();
-        if !is_added.contains(&true) {
+        if self.record.members.iter().all(|member| !member.joined) {
             return Ok(());
         }
-        self.wait_for(is_added).await?;
         let failed = |error: Error| LocalError::io("cannot add nodes to the cluster")(std::io::Error::other(error));
-        let (added, founders): (Vec<_>, Vec<_>) = self.record.members.iter().partition(|member| member.joined);
-        let addresses = founders.iter().map(|member| member.api.clone());
-        let client = Client::connect_with(addresses, self.client_options(ClientOptions::default())).await;
+        let address = self.wait_for(Wanted::Any).await?;
+        let client = Client::connect_with(address, self.client_options(ClientOptions::default())).await;
         let client = client.map_err(failed)?;
         let known = client.list_objects(kind::NODE).await.map_err(failed)?;
-        for node in added.iter().map(|member| member.node) {
-            let name = node.to_string();
-            if known.iter().all(|object| object.name != name) {
-                client.put_object(kind::NODE, &name, &self.object(node)?, None).await.map_err(failed)?;
+        for node in (1..=self.nodes()).filter(|node| known.iter().all(|object| object.name != node.to_string())) {
+            match client.put_object(kind::NODE, &node.to_string(), &self.object(node)?, None).await {
+                // A number is never used twice.
+                Err(Error::Refused { code: Code::Invalid, .. }) => self.kill(node)?,
+                admitted => drop(admitted.map_err(failed)?),
             }
         }
         Ok(())

@@ -21,9 +21,9 @@ pub struct Up {
     /// Number of nodes. The cluster in `--data` gets more if it has fewer. Default: as many as that has, or 3.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=99))]
     nodes: Option<u32>,
-    /// Number of shards to begin with.
-    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=4095))]
-    shards: u16,
+    /// Number of shards to begin with. Default: as many as the cluster in `--data` began with, or 6.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=4095))]
+    shards: Option<u16>,
     /// Folder for data and logs, from which a later `moso up` continues. Default: a temporary one, deleted at the end.
     #[arg(long, value_name = "FOLDER")]
     data: Option<PathBuf>,
@@ -46,10 +46,11 @@ impl Up {
             Some(folder) => Some(FolderLock::take(folder).await?),
             None => None,
         };
-        let found = self.data.as_deref().map(LocalCluster::nodes_in).transpose()?.flatten();
+        let found = self.data.as_deref().map(LocalCluster::size_in).transpose()?.flatten();
+        let (nodes, shards) = found.unwrap_or((3, 6));
         let options = LocalOptions {
-            nodes: self.nodes.or(found).unwrap_or(3),
-            shards: self.shards,
+            nodes: self.nodes.unwrap_or(nodes),
+            shards: self.shards.unwrap_or(shards),
             data: self.data,
             secure: !self.insecure,
             port: self.port,
@@ -64,7 +65,7 @@ impl Up {
         };
         let path = LocalAddress::path();
         let credentials = cluster.credentials();
-        let mut local = LocalAddress::new(cluster.addrs());
+        let mut local = LocalAddress::new(running(&cluster, cluster.addrs()));
         local.ca = credentials.map(|credentials| credentials.ca.clone());
         local.token = credentials.map(|credentials| credentials.token.clone());
         let result = watch(&mut cluster, &local, &path, &mut ends, out).await;
@@ -133,8 +134,14 @@ async fn any(signals: &mut [Signal]) {
     futures::future::select_all(received).await;
 }
 
+/// Takes a value for each node, and leaves out those of nodes that were removed from the cluster.
+fn running<T>(cluster: &LocalCluster, all: impl IntoIterator<Item = T>) -> Vec<T> {
+    (1..=cluster.nodes()).zip(all).filter(|(node, _)| cluster.pid(*node).is_some()).map(|(_, value)| value).collect()
+}
+
 fn announce(cluster: &LocalCluster, pages: &str, out: &Output) -> Result<()> {
-    let (api, http, panda) = (cluster.addrs(), cluster.http_addrs(), cluster.panda_addrs());
+    let [api, http, panda] =
+        [cluster.addrs(), cluster.http_addrs(), cluster.panda_addrs()].map(|all| running(cluster, all));
     let folder = cluster.folder().display().to_string();
     let scheme = if cluster.credentials().is_some() { "https" } else { "http" };
     let ca = cluster.credentials().map(|credentials| &credentials.folder);
@@ -142,8 +149,8 @@ fn announce(cluster: &LocalCluster, pages: &str, out: &Output) -> Result<()> {
     out.show(&value, |_| {
         let nodes = if api.len() == 1 { "node is" } else { "nodes are" };
         let mut text = format!("{} {nodes} running; data and logs are in {folder}\n", api.len());
-        for (node, ((api, http), panda)) in api.iter().zip(&http).zip(&panda).enumerate() {
-            text += &format!("node {}  gRPC {api}  {scheme}://{http}/  PanDA {scheme}://{panda}/\n", node + 1);
+        for (node, ((api, http), panda)) in running(cluster, 1..).into_iter().zip(api.iter().zip(&http).zip(&panda)) {
+            text += &format!("node {node}  gRPC {api}  {scheme}://{http}/  PanDA {scheme}://{panda}/\n");
         }
         if let Some(ca) = ca {
             let ca = ca.display();
