@@ -3,6 +3,7 @@
 //! changes to a queue's work at once.
 
 use crate::model::hints::{Figures, HintFrame, NodeHints, QueueHint, ShardHint, ShardStatus, Turn, Usage, rank_of};
+use crate::model::process::slowdown;
 use crate::net::peer::{PeerCounts, Peers};
 use crate::node_state::NodeState;
 use crate::node_state::rejections::Rejections;
@@ -307,7 +308,7 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
             Some(changed) => Some(HintFrame::Work(collect_updates(&node_state, changed))),
             None => {
                 let hints = reports.next(&node_state, &peers, &node, everything);
-                all_at = node_state.clock.beat_after(INTERVAL.max(now.elapsed() * SHARE_OF_TIME));
+                all_at = node_state.clock.beat_after(INTERVAL.max(now.elapsed() * SHARE_OF_TIME / slowdown() as u32));
                 all_at = round(&node_state).map_or(all_at, |(_, left)| all_at.min(Instant::now() + left));
                 hints.map(HintFrame::Hints)
             }

@@ -64,7 +64,7 @@ pub fn slowdown() -> u64 {
     static FACTOR: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| {
         std::env::var("MOSO_SLOWDOWN").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
     });
-    (*FACTOR).max(1)
+    (*FACTOR).clamp(1, u32::MAX.into())
 }
 
 #[cfg(test)]

@@ -28,10 +28,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 const NAMES: [&str; 5] = ["instructions", "system_calls", "allocations", "messages", "bytes_written"];
-/// Submissions a second in the quiet period: enough that no node goes to rest.
-const QUIET_RATE: f64 = 3.0;
-/// Each period ends with this time without submissions, in which the last jobs end.
-const PAUSE: Duration = Duration::from_millis(700);
+/// Submissions a second in the quiet period: enough that no node goes to rest. With 3, each of six shards would write its
+/// state just when its next jobs have come.
+const QUIET_RATE: f64 = 2.5;
+/// Each period ends with this time without submissions, in which the last jobs end and all replicas write them.
+const PAUSE: Duration = Duration::from_millis(3_000);
 /// Worker sessions for each node.
 const WORKERS: u32 = 2;
 
