@@ -188,7 +188,7 @@ async fn a_lease_says_whether_another_attempt_may_follow() {
     let mut session = cluster.session("worker").await;
     for spare in [true, false] {
         let lease = take_one(&mut session, "SPARE").await;
-        assert_eq!(lease.spare_attempt, spare, "attempt {}", lease.attempt);
+        assert_eq!((lease.spare_attempt, lease.runs_once), (spare, false), "attempt {}", lease.attempt);
         report(&mut session, vec![failure(&lease, 1, "failed")]).await;
     }
 }

@@ -21,6 +21,7 @@ const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
 struct Entry {
     attempt: u32,
     spare_attempt: bool,
+    runs_once: bool,
     needs: Resources,
     counts: Counts,
     /// Probable run time; 0: unknown.
@@ -42,10 +43,17 @@ struct Entry {
 pub(crate) struct Ended {
     pub started_ms: u64,
     pub spare_attempt: bool,
+    pub runs_once: bool,
     pub needs: Resources,
     pub counts: Counts,
     pub stop: Option<Stop>,
     pub progress: Arc<Progress>,
+}
+
+impl Ended {
+    pub fn has_had_its_run(&self) -> bool {
+        self.runs_once && self.started_ms > 0
+    }
 }
 
 /// What to do with a lease that arrived.
@@ -128,6 +136,7 @@ impl Held {
         let entry = Entry {
             attempt,
             spare_attempt: lease.spare_attempt,
+            runs_once: lease.runs_once,
             needs: lease.needs.unwrap_or_default(),
             counts: lease.counts.clone(),
             run_s: if lease.run_s == 0 { lease.wall_time_s } else { lease.run_s },
@@ -162,8 +171,8 @@ impl Held {
             self.fence = None;
         }
         let stop = *entry.stop.borrow();
-        let Entry { started_ms, spare_attempt, needs, counts, progress, .. } = entry;
-        Some(Ended { started_ms, spare_attempt, needs, counts, stop, progress })
+        let Entry { started_ms, spare_attempt, runs_once, needs, counts, progress, .. } = entry;
+        Some(Ended { started_ms, spare_attempt, runs_once, needs, counts, stop, progress })
     }
 
     /// The shortest interval that a lease asks for; `None`: there are no jobs.

@@ -185,6 +185,20 @@ async fn without_answers_to_heartbeats_jobs_are_fenced() {
 }
 
 #[tokio::test]
+async fn a_fenced_job_that_may_run_only_once_is_not_given_back() {
+    let mut node = Node::start().await;
+    let (told, mut stops) = mpsc::channel(16);
+    let running = start(&node, 1, until_stopped(told)).await;
+    let mut peer = node.accept().await;
+    peer.give(vec![moso_client::v1::Lease { runs_once: true, ..lease(1, 200, 20) }]).await;
+    assert_eq!(within(stops.recv()).await.unwrap(), (1, Stop::Fenced));
+    running.handle.abort();
+    let results = peer.accept_until_drained().await;
+    assert_eq!((results[0].outcome(), results[0].errors[0].code), (Outcome::Failed, 100));
+    assert_eq!(running.report().await.released, 0);
+}
+
+#[tokio::test]
 async fn a_lost_lease_stops_the_job_and_its_result_is_not_sent() {
     let mut node = Node::start().await;
     let (told, mut stops) = mpsc::channel(16);

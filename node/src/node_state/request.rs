@@ -41,6 +41,7 @@ pub struct LeasedJob {
     pub attempt: u32,
     /// Another attempt is allowed after this one.
     pub spare_attempt: bool,
+    pub runs_once: bool,
     pub body_type: Arc<str>,
     /// Only if its worker needs it.
     pub owner: Option<Arc<str>>,
@@ -299,6 +300,7 @@ pub(crate) mod tests {
             index: 0,
             attempt: 2,
             spare_attempt: false,
+            runs_once: false,
             body_type: "".into(),
             owner: None,
             wall_time_s: 0,

@@ -307,6 +307,7 @@ fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry) -> v1::Le
         index: job.index,
         owner: job.owner.as_deref().unwrap_or_default().to_owned(),
         spare_attempt: job.spare_attempt,
+        runs_once: job.runs_once,
     }
 }
 

@@ -29,6 +29,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
 
+/// PanDA's dispatcher error, which the cluster gives when a lease expires.
+const LOST_HEARTBEAT: i32 = 100;
 /// How long a result waits for others to share its frame, as long as other jobs are running.
 const LINGER: Duration = Duration::from_millis(2);
 /// The same while prefetched jobs keep the slots busy.
@@ -494,6 +496,13 @@ where
         // The job was not killed, so another worker should run it.
         if result.outcome() == Outcome::Cancelled && matches!(ended.stop, Some(Stop::Fenced | Stop::Shutdown)) {
             result.set_outcome(Outcome::Released);
+        }
+        // Had the cluster noticed the silence first, it would not have run the job again either.
+        if result.outcome() == Outcome::Released && ended.stop == Some(Stop::Fenced) && ended.has_had_its_run() {
+            result.set_outcome(Outcome::Failed);
+            let text = "its worker stopped it because the cluster did not answer, and it may run only once".into();
+            result.errors.insert(0, ErrorPair { source: "jobDispatcher".into(), code: LOST_HEARTBEAT, text });
+            result.errors.truncate(ERRORS_MAX);
         }
         // By this error the cluster knows that the job needs a worker that stays longer.
         if result.outcome() == Outcome::Released && self.is_time_up && ended.started_ms > 0 {
