@@ -68,6 +68,15 @@ async fn two_versions_are_compared_in_turns() {
     assert!(report["rounds"] == 2 && report["ratio"].as_f64() > Some(0.0), "{report}");
 }
 
+#[tokio::test]
+async fn a_node_at_rest_is_measured() {
+    let folder = tempfile::tempdir().unwrap();
+    let json = folder.path().join("report.json");
+    passes("moso-bench", &format!("rest --sizes 1 --period 1s --json {}", json.display())).await;
+    let report = read(&json);
+    assert!(report[0]["nodes"] == 1 && report[0]["percent_of_core"].as_f64() > Some(0.0), "{report}");
+}
+
 /// The load generator fails unless every job has ended exactly once, by its own ledger and by the cluster's count.
 #[tokio::test]
 async fn every_load_ends_every_job_once() {

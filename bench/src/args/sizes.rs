@@ -206,7 +206,7 @@ pub struct Rest {
     /// Nodes of each cluster
     #[arg(long, value_delimiter = ',', default_value = "3,27")]
     pub sizes: Vec<u32>,
-    /// How long each cluster settles, and then how long it is measured
+    /// How long each cluster is measured, once its replicas stay where they are
     #[arg(long, default_value = "15s", value_parser = super::duration)]
     pub period: std::time::Duration,
 }

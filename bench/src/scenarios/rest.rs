@@ -3,10 +3,13 @@
 use crate::args::{Common, Rest};
 use crate::harness::cluster::Target;
 use crate::harness::report::write_json;
-use anyhow::Result;
+use anyhow::{Result, bail};
+use moso_proto::object::kind;
 use serde::Serialize;
 use std::time::Instant;
 use tokio::time::sleep;
+
+const PERIODS_MAX: u32 = 20;
 
 #[derive(Debug, Serialize)]
 struct Step {
@@ -32,10 +35,19 @@ pub async fn run(common: &Common, args: &Rest) -> Result<bool> {
     write_json(common, &steps).map(|()| true)
 }
 
+/// Measures until there was a period in which no replica moved. A new cluster evens them out for a minute or two.
 async fn cores(target: &Target, args: &Rest) -> Result<f64> {
-    // Leaders move and shards are added at first.
+    let client = target.client().await?;
+    let table = async || anyhow::Ok(client.get_object(kind::SHARDS, "table").await?.version);
     sleep(args.period).await;
-    let (before, start) = (target.cpu_time().await?, Instant::now());
-    sleep(args.period).await;
-    Ok((target.cpu_time().await? - before).div_duration_f64(start.elapsed()))
+    for _ in 0..PERIODS_MAX {
+        let version = table().await?;
+        let (before, start) = (target.cpu_time().await?, Instant::now());
+        sleep(args.period).await;
+        let cores = (target.cpu_time().await? - before).div_duration_f64(start.elapsed());
+        if table().await? == version {
+            return Ok(cores);
+        }
+    }
+    bail!("replicas still move after {PERIODS_MAX} periods: choose a longer --period")
 }
