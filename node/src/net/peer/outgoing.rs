@@ -44,7 +44,7 @@ impl Outgoing {
         self.parts.is_empty() && self.buffer.is_empty() && self.messages.is_empty()
     }
 
-    /// What to write next, if it is in one piece.
+    /// The bytes to write next, unless they are in several parts.
     pub fn whole(&mut self) -> Option<&[u8]> {
         self.end_frame();
         self.parts.is_empty().then_some(&self.buffer)
