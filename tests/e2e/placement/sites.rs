@@ -154,8 +154,9 @@ async fn dry_runs_say_what_would_happen_to_jobs_and_a_queues_own_time_out_wins()
     }
     let large = Some(Needs { memory_mib: 8_000, ..Needs::default() });
     let own = cluster.submit_array(task("A"), 4).await;
-    cluster.submit_array(TaskSpec { needs: large, priority: 1, ..task("A,B") }, 50_000).await;
+    // Before the pool has jobs, because some leases ignore priorities.
     take_one(&mut cluster.session("w").await, "A").await;
+    cluster.submit_array(TaskSpec { needs: large, ..task("A,B") }, 50_000).await;
     let other = cluster.submit_one(task("B")).await;
     let told = async |line: &str| {
         let all = json(&cluster, &format!("{line} --dry-run")).await["consequences"].take();
