@@ -102,6 +102,8 @@ pub struct LocalCluster {
     credentials: Option<Credentials>,
     binary: PathBuf,
     folder: PathBuf,
+    /// The folder held no cluster before.
+    is_new: bool,
     _temporary: Option<TempDir>,
 }
 
@@ -123,9 +125,9 @@ impl LocalCluster {
     }
 
     async fn start_once(options: LocalOptions) -> Result<Self, LocalError> {
-        let (mut cluster, is_new) = Self::prepare_once(options)?;
+        let mut cluster = Self::prepare(options)?;
         let started = cluster.start_nodes().await;
-        if let (Err(LocalError::Died { tail, .. }), true) = (&started, is_new)
+        if let (Err(LocalError::Died { tail, .. }), true) = (&started, cluster.is_new)
             && lost_port(tail)
         {
             // Nothing was stored: the next attempt chooses other ports.
@@ -138,10 +140,6 @@ impl LocalCluster {
     /// Writes the nodes' configurations without starting them, so that the caller can prepare data folders first. See
     /// [`LocalCluster::config`] and [`LocalCluster::start_nodes`].
     pub fn prepare(options: LocalOptions) -> Result<Self, LocalError> {
-        Self::prepare_once(options).map(|(cluster, _)| cluster)
-    }
-
-    fn prepare_once(options: LocalOptions) -> Result<(Self, bool), LocalError> {
         let binary = find_binary(options.binary.as_deref())?;
         let (folder, temporary) = match &options.data {
             Some(folder) => {
@@ -187,9 +185,10 @@ impl LocalCluster {
             credentials,
             binary,
             folder,
+            is_new,
             _temporary: temporary,
         };
-        Ok((cluster, is_new))
+        Ok(cluster)
     }
 
     /// Starts all nodes and waits until every one is ready.

@@ -137,12 +137,7 @@ async fn backups_from_before_and_after_are_restored_and_no_number_is_used_twice(
 #[tokio::test]
 async fn the_cluster_of_moso_up_gets_more_nodes_and_keeps_its_jobs() {
     let folder = tempfile::tempdir().unwrap();
-    let command = |line: &str| {
-        let mut command = Command::new(program("moso"));
-        command.args(line.split(' ')).current_dir(&folder).env_remove("MOSO_CONTEXT").env_remove("MOSO_CONNECT");
-        command.env("XDG_RUNTIME_DIR", folder.path()).env("XDG_CONFIG_HOME", folder.path());
-        command
-    };
+    let command = |line: &str| moso_in(folder.path(), line);
     let output = async |line: &str| Some(run(&mut command(line)).await).filter(|ran| ran.code == Some(0));
     for (nodes, wanted) in [(" --nodes 1 --shards 7", 1), (" --nodes 3", 3), ("", 2), (" --nodes 4", 3)] {
         let up = Program::start(&mut command(&format!("up --data data{nodes}")));
@@ -166,4 +161,25 @@ async fn the_cluster_of_moso_up_gets_more_nodes_and_keeps_its_jobs() {
     }
     let fewer = run(&mut command("up --data data --nodes 2")).await;
     assert!(fewer.code != Some(0) && fewer.stderr.contains("holds a cluster with 4 nodes"), "{fewer:?}");
+}
+
+#[tokio::test]
+async fn moso_up_starts_without_a_first_node_that_was_removed() {
+    let folder = tempfile::tempdir().unwrap();
+    let works = async |line: &str| run(&mut moso_in(folder.path(), line)).await.code == Some(0);
+    for line in ["cluster remove-node 2", "queue create Q"] {
+        let up = Program::start(&mut moso_in(folder.path(), "up --data data --nodes 4 --shards 2"));
+        until("the cluster is up", async || works("queue list").await).await;
+        assert!(works(line).await, "{line}");
+        up.signal(Signal::SIGTERM);
+        assert_eq!(up.end().await.code, Some(0));
+    }
+}
+
+/// The program with a folder of its own for what `moso up` leaves for other commands.
+fn moso_in(folder: &std::path::Path, line: &str) -> Command {
+    let mut command = Command::new(program("moso"));
+    command.args(line.split(' ')).current_dir(folder).env_remove("MOSO_CONTEXT").env_remove("MOSO_CONNECT");
+    command.env("XDG_RUNTIME_DIR", folder).env("XDG_CONFIG_HOME", folder);
+    command
 }

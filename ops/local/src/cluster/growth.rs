@@ -37,7 +37,7 @@ impl LocalCluster {
 
     /// Admits the added nodes that the cluster does not know yet, and ends those that were removed from it.
     pub(super) async fn admit(&mut self) -> Result<(), LocalError> {
-        if self.record.members.iter().all(|member| !member.joined) {
+        if self.is_new && self.record.members.iter().all(|member| !member.joined) {
             return Ok(());
         }
         let failed = |error: Error| LocalError::io("cannot add nodes to the cluster")(std::io::Error::other(error));

@@ -70,6 +70,7 @@ async fn nodes_are_killed_stopped_paused_and_started_again() {
         credentials: None,
         binary: program(folder.path(), "trap 'exit 0' TERM; while :; do sleep 0.01; done"),
         folder: folder.path().to_owned(),
+        is_new: true,
         _temporary: None,
     };
     for node in 1..=3 {
