@@ -172,6 +172,9 @@ pub struct Against {
     /// The other version's moso-node
     #[arg(value_name = "PROGRAM")]
     pub node: std::path::PathBuf,
+    /// Shards of the other cluster; by default as many as of this one
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4_095))]
+    pub other_shards: Option<u16>,
     /// Rounds, in each of which both clusters get two runs
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(2..))]
     pub rounds: u32,
@@ -187,12 +190,15 @@ pub struct Counts {
     /// Bytes of a job's body
     #[arg(long, default_value_t = 1024, value_parser = super::body_bytes)]
     pub body: usize,
-    /// Submissions a second in the busy period; by default 23, or 7 with batches of 10 or more
+    /// Submissions a second in the busy period; by default 23, or 13 with batches of 10 or more
     #[arg(long, value_parser = super::positive)]
     pub rate: Option<f64>,
     /// Length of each of the two periods that are counted
     #[arg(long, default_value = "20s", value_parser = super::duration)]
     pub period: std::time::Duration,
+    /// In the busy period, submit this many jobs before the first is leased, however long that takes
+    #[arg(long, value_name = "JOBS", value_parser = clap::value_parser!(u32).range(10_000..))]
+    pub waiting: Option<u32>,
     /// Fail if a count for a job is above that in this file
     #[arg(long, value_name = "FILE")]
     pub budget: Option<std::path::PathBuf>,

@@ -1,7 +1,7 @@
 //! `counts`: what a job costs the nodes, counted instead of timed.
 //!
 //! The nodes run under callgrind, which makes them some thirty times slower, so their timers would weigh as much more.
-//! Therefore two periods of equal length are counted, in which jobs come at a steady rate, in one of them much more often.
+//! Therefore two periods are counted, in which jobs come at a steady rate, in one of them much more often.
 //! The difference is what the jobs cost, and the rest is what time costs.
 
 mod callgrind;
@@ -73,7 +73,8 @@ pub async fn run(common: &Common, args: &Counts) -> Result<bool> {
         ..common.own_cluster("counts")?
     };
     ensure!(!common.tls, "counts cannot be used with --tls");
-    let load = format!("nodes={} shards={} batch={} body={}", options.nodes, options.shards, args.batch, args.body);
+    let mut load = format!("nodes={} shards={} batch={} body={}", options.nodes, options.shards, args.batch, args.body);
+    load.extend(args.waiting.map(|jobs| format!(" waiting={jobs}")));
     let budget = args.budget.as_deref().map(|path| budget(path, &load)).transpose()?.unwrap_or_default();
     let target = Target::start(common, options).await.context("counts needs the package valgrind")?;
     let measured = measure(common, args, &target, &folder).await;
@@ -97,53 +98,73 @@ fn budget(path: &Path, load: &str) -> Result<Figures> {
     all.remove(load).with_context(|| format!("{} has no budget for {load:?}: add one", path.display()))
 }
 
+/// What the nodes did between two dumps.
+struct Period {
+    jobs: f64,
+    seconds: f64,
+    counts: [f64; 5],
+}
+
 /// The counts for a job, and for a second.
 async fn measure(common: &Common, args: &Counts, target: &Target, folder: &Path) -> Result<(Figures, Figures)> {
-    let (run, queues) = (Run::new(target.client().await?, None), queue_names("bench", 1));
+    let (run, queues) = (Run::new(target.client().await?, None), queue_names("bench", 2));
     make_queues(&run, &queues, &Queue::default()).await?;
     let (nodes, status) = (target.processes().await?, run.client.status().await?);
     ensure!(!status.open_shards.is_empty(), "the nodes name no open shards: counts needs nodes of this version");
-    for index in 0..WORKERS as usize * nodes.len() {
-        run.spawn(finish_all(run.clone(), index, queues.clone(), args.batch));
-    }
+    let start_workers = |queue: &[String]| {
+        (0..WORKERS as usize * nodes.len())
+            .for_each(|index| run.spawn(finish_all(run.clone(), index, queue.to_vec(), args.batch)));
+    };
+    let (served, unserved) = queues.split_at(1);
+    start_workers(served);
     // No multiples of the ticks, so that it does not matter when between two a period begins.
-    let rate = args.rate.unwrap_or(if args.batch < 10 { 23.0 } else { 7.0 });
+    let rate = args.rate.unwrap_or(if args.batch < 10 { 23.0 } else { 13.0 });
     ensure!(rate >= 2.0 * QUIET_RATE, "--rate is {rate}, but must be at least {}", 2.0 * QUIET_RATE);
-    let (mut ended, mut totals, mut jobs, mut before) = (0, Vec::new(), Vec::new(), [0.0; 2]);
-    // The first period warms up.
-    for (rate, time) in [(rate, args.period / 4), (QUIET_RATE, args.period), (rate, args.period)] {
-        let count = (rate * time.as_secs_f64()).ceil() as u32 * args.batch;
-        let load = Load::at_rate(Some(rate), queues.clone(), count, args.batch, Bodies::new(common.seed, args.body));
-        let end = Instant::now() + time + PAUSE;
+    let (mut ended, mut periods, mut before) = (0, Vec::new(), [0.0; 2]);
+    // The first period warms up. Jobs that do not wait cost less, so beside waiting ones the quiet period has none.
+    let none = args.waiting.map(|_| 0);
+    let plan = [(rate, args.period / 4, None), (QUIET_RATE, args.period, none), (rate, args.period, args.waiting)];
+    for (rate, time, waiting) in plan {
+        let count = waiting.unwrap_or((rate * time.as_secs_f64()).ceil() as u32 * args.batch);
+        let (pace, queue) = if waiting.is_some() { (None, unserved) } else { (Some(rate), served) };
+        let load = Load::at_rate(pace, queue.to_vec(), count, args.batch, Bodies::new(common.seed, args.body));
+        let start = Instant::now();
         submit_in_turns(&run, &load, &status).await?;
+        if waiting.is_some_and(|jobs| jobs > 0) {
+            start_workers(unserved);
+        }
         ended += u64::from(count);
         ensure!(run.wait_ended(common.timeout, ended).await, "not every job has ended");
-        let is_late = !totals.is_empty() && Instant::now() > end;
+        let end = (start + time).max(if waiting.is_some() { Instant::now() } else { start }) + PAUSE;
+        let is_late = !periods.is_empty() && Instant::now() > end;
         ensure!(!is_late, "the nodes cannot keep up with {rate} submissions a second: choose a lower --rate");
         sleep_until(end).await;
         let (messages, written) = (messages(&nodes).await?, bytes_written(&nodes)?);
         try_join_all(nodes.iter().map(|(pid, _)| callgrind::dump(*pid))).await?;
-        totals.push([messages - before[0], written - before[1]]);
+        let counts = [0.0, 0.0, 0.0, messages - before[0], written - before[1]];
+        periods.push(Period { jobs: count.into(), seconds: (end - start).as_secs_f64(), counts });
         // The nodes have written the dumps themselves.
         before = [messages, bytes_written(&nodes)?];
-        jobs.push(f64::from(count));
     }
     run.end().await?;
     ensure!(run.ledger.balance().problems().count() == 0, "not every job ended once: {:?}", run.ledger.balance());
-    let period = |at: usize| -> Result<[f64; 5]> {
-        let mut sum = [0.0, 0.0, 0.0, totals[at][0], totals[at][1]];
+    for (period, dump) in periods.iter_mut().zip(1..).skip(1) {
         for node in 1..=nodes.len() as u32 {
-            let counted = callgrind::read(folder, node, at + 1)?;
+            let counted = callgrind::read(folder, node, dump)?;
             let counts = [counted.instructions, counted.system_calls, counted.allocations];
-            sum.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count as f64);
+            period.counts.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count as f64);
         }
-        Ok(sum)
-    };
-    let (quiet, busy, seconds) = (period(1)?, period(2)?, (args.period + PAUSE).as_secs_f64());
-    let per_job = |at: usize| (busy[at] - quiet[at]) / (jobs[2] - jobs[1]);
+    }
+    Ok(separate(&periods[1], &periods[2]))
+}
+
+/// Separates what a job costs from what a second costs.
+fn separate(quiet: &Period, busy: &Period) -> (Figures, Figures) {
+    let longer = busy.seconds / quiet.seconds;
+    let per_job = |at: usize| (busy.counts[at] - longer * quiet.counts[at]) / (busy.jobs - longer * quiet.jobs);
     let named =
         |count: &dyn Fn(usize) -> f64| NAMES.iter().zip(0..).map(|(name, at)| ((*name).into(), count(at))).collect();
-    Ok((named(&per_job), named(&|at| (quiet[at] - jobs[1] * per_job(at)) / seconds)))
+    (named(&per_job), named(&|at| (quiet.counts[at] - quiet.jobs * per_job(at)) / quiet.seconds))
 }
 
 /// Sends each submission to the next open shard. Random ones would share the followers' work now more, now less.
@@ -171,4 +192,18 @@ fn bytes_written(nodes: &[(u32, String)]) -> Result<f64> {
         bytes.with_context(|| format!("{path} has no write_bytes"))
     };
     nodes.iter().map(of).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jobs_and_seconds_are_told_apart_in_periods_of_any_length() {
+        let period = |jobs: f64, seconds: f64| Period { jobs, seconds, counts: [7.0 * jobs + 100.0 * seconds; 5] };
+        for busy in [period(400.0, 20.0), period(9_000.0, 80.0)] {
+            let (per_job, per_second) = separate(&period(50.0, 20.0), &busy);
+            assert_eq!((per_job["instructions"], per_second["messages"]), (7.0, 100.0));
+        }
+    }
 }
