@@ -20,16 +20,23 @@ pub(crate) struct Bodies {
 }
 
 impl Bodies {
-    pub fn insert(&mut self, seq: u64, body: Bytes) {
-        let chunk = self.chunks.entry(seq / CHUNK).or_insert_with(|| self.spare.take().unwrap_or_default());
-        chunk.count += usize::from(chunk.bodies[(seq % CHUNK) as usize].replace(body).is_none());
+    pub fn insert(&mut self, bodies: impl Iterator<Item = (u64, Bytes)>) {
+        let mut bodies = bodies.peekable();
+        while let Some(number) = bodies.peek().map(|(seq, _)| seq / CHUNK) {
+            let chunk = self.chunks.entry(number).or_insert_with(|| self.spare.take().unwrap_or_default());
+            while let Some((seq, body)) = bodies.next_if(|(seq, _)| seq / CHUNK == number) {
+                chunk.count += usize::from(chunk.bodies[(seq % CHUNK) as usize].replace(body).is_none());
+            }
+        }
     }
 
-    pub fn remove(&mut self, seq: u64) {
-        let Some(chunk) = self.chunks.get_mut(&(seq / CHUNK)) else { return };
-        chunk.count -= usize::from(chunk.bodies[(seq % CHUNK) as usize].take().is_some());
-        if chunk.count == 0 {
-            self.spare = self.chunks.remove(&(seq / CHUNK));
+    pub fn remove(&mut self, seqs: &[u64]) {
+        for same in seqs.chunk_by(|a, b| a / CHUNK == b / CHUNK) {
+            let Some(chunk) = self.chunks.get_mut(&(same[0] / CHUNK)) else { continue };
+            chunk.count -= same.iter().filter_map(|seq| chunk.bodies[(seq % CHUNK) as usize].take()).count();
+            if chunk.count == 0 {
+                self.spare = self.chunks.remove(&(same[0] / CHUNK));
+            }
         }
     }
 

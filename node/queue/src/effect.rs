@@ -2,9 +2,10 @@
 //! All replicas write records; only the leader does the rest. The effects of several commands are collected and written
 //! as one batch.
 
-use crate::class::ClassId;
+use crate::class::{ClassId, ClassKey};
 use crate::job::{ClassKeyRef, EndedJob, Reason};
 use crate::rows::Row;
+use crate::task::EndedTask;
 use bytes::{Bytes, BytesMut};
 use moso_proto::JobState;
 use std::collections::BTreeSet;
@@ -111,14 +112,35 @@ impl Effects {
     }
 
     pub(crate) fn record_of(&mut self, job: &EndedJob) -> Bytes {
-        if !self.class.as_ref().is_some_and(|class| Arc::ptr_eq(class, &job.key)) {
-            self.class = Some(job.key.clone());
-            self.class_bytes.clear();
-            job.key.encode(&mut self.class_bytes);
-        }
+        self.encode_class(&job.key);
         self.scratch.clear();
         job.encode_with(|out| out.extend_from_slice(&self.class_bytes), &mut self.scratch);
         self.take_record()
+    }
+
+    pub(crate) fn record_of_task(&mut self, task: &EndedTask) -> Bytes {
+        self.encode_class(&task.key);
+        self.scratch.clear();
+        task.encode_with(|out| out.extend_from_slice(&self.class_bytes), &mut self.scratch);
+        self.take_record()
+    }
+
+    fn encode_class(&mut self, key: &ClassKeyRef) {
+        if !self.class.as_ref().is_some_and(|class| Arc::ptr_eq(class, key)) {
+            self.class = Some(key.clone());
+            self.class_bytes.clear();
+            key.encode(&mut self.class_bytes);
+        }
+    }
+
+    /// Counts jobs that have ended. Those of a command mostly end alike.
+    pub(crate) fn count_outcome(&mut self, key: &ClassKey, state: JobState, jobs: u32) {
+        match self.outcomes.last_mut() {
+            Some(last) if (last.0, last.1, last.2) == (key.queue, key.share, state) && last.3 <= u32::MAX - jobs => {
+                last.3 += jobs
+            }
+            _ => self.outcomes.push((key.queue, key.share, state, jobs)),
+        }
     }
 
     fn take_record(&mut self) -> Bytes {

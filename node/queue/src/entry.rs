@@ -76,7 +76,7 @@ pub fn read_entry(entry: Bytes) -> Result<(u64, Vec<Bytes>), Error> {
         return Err(Error::NewerFormat { what: "log entry", found: format, known: FORMAT });
     }
     let time_ms = get.u64()?;
-    let mut commands = Vec::new();
+    let mut commands = Vec::with_capacity(4);
     while get.left() > 0 {
         commands.push(get.bytes()?);
     }

@@ -211,6 +211,15 @@ impl Job {
         }
     }
 
+    /// Changes its state, and returns the one before. The caller corrects the counts of its class and task.
+    #[inline]
+    pub(crate) fn enter(&mut self, state: JobState, reason: Reason, now_ms: u64) -> JobState {
+        // If the end of the lease has been proposed, a mere report of progress does not change that.
+        self.reserved &= self.state.is_leased() && state.is_leased();
+        (self.reason, self.changed_ms) = (reason, now_ms);
+        std::mem::replace(&mut self.state, state)
+    }
+
     /// How long its last attempt has run until this time.
     pub fn ran_ms(&self, until_ms: u64) -> u64 {
         until_ms.saturating_sub(if self.started_ms > 0 { self.started_ms } else { self.leased_ms })

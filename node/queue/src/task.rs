@@ -505,12 +505,17 @@ pub struct EndedTask {
 
 impl EndedTask {
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_with(|out| self.key.encode(out), out);
+    }
+
+    /// `key` appends the encoded class.
+    pub(crate) fn encode_with(&self, key: impl FnOnce(&mut Vec<u8>), out: &mut Vec<u8>) {
         out.put_u32(0);
         let start = out.len();
         self.task.encode(out);
         let length = (out.len() - start) as u32;
         out[start - 4..start].copy_from_slice(&length.to_le_bytes());
-        self.key.encode(out);
+        key(out);
         if let Some(deps) = &self.task.deps {
             deps.encode(out);
         }

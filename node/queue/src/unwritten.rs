@@ -94,14 +94,10 @@ impl Unwritten {
         self.jobs.extend(effects.jobs.drain(..).filter(is_stored));
         self.tasks.extend(effects.tasks.drain(..).filter(is_stored));
         self.classes.append(&mut effects.classes);
-        effects.bodies.drain(..).for_each(|(seq, body)| self.bodies.insert(seq, body));
+        self.bodies.insert(effects.bodies.drain(..));
+        self.bodies.remove(&effects.bodies_dropped);
         let rows = &mut self.rows;
-        for seq in effects.bodies_dropped.drain(..) {
-            self.bodies.remove(seq);
-            if is_stored(&seq) {
-                rows.bodies_dropped.push(seq);
-            }
-        }
+        rows.bodies_dropped.extend(effects.bodies_dropped.drain(..).filter(is_stored));
         rows.bodies_kept.append(&mut effects.bodies_kept);
         rows.changes.append(&mut effects.changes);
         rows.attempts.append(&mut effects.attempts);

@@ -38,8 +38,8 @@ impl Machine {
             job.phase = 0;
             job.beat_ms = 0;
             leased.push((seq, job.attempt));
-            let class = job.class;
-            self.set_state(seq, JobState::Sent, Reason::None, effects);
+            let (old, class, task) = (job.enter(JobState::Sent, Reason::None, now), job.class, job.task);
+            self.recount(class, task, old, JobState::Sent);
             if queue != 0 {
                 let home = self.classes.get(class).key.queue;
                 if queue != home && self.reclass(seq, |key| key.queue = queue, effects) {

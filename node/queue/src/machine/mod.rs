@@ -27,6 +27,7 @@ mod submit;
 mod time;
 mod workflow;
 
+use crate::class::ClassId;
 use crate::command::{Command, Reply, read_entry};
 use crate::effect::{Change, Effects, Signal};
 use crate::error::Error;
@@ -319,20 +320,20 @@ impl Machine {
         debug_assert!(!state.is_final());
         let now = self.now_ms;
         let job = self.jobs.edit(seq).expect("the caller holds a live job");
-        let old = job.state;
-        job.state = state;
-        job.reason = reason;
-        job.changed_ms = now;
-        // If the end of the lease has been proposed, a mere report of progress does not change that.
-        job.reserved &= old.is_leased() && state.is_leased();
-        let (class, task) = (job.class, job.task);
-        let counts = self.classes.counts_mut(class);
-        counts[old as usize] -= 1;
-        counts[state as usize] += 1;
-        self.tasks.recount(task, old, state);
+        let (old, class, task) = (job.enter(state, reason, now), job.class, job.task);
+        self.recount(class, task, old, state);
         if old == JobState::Activated && !state.is_leased() {
             effects.unready += 1;
         }
+    }
+
+    /// Counts a job in another state.
+    #[inline]
+    fn recount(&mut self, class: ClassId, task: u64, from: JobState, to: JobState) {
+        let counts = self.classes.counts_mut(class);
+        counts[from as usize] -= 1;
+        counts[to as usize] += 1;
+        self.tasks.recount(task, from, to);
     }
 
     /// Makes a job ready, now or at `ready_ms`.
@@ -386,7 +387,7 @@ impl Machine {
         }
         self.classes.counts_mut(job.class)[job.state as usize] -= 1;
         let key = self.classes.get(job.class).key.clone();
-        effects.outcomes.push((key.queue, key.share, state, 1));
+        effects.count_outcome(&key, state, 1);
         self.classes.release(job.class);
         let task = self.tasks.edit(job.task).expect("a live job has a live task");
         task.counts[job.state as usize] -= 1;
@@ -499,7 +500,7 @@ impl Machine {
             self.classes.counts_mut(class)[task.rest_state as usize] -= jobs;
         }
         let key = &self.classes.get(task.class).key;
-        effects.outcomes.push((key.queue, key.share, state, count));
+        effects.count_outcome(key, state, count);
         if task.rest_state == JobState::Activated {
             effects.unready += u64::from(count);
         }
@@ -529,8 +530,7 @@ impl Machine {
         }
         self.note_use(key.queue);
         self.note_end(seq, task.state(), effects);
-        let ended = EndedTask { task, key, workflow: None };
-        let record = effects.record(|out| ended.encode(out));
+        let record = effects.record_of_task(&EndedTask { task, key, workflow: None });
         effects.ended_tasks.push((seq, self.now_ms, record));
     }
 

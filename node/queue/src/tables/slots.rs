@@ -173,8 +173,10 @@ impl Slots {
             self.spare = self.pages.remove(&number);
         }
         self.free.push(slot);
-        self.progress.remove(&seq);
-        self.waits.remove(&seq);
+        if !self.progress.is_empty() || !self.waits.is_empty() {
+            self.progress.remove(&seq);
+            self.waits.remove(&seq);
+        }
         self.marks.add(seq);
         Some(self.jobs[slot as usize].clone())
     }
