@@ -159,7 +159,7 @@ pub struct Config {
     pub heartbeat_ticks: u32,
     /// Size of a log file, MiB.
     pub log_segment_mib: usize,
-    /// Memtable of one shard, MiB.
+    /// Memtable of one shard's archive, MiB. The others follow from it.
     pub state_write_buffer_mib: usize,
     /// Memtables of all shards, MiB.
     pub state_memory_mib: usize,

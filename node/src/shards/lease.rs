@@ -27,8 +27,10 @@ use tokio::sync::oneshot;
 
 /// Maximum bytes of bodies in one reply. Jobs whose bodies do not fit are returned to the shard.
 const BODIES_BYTES_MAX: usize = 6 << 20;
-/// Maximum bodies read at a time, to limit reads of bodies that do not fit.
-const BODIES_STEP: usize = 32;
+/// Bodies are read in steps of about this many bytes, to limit reads of bodies that do not fit.
+const BODIES_STEP_BYTES: usize = 256 << 10;
+const BODIES_STEP_MIN: usize = 32;
+const BODIES_STEP_MAX: usize = 128;
 /// Maximum number of full caps that a request looks past for a wide job.
 const FULL_CAPS_MAX: usize = 8;
 /// Maximum immediate retries while all entries taken from the ready index turn out to be stale.
@@ -192,7 +194,8 @@ impl LocalShards {
         let store = store.ok_or_else(|| Fault::not_leader(shard))?;
         let mut leases = Vec::with_capacity(jobs.len());
         let mut bytes = 0;
-        'steps: for step in jobs.chunks(BODIES_STEP) {
+        let step_jobs = BODIES_STEP_BYTES / self.body_bytes.load(Ordering::Relaxed).max(1);
+        'steps: for step in jobs.chunks(step_jobs.clamp(BODIES_STEP_MIN, BODIES_STEP_MAX)) {
             let bodies = match bodies(&store, step) {
                 Ok(bodies) => bodies,
                 Err(error) if leases.is_empty() => return Err(error.into_fault()),

@@ -12,6 +12,12 @@ use rocksdb::{
 use std::path::Path;
 
 const MIB: usize = 1 << 20;
+/// The memtable of bodies is doubled only up to this size: after a full disk, RocksDB needs as much space to go on.
+const DOUBLED_BYTES_MAX: usize = 32 * MIB;
+/// LZ4 skips faster over bytes that do not compress. With 4, bodies of JSON get a tenth larger; with 16, by half.
+const BODY_ACCELERATION: i32 = 4;
+/// RocksDB's default, which LZ4 ignores.
+const WINDOW_BITS: i32 = -14;
 
 /// Limits for a node's state stores, bytes unless the name says otherwise.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +26,7 @@ pub struct SharedOptions {
     pub block_cache_bytes: usize,
     /// Memtables of all stores. If they exceed this, the store that is written to is flushed in the background.
     pub memtable_bytes: usize,
-    /// Memtable of a column family. Up to four may wait to be flushed.
+    /// Memtable of the archive; those of other column families follow from it. Up to four may wait to be flushed.
     pub write_buffer_bytes: usize,
     /// Maximum open files of a store, so that a node with many shards stays below its limit.
     pub open_files: i32,
@@ -68,7 +74,7 @@ impl SharedRocks {
         database.set_max_open_files(options.open_files);
 
         let scanned = scanned_options(options, &cache);
-        let looked_up = table_options(options, &bodies, true);
+        let looked_up = body_options(options, &bodies);
         let filed = filed_options(options, &cache);
         Ok(SharedRocks { database, scanned, looked_up, filed, memtables })
     }
@@ -104,13 +110,23 @@ impl SharedRocks {
 fn scanned_options(shared: &SharedOptions, cache: &Cache) -> Options {
     let mut options = table_options(shared, cache, false);
     // Every lease writes a record again, so these memtables stay half full for as long as jobs run.
-    options.set_write_buffer_size(shared.write_buffer_bytes / 2);
+    options.set_write_buffer_size(shared.write_buffer_bytes / 4);
     options.set_level_zero_file_num_compaction_trigger(24);
     options.set_max_bytes_for_level_base(8 * MIB as u64);
     options.set_target_file_size_base(MIB as u64 / 2);
     options.set_target_file_size_multiplier(4);
     // Records live only for minutes. Compacting away deleted ones keeps scans at the start fast.
     options.add_compact_on_deletion_collector_factory(4_096, 2_048, 0.5);
+    options
+}
+
+/// Most bodies are deleted soon, and then need not be written or compacted.
+fn body_options(shared: &SharedOptions, cache: &Cache) -> Options {
+    let mut options = table_options(shared, cache, true);
+    let doubled = (shared.write_buffer_bytes * 2).min(DOUBLED_BYTES_MAX).min(shared.memtable_bytes / 2);
+    options.set_write_buffer_size(doubled.max(shared.write_buffer_bytes));
+    options.set_level_zero_file_num_compaction_trigger(8);
+    options.set_compression_options(WINDOW_BITS, -BODY_ACCELERATION, 0, 0);
     options
 }
 

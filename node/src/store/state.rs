@@ -44,6 +44,16 @@ fn families(shared: &SharedRocks) -> Vec<ColumnFamilyDescriptor> {
     vec![hot, unused, shared.looked_up(BODY), shared.filed(HIST), shared.filed(ARCH)]
 }
 
+/// Minimum number of neighbouring bodies that are read with an iterator, which takes longer to set up than a lookup.
+const NEIGHBOURS_MIN: usize = 16;
+
+/// Whether these are many numbers in rising order, with few others between them.
+fn are_neighbours(seqs: &[u64]) -> bool {
+    seqs.len() >= NEIGHBOURS_MIN
+        && seqs.is_sorted_by(|a, b| a < b)
+        && seqs[seqs.len() - 1] - seqs[0] < 2 * seqs.len() as u64
+}
+
 /// Position up to which the log is applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
@@ -281,6 +291,9 @@ impl StateStore {
         if seqs.len() > BODIES_READ_MAX {
             return Err(Error::contract(self.shard, format!("more than {BODIES_READ_MAX} bodies requested")));
         }
+        if are_neighbours(seqs) {
+            return self.neighbouring_bodies(seqs);
+        }
         let keys: Vec<_> = seqs.iter().map(|seq| keys::body_key(*seq)).collect();
         let found = self.db.batched_multi_get_cf(self.family(BODY), &keys, false);
         let mut bodies = Vec::with_capacity(seqs.len());
@@ -289,6 +302,23 @@ impl StateStore {
             bodies.push(found.map(|slice| Bytes::copy_from_slice(&slice)));
         }
         Ok(bodies)
+    }
+
+    /// One search finds them all. Their blocks are not cached, because hardly any other body of them will be read.
+    fn neighbouring_bodies(&self, seqs: &[u64]) -> Result<Vec<Option<Bytes>>> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        let mut iter = self.iter(BODY, &keys::body_key(seqs[0]), &keys::body_key(seqs[seqs.len() - 1] + 1), options);
+        iter.seek_to_first();
+        let body = |seq: &u64| {
+            let key = keys::body_key(*seq);
+            while iter.key().is_some_and(|found| found < &key[..]) {
+                iter.next();
+            }
+            iter.item().filter(|(found, _)| *found == key).map(|(_, body)| Bytes::copy_from_slice(body))
+        };
+        let bodies = seqs.iter().map(body).collect();
+        iter.status().map(|()| bodies).map_err(|error| self.read_error("body", seqs[0], error))
     }
 
     fn family(&self, name: &str) -> &ColumnFamily {

@@ -18,6 +18,7 @@ const FILL_BELOW: usize = 32 << 10;
 pub const DIRECT_BYTES_MAX: usize = 4 << 20;
 
 /// The file to which the log is written.
+#[derive(Default)]
 pub struct Direct {
     /// `None`: the file system or the disk does not support direct I/O.
     file: Option<File>,
@@ -29,12 +30,15 @@ pub struct Direct {
     /// Average size of recent writes.
     usual: usize,
     buffer: Vec<u8>,
+    /// The last copy of the tail, and where its zeros begin.
+    copy: Vec<u8>,
+    copy_end: usize,
 }
 
 impl Direct {
     /// An instance that makes no direct writes.
     pub fn none() -> Direct {
-        Direct { file: None, filled: 0, usual: 0, segment_bytes: 0, tail: Vec::new(), buffer: Vec::new() }
+        Direct::default()
     }
 
     /// Opens a file whose next write begins at a multiple of [`BLOCK`].
@@ -91,11 +95,11 @@ impl Direct {
     /// is not possible.
     pub fn copy_tail(&mut self, space: &Space, preface: &[u8], at: u64) -> Result<bool> {
         let Some(file) = self.file.as_ref().filter(|_| !space.is_limited()) else { return Ok(false) };
-        let block = aligned(&mut self.buffer, BLOCK);
+        let block = aligned(&mut self.copy, BLOCK);
         let end = preface.len() + self.tail.len();
         block[..preface.len()].copy_from_slice(preface);
         block[preface.len()..end].copy_from_slice(&self.tail);
-        block[end..].fill(0);
+        block[end..std::mem::replace(&mut self.copy_end, end).max(end)].fill(0);
         space.write_at(file, block, at).map(|()| true)
     }
 

@@ -101,6 +101,27 @@ fn records_of_each_kind_come_back_and_go() {
 }
 
 #[test]
+fn neighbouring_bodies_are_read_as_single_ones_are() {
+    let (dir, shared) = (tempfile::tempdir().unwrap(), shared());
+    let store = open(dir.path(), &shared);
+    let mut batch = store.writer();
+    (1..200).filter(|seq| seq % 7 != 0).for_each(|seq| batch.put_body(seq, format!("body {seq}").as_bytes()));
+    store.commit(batch, at(1), Some(&conf(&[1]))).unwrap();
+    store.flush().unwrap();
+    let mut batch = store.writer();
+    (50..90).chain([100]).for_each(|seq| batch.delete_body(seq));
+    batch.put_body(60, b"again");
+    store.commit(batch, at(2), None).unwrap();
+    for seqs in [0..210, 7..29, 52..101, 61..89, 190..230] {
+        for skipped in [3, 1_000] {
+            let seqs: Vec<u64> = seqs.clone().filter(|seq| seq % skipped != 1).collect();
+            let single: Vec<_> = seqs.iter().map(|seq| store.body(*seq).unwrap()).collect();
+            assert_eq!(store.bodies(&seqs).unwrap(), single, "{seqs:?}");
+        }
+    }
+}
+
+#[test]
 fn a_walk_ends_with_the_first_error() {
     let (dir, shared) = (tempfile::tempdir().unwrap(), shared());
     let store = open(dir.path(), &shared);
@@ -190,12 +211,13 @@ fn check_prefix(store: &StateStore) -> u64 {
 
 #[test]
 fn a_crash_image_is_a_prefix_that_knows_its_length() {
-    let (dir, shared) = (tempfile::tempdir().unwrap(), shared());
+    let options = SharedOptions { write_buffer_bytes: 512 << 10, ..SharedOptions::default() };
+    let (dir, shared) = (tempfile::tempdir().unwrap(), SharedRocks::new(&options).unwrap());
     let live = dir.path().join("live");
     let store = open(&live, &shared);
     let mut durable = 0;
     for round in 0..8 {
-        // Bodies of 20 KiB exceed the memtable of 1 MiB, so RocksDB also flushes some rounds by itself.
+        // Bodies of 20 KiB exceed their memtable of 1 MiB, so RocksDB also flushes some rounds by itself.
         for index in 1..=40 {
             apply(&store, round * 40 + index);
         }
