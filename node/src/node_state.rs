@@ -278,6 +278,11 @@ impl NodeState {
         self.shards.with_new().filter(|s| s.leader() == self.node)
     }
 
+    /// Those of them that have ever had a job.
+    pub fn used_here(&self) -> impl Iterator<Item = &ShardSlot> {
+        self.shards.used().filter(|s| s.leader() == self.node)
+    }
+
     /// The shards led here whose leader has something to do for workflows or notifications.
     pub fn with_effects(&self) -> impl Iterator<Item = u16> {
         self.led_here().filter(|slot| slot.has_effects.load(Ordering::Relaxed)).map(|slot| slot.shard)

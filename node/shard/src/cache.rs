@@ -28,6 +28,11 @@ impl EntryCache {
         self.bytes
     }
 
+    /// Returns whether the limit has become lower.
+    pub(crate) fn set_bytes_max(&mut self, bytes_max: usize) -> bool {
+        std::mem::replace(&mut self.bytes_max, bytes_max) > bytes_max
+    }
+
     pub(crate) fn first(&self) -> Option<u64> {
         self.entries.front().map(|entry| entry.index)
     }

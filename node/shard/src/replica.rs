@@ -487,6 +487,13 @@ impl Replica {
         }
     }
 
+    /// Changes [`ReplicaConfig::cache_bytes_max`].
+    pub fn set_cache_bytes(&mut self, bytes: usize) {
+        if self.raw.mut_store().set_cache_bytes(bytes) {
+            self.shrink_cache();
+        }
+    }
+
     fn shrink_cache(&mut self) {
         let index = self.persisted_index().min(self.applied_index());
         let matched = self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min();

@@ -153,6 +153,11 @@ impl Storage {
         self.cache.clear();
     }
 
+    /// Returns whether the limit has become lower.
+    pub(crate) fn set_cache_bytes(&mut self, bytes: usize) -> bool {
+        self.cache.set_bytes_max(bytes)
+    }
+
     /// If the cache is too large, drops entries up to `index`, which are on disk.
     pub(crate) fn shrink_cache_to(&mut self, index: u64, replicated: u64) {
         self.cache.release_to(index.min(replicated));

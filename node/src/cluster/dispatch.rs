@@ -256,7 +256,7 @@ impl Dispatcher {
             let here = self.has_work_here(source);
             let woken = (here || hinted && self.has_hints(source)) && node_state.wake(source);
             if here && !(woken && ended) && node_state.updates.take_kept(source) {
-                node_state.led_here().for_each(|slot| node_state.updates.queue(slot.shard, source));
+                node_state.used_here().for_each(|slot| node_state.updates.queue(slot.shard, source));
             }
         }
     }
@@ -366,7 +366,7 @@ impl Dispatcher {
 
     fn has_work_here(&self, queue: u32) -> bool {
         let has = |slot: &ShardSlot| slot.index.load().as_ref().is_some_and(|index| !index.is_empty(queue));
-        self.node_state().led_here().any(has)
+        self.node_state().used_here().any(has)
     }
 
     fn has_hints(&self, queue: u32) -> bool {
@@ -382,7 +382,7 @@ impl Dispatcher {
         for &queue in queues {
             let sizes = turns.get(&queue);
             let size = |shard| sizes.and_then(|sizes| sizes.get(&shard)).copied().unwrap_or(0);
-            for slot in node_state.led_here() {
+            for slot in node_state.used_here() {
                 if let Some(index) = slot.index.load().as_ref() {
                     let QueueHint { ready, top_priority: rank, .. } = hint(queue, index, node_state);
                     if ready > 0 {

@@ -109,7 +109,7 @@ fn collect_updates(node_state: &NodeState, changed: BTreeSet<(u16, u32)>) -> Vec
 
 fn own_usage(node_state: &NodeState) -> Usage {
     let mut sum = Usage::default();
-    node_state.led_here().for_each(|slot| sum.add(&slot.usage.load()));
+    node_state.used_here().for_each(|slot| sum.add(&slot.usage.load()));
     sum
 }
 
@@ -223,7 +223,7 @@ fn tell_waiting(node_state: &NodeState, peers: &Peers, told: &mut bool) {
 fn tell_turns(node_state: &NodeState, peers: &Peers, told: &mut Vec<Turn>) {
     let (order, usage, past_usage) = (node_state.order.load(), node_state.usage.load(), node_state.past_usage.load());
     let mut turns = Vec::new();
-    for slot in node_state.led_here() {
+    for slot in node_state.used_here() {
         let Some(index) = slot.index.load_full() else { continue };
         for (queue, _) in index.summaries() {
             let mut least = u64::MAX;

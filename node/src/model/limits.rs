@@ -71,8 +71,8 @@ const _: () = {
 /// Maximum bytes of results in one command. A worker's frame may hold more, and is then split.
 pub const RESULTS_BYTES_MAX: usize = MIB;
 
-/// Bytes of recent log entries kept in memory for followers that lag slightly, all shards together. Keeping more would
-/// only make new entries use fresh memory.
+/// Bytes of recent log entries kept in memory for followers that lag slightly, for each reactor, divided among its active
+/// shards. Keeping more would only make new entries use fresh memory.
 pub const ENTRY_CACHE_BYTES: usize = 32 * MIB;
 /// Minimum part of the entry cache for one shard.
 pub const CACHE_SHARE_MIN: usize = 512 * KIB;

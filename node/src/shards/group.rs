@@ -17,6 +17,7 @@ use self::store::GroupStore;
 pub use self::store::{META_RECORD, put, remove};
 use crate::model::clock::{Clock, Reading};
 use crate::model::error::Error;
+use crate::model::limits::{CACHE_SHARE_MAX, CACHE_SHARE_MIN, ENTRY_CACHE_BYTES, UNWRITTEN_BYTES};
 use crate::node_state::request::{ConfirmedState, Query, Requested};
 use crate::node_state::{Counters, NodeState};
 use crate::shards::log_writer::{LogTask, LogWriter};
@@ -78,6 +79,9 @@ pub trait Kind: Send + Sized + 'static {
 
     /// Whether to flush the state, `age_ms` after the last flush, if `keep_bytes` of log may be kept.
     fn needs_flush(group: &Group<Self>, age_ms: u64, keep_bytes: u64) -> bool;
+
+    /// Called when a flush has been asked for.
+    fn flush_begun(_group: &mut Group<Self>) {}
 
     /// Indexes up to which the log may be truncated even if replicas still need it. `by_bytes` follows from the size of
     /// the log.
@@ -176,9 +180,12 @@ impl<K: Kind> Group<K> {
         K::take_requests(self, cx) || self.raft.has_reads()
     }
 
-    /// Periodic work. The state is written after every `write_bytes` of log.
-    pub fn tick(&mut self, clock: Clock, write_bytes: usize) {
-        self.raft.config.write_bytes = write_bytes;
+    /// Periodic work. `sharing`: the number of groups among which the reactor's memory is divided.
+    pub fn tick(&mut self, clock: Clock, sharing: usize) {
+        self.raft.config.write_bytes = UNWRITTEN_BYTES / sharing;
+        let is_active = self.core().has_unwritten() || !self.store.is_done();
+        let cache_bytes = if is_active { ENTRY_CACHE_BYTES / sharing } else { 0 };
+        self.replica().set_cache_bytes(cache_bytes.clamp(CACHE_SHARE_MIN, CACHE_SHARE_MAX));
         let now = clock.read();
         self.raft.core().tick(now.mono_ms, now.wall_ms);
     }

@@ -39,6 +39,8 @@ const BALANCE_RETRY_MS: u64 = 500;
 const CAMPAIGN_MS: u64 = 500;
 /// Minimum bytes of log that justify a flush without first writing the latest changes.
 const FLUSH_WORTH_BYTES: u64 = 16 << 20;
+/// A large flush is remembered in parts of at least this size, or the log could only be kept in large steps.
+const FLUSH_PART_BYTES: u64 = 20 << 20;
 /// Maximum flushes remembered. Older ones are merged into the oldest.
 const FLUSHES_MAX: usize = 256;
 
@@ -112,8 +114,11 @@ impl GroupMaintenance {
     /// Records a flush. Returns up to where the log may be truncated even if replicas still need it.
     fn flush_ended(&mut self, durable: u64, keep_bytes: u64) -> Floors {
         self.flushing = false;
-        self.flushes.push_back((durable, std::mem::take(&mut self.flushing_bytes)));
-        if self.flushes.len() > FLUSHES_MAX
+        let bytes = std::mem::take(&mut self.flushing_bytes);
+        let (from, parts) =
+            (self.flushes.back().map_or(0, |(index, _)| *index).min(durable), (bytes / FLUSH_PART_BYTES).max(1));
+        self.flushes.extend((1..=parts).map(|part| (from + (durable - from) * part / parts, bytes / parts)));
+        while self.flushes.len() > FLUSHES_MAX
             && let Some((_, bytes)) = self.flushes.pop_front()
             && let Some(oldest) = self.flushes.front_mut()
         {
@@ -189,6 +194,7 @@ impl Maintenance {
             if self.flusher.tasks.try_send(task).is_ok() {
                 (entry.flushing, entry.flushed_ms) = (true, now_ms);
                 entry.flushing_bytes = group.raft.begin_flush();
+                K::flush_begun(group);
             }
         }
         if now_ms >= entry.maintain_at_ms {
@@ -283,5 +289,21 @@ pub fn policy(meta: &MetaView) -> Policy {
         },
         timeouts: Arc::new(TimeoutTable::new(meta.timeouts(), |name| meta.queue(name).map(|q| q.id))),
         level: meta.level(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn part_of_a_large_flush_is_kept_for_laggards() {
+        let mut group = GroupMaintenance::default();
+        let mut flush = |durable, mib: u64| {
+            group.flushing_bytes = mib << 20;
+            group.flush_ended(durable, 96 << 20).laggards
+        };
+        // An entry for each MiB.
+        assert_eq!([flush(24, 24), flush(96, 72), flush(121, 25), flush(193, 72)], [0, 0, 48, 121]);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::model::error::Error;
-use crate::model::limits::{CACHE_SHARE_MAX, CACHE_SHARE_MIN, ENTRY_CACHE_BYTES};
+use crate::model::limits::CACHE_SHARE_MIN;
 use crate::shards::bootstrap::{bootstrap, initial_meta_members, peer_of};
 use crate::shards::group::jobs::JobShard;
 use crate::shards::group::objects::MetaGroup;
@@ -123,9 +123,8 @@ impl Opener<'_> {
                 return Err(Error::Damaged { shard, what: STATE_STORE, at: 0, reason });
             }
         };
-        let cache = ENTRY_CACHE_BYTES / usize::from(self.config.shards.max(1));
         let config = ReplicaConfig {
-            cache_bytes_max: cache.clamp(CACHE_SHARE_MIN, CACHE_SHARE_MAX),
+            cache_bytes_max: CACHE_SHARE_MIN,
             election_ticks: self.config.election_ticks,
             heartbeat_ticks: self.config.heartbeat_ticks,
             ..ReplicaConfig::new(shard, peer)

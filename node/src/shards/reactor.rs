@@ -3,7 +3,6 @@
 
 use crate::model::clock::Clock;
 use crate::model::error::Error;
-use crate::model::limits::UNWRITTEN_BYTES;
 use crate::model::process::slowdown;
 use crate::net::runtime::Blocking;
 use crate::node_state::NodeState;
@@ -24,8 +23,8 @@ const BUSY_PERMILLE: u64 = 50;
 /// A busy reactor yields this often between turns, because a request passes several tasks on its way from the socket.
 const YIELDS_BUSY: u32 = 3;
 
-/// The memory for unwritten changes is divided among the groups that have some, but at least among as many as are open in
-/// a small cluster, and the meta group.
+/// The memory for unwritten changes and cached entries is divided among the groups that have such changes, but at least
+/// among as many as are open in a small cluster, and the meta group.
 const SHARING_MIN: usize = 7;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -180,10 +179,9 @@ impl Reactor {
         let yields = draining || self.node_state.disk.is_unwilling();
         let is_active = |group: &&AnyGroup| each_kind!(group, group => group.core().has_unwritten());
         let sharing = self.groups.values().filter(is_active).count().max(self.groups.len().clamp(1, SHARING_MIN));
-        let write_bytes = UNWRITTEN_BYTES / sharing;
         for group in self.groups.values_mut() {
             each_kind!(group, group => {
-                group.tick(self.clock, write_bytes);
+                group.tick(self.clock, sharing);
                 if yields || group.replica().leader().is_none() {
                     self.clock.note_work(now);
                 }

@@ -43,6 +43,10 @@ const USAGE_MS: u64 = 200;
 const USAGE_IDLE_MS: u64 = 2_000;
 /// The state is flushed after this many bytes of log, which take about a second to replay after a crash.
 const FLUSH_BYTES: u64 = 24 << 20;
+/// The same if fewer than [`FLUSH_JOBS`] have come or gone: large bodies are quick to replay, and each flush writes the
+/// live ones.
+const FLUSH_BYTES_MAX: u64 = 72 << 20;
+const FLUSH_JOBS: u64 = 8_192;
 /// The state is also flushed after this time if anything was applied, ms.
 const FLUSH_MS: u64 = 300_000;
 
@@ -63,7 +67,10 @@ pub struct JobShard {
     quotas: ShardQuotas,
     outcomes: Outcomes,
     lead: super::jumps::Lead,
+    /// [`Group::turnover`] when the last flush began.
+    flushed_turnover: u64,
     /// What was last published.
+    is_used: bool,
     named: Numbers,
     index: Weak<ReadyIndex>,
 }
@@ -103,6 +110,7 @@ impl Kind for JobShard {
 
     fn before_answers(group: &mut Group<Self>, cx: &Context<'_>) {
         group.kind.stages.applied_us = cx.clock.mono_us();
+        group.publish_use(cx.node_state);
         let numbers = group.core().state().classes().named();
         if std::mem::replace(&mut group.kind.named, numbers) != numbers
             && let Some(slot) = cx.node_state.shard(group.shard)
@@ -137,6 +145,7 @@ impl Kind for JobShard {
     fn publish(group: &mut Group<Self>, turned: &Turned, events: &mut Events, cx: &Context<'_>) -> Result<(), Error> {
         group.kind.stages.turned(turned, group.core().replica_ref().applied_index());
         let Some(slot) = cx.node_state.shard(group.shard) else { return Ok(()) };
+        group.publish_use(cx.node_state);
         if turned.restored {
             slot.store.store(Some(group.store.current().clone()));
         }
@@ -201,7 +210,13 @@ impl Kind for JobShard {
 
     fn needs_flush(group: &Group<Self>, age_ms: u64, keep_bytes: u64) -> bool {
         let bytes = group.raft.unflushed_bytes();
-        bytes >= FLUSH_BYTES.min(keep_bytes) || bytes > 0 && age_ms >= FLUSH_MS
+        let is_few = group.turnover().saturating_sub(group.kind.flushed_turnover) < FLUSH_JOBS;
+        let most = if is_few { FLUSH_BYTES_MAX } else { FLUSH_BYTES };
+        bytes >= most.min(keep_bytes) || bytes > 0 && age_ms >= FLUSH_MS
+    }
+
+    fn flush_begun(group: &mut Group<Self>) {
+        group.kind.flushed_turnover = group.turnover();
     }
 
     fn keep_from_day(group: &Group<Self>, node_state: &NodeState) -> u16 {
@@ -220,6 +235,18 @@ impl Kind for JobShard {
 }
 
 impl Group<JobShard> {
+    /// Grows with each job that is submitted or ends.
+    fn turnover(&self) -> u64 {
+        self.core().state().next_seq() + self.core().state().ended_jobs()
+    }
+
+    fn publish_use(&mut self, node_state: &NodeState) {
+        if !self.kind.is_used && self.core().state().next_seq() > 1 {
+            self.kind.is_used = true;
+            node_state.shards.note_used(self.shard);
+        }
+    }
+
     fn usage_at(&self) -> (u64, bool) {
         (self.core().replica_ref().applied_index(), self.core().serves())
     }
