@@ -76,7 +76,9 @@ impl World {
         // A worker that vanishes with a job.
         cluster.queue("LOST").await;
         cluster.submit_one(command("LOST", "ann", "")).await;
-        let mut lost = cluster.session("wn666.example.org").await;
+        // Only its node knows it, so that must not be the one that is killed.
+        let options = moso_client::SessionOptions { worker: "wn666.example.org".into(), node: Some(0usize.into()) };
+        let mut lost = cluster.client.session(options).await.unwrap();
         take(&mut lost, "LOST", 1).await;
         drop(lost);
         let site = Site::start(&cluster).await;

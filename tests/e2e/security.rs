@@ -207,7 +207,11 @@ async fn pilots_of_panda_need_the_role_for_their_queue() {
     let call = async |node: usize, path: &str, json: &str, who: Option<&str>| {
         raw::post(&ca, &fronts[node], &format!("/api/v1/{path}"), json, who).await.body
     };
-    assert_eq!(raw::get(&ca, &fronts[0], "/api/v1/system/is_alive", None).await.json()["success"], true);
+    let is_alive = async |front: &str| raw::get(&ca, front, "/api/v1/system/is_alive", None).await;
+    for front in &fronts {
+        until("the node serves PanDA's programs", async || is_alive(front).await.code == 200).await;
+    }
+    assert_eq!(is_alive(&fronts[0]).await.json()["success"], true);
     let wanted = r#"{"site_name": "SITE", "prod_source_label": "user"}"#;
     assert!(call(0, "pilot/acquire_jobs", wanted, None).await.contains("authentication is required"));
     let anna = token(&cluster, "anna", &[], &["submitter"]);

@@ -166,8 +166,8 @@ def test_a_crash_costs_only_its_own_call_an_attempt(queue: Queue) -> None:
     queue.start_worker("--slots=1", "--prefetch=100")
     crashed = calls.pop(300)
     assert isinstance(crashed.exception(), moso.JobFailed) and "SIGSEGV" in str(crashed.exception())
-    assert queue.cluster.run("job", job_of(crashed))["attempt"] == 3
     # A job that was prefetched and given back has a new number for its attempt, but has lost none.
+    assert sum(attempt["counted"] for attempt in queue.cluster.run("job", job_of(crashed))["attempts"]) == 3
     for call in [call for call in calls if call.result() != "1"]:
         assert sum(attempt["counted"] for attempt in queue.cluster.run("job", job_of(call))["attempts"]) == 1
 

@@ -232,6 +232,7 @@ async fn folders_of_a_stopped_cluster_are_verified_and_printed() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&cluster).await;
     load.progress(JOBS).await;
+    until("shard 1 has a task", async || load.accepted().iter().any(|reply| reply.task_id >> 40 == 1)).await;
     load.settle(&cluster).await;
     let data = cluster.nodes.folder().join("node-1");
     let refused = run(Command::new(program("moso-node")).arg("verify").arg(&data)).await;

@@ -106,7 +106,8 @@ async fn a_lost_or_killed_attempt_keeps_the_cpu_time_of_its_last_heartbeat() {
     cluster.submit_array(TaskSpec { retry: common::retry(2, 0), ..common::task("Q") }, 2).await;
     let mut session = cluster.session("wn1:17").await;
     let leases = common::take(&mut session, "Q", 2).await;
-    let (lost, killed, began_ms) = (&leases[0], &leases[1], common::now_ms());
+    let (lost, killed) = (&leases[0], &leases[1]);
+    assert_eq!(cluster.job(killed.job_id).await.heartbeat_ms, 0);
     let measures = Measures {
         jobs: vec![lost.job_id, killed.job_id],
         attempts: vec![1, 1],
@@ -116,7 +117,7 @@ async fn a_lost_or_killed_attempt_keeps_the_cpu_time_of_its_last_heartbeat() {
     };
     session.measure(measures);
     session.turn(common::running(&leases)).await.unwrap();
-    until("the heartbeat is shown", async || cluster.job(killed.job_id).await.heartbeat_ms >= began_ms).await;
+    until("the heartbeat is shown", async || cluster.job(killed.job_id).await.heartbeat_ms > 0).await;
     let selector = Selector { jobs: vec![killed.job_id], ..Selector::default() };
     cluster.act(selector, Action::Kill(Kill { code: 99 })).await;
     assert_eq!(cluster.job_in(killed.job_id, "cancelled").await.cpu_ms, 4 * HOUR_MS);

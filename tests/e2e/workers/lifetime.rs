@@ -144,7 +144,10 @@ async fn a_withheld_result_frees_its_slot_and_an_eviction_takes_it_back() {
 
 #[tokio::test]
 async fn a_job_that_exits_with_0_at_a_batch_systems_signal_is_reported_a_second_later() {
-    let cluster = cluster().await;
+    // Several nodes agree on a time, which may be a little behind the machine's.
+    let cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, ..LocalOptions::default() }).await;
+    cluster.has_steps().await;
+    cluster.queue("Q").await;
     let job = cluster.submit_array(shell("Q", "trap 'exit 0' TERM; date +%s%3N; kill $$; sleep 600"), 1).await;
     let _worker = Program::start(
         super::command(&cluster, "--slots 1").envs([("SLURM_JOB_ID", "7"), ("SLURM_CPUS_ON_NODE", "1")]),

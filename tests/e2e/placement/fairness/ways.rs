@@ -2,6 +2,7 @@
 
 use super::{Caller, Site, own};
 use crate::common::take_one;
+use moso_client::proto::object::Queue;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{self, Selector, StepChange, TaskSpec};
 use moso_client::{Session, Submission};
@@ -100,7 +101,8 @@ impl<'a> Owner<'a> {
     pub async fn new(site: &'a Site, name: &str) -> Owner<'a> {
         site.share(name).await;
         for queue in [name, &format!("{name}_TO"), &format!("{name}_RUNS")] {
-            site.cluster.queue(queue).await;
+            // Leases must last for the whole test, without heartbeats.
+            site.cluster.queue_with(queue, Queue { lease_ttl_ms: 3_600_000, ..Queue::default() }).await;
         }
         let (caller, worker) = (site.submitter(name, &[name]).await, site.cluster.session(name).await);
         Owner { site, name: name.to_owned(), caller, worker }
