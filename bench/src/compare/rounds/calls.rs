@@ -27,7 +27,7 @@ pub fn measure(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
     for (name, module, part) in ROWS.iter().filter(|row| args.wants(row.0)) {
         eprintln!("{name}: {TITLE}");
         let folder = folder(common)?;
-        let run = figures(module, folder.path(), args.jobs / part);
+        let run = figures(module, folder.path(), common.size()?.1, args.jobs / part);
         if let Some(figures) = tokio::runtime::Handle::current().block_on(run).context(*name)? {
             tables.add(TITLE, name, &COLUMNS.into_iter().zip(figures).collect::<Vec<_>>());
         }
@@ -37,11 +37,12 @@ pub fn measure(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
 }
 
 /// `None`: the module is not installed.
-async fn figures(module: &str, folder: &Path, calls: u32) -> Result<Option<[f64; 4]>> {
+async fn figures(module: &str, folder: &Path, shards: u16, calls: u32) -> Result<Option<[f64; 4]>> {
     if !has_module(module, &format!("`python3` lacks the package {module}")).await {
         return Ok(None);
     }
-    let site = if module == "moso" { Some(Site::start(folder, 2, &["--python", "python3"]).await?) } else { None };
+    let site =
+        if module == "moso" { Some(Site::start(folder, shards, 2, &["--python", "python3"]).await?) } else { None };
     std::fs::write(folder.join("calls.py"), include_str!("calls.py"))?;
     let args = ["calls.py", module, &calls.to_string(), &site.as_ref().map(Site::nodes).unwrap_or_default()];
     let printed = output(Command::new("python3").args(args).current_dir(folder)).await?;

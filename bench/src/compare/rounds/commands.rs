@@ -36,7 +36,7 @@ pub fn measure(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
         for (name, runner) in ROWS.iter().filter(|row| args.wants(row.0)) {
             eprintln!("{name}: {title}");
             let folder = folder(common)?;
-            let run = rate(runner, folder.path(), args.jobs / 5, slots);
+            let run = rate(runner, folder.path(), common.size()?.1, args.jobs / 5, slots);
             if let Some(rate) = tokio::runtime::Handle::current().block_on(run).context(*name)? {
                 tables.add(&title, name, &[("jobs/s", rate)]);
             }
@@ -47,12 +47,12 @@ pub fn measure(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
 }
 
 /// `None`: the program is not installed.
-async fn rate(runner: &Runner, folder: &Path, mut jobs: u32, slots: u32) -> Result<Option<f64>> {
+async fn rate(runner: &Runner, folder: &Path, shards: u16, mut jobs: u32, slots: u32) -> Result<Option<f64>> {
     let seconds = match *runner {
         Runner::Xargs => {
             timed(Command::new("sh").arg("-c").arg(format!("seq {jobs} | xargs -P{slots} -n1 true"))).await?
         }
-        Runner::Moso(options) => moso(folder, jobs, slots, options).await?,
+        Runner::Moso(options) => moso(folder, shards, jobs, slots, options).await?,
         Runner::Python(module, part) => {
             if !has_module(module, &format!("`pip install {module}` adds it")).await {
                 return Ok(None);
@@ -67,8 +67,8 @@ async fn rate(runner: &Runner, folder: &Path, mut jobs: u32, slots: u32) -> Resu
     Ok(Some(f64::from(jobs) / seconds))
 }
 
-async fn moso(folder: &Path, jobs: u32, slots: u32, options: &[&str]) -> Result<f64> {
-    let site = Site::start(folder, slots, options).await?;
+async fn moso(folder: &Path, shards: u16, jobs: u32, slots: u32, options: &[&str]) -> Result<f64> {
+    let site = Site::start(folder, shards, slots, options).await?;
     // The command fails unless all jobs have finished.
     let seconds = timed(&mut site.moso(&format!("submit --queue bench --count {jobs} --wait -- true"))).await?;
     site.stop().await.map(|()| seconds)

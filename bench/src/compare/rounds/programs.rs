@@ -15,9 +15,9 @@ pub struct Site {
 }
 
 impl Site {
-    pub async fn start(folder: &Path, slots: u32, options: &[&str]) -> Result<Site> {
+    pub async fn start(folder: &Path, shards: u16, slots: u32, options: &[&str]) -> Result<Site> {
         let cluster =
-            LocalCluster::start(LocalOptions { data: Some(folder.into()), ..LocalOptions::default() }).await?;
+            LocalCluster::start(LocalOptions { data: Some(folder.into()), shards, ..LocalOptions::default() }).await?;
         let program = std::env::current_exe()?.with_file_name("moso");
         let mut site = Site { cluster, program, folder: folder.to_owned(), worker: None };
         output(&mut site.moso("queue create bench")).await.context("`moso` must lie beside `moso-bench`")?;

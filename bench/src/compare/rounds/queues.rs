@@ -128,15 +128,17 @@ pub fn quiet(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()>
     }
     for (name, _) in chosen(&[MOSO, OPTIMISED], args) {
         let binary = (*name == OPTIMISED.0).then(optimised_node).transpose()?;
-        let percent = tokio::runtime::Handle::current().block_on(idle(folder(common)?.path(), binary))?;
+        let percent =
+            tokio::runtime::Handle::current().block_on(idle(folder(common)?.path(), common.size()?.1, binary))?;
         tables.add("idle", name, &[("CPU of each node, % of a core", percent)]);
     }
     Ok(())
 }
 
-async fn idle(folder: &Path, binary: Option<PathBuf>) -> Result<f64> {
+async fn idle(folder: &Path, shards: u16, binary: Option<PathBuf>) -> Result<f64> {
     let mut cluster =
-        LocalCluster::start(LocalOptions { data: Some(folder.into()), binary, ..LocalOptions::default() }).await?;
+        LocalCluster::start(LocalOptions { data: Some(folder.into()), shards, binary, ..LocalOptions::default() })
+            .await?;
     let (client, mut meter) = (Client::connect(cluster.addrs()).await?, Meter::default());
     for pause in [SETTLED, IDLE] {
         tokio::time::sleep(pause).await;
@@ -178,7 +180,7 @@ fn run(common: &Common, (name, server): &Row, load: &str, warmup: u32) -> Result
                 bench.env("MOSO_NODE", optimised_node()?);
             }
             bench.args(["lifecycle", "--nodes", &nodes.to_string(), "--settle", "700ms", "--data"]);
-            bench.arg(folder.path().join("moso"));
+            bench.arg(folder.path().join("moso")).args(["--shards", &common.size()?.1.to_string()]);
         }
         Server::Other(start, options) => {
             let started = servers.insert(start(folder.path()).context(*name)?);
