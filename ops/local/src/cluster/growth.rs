@@ -8,15 +8,44 @@ use moso_client::{Client, ClientOptions, Code, Error};
 use moso_proto::object::kind;
 use std::path::Path;
 
+/// No further nodes are added once a folder has had this many.
+const NUMBERS_MAX: u32 = 200;
+
 impl LocalCluster {
     /// Numbers of nodes and of first shards of the cluster in this folder, if it holds one.
     pub fn size_in(folder: &Path) -> Result<Option<(u32, u16)>, LocalError> {
         Ok(Record::read(folder)?.map(|record| (record.members.len() as u32, record.shards)))
     }
 
-    /// Gives the stopped cluster in the options' folder as many nodes as they ask for, if it has fewer. They join at the
-    /// next start.
-    pub fn enlarge(options: &LocalOptions) -> Result<(), LocalError> {
+    /// Like [`LocalCluster::start`], but a cluster in the options' folder gets more nodes if it has fewer than they ask for.
+    /// Nodes that were removed from it do not count.
+    pub async fn start_enlarged(mut options: LocalOptions) -> Result<Self, LocalError> {
+        let wanted = options.nodes;
+        let found = options.data.as_deref().map(Self::size_in).transpose()?.flatten();
+        options.nodes = found.map_or(wanted, |(numbers, _)| numbers.max(wanted));
+        // Only the running cluster knows which nodes were removed.
+        loop {
+            Self::enlarge(&options)?;
+            let mut cluster = Self::start(options.clone()).await?;
+            let nodes = cluster.processes.iter().flatten().count() as u32;
+            if nodes == wanted {
+                return Ok(cluster);
+            }
+            cluster.stop().await?;
+            if nodes > wanted || options.nodes >= NUMBERS_MAX {
+                return Err(LocalError::Options(format!(
+                    "{} holds a cluster with {nodes} nodes, not {wanted}: leave out --nodes, and use `moso cluster remove-node` \
+                     to make it smaller",
+                    cluster.folder.display()
+                )));
+            }
+            options.nodes += wanted - nodes;
+        }
+    }
+
+    /// Gives the stopped cluster in the options' folder as many nodes as they ask for, removed ones included, if it has
+    /// fewer. They join at the next start.
+    fn enlarge(options: &LocalOptions) -> Result<(), LocalError> {
         let Some(folder) = &options.data else { return Ok(()) };
         let smaller = Record::read(folder)?.filter(|record| (record.members.len() as u32) < options.nodes);
         let Some(record) = smaller else { return Ok(()) };

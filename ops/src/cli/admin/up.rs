@@ -18,7 +18,7 @@ const WATCH: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub struct Up {
-    /// Number of nodes. The cluster in `--data` gets more if it has fewer. Default: as many as that has, or 3.
+    /// Number of nodes. The cluster in `--data` gets more if it has fewer; removed ones do not count. Default: as many as that has, or 3.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=99))]
     nodes: Option<u32>,
     /// Number of shards to begin with. Default: as many as the cluster in `--data` began with, or 6.
@@ -57,8 +57,12 @@ impl Up {
             binary: Some(node_program()?),
             ..LocalOptions::default()
         };
-        LocalCluster::enlarge(&options)?;
-        let start = LocalCluster::start(options);
+        let start = async {
+            match self.nodes {
+                Some(_) => LocalCluster::start_enlarged(options).await,
+                None => LocalCluster::start(options).await,
+            }
+        };
         let mut cluster = tokio::select! {
             cluster = start => cluster?,
             () = any(&mut ends) => return Ok(()),
