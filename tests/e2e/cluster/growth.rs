@@ -8,6 +8,7 @@ use moso_client::proto::object::kind;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{EndedRequest, Selector, SubmitReply, SubmitRequest, TaskSubmission};
 use moso_client::{Code, Submission};
+use moso_local::LocalOptions;
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -139,7 +140,8 @@ async fn the_cluster_of_moso_up_gets_more_nodes_and_keeps_its_jobs() {
     let folder = tempfile::tempdir().unwrap();
     let command = |line: &str| moso_in(folder.path(), line);
     let output = async |line: &str| Some(run(&mut command(line)).await).filter(|ran| ran.code == Some(0));
-    for (nodes, wanted) in [(" --nodes 1 --shards 7", 1), (" --nodes 3", 3), ("", 2), (" --nodes 4", 3)] {
+    let starts = [(" --nodes 1 --shards 7", 1), (" --nodes 3", 3), ("", 2), (" --nodes 3", 3)];
+    for (round, (nodes, wanted)) in starts.into_iter().enumerate() {
         let up = Program::start(&mut command(&format!("up --data data{nodes}")));
         until("each node leads a shard", async || {
             let Some(ran) = output("cluster --json").await else { return false };
@@ -153,22 +155,22 @@ async fn the_cluster_of_moso_up_gets_more_nodes_and_keeps_its_jobs() {
             output("submit --queue Q --name kept -- true").await.unwrap();
         }
         assert!(output("tasks").await.unwrap().stdout.contains("kept"));
-        if nodes == " --nodes 3" {
+        if round == 1 {
             output("cluster remove-node 1").await.unwrap();
         }
         up.signal(Signal::SIGTERM);
         assert_eq!(up.end().await.code, Some(0));
     }
     let fewer = run(&mut command("up --data data --nodes 2")).await;
-    assert!(fewer.code != Some(0) && fewer.stderr.contains("holds a cluster with 4 nodes"), "{fewer:?}");
+    assert!(fewer.code != Some(0) && fewer.stderr.contains("holds a cluster with 3 nodes"), "{fewer:?}");
 }
 
 #[tokio::test]
 async fn moso_up_starts_without_a_first_node_that_was_removed() {
     let folder = tempfile::tempdir().unwrap();
     let works = async |line: &str| run(&mut moso_in(folder.path(), line)).await.code == Some(0);
-    for line in ["cluster remove-node 2", "queue create Q"] {
-        let up = Program::start(&mut moso_in(folder.path(), "up --data data --nodes 4 --shards 2"));
+    for (nodes, line) in [(4, "cluster remove-node 2"), (3, "queue create Q")] {
+        let up = Program::start(&mut moso_in(folder.path(), &format!("up --data data --nodes {nodes} --shards 2")));
         until("the cluster is up", async || works("queue list").await).await;
         assert!(works(line).await, "{line}");
         up.signal(Signal::SIGTERM);
@@ -176,8 +178,21 @@ async fn moso_up_starts_without_a_first_node_that_was_removed() {
     }
 }
 
+#[tokio::test]
+async fn a_node_that_is_added_twice_or_at_anothers_address_is_pointed_out() {
+    let cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, ..LocalOptions::default() }).await;
+    let first = cluster.nodes.object(1).unwrap();
+    let add = async |node: u32| {
+        let line = format!("cluster add-node {node} --api {} --peer {} --http {}", first.api, first.peer, first.http);
+        run(Command::new(program("moso")).args(["--connect", &first.api]).args(line.split(' '))).await
+    };
+    add(1).await.refused(&["has a node 1 already"]);
+    let twin = add(2).await;
+    assert!(twin.code == Some(0) && twin.stderr.contains("is also the address of node 1"), "{twin:?}");
+}
+
 /// The program with a folder of its own for what `moso up` leaves for other commands.
-fn moso_in(folder: &std::path::Path, line: &str) -> Command {
+fn moso_in(folder: &Path, line: &str) -> Command {
     let mut command = Command::new(program("moso"));
     command.args(line.split(' ')).current_dir(folder).env_remove("MOSO_CONTEXT").env_remove("MOSO_CONNECT");
     command.env("XDG_RUNTIME_DIR", folder).env("XDG_CONFIG_HOME", folder);

@@ -2,7 +2,7 @@
 
 use super::{cluster, setup};
 use crate::cli::input;
-use crate::cli::output::Output;
+use crate::cli::output::{Output, say};
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::{Client, Code, Error};
@@ -88,9 +88,7 @@ impl Cluster {
             Cluster::Show => cluster::run(client, out).await,
             Cluster::Setup(_) => unreachable!("these commands find their cluster themselves"),
             Cluster::AddNode { node, api, peer, http, zone } => {
-                let object = Node { api, peer, http, zone, drain: false };
-                client.put_object(kind::NODE, &node.to_string(), &object, Some(0)).await?;
-                out.show(&object, |_| format!("node {node} may join; start it with join = true\n"))
+                add_node(client, node, &Node { api, peer, http, zone, drain: false }, out).await
             }
             Cluster::Drain { node, undo, wait } => {
                 drain(client, node, !undo).await?;
@@ -126,6 +124,29 @@ impl Cluster {
             Cluster::Rebalance { wait } => rebalance(client, out, &wait).await,
         }
     }
+}
+
+async fn add_node(client: &Client, node: u32, new: &Node, out: &Output) -> Result<()> {
+    let members = client.list_objects(kind::NODE).await?;
+    match client.put_object(kind::NODE, &node.to_string(), new, Some(0)).await {
+        Err(Error::Refused { code: Code::VersionMismatch, .. }) => {
+            bail!(
+                "the cluster has a node {node} already: to change its addresses, remove it and add it under a new number"
+            )
+        }
+        added => drop(added?),
+    }
+    // No refusal, because a node may take the place of one that has lost its disk.
+    for member in members {
+        let old: Node = serde_json::from_str(&member.json)?;
+        if let Some(address) = [&new.api, &new.peer].into_iter().find(|new| [&old.api, &old.peer].contains(new)) {
+            say(format!(
+                "{address} is also the address of node {}: remove one of the two with `moso cluster remove-node`",
+                member.name
+            ));
+        }
+    }
+    out.show(new, |_| format!("node {node} may join; start it with join = true\n"))
 }
 
 async fn drain(client: &Client, node: u32, drain: bool) -> Result<()> {
