@@ -53,15 +53,15 @@ impl Flow {
     }
 
     /// Whether each of these shards has given a lease since `began_us`.
-    pub fn all_came(&self, shards: std::ops::RangeInclusive<u16>, began_us: u64) -> bool {
+    pub fn all_came(&self, shards: &[u16], began_us: u64) -> bool {
         let came = |shard: u16| self.shards.get(usize::from(shard)).is_some_and(|l| l.at_us.load(Relaxed) > began_us);
-        shards.into_iter().all(came)
+        shards.iter().copied().all(came)
     }
 
     /// The longest gap of any shard, and of the shard where it was longest, s.
-    pub fn silence_s(&self, shards: std::ops::RangeInclusive<u16>, now_us: u64) -> (f64, f64) {
+    pub fn silence_s(&self, shards: &[u16], now_us: u64) -> (f64, f64) {
         let of = |shard: u16| self.shards.get(usize::from(shard)).map_or(0, |last| last.longest_us(now_us));
-        let worst_us = shards.into_iter().map(of).max().unwrap_or(0);
+        let worst_us = shards.iter().copied().map(of).max().unwrap_or(0);
         (self.any.longest_us(now_us) as f64 / 1e6, worst_us as f64 / 1e6)
     }
 }
@@ -75,16 +75,16 @@ mod tests {
         let flow = Flow::new();
         flow.came(1, 500);
         flow.begin(1_000_000);
-        assert!(!flow.all_came(1..=2, 1_000_000));
+        assert!(!flow.all_came(&[1, 2], 1_000_000));
         for tick in 1..=10 {
             flow.came(1, 1_000_000 + tick * 100_000);
         }
         flow.came(2, 1_700_000);
-        assert!(flow.all_came(1..=2, 1_000_000));
-        let (any, worst) = flow.silence_s(1..=2, 2_000_000);
+        assert!(flow.all_came(&[1, 2], 1_000_000));
+        let (any, worst) = flow.silence_s(&[1, 2], 2_000_000);
         assert!((any - 0.1).abs() < 1e-9 && (worst - 0.7).abs() < 1e-9, "{any} {worst}");
         // One shard that gave none, and one that is late.
-        assert_eq!(flow.silence_s(1..=3, 2_000_000).1, 1.0);
-        assert_eq!(flow.silence_s(1..=2, 4_000_000), (2.0, 2.3));
+        assert_eq!(flow.silence_s(&[1, 2, 3], 2_000_000).1, 1.0);
+        assert_eq!(flow.silence_s(&[1, 2], 4_000_000), (2.0, 2.3));
     }
 }

@@ -8,8 +8,8 @@ use crate::harness::mark::Bodies;
 use crate::harness::report::{Failover, Report};
 use crate::harness::run::Run;
 use anyhow::{Context, Result, bail, ensure};
+use moso_proto::health::Status;
 use moso_proto::object::Queue;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -58,15 +58,19 @@ impl FailoverTest<'_> {
             });
             run.submit_when_due(STREAMS, probes)
         };
-        let view = run.client.cluster().await.context("cluster")?;
-        let shards = 1..=view.shards.iter().map(|shard| shard.shard).max().unwrap_or(0);
-        let leads = |node: u32| view.shards.iter().filter(|shard| shard.leader == node).count();
+        let Status { cluster: view, open_shards: mut shards, .. } = run.client.status().await.context("cluster")?;
+        // Only open shards get new jobs. Older nodes name none, and use all.
+        if shards.is_empty() {
+            shards.extend(view.shards.iter().map(|shard| shard.shard).filter(|shard| *shard > 0));
+        }
+        let counted = || view.shards.iter().filter(|shard| shard.shard == 0 || shards.contains(&shard.shard));
+        let leads = |node: u32| counted().filter(|shard| shard.leader == node).count();
         let all: Vec<u32> = view.nodes.iter().map(|node| node.id).collect();
         let leader = all.iter().copied().max_by_key(|&node| leads(node)).context("no node")?;
         let first = format!("leader of {} killed", leads(leader));
         for (killed, nodes) in [(first, vec![leader]), ("all nodes killed".to_owned(), all)] {
             say(format!("{killed}: nodes {nodes:?}"));
-            report.failovers.push(self.fail(killed, &nodes, shards.clone()).await?);
+            report.failovers.push(self.fail(killed, &nodes, &shards).await?);
         }
         stop.store(true, Relaxed);
         let ended = run.wait_until(self.timeout, |_| Arc::strong_count(&probes) == 1).await;
@@ -74,7 +78,7 @@ impl FailoverTest<'_> {
         Ok(u64::from(sent.load(Relaxed)))
     }
 
-    async fn fail(&self, killed: String, nodes: &[u32], shards: RangeInclusive<u16>) -> Result<Failover> {
+    async fn fail(&self, killed: String, nodes: &[u32], shards: &[u16]) -> Result<Failover> {
         let run = self.run;
         tokio::time::sleep(CALM).await;
         let (lost, passed) = (run.leases_lost.get(), self.checks.passed.get());
@@ -85,7 +89,7 @@ impl FailoverTest<'_> {
         self.checks.start();
         let mut ready_s = if all { self.restart().await? } else { 0.0 };
         let mut leases_live_s = None;
-        while leases_live_s.is_none() || !run.flow.all_came(shards.clone(), began_us) {
+        while leases_live_s.is_none() || !run.flow.all_came(shards, began_us) {
             let live = self.checks.passed.get() - passed;
             if live >= u64::from(self.holders) {
                 leases_live_s.get_or_insert_with(|| began.elapsed().as_secs_f64());
