@@ -55,7 +55,6 @@ async fn assert_are_repeats(client: &Client, values: Vec<Data>, sizes: &[usize])
 #[tokio::test]
 async fn only_its_owner_reads_or_deletes_a_value() {
     let cluster = secure().await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     let (ann, bob) =
         (user(&cluster, "ann", &[], &["submitter"]).await, user(&cluster, "bob", &[], &["submitter"]).await);
@@ -85,7 +84,6 @@ async fn open(cluster: &Cluster) -> NamedMap {
 #[tokio::test]
 async fn a_named_map_keeps_its_values_and_goes_on_after_a_restore() {
     let mut cluster = Cluster::start().await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     let mut map = open(&cluster).await;
     let mut worker = repeat(&cluster.client);

@@ -143,7 +143,6 @@ async fn each_job_is_in_the_history_once_whoever_writes_it() {
 #[tokio::test]
 async fn neither_a_retry_nor_a_restore_takes_rows_away() {
     let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 64, ..LocalOptions::default() }).await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     let (folder, backup, mut ended) = (folder_of(&cluster).await, cluster.nodes.folder().join("backup"), Counts::new());
     for _ in 0..8 {

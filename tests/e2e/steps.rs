@@ -21,7 +21,6 @@ pub const COPY: [&str; 3] = ["cp", "{input}", "{output}"];
 pub async fn site(inputs: usize) -> Site {
     let site = Site::on(Cluster::start().await, inputs).await;
     site.cluster.is_of_one_version().await;
-    site.cluster.has_steps().await;
     site
 }
 

@@ -41,7 +41,6 @@ async fn the_first_job_prints_what_the_readme_shows() {
 
 async fn follow(guide: &str, steps_min: usize) {
     let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
-    cluster.has_steps().await;
     let path = format!("{}:{}", program("moso").parent().unwrap().display(), std::env::var("PATH").unwrap());
     let shell = |line: &str| {
         let mut shell = Command::new("bash");

@@ -108,7 +108,7 @@ async fn make_jobs(cluster: &Cluster) -> (Vec<(Submission, SubmitReply)>, Vec<Le
     let cancelled = Selector { queue: "ended".into(), states: vec!["activated".into()], ..Selector::default() };
     cluster.act(cancelled, Action::Kill(Default::default())).await;
     let leases = take(&mut session, LEASED, 12).await;
-    session.turn(running(&leases)).await.unwrap();
+    common::heartbeat(&mut session, &leases, &Default::default()).await;
     (submissions, leases, session)
 }
 

@@ -85,7 +85,6 @@ async fn back_up(cluster: &Cluster, dir: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_join_under_load_get_shards_of_their_own() {
     let mut cluster = Cluster::start().await;
-    cluster.has_steps().await;
     cluster.queue(QUEUE).await;
     let mut known = Known::make(&cluster).await;
     let mut cursor = cluster.client.list_ended(EndedRequest::default()).await.unwrap().cursor;
@@ -116,7 +115,6 @@ async fn nodes_that_join_under_load_get_shards_of_their_own() {
 async fn backups_from_before_and_after_are_restored_and_no_number_is_used_twice() {
     let (mut cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let [before, after] = ["before", "after"].map(|name| folder.path().join(name));
-    cluster.has_steps().await;
     cluster.queue(QUEUE).await;
     let mut known = Known::make(&cluster).await;
     back_up(&cluster, &before).await;

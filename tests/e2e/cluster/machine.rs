@@ -38,7 +38,6 @@ fn has_ended(pid: &str) -> bool {
 async fn sighup_takes_what_can_change_names_the_rest_and_ignores_an_invalid_file() {
     let mut cluster = Cluster::start_with(one_node()).await;
     cluster.queue("Q").await;
-    cluster.has_steps().await;
     let task_id = cluster.submit_array(task("Q"), 1).await.task_id;
     let client = cluster.client.clone();
     let notify = async |to: &str| client.notify(NotifyRequest { task_id, targets: vec![to.into()], stop: false }).await;

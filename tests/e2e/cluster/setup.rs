@@ -55,10 +55,10 @@ async fn an_expired_certificate_is_announced_and_renewed() {
     let doctor = format!("doctor --config {}", cluster.nodes.config(2).display());
     let (ca, token) = (credentials.ca.display(), credentials.token.display());
     let connect = format!("--connect {} --ca {ca} --token-file {token}", cluster.nodes.addrs()[0]);
-    assert_eq!(
-        moso(&folder, &format!("{doctor} {connect} --output json")).await.json()["findings"][0]["verdict"],
-        "ok"
-    );
+    // At first, a node may hear another one to which it has not connected yet.
+    let line = format!("{doctor} {connect} --output json");
+    let well = async || Some(moso(&folder, &line).await).filter(|run| run.code == Some(0));
+    assert_eq!(eventually("the doctor finds no problem", well).await.json()["findings"][0]["verdict"], "ok");
 
     // It ends at once. A running node would keep its valid one.
     cluster.nodes.stop_node(2).await.unwrap();

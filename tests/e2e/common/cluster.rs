@@ -2,6 +2,7 @@
 
 use super::{DEADLINE, eventually, http};
 use moso_client::proto::id::{TaskId, shard_of_submission};
+use moso_client::proto::level::LEVEL;
 use moso_client::proto::object::{Queue, Setting, kind};
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{
@@ -28,7 +29,11 @@ impl Cluster {
     }
 
     pub async fn start_with(options: LocalOptions) -> Self {
-        Self::of(LocalCluster::start(options).await.unwrap()).await
+        let cluster = Self::of(LocalCluster::start(options).await.unwrap()).await;
+        // In its first moment, a cluster acts like one of the oldest version: it keeps no audit log, for example.
+        let has_level = async || cluster.client.cluster().await.unwrap().feature_level == LEVEL;
+        super::until("the cluster has all features", has_level).await;
+        cluster
     }
 
     /// Starts nodes of an older version: they know features up to this level.

@@ -10,7 +10,7 @@ pub use cluster::{Cluster, set_level};
 pub use program::{Program, Run, program, run};
 
 use moso_client::v1::{
-    ErrorPair, Heartbeat, JobResult, JobSpec, JobView, Lease, Outcome, RetryPolicy, TaskSpec, TaskView,
+    ErrorPair, Heartbeat, JobResult, JobSpec, JobView, Lease, Measures, Outcome, RetryPolicy, TaskSpec, TaskView,
 };
 use moso_client::{Code, Error, Session, Turn};
 use std::collections::BTreeMap;
@@ -109,6 +109,21 @@ pub fn running(leases: &[Lease]) -> Turn {
         ..Heartbeat::default()
     };
     Turn { heartbeat: Some(heartbeat), ..Turn::default() }
+}
+
+/// Says that the jobs run, until their shards confirm it. A leader that is new, or was stalled, confirms nothing.
+pub async fn heartbeat(session: &mut Session, leases: &[Lease], measures: &Measures) {
+    until("the heartbeat is confirmed", async || {
+        session.measure(measures.clone());
+        session.turn(running(leases)).await.unwrap();
+        loop {
+            if let Some(reply) = session.next().await.unwrap().heartbeat {
+                assert!(reply.lost.is_empty(), "{reply:?}");
+                break reply.unknown.is_empty();
+            }
+        }
+    })
+    .await;
 }
 
 /// Leases exactly this many jobs.

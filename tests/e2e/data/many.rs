@@ -6,15 +6,9 @@ use crate::common::until;
 use crate::web;
 use nix::sys::signal::Signal;
 
-async fn site() -> Site {
-    let site = Site::with(3).await;
-    site.cluster.has_steps().await;
-    site
-}
-
 #[tokio::test]
 async fn each_job_gets_its_row_and_a_retry_runs_only_those_that_failed() {
-    let site = site().await;
+    let site = Site::with(3).await;
     let _worker = site.worker();
     site.write("work/scan.csv", "\u{feff}Sample;Top mass;\r\ntt bar;-172.50;\r\n;;\r\nit's;;\r\nbad;1e3;\r\n");
     site.write(
@@ -69,7 +63,7 @@ async fn each_job_gets_its_row_and_a_retry_runs_only_those_that_failed() {
 
 #[tokio::test]
 async fn jobs_print_to_their_own_files_which_replace_only_those_of_earlier_attempts() {
-    let site = site().await;
+    let site = Site::with(3).await;
     let worker = site.worker();
     let done = async |line: &str, argv: &[&str]| {
         let id = site.submit(line, argv).await;
@@ -117,7 +111,7 @@ async fn jobs_print_to_their_own_files_which_replace_only_those_of_earlier_attem
 
 #[tokio::test]
 async fn the_page_of_a_task_has_its_failed_files_and_its_neighbours() {
-    let site = site().await;
+    let site = Site::with(3).await;
     let (_worker, pages) = (site.worker(), web::Site::start(&site.cluster).await);
     let line = "--queue q --name <b>copy --input @/in --output @/out --max-attempts 1";
     let copy = site.submit(line, &["sh", "-c", "grep -v 1 {input} > {output}"]).await;

@@ -110,7 +110,6 @@ async fn slow_bodies_are_refused_and_old_uploads_deleted() {
 #[tokio::test]
 async fn slow_uploads_do_not_hold_up_a_small_file() {
     let cluster = Cluster::start_with(LocalOptions { nodes: 1, ..LocalOptions::default() }).await;
-    cluster.has_steps().await;
     let (address, path) = (&cluster.nodes.panda_addrs()[0], "/api/v1/file_server/upload_cache_file");
     let part = "--b7f\r\nContent-Disposition: form-data; name=\"file\"; filename=\"sources.slow.tar.gz\"\r\n\r\n";
     let head = http::head(address, "POST", path, &["Content-Type: multipart/form-data; boundary=b7f"], 64 << 20);

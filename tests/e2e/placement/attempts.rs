@@ -33,7 +33,6 @@ fn days(folder: &Path) -> impl Iterator<Item = std::path::PathBuf> {
 #[tokio::test]
 async fn failed_attempts_and_earlier_rounds_count_once_whoever_leads() {
     let mut cluster = Cluster::start().await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     let job = cluster.submit_one(TaskSpec { retry: common::retry(2, 0), ..common::task("Q") }).await;
     let mut bad = cluster.session("bad.example:17").await;
@@ -100,7 +99,6 @@ async fn failed_attempts_and_earlier_rounds_count_once_whoever_leads() {
 #[tokio::test]
 async fn a_lost_or_killed_attempt_keeps_the_cpu_time_of_its_last_heartbeat() {
     let cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, ..LocalOptions::default() }).await;
-    cluster.has_steps().await;
     let tags = vec!["logs:file:/data/logs/".into()];
     cluster.queue_with("Q", Queue { lease_ttl_ms: 15_000, heartbeat_ms: 5_000, tags, ..Queue::default() }).await;
     cluster.submit_array(TaskSpec { retry: common::retry(2, 0), ..common::task("Q") }, 2).await;
@@ -115,9 +113,8 @@ async fn a_lost_or_killed_attempt_keeps_the_cpu_time_of_its_last_heartbeat() {
         memory_peak_kib: vec![9, 9],
         ..Measures::default()
     };
-    session.measure(measures);
-    session.turn(common::running(&leases)).await.unwrap();
-    until("the heartbeat is shown", async || cluster.job(killed.job_id).await.heartbeat_ms > 0).await;
+    common::heartbeat(&mut session, &leases, &measures).await;
+    assert!(cluster.job(killed.job_id).await.heartbeat_ms > 0);
     let selector = Selector { jobs: vec![killed.job_id], ..Selector::default() };
     cluster.act(selector, Action::Kill(Kill { code: 99 })).await;
     assert_eq!(cluster.job_in(killed.job_id, "cancelled").await.cpu_ms, 4 * HOUR_MS);
@@ -135,7 +132,6 @@ async fn a_lost_or_killed_attempt_keeps_the_cpu_time_of_its_last_heartbeat() {
 #[tokio::test]
 async fn a_pilots_log_is_known_from_any_update() {
     let cluster = Cluster::start().await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     let addresses = cluster.nodes.panda_addrs();
     let call = async |node: usize, name: &str, body: Value| {

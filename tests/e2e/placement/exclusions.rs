@@ -52,7 +52,6 @@ fn start(cluster: &Cluster, (queue, host): (&str, &str), is_broken: bool, all: &
 
 async fn grid() -> Cluster {
     let cluster = Cluster::start().await;
-    cluster.has_steps().await;
     cluster.set("probe_every_s", 1).await;
     for queue in ["A", "B"] {
         cluster.queue(queue).await;
@@ -80,7 +79,8 @@ async fn a_broken_queue_and_a_broken_machine_are_excluded_and_come_back() {
     assert!(site.page("/").await.body.contains("B is excluded, because jobs fail there."));
     let page = site.page("/queue?name=A").await.body;
     assert!(page.contains("The machine bad at A gets only single jobs") && !page.contains("<disk>"), "{page}");
-    let own = cluster.submit_one(TaskSpec { priority: 1, ..common::task("B") }).await;
+    // A job without a spare attempt is not taken as a probe.
+    let own = cluster.submit_one(TaskSpec { priority: 1, retry: common::retry(1, 0), ..common::task("B") }).await;
     assert!(moso(&cluster, &format!("explain {own}")).await.stdout.contains("moso queue include B"));
     assert!(!common::counts(&cluster.task(task).await).contains_key("failed"));
 
@@ -118,6 +118,8 @@ async fn an_operator_excludes_a_machine_and_overrules_the_cluster() {
     cluster.queue("later").await;
     cluster.submit_array(common::task("A"), 2).await;
     let (mut excluded, mut other) = (cluster.session("wn1:5").await, cluster.session("wn2:5").await);
+    cluster.submit_one(common::task("later")).await;
+    common::take_one(&mut excluded, "later").await;
     common::take_one(&mut other, "A").await;
     common::takes_nothing(&mut excluded, "A").await;
     moso(&cluster, "queue include A --machine wn1 --output json").await.json();

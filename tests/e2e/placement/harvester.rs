@@ -17,7 +17,6 @@ struct Grid(Cluster);
 impl Grid {
     async fn start(nodes: u32) -> Grid {
         let grid = Grid(Cluster::start_with(LocalOptions { nodes, ..LocalOptions::default() }).await);
-        grid.0.has_steps().await;
         for queue in ["A", "B"] {
             grid.0.queue(queue).await;
         }
@@ -183,7 +182,6 @@ async fn a_pushed_job_ends_with_its_worker_only_if_harvester_does_not_report_it(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_site_reports_only_its_own_workers() {
     let cluster = Cluster::start_with(LocalOptions { nodes: 1, secure: true, ..LocalOptions::default() }).await;
-    cluster.has_steps().await;
     cluster.queue_with("A", Queue::default()).await;
     let (credentials, address) = (cluster.nodes.credentials().unwrap(), &cluster.nodes.panda_addrs()[0]);
     let call = async |role: &str, name: &str, body: Value| {

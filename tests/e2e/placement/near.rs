@@ -27,7 +27,6 @@ fn whole(task: u64) -> Selector {
 #[tokio::test]
 async fn each_site_gets_its_own_jobs_of_a_large_array() {
     let mut cluster = Cluster::start().await;
-    cluster.has_steps().await;
     for name in ["A", "B", "C"] {
         cluster.queue_with(name, Queue { tags: vec![format!("rse:{name}_DISK")], ..Queue::default() }).await;
     }

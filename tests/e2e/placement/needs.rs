@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 /// A cluster with the queue Q, and the address of PanDA's API.
 async fn for_pilots() -> (Cluster, String) {
     let cluster = Cluster::start().await;
-    cluster.has_steps().await;
     cluster.queue_with("Q", Queue { lease_ttl_ms: 3_600_000, ..Queue::default() }).await;
     for address in cluster.nodes.panda_addrs() {
         until("the node serves pilots, and knows the queue", async || {
@@ -138,7 +137,6 @@ async fn pilots_scouts_replace_the_defaults_that_an_operator_has_set() {
 #[tokio::test]
 async fn a_workers_scouts_teach_disk_and_run_time() {
     let cluster = Cluster::start().await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     let _worker = worker(&cluster, "Q", "1");
     let folder = tempfile::tempdir().unwrap();

@@ -8,9 +8,7 @@ use moso_local::LocalOptions;
 use serde_json::{Map, Value, json};
 
 async fn cluster() -> Cluster {
-    let cluster = Cluster::start_with(LocalOptions { nodes: 1, ..LocalOptions::default() }).await;
-    cluster.has_steps().await;
-    cluster
+    Cluster::start_with(LocalOptions { nodes: 1, ..LocalOptions::default() }).await
 }
 
 pub async fn moso(cluster: &Cluster, line: &str) -> Run {

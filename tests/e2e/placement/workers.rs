@@ -16,7 +16,6 @@ fn needs(cores: u32, wall_time_s: u32) -> Option<Needs> {
 
 async fn cluster() -> Cluster {
     let cluster = Cluster::start().await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     cluster
 }
@@ -116,7 +115,6 @@ async fn cores_are_used_while_room_is_kept_for_memory() {
 #[tokio::test]
 async fn a_job_that_lacked_memory_tries_the_largest_worker_before_it_asks_for_more() {
     let cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, ..LocalOptions::default() }).await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     let worker =
         Worker::new(&cluster.client).queue("Q").machine(Resources { cores: 1, memory_mib: 2_500, disk_mib: 0 });

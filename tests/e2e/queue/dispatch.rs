@@ -262,6 +262,8 @@ async fn ten_jobs_in_one_shard_have_their_turn_beside_thousands_in_all() {
     while left > 0 {
         left -= usize::from(take(&mut session, "Q", 1).await[0].task_id == bobs);
         leases += 1;
+        // The hint takes up to 300 ms, in which a fast machine would make hundreds of leases.
+        tokio::time::sleep(Duration::from_millis(3)).await;
     }
     // Half of the leases go to that shard, where the two take turns. Without a hint, it would take a thousand.
     assert!(leases < 300, "{leases} leases");

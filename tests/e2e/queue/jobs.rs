@@ -1,6 +1,8 @@
 //! The life of jobs and tasks, from submission to archive.
 
-use crate::common::{Cluster, counts, eventually, logged, now_ms, report, result, running, take, takes_nothing, task};
+use crate::common::{
+    Cluster, counts, eventually, heartbeat, logged, now_ms, report, result, take, takes_nothing, task,
+};
 use moso_client::v1::{JobResult, JobSpec, ListRequest, Needs, Outcome, Selector, TaskSpec};
 use std::collections::BTreeSet;
 
@@ -42,7 +44,7 @@ async fn a_job_runs_and_its_record_is_complete() {
     assert_eq!((&lease.body[..], lease.body_type.as_str()), (&b"events 1 to 100"[..], "test"));
     assert_eq!((lease.queue.as_str(), lease.wall_time_s, lease.ttl_ms, lease.heartbeat_ms), ("Q", 600, 60_000, 15_000));
 
-    session.turn(running(std::slice::from_ref(&lease))).await.unwrap();
+    heartbeat(&mut session, std::slice::from_ref(&lease), &Default::default()).await;
     let view = cluster.job_in(id, "running").await;
     assert_eq!((view.worker.as_str(), view.session), ("wn1", session.number()));
     let done = JobResult {

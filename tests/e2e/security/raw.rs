@@ -141,11 +141,14 @@ impl Worker {
         self.frame(|frame| frame.results.is_some()).await.results.unwrap()
     }
 
-    /// Sends a heartbeat for one job.
+    /// Sends a heartbeat for one job, until its shard says whether the lease holds.
     pub async fn heartbeat(&mut self, lease: &Lease) -> HeartbeatReply {
         let heartbeat =
             Heartbeat { seq: 1, jobs: vec![lease.job_id], attempts: vec![lease.attempt], ..Heartbeat::default() };
-        self.out.send(WorkerFrame { heartbeat: Some(heartbeat), ..WorkerFrame::default() }).await.unwrap();
-        self.frame(|frame| frame.heartbeat.is_some()).await.heartbeat.unwrap()
+        crate::common::eventually("the shard answers the heartbeat", async || {
+            self.out.send(WorkerFrame { heartbeat: Some(heartbeat.clone()), ..WorkerFrame::default() }).await.unwrap();
+            self.frame(|frame| frame.heartbeat.is_some()).await.heartbeat.filter(|reply| reply.unknown.is_empty())
+        })
+        .await
     }
 }

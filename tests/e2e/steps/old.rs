@@ -38,7 +38,6 @@ async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, env, ..LocalOptions::default() }).await;
     cluster.queue("Q").await;
-    cluster.has_steps().await;
     cluster.set("delete_by_date", 1).await;
     let only = |task| Selector { tasks: vec![task], ..Selector::default() };
     let (parent, kept) = submit(&cluster, "Q", None).await;
@@ -71,7 +70,6 @@ async fn tasks_are_accepted_and_their_files_fetched_while_the_meta_group_has_no_
     // All five nodes vote in the meta group, and three have the shard.
     let mut cluster = Cluster::start_with(LocalOptions { nodes: 5, shards: 1, ..LocalOptions::default() }).await;
     cluster.queue("Q").await;
-    cluster.has_steps().await;
     let table: ShardTable =
         serde_json::from_str(&cluster.client.get_object(kind::SHARDS, "table").await.unwrap().json).unwrap();
     let left = &table.replicas[0][..2];

@@ -99,7 +99,6 @@ async fn a_worker_that_may_not_submit_builds_watches_and_merges_for_the_owner() 
         let submitted = run(moso("anna", "submitter", line).args(["--merge", CAT, "--"]).args(COPY)).await;
         submitted.json()["task_id"].as_u64().unwrap()
     };
-    site.cluster.has_steps().await;
     let task = submit().await;
     assert_eq!(submit().await, task);
     let _worker = Program::start(&mut moso("pilot", "worker:Q", "worker --queue Q"));

@@ -14,7 +14,6 @@ use tokio::process::Command;
 
 async fn cluster() -> Cluster {
     let cluster = Cluster::start().await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     cluster
 }
@@ -99,7 +98,6 @@ async fn a_drained_worker_finishes_its_job_and_a_stopped_one_gives_it_back() {
 #[tokio::test]
 async fn a_worker_works_through_a_tunnel_and_only_its_own_user_stops_it() {
     let cluster = secure().await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     let (tunnel, node) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), cluster.nodes.addrs()[0].clone());
     let mut command = Command::new(program("moso"));
@@ -146,7 +144,6 @@ async fn a_withheld_result_frees_its_slot_and_an_eviction_takes_it_back() {
 async fn a_job_that_exits_with_0_at_a_batch_systems_signal_is_reported_a_second_later() {
     // Several nodes agree on a time, which may be a little behind the machine's.
     let cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, ..LocalOptions::default() }).await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     let job = cluster.submit_array(shell("Q", "trap 'exit 0' TERM; date +%s%3N; kill $$; sleep 600"), 1).await;
     let _worker = Program::start(

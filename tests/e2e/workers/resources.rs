@@ -9,7 +9,6 @@ use std::os::unix::fs::PermissionsExt as _;
 
 async fn cluster() -> Cluster {
     let cluster = Cluster::start().await;
-    cluster.has_steps().await;
     cluster.queue("Q").await;
     cluster
 }

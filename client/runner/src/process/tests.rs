@@ -236,7 +236,8 @@ const HIDDEN: &str = "(env -i setsid @ > /dev/null 2>&1 &);";
 
 /// A job that escapes so, creates `ready` in the folder, and goes on with `rest`.
 fn escaping(escape: &str, folder: &Path, rest: &str) -> Command {
-    let escape = escape.replace('@', "sh -c 'trap \"\" TERM; echo $$ > pid; exec sleep 600'");
+    // No `exec` follows the id: during one, the mark in the process's environment cannot be read.
+    let escape = escape.replace('@', "sh -c 'trap \"\" TERM; echo $$ > pid; sleep 600; true'");
     let mut command = shell(&format!("{escape} until [ -s pid ]; do sleep 0.01; done; touch ready; {rest}"));
     command.cwd = Some(folder.display().to_string());
     command

@@ -48,7 +48,11 @@ async fn say_as_node(address: SocketAddr, bytes: &[u8]) {
 
 /// Node 1, connected to node 3. It also expects a node 2, whose part the test plays.
 async fn node() -> (TestNode, TestNode, SocketAddr) {
-    let ((one, at_one), (three, at_three), (_, nowhere)) = (listen().await, listen().await, listen().await);
+    let ((one, at_one), (three, at_three)) = (listen().await, listen().await);
+    // Bound without listening until the process ends, so that no other test gets the port.
+    let reserved = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let nowhere = reserved.local_addr().unwrap();
     let one = start(1, one, &[(2, nowhere), (3, at_three)]);
     let three = start(3, three, &[(1, at_one)]);
     until(|| connected(&one, 3) && connected(&three, 1)).await;

@@ -32,11 +32,14 @@ async fn fill(bytes: usize) -> (TestNode, usize) {
     // Repeat until the socket's buffers and the queue stay full.
     let mut refused = 0;
     while refused < 10 {
+        // Nothing waits between the last refusal and the call, in which the socket could take more.
+        if refused > 0 {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
         if one.send(2, 1, message.clone()) {
             (sent, refused) = (sent + 1, 0);
         } else {
             refused += 1;
-            tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
     let call = one.peers.call(2, 1, REVERSE, message, Duration::from_secs(60)).await;
