@@ -12,9 +12,10 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use moso_client::v1::{JobResult, JobSpec, LeaseReply, ResultAck, TaskSpec};
 use moso_client::{NodeRef, Session, SessionOptions, Submission, Turn};
+use moso_proto::id::{ShardId, name_shard};
 use moso_proto::object::{Queue, kind};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -28,6 +29,8 @@ pub struct Load {
     pub bodies: Bodies,
     next: AtomicU32,
     ahead_ms: AtomicU64,
+    /// The shards that get the batches in turns; none: the client chooses.
+    shards: Mutex<Vec<u16>>,
     /// Batches a second, counted from the first; `None`: as fast as they are acknowledged.
     rate: Option<f64>,
     started: OnceLock<Instant>,
@@ -40,7 +43,7 @@ impl Load {
 
     pub fn at_rate(rate: Option<f64>, queues: Vec<String>, jobs: u32, batch: u32, bodies: Bodies) -> Arc<Load> {
         let (next, ahead_ms, started) = (AtomicU32::new(0), AtomicU64::new(0), OnceLock::new());
-        Arc::new(Load { queues, jobs, batch, bodies, next, ahead_ms, rate, started })
+        Arc::new(Load { queues, jobs, batch, bodies, next, ahead_ms, shards: Mutex::default(), rate, started })
     }
 
     pub fn batches(&self) -> u32 {
@@ -66,13 +69,13 @@ impl Load {
         let count = bodies.len() as u32;
         let jobs = bodies.into_iter().map(|body| JobSpec { body, ..JobSpec::default() });
         let submission = Submission::new(task(&self.queues[self.queue_of(batch)])).jobs(jobs.collect());
-        match self.ahead_ms.load(Relaxed) {
-            0 => (submission, count),
-            ahead_ms => {
-                let id = later(submission.id(), ahead_ms);
-                (submission.with_id(id), count)
-            }
+        let (ahead_ms, shards) =
+            (self.ahead_ms.load(Relaxed), self.shards.lock().unwrap_or_else(PoisonError::into_inner));
+        if ahead_ms == 0 && shards.is_empty() {
+            return (submission, count);
         }
+        let id = to_one_of(later(submission.id(), ahead_ms), &shards, batch as usize);
+        (submission.with_id(id), count)
     }
 
     pub fn make(&self, run: u32, batch: u32, intended_us: u64) -> Vec<Bytes> {
@@ -85,9 +88,18 @@ impl Load {
         self.ahead_ms.store(ms, Relaxed);
     }
 
+    pub fn set_shards(&self, shards: Vec<u16>) {
+        *self.shards.lock().unwrap_or_else(PoisonError::into_inner) = shards;
+    }
+
     pub fn queue_of(&self, batch: u32) -> usize {
         batch as usize % self.queues.len()
     }
+}
+
+/// Makes a submission's id lead to the shard whose turn it is. Without shards, it leads to any.
+pub fn to_one_of(id: [u8; 16], shards: &[u16], turn: usize) -> [u8; 16] {
+    turn.checked_rem(shards.len()).map_or(id, |at| name_shard(id, ShardId(shards[at])))
 }
 
 /// Moves the time in a submission's id: its first six bytes are Unix time in ms, big endian.

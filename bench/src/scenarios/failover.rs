@@ -48,6 +48,9 @@ impl FailoverTest<'_> {
             run.spawn(finish_all(run.clone(), index, queues.clone(), 10));
         }
         let load = Load::new(queues, u32::MAX, 1, Bodies::new(report.seed, BODY));
+        let Status { cluster: view, open_shards: mut shards, .. } = run.client.status().await.context("cluster")?;
+        // Other shards open while leaders move, but the probes must go on to those that are watched.
+        load.set_shards(shards.clone());
         let (stop, sent) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
         let probes = {
             let (number, begin_us, stop, sent) = (run.number, run.now_us(), stop.clone(), sent.clone());
@@ -58,8 +61,7 @@ impl FailoverTest<'_> {
             });
             run.submit_when_due(STREAMS, probes)
         };
-        let Status { cluster: view, open_shards: mut shards, .. } = run.client.status().await.context("cluster")?;
-        // Only open shards get new jobs. Older nodes name none, and use all.
+        // Older nodes name no open shards, and use all.
         if shards.is_empty() {
             shards.extend(view.shards.iter().map(|shard| shard.shard).filter(|shard| *shard > 0));
         }

@@ -23,8 +23,11 @@ async fn client(site: &Site) -> Result<Client> {
 /// Destroys a shard's replica in place; a new one is built from a snapshot.
 pub(super) async fn replace(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     let client = client(site).await?;
+    let open = client.status().await?.open_shards;
     let (known, _) = shard_table(&client).await?;
     let shard = rng.random_range(1..=known.replicas.len() as u16);
+    // Only open shards are sure to have jobs.
+    let shard = usize::from(shard).checked_rem(open.len()).map_or(shard, |at| open[at]);
     let nodes = &known.replicas[usize::from(shard) - 1];
     let node = nodes[rng.random_range(0..nodes.len())];
     site.begin(FaultKind::ReplaceReplica, format!("shard {shard} on node {node}"));

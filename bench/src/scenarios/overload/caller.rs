@@ -1,5 +1,6 @@
 //! A submitter's connection: plain HTTP/2 without a gRPC client, so that one process can have ten thousand.
 
+use crate::harness::load::to_one_of;
 use anyhow::{Context, Result};
 use bytes::{Buf, Bytes};
 use h2::SendStream;
@@ -34,10 +35,11 @@ pub enum Reply {
 #[derive(Clone, Debug)]
 pub struct Requests {
     request: SubmitRequest,
+    open_shards: Vec<u16>,
 }
 
 impl Requests {
-    pub fn new(queue: &str, jobs: u32, body: usize) -> Requests {
+    pub fn new(queue: &str, jobs: u32, body: usize, open_shards: Vec<u16>) -> Requests {
         let task = TaskSpec {
             queue: queue.to_owned(),
             owner: "overload".to_owned(),
@@ -48,6 +50,7 @@ impl Requests {
         let job = JobSpec { body: vec![b'x'; body].into(), ..JobSpec::default() };
         Requests {
             request: SubmitRequest { task: Some(task), jobs: vec![job; jobs as usize], ..SubmitRequest::default() },
+            open_shards,
         }
     }
 
@@ -56,7 +59,7 @@ impl Requests {
         let mut id = [0; ID_BYTES];
         rand::rng().fill_bytes(&mut id);
         id[..6].copy_from_slice(&now.to_be_bytes()[2..]);
-        self.request.submission_id = id.to_vec().into();
+        self.request.submission_id = to_one_of(id, &self.open_shards, id[15].into()).to_vec().into();
         message(&self.request.encode_to_vec())
     }
 }

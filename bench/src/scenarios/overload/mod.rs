@@ -158,7 +158,8 @@ impl Stage {
         client.put_object(kind::QUEUE, FLOOD_QUEUE, &Queue::default(), None).await.context("queue")?;
         let nodes = cluster.addrs().iter().map(|address| address.parse()).collect::<Result<_, _>>()?;
         let threads = Builder::new_multi_thread().worker_threads(common.threads.max(1)).enable_all().build();
-        let requests = Requests::new(FLOOD_QUEUE, args.batch, args.body);
+        let open_shards = client.status().await.context("cluster")?.open_shards;
+        let requests = Requests::new(FLOOD_QUEUE, args.batch, args.body, open_shards);
         Ok(Stage { cluster, client, nodes, requests, crowd: Some(threads.context("tokio")?) })
     }
 

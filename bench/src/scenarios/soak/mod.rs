@@ -118,6 +118,8 @@ impl<'a> SoakRun<'a> {
             }
             let now = Instant::now();
             if let (Some(clocks), Some(day), true) = (clocks, self.args.day, now >= clock) {
+                // Ids with another time are not the client's, and each day opens other shards.
+                self.load.set_shards(run.client.status().await.context("cluster")?.open_shards);
                 self.advance_clocks(clocks, day, started.elapsed())?;
                 clock += CLOCK_STEP;
             }
