@@ -10,7 +10,6 @@ use moso_client::v1::{
 };
 use moso_client::{Client, ClientOptions, Session, SessionOptions, Submission};
 use moso_local::{LocalCluster, LocalOptions};
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -69,16 +68,18 @@ impl Cluster {
     /// then, tasks cannot be extended, for example.
     pub async fn is_of_one_version(&self) {
         self.queue("EARLY").await;
-        let mut shards = BTreeSet::new();
-        let all = async || {
-            let id = self.submit_array(super::task("EARLY"), 1).await.task_id;
-            let more = ExtendRequest { task_id: id, jobs: 1, ..ExtendRequest::default() };
-            if self.client.extend(more).await.is_ok() {
-                shards.insert(id >> 40);
-            }
-            shards.len() == LocalOptions::default().shards as usize
-        };
-        super::until("every shard knows the newest version", all).await;
+        let shards = LocalOptions::default().shards;
+        // These jobs stay, so they must not count against the limits of a test's users.
+        let task = TaskSpec { owner: "early".into(), ..super::task("EARLY") };
+        for shard in 1..=shards {
+            let mut submissions = std::iter::repeat_with(|| Submission::new(task.clone()).array(1));
+            super::until("every shard knows the newest version", async || {
+                let own = submissions.find(|new| shard_of_submission(&new.id(), shards).0 == shard).unwrap();
+                let task_id = self.client.submit(own).await.unwrap().task_id;
+                self.client.extend(ExtendRequest { task_id, jobs: 1, ..ExtendRequest::default() }).await.is_ok()
+            })
+            .await;
+        }
     }
 
     /// Waits until tasks can have steps.

@@ -8,7 +8,6 @@ mod ways;
 
 use crate::common::{Cluster, DEADLINE, Run, program, run, task, until};
 use crate::security::{raw, token};
-use moso_client::proto::level;
 use moso_client::proto::object::{Share, User, kind};
 use moso_client::v1::{SubmitReply, TaskSpec};
 use moso_client::{Client, ClientOptions, Secret, Submission, TlsOptions, Token};
@@ -27,8 +26,6 @@ struct Site {
 impl Site {
     async fn start(nodes: u32) -> Site {
         let cluster = Cluster::start_with(LocalOptions { nodes, secure: true, ..LocalOptions::default() }).await;
-        let has_level = async || cluster.client.cluster().await.unwrap().feature_level >= level::PLACEMENT;
-        until("operators can give rights to shares", has_level).await;
         cluster.is_of_one_version().await;
         Site { cluster, names: AtomicU32::new(0) }
     }

@@ -6,7 +6,7 @@ use crate::common::{Cluster, eventually, until};
 use crate::panda::client::Venv;
 use crate::panda::{QUEUE, panda_cluster};
 use futures::future::join_all;
-use moso_client::v1::{JobView, Selector};
+use moso_client::v1::{Attempt, JobView, Selector};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -104,7 +104,11 @@ async fn a_broken_task_of_prun_is_mended_while_a_node_is_down() {
     );
     let places: BTreeSet<&str> = scouts.iter().map(|job| job.queue.as_str()).collect();
     assert_eq!(places, BTreeSet::from(SITES));
-    assert!(scouts.iter().all(|job| job.attempt == 1), "the table will not be there the next time: {scouts:?}");
+    // A starved pilot may report an unknown error instead of the payload's, and that is worth another attempt.
+    let mut repeated = scouts.iter().flat_map(|job| job.attempts.iter().filter(|attempt| attempt.number < job.attempt));
+    let is_unknown =
+        |attempt: &Attempt| attempt.errors.first().is_some_and(|error| error.text.starts_with("unknown error"));
+    assert!(repeated.all(is_unknown), "the table will not be there the next time: {scouts:?}");
     until("the task has stopped", async || details(&address, "get_detailed_info", task).await["status"] == "exhausted")
         .await;
     let why = details(&address, "get_detailed_info", task).await["errorDialog"].to_string();
