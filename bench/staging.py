@@ -36,7 +36,7 @@ class Site:
         self.server("stores.py", "rucio", folder / "rucio")
         self.s3 = f"http://127.0.0.1:{self.server('servers/seaweed.py', self.tools, folder / 's3')}"
         self.env |= {"AWS_ENDPOINT_URL": self.s3, "AWS_ACCESS_KEY_ID": "key", "AWS_SECRET_ACCESS_KEY": "secret"}
-        self.start([self.moso, "up", "--nodes", "1", "--insecure", "--data", str(folder / "node")])
+        self.start([self.moso, "up", "--nodes", "1", "--shards", "64", "--insecure", "--data", str(folder / "node")])
         while subprocess.run([self.moso, "queue", "create", "Q"], env=self.env, capture_output=True, check=False).returncode:
             time.sleep(0.2)
         with open(folder / "large", "wb") as file:
