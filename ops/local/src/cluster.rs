@@ -250,18 +250,6 @@ impl LocalCluster {
         }
     }
 
-    /// Starts one more node and returns its number. It waits to be admitted: see [`LocalCluster::object`].
-    pub fn add_node(&mut self) -> Result<u32, LocalError> {
-        let node = self.record.join(&mut self.ports, &*self.options.hooks)?;
-        if self.credentials.is_some() {
-            Credentials::make(&self.folder, &self.record.cluster, std::iter::once(node))?;
-        }
-        self.record.write(&self.folder, &*self.options.hooks, self.credentials.as_ref())?;
-        self.processes.push(None);
-        self.spawn(node)?;
-        Ok(node)
-    }
-
     /// The object that admits a node once it is put into the cluster.
     pub fn object(&self, node: u32) -> Result<Node, LocalError> {
         let member = &self.record.members[self.index(node)?];
@@ -449,7 +437,7 @@ fn matching(record: Record, options: &LocalOptions, folder: &Path) -> Result<Rec
     let nodes = record.members.len() as u32;
     if (nodes, record.shards) != (options.nodes, options.shards) {
         return Err(LocalError::Options(format!(
-            "{} holds a cluster with {nodes} nodes and {} shards, not {} and {}: choose another folder, or use the same numbers",
+            "{} holds a cluster with {nodes} nodes that began with {} shards, not {} and {}: choose another folder, or use the same numbers",
             folder.display(),
             record.shards,
             options.nodes,

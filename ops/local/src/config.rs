@@ -131,7 +131,7 @@ impl Record {
     }
 
     /// Writes only the record.
-    pub fn write_own(&self, folder: &Path) -> Result<(), LocalError> {
+    fn write_own(&self, folder: &Path) -> Result<(), LocalError> {
         let text = toml::to_string(self).expect("strings, numbers and tables are TOML");
         let path = Self::path(folder);
         // Nothing else says which nodes the folder has, so a crash must leave the old record or the new one.

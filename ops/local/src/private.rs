@@ -41,7 +41,7 @@ pub(crate) fn close_cluster(folder: &Path) -> io::Result<()> {
     let is_part = |name: &str| {
         let node = name.strip_prefix("node-").map(|rest| rest.trim_end_matches(".toml").trim_end_matches(".log"));
         node.is_some_and(|node| node.parse::<u32>().is_ok())
-            || ["cluster.toml", "cluster.lock", "history"].contains(&name)
+            || ["cluster.toml", "cluster.lock", "cluster.socket", "history"].contains(&name)
     };
     let mut is_shared = false;
     for entry in fs::read_dir(folder)? {

@@ -164,6 +164,47 @@ async fn the_cluster_of_moso_up_gets_more_nodes_and_keeps_its_jobs() {
 }
 
 #[tokio::test]
+async fn a_running_moso_up_gets_more_nodes_and_its_job_runs_on() {
+    let folder = tempfile::tempdir().unwrap();
+    let moso = async |line: &str| run(&mut moso_in(folder.path(), line)).await;
+    // Longer than the path of a socket may be.
+    let up = |more: &str| format!("up --data {} {more}", "d".repeat(120));
+    let first = Program::start(&mut moso_in(folder.path(), &up("--nodes 3 --shards 2")));
+    until("the cluster is up", async || moso("queue create Q").await.code == Some(0)).await;
+    let script = format!("cd {}; echo began >> ran; until [ -e go ]; do sleep 0.1; done", folder.path().display());
+    let mut submit = moso_in(folder.path(), "submit --queue Q --wait -- sh -c");
+    let job = Program::start(submit.arg(script));
+    let _worker = Program::start(&mut moso_in(folder.path(), "worker --queue Q"));
+    until("the job runs", async || folder.path().join("ran").exists()).await;
+
+    for (more, words) in [
+        ("--nodes 3", "is running already, as process"),
+        ("--nodes 2", "holds a cluster with 3 nodes, not 2"),
+        ("--nodes 4 --insecure", "with other --shards or --insecure"),
+        ("--nodes 4 --shards 3", "with other --shards or --insecure"),
+        ("--nodes 4 --port 1", "leave out --port"),
+    ] {
+        moso(&up(more)).await.refused(&[words]);
+    }
+    assert_eq!(moso(&up("--nodes 4 --shards 2 --json")).await.json(), serde_json::json!({ "nodes": 4, "added": 1 }));
+    until("each node leads a shard", async || {
+        let status = moso("cluster --json").await.json();
+        status["nodes"].as_array().unwrap().iter().filter(|node| node["leaders"].as_u64() > Some(0)).count() == 4
+    })
+    .await;
+    std::fs::write(folder.path().join("go"), "").unwrap();
+    assert_eq!(job.end().await.code, Some(0));
+    assert_eq!(std::fs::read_to_string(folder.path().join("ran")).unwrap(), "began\n");
+
+    let nowhere = crate::common::nowhere();
+    moso(&format!("cluster add-node 5 --api {nowhere} --peer {nowhere} --http {nowhere} --json")).await.json();
+    moso(&up("--nodes 5")).await.refused(&["a node 5 that `moso up` did not start"]);
+    assert!(!folder.path().join("d".repeat(120)).join("node-5.toml").exists());
+    first.signal(Signal::SIGTERM);
+    assert_eq!(first.end().await.code, Some(0));
+}
+
+#[tokio::test]
 async fn moso_up_starts_without_a_first_node_that_was_removed() {
     let folder = tempfile::tempdir().unwrap();
     let works = async |line: &str| run(&mut moso_in(folder.path(), line)).await.code == Some(0);

@@ -1,9 +1,10 @@
-//! Adds nodes to the cluster in a folder, when it is started again.
+//! Adds nodes to a running cluster.
 
 use super::{LocalCluster, LocalOptions, Wanted, check_free, matching};
 use crate::LocalError;
 use crate::config::Record;
-use crate::ports::Ports;
+use crate::secure::Credentials;
+use moso_client::v1::Object;
 use moso_client::{Client, ClientOptions, Code, Error};
 use moso_proto::object::kind;
 use std::path::Path;
@@ -17,51 +18,74 @@ impl LocalCluster {
         Ok(Record::read(folder)?.map(|record| (record.members.len() as u32, record.shards)))
     }
 
-    /// Like [`LocalCluster::start`], but a cluster in the options' folder gets more nodes if it has fewer than they ask for.
-    /// Nodes that were removed from it do not count.
-    pub async fn start_enlarged(mut options: LocalOptions) -> Result<Self, LocalError> {
-        let wanted = options.nodes;
-        let found = options.data.as_deref().map(Self::size_in).transpose()?.flatten();
-        options.nodes = found.map_or(wanted, |(numbers, _)| numbers.max(wanted));
-        // Only the running cluster knows which nodes were removed.
-        loop {
-            Self::enlarge(&options)?;
-            let mut cluster = Self::start(options.clone()).await?;
-            let nodes = cluster.processes.iter().flatten().count() as u32;
-            if nodes == wanted {
-                return Ok(cluster);
-            }
-            cluster.stop().await?;
-            if nodes > wanted || options.nodes >= NUMBERS_MAX {
-                return Err(LocalError::Options(format!(
-                    "{} holds a cluster with {nodes} nodes, not {wanted}: leave out --nodes, and use `moso cluster remove-node` \
-                     to make it smaller",
-                    cluster.folder.display()
-                )));
-            }
-            options.nodes += wanted - nodes;
+    /// Adds nodes until the cluster has as many as are wanted, and returns how many that took. Nodes that were removed from
+    /// it do not count, and are ended. `port`: as in [`LocalOptions`].
+    pub async fn grow_to(&mut self, wanted: u32, port: Option<u16>) -> Result<u32, LocalError> {
+        let (nodes, shards) = (self.nodes(), self.record.shards);
+        matching(self.record.clone(), &LocalOptions { nodes, shards, port, ..self.options.clone() }, &self.folder)?;
+        let client = self.client().await?;
+        let known = self.admit_with(&client).await?;
+        let (before, folder) = (self.processes_running(), self.folder.display().to_string());
+        let refuse = |why: String| Err(LocalError::Options(format!("{folder} holds a cluster with {why}")));
+        if before > wanted {
+            return refuse(format!(
+                "{before} nodes, not {wanted}: leave out --nodes, and use `moso cluster remove-node` to make it smaller"
+            ));
         }
+        // New nodes would get their numbers.
+        let other = known.iter().find(|node| node.name.parse().is_ok_and(|node: u32| node > nodes));
+        if let Some(other) = other.filter(|_| before < wanted) {
+            return refuse(format!(
+                "a node {} that `moso up` did not start: leave out --nodes, and add further ones with `moso cluster add-node`",
+                other.name
+            ));
+        }
+        while self.processes_running() < wanted {
+            if self.nodes() >= NUMBERS_MAX {
+                return refuse(format!(
+                    "{NUMBERS_MAX} present and former nodes, which is the limit: choose another folder"
+                ));
+            }
+            self.add_node_at(port)?;
+            self.admit_with(&client).await?;
+        }
+        self.wait_ready().await?;
+        Ok(wanted - before)
     }
 
-    /// Gives the stopped cluster in the options' folder as many nodes as they ask for, removed ones included, if it has
-    /// fewer. They join at the next start.
-    fn enlarge(options: &LocalOptions) -> Result<(), LocalError> {
-        let Some(folder) = &options.data else { return Ok(()) };
-        let smaller = Record::read(folder)?.filter(|record| (record.members.len() as u32) < options.nodes);
-        let Some(record) = smaller else { return Ok(()) };
-        let (nodes, mut ports) = (record.members.len() as u32, Ports::default());
-        let mut record = matching(record, &LocalOptions { nodes, ..options.clone() }, folder)?;
-        record.addresses().for_each(|address| ports.reserve(address));
-        while (record.members.len() as u32) < options.nodes {
-            record.join(&mut ports, &*options.hooks)?;
-        }
-        drop(ports);
-        if let Some(first) = options.port {
+    /// Starts one more node and returns its number. It waits to be admitted: see [`LocalCluster::object`].
+    pub fn add_node(&mut self) -> Result<u32, LocalError> {
+        self.add_node_at(None)
+    }
+
+    fn add_node_at(&mut self, first_port: Option<u16>) -> Result<u32, LocalError> {
+        let mut record = self.record.clone();
+        let node = record.join(&mut self.ports, &*self.options.hooks)?;
+        if let Some(first) = first_port {
             record = record.at_ports(first)?;
+            // A record cannot shrink again.
+            for address in record.addresses().skip(self.record.addresses().count()) {
+                check_free(address)?;
+                self.ports.reserve(address);
+            }
         }
-        // A record cannot shrink again.
-        record.addresses().try_for_each(|address| check_free(address))?;
-        record.write_own(folder)
+        if self.credentials.is_some() {
+            Credentials::make(&self.folder, &record.cluster, std::iter::once(node))?;
+        }
+        record.write(&self.folder, &*self.options.hooks, self.credentials.as_ref())?;
+        self.record = record;
+        self.processes.push(None);
+        self.spawn(node)?;
+        Ok(node)
+    }
+
+    fn processes_running(&self) -> u32 {
+        self.processes.iter().flatten().count() as u32
+    }
+
+    async fn client(&mut self) -> Result<Client, LocalError> {
+        let addresses = self.wait_for(Wanted::Any).await?;
+        Client::connect_with(addresses, self.client_options(ClientOptions::default())).await.map_err(failed)
     }
 
     /// Admits the added nodes that the cluster does not know yet, and ends those that were removed from it.
@@ -69,18 +93,27 @@ impl LocalCluster {
         if self.is_new && self.record.members.iter().all(|member| !member.joined) {
             return Ok(());
         }
-        let failed = |error: Error| LocalError::io("cannot add nodes to the cluster")(std::io::Error::other(error));
-        let address = self.wait_for(Wanted::Any).await?;
-        let client = Client::connect_with(address, self.client_options(ClientOptions::default())).await;
-        let client = client.map_err(failed)?;
+        let client = self.client().await?;
+        self.admit_with(&client).await.map(drop)
+    }
+
+    /// Returns the nodes that the cluster knew before.
+    async fn admit_with(&mut self, client: &Client) -> Result<Vec<Object>, LocalError> {
         let known = client.list_objects(kind::NODE).await.map_err(failed)?;
-        for node in (1..=self.nodes()).filter(|node| known.iter().all(|object| object.name != node.to_string())) {
+        let is_unknown = |node: &u32| known.iter().all(|object| object.name != node.to_string());
+        let unknown: Vec<u32> =
+            (1..=self.nodes()).filter(|node| self.pid(*node).is_some()).filter(is_unknown).collect();
+        for node in unknown {
             match client.put_object(kind::NODE, &node.to_string(), &self.object(node)?, None).await {
                 // A number is never used twice.
                 Err(Error::Refused { code: Code::Invalid, .. }) => self.kill(node)?,
                 admitted => drop(admitted.map_err(failed)?),
             }
         }
-        Ok(())
+        Ok(known)
     }
+}
+
+fn failed(error: Error) -> LocalError {
+    LocalError::io("cannot add nodes to the cluster")(std::io::Error::other(error))
 }

@@ -1,15 +1,17 @@
 //! `moso up`: a cluster on this machine, in the foreground.
 
+mod requests;
+
 use crate::cli::connect;
 use crate::cli::output::Output;
 use crate::web::{PAGES, Site};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use moso_client::local::LocalAddress;
-use moso_local::{FolderLock, LocalCluster, LocalOptions};
+use moso_local::{FolderLock, LocalCluster, LocalError, LocalOptions};
+use requests::{Request, Requests};
 use serde_json::json;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -18,7 +20,7 @@ const WATCH: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub struct Up {
-    /// Number of nodes. The cluster in `--data` gets more if it has fewer; removed ones do not count. Default: as many as that has, or 3.
+    /// Number of nodes. The cluster in `--data` gets more if it has fewer, also while it runs; removed ones do not count. Default: as many as that has, or 3.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=99))]
     nodes: Option<u32>,
     /// Number of shards to begin with. Default: as many as the cluster in `--data` began with, or 6.
@@ -43,13 +45,21 @@ impl Up {
             .map(signal)
             .collect::<std::io::Result<Vec<_>>>()?;
         let _lock = match &self.data {
-            Some(folder) => Some(FolderLock::take(folder).await?),
+            Some(folder) => match FolderLock::take(folder).await {
+                Err(error @ LocalError::InUse { .. }) => {
+                    return tokio::select! {
+                        grown = self.grow_other(folder, error, out) => grown,
+                        () = any(&mut ends) => out.note("the cluster goes on growing"),
+                    };
+                }
+                lock => Some(lock?),
+            },
             None => None,
         };
         let found = self.data.as_deref().map(LocalCluster::size_in).transpose()?.flatten();
-        let (nodes, shards) = found.unwrap_or((3, 6));
+        let (nodes, shards) = found.unwrap_or((self.nodes.unwrap_or(3), 6));
         let options = LocalOptions {
-            nodes: self.nodes.unwrap_or(nodes),
+            nodes,
             shards: self.shards.unwrap_or(shards),
             data: self.data,
             secure: !self.insecure,
@@ -58,10 +68,15 @@ impl Up {
             ..LocalOptions::default()
         };
         let start = async {
-            match self.nodes {
-                Some(_) => LocalCluster::start_enlarged(options).await,
-                None => LocalCluster::start(options).await,
+            // Only the running cluster knows which nodes were removed.
+            let mut cluster = LocalCluster::start(options).await?;
+            if let Some(wanted) = self.nodes.filter(|_| found.is_some())
+                && let Err(error) = cluster.grow_to(wanted, self.port).await
+            {
+                cluster.stop().await?;
+                return Err(error);
             }
+            Ok(cluster)
         };
         let mut cluster = tokio::select! {
             cluster = start => cluster?,
@@ -79,6 +94,16 @@ impl Up {
         }
         cluster.stop().await?;
         result
+    }
+
+    /// Has the `moso up` that runs in the folder add nodes. If there are none to add, a second one is a mistake.
+    async fn grow_other(&self, folder: &Path, in_use: LocalError, out: &Output) -> Result<()> {
+        let Some(nodes) = self.nodes else { return Err(in_use.into()) };
+        let request = Request { nodes, shards: self.shards, port: self.port, insecure: self.insecure };
+        let added = requests::ask(folder, &request).await?.filter(|added| *added > 0).ok_or(in_use)?;
+        out.show(&json!({ "nodes": nodes, "added": added }), |_| {
+            format!("the running cluster has {nodes} nodes now; `moso cluster` shows how the new ones take over their part\n")
+        })
     }
 }
 
@@ -98,22 +123,39 @@ async fn watch(
     ends: &mut [Signal],
     out: &Output,
 ) -> Result<()> {
-    let mut hangup = signal(SignalKind::hangup())?;
+    let (hangup, requests) = (signal(SignalKind::hangup())?, Requests::listen(cluster.folder()));
     let is_default = local.claim(path)?;
     let site = Site::bind_near(PAGES, connect::client(&local.discovery()).await?).await?;
     announce(cluster, &site.address(), out)?;
-    let mut pages = pin!(site.serve());
     if !is_default {
         out.note(format!(
             "\nAnother local cluster is running, and `moso` uses that one. To use this one: {}",
             variables(local)
         ))?;
     }
+    tokio::select! {
+        () = any(ends) => out.note("stopping"),
+        served = site.serve() => served,
+        failed = supervise(cluster, (local, path), hangup, &requests) => failed,
+    }
+}
+
+/// Passes SIGHUP on and adds nodes on request, until a node fails.
+async fn supervise(
+    cluster: &mut LocalCluster,
+    (local, path): (&LocalAddress, &Path),
+    mut hangup: Signal,
+    requests: &Requests,
+) -> Result<()> {
+    let mut next = Box::pin(requests.next());
     loop {
         tokio::select! {
-            () = any(ends) => return out.note("stopping"),
             _ = hangup.recv() => cluster.reload()?,
-            served = &mut pages => return served,
+            asked = &mut next => {
+                let (request, caller) = asked?;
+                caller.answer(grow(cluster, &request).await).await;
+                next.set(requests.next());
+            }
             () = tokio::time::sleep(WATCH) => {
                 cluster.check()?;
                 // The other local cluster may have ended.
@@ -121,6 +163,18 @@ async fn watch(
             }
         }
     }
+}
+
+async fn grow(cluster: &mut LocalCluster, request: &Request) -> Result<u32> {
+    let folder = cluster.folder().display().to_string();
+    let began = LocalCluster::size_in(cluster.folder())?.map(|(_, shards)| shards);
+    let fits = request.shards.is_none_or(|shards| Some(shards) == began)
+        && request.insecure == cluster.credentials().is_none();
+    ensure!(
+        fits,
+        "the cluster in {folder} is running already, with other --shards or --insecure: give the same, or choose another folder"
+    );
+    Ok(cluster.grow_to(request.nodes, request.port).await?)
 }
 
 /// A shell command that selects a cluster.
