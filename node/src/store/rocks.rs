@@ -153,6 +153,8 @@ pub(super) fn base_options(env: &Env) -> Options {
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(MIB);
     options.set_stats_dump_period_sec(0);
+    // By default even an unused shard would take 4 MiB of the disk for this file.
+    options.set_manifest_preallocation_size(64 << 10);
     never_stall(&mut options);
     options
 }
@@ -260,6 +262,16 @@ mod tests {
         let quota = failed("Disk quota exceeded");
         assert!(quota.is_fatal() && quota.to_string().contains("raise the quota"), "{quota}");
         assert!(failed("Input/output error").is_fatal());
+    }
+
+    #[test]
+    fn an_empty_store_takes_little_of_the_disk() {
+        use std::os::unix::fs::MetadataExt;
+        let folder = tempfile::tempdir().unwrap();
+        let _store = DB::open(&base_options(&Env::new().unwrap()), folder.path()).unwrap();
+        let blocks = folder.path().read_dir().unwrap().map(|file| file.unwrap().metadata().unwrap().blocks());
+        let bytes = blocks.sum::<u64>() * 512;
+        assert!(bytes < MIB as u64, "{bytes}");
     }
 
     #[test]

@@ -124,7 +124,7 @@ impl Sender {
                 (best, since) = (transfer.sent, Instant::now());
             }
             if since.elapsed() > STUCK || !is_passing(&error) {
-                return Err(Error::Read { what: "a snapshot's receiver", reason: error.to_string() });
+                return Err(Error::Read { what: "a snapshot's receiver", reason: reason(&error) });
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -135,6 +135,12 @@ impl Sender {
 
 fn gone(what: &'static str) -> Error {
     Error::Read { what, reason: "it has ended".into() }
+}
+
+/// A refusal in the receiver's own words, which say what it lacks.
+fn reason(error: &CallError) -> String {
+    let CallError::Refused { body, .. } = error else { return error.to_string() };
+    unpack::<Fault>(body).map_or_else(|_| error.to_string(), |fault| fault.message)
 }
 
 /// Whether a retry with the same snapshot may succeed.
