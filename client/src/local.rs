@@ -76,10 +76,15 @@ impl LocalAddress {
         Discovery { addresses, ca, token_file: token, ..Discovery::default() }
     }
 
+    /// A cluster's addresses change when it gets or loses nodes.
+    fn is_same(&self, other: &Self) -> bool {
+        (self.pid, &self.ca) == (other.pid, &other.ca)
+    }
+
     /// Whether the user has chosen a context while this cluster was running.
     pub(crate) fn is_passed_over(&self) -> bool {
         let passed = read_private(&private_file(PASSED_OVER)).ok().flatten();
-        passed.is_some_and(|text| serde_json::from_slice::<Self>(&text).is_ok_and(|passed| passed == *self))
+        passed.is_some_and(|text| serde_json::from_slice::<Self>(&text).is_ok_and(|passed| passed.is_same(self)))
     }
 }
 

@@ -187,6 +187,8 @@ async fn a_running_moso_up_gets_more_nodes_and_its_job_runs_on() {
         moso(&up(more)).await.refused(&[words]);
     }
     assert_eq!(moso(&up("--nodes 4 --shards 2 --json")).await.json(), serde_json::json!({ "nodes": 4, "added": 1 }));
+    let file = folder.path().join(format!("moso-{}.json", nix::unistd::geteuid()));
+    assert_eq!(moso_client::local::LocalAddress::read(&file).unwrap().addresses.len(), 4);
     until("each node leads a shard", async || {
         let status = moso("cluster --json").await.json();
         status["nodes"].as_array().unwrap().iter().filter(|node| node["leaders"].as_u64() > Some(0)).count() == 4

@@ -49,6 +49,7 @@ impl LocalCluster {
             self.add_node_at(port)?;
             self.admit_with(&client).await?;
         }
+        crate::private::close_cluster(&self.folder).map_err(LocalError::io(&folder))?;
         self.wait_ready().await?;
         Ok(wanted - before)
     }

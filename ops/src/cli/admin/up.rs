@@ -5,9 +5,9 @@ mod requests;
 use crate::cli::connect;
 use crate::cli::output::Output;
 use crate::web::{PAGES, Site};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
-use moso_client::local::LocalAddress;
+use moso_client::local::{LocalAddress, write_private};
 use moso_local::{FolderLock, LocalCluster, LocalError, LocalOptions};
 use requests::{Request, Requests};
 use serde_json::json;
@@ -17,6 +17,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// How often to check that the nodes are still running.
 const WATCH: Duration = Duration::from_millis(500);
+/// How long a second `moso up` waits for the first one before it says so.
+const QUIET_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub struct Up {
@@ -49,7 +51,7 @@ impl Up {
                 Err(error @ LocalError::InUse { .. }) => {
                     return tokio::select! {
                         grown = self.grow_other(folder, error, out) => grown,
-                        () = any(&mut ends) => out.note("the cluster goes on growing"),
+                        () = any(&mut ends) => Err(anyhow!("interrupted; the running `moso up` may still add the nodes")),
                     };
                 }
                 lock => Some(lock?),
@@ -87,7 +89,7 @@ impl Up {
         let mut local = LocalAddress::new(running(&cluster, cluster.addrs()));
         local.ca = credentials.map(|credentials| credentials.ca.clone());
         local.token = credentials.map(|credentials| credentials.token.clone());
-        let result = watch(&mut cluster, &local, &path, &mut ends, out).await;
+        let result = watch(&mut cluster, &mut local, &path, &mut ends, out).await;
         // The file may name another cluster.
         if LocalAddress::read(&path).is_ok_and(|found| found == local) {
             std::fs::remove_file(&path).with_context(|| path.display().to_string())?;
@@ -100,7 +102,17 @@ impl Up {
     async fn grow_other(&self, folder: &Path, in_use: LocalError, out: &Output) -> Result<()> {
         let Some(nodes) = self.nodes else { return Err(in_use.into()) };
         let request = Request { nodes, shards: self.shards, port: self.port, insecure: self.insecure };
-        let added = requests::ask(folder, &request).await?.filter(|added| *added > 0).ok_or(in_use)?;
+        let mut asked = std::pin::pin!(requests::ask(folder, &request));
+        let added = match tokio::time::timeout(QUIET_WAIT, &mut asked).await {
+            Ok(added) => added,
+            Err(_) => {
+                out.note(
+                    "waiting for the `moso up` that runs in this folder; if it is suspended, resume it with `fg`",
+                )?;
+                asked.await
+            }
+        };
+        let added = added?.filter(|added| *added > 0).ok_or(in_use)?;
         out.show(&json!({ "nodes": nodes, "added": added }), |_| {
             format!("the running cluster has {nodes} nodes now; `moso cluster` shows how the new ones take over their part\n")
         })
@@ -118,7 +130,7 @@ fn node_program() -> Result<PathBuf> {
 /// Waits for a signal to stop, or for a node to fail.
 async fn watch(
     cluster: &mut LocalCluster,
-    local: &LocalAddress,
+    local: &mut LocalAddress,
     path: &Path,
     ends: &mut [Signal],
     out: &Output,
@@ -143,7 +155,7 @@ async fn watch(
 /// Passes SIGHUP on and adds nodes on request, until a node fails.
 async fn supervise(
     cluster: &mut LocalCluster,
-    (local, path): (&LocalAddress, &Path),
+    (local, path): (&mut LocalAddress, &Path),
     mut hangup: Signal,
     requests: &Requests,
 ) -> Result<()> {
@@ -153,7 +165,14 @@ async fn supervise(
             _ = hangup.recv() => cluster.reload()?,
             asked = &mut next => {
                 let (request, caller) = asked?;
-                caller.answer(grow(cluster, &request).await).await;
+                let added = grow(cluster, &request).await;
+                // Also a refused request has ended the nodes that were removed.
+                let is_default = local.claim(path)?;
+                local.addresses = running(cluster, cluster.addrs());
+                if is_default {
+                    write_private(path, local)?;
+                }
+                caller.answer(added).await;
                 next.set(requests.next());
             }
             () = tokio::time::sleep(WATCH) => {
