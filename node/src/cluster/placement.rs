@@ -5,6 +5,7 @@
 
 use crate::cluster::router::Router;
 use crate::config::Config;
+use crate::model::process::AbortOnPanic;
 use crate::node_state::NodeState;
 use crate::shards::mailbox::{Task, reactor_of};
 use crate::shards::query::MetaQueryCall;
@@ -31,6 +32,8 @@ const AUTHOR: &str = "placement";
 
 /// Runs until the node stops. After an error, `failed` makes the node end.
 pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed: watch::Sender<bool>) {
+    // Without this loop the node would look healthy, but meet no new node and move no replica.
+    let _guard = AbortOnPanic;
     let node_state = local_replicas.node_state.clone();
     let mut controller = Controller { router: router.clone(), up: BTreeMap::new() };
     let mut tables = Tables { read: BTreeMap::new() };

@@ -46,8 +46,8 @@ fn figure(file: &str, key: &str) -> u64 {
     line.and_then(|line| str::from_utf8(line).ok()?.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
-/// Held by the threads that own shards or their log. If one of them panicked and the process did not end, the node
-/// would carry on without it, and callers would wait in vain.
+/// Held by the threads that own shards or their log, and by the placement. If one of them panicked and the process did not
+/// end, the node would carry on without it, and callers would wait in vain.
 pub struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {

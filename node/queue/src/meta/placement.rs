@@ -166,7 +166,9 @@ impl<'a> Plan<'a> {
             let leader = *nodes.first()?;
             let others = nodes.iter().copied().filter(|node| self.able.contains(node));
             let node = others.min_by_key(|&node| (led(node), node))?;
-            (led(leader) >= led(node) + 2).then_some((led(leader) - led(node), shard, node))
+            // A leader that is down is not among the others, and may lead fewer than all of them.
+            let gain = led(leader).checked_sub(led(node)).filter(|gain| *gain >= 2)?;
+            Some((gain, shard, node))
         });
         let (_, shard, node) = candidates.max_by_key(|(gain, shard, _)| (*gain, std::cmp::Reverse(*shard)))?;
         Some(Change::Prefer { shard, node })
@@ -246,6 +248,17 @@ mod tests {
         fn counts(&self) -> Vec<usize> {
             let table = self.table();
             self.up.iter().map(|node| table.replicas.iter().filter(|nodes| nodes.contains(node)).count()).collect()
+        }
+    }
+
+    #[test]
+    fn nothing_moves_while_nodes_restart_that_lead_fewer_shards_than_another() {
+        for shards in 1..=64 {
+            let mut cluster = Cluster::new(&["", "", ""], shards, 3);
+            for up in 0..8 {
+                cluster.up = (1..=3).filter(|node| up >> (node - 1) & 1 == 1).collect();
+                assert_eq!(cluster.settle(), 0, "{shards} shards, with {:?} up", cluster.up);
+            }
         }
     }
 
