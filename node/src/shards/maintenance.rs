@@ -200,7 +200,9 @@ impl Maintenance {
         if now_ms >= entry.maintain_at_ms {
             entry.maintain_at_ms = now_ms + MAINTAIN_MS;
             for peer in group.raft.snapshots_wanted(now_ms) {
-                self.sender.begin(shard, peer, group.store().clone());
+                // The entry that made the follower a member may be applied, but not written yet.
+                group.write_state(false)?;
+                self.sender.begin(shard, peer, group.store().clone(), group.write_in_progress());
             }
             group.maintain(&node_state.meta.load(), now_ms);
         }

@@ -5,6 +5,7 @@ use crate::model::calls::{call, pack, unpack};
 use crate::model::error::Error;
 use crate::net::peer::{CallError, Peers};
 use crate::shards::mailbox::{Mailbox, Task, reactor_of};
+use crate::shards::state_writer::StateWrite;
 use crate::store::state::{Checkpoint, StateStore};
 use crate::store::{self, SharedRocks};
 use bytes::Bytes;
@@ -60,12 +61,13 @@ impl Sender {
         }
     }
 
-    /// Starts sending a snapshot to a follower. Reports the outcome to the shard's reactor.
-    pub fn begin(self: &Arc<Self>, shard: u16, peer: u64, store: Arc<StateStore>) {
+    /// Starts sending a snapshot to a follower, which includes `write`. Reports the outcome to the shard's reactor.
+    pub fn begin(self: &Arc<Self>, shard: u16, peer: u64, store: Arc<StateStore>, write: Option<StateWrite>) {
         let sender = self.clone();
         self.runtime.spawn(async move {
             let Ok(_permit) = sender.permits.clone().acquire_owned().await else { return };
             let start = Instant::now();
+            let _ = tokio::task::spawn_blocking(move || write.as_ref().map(StateWrite::attempt)).await;
             let dir = store::outgoing_dir(&sender.data).join(format!("{shard}-{peer}"));
             let result = sender.run(shard, peer, store, &dir).await;
             let _ = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir)).await;
@@ -103,6 +105,12 @@ impl Sender {
             store.checkpoint(&target, &shared)
         });
         let checkpoint = made.await.map_err(|_| gone("the snapshot's thread"))??;
+        if !has_member(&checkpoint.members, peer) {
+            return Err(Error::Read {
+                what: "a snapshot",
+                reason: "it is older than its receiver's membership".into(),
+            });
+        }
         self.tell(shard, peer, TransferProgress::Created(checkpoint.applied.index));
         let offer = Offer {
             id: rand::random(),
@@ -131,6 +139,11 @@ impl Sender {
         let at = Position { index: offer.index, term: offer.term };
         Ok((at, checkpoint.members, offer.bytes()))
     }
+}
+
+/// Raft ignores a snapshot whose members lack its receiver, but only after all of it was copied.
+fn has_member(members: &ConfState, peer: u64) -> bool {
+    [&members.voters, &members.learners, &members.voters_outgoing].iter().any(|peers| peers.contains(&peer))
 }
 
 fn gone(what: &'static str) -> Error {
@@ -226,5 +239,24 @@ impl Transfer<'_> {
 
     async fn call(&self, kind: u8, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
         self.sender.peers.call(node_of(self.offer.to), self.shard, kind, body, timeout).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_logged_in_the_receivers_words() {
+        let body = pack(&Fault::new(Code::Busy, "the disk has 7 bytes free"));
+        assert_eq!(reason(&CallError::Refused { status: 1, body }), "the disk has 7 bytes free");
+        assert_eq!(reason(&CallError::TooLarge), "the message is too large");
+    }
+
+    #[test]
+    fn learners_and_leaving_voters_are_members() {
+        let members =
+            ConfState { voters: vec![1], learners: vec![2], voters_outgoing: vec![3], ..ConfState::default() };
+        assert_eq!([1, 2, 3, 4].map(|peer| has_member(&members, peer)), [true, true, true, false]);
     }
 }
