@@ -5,7 +5,7 @@ use moso_proto::JobId;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// A shard that has given no lease for this long before a fault rests, or does not exist yet.
+/// A shard that has given no lease for this long before a fault, or after the recovery, rests or does not exist yet.
 const IN_USE_NS: u64 = 2_000_000_000;
 
 /// A fault as clients noticed it.
@@ -66,7 +66,9 @@ pub(super) fn impacts(events: &[Event]) -> Vec<Impact> {
                 impact.recovered_ms = ms(event.ns - healed_ns);
                 impact.gap_ms = ms(gap(&leases.all, begin_ns, event.ns));
                 let is_lately = |at: &u64| (begin_ns.saturating_sub(IN_USE_NS)..=begin_ns).contains(at);
-                let shards = leases.shards.values().filter(|times| times.iter().any(is_lately));
+                let is_soon = |at: &u64| (event.ns..=event.ns + IN_USE_NS).contains(at);
+                let shards =
+                    leases.shards.values().filter(|times| times.iter().any(is_lately) && times.iter().any(is_soon));
                 let shards = shards.map(|times| gap(times, begin_ns, event.ns));
                 impact.shard_gap_ms = ms(shards.max().unwrap_or(0));
             }
@@ -184,6 +186,14 @@ mod tests {
         let at = |ms: u64, what| Event { ns: ms * MS, what };
         let (healed, over) = (What::FaultHealed { fault: 1 }, What::FaultOver { fault: 1 });
         vec![at(begin_ms, begin), at(healed_ms, healed), at(over_ms, over)]
+    }
+
+    #[test]
+    fn a_shard_that_closes_during_a_fault_has_no_gap() {
+        let leases = (0..20).map(|n| lease(n * 100, 1)).chain([lease(90, 2), lease(60_000, 2)]);
+        let mut events: Vec<Event> = leases.chain(fault(110, 500, 600)).collect();
+        events.sort_by_key(|event| event.ns);
+        assert_eq!(impacts(&events)[0].shard_gap_ms, 100.0);
     }
 
     #[test]

@@ -80,7 +80,9 @@ impl Site {
         let mut disk = None;
         if kinds.contains(&FaultKind::DiskFull) {
             let node = rng.random_range(1..=options.nodes);
-            let mib = DISK_MIB + DISK_MIB_PER_MINUTE * args.minutes.ceil() as u64;
+            // On a busy machine, a fault and the recovery from it may take half a minute.
+            let minutes = (args.minutes.ceil() as u64).max(u64::from(args.faults.unwrap_or(0)) / 2);
+            let mib = DISK_MIB + DISK_MIB_PER_MINUTE * minutes;
             let mounted = SmallDisk::mount(node, folder.join(format!("node-{node}")), mib);
             disk = Some(mounted.map_err(|why| anyhow!(why))?);
         }

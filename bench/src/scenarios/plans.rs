@@ -119,6 +119,8 @@ async fn leave(client: &Client, jobs: u32) -> Result<f64> {
 
 /// Moves all jobs of a queue.
 async fn move_all(client: &Client, jobs: u32) -> Result<f64> {
+    // A closed queue takes no jobs.
+    client.put_object(kind::QUEUE, QUEUES[0], &Queue::default(), None).await?;
     fill(client, QUEUES[1], jobs).await?;
     let selector = Some(Selector { queue: QUEUES[1].to_owned(), ..Selector::default() });
     let action = Some(Action::Move(Move { queue: QUEUES[0].to_owned() }));
