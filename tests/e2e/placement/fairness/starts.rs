@@ -158,7 +158,7 @@ async fn try_rate(site: &Site) -> Vec<String> {
     // A retry of several tasks at once may pass for one of them.
     for way in ADDING.into_iter().filter(|way| *way != Way::RetryByOwner) {
         let mut targets = Vec::new();
-        for _ in 0..4 {
+        for _ in 0..6 {
             targets.push(owner.prepare(way).await);
         }
         all.push((way, targets));
@@ -187,8 +187,8 @@ async fn every_way_to_start_a_job_obeys_every_right_ban_and_cap() {
     let site = Site::start(1).await;
     site.share(OTHER).await;
     site.configure(&["user set * max_priority=5000"]).await;
-    let rows = join_all(TABLE.iter().map(|row| Box::pin(try_row(&site, row))));
-    let (rows, of_rate) = tokio::join!(rows, Box::pin(try_rate(&site)));
-    let wrong = [rows.concat(), of_rate].concat();
+    let mut wrong = join_all(TABLE.iter().map(|row| Box::pin(try_row(&site, row)))).await.concat();
+    // Beside the rows, its calls could be so slow that they keep to the rate.
+    wrong.extend(Box::pin(try_rate(&site)).await);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
