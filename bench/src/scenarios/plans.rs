@@ -18,6 +18,8 @@ use tokio::time::sleep;
 
 const QUEUES: [&str; 2] = ["plans-a", "plans-b"];
 const POOL: &str = "plans-a,plans-b";
+/// The first queue is closed by then.
+const MOVED_TO: &str = "plans-c";
 /// Tasks that are submitted at a time, each after the last of its chain.
 const CHAINS: u32 = 256;
 const TASK_JOBS: u32 = 10;
@@ -39,7 +41,7 @@ struct Report {
     waiting: u32,
     /// Time from closing a queue until only the other queue hands out the jobs that could run at both.
     left_s: f64,
-    /// Time until all jobs of a queue were moved to the other one.
+    /// Time until all jobs of a queue were moved to another one.
     moved_s: f64,
 }
 
@@ -52,7 +54,7 @@ async fn measure(common: &Common, args: &Plans, target: &Target) -> Result<bool>
     while client.cluster().await?.feature_level < level::PLANS {
         sleep(POLL).await;
     }
-    for queue in QUEUES {
+    for queue in QUEUES.into_iter().chain([MOVED_TO]) {
         client.put_object(kind::QUEUE, queue, &Queue::default(), None).await?;
     }
     let mut report = Report { tasks: args.tasks, large_jobs: args.large, waiting: args.waiting, ..Report::default() };
@@ -119,11 +121,9 @@ async fn leave(client: &Client, jobs: u32) -> Result<f64> {
 
 /// Moves all jobs of a queue.
 async fn move_all(client: &Client, jobs: u32) -> Result<f64> {
-    // A closed queue takes no jobs.
-    client.put_object(kind::QUEUE, QUEUES[0], &Queue::default(), None).await?;
     fill(client, QUEUES[1], jobs).await?;
     let selector = Some(Selector { queue: QUEUES[1].to_owned(), ..Selector::default() });
-    let action = Some(Action::Move(Move { queue: QUEUES[0].to_owned() }));
+    let action = Some(Action::Move(Move { queue: MOVED_TO.to_owned() }));
     let started = Instant::now();
     let moved = client.act(ActRequest { selector, action, ..ActRequest::default() }).await?.changed;
     ensure!(moved >= u64::from(jobs), "only {moved} of {jobs} jobs moved");
