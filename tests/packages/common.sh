@@ -99,8 +99,9 @@ offline() {
 # A script that starts a cluster, runs the README's first job, and counts the jobs that have finished.
 first_job() {
     local commands
-    commands=$(sed -n '/^    moso queue create /,/^$/{p;/^$/q}' "$checkout/README.md")
-    [[ $commands == *"--count 1000 --wait"* ]] || fail "the README's first job is no longer one that waits for 1000 jobs"
+    commands=$(sed -n '/^```console$/,/^```$/{s/^\$ //p;/^```$/q}' "$checkout/README.md")
+    # This runs in a subshell, so only the script can fail the test.
+    [[ $commands == *"--count 1000 --wait"* ]] || commands="echo 'the README has no first job that waits for 1000 jobs'; exit 1"
     cat <<END
 set -e
 cd "\$HOME"
