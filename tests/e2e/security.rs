@@ -539,18 +539,8 @@ async fn the_limit_of_live_jobs_holds_on_all_nodes() {
     }
     // Remove what was accepted before the nodes knew the limit.
     kill(&cluster.client, of_anna(), 9).await;
-    let asked = eventually("as many jobs as the limit are accepted", async || {
-        let asked = std::time::Instant::now();
-        submit(&nodes[0], CAP).await.ok().map(|_| asked)
-    })
-    .await;
-    let error = eventually("one more is refused", async || {
-        let error = submit(&nodes[0], 1).await.err();
-        // A node counts what it has admitted for half a second. After a slower commit, it must wait for the figures.
-        assert!(error.is_some() || asked.elapsed().as_millis() >= 500, "the limit is exceeded");
-        error
-    })
-    .await;
+    eventually("as many jobs as the limit are accepted", async || submit(&nodes[0], CAP).await.ok()).await;
+    let error = submit(&nodes[0], 1).await.unwrap_err();
     assert_eq!(error.code(), Some(Code::Busy), "{error}");
     assert!(error.to_string().contains("the limit of 50") && error.retry_after().is_some(), "{error}");
     // Another node hears of these submissions long before it has accepted as many by itself.
