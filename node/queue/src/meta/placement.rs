@@ -2,8 +2,9 @@
 //! result, one shard at a time.
 //!
 //! In this order: draining nodes lose their replicas; every shard gets the right number of replicas; those of a shard
-//! are spread over different zones, and all evenly over the nodes; then the preferred leaders are spread. Only numbers
-//! are balanced, because all shards have about the same load in the long run.
+//! are spread over different zones; the preferred leaders are spread; all replicas are spread evenly over the nodes.
+//! Leaders come before replicas because they move without a copy, so a new node works as soon as it has one replica. Only
+//! numbers are balanced, because all shards have about the same load in the long run.
 
 use super::MetaView;
 use moso_proto::{ShardId, setting};
@@ -31,7 +32,7 @@ pub fn next(view: &MetaView, up: &BTreeSet<u32>) -> Option<Change> {
     // A first replica that leaves the table before its node has heard of it is never created, and its shard may need it.
     plan.changing.extend(view.growth().first_replicas.keys());
     let change = emptied.or_else(|| plan.counted());
-    let spread = || plan.spread_zones().or_else(|| plan.spread()).or_else(|| plan.spread_leaders());
+    let spread = || plan.spread_zones().or_else(|| plan.spread_leaders()).or_else(|| plan.spread());
     change.or_else(|| if view.setting(&setting::REBALANCE) == 1 { spread() } else { None })
 }
 
@@ -66,6 +67,10 @@ impl<'a> Plan<'a> {
 
     fn count(&self, node: u32) -> usize {
         self.counts.get(&node).copied().unwrap_or(0)
+    }
+
+    fn led(&self, node: u32) -> usize {
+        self.leaders.get(&node).copied().unwrap_or(0)
     }
 
     fn drains(&self, node: u32) -> bool {
@@ -155,19 +160,20 @@ impl<'a> Plan<'a> {
                     && !nodes.contains(&to)
                     && self.neighbours(to, &others) <= self.neighbours(from, &others)
             };
-            let (shard, _) = self.shards().find(|(_, nodes)| moves(nodes))?;
+            // Best is a shard that `to` can then take over. A leader's own replica comes last: it must hand over to move.
+            let cost = |nodes: &[u32]| (self.led(nodes[0]) < self.led(to) + 2, nodes[0] == from);
+            let (shard, _) = self.shards().filter(|(_, nodes)| moves(nodes)).min_by_key(|(_, nodes)| cost(nodes))?;
             Some(Change::Replace { shard, from: Some(from), to: Some(to) })
         })
     }
 
     fn spread_leaders(&self) -> Option<Change> {
-        let led = |node: u32| self.leaders.get(&node).copied().unwrap_or(0);
         let candidates = self.shards().filter_map(|(shard, nodes)| {
             let leader = *nodes.first()?;
             let others = nodes.iter().copied().filter(|node| self.able.contains(node));
-            let node = others.min_by_key(|&node| (led(node), node))?;
+            let node = others.min_by_key(|&node| (self.led(node), node))?;
             // A leader that is down is not among the others, and may lead fewer than all of them.
-            let gain = led(leader).checked_sub(led(node)).filter(|gain| *gain >= 2)?;
+            let gain = self.led(leader).checked_sub(self.led(node)).filter(|gain| *gain >= 2)?;
             Some((gain, shard, node))
         });
         let (_, shard, node) = candidates.max_by_key(|(gain, shard, _)| (*gain, std::cmp::Reverse(*shard)))?;
@@ -224,21 +230,29 @@ mod tests {
 
         /// Makes and settles all changes, and returns their number.
         fn settle(&mut self) -> usize {
-            for changes in 0..1_000 {
-                let view = MetaView::new(&self.machine).unwrap();
-                let Some(change) = next(&view, &self.up) else { return changes };
-                let mut table = view.shards().clone();
-                match change {
-                    Change::Replace { shard, from, to } => {
-                        table.replace(shard, from, to).unwrap();
-                        self.put(kind::SHARDS, "table", serde_json::to_string(&table).unwrap());
-                        table.settle(shard);
-                    }
-                    Change::Prefer { shard, node } => table.prefer(shard, node).unwrap(),
+            (0..1_000).find(|_| self.step().is_none()).expect("it ends")
+        }
+
+        /// Makes and settles the next change.
+        fn step(&mut self) -> Option<Change> {
+            let view = MetaView::new(&self.machine).unwrap();
+            let change = next(&view, &self.up)?;
+            let mut table = view.shards().clone();
+            match change {
+                Change::Replace { shard, from, to } => {
+                    table.replace(shard, from, to).unwrap();
+                    self.put(kind::SHARDS, "table", serde_json::to_string(&table).unwrap());
+                    table.settle(shard);
                 }
-                self.put(kind::SHARDS, "table", serde_json::to_string(&table).unwrap());
+                Change::Prefer { shard, node } => table.prefer(shard, node).unwrap(),
             }
-            panic!("it never ends");
+            self.put(kind::SHARDS, "table", serde_json::to_string(&table).unwrap());
+            Some(change)
+        }
+
+        fn leaders(&self) -> Vec<usize> {
+            let table = self.table();
+            self.up.iter().map(|node| table.replicas.iter().filter(|nodes| nodes[0] == *node).count()).collect()
         }
 
         fn table(&self) -> ShardTable {
@@ -275,6 +289,23 @@ mod tests {
         assert_eq!(cluster.counts(), [6, 6, 6, 6]);
         let leaders = cluster.table().replicas.iter().filter(|nodes| nodes[0] == 4).count();
         assert_eq!(leaders, 2);
+    }
+
+    #[test]
+    fn each_new_node_leads_after_one_copy_and_in_the_end_its_part() {
+        for nodes in [4, 5, 9, 27] {
+            let mut cluster = Cluster::new(&vec![""; nodes], 64, 3);
+            let mut copies = 0;
+            while cluster.leaders().contains(&0) {
+                copies += usize::from(matches!(cluster.step().unwrap(), Change::Replace { .. }));
+            }
+            assert_eq!(copies, nodes - 3);
+            cluster.settle();
+            let spread = |counts: Vec<usize>| counts.iter().max().unwrap() - counts.iter().min().unwrap();
+            assert!(spread(cluster.counts()) <= 1, "{:?}", cluster.counts());
+            // Two nodes even out their leaderships only if they share a shard.
+            assert!(spread(cluster.leaders()) <= 2, "{:?}", cluster.leaders());
+        }
     }
 
     #[test]
