@@ -20,13 +20,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// How often the table is checked when nothing changes.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Rounds for which a node must be up before it gets replicas, so that an unstable one gets none.
-const UP_ROUNDS: u32 = 6;
-/// Rounds for which a replica must be missing before it is replaced.
-const LOST_ROUNDS: u32 = 10;
+/// How often the meta group's leader checks it while replicas move: the next move waits for one to end.
+const INTERVAL_MOVING: Duration = Duration::from_millis(100);
+/// How long a node must be up before it gets replicas, so that an unstable one gets none.
+const UP_MIN: Duration = Duration::from_millis(2_500);
+/// How long a replica must be missing before it is replaced.
+const LOST_MIN: Duration = Duration::from_millis(4_500);
 /// The author recorded for changes made by this module.
 const AUTHOR: &str = "placement";
 
@@ -78,13 +81,18 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed
         }
         tables.round(&local_replicas, &router, &view).await;
         announce(&local_replicas.config, &router, &view).await;
-        if node_state.meta_leader.load(Ordering::Relaxed) == node_state.node {
+        let leads = node_state.meta_leader.load(Ordering::Relaxed) == node_state.node;
+        if leads {
             controller.round(&node_state, &view).await;
         } else {
             controller.up.clear();
         }
-        let _ =
-            tokio::time::timeout_at(node_state.clock.beat_after(INTERVAL), node_state.meta_changed.notified()).await;
+        let interval = if leads && view.shards().changing().next().is_some() { INTERVAL_MOVING } else { INTERVAL };
+        let changed = node_state.meta_changed.notified();
+        // Otherwise the objects have changed during the round, perhaps by the round itself.
+        if node_state.meta.load().version() == view.version() {
+            let _ = tokio::time::timeout_at(node_state.clock.beat_after(interval), changed).await;
+        }
     }
 }
 
@@ -157,8 +165,8 @@ impl Tables {
 struct Repair {
     router: Arc<Router>,
     node: u32,
-    /// Rounds for which a shard's replica was missing. It may just have been moved away, which this node learns late.
-    lost: BTreeMap<u16, u32>,
+    /// Since when a shard's replica is missing. It may just have been moved away, which this node learns late.
+    lost: BTreeMap<u16, Instant>,
 }
 
 impl Repair {
@@ -167,14 +175,12 @@ impl Repair {
         metrics::gauge!("moso_replicas_missing").set(lost.len() as f64);
         let mut due = None;
         for &shard in lost {
-            let rounds = self.lost.entry(shard).or_default();
-            *rounds += 1;
-            if *rounds >= LOST_ROUNDS {
+            if self.lost.entry(shard).or_insert_with(Instant::now).elapsed() >= LOST_MIN {
                 due = due.or(Some(shard));
             }
         }
         let (Some(shard), Some(version)) = (due, view.shards_version()) else { return };
-        self.lost.insert(shard, 0);
+        self.lost.insert(shard, Instant::now());
         let mut table = view.shards().clone();
         match table.replace(shard, Some(self.node), Some(self.node)) {
             Ok(()) => {
@@ -190,8 +196,8 @@ impl Repair {
 
 struct Controller {
     router: Arc<Router>,
-    /// Rounds for which each node has been up.
-    up: BTreeMap<u32, u32>,
+    /// The nodes that are up, and since when.
+    up: BTreeMap<u32, Instant>,
 }
 
 impl Controller {
@@ -199,12 +205,8 @@ impl Controller {
         if view.version() == 0 {
             return;
         }
-        for &node in view.nodes().keys() {
-            let up = node == node_state.node || self.router.peers.is_connected(node);
-            let rounds = self.up.entry(node).or_default();
-            *rounds = if up { rounds.saturating_add(1) } else { 0 };
-        }
-        self.up.retain(|node, _| view.node(*node).is_some());
+        let up = view.nodes().keys().filter(|&&node| node == node_state.node || self.router.peers.is_connected(node));
+        self.up = up.map(|&node| (node, self.up.get(&node).copied().unwrap_or_else(Instant::now))).collect();
         self.raise_level(node_state, view).await;
         if self.grow(node_state, view).await {
             return;
@@ -237,7 +239,7 @@ impl Controller {
 
     /// The nodes that may get replicas.
     fn steady(&self, node_state: &NodeState) -> impl Iterator<Item = u32> {
-        let steady = self.up.iter().filter(|(_, rounds)| **rounds >= UP_ROUNDS).map(|(node, _)| *node);
+        let steady = self.up.iter().filter(|(_, since)| since.elapsed() >= UP_MIN).map(|(node, _)| *node);
         steady.filter(|&node| !node_state.is_draining(node))
     }
 

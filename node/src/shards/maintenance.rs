@@ -28,7 +28,8 @@ use std::sync::atomic::Ordering;
 /// Log kept for replicas that are receiving a snapshot, as a multiple of what is kept for lagging ones: about as much
 /// as is written in the meantime.
 const SNAPSHOT_KEEP_FACTOR: u64 = 4;
-/// Interval for managing snapshots and reconciling members, ms.
+/// Interval for managing snapshots and reconciling members, ms. A leader whose shard is changing its replicas does that
+/// in every tick, because a move has about eight steps.
 const MAINTAIN_MS: u64 = 500;
 /// Interval at which a leader checks whether its preferred node could lead, ms.
 const BALANCE_MS: u64 = 5_000;
@@ -197,7 +198,7 @@ impl Maintenance {
                 K::flush_begun(group);
             }
         }
-        if now_ms >= entry.maintain_at_ms {
+        if now_ms >= entry.maintain_at_ms || is_moving(group.replica(), node_state) {
             entry.maintain_at_ms = now_ms + MAINTAIN_MS;
             for peer in group.raft.snapshots_wanted(now_ms) {
                 // The entry that made the follower a member may be applied, but not written yet.
@@ -231,6 +232,13 @@ impl Maintenance {
             self.writer.write(LogTask::Cut { shard, index: at.index, term: at.term });
         }
     }
+}
+
+/// Whether this leader can take the next step of a move. A handover gets its time: repeating it could pick another heir.
+fn is_moving(replica: &Replica, node_state: &NodeState) -> bool {
+    replica.serving_term().is_some()
+        && !replica.is_transferring()
+        && node_state.meta.load().shards().leaving.contains_key(&replica.shard())
 }
 
 /// Lets the preferred node of a group without a leader campaign as soon as it reaches a majority. A starting cluster
