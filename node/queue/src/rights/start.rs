@@ -4,8 +4,8 @@ use super::Principal;
 use crate::Fault;
 use crate::limits::{PRIORITY_DEFAULT, PRIORITY_MAX};
 use crate::meta::{MetaView, QueueEntry};
-use moso_proto::object::EVERYBODY;
 use moso_proto::object::account::{GROUP, parent_of};
+use moso_proto::object::{EVERYBODY, QueueState};
 use moso_proto::{Code, level};
 use serde::{Deserialize, Serialize};
 
@@ -162,7 +162,13 @@ pub fn check_queue(queue: &QueueEntry, meta: &MetaView, now_ms: u64) -> Result<(
     if meta.takes_jobs(queue, now_ms) {
         return Ok(());
     }
-    let text = format!("queue {} takes no jobs at the moment: {}", queue.name, queue.queue.reason);
+    let reason = match queue.queue.reason.as_str() {
+        _ if queue.is_pool() => "all queues that it stands for are offline or drain",
+        "" if queue.queue.state == QueueState::Offline => "it is offline",
+        "" => "it drains",
+        reason => reason,
+    };
+    let text = format!("queue {} takes no jobs at the moment: {reason}", queue.name);
     let fault = Fault { retry_after_ms: CLOSED_RETRY_MS, ..Fault::new(Code::Unavailable, text) };
     Err(Denied { check: Check::Queue, fault })
 }

@@ -1,5 +1,5 @@
 use super::Principal;
-use super::start::{Check, Start, Way};
+use super::start::{Check, Start, Way, check_queue};
 use crate::meta::{MetaCommand, MetaMachine, MetaReply, MetaView, Traits};
 use moso_proto::level;
 use moso_proto::object::{Node, ShardTable, kind};
@@ -122,5 +122,18 @@ fn a_ban_holds_whoever_asks_but_operators_can_move_the_jobs_away() {
         (Way::Submit, "limit:seats", "", operator, Some(Check::Role)),
     ] {
         assert_eq!(failed(Start { way, ..start(owner, group) }, &who, &meta), expected, "{way:?} {owner} {who:?}");
+    }
+}
+
+#[test]
+fn a_closed_queue_gives_its_state_if_nobody_gave_a_reason() {
+    for (json, reason) in [
+        (r#"{"state":"offline"}"#, "it is offline"),
+        (r#"{"state":"brokeroff"}"#, "it drains"),
+        (r#"{"state":"offline","reason":"power cut"}"#, "power cut"),
+    ] {
+        let meta = view(level::PLACEMENT, &[(kind::QUEUE, "CERN", json)]);
+        let denied = check_queue(meta.queue("CERN").unwrap(), &meta, 0).unwrap_err();
+        assert_eq!(denied.fault.message, format!("queue CERN takes no jobs at the moment: {reason}"));
     }
 }
