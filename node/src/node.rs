@@ -54,7 +54,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
 /// Maximum object changes waiting for the meta group.
@@ -153,7 +153,7 @@ pub async fn run(
 
     let (disk, log) = (node_state.disk.clone(), built.log.clone());
     let _watch = Watch::start(disk.clone(), folder.lasting_parts()?, clock).map_err(threads)?;
-    let (failed, mut failure) = watch::channel(false);
+    let (failed, mut failure) = unbounded_channel();
     let threads = start_threads(&config, built, &loops, &outbound, &peers, clock, &failed)?;
 
     let hints_info = info.clone();
@@ -182,16 +182,15 @@ pub async fn run(
     drop(on_api);
     tracing::info!(node = config.node, api = %config.api, peer = %config.peer, http = %config.http, "started");
 
-    let mut failed_now = false;
-    tokio::select! {
-        () = stop => {}
-        _ = failure.changed() => failed_now = *failure.borrow(),
-    }
-    if failed_now {
-        // A reactor has failed, so its state in memory must not be served.
+    let failure = tokio::select! {
+        () = stop => None,
+        error = failure.recv() => error,
+    };
+    if let Some(error) = failure {
+        // After a reactor has failed, its state in memory must not be served.
         disk.stop();
         loops.stop().await;
-        return Err(Error::Read { what: "a shard", reason: "its reactor has stopped, see above".into() });
+        return Err(error);
     }
     tracing::info!("stopping");
     sessions_here.drain();
@@ -231,7 +230,7 @@ fn start_threads(
     outbound: &Outbound,
     peers: &Arc<Peers>,
     clock: Clock,
-    failed: &watch::Sender<bool>,
+    failed: &UnboundedSender<Error>,
 ) -> Result<Vec<JoinHandle<()>>, Error> {
     let Built { mailboxes, node_state, groups, log, shared } = built;
     let sender =
@@ -375,13 +374,13 @@ fn open_disk(config: &Config, data: &std::path::Path) -> Result<Disk, Error> {
     Disk::open(config.node, data, limits, config.disk_stuck_ms, need)
 }
 
-async fn run_reactor(reactor: Reactor, failed: watch::Sender<bool>) {
+async fn run_reactor(reactor: Reactor, failed: UnboundedSender<Error>) {
     let _guard = crate::model::process::AbortOnPanic;
     let disk = reactor.node_state.disk.clone();
     if let Err(error) = reactor.run().await {
         write_down(disk.folder(), disk.node(), &error);
         tracing::error!(%error, "a reactor failed; stopping the node");
-        let _ = failed.send(true);
+        let _ = failed.send(error);
     }
 }
 

@@ -5,6 +5,7 @@
 
 use crate::cluster::router::Router;
 use crate::config::Config;
+use crate::model::error::Error;
 use crate::model::process::AbortOnPanic;
 use crate::node_state::NodeState;
 use crate::shards::mailbox::{Task, reactor_of};
@@ -19,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
 
 /// How often the table is checked when nothing changes.
@@ -34,7 +35,7 @@ const LOST_MIN: Duration = Duration::from_millis(4_500);
 const AUTHOR: &str = "placement";
 
 /// Runs until the node stops. After an error, `failed` makes the node end.
-pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed: watch::Sender<bool>) {
+pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed: UnboundedSender<Error>) {
     // Without this loop the node would look healthy, but meet no new node and move no replica.
     let _guard = AbortOnPanic;
     let node_state = local_replicas.node_state.clone();
@@ -46,12 +47,11 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed
         let view = node_state.meta.load_full();
         if !router.peers.use_level(view.level()) {
             let (level, known) = (view.level(), router.peers.own_level());
-            tracing::error!(
-                level,
-                known,
-                "the cluster uses features that this version does not support: start a newer version"
+            let reason = format!(
+                "the cluster uses features that this version does not support (level {level}, and it knows {known}): \
+                 start a newer version"
             );
-            let _ = failed.send(true);
+            let _ = failed.send(Error::Config(vec![reason]));
             return;
         }
         if met.replace(view.version()) != Some(view.version()) {
@@ -71,7 +71,7 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed
             }
             Ok(Err(error)) => {
                 tracing::error!(%error, "cannot change the local replicas to match the shard table; stopping");
-                let _ = failed.send(true);
+                let _ = failed.send(error);
                 return;
             }
             Err(_) => {}

@@ -50,7 +50,8 @@ impl LocalReplicas {
         let table = view.shards();
         let (configured, founding) = (self.config.shards, view.growth().founding);
         if configured != founding {
-            return Err(Error::Config(vec![format!("shards = {configured}: the cluster was created with {founding}")]));
+            let reason = format!("shards = {configured}: the cluster was created with {founding}, so set it to that");
+            return Err(Error::Config(vec![reason]));
         }
         let mut wanted_here = Vec::new();
         for (slot, nodes) in self.node_state.shards.with_new().zip(&table.replicas) {

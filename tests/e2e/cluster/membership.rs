@@ -165,7 +165,7 @@ async fn all_nodes_are_upgraded_one_by_one_and_no_request_fails() {
     // A real release stops earlier, at the format of its state.
     let reason = match std::env::var_os("MOSO_RELEASED") {
         Some(_) => "this version reads up to",
-        None => "features that this version does not support",
+        None => "moso-node: the cluster uses features that this version does not support",
     };
     assert!(said.contains(reason), "{said}");
     load.progress(JOBS).await;
