@@ -10,13 +10,13 @@ pub struct ReplicaConfig {
     pub shard: u16,
     /// This replica's id: not 0, and never reused. A replica that lost its data returns under a new id.
     pub peer: u64,
-    /// Ticks without a leader before a replica campaigns: a random number between this and twice this. A leader without
+    /// Ticks without a leader before a replica campaigns: between this and twice this. A leader without
     /// a quorum also keeps leading for this long.
     pub election_ticks: u32,
     /// Ticks between a leader's heartbeats. Less than `election_ticks`.
     pub heartbeat_ticks: u32,
     /// Campaign after exactly `election_ticks` plus this, which must be less than `election_ticks`. Makes simulations
-    /// repeatable; `None` lets Raft choose at random.
+    /// repeatable; `None` lets the voters take turns, and then Raft choose at random.
     pub election_jitter_ticks: Option<u32>,
     /// Maximum bytes of entries per append.
     pub append_bytes_max: usize,

@@ -1,5 +1,6 @@
 //! One replica of a shard's Raft group.
 
+mod election;
 mod snapshot;
 mod status;
 
@@ -105,6 +106,7 @@ impl Replica {
             raft.state != StateRole::Leader && raft.election_elapsed + 1 >= raft.randomized_election_timeout();
         if !(campaigns && self.is_behind()) {
             self.raw.tick();
+            self.repeat_pre_vote();
         }
     }
 
@@ -362,7 +364,7 @@ impl Replica {
         self.raw.store().truncated()
     }
 
-    /// Campaign after exactly `election_ticks` plus this many; `None` lets Raft choose at random. For simulations.
+    /// Campaign after exactly `election_ticks` plus this many; `None` lets the replica choose. For simulations.
     ///
     /// # Panics
     /// If `ticks` is not less than `election_ticks`.
@@ -381,7 +383,7 @@ impl Replica {
     /// Called before each tick, because raft draws a new timeout at every change of role or term, and checks it only in
     /// a tick.
     fn pin_election(&mut self) {
-        if let Some(jitter) = self.config.election_jitter_ticks {
+        if let Some(jitter) = self.config.election_jitter_ticks.or_else(|| self.turn_ticks()) {
             let ticks = self.config.election_ticks + jitter;
             self.raw.raft.set_randomized_election_timeout(ticks as usize);
         }

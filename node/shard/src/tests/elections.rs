@@ -1,6 +1,8 @@
 use super::cluster::{Cluster, Disk, config, open};
 use crate::members::Members;
-use crate::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Error, Message, MessageType, Pending, Read, Role};
+use crate::{
+    ConfChangeSingle, ConfChangeType, ConfChangeV2, Error, Message, MessageType, Pending, Read, ReplicaConfig, Role,
+};
 
 #[test]
 fn the_shortest_timeout_is_elected_and_all_agree() {
@@ -37,6 +39,42 @@ fn the_same_ticks_give_the_same_history() {
         cluster.nodes.values().map(|node| node.roles.clone()).collect::<Vec<_>>()
     };
     assert_eq!(history(), history());
+}
+
+/// Three replicas with the timeouts of a node, whose leader 1 was just cut off. `behind` lacks the last entry.
+fn without_its_leader(shard: u16, behind: Option<u64>) -> Cluster {
+    let mut cluster = Cluster::with(3, |peer| ReplicaConfig::new(shard, peer));
+    cluster.elect(1);
+    cluster.cut.extend(behind);
+    cluster.propose(1, "last");
+    cluster.settle();
+    cluster.cut = [1].into();
+    cluster
+}
+
+fn heir_after(cluster: &mut Cluster, ticks: usize) -> Option<u64> {
+    cluster.tick(ticks);
+    cluster.leaders().into_iter().find(|peer| *peer != 1)
+}
+
+#[test]
+fn followers_take_turns_so_that_one_election_is_enough() {
+    for shard in 1..=64 {
+        let (first, second) = if shard % 2 == 0 { (2, 3) } else { (3, 2) };
+        let mut cluster = without_its_leader(shard, None);
+        assert_eq!([23, 1].map(|ticks| heir_after(&mut cluster, ticks)), [None, Some(first)]);
+        let mut cluster = without_its_leader(shard, Some(first));
+        assert_eq!([29, 1].map(|ticks| heir_after(&mut cluster, ticks)), [None, Some(second)]);
+        assert_eq!(cluster.replica(second).term(), 2);
+    }
+}
+
+#[test]
+fn a_pre_vote_that_came_too_early_is_repeated() {
+    let mut cluster = without_its_leader(2, Some(3));
+    // Replica 3 has missed these ticks, so it still believes in the leader when 2 asks. Only 2 can win.
+    (0..10).for_each(|_| cluster.replica(2).tick());
+    assert_eq!([14, 10].map(|ticks| heir_after(&mut cluster, ticks)), [None, Some(2)]);
 }
 
 #[test]
