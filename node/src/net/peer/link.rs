@@ -163,6 +163,10 @@ impl Link {
     pub(super) fn flush(&self) {
         while !self.queue.lock().items.is_empty() && !self.blocked.load(Ordering::Acquire) {
             let Some(mut socket) = self.socket.try_lock() else { return };
+            // The connection's task may have begun to wait since the check above. A write from here would take its waker.
+            if self.blocked.load(Ordering::Acquire) {
+                return;
+            }
             // If the socket is full, only the connection's task waits for it, and polls it again for that.
             if self.write(&mut socket, &mut Context::from_waker(Waker::noop())).is_pending() {
                 self.blocked.store(true, Ordering::Release);

@@ -53,7 +53,11 @@ async fn messages_arrive_in_order_from_any_thread() {
         .collect();
     let mut expected = [0; THREADS as usize];
     while expected != [MESSAGES; THREADS as usize] {
-        let Event::Raft(1, messages) = two.next().await else { panic!("only messages were sent") };
+        let event = tokio::select! {
+            event = two.next() => event,
+            event = one.next() => panic!("the sender has dropped its queue: {event:?}"),
+        };
+        let Event::Raft(1, messages) = event else { panic!("only messages were sent") };
         for (thread, message) in messages {
             let number = &mut expected[usize::from(thread)];
             assert_eq!(message[..4], number.to_le_bytes());
