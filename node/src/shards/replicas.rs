@@ -183,7 +183,19 @@ fn remove_rest(data: &Path, shard: u16, peer: u64, gone: &Path) -> Result<(), Er
     for dir in store::replicas_on_disk(data)?.remove(&(shard, peer)).unwrap_or_default() {
         std::fs::remove_dir_all(dir).map_err(io)?;
     }
+    remove_parts(data, &format!("{shard}-{peer}.")).map_err(io)?;
     std::fs::remove_dir_all(gone).map_err(io)
+}
+
+/// Removes the incomplete snapshots whose names begin with `prefix`. Those of other replicas may still be arriving.
+fn remove_parts(data: &Path, prefix: &str) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(data.join("shards"))? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(|name| name.starts_with(prefix) && name.ends_with(".part")) {
+            std::fs::remove_dir_all(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 fn gone_path(dir: &Path) -> PathBuf {
@@ -199,7 +211,7 @@ fn rename_gone(dir: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Completes removals that were interrupted when the node stopped, and empties the folder of outgoing snapshots.
+/// Completes removals that were interrupted when the node stopped, and removes the snapshots that were on their way.
 ///
 /// # Errors
 /// `Io`; the log cannot be written.
@@ -225,5 +237,5 @@ pub fn finish_destroying(data: &Path, log: &SegmentLog) -> Result<(), Error> {
         log.remove(shard)?;
         remove_rest(data, shard, peer, &entry.path())?;
     }
-    Ok(())
+    remove_parts(data, "").map_err(io)
 }

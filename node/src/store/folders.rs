@@ -35,7 +35,7 @@ pub fn outgoing_dir(data: &Path) -> PathBuf {
     data.join("outgoing")
 }
 
-/// The folders of states on disk, by shard and replica. Removes the remains of incomplete snapshots.
+/// The folders of states on disk, by shard and replica, without snapshots that are incomplete.
 pub fn replicas_on_disk(data: &Path) -> Result<BTreeMap<(u16, u64), Vec<PathBuf>>, Error> {
     let dir = shards_dir(data);
     let io = |error| Error::io(format!("reading {}", dir.display()), error);
@@ -48,10 +48,6 @@ pub fn replicas_on_disk(data: &Path) -> Result<BTreeMap<(u16, u64), Vec<PathBuf>
     for entry in entries {
         let entry = entry.map_err(io)?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.ends_with(".part") {
-            std::fs::remove_dir_all(entry.path()).map_err(io)?;
-            continue;
-        }
         let (replica, copy) = name.split_once('.').map_or((name.as_str(), None), |(a, b)| (a, Some(b)));
         let parsed = replica.split_once('-').and_then(|(shard, peer)| Some((shard.parse().ok()?, peer.parse().ok()?)));
         if let Some(key) = parsed

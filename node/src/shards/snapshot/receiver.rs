@@ -204,7 +204,11 @@ impl Receiver {
             part.file.sync_all().map_err(|error| Error::io(format!("syncing {name} of a snapshot"), error))?;
         }
         let whole = store::snapshot_dir(&self.data, shard, snapshot.offer.to, snapshot.offer.index);
-        let _ = std::fs::remove_dir_all(&whole);
+        // An earlier leader has sent the same state, which may be in use. If it is just being removed, the leader's
+        // message is refused, and it sends the snapshot again.
+        if whole.exists() {
+            return std::fs::remove_dir_all(&snapshot.part).map_err(|error| Error::io("removing a snapshot", error));
+        }
         put_in_place(&snapshot.part, &whole)?;
         let opened = self.open(shard, snapshot, &whole);
         if opened.is_err() {

@@ -90,6 +90,34 @@ fn state_at(dir: &Path, index: u64, shared: &SharedRocks) {
     store.flush().unwrap();
 }
 
+#[test]
+fn a_second_snapshot_of_the_same_entry_leaves_the_first_alone() {
+    let data = tempfile::tempdir().unwrap();
+    let (receiver, shared) = (receiver(data.path()), shared());
+    let first = store::snapshot_dir(data.path(), SHARD, PEER, 9);
+    state_at(&first, 9, &shared);
+    let in_use = StateStore::open(&first, SHARD, &shared).unwrap();
+    receiver.offer(SHARD, PEER, offer(1, &[("a", 4)])).unwrap();
+    receiver.chunk(SHARD, head(1, 0, 0), b"abcd").unwrap();
+    receiver.done(SHARD, &Done { id: 1, checksums: vec![crc32c::crc32c(b"abcd")] }).unwrap();
+    drop(in_use);
+    assert_eq!(StateStore::open(&first, SHARD, &shared).unwrap().applied().unwrap().0.index, 9);
+    assert_eq!(std::fs::read_dir(data.path().join("shards")).unwrap().count(), 1);
+}
+
+#[test]
+fn an_arriving_snapshot_outlasts_the_opening_of_another_replica_but_not_a_restart() {
+    let data = tempfile::tempdir().unwrap();
+    let log = SegmentLog::open(&store::log_dir(data.path()), &LogOptions::default()).unwrap();
+    receiver(data.path()).offer(SHARD, PEER, offer(1, &[("a", 4)])).unwrap();
+    let part = store::snapshot_dir(data.path(), SHARD, PEER, 9).with_extension("9.part");
+    open::open_store(data.path(), SHARD + 1, PEER, &log, &shared()).unwrap();
+    assert!(part.exists());
+    assert!(!store::replicas_on_disk(data.path()).unwrap().contains_key(&(SHARD, PEER)));
+    crate::shards::replicas::finish_destroying(data.path(), &log).unwrap();
+    assert!(!part.exists());
+}
+
 /// A crash while states are swapped leaves two folders. The log determines which one is used.
 #[test]
 fn the_log_says_which_folder_counts() {
