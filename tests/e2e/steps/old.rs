@@ -2,7 +2,7 @@
 
 use crate::common::{Cluster, http, report, result, run, take_one, task, until};
 use moso_client::Code;
-use moso_client::proto::object::{ShardTable, kind};
+use moso_client::proto::object::{Setting, ShardTable, kind};
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{FindRequest, Hold, Kill, Outcome, Parent, Selector, SubmitRequest, TaskSubmission};
 use moso_local::LocalOptions;
@@ -69,6 +69,8 @@ async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
 async fn tasks_are_accepted_and_their_files_fetched_while_the_meta_group_has_no_leader() {
     // All five nodes vote in the meta group, and three have the shard.
     let mut cluster = Cluster::start_with(LocalOptions { nodes: 5, shards: 1, ..LocalOptions::default() }).await;
+    // Otherwise the cluster would add shards, on nodes that are killed below.
+    cluster.client.put_object(kind::SETTING, "rebalance", &Setting { value: 0 }, None).await.unwrap();
     cluster.queue("Q").await;
     let table: ShardTable =
         serde_json::from_str(&cluster.client.get_object(kind::SHARDS, "table").await.unwrap().json).unwrap();
