@@ -165,7 +165,9 @@ pub fn destroy(
             std::thread::sleep(Duration::from_millis(20));
         }
         if let Err(error) = remove_rest(&data, shard, peer, &gone_path(&dir)) {
-            tracing::warn!(shard, %error, "cannot remove the replica's folder; will retry at the next start");
+            // That start also removes the shard's log, so no new replica may come here before it.
+            tracing::error!(shard, %error, "cannot remove the replica's folder; will retry at the next start");
+            return;
         }
         tracing::info!(shard, "a retired replica was removed from this node");
         if let Some(slot) = node_state.shard(shard) {
@@ -181,21 +183,10 @@ pub fn destroy(
 fn remove_rest(data: &Path, shard: u16, peer: u64, gone: &Path) -> Result<(), Error> {
     let io = |error| Error::io(format!("removing {}", gone.display()), error);
     for dir in store::replicas_on_disk(data)?.remove(&(shard, peer)).unwrap_or_default() {
-        std::fs::remove_dir_all(dir).map_err(io)?;
+        store::remove_folder(&dir).map_err(io)?;
     }
-    remove_parts(data, &format!("{shard}-{peer}.")).map_err(io)?;
+    store::remove_parts(data, Some(shard)).map_err(io)?;
     std::fs::remove_dir_all(gone).map_err(io)
-}
-
-/// Removes the incomplete snapshots whose names begin with `prefix`. Those of other replicas may still be arriving.
-fn remove_parts(data: &Path, prefix: &str) -> std::io::Result<()> {
-    for entry in std::fs::read_dir(data.join("shards"))? {
-        let entry = entry?;
-        if entry.file_name().to_str().is_some_and(|name| name.starts_with(prefix) && name.ends_with(".part")) {
-            std::fs::remove_dir_all(entry.path())?;
-        }
-    }
-    Ok(())
 }
 
 fn gone_path(dir: &Path) -> PathBuf {
@@ -237,5 +228,5 @@ pub fn finish_destroying(data: &Path, log: &SegmentLog) -> Result<(), Error> {
         log.remove(shard)?;
         remove_rest(data, shard, peer, &entry.path())?;
     }
-    remove_parts(data, "").map_err(io)
+    store::remove_parts(data, None).map_err(io)
 }

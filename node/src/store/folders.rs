@@ -35,6 +35,24 @@ pub fn outgoing_dir(data: &Path) -> PathBuf {
     data.join("outgoing")
 }
 
+/// Removes a folder that another thread may be removing too.
+pub fn remove_folder(dir: &Path) -> io::Result<()> {
+    std::fs::remove_dir_all(dir)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// Removes the incomplete snapshots of one shard, or of all. While the node runs, those of other shards may be arriving.
+pub fn remove_parts(data: &Path, shard: Option<u16>) -> io::Result<()> {
+    let prefix = shard.map_or(String::new(), |shard| format!("{shard}-"));
+    for entry in std::fs::read_dir(shards_dir(data))? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(|name| name.starts_with(&prefix) && name.ends_with(".part")) {
+            remove_folder(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
 /// The folders of states on disk, by shard and replica, without snapshots that are incomplete.
 pub fn replicas_on_disk(data: &Path) -> Result<BTreeMap<(u16, u64), Vec<PathBuf>>, Error> {
     let dir = shards_dir(data);

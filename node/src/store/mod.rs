@@ -38,7 +38,9 @@ pub mod value;
 mod tests;
 
 pub use damaged::{DamagedReplica, DamagedReplicas};
-pub use folders::{log_dir, outgoing_dir, replica_dir, replicas_on_disk, sandboxes_dir, snapshot_dir};
+pub use folders::{
+    log_dir, outgoing_dir, remove_folder, remove_parts, replica_dir, replicas_on_disk, sandboxes_dir, snapshot_dir,
+};
 pub use identity::{DataFolder, Identity, Incarnations, Seen, StoreId};
 pub use log::{LogOptions, LogState, SegmentLog, ShardAppend, SpaceReclaimer};
 pub use rocks::{SharedOptions, SharedRocks};

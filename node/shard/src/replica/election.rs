@@ -22,8 +22,8 @@ impl Replica {
         Some((ticks / 5 + turn * (ticks * 3 / 5) / count) as u32)
     }
 
-    /// Asks for pre-votes again, as often as a leader sends heartbeats. That changes no term, and answers to earlier
-    /// requests still count.
+    /// Asks for pre-votes again, as often as a leader sends heartbeats. That changes no term, and late answers to
+    /// earlier requests still count.
     pub(super) fn repeat_pre_vote(&mut self) {
         let raft = &self.raw.raft;
         let is_due = raft.election_elapsed > 0 && raft.election_elapsed.is_multiple_of(raft.heartbeat_timeout());

@@ -121,7 +121,8 @@ impl Receiver {
         let whole = store::snapshot_dir(&self.data, shard, offer.to, offer.index);
         let part = whole.with_extension(format!("{}.part", offer.index));
         let io = |error| Error::io(format!("making {}", part.display()), error);
-        let _ = std::fs::remove_dir_all(&part);
+        // Also what an earlier leader left of a snapshot with another index.
+        let _ = store::remove_parts(&self.data, Some(shard));
         std::fs::create_dir_all(&part).map_err(io)?;
         let make = |(name, _): &(String, u64)| {
             let file = OpenOptions::new().create_new(true).read(true).write(true).open(part.join(name));
@@ -209,8 +210,7 @@ impl Receiver {
         if whole.exists() {
             return std::fs::remove_dir_all(&snapshot.part).map_err(|error| Error::io("removing a snapshot", error));
         }
-        put_in_place(&snapshot.part, &whole)?;
-        let opened = self.open(shard, snapshot, &whole);
+        let opened = put_in_place(&snapshot.part, &whole).and_then(|()| self.open(shard, snapshot, &whole));
         if opened.is_err() {
             let _ = std::fs::remove_dir_all(&whole);
         }

@@ -118,6 +118,17 @@ fn an_arriving_snapshot_outlasts_the_opening_of_another_replica_but_not_a_restar
     assert!(!part.exists());
 }
 
+#[test]
+fn a_new_snapshot_removes_what_was_left_of_its_shard_s_earlier_one() {
+    let data = tempfile::tempdir().unwrap();
+    let part =
+        |shard, index| store::snapshot_dir(data.path(), shard, PEER, index).with_extension(format!("{index}.part"));
+    let left = [part(SHARD, 5), part(SHARD * 10, 5)];
+    left.iter().for_each(|dir| std::fs::create_dir_all(dir).unwrap());
+    receiver(data.path()).offer(SHARD, PEER, offer(1, &[("a", 4)])).unwrap();
+    assert_eq!([&left[0], &left[1], &part(SHARD, 9)].map(|dir| dir.exists()), [false, true, true]);
+}
+
 /// A crash while states are swapped leaves two folders. The log determines which one is used.
 #[test]
 fn the_log_says_which_folder_counts() {
