@@ -7,10 +7,8 @@ mod calls;
 pub(crate) mod files;
 pub(crate) mod meta;
 pub(crate) mod peers;
-mod placement;
 mod records;
 mod segments;
-mod workflows;
 
 pub use api::MESSAGES;
 pub use records::submit_to;
@@ -34,7 +32,7 @@ pub struct Sample {
 /// Names and bytes of the samples that this version adds. Remove them once `MOSO_WRITE_FORMATS` has written them to the
 /// folder of this version.
 fn added() -> Vec<(&'static str, Vec<u8>)> {
-    [workflows::samples(), placement::samples()].concat()
+    Vec::new()
 }
 
 /// All samples of this version.
