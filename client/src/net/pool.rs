@@ -84,7 +84,8 @@ impl Pool {
         if addresses.is_empty() || addresses.len() > NODES_MAX {
             return Err(Error::invalid(format!("give 1 to {NODES_MAX} node addresses")));
         }
-        let mut state = State::default();
+        // Workers that start alike make the same calls, so with a fixed start they would all choose the same node.
+        let mut state = State { turn: rand::random::<u32>() as usize, ..State::default() };
         for address in addresses {
             state.add(&lines, &address, u32::MAX)?;
         }
@@ -105,12 +106,15 @@ impl Pool {
             return entry.node.clone();
         }
         state.turn = state.turn.wrapping_add(1);
-        let (count, turn) = (state.entries.len(), state.turn);
-        let in_turn = || (0..count).map(|i| &state.entries[(turn + i) % count]);
-        let named = in_turn().find(|e| e.is_up(now) && e.number != u32::MAX);
-        named
-            .or_else(|| in_turn().find(|e| e.is_up(now)))
-            .or_else(|| in_turn().min_by_key(|e| e.down_until))
+        // The turn counts only candidates. Otherwise the node after one that is down would get the share of both.
+        let in_turn = |is_candidate: &dyn Fn(&Entry) -> bool| {
+            let mut candidates = state.entries.iter().filter(|entry| is_candidate(entry));
+            let position = state.turn.checked_rem(candidates.clone().count())?;
+            candidates.nth(position)
+        };
+        in_turn(&|entry| entry.is_up(now) && entry.number != u32::MAX)
+            .or_else(|| in_turn(&|entry| entry.is_up(now)))
+            .or_else(|| state.entries.iter().min_by_key(|entry| entry.down_until))
             .map(|entry| entry.node.clone())
             .expect("a pool is never empty")
     }
@@ -392,6 +396,23 @@ mod tests {
         assert!(!pool.any_up(now));
         assert_eq!(&*pool.pick(None, now).address, "a:1");
         assert_eq!(&*pool.pick(Some("b:2"), now + 2 * DOWN).address, "b:2");
+    }
+
+    #[tokio::test]
+    async fn clients_that_start_alike_choose_different_nodes() {
+        let first_choice = |_| {
+            let pool = Pool::new(vec!["a:1".into(), "b:2".into(), "c:3".into()], true, Connector::default()).unwrap();
+            pool.pick(None, Instant::now()).address
+        };
+        assert_eq!((0..200).map(first_choice).collect::<BTreeSet<_>>().len(), 3);
+    }
+
+    #[tokio::test]
+    async fn the_share_of_a_node_that_is_down_is_spread_evenly() {
+        let pool = Pool::new(vec!["a:1".into(), "b:2".into(), "c:3".into()], true, Connector::default()).unwrap();
+        let now = Instant::now();
+        pool.mark_down("a:1", now);
+        assert_eq!((0..60).filter(|_| &*pool.pick(None, now).address == "b:2").count(), 30);
     }
 
     #[tokio::test]
