@@ -161,6 +161,36 @@ fn copy_file(from: &Path, to: &Path, file: &BackupFile) -> Result<()> {
     target.sync_all().map_err(write)
 }
 
+/// Reads every record of a backup as a restore does, without changing any file. Returns an error for each shard that a
+/// restore would refuse.
+///
+/// # Errors
+/// If RocksDB cannot be set up.
+pub fn verify_states(dir: &Path, backup: &Backup) -> Result<Vec<Error>> {
+    let shared = SharedRocks::new(&SharedOptions::default())?;
+    let check = |part: &BackupShard| {
+        let from = dir.join(Backup::folder(part.shard));
+        check_state(&StateStore::open_read_only(&from, part.shard, &shared)?, part, &from)
+    };
+    Ok(backup.parts.iter().filter_map(|part| check(part).err()).collect())
+}
+
+/// Reads a whole state and compares it with the manifest. Errors name `from`, its directory in the backup.
+fn check_state(store: &StateStore, part: &BackupShard, from: &Path) -> Result<Applied> {
+    let refuse = |reason| Err(Error::Backup { path: from.to_owned(), reason });
+    store.verify()?;
+    let applied = Applied { index: part.index, term: part.term };
+    let found = store.applied().map(|(applied, _)| applied);
+    if found != Some(applied) {
+        return refuse(format!("its state is at {found:?}, not at index {} and term {}", part.index, part.term));
+    }
+    let digest = figures(part.shard, store)?.digest;
+    if part.digest() != Some(digest) {
+        return refuse(format!("its state has the digest {digest:016x}, but the original has {}", part.digest));
+    }
+    Ok(applied)
+}
+
 /// Where a shard's state came from, and where it is now.
 struct RestoredState<'a> {
     from: &'a Path,
@@ -179,18 +209,7 @@ impl RestoredState<'_> {
     fn take_over(&self, config: &Config, part: &BackupShard, backup: &Backup, members: &ConfState) -> Result<u64> {
         let (shard, mut level) = (part.shard, self.level);
         let store = StateStore::open(self.to, shard, self.shared)?;
-        store.verify()?;
-        let applied = Applied { index: part.index, term: part.term };
-        let found = store.applied().map(|(applied, _)| applied);
-        if found != Some(applied) {
-            let reason = format!("its state is at {found:?}, not at index {} and term {}", part.index, part.term);
-            return Err(self.refuse(reason));
-        }
-        let digest = figures(shard, &store)?.digest;
-        if part.digest() != Some(digest) {
-            let reason = format!("its state has the digest {digest:016x}, but the original has {}", part.digest);
-            return Err(self.refuse(reason));
-        }
+        let applied = check_state(&store, part, self.from)?;
         let mut batch = store.writer();
         if shard == 0 {
             let mut machine = MetaMachine::load(store.records()?.into_iter())?;

@@ -175,11 +175,13 @@ impl BackupSource {
             let checkpoint = store.checkpoint(&outgoing.dir, &shared)?;
             // Otherwise the replica could not be closed meanwhile.
             drop(store);
-            let snapshot = StateStore::open_snapshot(&outgoing.dir, shard, &shared)?;
-            let figures = figures(shard, &snapshot)?;
+            // A checkpoint links files without reading them, so the backup's checksums would be those of damaged bytes.
+            let figures = StateStore::open_snapshot(&outgoing.dir, shard, &shared)
+                .and_then(|snapshot| snapshot.verify().and_then(|()| figures(shard, &snapshot)));
             Ok((outgoing, checkpoint, figures))
         });
         let (_outgoing, checkpoint, figures) = made.await?;
+        let figures = figures.map_err(|error| self.unreadable(shard, error))?;
         give(send, Part::Head(self.head(&checkpoint, figures, time_ms))).await?;
         let mut pace = Pace { start: Instant::now(), bytes: 0, bytes_per_s: self.mib_per_s.max(1) << 20 };
         for (number, (name, bytes)) in checkpoint.files.iter().enumerate() {
@@ -189,6 +191,21 @@ impl BackupSource {
             send_file(number as u32, Arc::new(file), *bytes, send, &mut pace).await?;
         }
         Ok(pace.bytes)
+    }
+
+    /// The fault for a snapshot that cannot be read, with the remedy if it is damaged.
+    fn unreadable(&self, shard: u16, error: Error) -> Fault {
+        if !error.is_damage() {
+            return error.into_fault();
+        }
+        let node = self.local.node_state.node;
+        let remedy = match shard {
+            0 => format!("replace node {node}"),
+            _ => format!("rebuild this one with `moso cluster move {shard} --from {node} --to {node}`"),
+        };
+        let message =
+            format!("on node {node}, {error}. If two other replicas are up, {remedy}, then repeat the backup");
+        Fault::new(Code::Internal, message)
     }
 
     fn head(&self, checkpoint: &Checkpoint, figures: Figures, time_ms: u64) -> v1::BackupHead {

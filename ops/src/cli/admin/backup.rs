@@ -9,6 +9,7 @@ use crate::format::text::fields;
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::Client;
+use moso_node::offline::restore::verify_states;
 use moso_proto::backup::Backup as List;
 use std::path::PathBuf;
 
@@ -20,7 +21,7 @@ pub enum Backup {
         /// New or empty folder.
         dir: PathBuf,
     },
-    /// Check that a backup is complete and undamaged. Reads every file; needs no cluster.
+    /// Check that a backup can be restored. Reads every file and record; needs no cluster.
     Verify {
         /// Folder of the backup.
         dir: PathBuf,
@@ -44,7 +45,11 @@ impl Backup {
             Backup::Verify { dir } => {
                 let list = folder::read(dir)?;
                 folder::warn_if_open(dir);
-                let wrong = folder::verify(dir, &list);
+                let mut wrong = folder::verify(dir, &list);
+                if wrong.is_empty() {
+                    // Nodes of older versions copied damaged tables, and the checksums match those.
+                    wrong.extend(verify_states(dir, &list)?.iter().map(ToString::to_string));
+                }
                 if !wrong.is_empty() {
                     bail!("{} is damaged or incomplete:\n{}", dir.display(), wrong.join("\n"));
                 }
