@@ -1,8 +1,11 @@
 //! Decides what a caller may do to a job.
 
+mod redact;
 pub mod start;
 #[cfg(test)]
 mod start_tests;
+
+pub use redact::redact;
 
 use moso_proto::grant::{Grants, Role};
 use std::collections::BTreeSet;

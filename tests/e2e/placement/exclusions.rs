@@ -74,7 +74,8 @@ async fn a_broken_queue_and_a_broken_machine_are_excluded_and_come_back() {
     until("both are excluded", async || exclusions(&cluster).await == ["A/bad failing", "B/ failing"]).await;
 
     assert!(moso(&cluster, "queue list").await.stdout.contains("the machine bad is excluded"));
-    assert!(moso(&cluster, "queue show B").await.stdout.contains("the last with exe 1: no <disk>"));
+    let shown = moso(&cluster, "queue show B").await.stdout;
+    assert!(shown.contains("the last with exe 1 (job ") && !shown.contains("no <disk>"), "{shown}");
     let site = Site::start(&cluster).await;
     assert!(site.page("/").await.body.contains("B is excluded, because jobs fail there."));
     let page = site.page("/queue?name=A").await.body;

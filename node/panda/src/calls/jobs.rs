@@ -167,7 +167,7 @@ fn submitted((spec, id): (&Spec, u64)) -> Value {
 /// `job/get_description` and `job/get_description_incl_archive`.
 pub async fn get_description(service: &PandaService, call: &Call) -> Reply {
     let ids = call.args.ids("job_ids", BULK_MAX)?;
-    let rows = futures::future::join_all(ids.into_iter().map(|id| service.describe(id, &call.base))).await;
+    let rows = futures::future::join_all(ids.into_iter().map(|id| service.describe(id, call))).await;
     Ok(Done::with(rows.into_iter().collect::<Result<Vec<_>, Fault>>()?))
 }
 

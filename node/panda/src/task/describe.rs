@@ -4,12 +4,13 @@ use crate::http::time;
 use crate::job::body::Body;
 use crate::job::fields;
 use crate::job::report;
-use crate::job::spec::Spec;
+use crate::job::spec::{BODY_TYPE, Spec};
 use crate::legacy::LegacyTask;
-use crate::service::PandaService;
+use crate::service::{Call, PandaService};
 use moso_proto::v1::{Attempt, ErrorPair, JobView};
 use moso_proto::{Code, JobId, TaskId};
 use moso_queue::Fault;
+use moso_queue::rights::redact;
 use serde_json::{Map, Value, json};
 use std::sync::LazyLock;
 
@@ -234,15 +235,27 @@ pub fn index(view: &JobView) -> u32 {
 
 impl PandaService {
     /// Describes a job, or returns `null` if there is none.
-    pub async fn describe(&self, id: u64, base: &str) -> Result<Value, Fault> {
-        let view = match self.node.job(JobId(id), true).await {
+    pub async fn describe(&self, id: u64, call: &Call) -> Result<Value, Fault> {
+        let mut view = match self.node.job(JobId(id), true).await {
             Ok(view) => view,
             Err(fault) if fault.code == Code::NotFound => return Ok(Value::Null),
             Err(fault) => return Err(fault),
         };
-        let spec = self.spec_of(&view, base).await?;
+        if !call.caller.may_read(&view.owner, &view.group) && !self.is_public(&view).await? {
+            redact(&mut view);
+            return Ok(row(&view, None, None));
+        }
+        let spec = self.spec_of(&view, &call.base).await?;
         let debug = self.debug_of(id).await;
         Ok(row(&view, spec, debug))
+    }
+
+    /// As in PanDA, everybody may read the jobs of pilots. An ended job does not record its type, but its task does.
+    async fn is_public(&self, view: &JobView) -> Result<bool, Fault> {
+        match self.node.task(TaskId(view.task_id)).await {
+            Err(fault) if fault.code == Code::NotFound => Ok(false),
+            task => Ok(task?.body_type == BODY_TYPE),
+        }
     }
 
     /// The specification of a job, from its body while that exists, then from its task's parameters. The specification

@@ -41,8 +41,8 @@ use moso_queue::Fault;
 use moso_queue::command::{Action, Command, Reply};
 use moso_queue::limits::{ATTEMPTS_MAX, COMMAND_JOBS_MAX, TEXT_BYTES_MAX};
 use moso_queue::meta::MetaView;
-use moso_queue::rights::Principal;
 use moso_queue::rights::start::{Way, check_priority, check_queue};
+use moso_queue::rights::{Principal, redact};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -144,7 +144,7 @@ impl JobsApi {
                 let text = format!("user {} may not read the body of job {id}: it belongs to {}", who.user, job.owner);
                 return Err(self.guard.forbid(who, "body of a job", text));
             }
-            hide(&mut job);
+            redact(&mut job);
         }
         Ok(job)
     }
@@ -159,7 +159,7 @@ impl JobsApi {
         made(call, &listed);
         let (items, cursor) = listed?;
         let mut jobs: Vec<v1::JobView> = decode_all(items)?;
-        jobs.iter_mut().filter(|job| !who.may_read(&job.owner, &job.group)).for_each(hide);
+        jobs.iter_mut().filter(|job| !who.may_read(&job.owner, &job.group)).for_each(redact);
         Ok(v1::JobList { jobs, cursor })
     }
 
@@ -417,23 +417,6 @@ fn selected(selector: &v1::Selector) -> String {
     ];
     let given = fields.iter().filter(|(_, value)| !value.is_empty());
     given.map(|(field, value)| format!("{field} {value}")).collect::<Vec<_>>().join(", ")
-}
-
-/// Removes the fields that only the owner and their group may see.
-fn hide(job: &mut v1::JobView) {
-    job.output = Bytes::new();
-    job.details = Bytes::new();
-    job.body = Bytes::new();
-    job.waits.clear();
-    job.log_url.clear();
-    for batch in &mut job.batch_jobs {
-        (batch.stdout, batch.stderr, batch.batch_log, batch.message) = Default::default();
-    }
-    for attempt in &mut job.attempts {
-        (attempt.output, attempt.log_url) = Default::default();
-        attempt.errors.iter_mut().for_each(|error| error.text.clear());
-    }
-    job.errors.iter_mut().for_each(|error| error.text.clear());
 }
 
 fn decode<M: prost::Message + Default>(bytes: Bytes) -> Result<M, Fault> {

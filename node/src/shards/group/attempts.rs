@@ -3,7 +3,6 @@
 
 use crate::node_state::NodeState;
 use crate::node_state::places::machine;
-use moso_queue::codec::cut;
 use moso_queue::command::{JobResult, Outcome};
 use moso_queue::placement::Place;
 use moso_queue::placement::health::{Attempt, Circumstances};
@@ -15,7 +14,6 @@ const EXAMINED_MAX: usize = 128;
 /// A job keeps running if it has run this many times as long as one that failed, and this much longer.
 const LONGER_FACTOR: u64 = 3;
 const LONGER_MS: u64 = 2_000;
-const ERROR_BYTES_MAX: usize = 200;
 
 pub fn observe(session: u64, results: &mut [JobResult], jobs: &Machine, node_state: &NodeState) {
     for result in results {
@@ -58,9 +56,11 @@ fn failed(result: &JobResult, job: &Job, attempt: &Attempt, jobs: &Machine, node
         let most_mib = largest.filter(|mib| most_mib == 0 || *mib < most_mib).unwrap_or(most_mib);
         return Some(Then::Memory { percent, most_mib });
     }
+    // Everybody can read an exclusion, so it names the job instead of quoting the error's text, which may be its output.
+    let id = jobs.shard().id(job.seq);
     let error = match report.errors.first() {
-        Some((source, code, text)) => format!("{source} {code}: {}", cut(text, ERROR_BYTES_MAX)),
-        None => format!("exit code {}", report.exit_code),
+        Some((source, code, _)) => format!("{source} {code} (job {id})"),
+        None => format!("exit code {} (job {id})", report.exit_code),
     };
     let circumstances = Circumstances { error, ..running(job, attempt, jobs, node_state) };
     node_state.places.change_health(|health| health.failed(attempt, &circumstances));

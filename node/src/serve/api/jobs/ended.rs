@@ -1,13 +1,13 @@
 //! Lists ended jobs and tasks in order, for programs that follow them.
 
-use super::{JobsApi, PAGE_MAX, decode_all, hide};
+use super::{JobsApi, PAGE_MAX, decode_all};
 use crate::model::calls::unpack;
 use crate::serve::status::invalid;
 use crate::shards::query::{Ends, QueryCall};
 use futures::future::join_all;
 use moso_proto::{Code, level, v1};
 use moso_queue::Fault;
-use moso_queue::rights::Principal;
+use moso_queue::rights::{Principal, redact};
 use moso_queue::time::Position;
 
 /// Default page size, which is also the minimum requested from a shard.
@@ -77,7 +77,7 @@ impl JobsApi {
         } else {
             list.jobs = decode_all(items)?;
             list.jobs.sort_by_key(|job: &v1::JobView| job.ended_ms);
-            list.jobs.iter_mut().filter(|job| !who.may_read(&job.owner, &job.group)).for_each(hide);
+            list.jobs.iter_mut().filter(|job| !who.may_read(&job.owner, &job.group)).for_each(redact);
         }
         Ok(list)
     }
