@@ -13,7 +13,7 @@ pub struct Command {
     /// Environment variables set in addition to the worker's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
-    /// Working directory; `None`: the worker's.
+    /// Working directory; `None`: the worker's. A relative path starts at the worker's directory, not the submitter's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cwd: Option<String>,
 }

@@ -98,9 +98,27 @@ fn unambiguous(text: &str) -> Result<(), String> {
     }
 }
 
+/// Makes a job's working directory absolute, because a worker would resolve a relative one against its own.
+///
+/// # Errors
+/// If the path is empty, or the current directory is gone or not UTF-8.
+pub fn directory(text: &str) -> Result<String, String> {
+    let path = std::path::absolute(text).map_err(|error| format!("cannot resolve the directory {text:?}: {error}"))?;
+    path.into_os_string().into_string().map_err(|path| format!("the directory {path:?} is not UTF-8: rename it"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_relative_directory_starts_at_the_current_one() {
+        let here = std::env::current_dir().unwrap().display().to_string();
+        assert_eq!(directory("."), Ok(here.clone()));
+        assert_eq!(directory("./run 7"), Ok(format!("{here}/run 7")));
+        assert_eq!(directory("/only/on/workers").as_deref(), Ok("/only/on/workers"));
+        assert!(directory("").is_err());
+    }
 
     #[test]
     fn a_number_that_could_mean_two_things_is_refused() {

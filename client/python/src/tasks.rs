@@ -46,7 +46,8 @@ pub async fn submit(client: &Client, options: &str, work: &str) -> Result<u64> {
     let work: Work = serde_json::from_str(work)?;
     names::check_script(&work.argv).map_err(Failure::Invalid)?;
     let name = work.name.unwrap_or_else(|| names::of_program(&work.argv));
-    let body = Command { argv: work.argv, env: work.env, cwd: work.cwd }.encode();
+    let cwd = work.cwd.as_deref().map(parse::directory).transpose().map_err(Failure::Invalid)?;
+    let body = Command { argv: work.argv, env: work.env, cwd }.encode();
     let mut task = FileTask::new(TaskSpec {
         name,
         body,

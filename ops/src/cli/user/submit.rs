@@ -119,8 +119,8 @@ pub struct Submit {
     /// Environment variable for the command; may be repeated.
     #[arg(long = "env", value_parser = input::assignment, value_name = "NAME=VALUE")]
     env: Vec<(String, String)>,
-    /// Folder to run the command in.
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory to run the command in, which the workers must have. A relative path starts at your current directory.
+    #[arg(long, value_name = "FOLDER", value_parser = moso_overview::parse::directory)]
     cwd: Option<String>,
     /// File with the jobs' body, instead of a command.
     #[arg(long, value_name = "FILE", requires = "body_type", conflicts_with_all = ["argv", "env", "cwd"])]
