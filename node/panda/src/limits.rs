@@ -23,6 +23,8 @@ pub const CONNECTIONS_MAX: usize = 50_000;
 pub const ACQUIRE_JOBS_MAX: i64 = 200;
 /// Maximum number of updates or ids in one call.
 pub const BULK_MAX: usize = 2_000;
+/// Maximum number of a task's jobs that one reply describes. The reply is built in memory, with over a hundred fields a job.
+pub const DESCRIBED_JOBS_MAX: usize = 10_000;
 /// How long a pilot's update waits for the leader of the job's shard, so that the pilot's own timeout of 120 s is not
 /// reached.
 pub const LEADER_TIME: Duration = Duration::from_secs(45);

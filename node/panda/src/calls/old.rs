@@ -97,7 +97,11 @@ async fn update_job(service: &PandaService, call: &Call) -> Result<Pairs, Fault>
 async fn get_status(service: &PandaService, call: &Call) -> Pairs {
     let ids = call.args.loose_text("ids");
     let (mut states, mut attempts) = (Vec::new(), Vec::new());
-    for id in ids.split(',').take(BULK_MAX) {
+    let count = ids.split(',').count();
+    if count > BULK_MAX {
+        return refused(&format!("'ids' has {count} items, and the limit is {BULK_MAX}: ask in several calls"));
+    }
+    for id in ids.split(',') {
         let job = match id.trim().parse() {
             Ok(id) => match service.look(JobId(job_id(id))).await {
                 Ok(job) => job,

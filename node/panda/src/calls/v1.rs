@@ -103,7 +103,7 @@ static CALLS: &[Row] = &[
     row("job", "generate_offline_execution_script", Get, Anyone, NotServed),
     row("job", "get_description", Any, Anyone, run!(jobs::get_description)).takes("job_ids"),
     row("job", "get_description_incl_archive", Any, Anyone, run!(jobs::get_description)).takes("job_ids"),
-    row("job", "get_metadata_for_analysis_jobs", Get, Anyone, run!(tasks::get_metadata)).takes("task_id"),
+    row("job", "get_metadata_for_analysis_jobs", Get, Anyone, run!(tasks::job_lists::get_metadata)).takes("task_id"),
     row("job", "get_status", Get, Anyone, run!(jobs::get_status)).takes("job_ids"),
     row("job", "kill", Post, Anyone, run!(jobs::kill)).takes("job_ids code"),
     row("job", "reassign", Post, Anyone, run!(jobs::reassign)).takes("job_ids"),
@@ -123,9 +123,9 @@ static CALLS: &[Row] = &[
         .takes("task_id dataset_types dataset_only"),
     row("task", "get_detailed_info", Get, Anyone, run!(tasks::get_detailed_info)).takes("task_id"),
     row("task", "get_details", Get, Anyone, run!(tasks::get_details)).takes("task_id include_parameters"),
-    row("task", "get_job_descriptions", Get, Anyone, run!(tasks::get_job_descriptions))
+    row("task", "get_job_descriptions", Get, Anyone, run!(tasks::job_lists::get_job_descriptions))
         .takes("task_id unsuccessful_only"),
-    row("task", "get_job_ids", Get, Anyone, run!(tasks::get_job_ids)).takes("task_id"),
+    row("task", "get_job_ids", Get, Anyone, run!(tasks::job_lists::get_job_ids)).takes("task_id"),
     row("task", "get_jumbo_job_datasets", Get, Anyone, NotServed),
     row("task", "get_parent_detailed_info", Get, Anyone, NotServed),
     row("task", "get_status", Get, Anyone, run!(tasks::get_status)).takes("task_id"),

@@ -283,6 +283,14 @@ impl ClientTask {
         service.jobs_of(all, state, max).await
     }
 
+    /// The number of its jobs in a state when it was loaded. A legacy task has no counts of its own, and gives 0.
+    pub fn counted(&self, state: &str) -> usize {
+        match &self.form {
+            Form::Whole(view) => of_state(&view.counts, state) as usize,
+            Form::Legacy(_) => 0,
+        }
+    }
+
     /// Everybody may see PanDA's tasks, but others show their jobs' output only to those who may read it.
     pub fn is_visible(&self, call: &Call) -> bool {
         let is_pandas = !matches!(&self.form, Form::Whole(view) if view.body_type != crate::job::spec::BODY_TYPE);

@@ -2,6 +2,7 @@
 
 pub mod file_states;
 pub mod growth;
+pub mod job_lists;
 pub mod repeat;
 pub mod retry;
 pub mod share;
@@ -9,22 +10,17 @@ pub mod submit;
 
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::http::time;
-use crate::job::body::Body;
 use crate::job::params::{self, Params};
-use crate::job::report;
 use crate::job::spec::{self, Role};
 use crate::legacy::LegacyTask;
-use crate::limits::BULK_MAX;
 use crate::service::{Call, PandaService};
-use crate::task::describe;
 use crate::task::{ClientTask, JOBS_MAX, known};
 use moso_proto::v1::act_request::Action;
-use moso_proto::{Code, JobId, level, step, v1};
+use moso_proto::{Code, level, v1};
 use moso_queue::Fault;
 use moso_queue::codec::cut;
 use moso_queue::rights::NOT_OWNER;
-use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
+use serde_json::{Map, Value};
 
 /// PanDA's code for a command that does not fit the task's state.
 pub const WRONG_STATE: i64 = 4;
@@ -223,14 +219,20 @@ pub async fn get_details(service: &PandaService, call: &Call) -> Reply {
     if !with_params {
         row["taskParams"] = Value::Null;
     }
-    row["PandaID"] = job_ids(&task, false).into();
-    row["mergePandaID"] = job_ids(&task, true).into();
+    let mut message = String::new();
+    for (key, merges) in [("PandaID", false), ("mergePandaID", true)] {
+        let mut ids = job_lists::ids(&task, merges).into_iter().flatten();
+        row[key] = ids.by_ref().take(JOBS_MAX).collect();
+        if ids.next().is_some() {
+            message = format!("only the first {JOBS_MAX} job IDs are listed: `moso jobs --task {}` has all", task.id);
+        }
+    }
     row["statistics"] = format!("finished:{},failed:{}", row["nFilesFinished"], row["nFilesFailed"]).into();
     let names =
         |items: Vec<&Params>| items.iter().map(|item| spec::text(item, "dataset")).collect::<Vec<_>>().join(",");
     row["inDS"] = names(params::items(&params).filter(|item| params::is_input(item)).collect()).into();
     row["outDS"] = names(params::outputs(&params).collect()).into();
-    Ok(Done::with(row))
+    Ok(Done { message, data: row })
 }
 
 /// `task/get_task_parameters`.
@@ -239,49 +241,12 @@ pub async fn get_task_parameters(service: &PandaService, call: &Call) -> Reply {
     Ok(Done::with(task.params(service).await?))
 }
 
-/// The ids of a task's merge jobs or of its others, at most [`JOBS_MAX`].
-fn job_ids(task: &ClientTask, merges: bool) -> Vec<u64> {
-    let steps = task.job_ids().into_iter().filter(|(role, _)| (*role == Role::Merge) == merges);
-    steps.flat_map(|(_, ids)| ids).take(JOBS_MAX).collect()
-}
-
-/// `task/get_job_ids`.
-pub async fn get_job_ids(service: &PandaService, call: &Call) -> Reply {
-    Ok(Done::with(job_ids(&known(service, call).await?, false)))
-}
-
-/// `task/get_job_descriptions`: describes the first [`BULK_MAX`] jobs.
-pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply {
-    let unsuccessful = call.args.flag("unsuccessful_only")?;
-    let task = known(service, call).await?;
-    let ids: Vec<u64> = job_ids(&task, false).into_iter().take(BULK_MAX).collect();
-    let mut bodies = BTreeMap::new();
-    if let Some(legacy) = task.legacy() {
-        let params = legacy.params(service).await?;
-        bodies.extend(
-            legacy.parts.iter().map(|part| ((part.task, ""), Body::Task(legacy.body_of(params.clone(), part)))),
-        );
-    }
-    for role in [step::Role::Build, step::Role::Work] {
-        bodies.extend(task.body_of(service, role).await?.map(|body| ((task.id, role.name()), Body::Task(body))));
-    }
-    let mut rows = Vec::new();
-    for view in service.views_of(&ids).await? {
-        if unsuccessful && !matches!(view.state.as_str(), "failed" | "cancelled" | "closed") {
-            continue;
-        }
-        let body = bodies.get(&(view.task_id, view.step.as_str()));
-        let spec = body.map(|body| body.spec(task.id, describe::index(&view), view.attempt, &call.base));
-        rows.push(describe::row(&view, spec, None));
-    }
-    Ok(Done::with(rows))
-}
-
 /// `task/get_tasks_detailed_info_since` and `task/get_tasks_modified_since`.
 pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     let args = &call.args;
     let since = args.get("since").and_then(time::read).unwrap_or(0);
-    let max = args.opt_int("n_tasks")?.unwrap_or(500).clamp(0, ROWS_MAX) as usize;
+    let asked = args.opt_int("n_tasks")?.unwrap_or(500);
+    let max = asked.clamp(0, ROWS_MAX) as usize;
     let filters = call.args.opt_json_object("filters")?;
     if let Some(id) = filters.get("jediTaskID").and_then(crate::http::args::whole) {
         let task = ClientTask::load(service, id.unsigned_abs()).await?.filter(|task| task.is_visible(call));
@@ -316,7 +281,9 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     }
     rows.truncate(max);
     rows.sort_by_key(|(newest, _)| *newest);
-    Ok(Done::with(rows.into_iter().map(|(_, row)| row).collect::<Vec<_>>()))
+    let is_cut = asked > ROWS_MAX && rows.len() == max;
+    let message = is_cut.then(|| format!("only {ROWS_MAX} tasks are listed, which is the limit: narrow the search"));
+    Ok(Done { message: message.unwrap_or_default(), data: rows.into_iter().map(|(_, row)| row).collect() })
 }
 
 fn matches(row: &Value, filters: &Map<String, Value>) -> bool {
@@ -328,17 +295,4 @@ fn matches(row: &Value, filters: &Map<String, Value>) -> bool {
 
 fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
-}
-
-/// `job/get_metadata_for_analysis_jobs`: metadata of the task's finished jobs.
-pub async fn get_metadata(service: &PandaService, call: &Call) -> Reply {
-    let task = known(service, call).await?;
-    let mut rows = Vec::new();
-    for view in task.jobs(service, Some("finished"), BULK_MAX).await? {
-        let view = service.node.job(JobId(view.job_id), false).await?;
-        let report = report::of_job(&view);
-        let get = |name: &str| report.get(name).cloned().unwrap_or_default();
-        rows.push(json!({"PandaID": view.job_id, "jobMetrics": get("job_metrics"), "metaData": get("meta_data")}));
-    }
-    Ok(Done::with(rows))
 }

@@ -1,0 +1,113 @@
+//! The calls that list the jobs of a task. A list is complete, is refused as too long, or says what it lacks.
+
+use crate::http::reply::{Done, Refusal, Reply};
+use crate::job::body::Body;
+use crate::job::report;
+use crate::job::spec::Role;
+use crate::limits::DESCRIBED_JOBS_MAX;
+use crate::service::{Call, PandaService};
+use crate::task::{ClientTask, JOBS_MAX, describe, known};
+use futures::{StreamExt as _, TryStreamExt as _};
+use moso_proto::{JobId, step};
+use moso_queue::Fault;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+const UNSUCCESSFUL: [&str; 3] = ["failed", "cancelled", "closed"];
+/// Number of jobs that are read concurrently, so that they share the leader's round trip to its followers.
+const CONCURRENT_READS: usize = 16;
+
+/// The IDs of a task's merge jobs, or of its other jobs.
+pub fn ids(task: &ClientTask, merges: bool) -> Vec<Range<u64>> {
+    task.job_ids().into_iter().filter(|(role, _)| (*role == Role::Merge) == merges).map(|(_, ids)| ids).collect()
+}
+
+/// `task/get_job_ids`.
+pub async fn get_job_ids(service: &PandaService, call: &Call) -> Reply {
+    let task = known(service, call).await?;
+    let ids: Vec<u64> = ids(&task, false).into_iter().flatten().take(JOBS_MAX + 1).collect();
+    if ids.len() > JOBS_MAX {
+        let remedy = format!("use `moso jobs --task {}`", task.id);
+        return Err(Refusal::new(format!("the task has more than the {JOBS_MAX} jobs that this call lists: {remedy}")));
+    }
+    Ok(Done::with(ids))
+}
+
+/// `task/get_job_descriptions`.
+pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply {
+    let unsuccessful_only = call.args.flag("unsuccessful_only")?;
+    let task = known(service, call).await?;
+    let ranges = ids(&task, false);
+    let (mut views, expected) = if unsuccessful_only {
+        let mut views = Vec::new();
+        for state in UNSUCCESSFUL {
+            views.extend(task.jobs(service, Some(state), DESCRIBED_JOBS_MAX + 1).await?);
+            check_length(views.len(), "unsuccessful jobs")?;
+        }
+        (views, UNSUCCESSFUL.iter().map(|state| task.counted(state)).sum())
+    } else {
+        let ids: Vec<u64> = ranges.iter().cloned().flatten().take(DESCRIBED_JOBS_MAX + 1).collect();
+        check_length(ids.len(), "jobs")?;
+        (service.views_of(&ids).await?, ids.len())
+    };
+    let message = missing(views.len(), expected);
+    views.retain(|view| ranges.iter().any(|ids| ids.contains(&view.job_id)));
+    views.sort_by_key(|view| view.job_id);
+    let bodies = bodies(service, &task).await?;
+    let rows = views.iter().map(|view| {
+        let body = bodies.get(&(view.task_id, view.step.as_str()));
+        let spec = body.map(|body| body.spec(task.id, describe::index(view), view.attempt, &call.base));
+        describe::row(view, spec, None)
+    });
+    Ok(Done { message, data: rows.collect() })
+}
+
+/// The bodies of a task's jobs, by the task ID and the step in their views.
+async fn bodies(service: &PandaService, task: &ClientTask) -> Result<BTreeMap<(u64, &'static str), Body>, Refusal> {
+    let mut bodies = BTreeMap::new();
+    if let Some(legacy) = task.legacy() {
+        let params = legacy.params(service).await?;
+        bodies.extend(
+            legacy.parts.iter().map(|part| ((part.task, ""), Body::Task(legacy.body_of(params.clone(), part)))),
+        );
+    }
+    for role in [step::Role::Build, step::Role::Work] {
+        bodies.extend(task.body_of(service, role).await?.map(|body| ((task.id, role.name()), Body::Task(body))));
+    }
+    Ok(bodies)
+}
+
+/// `job/get_metadata_for_analysis_jobs`: metadata of the task's finished jobs.
+pub async fn get_metadata(service: &PandaService, call: &Call) -> Reply {
+    let task = known(service, call).await?;
+    let views = task.jobs(service, Some("finished"), DESCRIBED_JOBS_MAX + 1).await?;
+    check_length(views.len(), "finished jobs")?;
+    let reads = futures::stream::iter(views).map(|view| metadata_of(service, view.job_id));
+    let rows: Vec<Value> = reads.buffered(CONCURRENT_READS).try_collect().await?;
+    Ok(Done { message: missing(rows.len(), task.counted("finished")), data: rows.into() })
+}
+
+async fn metadata_of(service: &PandaService, id: u64) -> Result<Value, Fault> {
+    let report = report::of_job(&service.node.job(JobId(id), false).await?);
+    let get = |name: &str| report.get(name).cloned().unwrap_or_default();
+    Ok(json!({"PandaID": id, "jobMetrics": get("job_metrics"), "metaData": get("meta_data")}))
+}
+
+fn check_length(length: usize, what: &str) -> Result<(), Refusal> {
+    if length <= DESCRIBED_JOBS_MAX {
+        return Ok(());
+    }
+    Err(Refusal::new(format!(
+        "the task has more than the {DESCRIBED_JOBS_MAX} {what} that this call describes: get the IDs with \
+         task/get_job_ids, and pass them to job/get_description in parts"
+    )))
+}
+
+/// Explains a list that is shorter than the task's counts. Empty if it is not.
+fn missing(found: usize, expected: usize) -> String {
+    match expected.saturating_sub(found) {
+        0 => String::new(),
+        missing => format!("{missing} of {expected} jobs are not listed: ended jobs are kept for archive_days"),
+    }
+}
