@@ -238,6 +238,14 @@ impl<M: Machine, T> Core<M, T> {
         }
     }
 
+    /// Whether every accepted command and every change of the members has been applied.
+    pub fn is_settled(&self) -> bool {
+        self.batches.is_empty()
+            && self.stuck.is_none()
+            && self.replica.applied_index() == self.replica.last_index()
+            && self.replica.conf_state().voters_outgoing.is_empty()
+    }
+
     /// Whether a command of this priority would be accepted now.
     ///
     /// # Errors

@@ -5,13 +5,8 @@ use moso_proto::object::Node;
 use moso_proto::object::ShardTable;
 use moso_proto::shards::FOUNDING_INCARNATION;
 use moso_proto::shards::replica_id;
-use moso_queue::meta::MetaView;
-use moso_shard::members::Members;
+use moso_queue::meta::voters;
 use raft::eraftpb::ConfState;
-use std::collections::{BTreeMap, BTreeSet};
-
-/// Maximum voters of the meta group. The other nodes are learners.
-const META_VOTERS: usize = 5;
 
 /// The id of a node's bootstrap replica, of any shard or the meta group.
 pub fn peer_of(node: u32) -> u64 {
@@ -65,31 +60,8 @@ pub fn initial_meta_members(config: &Config) -> ConfState {
 pub fn meta_voters(config: &Config) -> Vec<u32> {
     let mut nodes: Vec<u32> = config.members.iter().map(|m| m.node).collect();
     nodes.sort_unstable();
-    let count = nodes.len().min(META_VOTERS);
-    nodes.truncate(if count.is_multiple_of(2) { count - 1 } else { count });
+    nodes.truncate(voters::count(nodes.len()));
     nodes
-}
-
-/// The voters and learners that the meta group should have: an odd number of voters, spread over the zones. Within that,
-/// voters keep their vote, and the nodes with the lowest numbers fill vacancies. A draining node gives up its vote if
-/// another node can take it.
-pub fn meta_members(view: &MetaView, now: &ConfState) -> Members {
-    let all: Vec<u32> = view.nodes().keys().copied().collect();
-    let count = all.len().min(META_VOTERS);
-    let count = if count.is_multiple_of(2) { count.saturating_sub(1) } else { count };
-    let votes = |node: &u32| now.voters.contains(&peer_of(*node));
-    let drains = |node: &u32| view.node(*node).is_some_and(|node| node.drain);
-    let mut order = all.clone();
-    order.sort_by_key(|node| (drains(node), !votes(node), *node));
-    let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut before_in_zone = |node: &u32| match view.node(*node).map_or("", |node| &node.zone) {
-        "" => 0,
-        zone => *seen.entry(zone).and_modify(|seen| *seen += 1).or_default(),
-    };
-    order.sort_by_cached_key(|node| (drains(node), before_in_zone(node)));
-    let voters: BTreeSet<u64> = order.into_iter().take(count).map(peer_of).collect();
-    let learners = all.into_iter().map(peer_of).filter(|peer| !voters.contains(peer)).collect();
-    Members { voters, learners }
 }
 
 /// The initial objects of a cluster.

@@ -18,6 +18,7 @@ pub use self::store::{META_RECORD, put, remove};
 use crate::model::clock::{Clock, Reading};
 use crate::model::error::Error;
 use crate::model::limits::{CACHE_SHARE_MAX, CACHE_SHARE_MIN, ENTRY_CACHE_BYTES, UNWRITTEN_BYTES};
+use crate::net::peer::Peers;
 use crate::node_state::request::{ConfirmedState, Query, Requested};
 use crate::node_state::{Counters, NodeState};
 use crate::shards::log_writer::{LogTask, LogWriter};
@@ -30,7 +31,7 @@ use moso_queue::meta::MetaView;
 use moso_shard::core::{Answer, Core, CoreOutput};
 use moso_shard::group::{GroupConfig, Log, Now, Progress};
 use moso_shard::members::Members;
-use moso_shard::{Append, ConfState, Floors, Machine, Message, Position, Replica, Role};
+use moso_shard::{Append, Floors, Machine, Message, Position, Replica, Role};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -70,7 +71,7 @@ pub trait Kind: Send + Sized + 'static {
 
     fn role_changed(&mut self) {}
 
-    fn members(shard: u16, view: &MetaView, now: &ConfState) -> Members;
+    fn members(group: &Group<Self>, view: &MetaView, peers: &Peers) -> Members;
 
     fn preferred(group: &Group<Self>, node_state: &NodeState) -> Option<u32>;
 
@@ -265,10 +266,10 @@ impl<K: Kind> Group<K> {
     }
 
     /// Removes unneeded snapshots, and takes a step towards the members that the group should have.
-    pub fn maintain(&mut self, view: &MetaView, now_ms: u64) {
+    pub fn maintain(&mut self, view: &MetaView, peers: &Peers, now_ms: u64) {
         self.raft.tidy_snapshots(&mut self.store, now_ms);
         if view.version() > 0 {
-            let wanted = K::members(self.shard, view, &self.core().replica_ref().conf_state());
+            let wanted = K::members(self, view, peers);
             self.raft.reconcile(&wanted, view.version());
         }
     }

@@ -205,7 +205,7 @@ impl Maintenance {
                 group.write_state(false)?;
                 self.sender.begin(shard, peer, group.store().clone(), group.write_in_progress());
             }
-            group.maintain(&node_state.meta.load(), now_ms);
+            group.maintain(&node_state.meta.load(), &self.peers, now_ms);
         }
         if now_ms >= entry.balance_at_ms {
             let done = balance(&self.peers, group, node_state);

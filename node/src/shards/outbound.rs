@@ -24,6 +24,10 @@ impl Outbound {
         Outbound { peers, sessions }
     }
 
+    pub fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
     /// Sends the queued messages of all shards.
     pub fn flush(&self) {
         self.peers.flush();

@@ -71,6 +71,30 @@ async fn a_node_is_added_and_another_one_leaves() {
     load.finish(&mut cluster).await;
 }
 
+#[tokio::test]
+async fn two_founders_are_replaced_while_an_admitted_node_never_starts() {
+    let mut cluster = Cluster::start_with(LocalOptions { shards: 1, ..LocalOptions::default() }).await;
+    let absent = cluster.nodes.add_node().unwrap();
+    cluster.nodes.kill(absent).unwrap();
+    let_in(&cluster, absent).await;
+    for _ in 0..2 {
+        let new = cluster.nodes.add_node().unwrap();
+        let_in(&cluster, new).await;
+    }
+    cluster.nodes.wait_ready().await.unwrap();
+    for old in [1, 2] {
+        drain(&cluster, old).await;
+        settled_on(&cluster, "the founder is empty", |table| !table.replicas[0].contains(&old)).await;
+        remove(&cluster, old).await;
+        cluster.nodes.kill(old).unwrap();
+    }
+    cluster.queue("AFTER").await;
+    until("the three running nodes vote", async || {
+        BTreeSet::from_iter(cluster.client.cluster().await.unwrap().shards.remove(0).replicas) == [3, 5, 6].into()
+    })
+    .await;
+}
+
 /// The cluster was bootstrapped with the old port.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_are_sent_to_a_nodes_new_port() {

@@ -54,6 +54,16 @@ pub enum MetaCommand {
 }
 
 impl MetaCommand {
+    /// The node that this command removes from the cluster, if any.
+    pub fn removed_node(&self) -> Option<u32> {
+        match self {
+            MetaCommand::Delete { kind, name, .. } | MetaCommand::Change { kind, name, json: None, .. } => {
+                name.parse().ok().filter(|_| kind == moso_proto::object::kind::NODE)
+            }
+            _ => None,
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_extend(self, vec![VERSION])
             .expect("a command of strings and numbers always encodes into a growing buffer")

@@ -17,6 +17,7 @@ pub mod state;
 #[cfg(test)]
 mod tests;
 pub mod view;
+pub mod voters;
 
 pub use audit::{AuditEntry, AuditEvent};
 pub use command::MetaCommand;

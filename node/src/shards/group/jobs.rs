@@ -13,6 +13,7 @@ use crate::model::caps::{Capped, QuotaCall, ShardQuota};
 use crate::model::clock::day_of;
 use crate::model::error::Error;
 use crate::model::hints::{ShardStatus, Usage};
+use crate::net::peer::Peers;
 use crate::node_state::names::Named;
 use crate::node_state::request::{CommandReply, JobRequest, LeaseFor, LeaseReply, Request};
 use crate::node_state::{NodeState, ShardSlot};
@@ -200,8 +201,8 @@ impl Kind for JobShard {
         self.quotas = ShardQuotas::default();
     }
 
-    fn members(shard: u16, view: &MetaView, _now: &ConfState) -> Members {
-        Members { voters: view.shards().wanted(shard).into_iter().collect(), ..Members::default() }
+    fn members(group: &Group<Self>, view: &MetaView, _peers: &Peers) -> Members {
+        Members { voters: view.shards().wanted(group.shard).into_iter().collect(), ..Members::default() }
     }
 
     fn preferred(group: &Group<Self>, node_state: &NodeState) -> Option<u32> {

@@ -2,17 +2,19 @@
 
 use super::{Context, Group, Kind, Turned};
 use crate::model::error::Error;
+use crate::net::peer::Peers;
 use crate::node_state::NodeState;
 use crate::node_state::request::Request;
-use crate::shards::bootstrap::Bootstrap;
+use crate::shards::bootstrap::{Bootstrap, peer_of};
 use crate::shards::snapshot::Loaded;
 use moso_proto::shards::node_of;
 use moso_queue::Fault;
+use moso_queue::meta::voters::Membership;
 use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply, MetaView, Object};
+use moso_shard::Floors;
 use moso_shard::core::{Answer, Rejected};
 use moso_shard::members::Members;
 use moso_shard::objects::{Changed, Objects};
-use moso_shard::{ConfState, Floors};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -50,7 +52,9 @@ impl Kind for MetaGroup {
             any = true;
             match request {
                 Request::Command { bytes, reply } => {
-                    if let Err((rejected, reply)) = group.raft.core().command(&bytes, reply) {
+                    if let Err(fault) = group.check_removal(&bytes, cx) {
+                        let _ = reply.send(Err(fault));
+                    } else if let Err((rejected, reply)) = group.raft.core().command(&bytes, reply) {
                         let fault = match rejected {
                             Rejected::NotLeader => Fault::not_leader(0),
                             Rejected::Busy => Fault::busy(0),
@@ -104,8 +108,10 @@ impl Kind for MetaGroup {
     }
 
     /// Every node has a replica, and an odd number of them vote.
-    fn members(_shard: u16, view: &MetaView, now: &ConfState) -> Members {
-        crate::shards::bootstrap::meta_members(view, now)
+    fn members(group: &Group<Self>, view: &MetaView, peers: &Peers) -> Members {
+        let voters = group.membership(view, peers).wanted();
+        let learners = view.nodes().keys().copied().filter(|node| !voters.contains(node)).map(peer_of).collect();
+        Members { voters: voters.into_iter().map(peer_of).collect(), learners }
     }
 
     fn preferred(group: &Group<Self>, _node_state: &NodeState) -> Option<u32> {
@@ -135,6 +141,25 @@ impl Group<MetaGroup> {
     /// Nodes that vote, as far as this replica knows.
     pub fn voters(&self) -> Vec<u32> {
         self.core().replica_ref().conf_state().voters.into_iter().map(node_of).collect()
+    }
+
+    fn membership<'a>(&self, view: &'a MetaView, peers: &Peers) -> Membership<'a> {
+        let replica = self.core().replica_ref();
+        let up =
+            view.nodes().keys().copied().filter(|&node| peer_of(node) == replica.peer() || peers.is_connected(node));
+        Membership { nodes: view.nodes(), voters: self.voters().into_iter().collect(), up: up.collect() }
+    }
+
+    /// Refuses a command that would remove a node which the majority needs. The state machine cannot do this, because it
+    /// knows neither who votes nor who is up.
+    fn check_removal(&self, command: &[u8], cx: &Context<'_>) -> Result<(), Fault> {
+        let removed = MetaCommand::decode(command).ok().and_then(|command| command.removed_node());
+        let Some(node) = removed.filter(|_| self.core().serves()) else { return Ok(()) };
+        // Otherwise two removals could each count on the other's node.
+        if !self.core().is_settled() {
+            return Err(Fault::busy(0));
+        }
+        self.membership(&cx.node_state.meta.load(), cx.outbound.peers()).check_removal(node)
     }
 
     /// Builds the typed view of the objects and publishes it to all threads.
