@@ -94,6 +94,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot write the history: its log says why."
+      - alert: MosoBackgroundTaskFails
+        expr: moso_background_task_failing{job="moso"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The background task '{{ $labels.task }}' of {{ $labels.instance }} has failed: the node's log says why."
       - alert: MosoJobsFail
         expr: |
           sum by (queue) (rate(moso_jobs_ended_total{job="moso",state="failed"}[30m]))

@@ -12,6 +12,7 @@
 //! net/         TLS, and the connections between nodes
 //! store/       disk: log, states, data folder, free space
 //! config/      what the operator set
+//! supervisor/  what happens when a task or thread fails
 //! model/       data that calls and hints carry; errors, limits, clock
 //! ```
 //!
@@ -33,3 +34,4 @@ pub mod program;
 pub mod serve;
 pub mod shards;
 pub mod store;
+pub mod supervisor;

@@ -1,5 +1,6 @@
 //! Starts and stops a node with all its parts: data folder, stores, reactors, log writer, connections and services.
 
+mod background;
 mod reload;
 mod threads;
 
@@ -10,19 +11,19 @@ use crate::cluster::caps::Collector;
 use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::info::ClusterInfo;
 use crate::cluster::router::Router;
+use crate::cluster::{hints, placement};
 use crate::config::Config;
 use crate::model::clock::Clock;
 use crate::model::error::Error;
 use crate::net::notifier::Notifier;
 use crate::net::peer::{PeerConfig, Peers};
 use crate::net::runtime::{listen, within};
-use crate::net::tls;
 use crate::node_state::NodeState;
 use crate::node_state::inbox::{INBOX, Inbox};
 use crate::node_state::sessions::Sessions;
 use crate::node_state::shards::Shards;
 use crate::serve::backup::{BackupSource, BackupsApi};
-use crate::serve::identity::{AuditTrail, Guard, Security, audit};
+use crate::serve::identity::{AuditTrail, Guard, Security};
 use crate::serve::nodes::{Calls, Handler};
 use crate::serve::ports::{Listeners, Ports, Services};
 use crate::shards::bootstrap;
@@ -44,6 +45,7 @@ use crate::store::damaged::{whole_node, write_down};
 use crate::store::disk::watch::Watch;
 use crate::store::disk::{self, Disk};
 use crate::store::{self, DataFolder, LogOptions, SegmentLog, SharedOptions, SharedRocks};
+use crate::supervisor::{FailingTasks, Supervisor, essential, essential_until};
 use metrics_exporter_prometheus::PrometheusHandle;
 use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
@@ -55,7 +57,6 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::task::JoinSet;
 
 /// Maximum object changes waiting for the meta group.
 const META_INBOX: usize = 1_024;
@@ -80,8 +81,11 @@ pub async fn run(
     let loops = Threads::start(&config)?;
     let listeners = Listeners::bind(&config, &loops.api).await?;
     let peer = listen(loops.peers(), "peer", &config.peer).await?;
+    let failing_tasks = FailingTasks::default();
+    let mut tasks = Supervisor::new(failing_tasks.clone());
+    background::start_metrics(&mut tasks, &metrics);
     let on_api = loops.api.enter();
-    let built = build(&config, &folder, clock)?;
+    let built = build(&config, &folder, clock, failing_tasks)?;
     let (mailboxes, node_state) = (built.mailboxes.clone(), built.node_state.clone());
     let sessions = Arc::new(Sessions::default());
     let local = Arc::new(LocalShards::new(node_state.clone()));
@@ -120,8 +124,6 @@ pub async fn run(
     let outbound = Outbound::new(peers.clone(), sessions.clone());
     let router = Arc::new(Router::new(local.clone(), peers.clone()));
     Collector::start(&router);
-    let mut background = JoinSet::new();
-    background.spawn(audit::run(audited, router.clone()));
     let dispatcher = Arc::new(Dispatcher::new(router.clone()));
     let info = Arc::new(ClusterInfo {
         node_state: node_state.clone(),
@@ -157,28 +159,23 @@ pub async fn run(
     let threads = start_threads(&config, built, &loops, &outbound, &peers, clock, &failed)?;
 
     let hints_info = info.clone();
-    let hints = loops
-        .peers()
-        .spawn(crate::cluster::hints::run(node_state.clone(), peers.clone(), move || hints_info.figures()));
-    background.spawn(crate::cluster::hints::tell_rejected(
-        node_state.clone(),
-        peers.clone(),
-        guard.rejections().clone(),
-    ));
-    background.spawn(crate::cluster::placement::run(Arc::new(local_replicas), router.clone(), failed.clone()));
-    background.spawn(crate::cluster::successors::run(router.clone()));
-    background.spawn(crate::cluster::messages::run(router.clone()));
-    background.spawn(crate::cluster::workflows::follow_parents(router.clone()));
-    background.spawn(crate::cluster::workflows::clean_up(router.clone(), Duration::from_secs(config.panda_upload_s)));
-    background.spawn(crate::cluster::exclusions::run(router.clone()));
-    background.spawn(crate::cluster::usage::run(router.clone()));
-    background.spawn(reloads.run(config.clone(), node_state.clone(), security.clone()));
-    background.spawn(refresh(security));
+    let hints = hints::run(node_state.clone(), peers.clone(), move || hints_info.figures());
+    let hints = loops.peers().spawn(essential("hints", hints));
+    let placement = placement::run(Arc::new(local_replicas), router.clone());
+    tasks.essential("placement", async move {
+        let _ = failed.send(placement.await);
+        // The node now ends with that error, which says more than the name of this task.
+        std::future::pending().await
+    });
+    background::start_duties(&mut tasks, &config, &router);
+    background::start_audit(&mut tasks, &router, &guard, audited);
+    security.iter().for_each(|security| background::start_key_refresh(&mut tasks, security));
+    reloads.start(config.clone(), node_state.clone(), security, &mut tasks);
     let history = (!config.history.as_os_str().is_empty())
         .then(|| crate::cluster::history::History::start(config.history.clone(), history));
     let sessions_here = sessions.clone();
     let services = Services { router, dispatcher, sessions, info, backups, guard, sandboxes, rucio, metrics, clock };
-    let ports = Ports::open(&config, listeners, tls, services, &mut background);
+    let ports = Ports::open(&config, listeners, tls, services, &mut tasks);
     drop(on_api);
     tracing::info!(node = config.node, api = %config.api, peer = %config.peer, http = %config.http, "started");
 
@@ -188,6 +185,7 @@ pub async fn run(
     };
     if let Some(error) = failure {
         // After a reactor has failed, its state in memory must not be served.
+        drop((ports, tasks));
         disk.stop();
         loops.stop().await;
         return Err(error);
@@ -197,7 +195,7 @@ pub async fn run(
     give_leaderships_away(&node_state, &mailboxes).await;
     hints.abort();
     ports.close(DRAIN).await;
-    background.abort_all();
+    drop(tasks);
     disk.stop();
     mailboxes.iter().for_each(|m| m.stop());
     // The flusher and the log writer end when the reactors have.
@@ -271,7 +269,8 @@ fn start_threads(
             due: BTreeMap::new(),
             unfinished: Vec::new(),
         };
-        events.handle().spawn(run_reactor(reactor, failed.clone()));
+        // A reactor returns only when it is stopped, or with an error that ends the node.
+        events.handle().spawn(essential_until("reactor", run_reactor(reactor, failed.clone()), || true));
     }
     Ok(started)
 }
@@ -285,7 +284,7 @@ struct Built {
 }
 
 /// Opens everything on disk.
-fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Error> {
+fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: FailingTasks) -> Result<Built, Error> {
     const MIB: usize = 1 << 20;
     let data = folder.path();
     let lost = |error: Error| if error.is_damage() { whole_node(data, &error) } else { error };
@@ -315,6 +314,7 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock) -> Result<Built, Er
         notifier: Notifier::new(config).map_err(|why| Error::Config(vec![why]))?,
         reactors: mailboxes.len(),
         joins: config.join,
+        failing_tasks,
         ..NodeState::new(config.node, config.cluster.clone(), shards, clock, disk)
     });
     node_state.set_others(config.members.iter().map(|member| member.node));
@@ -375,7 +375,6 @@ fn open_disk(config: &Config, data: &std::path::Path) -> Result<Disk, Error> {
 }
 
 async fn run_reactor(reactor: Reactor, failed: UnboundedSender<Error>) {
-    let _guard = crate::model::process::AbortOnPanic;
     let disk = reactor.node_state.disk.clone();
     if let Err(error) = reactor.run().await {
         write_down(disk.folder(), disk.node(), &error);
@@ -398,18 +397,4 @@ async fn give_leaderships_away(node_state: &NodeState, mailboxes: &[Arc<Mailbox>
     while node_state.led_here().next().is_some() && anybody() && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-}
-
-/// Loads changed keys and certificates, and fetches issuers' keys, while the node runs.
-async fn refresh(security: Option<Arc<Security>>) {
-    let Some(security) = security else { return };
-    let files = async {
-        loop {
-            tokio::time::sleep(tls::LOOK_EVERY).await;
-            let security = security.clone();
-            // This reads files.
-            let _ = tokio::task::spawn_blocking(move || security.refresh()).await;
-        }
-    };
-    tokio::join!(files, security.clone().fetch_keys());
 }

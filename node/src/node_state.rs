@@ -36,6 +36,7 @@ use crate::node_state::updates::{NodeReport, Updates};
 use crate::node_state::waiting::WaitQueues;
 use crate::store::disk::Disk;
 use crate::store::state::StateStore;
+use crate::supervisor::FailingTasks;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam::queue::SegQueue;
 use crossbeam_skiplist::SkipSet;
@@ -198,6 +199,7 @@ pub struct NodeState {
     pub draining: AtomicBool,
     pub updates: Updates,
     pub counters: Counters,
+    pub failing_tasks: FailingTasks,
 }
 
 impl NodeState {
@@ -233,6 +235,7 @@ impl NodeState {
             disk,
             damaged: Default::default(),
             draining: Default::default(),
+            failing_tasks: Default::default(),
             updates: Default::default(),
             counters: Default::default(),
         }

@@ -10,15 +10,12 @@ use clap::Parser;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use std::ffi::OsString;
 use std::process::ExitCode;
-use std::time::Duration;
 use tikv_jemalloc_ctl::{background_thread, max_background_threads};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Upper bounds of the histograms' buckets, s.
 const BUCKETS: [f64; 16] = [1e-5, 3e-5, 1e-4, 3e-4, 1e-3, 2e-3, 5e-3, 1e-2, 2e-2, 5e-2, 0.1, 0.2, 0.5, 1.0, 3.0, 10.0];
-/// How often measured times are added to the histograms. Until then, each one takes memory.
-const METRICS_UPKEEP: Duration = Duration::from_secs(2);
 /// Exit code for an invalid configuration.
 const EXIT_CONFIG: u8 = 2;
 
@@ -98,14 +95,6 @@ fn start(config: Config, cli: Cli) -> Result<(), Error> {
     let runtime =
         runtime(config.api_threads).map_err(|source| Error::Io { what: "starting the threads".into(), source })?;
     runtime.block_on(async move {
-        let maintenance = metrics.clone();
-        tokio::spawn(async move {
-            loop {
-                tokio::time::sleep(METRICS_UPKEEP).await;
-                maintenance.run_upkeep();
-            }
-        });
-        tokio::spawn(open_files::watch());
         let mut terminate = signal(SignalKind::terminate()).map_err(signals)?;
         let reloads = Reloads { signal: signal(SignalKind::hangup()).map_err(signals)?, cli };
         let stop = async move {

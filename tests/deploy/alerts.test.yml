@@ -210,6 +210,18 @@ tests:
           - exp_labels: {severity: warning, queue: A}
             exp_annotations: {summary: "More than half of the jobs at A fail."}
 
+  - name: a background task fails and recovers
+    interval: 1m
+    input_series:
+      - {series: 'moso_background_task_failing{job="moso",instance="a",task="cleanup"}', values: 0 1 1 0}
+    alert_rule_test:
+      - alertname: MosoBackgroundTaskFails
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a, task: cleanup}
+            exp_annotations: {summary: "The background task 'cleanup' of a has failed: the node's log says why."}
+      - {alertname: MosoBackgroundTaskFails, eval_time: 3m, exp_alerts: []}
+
   - name: A is excluded and B comes back soon; a machine of C stays excluded
     interval: 1m
     input_series:

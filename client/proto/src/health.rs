@@ -29,6 +29,8 @@ pub struct NodeHealth {
     pub reactors: u32,
     /// Number of shards that it knows, also after a restart.
     pub shards: u16,
+    /// The names of its background tasks that have failed, and have not yet recovered.
+    pub failing_tasks: Vec<String>,
 }
 
 /// The cluster with the health of its nodes. As JSON, it is a [`Cluster`] with further keys.

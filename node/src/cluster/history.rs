@@ -11,6 +11,7 @@ mod writer;
 use crate::node_state::request::{ConfirmedState, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::store::state::StateStore;
+use crate::supervisor::is_told_to_stop;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,8 +39,12 @@ pub struct History {
 impl History {
     pub fn start(folder: PathBuf, local: Arc<LocalShards>) -> History {
         let (stopping, told) = watch::channel(false);
-        tokio::spawn(merger::run(folder.clone(), local.node_state.clone(), told.clone()));
-        History { stopping, writer: tokio::spawn(write(folder, local, told)) }
+        let (node_state, failing) = (local.node_state.clone(), local.node_state.failing_tasks.clone());
+        let (merged, merger_told, may_end) = (folder.clone(), told.clone(), is_told_to_stop(&told));
+        let merge = move || merger::run(merged.clone(), node_state.clone(), merger_told.clone());
+        tokio::spawn(failing.clone().restart_until("history merger", merge, may_end.clone()));
+        let write = move || write(folder.clone(), local.clone(), told.clone());
+        History { stopping, writer: tokio::spawn(failing.restart_until("history writer", write, may_end)) }
     }
 
     /// Writes the jobs that wait for the next file: a restore may follow, after which no archive has them.
@@ -52,6 +57,8 @@ impl History {
 }
 
 async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Receiver<bool>) {
+    // A writer that has failed took rows with it, which the archives still have.
+    local.node_state.led_here().for_each(|slot| local.node_state.ends.begin(slot.shard));
     let mut writer = Writer::new(folder, local.node_state.clone());
     loop {
         let is_last = *stopping.borrow();

@@ -96,6 +96,7 @@ impl ClusterInfo {
         health.reactors = self.node_state.reactors as u32;
         health.shards = self.node_state.shards.stored.load(Ordering::Relaxed);
         health.history_fails = self.node_state.ends.fails.load(Ordering::Relaxed);
+        health.failing_tasks = self.node_state.failing_tasks.names();
         let is_unreached = |node: &u32| self.peers.is_up(*node) && !self.peers.is_connected(*node);
         let meta = self.node_state.meta.load();
         let others = meta.nodes().keys().copied().filter(|node| *node != self.node_state.node);

@@ -6,11 +6,11 @@
 use crate::cluster::router::Router;
 use crate::config::Config;
 use crate::model::error::Error;
-use crate::model::process::AbortOnPanic;
 use crate::node_state::NodeState;
 use crate::shards::mailbox::{Task, reactor_of};
 use crate::shards::query::MetaQueryCall;
 use crate::shards::replicas::LocalReplicas;
+use crate::supervisor::propagate_panic;
 use moso_proto::object::{Node, Setting, ShardTable, kind};
 use moso_proto::{level, setting};
 use moso_queue::meta::growth::{self, Report};
@@ -20,7 +20,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
 
 /// How often the table is checked when nothing changes.
@@ -34,10 +33,8 @@ const LOST_MIN: Duration = Duration::from_millis(4_500);
 /// The author recorded for changes made by this module.
 const AUTHOR: &str = "placement";
 
-/// Runs until the node stops. After an error, `failed` makes the node end.
-pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed: UnboundedSender<Error>) {
-    // Without this loop the node would look healthy, but meet no new node and move no replica.
-    let _guard = AbortOnPanic;
+/// Runs until the node stops, or until an error after which it must end.
+pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Error {
     let node_state = local_replicas.node_state.clone();
     let mut controller = Controller { router: router.clone(), up: BTreeMap::new() };
     let mut tables = Tables { read: BTreeMap::new() };
@@ -51,8 +48,7 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed
                 "the cluster uses features that this version does not support (level {level}, and it knows {known}): \
                  start a newer version"
             );
-            let _ = failed.send(Error::Config(vec![reason]));
-            return;
+            return Error::Config(vec![reason]);
         }
         if met.replace(view.version()) != Some(view.version()) {
             meet(&local_replicas, &router, &view);
@@ -64,20 +60,19 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>, failed
             }
             (result, _) => Ok(result.map(|_| Vec::new())),
         };
-        match followed {
-            Ok(Ok(lost)) => {
+        match propagate_panic(followed) {
+            Some(Ok(lost)) => {
                 repair.round(&view, &lost).await;
                 node_state.damaged.store(Arc::new(lost));
             }
-            Ok(Err(error)) => {
+            Some(Err(error)) => {
                 tracing::error!(%error, "cannot change the local replicas to match the shard table; stopping");
-                let _ = failed.send(error);
-                return;
+                return error;
             }
-            Err(_) => {}
+            None => {}
         }
         if let (Some(count), writer) = (local_replicas.unstored_shards(), local_replicas.clone()) {
-            let _ = tokio::task::spawn_blocking(move || writer.store_shards(count)).await;
+            propagate_panic(tokio::task::spawn_blocking(move || writer.store_shards(count)).await);
         }
         tables.round(&local_replicas, &router, &view).await;
         announce(&local_replicas.config, &router, &view).await;

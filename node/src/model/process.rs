@@ -46,18 +46,6 @@ fn figure(file: &str, key: &str) -> u64 {
     line.and_then(|line| str::from_utf8(line).ok()?.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
-/// Held by the threads that own shards or their log, and by the placement. If one of them panicked and the process did not
-/// end, the node would carry on without it, and callers would wait in vain.
-pub struct AbortOnPanic;
-
-impl Drop for AbortOnPanic {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            std::process::abort();
-        }
-    }
-}
-
 /// How many times slower than usual the process runs, by `MOSO_SLOWDOWN`. A node under a profiler would otherwise take
 /// itself for overloaded, and do other work than the one that is to be measured.
 pub fn slowdown() -> u64 {

@@ -6,7 +6,7 @@
 //! A busy node without peers leaves all syncs to the log writer.
 
 use crate::model::error::Error;
-use crate::model::process::AbortOnPanic;
+use crate::supervisor::EssentialThread;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
@@ -92,9 +92,12 @@ impl EventLoop {
         let (alert, alerts) = bounded(1);
         let shared = runtime.clone();
         let standby = std::thread::Builder::new().name("standby".into()).stack_size(STACK_BYTES);
-        let standby = standby.spawn(move || stand_by(&shared, &alerts, &watched))?;
+        let standby = standby.spawn(move || {
+            let _guard = EssentialThread("standby event loop");
+            stand_by(&shared, &alerts, &watched);
+        })?;
         let thread = std::thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(move || {
-            let _guard = AbortOnPanic;
+            let _guard = EssentialThread("event loop");
             run(&runtime, calls, stopped, alert, &progress);
             standby.thread().unpark();
             let _ = standby.join();

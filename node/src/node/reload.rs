@@ -6,8 +6,10 @@ use crate::net::notifier::Notifier;
 use crate::net::tls::Watched;
 use crate::node_state::NodeState;
 use crate::serve::identity::Security;
+use crate::supervisor::{Supervisor, propagate_panic};
 use std::sync::Arc;
 use tokio::signal::unix::Signal;
+use tokio::sync::Mutex;
 
 /// The keys that can change while a node runs.
 const LIVE: [&str; 3] = ["notify", "mail_server", "mail_from"];
@@ -29,18 +31,22 @@ struct Reloader {
 }
 
 impl Reloads {
-    pub async fn run(self, config: Config, node_state: Arc<NodeState>, security: Option<Arc<Security>>) {
-        let Reloads { mut signal, cli } = self;
+    pub fn start(
+        self,
+        config: Config,
+        node_state: Arc<NodeState>,
+        security: Option<Arc<Security>>,
+        tasks: &mut Supervisor,
+    ) {
+        let Reloads { signal, cli } = self;
         let rucio_file = Watched::new([&config.rucio]);
-        let mut reloader = Reloader { cli, config, rucio_file, is_rucio_outdated: false, node_state, security };
-        while signal.recv().await.is_some() {
-            let reload = tokio::task::spawn_blocking(move || {
-                reloader.reload();
-                reloader
-            });
-            let Ok(done) = reload.await else { return };
-            reloader = done;
-        }
+        let reloader = Reloader { cli, config, rucio_file, is_rucio_outdated: false, node_state, security };
+        tasks.restarting("configuration reload", &Arc::new(Mutex::new((signal, reloader))), |state| async move {
+            while state.lock().await.0.recv().await.is_some() {
+                let mut state = state.clone().lock_owned().await;
+                propagate_panic(tokio::task::spawn_blocking(move || state.1.reload()).await);
+            }
+        });
     }
 }
 

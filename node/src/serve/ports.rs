@@ -29,6 +29,7 @@ use crate::serve::gate::{self, Gate};
 use crate::serve::host::ThisNode;
 use crate::serve::identity::Guard;
 use crate::serve::pages::{self, HttpState};
+use crate::supervisor::{Supervisor, essential_until, is_told_to_stop};
 use gate::http::Heads;
 use metrics_exporter_prometheus::PrometheusHandle;
 use moso_panda::PandaService;
@@ -51,7 +52,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tonic::service::InterceptorLayer;
 use tower::util::MapRequestLayer;
 
@@ -103,13 +104,13 @@ impl Ports {
         listeners: Listeners,
         tls: Option<Arc<Tls>>,
         mut services: Services,
-        background: &mut JoinSet<()>,
+        background: &mut Supervisor,
     ) -> Ports {
         let (stopping, stop) = watch::channel(false);
         let gate = Gate::new(config.api_memory_mib << 20);
         let node_state = services.info.node_state.clone();
         let submissions = move || node_state.counters.submissions.load(Relaxed);
-        background.spawn(gate::pace::run(gate.clone(), services.clock, submissions));
+        background.essential("admission control", gate::pace::run(gate.clone(), services.clock, submissions));
         let counts = Arc::new(Counts::default());
         let incoming = |listener, connections, port| {
             let limiter = Arc::new(ConnectionLimiter::new(gate.clone(), connections, config.address_connections));
@@ -134,15 +135,23 @@ impl Ports {
             JobsApi::new(services.router.clone(), services.guard.clone(), upload_life, gate.clone(), stop.clone());
         let (service, uploads) = panda_and_uploads(&services, rucio, config, jobs.clone());
         let files = FilesApi { uploads, jobs: jobs.clone(), router: services.router.clone() };
-        let served = vec![
-            tokio::spawn(gate::http::serve(http, pages, heads, stop.clone())),
-            tokio::spawn(serve_panda(panda, service, stop.clone())),
-            tokio::spawn(async move {
-                if let Err(error) = serve_api(api, services, (jobs, files), gate, stop).await {
-                    tracing::error!(%error, "the gRPC server has stopped");
-                }
-            }),
-        ];
+        let may_end = is_told_to_stop(&stop);
+        let http = gate::http::serve(http, pages, heads, stop.clone());
+        let mut served = vec![tokio::spawn(essential_until("HTTP port", http, may_end.clone()))];
+        if let Some(incoming) = panda {
+            let panda = serve_panda(incoming, service.clone(), stop.clone());
+            served.push(tokio::spawn(essential_until("PanDA port", panda, may_end.clone())));
+        }
+        // This also runs without a port for PanDA, because other nodes may have one.
+        let (told, failing) = (stop.clone(), services.info.node_state.failing_tasks.clone());
+        let maintain = move || moso_panda::maintain(service.clone(), told.clone());
+        served.push(tokio::spawn(failing.restart_until("uploads and Rucio", maintain, may_end.clone())));
+        let api = async move {
+            if let Err(error) = serve_api(api, services, (jobs, files), gate, stop).await {
+                tracing::error!(%error, "the gRPC server has stopped");
+            }
+        };
+        served.push(tokio::spawn(essential_until("gRPC port", api, may_end)));
         Ports { stopping, served }
     }
 
@@ -168,14 +177,10 @@ fn panda_and_uploads(
     (Arc::new(PandaService::new(node, uploads.clone(), Duration::from_secs(config.panda_body_s), rucio)), uploads)
 }
 
-/// Serves PanDA's API if the node has a port for it. Always maintains uploaded files, because other nodes may have such
-/// a port.
-async fn serve_panda(incoming: Option<Incoming>, service: Arc<PandaService>, stopping: watch::Receiver<bool>) {
-    let sweep = moso_panda::maintain(service.clone(), stopping.clone());
-    let Some(incoming) = incoming else { return sweep.await };
+async fn serve_panda(incoming: Incoming, service: Arc<PandaService>, stopping: watch::Receiver<bool>) {
     let heads =
         Heads { time: panda_limits::HEAD_TIME, bytes: panda_limits::HEAD_BYTES_MAX, fields: panda_limits::HEADERS_MAX };
-    tokio::join!(gate::http::serve(incoming, moso_panda::routes(service), heads, stopping), sweep);
+    gate::http::serve(incoming, moso_panda::routes(service), heads, stopping).await;
 }
 
 async fn serve_api(

@@ -96,7 +96,7 @@ impl LogWriter {
         });
         let writer = shared.clone();
         let thread = std::thread::Builder::new().name("log-writer".into()).spawn(move || {
-            let _guard = crate::model::process::AbortOnPanic;
+            let _guard = crate::supervisor::EssentialThread("log writer");
             for () in woken {
                 while writer.write_next(&writer.tasks.lock(), &mut Waker::wake) {}
             }

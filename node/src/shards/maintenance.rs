@@ -70,7 +70,7 @@ impl Flusher {
     ) -> std::io::Result<(Self, std::thread::JoinHandle<()>)> {
         let (tasks, inbox) = bounded::<FlushTask>(4_096);
         let thread = std::thread::Builder::new().name("flusher".into()).spawn(move || {
-            let _guard = crate::model::process::AbortOnPanic;
+            let _guard = crate::supervisor::EssentialThread("flusher");
             while let Ok(task) = inbox.recv() {
                 task.write.iter().for_each(StateWrite::attempt);
                 let flush = || {

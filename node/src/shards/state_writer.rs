@@ -67,7 +67,7 @@ impl StateWriter {
     pub fn start() -> std::io::Result<(Self, std::thread::JoinHandle<()>)> {
         let (writes, queued) = bounded::<StateWrite>(QUEUE);
         let thread = std::thread::Builder::new().name("state-writer".into()).spawn(move || {
-            let _guard = crate::model::process::AbortOnPanic;
+            let _guard = crate::supervisor::EssentialThread("state writer");
             queued.into_iter().for_each(|write| write.attempt());
         })?;
         Ok((StateWriter(writes), thread))

@@ -62,6 +62,10 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
     };
     let mut found: Vec<_> =
         faults.iter().filter(|(is, ..)| *is).map(|(_, what, advice)| problem(what, advice, true)).collect();
+    for task in health.failing_tasks.iter().filter(|_| node.up) {
+        let advice = "The node restarts it. Its log has the cause, which is a bug: please report it.";
+        found.push(problem(&format!("has a failing background task, {task:?}"), advice, true));
+    }
     let certificate = format!("The certificate of node {id}");
     found.extend(health.certificate_end_ms.and_then(|end_ms| ending(&certificate, end_ms, now_ms, RENEW)));
     if let Some(off) = clock(health).filter(|_| node.up) {
@@ -114,6 +118,16 @@ pub fn offset(off_ms: i64) -> String {
 mod tests {
     use super::*;
     use moso_proto::view::Cluster;
+
+    #[test]
+    fn a_failing_background_task_is_urgent() {
+        let nodes = vec![NodeView { id: 2, up: true, ..NodeView::default() }];
+        let mut health = NodeHealth::default();
+        (health.node, health.failing_tasks) = (2, vec!["notifications".into()]);
+        let found = problems(&Status::new(Cluster { nodes, ..Cluster::default() }, 0, vec![health]));
+        let found: Vec<_> = found.iter().map(|problem| (problem.text.as_str(), problem.urgent)).collect();
+        assert_eq!(found, [(r#"Node 2 has a failing background task, "notifications"."#, true)]);
+    }
 
     #[test]
     fn ends_and_clocks_name_their_node() {

@@ -28,7 +28,7 @@ pub async fn run<T: Send + 'static>(
         let result = work(&mut Pacer { stopping, begun: (Instant::now(), start) });
         (result, cpu_time().saturating_sub(start))
     };
-    tokio::task::spawn_blocking(paced).await.ok()
+    crate::supervisor::propagate_panic(tokio::task::spawn_blocking(paced).await)
 }
 
 /// Time spent waiting for a disk or a core takes nothing from jobs, and must not delay the history further.

@@ -13,6 +13,7 @@ use super::successors::{locate, read};
 use crate::model::calls::unpack;
 use crate::net::notifier::{Notification, Undelivered, is_mail};
 use crate::shards::query::{QueryCall, WorkflowCall, on_reactor};
+use crate::supervisor::propagate_panic;
 use futures::StreamExt as _;
 use moso_proto::object::kind::NOTIFY;
 use moso_proto::{Code, ShardId, TaskState, level, v1};
@@ -97,7 +98,7 @@ struct Sender {
 impl Sender {
     fn is_idle(&mut self) -> bool {
         if let Some(ended) = self.batch.try_join_next() {
-            self.backoffs = ended.unwrap_or_default();
+            self.backoffs = propagate_panic(ended).unwrap_or_default();
         }
         self.batch.is_empty()
     }

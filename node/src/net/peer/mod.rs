@@ -21,6 +21,7 @@ pub use counts::PeerCounts;
 
 use crate::net::tls::Tls;
 use crate::store::{Seen, StoreId};
+use crate::supervisor::essential;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use link::Link;
@@ -117,7 +118,7 @@ impl Peers {
     pub fn start(config: PeerConfig, listen: TcpListener, handler: Arc<dyn PeerHandler>) -> Peers {
         let shared = Arc::new(Shared::new(config, handler));
         let mut listener = JoinSet::new();
-        listener.spawn(listener::run(shared.clone(), listen));
+        listener.spawn(essential("peer port", listener::run(shared.clone(), listen)));
         let tasks = Tasks { _listener: listener, links: BTreeMap::new() };
         let links = Arc::new(ArcSwap::from_pointee(BTreeMap::new()));
         let runtime = tokio::runtime::Handle::current();
@@ -141,7 +142,7 @@ impl Peers {
                 None => {
                     let link = Arc::new(Link::new(node, address.clone(), self.shared.clone()));
                     let mut task = JoinSet::new();
-                    task.spawn_on(link.clone().run(), &self.runtime);
+                    task.spawn_on(essential("peer link", link.clone().run()), &self.runtime);
                     tasks.links.insert(node, task);
                     link
                 }

@@ -3,6 +3,7 @@
 use crate::net::tls::{MaybeTlsStream, Port, Tls};
 use crate::serve::gate::connection::{Guarded, Use};
 use crate::serve::gate::limiter::ConnectionLimiter;
+use crate::supervisor::essential_until;
 use futures::Stream;
 use moso_proto::corked::Corked;
 use std::io;
@@ -58,7 +59,8 @@ impl Incoming {
         counts: Arc<Counts>,
     ) -> Self {
         let (send, connections) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(async move {
+        let served = send.clone();
+        let accept = async move {
             let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
             loop {
                 let handshake = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
@@ -80,7 +82,8 @@ impl Incoming {
                     drop(handshake);
                 });
             }
-        });
+        };
+        tokio::spawn(essential_until("acceptor", accept, move || served.is_closed()));
         Incoming { connections }
     }
 

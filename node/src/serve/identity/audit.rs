@@ -68,7 +68,7 @@ impl AuditTrail {
 }
 
 /// Writes entries to the audit log until the node stops. If a reply is lost, an entry may be written twice.
-pub async fn run(mut waiting: mpsc::Receiver<AuditEvent>, router: Arc<Router>) {
+pub async fn run(waiting: &mut mpsc::Receiver<AuditEvent>, router: Arc<Router>) {
     while let Some(first) = waiting.recv().await {
         let mut events = vec![first];
         while events.len() < AUDIT_EVENTS_MAX

@@ -3,6 +3,7 @@
 use super::Disk;
 use crate::model::clock::Clock;
 use crate::store::presence::{self, Present};
+use crate::supervisor::EssentialThread;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use std::io;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ impl Watch {
         let (stop, stopped) = bounded(0);
         let (of_space, until) = (disk.clone(), stopped.clone());
         Builder::new().name("disk-space".into()).spawn(move || {
+            let _guard = EssentialThread("disk space check");
             while wait(&until, SPACE_EVERY) {
                 if let Err(error) = parts.iter().try_for_each(Present::check) {
                     tracing::error!(%error, "the node ends");
@@ -35,6 +37,7 @@ impl Watch {
             }
         })?;
         Builder::new().name("disk-pulse".into()).spawn(move || {
+            let _guard = EssentialThread("disk latency check");
             while wait(&stopped, PULSE_EVERY) {
                 if !disk.check_pulse(clock.mono_ms()) {
                     tracing::error!("the disk has not responded for a minute: the node ends");

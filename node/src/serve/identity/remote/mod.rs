@@ -172,13 +172,17 @@ impl RemoteKeys {
 /// Fetches the keys returned by `current`, which may change over time. Never completes.
 pub(super) async fn run(current: impl Fn() -> Vec<Arc<RemoteKeys>>, changed: impl Fn() + Clone + Send + 'static) {
     let mut fetchers = JoinSet::new();
+    // After a restart of this task, the earlier fetchers are gone.
+    current().iter().for_each(|keys| keys.served.store(false, Ordering::Relaxed));
     loop {
         for keys in current() {
             if !keys.served.swap(true, Ordering::Relaxed) {
                 fetchers.spawn(RemoteKeys::run(Arc::downgrade(&keys), changed.clone()));
             }
         }
-        while fetchers.try_join_next().is_some() {}
+        while let Some(ended) = fetchers.try_join_next() {
+            crate::supervisor::propagate_panic(ended);
+        }
         tokio::time::sleep(crate::net::tls::LOOK_EVERY).await;
     }
 }
