@@ -48,8 +48,9 @@ use moso_queue::{Fault, ReadyIndex};
 use moso_shard::objects::Objects;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 use tokio::sync::Notify;
 
 /// A data shard, as the node's threads see it.
@@ -166,6 +167,8 @@ pub struct NodeState {
     /// Only if this node has a replica of the meta group.
     pub meta_inbox: Option<Inbox<Request<Objects>>>,
     pub meta: ArcSwap<MetaView>,
+    /// When `meta` first had the objects of a cluster.
+    pub knows_cluster_since: OnceLock<Instant>,
     /// Notified when `meta` changes.
     pub meta_changed: Notify,
     pub order: ArcSwap<ShareOrder>,
@@ -215,6 +218,7 @@ impl NodeState {
             meta_voters: Default::default(),
             meta_inbox: None,
             meta: Default::default(),
+            knows_cluster_since: Default::default(),
             meta_changed: Default::default(),
             order: Default::default(),
             usage: Default::default(),

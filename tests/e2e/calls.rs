@@ -98,7 +98,6 @@ async fn a_named_map_keeps_its_values_and_goes_on_after_a_restore() {
     moso(&cluster.nodes.addrs().join(","), &["backup", "create", backup.to_str().unwrap()]).await.json();
     cluster.nodes.stop().await.unwrap();
     let cluster = restored(&backup, "again", 1).await;
-    cluster.has_steps().await;
 
     let mut map = open(&cluster).await;
     assert_eq!((map.jobs().count(), map.digest()), (6, (&b"second"[..], false)));

@@ -160,7 +160,6 @@ async fn each_file_is_processed_once_whoever_is_lost() {
 #[tokio::test]
 async fn a_task_takes_new_files_as_they_come() {
     let site = Site::with(2).await;
-    site.cluster.is_of_one_version().await;
     let task = site.submit("--queue Q --input @/in --output file:@/out", &["cp", "{input}", "{output}"]).await;
     let (id, _worker) = (task.to_string(), site.worker());
     let _watch = Program::start(&mut site.command(&["task", "extend", &id, "--every", "1s"]));

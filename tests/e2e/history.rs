@@ -123,7 +123,7 @@ async fn each_job_is_in_the_history_once_whoever_writes_it() {
         }
         cluster.upgrade(node).await;
     }
-    cluster.has_steps().await;
+    cluster.has_newest_level().await;
 
     // Whichever node leads these jobs' shard has them in memory when it stalls or is killed, or when another does.
     finish(&cluster, &mut ended).await;

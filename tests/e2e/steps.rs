@@ -19,9 +19,7 @@ pub const COPY: [&str; 3] = ["cp", "{input}", "{output}"];
 
 /// A site whose cluster takes tasks with steps.
 pub async fn site(inputs: usize) -> Site {
-    let site = Site::on(Cluster::start().await, inputs).await;
-    site.cluster.is_of_one_version().await;
-    site
+    Site::on(Cluster::start().await, inputs).await
 }
 
 impl Site {

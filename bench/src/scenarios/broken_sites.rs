@@ -1,7 +1,7 @@
 //! `broken-sites`: replays a trace whose jobs may run anywhere while some sites fail every job at once, and then mends them.
 
 use crate::args::{BrokenSites, Common};
-use crate::harness::cluster::{Target, await_steps, on_cluster};
+use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::load::task;
 use crate::harness::metrics::Metrics;
 use crate::harness::report::write_json;
@@ -62,7 +62,6 @@ pub async fn run(common: &Common, args: &BrokenSites) -> Result<bool> {
 
 async fn measure(common: &Common, args: &BrokenSites, target: &Target, workload: &Workload) -> Result<bool> {
     let (client, grid) = (target.client().await?, Arc::new(Grid::default()));
-    await_steps(&client, common.timeout).await?;
     client.put_object(kind::SETTING, PROBE_EVERY_S.name, &Setting { value: args.probe_every_s }, None).await?;
     let broken: Vec<&String> = workload.sites.iter().step_by(args.one_in as usize).collect();
     let mut workers = JoinSet::new();

@@ -10,7 +10,6 @@ use futures::future::try_join_all;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{ActRequest, JobSpec, Move, Plan, Selector};
 use moso_client::{Client, SessionOptions, Submission};
-use moso_proto::level;
 use moso_proto::object::{Queue, QueueState, kind};
 use serde::Serialize;
 use std::time::{Duration, Instant};
@@ -25,7 +24,6 @@ const CHAINS: u32 = 256;
 const TASK_JOBS: u32 = 10;
 /// Jobs in a submission.
 const BATCH: usize = 5_000;
-const POLL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default, Serialize)]
 struct Report {
@@ -51,9 +49,6 @@ pub async fn run(common: &Common, args: &Plans) -> Result<bool> {
 
 async fn measure(common: &Common, args: &Plans, target: &Target) -> Result<bool> {
     let client = target.client().await?;
-    while client.cluster().await?.feature_level < level::PLANS {
-        sleep(POLL).await;
-    }
     for queue in QUEUES.into_iter().chain([MOVED_TO]) {
         client.put_object(kind::QUEUE, queue, &Queue::default(), None).await?;
     }

@@ -16,7 +16,6 @@ use moso_bench::swf;
 use moso_bench::workload::{self, Workload};
 use moso_client::Submission;
 use moso_client::v1::{Needs, RetryPolicy, TaskSpec};
-use moso_proto::level;
 use moso_proto::object::{Queue, QueueState};
 use std::path::Path;
 use std::sync::Arc;
@@ -39,10 +38,6 @@ pub struct Grid {
 impl Grid {
     /// Closes every other site for the first day of the trace.
     async fn close_half(&self, run: &Run, sites: &[String], speedup: f64) -> Result<()> {
-        // Jobs for any site need a cluster that has reached its feature level.
-        while run.client.cluster().await?.feature_level < level::PLANS {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
         let half: Vec<String> = sites.iter().step_by(2).cloned().collect();
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let until_ms = now_ms + (DAY_MS / speedup) as u64;

@@ -4,7 +4,7 @@
 //! wall time, so none may fill the room that a worker keeps.
 
 use crate::args::{Common, WideJobs};
-use crate::harness::cluster::{Target, await_steps, on_cluster};
+use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::load::task;
 use crate::harness::report::write_json;
 use anyhow::{Result, ensure};
@@ -66,7 +66,6 @@ pub async fn run(common: &Common, args: &WideJobs) -> Result<bool> {
 
 async fn measure(common: &Common, args: &WideJobs, target: &Target) -> Result<bool> {
     let client = target.client().await?;
-    await_steps(&client, common.timeout).await?;
     client.put_object(kind::QUEUE, QUEUE, &Queue::default(), None).await?;
     let room = Semaphore::new((args.workers * args.waiting) as usize);
     let (grid, mut workers) = (Arc::new(Grid { start: Instant::now(), jobs: Mutex::default(), room }), JoinSet::new());

@@ -1,5 +1,6 @@
 //! The cluster as this node sees it: its own figures, and what the other nodes reported.
 
+use crate::cluster::founding;
 use crate::cluster::hints::waiting;
 use crate::model::clock::{Clock, day_of};
 use crate::model::hints::{Figures, ShardStatus};
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 pub struct ClusterInfo {
     pub node_state: Arc<NodeState>,
@@ -220,16 +222,20 @@ impl ClusterInfo {
         std::iter::once(meta_group).chain(shards).collect()
     }
 
-    /// Whether the node can serve: its certificate is valid, it knows the cluster's objects, and every shard has a
-    /// leader.
+    /// Whether the node can serve: its certificate is valid, it knows the cluster's objects, a new cluster has its
+    /// feature level, and every shard has a leader.
     pub fn ready(&self) -> Result<(), String> {
         if let Some(refusal) = self.tls.as_ref().and_then(|tls| tls.validity().refusal(validity::now_ms())) {
             return Err(refusal);
         }
-        if self.node_state.meta.load().version() == 0 {
+        let meta = self.node_state.meta.load();
+        if meta.version() == 0 {
             let refusal = self.peers.refusal().map(|reason| format!(": {reason}")).unwrap_or_default();
             return Err(format!("the meta group has not been formed yet{refusal}"));
         }
+        let nodes: Vec<_> = meta.nodes().keys().map(|&node| (node, self.peers.level_if_connected(node))).collect();
+        let waited = self.node_state.knows_cluster_since.get().map(Instant::elapsed).unwrap_or_default();
+        founding::check(meta.level(), &nodes, waited)?;
         match self.node_state.shards.iter().find(|s| s.leader() == 0) {
             Some(slot) => Err(format!("shard {} has no leader", slot.shard)),
             None => Ok(()),

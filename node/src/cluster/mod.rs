@@ -8,6 +8,7 @@ pub mod dispatch;
 mod dry_run;
 pub mod exclusions;
 pub mod explain;
+mod founding;
 pub mod hints;
 pub mod history;
 pub mod info;

@@ -202,7 +202,7 @@ impl Controller {
         }
         let up = view.nodes().keys().filter(|&&node| node == node_state.node || self.router.peers.is_connected(node));
         self.up = up.map(|&node| (node, self.up.get(&node).copied().unwrap_or_else(Instant::now))).collect();
-        self.raise_level(node_state, view).await;
+        self.raise_level(view).await;
         if self.grow(node_state, view).await {
             return;
         }
@@ -239,13 +239,8 @@ impl Controller {
     }
 
     /// Raises the cluster's feature level once every node supports a higher one.
-    async fn raise_level(&self, node_state: &NodeState, view: &MetaView) {
-        let peers = &self.router.peers;
-        let known = |&node: &u32| match node == node_state.node {
-            true => peers.own_level(),
-            false if peers.is_connected(node) => peers.level_of(node).unwrap_or(level::FIRST),
-            false => level::FIRST,
-        };
+    async fn raise_level(&self, view: &MetaView) {
+        let known = |&node: &u32| self.router.peers.level_if_connected(node).unwrap_or(level::FIRST);
         let all = view.nodes().keys().map(known).min().unwrap_or(level::FIRST);
         if all <= view.level() {
             return;

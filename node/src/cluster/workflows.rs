@@ -153,10 +153,7 @@ impl Router {
         loop {
             let changed = self.node_state.meta_changed.notified();
             let meta = self.node_state.meta.load_full();
-            let knows = |&node: &u32| match node == self.node_state.node {
-                true => self.peers.own_level() >= level::STEPS,
-                false => self.peers.is_connected(node) && self.peers.level_of(node) >= Some(level::STEPS),
-            };
+            let knows = |&node: &u32| self.peers.level_if_connected(node) >= Some(level::STEPS);
             if meta.level() >= level::STEPS {
                 return true;
             }

@@ -79,7 +79,6 @@ async fn ended(cluster: &Cluster, cursor: &mut String, from_ms: u64) -> Vec<u64>
 async fn a_clock_that_was_years_ahead_does_no_lasting_harm_under_libfaketime() {
     let (clocks, nodes) = Clocks::with_nodes(1).await;
     let mut cluster = start(nodes).await;
-    cluster.has_steps().await;
     cluster.queue("LATER").await;
     let first = Submission::new(TaskSpec { expires_at_ms: now_ms() + 86_400_000, ..task("LATER") }).array(1);
     let waiting = cluster.client.submit(first.clone()).await.unwrap();
@@ -124,7 +123,6 @@ async fn a_clock_that_was_years_ahead_does_no_lasting_harm_under_libfaketime() {
 async fn a_clock_that_was_behind_hides_no_job_and_adds_no_run_time_under_libfaketime() {
     let (clocks, nodes) = Clocks::with_nodes(1).await;
     let mut cluster = start(nodes).await;
-    cluster.has_steps().await;
     cluster.queue("LATER").await;
     let waiting = cluster.client.submit(Submission::new(task("LATER")).array(5)).await.unwrap().task_id;
     let (since_ms, before) = (now_ms() - 60_000, fail_one(&cluster).await);

@@ -5,9 +5,7 @@ use moso_client::proto::id::{TaskId, shard_of_submission};
 use moso_client::proto::level::LEVEL;
 use moso_client::proto::object::{Queue, Setting, kind};
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{
-    ActReply, ActRequest, ExtendRequest, JobSpec, JobView, ListRequest, Selector, SubmitReply, TaskSpec, TaskView,
-};
+use moso_client::v1::{ActReply, ActRequest, JobSpec, JobView, ListRequest, Selector, SubmitReply, TaskSpec, TaskView};
 use moso_client::{Client, ClientOptions, Session, SessionOptions, Submission};
 use moso_local::{LocalCluster, LocalOptions};
 use std::path::{Path, PathBuf};
@@ -29,9 +27,7 @@ impl Cluster {
 
     pub async fn start_with(options: LocalOptions) -> Self {
         let cluster = Self::of(LocalCluster::start(options).await.unwrap()).await;
-        // In its first moment, a cluster acts like one of the oldest version: it keeps no audit log, for example.
-        let has_level = async || cluster.client.cluster().await.unwrap().feature_level == LEVEL;
-        super::until("the cluster has all features", has_level).await;
+        assert_eq!(cluster.client.cluster().await.unwrap().feature_level, LEVEL, "a ready cluster has all features");
         cluster
     }
 
@@ -64,27 +60,12 @@ impl Cluster {
         Cluster { nodes, client }
     }
 
-    /// Waits until each shard knows that no node is of an older version, some seconds after the cluster's start. Until
-    /// then, tasks cannot be extended, for example.
-    pub async fn is_of_one_version(&self) {
-        self.queue("EARLY").await;
-        let shards = LocalOptions::default().shards;
-        // These jobs stay, so they must not count against the limits of a test's users.
-        let task = TaskSpec { owner: "early".into(), ..super::task("EARLY") };
-        for shard in 1..=shards {
-            let mut submissions = std::iter::repeat_with(|| Submission::new(task.clone()).array(1));
-            super::until("every shard knows the newest version", async || {
-                let own = submissions.find(|new| shard_of_submission(&new.id(), shards).0 == shard).unwrap();
-                let task_id = self.client.submit(own).await.unwrap().task_id;
-                self.client.extend(ExtendRequest { task_id, jobs: 1, ..ExtendRequest::default() }).await.is_ok()
-            })
-            .await;
+    /// Waits until every node knows that the last one has been upgraded.
+    pub async fn has_newest_level(&self) {
+        for node in 1..=self.nodes.nodes() {
+            let knows = async || self.nodes.view(node).await.is_some_and(|view| view.feature_level == LEVEL);
+            super::until("the node has the newest feature level", knows).await;
         }
-    }
-
-    /// Waits until tasks can have steps.
-    pub async fn has_steps(&self) {
-        super::until("tasks can have steps", async || self.client.find_tasks(Default::default()).await.is_ok()).await;
     }
 
     pub async fn queue(&self, name: &str) {

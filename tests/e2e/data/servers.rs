@@ -254,7 +254,6 @@ async fn every_storage_gives_the_same_bytes_although_its_servers_stop() {
 async fn after_a_restore_jobs_know_their_own_outputs_in_every_storage() {
     let mut site = Site::with(2).await;
     let _servers = (site.s3().await, site.grid().await);
-    site.cluster.is_of_one_version().await;
     let (script, mut tasks) = (["sh", "-c", "cp @/run {output}; cp @/run {output}.idx"], Vec::new());
     for output in ["@/out", "s3://bucket/out", "rucio:user.me:out"] {
         tasks.push(site.submit(&format!("--queue Q --input @/in --output {output}/x{{index}}"), &script).await);

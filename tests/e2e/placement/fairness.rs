@@ -26,7 +26,6 @@ struct Site {
 impl Site {
     async fn start(nodes: u32) -> Site {
         let cluster = Cluster::start_with(LocalOptions { nodes, secure: true, ..LocalOptions::default() }).await;
-        cluster.is_of_one_version().await;
         Site { cluster, names: AtomicU32::new(0) }
     }
 

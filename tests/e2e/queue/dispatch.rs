@@ -166,7 +166,6 @@ async fn only_the_last_of_requests_that_replace_each_other_counts() {
 async fn a_limit_holds_for_the_jobs_that_start_in_a_minute() {
     let cluster = Cluster::start().await;
     cluster.queue("Q").await;
-    cluster.is_of_one_version().await;
     let limit = format!("{LIMIT}database");
     let few = User { starts_per_min: CAP as u64, ..User::default() };
     cluster.client.put_object(kind::USER, &limit, &few, None).await.unwrap();

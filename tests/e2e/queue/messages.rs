@@ -158,7 +158,6 @@ async fn a_message_says_why_a_task_waits_too_long() {
     let (hook, mut told) = hook().await;
     let env = vec![("MOSO_NODE_NOTIFY".to_owned(), hook.clone())];
     let cluster = Cluster::start_with(LocalOptions { nodes: 1, env, ..LocalOptions::default() }).await;
-    cluster.is_of_one_version().await;
     cluster.queue("Q").await;
     cluster.set("task_wait_s", 1).await;
     let task_id = cluster.submit_array(task("Q"), 1).await.task_id;
@@ -260,7 +259,6 @@ async fn programs_follow_what_ends_from_any_point() {
     const BATCH: usize = 100;
     let mut cluster = Cluster::start().await;
     cluster.queue("Q").await;
-    cluster.is_of_one_version().await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("place");
     let cursor = ["--cursor", file.to_str().unwrap()];

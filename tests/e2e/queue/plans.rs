@@ -228,7 +228,6 @@ async fn failures_pause_a_task_and_its_goal_ends_it() {
 async fn a_task_gets_more_jobs_also_after_its_end() {
     let cluster = Cluster::start().await;
     cluster.queue("Q").await;
-    cluster.is_of_one_version().await;
     let id = submit(&cluster, 2, Plan { goal_permille: 500, ..Plan::default() }).await;
     let extend = |jobs| ExtendRequest { task_id: id, jobs, ..ExtendRequest::default() };
     let mut request = ExtendRequest { submission_id: Submission::new(task("Q")).id().to_vec().into(), ..extend(2) };
@@ -263,7 +262,6 @@ async fn a_task_gets_more_jobs_also_after_its_end() {
 async fn new_files_of_a_folder_extend_their_task() {
     let cluster = Cluster::start().await;
     cluster.queue("Q").await;
-    cluster.is_of_one_version().await;
     let _worker = worker(&cluster, "Q", "2");
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name).display().to_string();
@@ -316,7 +314,7 @@ async fn tasks_get_more_jobs_once_all_nodes_are_upgraded() {
         .await;
         cluster.upgrade(node).await;
     }
-    cluster.is_of_one_version().await;
+    cluster.has_newest_level().await;
     let (code, told) = refusal(cluster.client.extend(one_more(old)).await);
     assert!(code == Code::TooLarge && told.contains("submit a new task"), "{told}");
     let new = cluster.submit_array(task("Q"), 2).await.task_id;

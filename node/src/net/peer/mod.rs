@@ -230,6 +230,14 @@ impl Peers {
         self.shared.own.level
     }
 
+    /// Highest feature level that this node or a connected one supports; `None` for all others.
+    pub fn level_if_connected(&self, node: u32) -> Option<u32> {
+        if node == self.shared.own.node {
+            return Some(self.own_level());
+        }
+        self.level_of(node).filter(|_| self.is_connected(node))
+    }
+
     /// Highest feature level that a node supports, as it said when it last connected; `None`: it has not connected
     /// since this node started.
     pub fn level_of(&self, node: u32) -> Option<u32> {

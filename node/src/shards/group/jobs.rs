@@ -26,7 +26,6 @@ use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::ready::Popped;
 use moso_queue::{Fault, Machine, ReadyIndex};
-use moso_shard::ConfState;
 use moso_shard::core::{Answer, Rejected};
 use moso_shard::jobs::{Events, Jobs, LeaseTo};
 use moso_shard::machine::Priority;
@@ -279,12 +278,12 @@ impl Group<JobShard> {
     }
 
     fn take(&mut self, request: Request, now: u64, cx: &Context<'_>) {
+        // Once the cluster has a level, no command may be applied as by an older version.
+        if matches!(request, Request::Command { .. }) && self.core().state().level() < level::LEVEL {
+            self.raft.core().record_level(cx.node_state.meta.load().level());
+        }
         match request {
             Request::Command { bytes, reply } if is_submission(&bytes) => {
-                // The first tasks of a new cluster must not be stored as by an older version.
-                if self.core().state().level() < level::LEVEL {
-                    self.raft.core().record_level(cx.node_state.meta.load().level());
-                }
                 let taker = self.taker(&bytes, cx);
                 if self.command(&bytes, reply, now)
                     && let Some(taker) = taker

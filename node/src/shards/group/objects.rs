@@ -170,6 +170,9 @@ impl Group<MetaGroup> {
         let view = node_state.meta.load().follow(self.core().state())?;
         node_state.shards.extend(view.shards().replicas.len() as u16);
         node_state.shards.know(view.growth().usable);
+        if view.version() > 0 {
+            node_state.knows_cluster_since.get_or_init(std::time::Instant::now);
+        }
         node_state.meta.store(Arc::new(view));
         node_state.meta_changed.notify_waiters();
         Ok(())
