@@ -259,6 +259,14 @@ impl Session {
             wait_ms: wait.min(LEASE_WAIT_MAX).as_millis() as u32,
             ..LeaseRequest::default()
         };
+        self.lease_with(request).await
+    }
+
+    /// Like [`lease`](Self::lease), for a request that also says which jobs the worker can run.
+    ///
+    /// # Errors
+    /// The same as [`lease`](Self::lease).
+    pub async fn lease_with(&mut self, request: LeaseRequest) -> Result<Vec<Lease>> {
         self.turn(Turn { lease: Some(request), ..Turn::default() }).await?;
         loop {
             let mut frame = self.read().await?;

@@ -1,6 +1,8 @@
 //! Short runs of `moso-bench`, which checks its own results, and of the attacks.
 
-use crate::common::{Program, program};
+use crate::common::{Cluster, Program, program, task};
+use moso_client::proto::object::{Queue, QueueState, kind};
+use moso_client::v1::TaskSpec;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
@@ -56,6 +58,42 @@ async fn broken_sites_and_wide_jobs_are_measured() {
     assert!(report["jobs"] == 1_500 && report["failed_attempts"].as_u64() > Some(0), "{report}");
     let report = measure("wide-jobs --workers 2 --run 100ms --seconds 4").await;
     assert!(report["cores_used_percent"].as_f64() > Some(0.0), "{report}");
+}
+
+#[tokio::test]
+async fn a_running_cluster_keeps_its_queues_and_its_users_jobs() {
+    let (cluster, folder) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    cluster.queue("OPEN").await;
+    cluster.queue_with("SITE", Queue { state: QueueState::Paused, max_running: 5, ..Queue::default() }).await;
+    let mut jobs = Vec::new();
+    for (body_type, label) in [("command", ""), ("", "managed"), ("panda", "user")] {
+        jobs.push(cluster.submit_one(TaskSpec { body_type: body_type.into(), label: label.into(), ..task("*") }).await);
+    }
+    let objects = async || {
+        let list = async |kind| cluster.client.list_objects(kind).await.unwrap();
+        (list(kind::QUEUE).await, list(kind::SHARE).await)
+    };
+    let (before, trace) = (objects().await, folder.path().join("site.swf"));
+    std::fs::write(&trace, "; Partition: 1 SITE\n1 1 0 10 1 -1 -1 1 100 -1 1 1 1 -1 1 1 -1 -1\n").unwrap();
+    // The verdict of the last three depends on the machine's speed.
+    for (args, code_max) in [
+        ("lifecycle --jobs 100 --queues 1 --warmup 0", 0),
+        (&format!("replay --trace {}", trace.display()), 0),
+        (&format!("panda --jobs 20 --pilots 2 --fronts {}", cluster.nodes.panda_addrs()[0]), 0),
+        ("wide-jobs --workers 1 --run 100ms --seconds 1", 1),
+        ("plans --tasks 2 --large 10 --waiting 100 --seconds 1", 1),
+        ("shares --shares 2 --queues 1 --slots 10 --run-s 1 --seconds 1", 1),
+    ] {
+        let mut bench = Command::new(program("moso-bench"));
+        bench.args(args.split(' ')).args(["--settle", "0s", "--connect", &cluster.nodes.addrs()[0]]);
+        let run = Program::start(&mut bench).end_within(DEADLINE).await;
+        assert!(run.code.is_some_and(|code| code <= code_max), "{args}: {run:?}");
+        assert_eq!(objects().await, before, "{args}");
+        for &id in &jobs {
+            let job = cluster.job(id).await;
+            assert_eq!((&*job.state, job.attempt, &*job.queue), ("activated", 0, "*"), "{args}");
+        }
+    }
 }
 
 #[tokio::test]

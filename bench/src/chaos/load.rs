@@ -1,6 +1,7 @@
 //! State shared by submitters, workers and the run.
 
 use super::history::{History, SubmissionId};
+use crate::harness::namespace::LABEL;
 use moso_client::v1::{JobSpec, RetryPolicy, TaskSpec};
 use moso_client::{Client, Submission};
 use parking_lot::Mutex;
@@ -149,6 +150,7 @@ impl Load {
             queue: self.queue.clone(),
             owner: "chaos".to_owned(),
             priority: 1_000,
+            label: LABEL.to_owned(),
             body_type: "chaos".to_owned(),
             retry: Some(endless()),
             body: if is_array { body(rng).into() } else { Default::default() },

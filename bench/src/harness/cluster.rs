@@ -2,6 +2,7 @@
 
 use crate::args::Common;
 use crate::harness::counter::Counter;
+use crate::harness::namespace::Namespace;
 use anyhow::{Context, Result, anyhow};
 use moso_client::{Client, ClientOptions, Code, Error, TlsOptions, Token};
 use moso_local::{LocalCluster, LocalOptions};
@@ -17,6 +18,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// How long a killed node stays down.
 const DOWN: Duration = Duration::from_secs(2);
+/// How long a call of the cleanup is retried. The run may have ended because the cluster is down.
+const CLEANUP_RETRIES: Duration = Duration::from_secs(15);
 
 /// Ctrl-C and SIGTERM end the command with an error.
 pub async fn until_interrupted<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
@@ -32,6 +35,10 @@ pub async fn until_interrupted<T>(command: impl Future<Output = Result<T>>) -> R
 pub async fn on_cluster(common: &Common, command: impl AsyncFnOnce(&Target) -> Result<bool>) -> Result<bool> {
     let target = Target::open(common).await?;
     let done = until_interrupted(command(&target)).await;
+    // The result stands, whether or not this succeeds.
+    if let Err(error) = until_interrupted(target.clean_up()).await {
+        eprintln!("moso-bench: {error:#}");
+    }
     let closed = target.close(common.keep && done.is_ok()).await;
     let ok = done?;
     closed.map(|()| ok)
@@ -46,6 +53,7 @@ pub struct Target {
     addresses: Vec<String>,
     own: Option<Mutex<LocalCluster>>,
     options: ClientOptions,
+    pub namespace: Namespace,
     pub kills: Counter,
 }
 
@@ -65,13 +73,21 @@ impl Target {
             token: common.token_file.clone().map(Token::File),
             ..client_options(common)
         };
-        Ok(Target { addresses: common.connect.clone(), own: None, options, kills: Counter::default() })
+        Ok(Target {
+            addresses: common.connect.clone(),
+            own: None,
+            options,
+            namespace: Namespace::random(),
+            kills: Counter::default(),
+        })
     }
 
     pub async fn start(common: &Common, options: LocalOptions) -> Result<Target> {
         let cluster = LocalCluster::start(options).await.context("local cluster")?;
         let (addresses, options) = (cluster.addrs(), cluster.client_options(client_options(common)));
-        Ok(Target { addresses, own: Some(Mutex::new(cluster)), options, kills: Counter::default() })
+        // `--data` may name the directory of a cluster that has real work.
+        let namespace = if cluster.is_new() { Namespace::default() } else { Namespace::random() };
+        Ok(Target { addresses, own: Some(Mutex::new(cluster)), options, namespace, kills: Counter::default() })
     }
 
     /// What the nodes that were started here have used so far, by the system's count.
@@ -107,6 +123,15 @@ impl Target {
 
     pub fn addresses(&self) -> &[String] {
         &self.addresses
+    }
+
+    /// Refuses a cluster that may have real work, for a command that cannot stay in its namespace.
+    pub fn require_new(&self, why: &str) -> Result<()> {
+        anyhow::ensure!(
+            !self.namespace.has_prefix(),
+            "{why}, so it needs a new cluster: give --data an empty directory"
+        );
+        Ok(())
     }
 
     pub fn is_own(&self) -> bool {
@@ -166,6 +191,16 @@ impl Target {
             }
         }
         cluster.wait_ready().await.context("local cluster")
+    }
+
+    /// Removes what the run has added to a cluster that existed before.
+    async fn clean_up(&self) -> Result<()> {
+        if !self.namespace.has_prefix() {
+            return Ok(());
+        }
+        let options = ClientOptions { retry_budget: CLEANUP_RETRIES, ..self.options.clone() };
+        let client = Client::connect_with(self.addresses.iter().cloned(), options).await;
+        self.namespace.remove(&client.context("cannot connect to delete the queues of this run")?).await
     }
 
     /// Stops the cluster if it was started here; with `keep` only after Ctrl-C.

@@ -5,6 +5,7 @@ use crate::args::QUEUES_SERVED;
 use crate::harness::account::{Account, LEASE_WAIT_MS};
 use crate::harness::ledger::Ending;
 use crate::harness::mark::{Bodies, Mark};
+use crate::harness::namespace::LABEL;
 use crate::harness::run::{Jobs, Run};
 use crate::harness::worker::{Work, drive, lease_request};
 use anyhow::{Context, Result};
@@ -117,7 +118,7 @@ pub fn task(queue: &str) -> TaskSpec {
         queue: queue.to_owned(),
         owner: "bench".to_owned(),
         group: "bench".to_owned(),
-        label: "managed".to_owned(),
+        label: LABEL.to_owned(),
         priority: 1_000,
         body_type: "bench".to_owned(),
         ..TaskSpec::default()

@@ -18,6 +18,7 @@ pub mod mark;
 pub mod meter;
 pub mod metrics;
 pub mod monitor;
+pub mod namespace;
 pub mod outcome;
 pub mod pace;
 pub mod picture;

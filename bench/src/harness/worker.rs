@@ -2,6 +2,7 @@
 //! one breaks. `moso_client::Worker` runs a task per job; here one [`Work`] decides for all of them, so that a load
 //! generator can hold a million.
 
+use crate::harness::namespace::LABEL;
 use anyhow::{Context, Result};
 use moso_client::v1::{Heartbeat, HeartbeatReply, LeaseReply, LeaseRequest, NodeFrame, ResultAck};
 use moso_client::{Error, Session, Turn};
@@ -91,8 +92,13 @@ pub fn heartbeat(held: impl Iterator<Item = (u64, u32)>) -> Heartbeat {
 }
 
 /// A request for up to `max_jobs` jobs that waits for work.
+/// A worker of the client crate that gets only the jobs of the bench.
+pub fn labelled_worker(client: &moso_client::Client) -> moso_client::Worker {
+    moso_client::Worker::new(client).offer(LeaseRequest { label: LABEL.into(), ..LeaseRequest::default() })
+}
+
 pub fn lease_request(queues: &[String], max_jobs: u32, wait_ms: u32) -> LeaseRequest {
-    LeaseRequest { queues: queues.to_vec(), max_jobs, wait_ms, ..LeaseRequest::default() }
+    LeaseRequest { queues: queues.to_vec(), max_jobs, wait_ms, label: LABEL.into(), ..LeaseRequest::default() }
 }
 
 async fn wait(until: Option<Instant>) {

@@ -5,6 +5,7 @@ use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::load::task;
 use crate::harness::metrics::Metrics;
 use crate::harness::report::write_json;
+use crate::harness::worker::labelled_worker;
 use crate::scenarios::{choice, replay};
 use anyhow::{Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -61,13 +62,14 @@ pub async fn run(common: &Common, args: &BrokenSites) -> Result<bool> {
 }
 
 async fn measure(common: &Common, args: &BrokenSites, target: &Target, workload: &Workload) -> Result<bool> {
+    target.require_new("broken-sites changes settings")?;
     let (client, grid) = (target.client().await?, Arc::new(Grid::default()));
     client.put_object(kind::SETTING, PROBE_EVERY_S.name, &Setting { value: args.probe_every_s }, None).await?;
     let broken: Vec<&String> = workload.sites.iter().step_by(args.one_in as usize).collect();
     let mut workers = JoinSet::new();
     for (site, slots) in workload.sites.iter().zip(choice::slots(workload, 1)) {
         client.put_object(kind::QUEUE, site, &Queue::default(), None).await?;
-        let worker = Worker::new(&client).queue(site).slots(slots).name(format!("{site}:1"));
+        let worker = labelled_worker(&client).queue(site).slots(slots).name(format!("{site}:1"));
         workers.spawn(work(worker, broken.contains(&site), grid.clone()));
     }
     let (jobs, sites, probe_every_s) = (workload.records.len() as u64, workload.sites.len(), args.probe_every_s);

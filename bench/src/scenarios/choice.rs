@@ -27,6 +27,7 @@ pub async fn run(common: &Common, args: &Replay) -> Result<bool> {
         let grid = Grid { slots: slots(&workload, args.amplify), any };
         let title = replay::title(args, &workload) + if any { ", any site" } else { ", a site for each job" };
         let measured = report_on(common, &title, async |target| {
+            target.require_new("--choice submits to all queues")?;
             let outcome = replay::command(common, args, target, workload.clone(), Some(grid)).await?;
             hours[usize::from(any)] = outcome.run.latencies.of(Step::Dispatch).mean_s() * args.speedup / 3_600.0;
             Ok(outcome)

@@ -42,7 +42,7 @@ impl FailoverTest<'_> {
     /// meanwhile.
     pub async fn measure(self, report: &mut Report, say: impl Fn(String)) -> Result<u64> {
         let run = self.run;
-        let queues = vec![QUEUE.to_owned()];
+        let queues = vec![self.target.namespace.name(QUEUE)];
         make_queues(run, &queues, &Queue::default()).await?;
         for index in 0..WORKERS {
             run.spawn(finish_all(run.clone(), index, queues.clone(), 10));

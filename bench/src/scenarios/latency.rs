@@ -30,7 +30,7 @@ pub async fn command(common: &Common, args: &Latency, target: &Target) -> Result
     let seconds = args.warmup + args.seconds;
     let submissions = (args.rate * seconds as f64).ceil();
     let jobs = job_count(submissions * f64::from(args.batch))?;
-    let queues = queue_names("bench", args.queues);
+    let queues = queue_names(&target.namespace.name("bench"), args.queues);
     let run = Run::new(target.client().await?, None);
     make_queues(&run, &queues, &Queue::default()).await?;
     let bodies = Bodies::new(common.seed, args.body);

@@ -19,7 +19,7 @@ pub async fn run(common: &Common, args: &Lifecycle) -> Result<bool> {
 }
 
 pub async fn command(common: &Common, args: &Lifecycle, target: &Target) -> Result<Outcome> {
-    let queues = queue_names("bench", args.queues);
+    let queues = queue_names(&target.namespace.name("bench"), args.queues);
     let warmup = Run::new(target.client().await?, None);
     make_queues(&warmup, &queues, &Queue::default()).await?;
     if args.warmup_jobs() > 0 {

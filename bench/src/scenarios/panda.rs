@@ -6,6 +6,7 @@ use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::counter::Counter;
 use crate::harness::histogram::{Spread, Times};
 use crate::harness::http::Connection;
+use crate::harness::namespace::LABEL;
 use crate::harness::report::write_json;
 use anyhow::{Context, Result, ensure};
 use flate2::Compression;
@@ -21,10 +22,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Queues for the cycles, for running jobs, and for idle pilots.
-const CYCLES: &str = "panda-cycles";
-const RUNNING: &str = "panda-running";
-const EMPTY: &str = "panda-empty";
 const TASK_JOBS: u32 = 10_000;
 /// Jobs requested at once by pilots that hold many.
 const BULK: u32 = 200;
@@ -34,6 +31,10 @@ const STEPS: [&str; 3] = ["acquire", "running", "finished"];
 
 struct Bench {
     addresses: Vec<String>,
+    /// Queues for the cycles, for running jobs, and for idle pilots.
+    cycles: String,
+    running: String,
+    empty: String,
     old: bool,
     calls: Counter,
     finished: Counter,
@@ -74,10 +75,10 @@ impl Bench {
         let job = |value: &Value| Some(Job { id: number(&value["PandaID"])?, attempt: number(&value["attemptNr"])? });
         if self.old {
             let body =
-                json!({"siteName": queue, "prodSourceLabel": "user", "node": "bench", "mem": 2000.0, "diskSpace": 0});
+                json!({"siteName": queue, "prodSourceLabel": LABEL, "node": "bench", "mem": 2000.0, "diskSpace": 0});
             return Ok(job(&self.call(connection, "acquire_jobs", &body).await?).into_iter().collect());
         }
-        let body = json!({"site_name": queue, "prod_source_label": "user", "node": "bench", "memory": 2000,
+        let body = json!({"site_name": queue, "prod_source_label": LABEL, "node": "bench", "memory": 2000,
             "disk_space": 0, "n_jobs": jobs});
         let reply = self.call(connection, "acquire_jobs", &body).await?;
         Ok(reply["data"]["jobs"].as_array().into_iter().flatten().filter_map(job).collect())
@@ -85,10 +86,10 @@ impl Bench {
 
     async fn update(&self, connection: &mut Connection, job: Job, state: &str) -> Result<bool> {
         let body = if self.old {
-            json!({"jobId": job.id.to_string(), "state": state, "attemptNr": job.attempt, "siteName": CYCLES,
+            json!({"jobId": job.id.to_string(), "state": state, "attemptNr": job.attempt, "siteName": &self.cycles,
                 "node": "bench", "pilotID": "bench|PR|3", "coreCount": 1, "xml": "", "metaData": ""})
         } else {
-            json!({"job_id": job.id, "job_status": state, "attempt_nr": job.attempt, "site_name": CYCLES,
+            json!({"job_id": job.id, "job_status": state, "attempt_nr": job.attempt, "site_name": &self.cycles,
                 "node": "bench", "pilot_id": "bench|PR|3", "core_count": 1})
         };
         let reply = self.call(connection, "update_job", &body).await?;
@@ -100,7 +101,7 @@ impl Bench {
         let mut connection = Connection::open(self.address(pilot)).await?;
         while self.finished.get() < jobs {
             let since = Instant::now();
-            let Some(&job) = self.acquire(&mut connection, CYCLES, 1).await?.first() else {
+            let Some(&job) = self.acquire(&mut connection, &self.cycles, 1).await?.first() else {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             };
@@ -122,7 +123,7 @@ impl Bench {
         tokio::time::sleep(every.mul_f64(rand::random::<f64>())).await;
         while !self.stop.load(Ordering::Relaxed) {
             let mut connection = Connection::open(self.address(pilot)).await?;
-            self.acquire(&mut connection, EMPTY, 1).await?;
+            self.acquire(&mut connection, &self.empty, 1).await?;
             drop(connection);
             tokio::time::sleep(every.mul_f64(0.5 + rand::random::<f64>())).await;
         }
@@ -134,7 +135,7 @@ impl Bench {
         let mut connection = Connection::open(self.address(pilot)).await?;
         let mut held: Vec<Job> = Vec::with_capacity(jobs as usize);
         while held.len() < jobs as usize {
-            let more = self.acquire(&mut connection, RUNNING, BULK.min(jobs - held.len() as u32)).await?;
+            let more = self.acquire(&mut connection, &self.running, BULK.min(jobs - held.len() as u32)).await?;
             if more.is_empty() {
                 tokio::time::sleep(PAUSE).await;
             }
@@ -161,14 +162,14 @@ impl Bench {
 /// The bodies are ones that a pilot can run.
 async fn submit(client: &Client, queue: &str, jobs: u32) -> Result<()> {
     let body = json!({"panda": 1, "job": {"transformation": "http://localhost/bash-c", "jobParameters": "'true'",
-        "jobName": "bench", "prodSourceLabel": "user", "computingSite": queue, "Files": []}});
+        "jobName": "bench", "prodSourceLabel": LABEL, "computingSite": queue, "Files": []}});
     let body = body.to_string().into_bytes();
     for start in (0..jobs).step_by(TASK_JOBS as usize) {
         let task = TaskSpec {
             name: "panda".into(),
             queue: queue.into(),
             owner: "bench".into(),
-            label: "user".into(),
+            label: LABEL.into(),
             priority: 1_000,
             body_type: "panda".into(),
             body: body.clone().into(),
@@ -206,11 +207,16 @@ async fn cycles_on(common: &Common, args: &Panda, target: &Target) -> Result<boo
         "--fronts must name the PanDA ports of the cluster"
     );
     let queue = Queue { lease_ttl_ms: 3 * 3_600_000, heartbeat_ms: 30 * 60_000, ..Queue::default() };
-    for name in [CYCLES, RUNNING, EMPTY] {
+    let [cycles, running, empty] =
+        ["panda-cycles", "panda-running", "panda-empty"].map(|name| target.namespace.name(name));
+    for name in [&cycles, &running, &empty] {
         client.put_object(kind::QUEUE, name, &queue, None).await.context("queue")?;
     }
     let bench = Arc::new(Bench {
         addresses,
+        cycles,
+        running,
+        empty,
         old: args.old,
         calls: Counter::default(),
         finished: Counter::default(),
@@ -222,8 +228,8 @@ async fn cycles_on(common: &Common, args: &Panda, target: &Target) -> Result<boo
 }
 
 async fn measure(common: &Common, args: &Panda, client: &Client, bench: &Arc<Bench>) -> Result<bool> {
-    submit(client, RUNNING, args.running).await?;
-    submit(client, CYCLES, args.jobs + args.backlog).await?;
+    submit(client, &bench.running, args.running).await?;
+    submit(client, &bench.cycles, args.jobs + args.backlog).await?;
     let mut others = JoinSet::new();
     let ready = Arc::new(Counter::default());
     let holders = args.running.div_ceil(2_000);

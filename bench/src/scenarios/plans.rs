@@ -4,21 +4,19 @@
 use crate::args::{Common, Plans};
 use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::load::task;
+use crate::harness::namespace::LABEL;
 use crate::harness::report::write_json;
+use crate::harness::worker::lease_request;
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{ActRequest, JobSpec, Move, Plan, Selector};
-use moso_client::{Client, SessionOptions, Submission};
+use moso_client::{Client, Session, SessionOptions, Submission};
 use moso_proto::object::{Queue, QueueState, kind};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-const QUEUES: [&str; 2] = ["plans-a", "plans-b"];
-const POOL: &str = "plans-a,plans-b";
-/// The first queue is closed by then.
-const MOVED_TO: &str = "plans-c";
 /// Tasks that are submitted at a time, each after the last of its chain.
 const CHAINS: u32 = 256;
 const TASK_JOBS: u32 = 10;
@@ -49,26 +47,28 @@ pub async fn run(common: &Common, args: &Plans) -> Result<bool> {
 
 async fn measure(common: &Common, args: &Plans, target: &Target) -> Result<bool> {
     let client = target.client().await?;
-    for queue in QUEUES.into_iter().chain([MOVED_TO]) {
+    let queues = ["plans-a", "plans-b", "plans-c"].map(|name| target.namespace.name(name));
+    let [closing, other, moved_to] = &queues;
+    for queue in &queues {
         client.put_object(kind::QUEUE, queue, &Queue::default(), None).await?;
     }
     let mut report = Report { tasks: args.tasks, large_jobs: args.large, waiting: args.waiting, ..Report::default() };
     let empty = job_bytes(common, &client).await?;
     report.idle_cores = cores(&client, args.seconds).await?;
     let started = Instant::now();
-    let first = submit(&client, QUEUES[0], 1, Plan::default()).await?;
-    try_join_all(
-        (0..CHAINS)
-            .map(|chain| submit_chain(&client, first, args.tasks / CHAINS + u32::from(chain < args.tasks % CHAINS))),
-    )
+    let first = submit(&client, closing, 1, Plan::default()).await?;
+    try_join_all((0..CHAINS).map(|chain| {
+        submit_chain(&client, closing, first, args.tasks / CHAINS + u32::from(chain < args.tasks % CHAINS))
+    }))
     .await?;
     report.submit_s = started.elapsed().as_secs_f64();
     let full = job_bytes(common, &client).await?;
     report.task_bytes = full.saturating_sub(empty) / u64::from(args.tasks.max(1));
     report.cores = cores(&client, args.seconds).await?;
-    submit(&client, QUEUES[0], args.large, Plan { after: vec![first], ..Plan::default() }).await?;
+    submit(&client, closing, args.large, Plan { after: vec![first], ..Plan::default() }).await?;
     report.large_bytes = job_bytes(common, &client).await?.saturating_sub(full);
-    (report.left_s, report.moved_s) = (leave(&client, args.waiting).await?, move_all(&client, args.waiting).await?);
+    report.left_s = leave(&client, closing, other, args.waiting).await?;
+    report.moved_s = move_all(&client, other, moved_to, args.waiting).await?;
     println!("{}", report.text());
     write_json(common, &report)?;
     Ok(report.cores - report.idle_cores < 0.05 && report.left_s.max(report.moved_s) < 10.0)
@@ -78,9 +78,9 @@ async fn submit(client: &Client, queue: &str, jobs: u32, plan: Plan) -> Result<u
     Ok(client.submit(Submission::new(task(queue)).array(jobs).plan(plan)).await?.task_id)
 }
 
-async fn submit_chain(client: &Client, mut last: u64, tasks: u32) -> Result<()> {
+async fn submit_chain(client: &Client, queue: &str, mut last: u64, tasks: u32) -> Result<()> {
     for _ in 0..tasks {
-        last = submit(client, QUEUES[0], TASK_JOBS, Plan { after: vec![last], ..Plan::default() }).await?;
+        last = submit(client, queue, TASK_JOBS, Plan { after: vec![last], ..Plan::default() }).await?;
     }
     Ok(())
 }
@@ -96,29 +96,27 @@ async fn fill(client: &Client, queue: &str, jobs: u32) -> Result<()> {
 
 /// Closes a queue, and waits until its workers get none of the jobs that could run there, and those of the other queue
 /// do.
-async fn leave(client: &Client, jobs: u32) -> Result<f64> {
-    fill(client, POOL, jobs).await?;
+async fn leave(client: &Client, closing: &str, other: &str, jobs: u32) -> Result<f64> {
+    fill(client, &format!("{closing},{other}"), jobs).await?;
     let mut session = client.session(SessionOptions::default()).await?;
-    ensure!(
-        !session.lease(&QUEUES[..1], 1, Duration::from_secs(30)).await?.is_empty(),
-        "no job was leased within 30 s"
-    );
+    ensure!(gets_job(&mut session, closing, 30_000).await?, "no job was leased within 30 s");
     let started = Instant::now();
     let offline = Queue { state: QueueState::Offline, ..Queue::default() };
-    client.put_object(kind::QUEUE, QUEUES[0], &offline, None).await?;
-    while !session.lease(&QUEUES[..1], 1, Duration::ZERO).await?.is_empty() {}
-    ensure!(
-        !session.lease(&QUEUES[1..], 1, Duration::from_secs(30)).await?.is_empty(),
-        "no job was leased within 30 s"
-    );
+    client.put_object(kind::QUEUE, closing, &offline, None).await?;
+    while gets_job(&mut session, closing, 0).await? {}
+    ensure!(gets_job(&mut session, other, 30_000).await?, "no job was leased within 30 s");
     Ok(started.elapsed().as_secs_f64())
 }
 
+async fn gets_job(session: &mut Session, queue: &str, wait_ms: u32) -> Result<bool> {
+    Ok(!session.lease_with(lease_request(&[queue.to_owned()], 1, wait_ms)).await?.is_empty())
+}
+
 /// Moves all jobs of a queue.
-async fn move_all(client: &Client, jobs: u32) -> Result<f64> {
-    fill(client, QUEUES[1], jobs).await?;
-    let selector = Some(Selector { queue: QUEUES[1].to_owned(), ..Selector::default() });
-    let action = Some(Action::Move(Move { queue: MOVED_TO.to_owned() }));
+async fn move_all(client: &Client, from: &str, to: &str, jobs: u32) -> Result<f64> {
+    fill(client, from, jobs).await?;
+    let selector = Some(Selector { queue: from.to_owned(), label: LABEL.to_owned(), ..Selector::default() });
+    let action = Some(Action::Move(Move { queue: to.to_owned() }));
     let started = Instant::now();
     let moved = client.act(ActRequest { selector, action, ..ActRequest::default() }).await?.changed;
     ensure!(moved >= u64::from(jobs), "only {moved} of {jobs} jobs moved");

@@ -94,6 +94,9 @@ pub async fn command(
         "--kill-every kills nodes, which is not possible with --connect"
     );
     let run = Run::new(target.client().await?, Some(workload.clone()));
+    // The report has the names of the trace, which may also be those of real queues.
+    let sites = workload.sites.iter().map(|site| target.namespace.name(site)).collect();
+    let workload = Arc::new(Workload { sites, ..Workload::clone(&workload) });
     make_queues(&run, &workload.sites, &Queue::default()).await?;
     if let Some(grid) = &grid {
         grid.close_half(&run, &workload.sites, args.speedup).await?;

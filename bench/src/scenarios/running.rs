@@ -47,8 +47,8 @@ pub async fn command(common: &Common, args: &Running, target: &Target) -> Result
     ensure!(target.is_own() || !args.failover, "--failover kills nodes, which is not possible with --connect");
     let (held, through) = (u64::from(args.jobs), u64::from(args.through));
     let jobs = held + through;
-    let queues = queue_names("bench-held", args.queues);
-    let passing = queue_names("bench-through", 1);
+    let queues = queue_names(&target.namespace.name("bench-held"), args.queues);
+    let passing = queue_names(&target.namespace.name("bench-through"), 1);
     let run = Run::new(target.client().await?, None);
     make_queues(&run, &queues, &queue_for(args.heartbeat)).await?;
     make_queues(&run, &passing, &Queue::default()).await?;
@@ -77,7 +77,7 @@ pub async fn command(common: &Common, args: &Running, target: &Target) -> Result
         let checks = &stage.checks;
         let failing = FailoverTest { target, run: &run, timeout: common.timeout, checks, holders: args.workers };
         jobs += failing.measure(&mut report, |line| monitor.say(line)).await?;
-        all.push(failover::QUEUE.to_owned());
+        all.push(target.namespace.name(failover::QUEUE));
         report.jobs = jobs;
     }
     release.send_replace(true);

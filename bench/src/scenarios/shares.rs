@@ -50,10 +50,6 @@ pub async fn run(common: &Common, args: &Shares) -> Result<bool> {
     on_cluster(common, async |target| measure(common, args, target).await).await
 }
 
-fn name(share: u32) -> String {
-    format!("part-{share:02}")
-}
-
 /// Run times from which jobs draw, µs.
 fn run_times(args: &Shares) -> Result<Vec<u64>> {
     let mean_us = f64::from(args.run_s) * 1e6;
@@ -70,14 +66,17 @@ async fn measure(common: &Common, args: &Shares, target: &Target) -> Result<bool
     let run_times = Arc::new(run_times(args)?);
     let run = Run::new(target.client().await?, None);
     let mut rng = StdRng::seed_from_u64(common.seed);
+    let shares: Vec<String> =
+        (0..args.shares).map(|share| target.namespace.name(&format!("part-{share:02}"))).collect();
     let mut targets: BTreeMap<String, f64> =
-        (0..args.shares).map(|share| (name(share), f64::from(rng.random_range(1..=20)))).collect();
+        shares.iter().map(|share| (share.clone(), f64::from(rng.random_range(1..=20)))).collect();
     for (name, &target) in &targets {
         run.client.put_object(kind::SHARE, name, &Share { target }, None).await?;
     }
-    let queues: Vec<String> = (0..args.queues).map(|queue| format!("grid-{queue:03}")).collect();
+    let queues: Vec<String> =
+        (0..args.queues).map(|queue| target.namespace.name(&format!("grid-{queue:03}"))).collect();
     make_queues(&run, &queues, &Queue::default()).await?;
-    submit(common, args, &run, &queues).await?;
+    submit(common, args, &run, &queues, &shares).await?;
     let (_release, released) = watch::channel(false);
     for index in 0..WORKERS {
         let own: Vec<String> = queues.iter().skip(index).step_by(WORKERS).cloned().collect();
@@ -128,17 +127,17 @@ async fn measure(common: &Common, args: &Shares, target: &Target) -> Result<bool
 }
 
 /// As many jobs of each share in each queue as could run there if it had the queue for itself.
-async fn submit(common: &Common, args: &Shares, run: &Run, queues: &[String]) -> Result<()> {
+async fn submit(common: &Common, args: &Shares, run: &Run, queues: &[String], shares: &[String]) -> Result<()> {
     let rounds = (args.run_s * 4 + args.seconds) / args.run_s + 2;
     let jobs = (args.slots / args.queues).max(1) * rounds;
     let bodies = Bodies::new(common.seed, 64);
     for (at, queue) in (0..).zip(queues) {
-        for share in 0..args.shares {
+        for (share, name) in (0..).zip(shares) {
             let user = (at * args.shares + share) % args.users.max(1);
             let mark = Mark { run: run.number, record: share, intended_us: 0 };
             let task = TaskSpec {
                 owner: format!("user-{user:04}"),
-                share: name(share),
+                share: name.clone(),
                 body: bodies.make(mark, 1).pop().unwrap_or_default(),
                 ..task(queue)
             };

@@ -7,10 +7,11 @@ use crate::args::{Common, WideJobs};
 use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::load::task;
 use crate::harness::report::write_json;
+use crate::harness::worker::labelled_worker;
 use anyhow::{Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use moso_client::v1::{Needs, Resources, TaskSpec};
-use moso_client::{Client, Job, JobOutcome, Submission, Worker};
+use moso_client::{Client, Job, JobOutcome, Submission};
 use moso_proto::object::{Queue, kind};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use serde::Serialize;
@@ -66,17 +67,18 @@ pub async fn run(common: &Common, args: &WideJobs) -> Result<bool> {
 
 async fn measure(common: &Common, args: &WideJobs, target: &Target) -> Result<bool> {
     let client = target.client().await?;
-    client.put_object(kind::QUEUE, QUEUE, &Queue::default(), None).await?;
+    let queue = target.namespace.name(QUEUE);
+    client.put_object(kind::QUEUE, &queue, &Queue::default(), None).await?;
     let room = Semaphore::new((args.workers * args.waiting) as usize);
     let (grid, mut workers) = (Arc::new(Grid { start: Instant::now(), jobs: Mutex::default(), room }), JoinSet::new());
     for number in 0..args.workers {
         let (machine, grid) = (Resources { cores: args.cores, ..Resources::default() }, grid.clone());
-        let worker = Worker::new(&client).queue(QUEUE).machine(machine).name(format!("machine-{number}:1"));
+        let worker = labelled_worker(&client).queue(&queue).machine(machine).name(format!("machine-{number}:1"));
         workers.spawn(worker.run(move |job| grid.clone().work(job)));
     }
     let (from, to) = (Duration::from_secs_f64(args.seconds / 4.0), Duration::from_secs_f64(args.seconds * 1.25));
     tokio::select! {
-        submitted = grid.submit(&client, args, common.seed) => submitted?,
+        submitted = grid.submit(&client, &queue, args, common.seed) => submitted?,
         Some(ended) = workers.join_next() => drop(ended??),
         () = sleep(to) => {}
     }
@@ -91,7 +93,7 @@ impl Grid {
         self.jobs.lock().expect("nothing panics while it has the jobs")
     }
 
-    async fn submit(&self, client: &Client, args: &WideJobs, seed: u64) -> Result<()> {
+    async fn submit(&self, client: &Client, queue: &str, args: &WideJobs, seed: u64) -> Result<()> {
         let weight = f64::from(args.wide_percent) / f64::from(args.wide);
         let (mut rng, wide) = (StdRng::seed_from_u64(seed), weight / (weight + f64::from(100 - args.wide_percent)));
         let drawn = std::iter::repeat_with(|| {
@@ -105,7 +107,7 @@ impl Grid {
                 jobs.len() as u64 - 1
             };
             let (needs, body) = (Some(Needs { cores, ..Needs::default() }), number.to_le_bytes().to_vec().into());
-            client.submit(Submission::new(TaskSpec { needs, body, ..task(QUEUE) }).array(1)).await?;
+            client.submit(Submission::new(TaskSpec { needs, body, ..task(queue) }).array(1)).await?;
             Ok(())
         };
         futures::stream::iter(drawn).map(one).buffer_unordered(SUBMITTERS).try_collect().await

@@ -257,6 +257,11 @@ impl LocalCluster {
         Ok(Node { api, peer, http, zone: member.zone.clone(), drain: false })
     }
 
+    /// Whether the cluster was created now, instead of being started again from its directory.
+    pub fn is_new(&self) -> bool {
+        self.is_new
+    }
+
     /// Number of nodes; they are numbered from 1.
     pub fn nodes(&self) -> u32 {
         self.record.members.len() as u32

@@ -25,6 +25,11 @@ impl Cluster {
         Self::start_with(LocalOptions::default()).await
     }
 
+    /// Starts one node, which is enough unless a test is about replication or about calls between nodes.
+    pub async fn single() -> Self {
+        Self::start_with(LocalOptions { nodes: 1, ..LocalOptions::default() }).await
+    }
+
     pub async fn start_with(options: LocalOptions) -> Self {
         let cluster = Self::of(LocalCluster::start(options).await.unwrap()).await;
         assert_eq!(cluster.client.cluster().await.unwrap().feature_level, LEVEL, "a ready cluster has all features");
