@@ -23,7 +23,7 @@ use clap::Parser;
 use harness::cluster::until_interrupted;
 use scenarios::{
     against, broken_sites, choice, counts, growth, latency, lifecycle, maintenance, overload, pages, panda, plans,
-    replay, rest, running, scale, shares, soak, tasks, wide_jobs,
+    replay, rest, running, scale, shares, soak, survive, tasks, wide_jobs,
 };
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
@@ -58,6 +58,7 @@ async fn run(cli: &Cli) -> Result<bool> {
     match &cli.command {
         Command::Lifecycle(args) => lifecycle::run(common, args).await,
         Command::Running(args) => running::run(common, args).await,
+        Command::Survive(args) => survive::run(common, args).await,
         Command::Latency(args) => latency::run(common, args).await,
         Command::Replay(args) if args.choice => choice::run(common, args).await,
         Command::Replay(args) => replay::run(common, args).await,

@@ -96,6 +96,17 @@ async fn a_running_cluster_keeps_its_queues_and_its_users_jobs() {
     }
 }
 
+/// The workload of `ops/quickstart`, with fewer jobs and the threads of a real server.
+#[tokio::test]
+async fn running_jobs_survive_the_loss_of_a_node_in_the_production_setup() {
+    let mut bench = Command::new(program("moso-bench"));
+    bench.args("survive --tls --shards 64 --workers 12 --slots 50 --hold 1s".split(' '));
+    bench.env("MOSO_NODE_REACTORS", "4").env("MOSO_NODE_API_THREADS", "4");
+    let run = Program::start(&mut bench).end_within(DEADLINE).await;
+    assert_eq!(run.code, Some(0), "{run:?}");
+    assert!(run.stdout.ends_with(" 600 jobs finished: 0 lost, 0 interrupted, 0 started twice\n"), "{run:?}");
+}
+
 #[tokio::test]
 async fn two_versions_are_compared_in_turns() {
     let folder = tempfile::tempdir().unwrap();

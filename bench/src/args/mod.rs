@@ -5,6 +5,7 @@ mod http;
 mod peers;
 mod placement;
 mod sizes;
+mod survive;
 
 pub use fault_kind::FaultKind;
 pub use http::{Pages, Panda};
@@ -15,6 +16,7 @@ pub use peers::Part;
 pub use peers::{BareNode, Compare, Peer};
 pub use placement::{BrokenSites, WideJobs};
 pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Rest, Shares, Soak, Tasks, name_of};
+pub use survive::Survive;
 
 use clap::{Args, Parser, Subcommand};
 use moso_local::LocalOptions;
@@ -107,6 +109,8 @@ pub enum Command {
     Lifecycle(Lifecycle),
     /// Hold leased jobs with heartbeats and measure what they cost
     Running(Running),
+    /// Kill a node while 200,000 jobs are running, and check that each of them runs once and finishes
+    Survive(Survive),
     /// Submit at a fixed rate and measure how long each step takes
     Latency(Latency),
     /// Replay a trace of a real grid, or a workload that resembles one

@@ -20,5 +20,6 @@ pub mod running;
 pub mod scale;
 pub mod shares;
 pub mod soak;
+pub mod survive;
 pub mod tasks;
 pub mod wide_jobs;
