@@ -9,8 +9,6 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
-import moso
-from moso.options import Options
 from snakemake_interface_common.exceptions import WorkflowError
 from snakemake_interface_executor_plugins.executors.base import SubmittedJobInfo
 from snakemake_interface_executor_plugins.executors.remote import RemoteExecutor
@@ -20,6 +18,15 @@ from snakemake_interface_executor_plugins.settings import (
     ExecutorSettingsBase,
     SharedFSUsage,
 )
+
+try:
+    import moso
+    from moso.options import Options
+except ImportError as error:
+    raise ImportError(
+        "snakemake-executor-plugin-moso needs moso's own wheel: run `pip install ./moso-*.whl`. "
+        "The package named moso in the public index is an unrelated project."
+    ) from error
 
 # Each job runs Snakemake again, which would be killed for taking more than a small rule asks for. In MiB.
 LEAST_MEMORY = 256
