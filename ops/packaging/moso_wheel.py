@@ -104,7 +104,7 @@ def compile_all() -> tuple[str, str]:
     build = ["cargo", "build", "--release", "--locked", "-p", "moso", "-p", "moso-python"]
     build += ["--message-format", "json-render-diagnostics"]
     try:
-        subprocess.run([ROOT / "ops/rocksdb"], check=True)
+        subprocess.run([ROOT / "ops/rocksdb", "--optimised"], check=True)
         lines = subprocess.check_output(build, cwd=ROOT).splitlines()
     except subprocess.CalledProcessError as error:
         sys.exit(f"{error.cmd[0]} failed. {NEEDS}")
