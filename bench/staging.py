@@ -1,6 +1,6 @@
 """Times how long a worker takes to stage one large file in and out, and the usual tool beside it, in turns.
 
-usage: "$(tests/e2e/stores)" bench/staging.py PROGRAMS [MIB [ROUNDS]]     PROGRAMS has moso and moso-node; 1024 and 5
+usage: "$(tests/suite/need rucio)" bench/staging.py PROGRAMS [MIB [ROUNDS]]     PROGRAMS has moso and moso-node; 1024 and 5
 
 The servers are those of the tests, on this machine. A job's time runs from its lease to its end, so it includes Rucio's
 calls. Each tool does what makes a copy count for moso: `cp` syncs an upload, curl asks for its checksum, and rclone
@@ -27,7 +27,7 @@ class Site:
 
     def __init__(self, stack: ExitStack, folder: Path, programs: Path, mib: int) -> None:
         self.stack, self.folder, self.moso, self.keys = stack, folder, str(programs / "moso"), folder / "xrootd"
-        self.tools = subprocess.check_output([TESTS / "servers/install"], text=True).strip()
+        self.tools = subprocess.check_output([TESTS / "../suite/need", "storages"], text=True).strip()
         self.env = {**os.environ, "XDG_RUNTIME_DIR": str(folder), "X509_CERT_DIR": str(self.keys / "certificates")}
         self.env |= {"BEARER_TOKEN_FILE": str(self.keys / "token"), "RUCIO_CONFIG": str(folder / "rucio/etc/rucio.cfg")}
         self.env["MOSO_CONTEXT"] = "up"  # never a cluster that the user is logged in to

@@ -1,5 +1,6 @@
-//! Runs seeds of the simulator: the same ones each time, new ones, and those that once found a bug.
+//! Runs seeds of the simulator: the same ones each time, and those that once found a bug. `moso-tests simulate` tries others.
 
+use moso_needs::needs;
 use moso_tests::sim::{self, Coverage};
 
 /// Runs seeds. Fails with the last events of the first seed that violates an invariant.
@@ -77,18 +78,27 @@ fn fixed(part: u64) {
     }
 }
 
-macro_rules! fixed {
-    ($($name:ident $part:literal)*) => { $(#[test] fn $name() { fixed($part); })* };
+#[test]
+fn fixed_seeds_1() {
+    fixed(0);
 }
 
-// In four parts, which run at the same time.
-fixed! { fixed_seeds_1 0 fixed_seeds_2 1 fixed_seeds_3 2 fixed_seeds_4 3 }
-
+#[needs(time)]
 #[test]
-fn fresh_seeds() {
-    let first = rand::random::<u64>() >> 1;
-    println!("seeds from {first}");
-    run(first..first + 50);
+fn fixed_seeds_2() {
+    fixed(1);
+}
+
+#[needs(time)]
+#[test]
+fn fixed_seeds_3() {
+    fixed(2);
+}
+
+#[needs(time)]
+#[test]
+fn fixed_seeds_4() {
+    fixed(3);
 }
 
 #[test]

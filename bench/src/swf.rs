@@ -199,6 +199,7 @@ fn parse_job(line: &str) -> std::result::Result<Option<(u32, Record)>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use moso_needs::needs;
     use std::io::Write;
 
     const HEAD: &str = "; Version: 2.2\n; Partition:  1 grid.ici.ro   \n; Partition: 2 a b\n;\n";
@@ -293,6 +294,7 @@ mod tests {
     }
 
     /// The grid trace is large and not part of the repository.
+    #[needs(trace)]
     #[test]
     fn the_grid_trace_is_read_whole() {
         let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/traces/LCG-2005.swf.gz");

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use moso_needs::needs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
@@ -16,6 +17,7 @@ fn run(command: &mut Command) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
+#[needs(faketime)]
 #[test]
 fn nodes_run_under_libfaketime_and_their_clocks_jump() {
     let (code, printed) = run(&mut clock_jump());
@@ -25,6 +27,7 @@ fn nodes_run_under_libfaketime_and_their_clocks_jump() {
     assert_eq!(hours, [1.0, 0.0, 1.0, 0.0], "{printed}");
 }
 
+#[needs(faketime)]
 #[test]
 fn a_node_that_hangs_under_libfaketime_does_not_hang_the_run() {
     let folder = tempfile::tempdir().unwrap();

@@ -2,7 +2,10 @@
 # shellcheck shell=bash disable=SC2034,SC2154
 
 checkout=$(realpath "${script%/*}/../..")
-cache=$checkout/target/${script##*/}
+source "$checkout/tests/suite/install.sh"
+# Batch jobs may have another home directory.
+export MOSO_TEST_CACHE=$test_cache
+cache=$test_cache/${script##*/}
 # The folder of one run. It is in a file system that ends with the namespaces, so not even SIGKILL leaves it behind.
 work=/run/batch
 # HTCondor's user must be able to read what root makes, and munge refuses folders that others can write to.
@@ -31,28 +34,6 @@ soon() {
 # script's place, and it would outlive the script without `setpriv`.
 isolated() { setpriv --pdeathsig KILL unshare --mount --pid --fork --kill-child --mount-proc "$@"; }
 
-# unpack_packages FOLDER PACKAGE…: without installing them, which would make users and start services.
-unpack_packages() {
-    local file
-    mkdir -p "$1" "$cache/debs"
-    (cd "$cache/debs" && apt-get download -qq -o APT::Sandbox::User=root "${@:2}") ||
-        fail "cannot download ${*:2}; \`apt-get update\` may help"
-    for file in "$cache"/debs/*.deb; do dpkg --extract "$file" "$1"; done
-    rm -r "$cache/debs"
-}
-
-install_once() {
-    mkdir -p "$cache"
-    exec 9>"$cache/lock"
-    flock 9
-    if [[ $(cat "$cache/made" 2>/dev/null) != "$wanted" ]]; then
-        rm -rf --one-file-system "$cache"/{made,debs,tools,root}
-        unpack >&2
-        printf '%s\n' "$wanted" >"$cache/made"
-    fi
-    exec 9>&-
-}
-
 show_logs() {
     local log
     for log in "$work"/log/*; do
@@ -80,7 +61,7 @@ main() {
     case "${1:-}:$#" in
         install:1 | run:[2-9] | run:??*)
             ((EUID == 0)) || fail "this needs root's right to mount"
-            install_once
+            once "${script##*/}" unpack "$wanted"
             if [[ $1 == run ]]; then isolated --net --uts "$script" first-process "${@:2}"; fi
             ;;
         first-process:*) first_process "${@:2}" ;;

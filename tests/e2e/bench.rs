@@ -3,6 +3,7 @@
 use crate::common::{Cluster, Program, program, task};
 use moso_client::proto::object::{Queue, QueueState, kind};
 use moso_client::v1::TaskSpec;
+use moso_needs::needs;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
@@ -21,6 +22,7 @@ fn read(path: &Path) -> Value {
     serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
 }
 
+#[needs(cores)]
 #[tokio::test]
 async fn running_jobs_survive_an_overload_and_memory_stays_within_its_limit() {
     let folder = tempfile::tempdir().unwrap();
@@ -33,6 +35,7 @@ async fn running_jobs_survive_an_overload_and_memory_stays_within_its_limit() {
     assert!(report["results"]["count"].as_u64().unwrap() >= 300, "{report}");
 }
 
+#[needs(cores)]
 #[tokio::test]
 async fn no_attack_on_any_port_harms_a_running_job() {
     let folder = tempfile::tempdir().unwrap();

@@ -7,8 +7,9 @@ use moso_client::proto::object::{Queue, QueueState, Share, User, kind};
 use moso_client::v1::{Plan, TaskSpec};
 use moso_client::{Command, Job, JobOutcome, Submission, Worker};
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use serde_json::Value;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Names that sites and users really have are long.
@@ -133,11 +134,9 @@ impl World {
     }
 }
 
-/// Prints the path of axe-core's script.
+/// The script of axe-core.
 async fn axe() -> String {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("axe");
-    let made = common::run(&mut tokio::process::Command::new(script)).await;
-    std::fs::read_to_string(made.stdout.trim()).unwrap_or_else(|error| panic!("{error}: {made:?}"))
+    std::fs::read_to_string(common::installed("browser").await).unwrap()
 }
 
 /// What keeps some people from using the page, in light and in dark colours.
@@ -155,11 +154,12 @@ async fn barriers(browser: &Browser, axe: &str) -> Vec<String> {
     found
 }
 
+#[needs(browser)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_page_is_for_everybody() {
     let world = World::new().await;
     let (browser, axe) = (world.browser().await, axe().await);
-    let folder = common::program("moso").with_file_name("pages");
+    let folder = std::env::temp_dir().join(format!("moso-pages-{}", nix::unistd::geteuid()));
     std::fs::create_dir_all(&folder).unwrap();
     let (mut wrong, mut links) = (Vec::new(), std::collections::BTreeSet::new());
     for (name, path) in world.pages() {
@@ -191,6 +191,7 @@ async fn every_page_is_for_everybody() {
     assert!(wrong.is_empty(), "{} faults:\n{}", wrong.len(), wrong.join("\n"));
 }
 
+#[needs(browser)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn people_find_what_failed_and_run_it_again() {
     let world = World::new().await;
@@ -253,10 +254,10 @@ async fn people_find_what_failed_and_run_it_again() {
     assert_eq!(browser.complaints().await, Vec::<String>::new());
 }
 
+#[needs(browser, oidc)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn people_log_in_with_their_provider() {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("oidc");
-    let mut provider = common::Program::start(&mut tokio::process::Command::new(script));
+    let mut provider = common::oidc_provider().await;
     let issuer = provider.line().await.trim().to_owned();
     let (host, folder) = (issuer.strip_prefix("http://").unwrap(), tempfile::tempdir().unwrap());
     let [keys, issuers] = ["keys.json", "issuers.json"].map(|name| folder.path().join(name));

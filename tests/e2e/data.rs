@@ -9,6 +9,7 @@ mod servers;
 use crate::common::{Cluster, Program, ReservedPort, Run, eventually, http, program, run, until};
 use crate::web;
 use moso_client::proto::object::Queue;
+use moso_needs::needs;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use std::fs;
@@ -210,11 +211,7 @@ async fn what_is_missing_is_named() {
 
 /// The Python that has Rucio and an S3 server.
 pub async fn stores() -> PathBuf {
-    // The first call installs them.
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("stores");
-    let python = Program::start(Command::new("bash").arg(script)).end_within(Duration::from_secs(300)).await;
-    assert_eq!(python.code, Some(0), "{python:?}");
-    python.stdout.trim().into()
+    crate::common::installed("rucio").await
 }
 
 /// A server that says on which port it listens.
@@ -225,6 +222,7 @@ pub async fn server(python: &Path, args: &[&str]) -> (Program, u16) {
     (server, port)
 }
 
+#[needs(rucio)]
 #[tokio::test]
 async fn data_go_from_folders_to_rucio_to_a_bucket_and_back() {
     let mut site = Site::start().await;
@@ -273,6 +271,7 @@ async fn data_go_from_folders_to_rucio_to_a_bucket_and_back() {
     assert_eq!(pages.page("/history?by=queue&json").await.json()["groups"][0]["queue"], "Q");
 }
 
+#[needs(rucio)]
 #[tokio::test]
 async fn outputs_are_complete_in_rucio_whatever_is_lost() {
     let files: usize = std::env::var(FILES).map_or(INPUTS, |files| files.parse().unwrap());
@@ -308,6 +307,7 @@ async fn outputs_are_complete_in_rucio_whatever_is_lost() {
     drop(second);
 }
 
+#[needs(rucio)]
 #[tokio::test]
 async fn jobs_wait_until_rucio_has_copied_their_files() {
     let (mut site, python) = (Site::start().await, stores().await);

@@ -4,6 +4,7 @@ use crate::common::{self, Cluster, Program, Run, http, program, report, result, 
 use crate::data::{server, stores};
 use moso_client::v1::{AgainRequest, JobView, Outcome, Selector};
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use moso_parquet::{Day, Layout, Reader, Row};
 use moso_proto::ShardId;
 use moso_proto::history::{ATTEMPTS, day_folder};
@@ -96,11 +97,7 @@ fn plant_attempt(folder: &Path, attempt: u32) {
 
 /// `PATH` with DuckDB's program.
 pub async fn duckdb() -> String {
-    // The first call installs it.
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("duckdb");
-    let folder = Program::start(Command::new("bash").arg(script)).end_within(Duration::from_secs(300)).await;
-    assert_eq!(folder.code, Some(0), "{folder:?}");
-    format!("{}:{}", folder.stdout.trim(), std::env::var("PATH").unwrap())
+    format!("{}:{}", common::installed("duckdb").await.display(), std::env::var("PATH").unwrap())
 }
 
 const COUNT: [&str; 2] = ["--query", "SELECT count(*) AS ends, count(DISTINCT job) AS jobs, max(day) AS day FROM jobs"];
@@ -182,6 +179,7 @@ async fn neither_a_retry_nor_a_restore_takes_rows_away() {
     }
 }
 
+#[needs(duckdb)]
 #[tokio::test]
 async fn duckdb_counts_right_while_nodes_merge_a_closed_day() {
     const PARTS: u64 = 50;
@@ -199,6 +197,7 @@ async fn duckdb_counts_right_while_nodes_merge_a_closed_day() {
     .await;
 }
 
+#[needs(duckdb, rucio)]
 #[tokio::test]
 async fn duckdb_finds_each_job_once_in_a_bucket_that_several_folders_are_copied_to() {
     let (path, python) = (duckdb().await, stores().await);

@@ -9,9 +9,9 @@ use tokio::process::Command;
 #[tokio::test]
 async fn the_example_submits_runs_and_sums_up_a_task_on_the_cluster_of_a_lone_moso() {
     // As after `cargo install`, there is no `moso-node` beside it.
-    let folder = tempfile::tempdir_in(program("moso").parent().unwrap()).unwrap();
+    let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);
-    fs::hard_link(program("moso"), at("moso")).unwrap();
+    fs::copy(program("moso"), at("moso")).unwrap();
     let command = |program: &Path, args: &[&str]| {
         let mut command = Command::new(program);
         command.args(args).current_dir(&folder).env("XDG_RUNTIME_DIR", folder.path());

@@ -17,6 +17,7 @@ mod login;
 mod panda;
 mod placement;
 mod queue;
+mod scripts;
 mod security;
 mod steps;
 mod tutorial;

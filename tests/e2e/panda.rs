@@ -19,12 +19,10 @@ mod tasks;
 mod transcript;
 mod workflows;
 
-use crate::common::{Cluster, Program, http, until};
+use crate::common::{Cluster, http, installed, until};
 use moso_client::proto::object::Queue;
 use moso_local::LocalOptions;
 use std::path::PathBuf;
-use std::time::Duration;
-use tokio::process::Command;
 
 /// The queue in the transcripts.
 const QUEUE: &str = "MOCK_Q";
@@ -34,17 +32,9 @@ pub fn pilots() -> Queue {
     Queue { lease_ttl_ms: 3 * 3_600_000, heartbeat_ms: 30 * 60_000, ..Queue::default() }
 }
 
-/// The folder with PanDA's real programs. The first test that needs them installs them.
+/// The directory with PanDA's pilot (`pilot`), and with environments of two versions of panda-client (`venv`, `venv-2.0`).
 async fn programs() -> PathBuf {
-    programs_with(&[]).await
-}
-
-/// Like [`programs`], with these arguments for the script that installs them.
-async fn programs_with(arguments: &[&str]) -> PathBuf {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
-    let made = Program::start(Command::new(script).args(arguments)).end_within(Duration::from_secs(300)).await;
-    assert_eq!(made.code, Some(0), "{script}: {}", made.stderr);
-    made.stdout.trim_end().into()
+    installed("panda").await
 }
 
 /// The checkout of one of PanDA's programs that this variable names.
@@ -53,7 +43,7 @@ fn checkout(variable: &str) -> PathBuf {
     let folder =
         folder.unwrap_or_else(|| panic!("this test needs the checkout that {variable} names: see tests/README.md"));
     // Tests run in their package's folder, but users type paths at the root of the repository.
-    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")).join(folder)
+    crate::common::checkout().join(folder)
 }
 
 /// A configuration file of one of PanDA's programs with other values. An empty one removes the line.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use moso_needs::needs;
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
@@ -34,6 +35,7 @@ const CASES: [(&str, i32, &str); 22] = [
     (r"--no-such-option", 2, "wrong arguments"),
 ];
 
+#[needs(python)]
 #[test]
 fn options_do_what_pandas_wrapper_does() {
     for (arguments, code, left) in CASES {
@@ -72,6 +74,7 @@ fn printed(script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+#[needs(python)]
 #[test]
 fn a_merge_understands_the_format_or_makes_an_archive() {
     for (ending, write, read, merged) in [
@@ -94,6 +97,7 @@ fn a_merge_understands_the_format_or_makes_an_archive() {
     assert_eq!(printed(script), "1\n2\n");
 }
 
+#[needs(python)]
 #[test]
 fn an_output_is_whole_and_leads_nowhere_else() {
     let late = r#"wrap -o "{'out': 'u'}" -p 'exec 3> out; (sleep 0.5; echo late >&3) &'; cat u"#;

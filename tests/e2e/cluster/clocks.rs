@@ -5,6 +5,7 @@ use crate::common::{program, run, take_one, task, until};
 use moso_client::v1::{AgainRequest, EndedRequest, Outcome, Selector, TaskSpec};
 use moso_client::{Code, Submission};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
+use moso_needs::needs;
 use std::sync::Arc;
 use tokio::process::Command;
 
@@ -75,6 +76,7 @@ async fn ended(cluster: &Cluster, cursor: &mut String, from_ms: u64) -> Vec<u64>
     list.jobs.iter().map(|job| job.job_id).collect()
 }
 
+#[needs(faketime)]
 #[tokio::test]
 async fn a_clock_that_was_years_ahead_does_no_lasting_harm_under_libfaketime() {
     let (clocks, nodes) = Clocks::with_nodes(1).await;
@@ -119,6 +121,7 @@ async fn a_clock_that_was_years_ahead_does_no_lasting_harm_under_libfaketime() {
     cluster.nodes.stop().await.unwrap();
 }
 
+#[needs(faketime)]
 #[tokio::test]
 async fn a_clock_that_was_behind_hides_no_job_and_adds_no_run_time_under_libfaketime() {
     let (clocks, nodes) = Clocks::with_nodes(1).await;
@@ -154,6 +157,7 @@ async fn a_clock_that_was_behind_hides_no_job_and_adds_no_run_time_under_libfake
     cluster.nodes.stop().await.unwrap();
 }
 
+#[needs(faketime)]
 #[tokio::test]
 async fn an_upgrade_sets_back_a_time_that_was_left_ahead_under_libfaketime() {
     let (clocks, nodes) = Clocks::with_nodes(1).await;
@@ -176,6 +180,7 @@ async fn an_upgrade_sets_back_a_time_that_was_left_ahead_under_libfaketime() {
     cluster.nodes.stop().await.unwrap();
 }
 
+#[needs(faketime)]
 #[tokio::test]
 async fn a_node_that_boots_in_1970_is_named_under_libfaketime() {
     let (clocks, nodes) = Clocks::with_nodes(3).await;

@@ -6,6 +6,7 @@ use moso_client::proto::view::NodeView;
 use moso_client::v1::Outcome;
 use moso_client::{Client, ClientOptions, Code, Submission};
 use moso_local::{LocalCluster, LocalOptions};
+use moso_needs::needs;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs;
@@ -97,6 +98,7 @@ impl Drop for Mount {
     }
 }
 
+#[needs(root)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_stops_nobody_and_comes_back() {
     let folder = tempfile::tempdir().unwrap();
@@ -160,6 +162,7 @@ fn slow_syncs(pid: u32) -> Program {
     Program::start(&mut command)
 }
 
+#[needs(strace, root)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_hangs_does_not_lead() {
     let options = LocalOptions { env: env(&[("DISK_STUCK_MS", "1000")]), ..LocalOptions::default() };
@@ -250,6 +253,7 @@ async fn folders_of_a_stopped_cluster_are_verified_and_printed() {
 }
 
 /// A crash must not undo a new folder.
+#[needs(strace)]
 #[tokio::test]
 async fn the_folder_around_a_new_one_is_synced() {
     let nodes = LocalCluster::prepare(LocalOptions { nodes: 1, shards: 1, ..LocalOptions::default() }).unwrap();

@@ -2,6 +2,7 @@
 
 use crate::common::{Cluster, Program, Run, eventually, program, run, until};
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -14,6 +15,7 @@ async fn moso(folder: &Path, line: &str) -> Run {
     run(command.args(line.split(' '))).await
 }
 
+#[needs(ip, root, time)]
 #[tokio::test]
 async fn three_machines_are_set_up_by_the_guide() {
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/guide/run"));

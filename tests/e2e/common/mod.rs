@@ -7,7 +7,7 @@ pub mod load;
 mod program;
 
 pub use cluster::{Cluster, set_level};
-pub use program::{Program, Run, program, run};
+pub use program::{Program, Run, checkout, installed, oidc_provider, program, run};
 
 use moso_client::v1::{
     ErrorPair, Heartbeat, JobResult, JobSpec, JobView, Lease, Measures, Outcome, RetryPolicy, TaskSpec, TaskView,

@@ -1,7 +1,7 @@
 //! Programs of this build, started as users start them.
 
 use super::DEADLINE;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
@@ -12,6 +12,30 @@ pub fn program(name: &str) -> PathBuf {
     let path = folder.join(name);
     assert!(path.exists(), "{} is missing: build it with `cargo build --workspace --bins --examples`", path.display());
     path
+}
+
+/// The root of the repository.
+pub fn checkout() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
+}
+
+/// The path of something that the test has declared as a need.
+pub async fn installed(need: &str) -> PathBuf {
+    // Without this check, a missing declaration would only show on a machine that lacks the thing.
+    let test = std::thread::current().name().unwrap_or_default().to_owned();
+    let declared = test.split_once("__needs_").map_or("", |(_, needs)| needs);
+    assert!(!test.contains("::") || declared.split('_').any(|word| word == need), "{test} lacks #[needs({need})]");
+    let script = Program::start(Command::new(checkout().join("tests/suite/need")).arg(need));
+    let run = script.end_within(4 * DEADLINE).await;
+    assert_eq!(run.code, Some(0), "run `tests/suite/need {need}` first: {}", run.stderr);
+    run.stdout.trim_end().into()
+}
+
+/// Starts an OpenID Connect provider, whose first line is its address.
+pub async fn oidc_provider() -> Program {
+    // Node.js looks for a file's packages beside it, but for those of `--eval` in the working directory.
+    let arguments = ["--input-type=module", "--eval", include_str!("../oidc.mjs")];
+    Program::start(Command::new("node").args(arguments).current_dir(installed("oidc").await))
 }
 
 #[derive(Debug)]

@@ -1,6 +1,7 @@
 //! No task destroys data that it did not write, and no file's name runs.
 
 use super::{Site, names, stores};
+use moso_needs::needs;
 use std::fs;
 use std::os::unix::fs::symlink;
 
@@ -68,6 +69,7 @@ async fn a_name_is_read_or_refused_but_never_run() {
     assert!(!names(&site.path("work")).contains(&"RAN".to_owned()));
 }
 
+#[needs(rucio)]
 #[tokio::test]
 async fn a_name_in_rucio_belongs_to_the_job_that_wrote_it_first() {
     let (mut site, python) = (Site::with(1).await, stores().await);

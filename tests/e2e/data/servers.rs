@@ -2,6 +2,7 @@
 
 use super::{Site, names, stop, stores};
 use crate::common::{Program, ReservedPort, run, until};
+use moso_needs::needs;
 use nix::sys::signal::Signal;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,10 +46,7 @@ impl Server {
 
 /// The Python with Rucio, and the folder with the programs of XRootD, SeaweedFS and rclone.
 async fn installed() -> (PathBuf, PathBuf) {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("servers/install");
-    let programs = Program::start(Command::new("bash").arg(script)).end_within(Duration::from_secs(600)).await;
-    assert_eq!(programs.code, Some(0), "{programs:?}");
-    (stores().await, programs.stdout.trim().into())
+    (stores().await, crate::common::installed("storages").await)
 }
 
 impl Site {
@@ -118,6 +116,7 @@ impl Site {
     }
 }
 
+#[needs(rucio, storages)]
 #[tokio::test]
 async fn s3_takes_any_key_and_size_and_keeps_what_is_not_mosos() {
     let mut site = Site::with(0).await;
@@ -164,6 +163,7 @@ async fn s3_takes_any_key_and_size_and_keeps_what_is_not_mosos() {
     assert!(error.starts_with("refused: ") && error.contains("SignatureDoesNotMatch"), "{error}");
 }
 
+#[needs(rucio, storages)]
 #[tokio::test]
 async fn xrootd_is_reached_by_a_token_or_a_proxy_and_by_either_protocol() {
     let mut site = Site::with(3).await;
@@ -205,6 +205,7 @@ async fn xrootd_is_reached_by_a_token_or_a_proxy_and_by_either_protocol() {
     assert!(rules.stdout.contains("[('native', 'ROOTONLY', 1), ('one', 'DOOR', 1), ('set', 'DOOR', 8)]"), "{rules:?}");
 }
 
+#[needs(rucio, storages)]
 #[tokio::test]
 async fn every_storage_gives_the_same_bytes_although_its_servers_stop() {
     let mut site = Site::with(200).await;
@@ -250,6 +251,7 @@ async fn every_storage_gives_the_same_bytes_although_its_servers_stop() {
     assert_eq!(lines.iter().filter(|byte| **byte == b'\n').count(), 220);
 }
 
+#[needs(rucio, storages)]
 #[tokio::test]
 async fn after_a_restore_jobs_know_their_own_outputs_in_every_storage() {
     let mut site = Site::with(2).await;

@@ -5,6 +5,7 @@ use crate::security::{secure, token};
 use moso_client::proto::grant::{Grants, Role};
 use moso_local::ca::Authority;
 use moso_local::{LocalCluster, LocalOptions};
+use moso_needs::needs;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::fs;
@@ -141,6 +142,7 @@ async fn a_login_is_private_and_outlives_its_files_and_its_node() {
     assert!(left.iter().all(|path| path.metadata().unwrap().len() == 0), "{left:?}");
 }
 
+#[needs(openssl, python)]
 #[tokio::test]
 async fn an_authority_is_trusted_only_by_its_fingerprint() {
     let (cluster, other) = tokio::join!(Cluster::start_with(one_node("atlas")), Cluster::start_with(one_node("atlas")));

@@ -3,8 +3,8 @@
 use super::contexts::{User, ca};
 use crate::common::{self, Cluster, Program, Run, eventually, http, until};
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use serde_json::{Value, json};
-use std::path::Path;
 use tempfile::TempDir;
 
 /// A provider, and a cluster that accepts its tokens. Anna's group makes her an operator and a worker.
@@ -16,8 +16,7 @@ pub struct Site {
 
 impl Site {
     pub async fn start(login: Value) -> Site {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("oidc");
-        let mut running = Program::start(&mut tokio::process::Command::new(script));
+        let mut running = crate::common::oidc_provider().await;
         let issuer = running.line().await.trim().to_owned();
         let (provider, folder) = (issuer.strip_prefix("http://").unwrap().to_owned(), tempfile::tempdir().unwrap());
         let [keys, issuers] = ["keys.json", "issuers.json"].map(|name| folder.path().join(name));
@@ -76,6 +75,7 @@ impl Site {
     }
 }
 
+#[needs(oidc)]
 #[tokio::test]
 async fn a_login_at_the_provider_brings_roles_unless_it_is_denied_or_late() {
     let (site, anna) = (Site::start(json!({ "client_id": "cli" })).await, User::new());
@@ -97,6 +97,7 @@ async fn a_login_at_the_provider_brings_roles_unless_it_is_denied_or_late() {
     assert_eq!(site.seen("path", "/token/revocation").await.len(), 1);
 }
 
+#[needs(oidc)]
 #[tokio::test]
 async fn a_login_gives_a_strict_and_busy_provider_what_it_demands() {
     let site = Site::start(json!({ "client_id": "with-secret", "client_secret": "ab+cd/ef=" })).await;
@@ -108,6 +109,7 @@ async fn a_login_gives_a_strict_and_busy_provider_what_it_demands() {
     assert!(asked[2]["ms"].as_u64().unwrap() - asked[1]["ms"].as_u64().unwrap() >= 6_000, "{asked:?}");
 }
 
+#[needs(oidc)]
 #[tokio::test]
 async fn programs_share_a_rotating_refresh_token_until_the_provider_ends_the_login() {
     let (site, anna) = (Site::start(json!({ "client_id": "cli" })).await, User::new());
@@ -148,6 +150,7 @@ async fn programs_share_a_rotating_refresh_token_until_the_provider_ends_the_log
     assert_eq!(anna.run("submit --queue Q --wait -- true").await.code, Some(0));
 }
 
+#[needs(oidc)]
 #[tokio::test]
 async fn a_token_that_the_nodes_refuse_is_renewed_at_once() {
     let (site, anna) = (Site::start(json!({ "client_id": "cli" })).await, User::new());

@@ -4,6 +4,7 @@ use super::{QUEUE, panda_cluster, programs};
 use crate::common::{Cluster, Program, Run, counts};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use moso_needs::needs;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -94,6 +95,7 @@ impl Venv {
     }
 }
 
+#[needs(panda)]
 #[tokio::test]
 async fn prun_submits_and_pbook_shows_kills_and_retries() {
     let venv = Venv::make().await;
@@ -139,6 +141,7 @@ async fn sandboxes(venv: &Venv, cluster: &Cluster) {
 }
 
 /// The calls that the recorded client did not make.
+#[needs(panda)]
 #[tokio::test]
 async fn the_calls_of_the_library_answer_as_pandas_do() {
     let venv = Venv::make().await;

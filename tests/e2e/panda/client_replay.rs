@@ -9,6 +9,7 @@ use crate::common::http::{self, Reply};
 use crate::common::{DEADLINE, until};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use moso_needs::needs;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -302,6 +303,7 @@ impl Client<'_> {
     }
 }
 
+#[needs(transcripts)]
 #[tokio::test]
 async fn a_recorded_client_and_its_pilot() {
     let exchanges = read("client.md", "## HTTP exchanges");

@@ -10,6 +10,7 @@ use crate::data::{Site, names};
 use crate::steps::{CAT, site, steps};
 use moso_client::Command;
 use moso_data::{FileState, FileTask, Merge, SplitRule, TaskFiles};
+use moso_needs::needs;
 use nix::sys::signal::Signal;
 use serde_json::{Map, json};
 use std::fs;
@@ -105,6 +106,7 @@ async fn all_say(site: &Site, id: u64, state: &str) {
     );
 }
 
+#[needs(panda)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_door_gives_the_same_result_although_nodes_die_and_a_backup_is_restored() {
     let (mut site, venv) = (site(FILES).await, Venv::make().await);

@@ -1,8 +1,9 @@
 //! The real Harvester, unmodified, with the batch system that it brings for trials.
 
-use super::{QUEUE, checkout, configured, panda_cluster, programs_with};
+use super::{QUEUE, checkout, configured, panda_cluster};
 use crate::common::http::{get, post};
 use crate::common::{nowhere, until};
+use moso_needs::needs;
 use serde_json::json;
 use std::path::Path;
 use std::process::Stdio;
@@ -71,16 +72,17 @@ fn configure(tree: &Path, at: &Path, address: &str) {
     std::fs::write(queues, json!({ QUEUE: queue }).to_string()).unwrap();
 }
 
+#[needs(harvester, panda)]
 #[tokio::test]
 async fn a_real_harvester_reports_its_workers_and_obeys_commands() {
     let (tree, folder) = (checkout("MOSO_HARVESTER"), tempfile::tempdir().unwrap());
-    let (programs, at) = (programs_with(&["harvester"]).await, folder.path());
+    let (venv, at) = (crate::common::installed("harvester").await, folder.path());
     let cluster = panda_cluster().await;
     let addresses = cluster.nodes.panda_addrs();
     configure(&tree, at, &addresses[0]);
-    let packages = std::fs::read_dir(programs.join("venv-harvester/lib")).unwrap().next().unwrap().unwrap().path();
-    let places = [packages.join("site-packages/pandacommon"), tree.clone(), programs.join("pilot")];
-    let mut command = Command::new(programs.join("venv-harvester/bin/python"));
+    let packages = std::fs::read_dir(venv.join("lib")).unwrap().next().unwrap().unwrap().path();
+    let places = [packages.join("site-packages/pandacommon"), tree.clone(), super::programs().await.join("pilot")];
+    let mut command = Command::new(venv.join("bin/python"));
     command.arg(tree.join("pandaharvester/harvesterbody/master.py")).arg("--foreground").current_dir(at);
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default()).env("HOME", at);
     command.env("PANDA_HOME", at).env("PYTHONPATH", std::env::join_paths(places).unwrap());

@@ -5,9 +5,11 @@ use super::{QUEUE, pilots};
 use crate::common::{Program, until};
 use crate::login::device::Site;
 use crate::security::raw;
+use moso_needs::needs;
 use serde_json::json;
 use tokio::process::Command;
 
+#[needs(panda, oidc)]
 #[tokio::test]
 async fn prun_logs_in_by_the_device_flow_and_renews_its_token() {
     let (venv, site) = tokio::join!(Venv::make(), Site::start(json!({ "client_id": "cli" })));

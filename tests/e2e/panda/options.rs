@@ -6,6 +6,7 @@ use crate::common::{Cluster, Program, eventually};
 use crate::security::raw;
 use moso_client::proto::grant::Grants;
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -185,6 +186,7 @@ impl Secure {
     }
 }
 
+#[needs(panda)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn options_of_prun_do_what_the_readme_says() {
     let secure = Secure::start().await;

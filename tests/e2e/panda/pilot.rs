@@ -10,6 +10,7 @@ use crate::common::{Cluster, nowhere, until};
 use futures::FutureExt as _;
 use moso_client::proto::object::kind;
 use moso_client::v1::JobView;
+use moso_needs::needs;
 use serde_json::{Value, json};
 use std::fs::File;
 use std::panic::AssertUnwindSafe;
@@ -418,11 +419,13 @@ async fn runs_jobs(version: Version) {
     assert!(ends.iter().all(Result::is_ok), "the failures are printed above");
 }
 
+#[needs(panda, root, time)]
 #[tokio::test]
 async fn a_real_pilot_runs_jobs() {
     runs_jobs(Version::Package).await;
 }
 
+#[needs(panda, root, time, pilot3)]
 #[tokio::test]
 async fn a_newer_pilot_runs_jobs() {
     runs_jobs(Version::Newer).await;

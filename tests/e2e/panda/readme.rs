@@ -6,6 +6,7 @@ use crate::common::{Cluster, eventually, program, until};
 use crate::security::raw;
 use moso_client::v1::Selector;
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use std::fs;
 use std::process::Stdio;
 use tokio::process::Command;
@@ -14,11 +15,13 @@ use tokio::process::Command;
 const PACKAGE: &str = "start_pilot.py panda-pilot-3.7.0.36";
 const NEWER: &str = "pilot3/pilot.py -b -y";
 
+#[needs(panda, root, time)]
 #[tokio::test]
 async fn the_readmes_commands_run_a_task() {
     run_a_task(Version::Package).await;
 }
 
+#[needs(panda, root, time, pilot3)]
 #[tokio::test]
 async fn a_newer_pilot_runs_the_readmes_task() {
     run_a_task(Version::Newer).await;

@@ -4,6 +4,7 @@ use super::transcript::{Exchange, read};
 use super::{QUEUE, harvester_replay, panda_cluster};
 use crate::common::http::{self, Reply};
 use crate::common::{Cluster, DEADLINE, until};
+use moso_needs::needs;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -387,18 +388,21 @@ async fn seen_everywhere(replay: &Replay<'_>, exchange: &Exchange) {
     }
 }
 
+#[needs(transcripts)]
 #[tokio::test]
 async fn a_recorded_pilot_with_the_old_api() {
     let compared = replay("pilot.md", "## HTTP exchanges").await;
     assert!(compared > 60, "{compared}");
 }
 
+#[needs(transcripts)]
 #[tokio::test]
 async fn a_recorded_heartbeat_after_the_final_update() {
     let compared = replay("pilot.md", "## Appendix 2").await;
     assert!(compared >= 6, "{compared}");
 }
 
+#[needs(transcripts)]
 #[tokio::test]
 async fn a_recorded_harvester_and_pilot_with_the_new_api() {
     let compared = replay("harvester.md", "## HTTP exchanges").await;

@@ -9,6 +9,7 @@ use crate::common::{Cluster, Program, eventually, until};
 use crate::data::{server, stores};
 use moso_client::proto::object::Queue;
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -105,6 +106,7 @@ fn read(folder: &Path, name: &str) -> Option<String> {
     })
 }
 
+#[needs(rucio, panda, root, time)]
 #[tokio::test]
 async fn prun_reads_writes_and_merges_datasets() {
     let (grid, venv) = (Grid::start().await, Venv::make().await);
@@ -156,6 +158,7 @@ fn parameters(name: &str, input: &str) -> Value {
         {"type": "template", "param_type": "output", "value": "${SN}.txt", "dataset": format!("{name}_x/"), "destination": "BNL"}]}})
 }
 
+#[needs(rucio)]
 #[tokio::test]
 async fn an_outage_of_rucio_delays_the_end_of_a_task() {
     let grid = Grid::start().await;
@@ -205,6 +208,7 @@ async fn an_outage_of_rucio_delays_the_end_of_a_task() {
     assert_eq!(grid.python(code).await, json!([["BNL"], ["BNL"]]), "the files are where the task wanted them");
 }
 
+#[needs(rucio)]
 #[tokio::test]
 async fn an_output_that_rucio_refuses_holds_up_no_other() {
     let grid = Grid::start().await;

@@ -7,6 +7,7 @@ use crate::common::{Cluster, DEADLINE, eventually};
 use crate::security::raw;
 use moso_client::proto::grant::Grants;
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -299,6 +300,7 @@ fn ids(reply: &str) -> Vec<u64> {
     pairs.filter(|(key, _)| key == "PandaID").filter_map(|(_, value)| value.parse().ok()).collect()
 }
 
+#[needs(transcripts)]
 #[tokio::test]
 async fn replies_equal_those_of_the_real_server() {
     let probes = probes();
@@ -336,6 +338,7 @@ async fn replies_equal_those_of_the_real_server() {
 }
 
 /// With TLS, callers without an identity or the role are refused in the real server's words.
+#[needs(transcripts)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn callers_without_rights_get_the_real_servers_words() {
     let probes = probes();

@@ -5,6 +5,7 @@ use crate::web::Site;
 use moso_client::proto::object::Queue;
 use moso_client::v1::{AgainRequest, JobResult, Kill, Measures, Outcome, Selector, TaskSpec, act_request::Action};
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use serde_json::{Value, json};
 use std::path::Path;
 use tokio::process::Command;
@@ -30,6 +31,7 @@ fn days(folder: &Path) -> impl Iterator<Item = std::path::PathBuf> {
     folder.read_dir().unwrap().map(|day| day.unwrap().path())
 }
 
+#[needs(duckdb)]
 #[tokio::test]
 async fn failed_attempts_and_earlier_rounds_count_once_whoever_leads() {
     let mut cluster = Cluster::start().await;

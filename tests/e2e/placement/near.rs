@@ -9,6 +9,7 @@ use moso_client::Code;
 use moso_client::proto::object::Queue;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{ExtendRequest, Hold, Near, Release, Selector, SubmitRequest, TaskSubmission};
+use moso_needs::needs;
 use serde_json::json;
 
 fn near(jobs: u32, storage: &str) -> Near {
@@ -62,6 +63,7 @@ async fn each_site_gets_its_own_jobs_of_a_large_array() {
     assert_eq!(take_one(&mut worker, "A").await.index, 0);
 }
 
+#[needs(rucio)]
 #[tokio::test]
 async fn input_is_brought_within_a_sites_limit_until_the_transfer_sticks() {
     let mut grid = Grid::start().await;

@@ -6,6 +6,7 @@ use moso_client::proto::object::{Setting, ShardTable, kind};
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{FindRequest, Hold, Kill, Outcome, Parent, Selector, SubmitRequest, TaskSubmission};
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
@@ -22,6 +23,7 @@ async fn submit(cluster: &Cluster, queue: &str, parent: Option<u64>) -> (u64, St
     (cluster.client.submit_task(task).await.unwrap().task_id, file)
 }
 
+#[needs(faketime)]
 #[tokio::test]
 async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
     let folder = tempfile::tempdir().unwrap();

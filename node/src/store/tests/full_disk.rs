@@ -1,6 +1,7 @@
 //! Fills a real disk under RocksDB. Needs the right to mount a file system.
 
 use crate::store::{Applied, SharedOptions, SharedRocks, StateStore};
+use moso_needs::needs;
 use raft::eraftpb::ConfState;
 use std::fs;
 use std::io::Write;
@@ -53,6 +54,7 @@ fn write(store: &StateStore, index: u64) -> Result<(), crate::model::error::Erro
     store.commit(batch, Applied { index, term: 1 }, Some(&conf))
 }
 
+#[needs(root)]
 #[test]
 fn a_state_that_finds_the_disk_full_is_whole_once_there_is_space() {
     let dir = tempfile::tempdir().unwrap();

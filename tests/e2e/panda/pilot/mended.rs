@@ -7,6 +7,7 @@ use crate::panda::client::Venv;
 use crate::panda::{QUEUE, panda_cluster};
 use futures::future::join_all;
 use moso_client::v1::{Attempt, JobView, Selector};
+use moso_needs::needs;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -66,6 +67,7 @@ async fn gets_more_memory(cluster: &Cluster, address: &str, task: u64) {
     assert!(after.attempt == 2 && before > 0 && asked(&after) >= before * 3 / 2, "{before} MiB, then {after:?}");
 }
 
+#[needs(panda, root, time)]
 #[tokio::test]
 async fn a_broken_task_of_prun_is_mended_while_a_node_is_down() {
     let (venv, mut cluster) = (Venv::make().await, panda_cluster().await);

@@ -1,0 +1,37 @@
+//! The suites that are not written in Rust. They are tests here, so that they run beside the others and declare their needs.
+
+use crate::common::{checkout, program};
+use moso_needs::needs;
+use std::process::{Command, Stdio};
+
+/// Runs a command line in the checkout. `$PROGRAMS` is the directory of this build's programs.
+fn passes(line: &str) {
+    let mut shell = Command::new("bash");
+    shell.args(["-c", line]).env("PROGRAMS", program("moso").parent().unwrap());
+    let status = shell.current_dir(checkout()).stdin(Stdio::null()).status().unwrap();
+    assert!(status.success(), "{line}: {status}");
+}
+
+#[needs(python, cargo, time)]
+#[test]
+fn the_python_package_works_from_its_wheel() {
+    passes(r#"client/python/tests/run "$PROGRAMS""#);
+}
+
+#[needs(packaging, python, root, time)]
+#[test]
+fn packages_are_installed_replaced_and_removed() {
+    passes(r#"tests/packages/quick "$PROGRAMS""#);
+}
+
+#[needs(slurm, ip, root, time)]
+#[test]
+fn workers_are_provisioned_in_slurm() {
+    passes(r#"tests/batch/slurm run tests/batch/trial slurm "$PROGRAMS""#);
+}
+
+#[needs(helm, python)]
+#[test]
+fn alerts_chart_and_compose_file_are_valid() {
+    passes("tests/deploy/check");
+}
