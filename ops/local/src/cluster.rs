@@ -262,6 +262,11 @@ impl LocalCluster {
         self.is_new
     }
 
+    /// Number of shards with which the cluster was created.
+    pub fn shards(&self) -> u16 {
+        self.record.shards
+    }
+
     /// Number of nodes; they are numbered from 1.
     pub fn nodes(&self) -> u32 {
         self.record.members.len() as u32

@@ -4,11 +4,15 @@ use super::{DEADLINE, eventually, http};
 use moso_client::proto::id::{TaskId, shard_of_submission};
 use moso_client::proto::level::LEVEL;
 use moso_client::proto::object::{Queue, Setting, kind};
+use moso_client::proto::setting::SLOPPY_DISPATCH_PERCENT;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{ActReply, ActRequest, JobSpec, JobView, ListRequest, Selector, SubmitReply, TaskSpec, TaskView};
 use moso_client::{Client, ClientOptions, Session, SessionOptions, Submission};
 use moso_local::{LocalCluster, LocalOptions};
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::Duration;
 
 /// Lines of each node's log that a failed test prints.
@@ -17,6 +21,8 @@ const LOG_LINES: usize = 25;
 pub struct Cluster {
     pub nodes: LocalCluster,
     pub client: Client,
+    /// Chooses the shards of tasks, so that a test gets the same ones in every run.
+    shard_choice: Mutex<StdRng>,
 }
 
 impl Cluster {
@@ -33,6 +39,8 @@ impl Cluster {
     pub async fn start_with(options: LocalOptions) -> Self {
         let cluster = Self::of(LocalCluster::start(options).await.unwrap()).await;
         assert_eq!(cluster.client.cluster().await.unwrap().feature_level, LEVEL, "a ready cluster has all features");
+        // By default, some leases ignore shares and priorities at random. The runs of `moso-bench` keep that.
+        cluster.set(SLOPPY_DISPATCH_PERCENT.name, 0).await;
         cluster
     }
 
@@ -62,7 +70,7 @@ impl Cluster {
             ..ClientOptions::default()
         };
         let client = Client::connect_with(nodes.addrs(), nodes.client_options(options)).await.unwrap();
-        Cluster { nodes, client }
+        Cluster { nodes, client, shard_choice: Mutex::new(StdRng::seed_from_u64(1)) }
     }
 
     /// Waits until every node knows that the last one has been upgraded.
@@ -93,7 +101,7 @@ impl Cluster {
     }
 
     pub async fn submit(&self, task: TaskSpec, jobs: Vec<JobSpec>) -> SubmitReply {
-        self.client.submit(Submission::new(task).jobs(jobs)).await.unwrap()
+        self.submit_seeded(Submission::new(task).jobs(jobs)).await
     }
 
     /// Submits one job. Returns its id.
@@ -102,15 +110,26 @@ impl Cluster {
     }
 
     pub async fn submit_array(&self, task: TaskSpec, jobs: u32) -> SubmitReply {
-        self.client.submit(Submission::new(task).array(jobs)).await.unwrap()
+        self.submit_seeded(Submission::new(task).array(jobs)).await
+    }
+
+    /// Like a client, this spreads tasks over one shard for each node.
+    async fn submit_seeded(&self, submission: Submission) -> SubmitReply {
+        let spread = self.nodes.shards().min(self.nodes.nodes() as u16);
+        let shard = self.shard_choice.lock().unwrap().random_range(1..=spread);
+        self.submit_to(submission, shard).await
+    }
+
+    async fn submit_to(&self, submission: Submission, shard: u16) -> SubmitReply {
+        let mut ids = std::iter::repeat_with(|| Submission::new(TaskSpec::default()).id());
+        let id = ids.find(|id| shard_of_submission(id, self.nodes.shards()).0 == shard).unwrap();
+        self.client.submit(submission.with_id(id)).await.unwrap()
     }
 
     /// Submits to another shard than that of a task. Within a shard, an owner's tasks start in the order of submission.
     pub async fn submit_apart(&self, task: TaskSpec, jobs: u32, from: u64) -> SubmitReply {
-        let shards = LocalOptions::default().shards;
-        let mut submissions = std::iter::repeat_with(|| Submission::new(task.clone()).array(jobs));
-        let apart = submissions.find(|new| Some(shard_of_submission(&new.id(), shards)) != TaskId(from).shard());
-        self.client.submit(apart.unwrap()).await.unwrap()
+        let next = TaskId(from).shard().unwrap().0 % self.nodes.shards() + 1;
+        self.submit_to(Submission::new(task).array(jobs), next).await
     }
 
     pub async fn session(&self, worker: &str) -> Session {
