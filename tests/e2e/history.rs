@@ -1,6 +1,6 @@
 //! The history has each end of a job once, whatever happens to the nodes, and wherever it is copied.
 
-use crate::common::{self, Cluster, Program, Run, http, program, report, result, take, until};
+use crate::common::{self, Cluster, Run, http, program, report, result, take, until};
 use crate::data::{server, stores};
 use moso_client::v1::{AgainRequest, JobView, Outcome, Selector};
 use moso_local::LocalOptions;
@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use tokio::process::Command;
 
 const JOBS: u32 = 500;
@@ -120,7 +119,7 @@ async fn each_job_is_in_the_history_once_whoever_writes_it() {
         }
         cluster.upgrade(node).await;
     }
-    cluster.has_newest_level().await;
+    cluster.has_level(moso_proto::level::LEVEL).await;
 
     // Whichever node leads these jobs' shard has them in memory when it stalls or is killed, or when another does.
     finish(&cluster, &mut ended).await;

@@ -166,13 +166,15 @@ async fn level(cluster: &Cluster) -> u32 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_are_upgraded_one_by_one_and_no_request_fails() {
-    let mut cluster = Cluster::start_older(1).await;
+    // `tests/upgrade` starts from a real release, with all of its features.
+    let old_level = std::env::var("MOSO_RELEASED_LEVEL").map_or(1, |level| level.parse().unwrap());
+    let mut cluster = Cluster::start_older(old_level).await;
     // With the default options.
     cluster.client = Client::connect(cluster.nodes.addrs()).await.unwrap();
     let load = Load::start(&cluster).await;
     for node in 1..=3 {
         load.progress(JOBS).await;
-        assert_eq!(level(&cluster).await, 1, "node {node} does not know more yet");
+        assert_eq!(level(&cluster).await, old_level, "node {node} does not know more yet");
         cluster.upgrade(node).await;
     }
     until("the cluster raises its level", async || level(&cluster).await == LEVEL).await;
@@ -186,10 +188,11 @@ async fn all_nodes_are_upgraded_one_by_one_and_no_request_fails() {
     let ended = eventually("the old version stops", async || cluster.nodes.take_ended(3).unwrap()).await;
     assert!(!ended.success(), "{ended}");
     let said = cluster.nodes.log_tail(3);
-    // A real release stops earlier, at the format of its state.
-    let reason = match std::env::var_os("MOSO_RELEASED") {
-        Some(_) => "this version reads up to",
-        None => "moso-node: the cluster uses features that this version does not support",
+    // A release with an older format stops earlier, at its state.
+    let reason = if std::env::var_os("MOSO_RELEASED").is_some() && old_level < LEVEL {
+        "this version reads up to"
+    } else {
+        "moso-node: the cluster uses features that this version does not support"
     };
     assert!(said.contains(reason), "{said}");
     load.progress(JOBS).await;

@@ -51,7 +51,10 @@ impl Cluster {
         let mut nodes = LocalCluster::prepare(options).unwrap();
         (1..=nodes.nodes()).for_each(|node| set_level(&nodes, node, Some(level)));
         nodes.start_nodes().await.unwrap();
-        Self::of(nodes).await
+        let cluster = Self::of(nodes).await;
+        // A real release is ready before it has its level.
+        cluster.has_level(level).await;
+        cluster
     }
 
     /// Stops a node cleanly, and starts it as the present version.
@@ -73,11 +76,11 @@ impl Cluster {
         Cluster { nodes, client, shard_choice: Mutex::new(StdRng::seed_from_u64(1)) }
     }
 
-    /// Waits until every node knows that the last one has been upgraded.
-    pub async fn has_newest_level(&self) {
+    /// Waits until every node knows that the cluster has this feature level.
+    pub async fn has_level(&self, level: u32) {
         for node in 1..=self.nodes.nodes() {
-            let knows = async || self.nodes.view(node).await.is_some_and(|view| view.feature_level == LEVEL);
-            super::until("the node has the newest feature level", knows).await;
+            let knows = async || self.nodes.view(node).await.is_some_and(|view| view.feature_level == level);
+            super::until("the node has the feature level", knows).await;
         }
     }
 

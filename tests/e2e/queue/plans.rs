@@ -314,7 +314,7 @@ async fn tasks_get_more_jobs_once_all_nodes_are_upgraded() {
         .await;
         cluster.upgrade(node).await;
     }
-    cluster.has_newest_level().await;
+    cluster.has_level(level::LEVEL).await;
     let (code, told) = refusal(cluster.client.extend(one_more(old)).await);
     assert!(code == Code::TooLarge && told.contains("submit a new task"), "{told}");
     let new = cluster.submit_array(task("Q"), 2).await.task_id;
