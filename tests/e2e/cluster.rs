@@ -8,4 +8,5 @@ mod failover;
 mod growth;
 mod machine;
 mod membership;
+mod released;
 mod setup;

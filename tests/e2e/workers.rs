@@ -17,6 +17,8 @@ pub fn worker(cluster: &Cluster, queue: &str, slots: &str) -> Program {
 fn of_queue(cluster: &Cluster, queue: &str) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(program("moso"));
     command.args(["--output", "json", "--connect", &cluster.nodes.addrs().join(","), "worker", "--queue", queue]);
+    // Jobs get their directories in that of the worker, and its user may not write to the checkout.
+    command.current_dir(cluster.nodes.folder());
     command
 }
 

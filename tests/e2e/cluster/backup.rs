@@ -44,7 +44,7 @@ pub async fn moso(connect: &str, line: &[&str]) -> Run {
     common::run(Command::new(program("moso")).args(["--connect", connect, "--output", "json"]).args(line)).await
 }
 
-async fn restore(backup: &Path, config: &Path) -> Run {
+pub async fn restore(backup: &Path, config: &Path) -> Run {
     let mut command = Command::new(program("moso-node"));
     common::run(command.arg("restore").arg("--backup").arg(backup).arg("--config").arg(config)).await
 }
