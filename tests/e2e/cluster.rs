@@ -3,6 +3,7 @@
 pub mod backup;
 mod clocks;
 mod config;
+mod damaged_backup;
 mod disk;
 mod failover;
 mod growth;

@@ -7,6 +7,7 @@ pub mod files;
 mod harvester;
 mod harvester_replay;
 mod jobs;
+mod lists;
 mod login;
 mod malformed;
 mod options;

@@ -3,7 +3,7 @@
 mod lifetime;
 mod resources;
 
-use crate::common::{Cluster, Program, failure, program, report, retry, take_one, task, until};
+use crate::common::{Cluster, Program, checkout, failure, program, report, retry, run, take_one, task, until};
 use moso_client::Command;
 use moso_client::v1::{Needs, Selector, TaskSpec};
 use moso_local::LocalOptions;
@@ -193,4 +193,33 @@ async fn a_lease_says_whether_another_attempt_may_follow() {
         assert_eq!((lease.spare_attempt, lease.runs_once), (spare, false), "attempt {}", lease.attempt);
         report(&mut session, vec![failure(&lease, 1, "failed")]).await;
     }
+}
+
+#[tokio::test]
+async fn a_worker_runs_jobs_on_linux_before_6_4() {
+    let cluster = Cluster::single().await;
+    cluster.queue("Q").await;
+    let (wrapper, source) =
+        (cluster.nodes.folder().join("old_kernel"), checkout().join("tests/e2e/workers/old_kernel.c"));
+    let compiled = run(tokio::process::Command::new("cc").arg("-o").arg(&wrapper).arg(source)).await;
+    assert_eq!(compiled.code, Some(0), "{compiled:?}");
+    let mut old = tokio::process::Command::new(wrapper);
+    old.arg(program("moso")).args(command(&cluster, "").as_std().get_args()).current_dir(cluster.nodes.folder());
+    let _worker = Program::start(&mut old);
+    // The job lasts long enough to be measured.
+    let task = cluster.submit_array(TaskSpec { retry: retry(1, 0), ..shell("Q", "sleep 1") }, 1).await;
+    assert_eq!(cluster.ended_task(task.task_id).await.state, "done");
+}
+
+#[tokio::test]
+async fn a_relative_working_directory_is_the_submitters() {
+    let (cluster, own) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    cluster.queue("Q").await;
+    let _worker = start(&cluster, "");
+    let mut submit = tokio::process::Command::new(program("moso"));
+    submit
+        .args(["--connect", &cluster.nodes.addrs()[0]])
+        .args("submit --queue Q --cwd . --wait -- touch ran".split(' '));
+    let submitted = run(submit.current_dir(&own)).await;
+    assert!(own.path().join("ran").exists(), "{submitted:?}");
 }
