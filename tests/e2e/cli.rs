@@ -146,7 +146,7 @@ async fn actions(moso: &Moso, task: u64) {
 
 #[tokio::test]
 async fn submit_wait_says_how_the_task_ended() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     let moso = Moso { connect: cluster.nodes.addrs().join(",") };
     moso.json("queue create Q").await;
     let mut worker = tokio::process::Command::new(program("moso"));

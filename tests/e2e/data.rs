@@ -36,7 +36,7 @@ impl Site {
     }
 
     async fn with(inputs: usize) -> Site {
-        Site::on(Cluster::start().await, inputs).await
+        Site::on(Cluster::single().await, inputs).await
     }
 
     pub async fn on(cluster: Cluster, inputs: usize) -> Site {
@@ -123,7 +123,7 @@ pub fn names(folder: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn each_file_is_processed_once_whoever_is_lost() {
-    let mut site = Site::start().await;
+    let mut site = Site::on(Cluster::start().await, INPUTS).await;
     fs::write(site.path("sum.sh"), "out=$1; shift; sleep 0.3; cat \"$@\" > \"$out\"; wc -l < $MOSO_INPUTS").unwrap();
     let first = site.worker();
     let line = "submit --queue * --input file:@/in --files-per-job 2 --output file:@/out/{stem}.sum --send @/sum.sh \
@@ -275,7 +275,7 @@ async fn data_go_from_folders_to_rucio_to_a_bucket_and_back() {
 #[tokio::test]
 async fn outputs_are_complete_in_rucio_whatever_is_lost() {
     let files: usize = std::env::var(FILES).map_or(INPUTS, |files| files.parse().unwrap());
-    let (mut site, python) = (Site::with(files).await, stores().await);
+    let (mut site, python) = (Site::on(Cluster::start().await, files).await, stores().await);
     let rucio = site.rucio(&python).await;
     let (first, second) = (site.worker(), site.worker());
     let per_job = (files / 500).max(2);

@@ -500,7 +500,7 @@ async fn the_audit_log_outlives_the_meta_groups_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_tls_names_in_the_audit_log_are_marked_as_unverified() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     let olga = ClientOptions { author: "olga".into(), retry_budget: common::DEADLINE, ..ClientOptions::default() };
     let olga = Client::connect_with(cluster.nodes.addrs(), olga).await.unwrap();
     olga.put_object(kind::QUEUE, "Q", &Queue::default(), None).await.unwrap();

@@ -99,7 +99,7 @@ async fn commands_run_and_their_results_are_kept() {
 
 #[tokio::test]
 async fn a_worker_drains_on_sigterm() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     cluster.queue("Q").await;
     let folder = tempfile::tempdir().unwrap();
     let worker = worker(&cluster, "Q", "1");
@@ -142,7 +142,7 @@ async fn a_kill_ends_the_process() {
 
 #[tokio::test]
 async fn jobs_of_a_killed_worker_run_again_elsewhere() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     cluster.short_lease_queue("Q").await;
     let folder = tempfile::tempdir().unwrap();
     let first = worker(&cluster, "Q", "1");
@@ -184,7 +184,7 @@ async fn a_worker_waits_for_its_cluster() {
 
 #[tokio::test]
 async fn a_lease_says_whether_another_attempt_may_follow() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     cluster.queue("SPARE").await;
     cluster.submit_one(TaskSpec { retry: retry(2, 1), ..task("SPARE") }).await;
     let mut session = cluster.session("worker").await;

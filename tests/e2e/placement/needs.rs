@@ -136,7 +136,7 @@ async fn pilots_scouts_replace_the_defaults_that_an_operator_has_set() {
 
 #[tokio::test]
 async fn a_workers_scouts_teach_disk_and_run_time() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     cluster.queue("Q").await;
     let _worker = worker(&cluster, "Q", "1");
     let folder = tempfile::tempdir().unwrap();

@@ -50,7 +50,7 @@ async fn a_name_acts_on_exactly_one_task_of_the_user() {
 
 #[tokio::test]
 async fn a_task_tells_how_far_it_is_or_why_it_stands_still() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     cluster.queue("Q").await;
     let id = cluster.submit_array(named("fit", "ann"), 4).await.task_id;
     let progress = async || moso(&cluster, "task fit --json").await.json()["progress"].take();
@@ -133,7 +133,7 @@ async fn the_first_page_tells_of_a_lost_majority() {
 
 #[tokio::test]
 async fn the_newest_jobs_of_a_task_are_its_own() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     cluster.queue("Q").await;
     // More tasks than shards, so that some share one.
     let mut tasks = Vec::new();

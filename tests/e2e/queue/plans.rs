@@ -45,7 +45,7 @@ async fn run_one(cluster: &Cluster, outcome: Outcome) {
 
 #[tokio::test]
 async fn ten_scouts_save_a_thousand_broken_jobs() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     cluster.queue("Q").await;
     let _worker = worker(&cluster, "Q", "4");
     let folder = tempfile::tempdir().unwrap();
@@ -81,7 +81,7 @@ async fn ten_scouts_save_a_thousand_broken_jobs() {
 
 #[tokio::test]
 async fn the_others_ask_for_the_memory_that_scouts_needed() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     cluster.queue("Q").await;
     let id = submit(&cluster, 5, Plan { scouts: 2, ..Plan::default() }).await;
     assert_eq!(cluster.task(id).await.state, "scouting");
@@ -186,7 +186,7 @@ async fn people_start_end_and_move_tasks_that_wait() {
 
 #[tokio::test]
 async fn failures_pause_a_task_and_its_goal_ends_it() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     cluster.queue("Q").await;
     let line = ["submit", "--queue", "Q", "--array", "20", "--max-attempts", "1", "--pause-on", "50%"];
     let submitted = moso(&cluster, &[&line[..], &["--pause-after", "4", "--goal", "60%", "--", "true"]].concat()).await;
@@ -260,7 +260,7 @@ async fn a_task_gets_more_jobs_also_after_its_end() {
 
 #[tokio::test]
 async fn new_files_of_a_folder_extend_their_task() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     cluster.queue("Q").await;
     let _worker = worker(&cluster, "Q", "2");
     let folder = tempfile::tempdir().unwrap();

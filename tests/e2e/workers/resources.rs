@@ -8,7 +8,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 async fn cluster() -> Cluster {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::single().await;
     cluster.queue("Q").await;
     cluster
 }
