@@ -393,6 +393,8 @@ fn spawn<'a>(
         .map(|file| file.map_or_else(|| output.try_clone().map(Stdio::from), |file| file.try_clone().map(Stdio::from)));
     process
         .args(args)
+        // Shells correct this variable, but other programs would take the worker's directory for their own.
+        .envs(command.cwd.as_ref().map(std::path::absolute).transpose()?.map(|directory| ("PWD", directory)))
         .envs(&command.env)
         .envs(env.iter().map(|(name, value)| (name, value)))
         .stdin(input.map_or_else(Stdio::null, Stdio::from))

@@ -83,6 +83,8 @@ async fn variables_and_folder_are_set() {
     let env = [("MOSO_JOB_ID", "17".to_owned())];
     let ended = within(run(&command, &env, None, pending())).await.unwrap();
     assert_eq!(text(&ended), "a 17\n/\n");
+    command.argv = vec!["printenv".into(), "PWD".into()];
+    assert_eq!(text(&within(run(&command, &env, None, pending())).await.unwrap()), "/\n");
 }
 
 #[tokio::test]

@@ -223,6 +223,7 @@ class Surroundings:
             if self.setup["needs_cwd"]:
                 raise
             os.chdir(self.scratch)
+        os.environ["PWD"] = os.getcwd()
 
 
 def has_children() -> bool:
