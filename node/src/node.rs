@@ -308,7 +308,6 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: Fail
     let newest = shards.with_new().map(|slot| slot.local.load(Ordering::Relaxed) as u32).max();
     folder.incarnations()?.is_new(newest.unwrap_or(0))?;
     let node_state = Arc::new(NodeState {
-        meta_voters: arc_swap::ArcSwap::from_pointee(meta.voters()),
         meta_inbox: Some(Inbox::new(META_INBOX, 0, mailboxes[0].bell())),
         damaged: arc_swap::ArcSwap::from_pointee(damaged),
         notifier: Notifier::new(config).map_err(|why| Error::Config(vec![why]))?,
@@ -318,6 +317,7 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: Fail
         ..NodeState::new(config.node, config.cluster.clone(), shards, clock, disk)
     });
     node_state.set_others(config.members.iter().map(|member| member.node));
+    meta.publish_voters(&node_state);
     meta.publish_objects(&node_state)?;
     groups.push(AnyGroup::Objects(meta));
     Ok(Built { mailboxes, node_state, groups, log, shared })

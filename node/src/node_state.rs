@@ -47,7 +47,7 @@ use moso_queue::share::ShareOrder;
 use moso_queue::{Fault, ReadyIndex};
 use moso_shard::objects::Objects;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -164,6 +164,8 @@ pub struct NodeState {
     pub meta_leader: AtomicU32,
     /// Nodes that vote in the meta group.
     pub meta_voters: ArcSwap<Vec<u32>>,
+    /// Those, and the nodes whose votes count until a change of the voters is complete.
+    pub meta_quorum_nodes: ArcSwap<BTreeSet<u32>>,
     /// Only if this node has a replica of the meta group.
     pub meta_inbox: Option<Inbox<Request<Objects>>>,
     pub meta: ArcSwap<MetaView>,
@@ -216,6 +218,7 @@ impl NodeState {
             joins: false,
             meta_leader: Default::default(),
             meta_voters: Default::default(),
+            meta_quorum_nodes: Default::default(),
             meta_inbox: None,
             meta: Default::default(),
             knows_cluster_since: Default::default(),

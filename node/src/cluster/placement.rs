@@ -39,7 +39,7 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
     let mut controller = Controller { router: router.clone(), up: BTreeMap::new() };
     let mut tables = Tables { read: BTreeMap::new() };
     let mut repair = Repair { router: router.clone(), node: node_state.node, lost: BTreeMap::new() };
-    let mut met = None;
+    let (mut met, mut links) = (None, BTreeMap::new());
     loop {
         let view = node_state.meta.load_full();
         if !router.peers.use_level(view.level()) {
@@ -50,8 +50,10 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
             );
             return Error::Config(vec![reason]);
         }
-        if met.replace(view.version()) != Some(view.version()) {
-            meet(&local_replicas, &router, &view);
+        let members = (view.version(), node_state.meta_quorum_nodes.load_full());
+        if met.as_ref() != Some(&members) {
+            links = meet(&local_replicas, &router, &view, &members.1, &links);
+            met = Some(members);
         }
         let followed = match (local_replicas.follow(&view), local_replicas.clone()) {
             (Ok(missing), opener) if !missing.is_empty() => {
@@ -92,12 +94,21 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
 }
 
 /// Connects to the nodes of the cluster, or to those in the configuration as long as this node does not know the
-/// cluster. An address in the configuration takes precedence.
-fn meet(local_replicas: &LocalReplicas, router: &Router, view: &MetaView) {
+/// cluster. An address in the configuration takes precedence. Returns the addresses, which the next call gets as `before`.
+///
+/// A removed node stays connected while it is one of the meta group's `voters`. Other voters may have failed unnoticed just
+/// before the removal, and then the group needs this vote in order to take it away.
+fn meet(
+    local_replicas: &LocalReplicas,
+    router: &Router,
+    view: &MetaView,
+    voters: &BTreeSet<u32>,
+    before: &BTreeMap<u32, String>,
+) -> BTreeMap<u32, String> {
     let config = &local_replicas.config;
     let configured: BTreeMap<u32, String> = config.members.iter().map(|m| (m.node, m.peer.clone())).collect();
     let mut peers = match view.version() {
-        0 => configured,
+        0 => configured.clone(),
         _ => {
             let address = |(&id, node): (&u32, &moso_proto::object::Node)| {
                 (id, configured.get(&id).cloned().unwrap_or_else(|| node.peer.clone()))
@@ -105,9 +116,15 @@ fn meet(local_replicas: &LocalReplicas, router: &Router, view: &MetaView) {
             view.nodes().iter().map(address).collect()
         }
     };
+    for voter in voters {
+        if let Some(address) = before.get(voter).or(configured.get(voter)) {
+            peers.entry(*voter).or_insert_with(|| address.clone());
+        }
+    }
     peers.remove(&config.node);
     local_replicas.node_state.set_others(peers.keys().copied());
     router.peers.set(&peers);
+    peers
 }
 
 /// Tells the cluster this node's addresses if its configuration has new ones.

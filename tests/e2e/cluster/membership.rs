@@ -95,6 +95,26 @@ async fn two_founders_are_replaced_while_an_admitted_node_never_starts() {
     .await;
 }
 
+/// The leader still takes the two for connected, and so accepts the removal.
+#[tokio::test]
+async fn a_removal_just_after_two_of_five_voters_have_frozen_keeps_the_majority() {
+    let options = LocalOptions { nodes: 5, shards: 1, replicas: Some(1), ..LocalOptions::default() };
+    let mut cluster = Cluster::start_with(options).await;
+    let options = moso_client::ClientOptions { discover: false, ..cluster.client.options().clone() };
+    cluster.client = Client::connect_with([cluster.nodes.addrs().remove(0)], options).await.unwrap();
+    [3, 4].into_iter().for_each(|node| cluster.nodes.pause(node).unwrap());
+    let voters = match cluster.client.delete_object(kind::NODE, "5", None).await {
+        // This test was stalled for so long that the leader has noticed.
+        Err(error) if error.code() == Some(Code::WrongState) => 5,
+        _ => 3,
+    };
+    until("the voters are settled", async || {
+        cluster.client.cluster().await.unwrap().shards[0].replicas.len() == voters
+    })
+    .await;
+    cluster.queue("AFTER").await;
+}
+
 /// The cluster was bootstrapped with the old port.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_are_sent_to_a_nodes_new_port() {
@@ -137,7 +157,7 @@ async fn a_node_that_lost_its_disk_is_replaced_by_a_new_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_for_long_gets_snapshots() {
     let env = vec![("MOSO_NODE_LOG_KEEP_MIB".to_owned(), "1".to_owned())];
-    let mut cluster = Cluster::start_with(LocalOptions { env, ..LocalOptions::default() }).await;
+    let mut cluster = Cluster::start_with(LocalOptions { env, shards: 2, ..LocalOptions::default() }).await;
     // Large bodies, so that the log grows fast on a busy machine too.
     let load = Load::with_bodies(&cluster, 16 << 10).await;
     cluster.nodes.kill(3).unwrap();

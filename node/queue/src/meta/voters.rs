@@ -48,7 +48,7 @@ impl Membership<'_> {
         order.into_iter().take(count).map(|(id, _)| *id).collect()
     }
 
-    /// Checks that a node can be removed now. The others disconnect from a removed node at once, so the remaining voters
+    /// Checks that a node can be removed now. Its operator may then stop it at once, so the remaining voters
     /// must be able to take its vote away without it.
     ///
     /// # Errors

@@ -10,7 +10,7 @@ use crate::shards::snapshot::Loaded;
 use moso_proto::shards::node_of;
 use moso_queue::Fault;
 use moso_queue::meta::voters::Membership;
-use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply, MetaView, Object};
+use moso_queue::meta::{AuditEvent, MetaCommand, MetaMachine, MetaReply, MetaView, Object};
 use moso_shard::Floors;
 use moso_shard::core::{Answer, Rejected};
 use moso_shard::members::Members;
@@ -79,12 +79,9 @@ impl Kind for MetaGroup {
 
     /// Also bootstraps the cluster if this node is its first leader.
     fn publish(group: &mut Group<Self>, turned: &Turned, changed: &mut Changed, cx: &Context<'_>) -> Result<(), Error> {
+        group.publish_voters(cx.node_state);
         if std::mem::take(&mut changed.0) || turned.restored {
             group.publish_objects(cx.node_state)?;
-        }
-        let voters = group.voters();
-        if **cx.node_state.meta_voters.load() != voters {
-            cx.node_state.meta_voters.store(Arc::new(voters));
         }
         if !group.kind.serves && group.core().serves() {
             group.kind.serves = true;
@@ -143,6 +140,15 @@ impl Group<MetaGroup> {
         self.core().replica_ref().conf_state().voters.into_iter().map(node_of).collect()
     }
 
+    pub fn publish_voters(&self, node_state: &NodeState) {
+        let (voters, outgoing) = (self.voters(), self.core().replica_ref().conf_state().voters_outgoing);
+        let quorum_nodes = voters.iter().copied().chain(outgoing.into_iter().map(node_of)).collect();
+        if **node_state.meta_voters.load() != voters || **node_state.meta_quorum_nodes.load() != quorum_nodes {
+            node_state.meta_voters.store(Arc::new(voters));
+            node_state.meta_quorum_nodes.store(Arc::new(quorum_nodes));
+        }
+    }
+
     fn membership<'a>(&self, view: &'a MetaView, peers: &Peers) -> Membership<'a> {
         let replica = self.core().replica_ref();
         let up =
@@ -152,14 +158,22 @@ impl Group<MetaGroup> {
 
     /// Refuses a command that would remove a node which the majority needs. The state machine cannot do this, because it
     /// knows neither who votes nor who is up.
-    fn check_removal(&self, command: &[u8], cx: &Context<'_>) -> Result<(), Fault> {
-        let removed = MetaCommand::decode(command).ok().and_then(|command| command.removed_node());
-        let Some(node) = removed.filter(|_| self.core().serves()) else { return Ok(()) };
+    fn check_removal(&mut self, command: &[u8], cx: &Context<'_>) -> Result<(), Fault> {
+        let Ok(command) = MetaCommand::decode(command) else { return Ok(()) };
+        let Some(node) = command.removed_node().filter(|_| self.core().serves()) else { return Ok(()) };
         // Otherwise two removals could each count on the other's node.
         if !self.core().is_settled() {
             return Err(Fault::busy(0));
         }
-        self.membership(&cx.node_state.meta.load(), cx.outbound.peers()).check_removal(node)
+        let checked = self.membership(&cx.node_state.meta.load(), cx.outbound.peers()).check_removal(node);
+        // The state machine would have recorded its own refusal in the audit log.
+        if let (Err(fault), MetaCommand::Change { event, .. }) = (&checked, command)
+            && !fault.code.is_retryable()
+        {
+            let events = vec![AuditEvent { outcome: format!("refused: {}", fault.message), ..event }.cut()];
+            let _ = self.raft.core().command(&MetaCommand::Audit { events }.encode(), oneshot::channel().0);
+        }
+        checked
     }
 
     /// Builds the typed view of the objects and publishes it to all threads.
