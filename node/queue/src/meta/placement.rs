@@ -28,7 +28,7 @@ pub enum Change {
 /// The next change, if any is needed. Only nodes in `up` get replicas.
 pub fn next(view: &MetaView, up: &BTreeSet<u32>) -> Option<Change> {
     let mut plan = Plan::new(view, up);
-    let emptied = plan.emptied();
+    let emptied = plan.emptied(up);
     // A first replica that leaves the table before its node has heard of it is never created, and its shard may need it.
     plan.changing.extend(view.growth().first_replicas.keys());
     let change = emptied.or_else(|| plan.counted());
@@ -102,9 +102,10 @@ impl<'a> Plan<'a> {
         Some(nodes)
     }
 
-    fn emptied(&self) -> Option<Change> {
+    fn emptied(&self, up: &BTreeSet<u32>) -> Option<Change> {
         let moved = self.shards().find_map(|(shard, nodes)| {
-            let from = nodes.iter().copied().find(|&node| self.drains(node))?;
+            // There may be room for only one, so a replica that is down is replaced first.
+            let from = nodes.iter().copied().filter(|&node| self.drains(node)).min_by_key(|node| up.contains(node))?;
             let others: Vec<u32> = nodes.iter().copied().filter(|&node| node != from).collect();
             let to = self.best(&others).filter(|to| *to != from)?;
             Some(Change::Replace { shard, from: Some(from), to: Some(to) })
@@ -263,6 +264,15 @@ mod tests {
             let table = self.table();
             self.up.iter().map(|node| table.replicas.iter().filter(|nodes| nodes.contains(node)).count()).collect()
         }
+    }
+
+    #[test]
+    fn of_two_draining_nodes_the_one_that_is_down_is_replaced_first() {
+        let mut cluster = Cluster::new(&["", "", "", ""], 1, 3);
+        [2, 3].into_iter().for_each(|node| cluster.drain(node));
+        cluster.up.remove(&3);
+        let change = next(&MetaView::new(&cluster.machine).unwrap(), &cluster.up);
+        assert_eq!(change, Some(Change::Replace { shard: 1, from: Some(3), to: Some(4) }));
     }
 
     #[test]
