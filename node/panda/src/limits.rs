@@ -25,6 +25,8 @@ pub const ACQUIRE_JOBS_MAX: i64 = 200;
 pub const BULK_MAX: usize = 2_000;
 /// Maximum number of a task's jobs that one reply describes. The reply is built in memory, with over a hundred fields a job.
 pub const DESCRIBED_JOBS_MAX: usize = 10_000;
+/// Maximum number of replies about more than [`BULK_MAX`] jobs that a node builds at once. Each takes up to 150 MiB.
+pub const LONG_LISTS_MAX: usize = 2;
 /// How long a pilot's update waits for the leader of the job's shard, so that the pilot's own timeout of 120 s is not
 /// reached.
 pub const LEADER_TIME: Duration = Duration::from_secs(45);

@@ -5,8 +5,11 @@ use super::{QUEUE, panda_cluster_with};
 use crate::common::{http, report, result, take};
 use moso_client::v1::Outcome;
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use serde_json::json;
 
+/// A node has 30 s for a reply, and an unoptimised one needs several of them for these.
+#[needs(cores)]
 #[tokio::test]
 async fn no_list_of_a_large_task_is_cut() {
     let cluster = panda_cluster_with(LocalOptions { nodes: 1, ..LocalOptions::default() }).await;

@@ -43,6 +43,8 @@ pub struct PandaService {
     pub(crate) sent: AtomicU64,
     /// The last counts of live jobs for Harvesters, and until when they may be used.
     pub(crate) counted: tokio::sync::Mutex<Option<(tokio::time::Instant, Arc<Vec<QueueJobs>>)>>,
+    /// Permits for lists of more than [`BULK_MAX`](crate::limits::BULK_MAX) jobs.
+    pub(crate) long_lists: tokio::sync::Semaphore,
     bodies: body::Reader,
 }
 
@@ -84,6 +86,7 @@ impl PandaService {
     pub fn new(node: Arc<dyn Node>, uploads: Arc<Uploads>, body_time: Duration, rucio: Option<Rucio>) -> Self {
         PandaService {
             node,
+            long_lists: tokio::sync::Semaphore::new(crate::limits::LONG_LISTS_MAX),
             uploads,
             bodies: body::Reader::new(body_time),
             catalogue: rucio.map(Catalogue::new),

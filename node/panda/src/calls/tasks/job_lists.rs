@@ -4,15 +4,16 @@ use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::Body;
 use crate::job::report;
 use crate::job::spec::Role;
-use crate::limits::DESCRIBED_JOBS_MAX;
+use crate::limits::{BULK_MAX, DESCRIBED_JOBS_MAX, LONG_LISTS_MAX};
 use crate::service::{Call, PandaService};
 use crate::task::{ClientTask, JOBS_MAX, describe, known};
 use futures::{StreamExt as _, TryStreamExt as _};
-use moso_proto::{JobId, step};
+use moso_proto::{Code, JobId, step};
 use moso_queue::Fault;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use tokio::sync::SemaphorePermit;
 
 const UNSUCCESSFUL: [&str; 3] = ["failed", "cancelled", "closed"];
 /// Number of jobs that are read concurrently, so that they share the leader's round trip to its followers.
@@ -51,16 +52,20 @@ pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply 
         check_length(ids.len(), "jobs")?;
         (service.views_of(&ids).await?, ids.len())
     };
+    let _permit = admit(service, views.len())?;
     let message = missing(views.len(), expected);
     views.retain(|view| ranges.iter().any(|ids| ids.contains(&view.job_id)));
     views.sort_by_key(|view| view.job_id);
     let bodies = bodies(service, &task).await?;
-    let rows = views.iter().map(|view| {
+    let mut rows = Vec::with_capacity(views.len());
+    for view in &views {
         let body = bodies.get(&(view.task_id, view.step.as_str()));
         let spec = body.map(|body| body.spec(task.id, describe::index(view), view.attempt, &call.base));
-        describe::row(view, spec, None)
-    });
-    Ok(Done { message, data: rows.collect() })
+        rows.push(describe::row(view, spec, None));
+        // On a small machine this thread also answers heartbeats.
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok(Done { message, data: rows.into() })
 }
 
 /// The bodies of a task's jobs, by the task ID and the step in their views.
@@ -83,6 +88,7 @@ pub async fn get_metadata(service: &PandaService, call: &Call) -> Reply {
     let task = known(service, call).await?;
     let views = task.jobs(service, Some("finished"), DESCRIBED_JOBS_MAX + 1).await?;
     check_length(views.len(), "finished jobs")?;
+    let _permit = admit(service, views.len())?;
     let reads = futures::stream::iter(views).map(|view| metadata_of(service, view.job_id));
     let rows: Vec<Value> = reads.buffered(CONCURRENT_READS).try_collect().await?;
     Ok(Done { message: missing(rows.len(), task.counted("finished")), data: rows.into() })
@@ -92,6 +98,15 @@ async fn metadata_of(service: &PandaService, id: u64) -> Result<Value, Fault> {
     let report = report::of_job(&service.node.job(JobId(id), false).await?);
     let get = |name: &str| report.get(name).cloned().unwrap_or_default();
     Ok(json!({"PandaID": id, "jobMetrics": get("job_metrics"), "metaData": get("meta_data")}))
+}
+
+/// A long list needs a permit while it is built.
+fn admit(service: &PandaService, length: usize) -> Result<Option<SemaphorePermit<'_>>, Fault> {
+    (length > BULK_MAX).then(|| service.long_lists.try_acquire()).transpose().map_err(|_| {
+        let message =
+            format!("this node is building {LONG_LISTS_MAX} lists of over {BULK_MAX} jobs already: retry later");
+        Fault::new(Code::Busy, message)
+    })
 }
 
 fn check_length(length: usize, what: &str) -> Result<(), Refusal> {
