@@ -97,6 +97,11 @@ async fn a_running_cluster_keeps_its_queues_and_its_users_jobs() {
             assert_eq!((&*job.state, job.attempt, &*job.queue), ("activated", 0, "*"), "{args}");
         }
     }
+    for args in ["soak", "chaos", "overload", "broken-sites", "replay --choice"] {
+        let mut bench = Command::new(program("moso-bench"));
+        bench.args(args.split(' ')).arg("--data").arg(cluster.nodes.folder());
+        Program::start(&mut bench).end().await.refused(&[r#"holds the cluster "local""#]);
+    }
 }
 
 /// The workload of `ops/quickstart`, with fewer jobs and the threads of a real server.

@@ -19,7 +19,7 @@ pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Rest, Shares,
 pub use survive::Survive;
 
 use clap::{Args, Parser, Subcommand};
-use moso_local::LocalOptions;
+use moso_local::{LocalCluster, LocalOptions};
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -91,6 +91,17 @@ impl Common {
         let (nodes, shards) = self.size()?;
         let (data, cluster) = (self.data.clone(), command.to_owned());
         Ok(LocalOptions { nodes, shards, data, cluster, ..LocalOptions::default() })
+    }
+
+    /// Like [`own_cluster`](Self::own_cluster), for a command that changes settings, clocks or queues with fixed names.
+    pub fn dedicated_cluster(&self, name: &str) -> anyhow::Result<LocalOptions> {
+        let found = self.data.as_deref().map(LocalCluster::name_in).transpose()?.flatten();
+        if let Some(other) = found.filter(|found| found != name) {
+            anyhow::bail!(
+                "--data holds the cluster {other:?}, whose work this command could harm: use an empty directory"
+            );
+        }
+        self.own_cluster(name)
     }
 
     pub fn size(&self) -> anyhow::Result<(u32, u16)> {

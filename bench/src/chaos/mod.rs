@@ -65,7 +65,7 @@ const WARM_UP: Duration = Duration::from_secs(2);
 
 /// `true`: no rule was broken. Dropping the future ends all processes that it started.
 pub async fn run(common: &Common, args: &Chaos) -> Result<bool> {
-    let cluster = common.own_cluster("chaos")?;
+    let cluster = common.dedicated_cluster("chaos")?;
     let report = match &args.check {
         Some(path) => check_again(path)?,
         None => make_faults(common, args, cluster).await?,

@@ -125,15 +125,6 @@ impl Target {
         &self.addresses
     }
 
-    /// Refuses a cluster that may have real work, for a command that cannot stay in its namespace.
-    pub fn require_new(&self, why: &str) -> Result<()> {
-        anyhow::ensure!(
-            !self.namespace.has_prefix(),
-            "{why}, so it needs a new cluster: give --data an empty directory"
-        );
-        Ok(())
-    }
-
     pub fn is_own(&self) -> bool {
         self.own.is_some()
     }

@@ -57,12 +57,12 @@ struct Grid {
 
 pub async fn run(common: &Common, args: &BrokenSites) -> Result<bool> {
     ensure!(common.connect.is_empty(), "broken-sites changes settings, which is not possible with --connect");
+    common.dedicated_cluster("bench")?;
     let workload = replay::workload(common, args.trace.as_deref(), args.jobs)?;
     on_cluster(common, async |target| measure(common, args, target, &workload).await).await
 }
 
 async fn measure(common: &Common, args: &BrokenSites, target: &Target, workload: &Workload) -> Result<bool> {
-    target.require_new("broken-sites changes settings")?;
     let (client, grid) = (target.client().await?, Arc::new(Grid::default()));
     client.put_object(kind::SETTING, PROBE_EVERY_S.name, &Setting { value: args.probe_every_s }, None).await?;
     let broken: Vec<&String> = workload.sites.iter().step_by(args.one_in as usize).collect();

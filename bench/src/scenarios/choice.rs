@@ -19,6 +19,7 @@ const GAIN: f64 = 20.0;
 /// Replays the trace twice, and prints how long jobs waited each time.
 pub async fn run(common: &Common, args: &Replay) -> Result<bool> {
     ensure!(common.connect.is_empty(), "--choice closes queues, which is not possible with --connect");
+    common.dedicated_cluster("bench")?;
     let mut workload = replay::workload(common, args.trace.as_deref(), args.jobs)?;
     shuffle(&mut workload, common.seed);
     let workload = Arc::new(workload);
@@ -27,7 +28,6 @@ pub async fn run(common: &Common, args: &Replay) -> Result<bool> {
         let grid = Grid { slots: slots(&workload, args.amplify), any };
         let title = replay::title(args, &workload) + if any { ", any site" } else { ", a site for each job" };
         let measured = report_on(common, &title, async |target| {
-            target.require_new("--choice submits to all queues")?;
             let outcome = replay::command(common, args, target, workload.clone(), Some(grid)).await?;
             hours[usize::from(any)] = outcome.run.latencies.of(Step::Dispatch).mean_s() * args.speedup / 3_600.0;
             Ok(outcome)

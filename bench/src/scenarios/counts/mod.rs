@@ -70,7 +70,7 @@ pub async fn run(common: &Common, args: &Counts) -> Result<bool> {
         hooks: Arc::new(Callgrind { folder: folder.clone() }),
         env: ENV.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
         ready_timeout: common.timeout,
-        ..common.own_cluster("counts")?
+        ..common.dedicated_cluster("counts")?
     };
     ensure!(!common.tls, "counts cannot be used with --tls");
     let mut load = format!("nodes={} shards={} batch={} body={}", options.nodes, options.shards, args.batch, args.body);

@@ -150,7 +150,7 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
 
 impl Stage {
     async fn open(common: &Common, args: &Overload) -> Result<Stage> {
-        let cluster = LocalCluster::start(common.own_cluster("overload")?).await.context("local cluster")?;
+        let cluster = LocalCluster::start(common.dedicated_cluster("overload")?).await.context("local cluster")?;
         let client = Client::connect_with(cluster.addrs(), client_options(common)).await.context("cluster")?;
         let lease_ms = args.lease.as_millis() as u32;
         let held = Queue { lease_ttl_ms: lease_ms, heartbeat_ms: lease_ms / 4, ..Queue::default() };

@@ -39,7 +39,7 @@ pub async fn run(common: &Common, args: &Soak) -> Result<bool> {
         args.minutes * 60.0 >= 3.0 * args.every.as_secs_f64(),
         "a soak needs at least three intervals to tell whether anything grows: raise --minutes or lower --every"
     );
-    let mut options = common.own_cluster("soak")?;
+    let mut options = common.dedicated_cluster("soak")?;
     let LocalOptions { nodes, shards, .. } = options;
     let temporary = tempfile::Builder::new().prefix("moso-soak-").tempdir().context("temporary folder")?;
     let folder = common.data.as_deref().unwrap_or(temporary.path());

@@ -18,6 +18,11 @@ impl LocalCluster {
         Ok(Record::read(folder)?.map(|record| (record.members.len() as u32, record.shards)))
     }
 
+    /// The name of the cluster in this directory, if it holds one.
+    pub fn name_in(folder: &Path) -> Result<Option<String>, LocalError> {
+        Ok(Record::read(folder)?.map(|record| record.cluster))
+    }
+
     /// Adds nodes until the cluster has as many as are wanted, and returns how many that took. Nodes that were removed from
     /// it do not count, and are ended. `port`: as in [`LocalOptions`].
     pub async fn grow_to(&mut self, wanted: u32, port: Option<u16>) -> Result<u32, LocalError> {
