@@ -52,6 +52,12 @@ impl Logs {
             ),
             Ok(None) => return Err(Usage(format!("nothing is kept of attempt {attempt} of job {}", job.job_id)).into()),
         }
+        if output.is_empty() {
+            say(format!(
+                "there is no output, or it is withheld: only {}, the job's group and operators may read it",
+                job.owner.escape_debug()
+            ));
+        }
         out.raw(&output)
     }
 }
