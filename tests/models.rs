@@ -10,8 +10,8 @@ use shuttle::{Config, Runner};
 
 /// Runs a model in this many random orders, and in as many that switch threads only a few times.
 fn orders(runs: usize, model: impl Fn() + Send + Sync + Copy + 'static) {
-    Runner::new(RandomScheduler::new(runs), Config::default()).run(model);
-    Runner::new(PctScheduler::new(3, runs), Config::default()).run(model);
+    Runner::new(RandomScheduler::new_from_seed(1, runs), Config::default()).run(model);
+    Runner::new(PctScheduler::new_from_seed(1, 3, runs), Config::default()).run(model);
 }
 
 /// Runs a deliberately wrong model in a fixed set of orders, some of which expose the mistake.

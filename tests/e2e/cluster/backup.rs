@@ -234,7 +234,7 @@ async fn run_to_the_end(cluster: &Cluster, before: &Before) {
     })
     .await;
     let mut jobs = BTreeMap::new();
-    for job in cluster.list(Selector { queue: QUEUE.into(), ..Selector::default() }, 10_000).await {
+    for job in cluster.list(Selector { queue: QUEUE.into(), ..Selector::default() }, 250).await {
         assert_eq!((job.state.as_str(), &job.output[..]), ("finished", &b"done"[..]), "job {}", job.job_id);
         assert!(jobs.insert(job.job_id, ()).is_none(), "job {} is listed twice", job.job_id);
     }

@@ -15,7 +15,8 @@ async fn moso(folder: &Path, line: &str) -> Run {
     run(command.args(line.split(' '))).await
 }
 
-#[needs(ip, root, time)]
+/// Its four unoptimised nodes have 64 shards, and must answer within the timeouts of the CLI.
+#[needs(cores, curl, ip, python, root)]
 #[tokio::test]
 async fn three_machines_are_set_up_by_the_guide() {
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/guide/run"));

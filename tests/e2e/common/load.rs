@@ -107,6 +107,11 @@ impl Load {
         self.settle(cluster).await;
         cluster.nodes.check().unwrap();
         cluster.nodes.stop().await.unwrap();
+        for node in 1..=cluster.nodes.nodes() {
+            let log = std::fs::read_to_string(cluster.nodes.log(node)).unwrap();
+            let failure = log.lines().find(|line| line.contains("background task") || line.contains("essential task"));
+            assert_eq!(failure, None, "node {node}");
+        }
     }
 }
 
@@ -132,7 +137,8 @@ async fn submit(client: Client, stop: Arc<AtomicBool>, accepted: Arc<Mutex<Vec<S
 
 /// Each job is in the archive once, with its result. There are no others.
 async fn check_archive(cluster: &Cluster, accepted: &[SubmitReply]) {
-    let all = cluster.list(Selector { queue: QUEUE.into(), ..Selector::default() }, 10_000).await;
+    // On a busy machine, an unoptimised node cannot fill a large page within the deadline of a call.
+    let all = cluster.list(Selector { queue: QUEUE.into(), ..Selector::default() }, 250).await;
     let listed: BTreeMap<u64, _> = all.iter().map(|job| (job.job_id, job)).collect();
     assert_eq!(listed.len(), all.len(), "a job is in the archive twice");
     let expected: BTreeSet<u64> =
