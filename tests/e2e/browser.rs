@@ -154,7 +154,7 @@ async fn barriers(browser: &Browser, axe: &str) -> Vec<String> {
     found
 }
 
-#[needs(browser)]
+#[needs(browser, time)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_page_is_for_everybody() {
     let world = World::new().await;
