@@ -205,7 +205,8 @@ async fn xrootd_is_reached_by_a_token_or_a_proxy_and_by_either_protocol() {
     assert!(rules.stdout.contains("[('native', 'ROOTONLY', 1), ('one', 'DOOR', 1), ('set', 'DOOR', 8)]"), "{rules:?}");
 }
 
-#[needs(rucio, storages)]
+/// Beside other tests, Rucio cannot handle 200 files within the deadline of one task.
+#[needs(rucio, storages, cores)]
 #[tokio::test]
 async fn every_storage_gives_the_same_bytes_although_its_servers_stop() {
     let mut site = Site::with(200).await;
