@@ -22,6 +22,7 @@ use tokio::net::TcpSocket;
 /// Maximum wait for anything. It is long because other programs may take all cores for a minute.
 pub const DEADLINE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(50);
+const POLL_MAX: Duration = Duration::from_millis(500);
 /// How long a worker waits before a test concludes that there is no job for it. A job that becomes ready wakes it at
 /// once.
 const NOTHING: Duration = Duration::from_millis(600);
@@ -30,11 +31,13 @@ const NOTHING: Duration = Duration::from_millis(600);
 pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
+        let look_started = Instant::now();
         if let Some(found) = look().await {
             return found;
         }
         assert!(started.elapsed() < DEADLINE, "not within {DEADLINE:?}: {what}");
-        tokio::time::sleep(POLL).await;
+        // Some looks start a program or read many files, and would take a core from what they wait for.
+        tokio::time::sleep((2 * look_started.elapsed()).clamp(POLL, POLL_MAX)).await;
     }
 }
 
