@@ -1,26 +1,31 @@
 //! The command line.
 
+mod chaos;
 mod fault_kind;
 mod http;
+mod loads;
 mod peers;
 mod placement;
+mod scale;
 mod sizes;
 mod survive;
 
+pub use chaos::Chaos;
 pub use fault_kind::FaultKind;
 pub use http::{Pages, Panda};
+pub use loads::{Latency, Lifecycle, Overload, QUEUES_SERVED, Replay, Running};
 #[cfg(any(test, feature = "peers"))]
 pub use peers::Kind;
 #[cfg(feature = "peers")]
 pub use peers::Part;
 pub use peers::{BareNode, Compare, Peer};
 pub use placement::{BrokenSites, WideJobs};
+pub use scale::Scale;
 pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Rest, Shares, Soak, Tasks, name_of};
 pub use survive::Survive;
 
 use clap::{Args, Parser, Subcommand};
 use moso_local::{LocalCluster, LocalOptions};
-use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -168,336 +173,6 @@ pub enum Command {
     Tasks(Tasks),
     /// Time the pages of a running `moso web`, and find out what their readers cost the nodes
     Pages(Pages),
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct Lifecycle {
-    /// Jobs in all
-    #[arg(long, default_value_t = 500_000, value_parser = clap::value_parser!(u32).range(1..))]
-    pub jobs: u32,
-    /// Jobs per submission (one task) and per lease request
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    pub batch: u32,
-    /// Bytes of a job's body
-    #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
-    pub body: usize,
-    /// Queues the jobs are spread over
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub queues: u32,
-    /// Submissions in flight; chosen by the batch size by default
-    #[arg(long)]
-    pub submitters: Option<u32>,
-    /// Worker sessions; chosen by the batch size by default, at least one for ten queues
-    #[arg(long)]
-    pub workers: Option<u32>,
-    /// Submit all jobs before the first is leased
-    #[arg(long)]
-    pub phases: bool,
-    /// Jobs run first and not measured; by default a tenth, at most 20,000
-    #[arg(long)]
-    pub warmup: Option<u32>,
-    /// Submissions a second; by default as many as are acknowledged
-    #[arg(long, value_parser = positive)]
-    pub rate: Option<f64>,
-}
-
-/// Maximum number of queues that one worker session serves.
-pub const QUEUES_SERVED: u32 = 10;
-
-impl Lifecycle {
-    /// Submitters or workers for a batch: about 1,600 jobs in flight, which hides one commit, on 16 to 64 streams.
-    pub fn parallel(&self, asked: Option<u32>) -> u32 {
-        asked.unwrap_or((1_600 / self.batch).clamp(16, 64)).max(1)
-    }
-
-    /// Enough sessions for all queues: each serves a maximum of ten, like a pilot that serves one or a few.
-    pub fn sessions(&self) -> u32 {
-        self.parallel(self.workers).max(self.queues.div_ceil(QUEUES_SERVED))
-    }
-
-    pub fn warmup_jobs(&self) -> u32 {
-        self.warmup.unwrap_or((self.jobs / 10).min(20_000))
-    }
-
-    pub fn describe(&self) -> String {
-        format!(
-            "{} jobs of {} bytes, batches of {}, {} queues, {} submitters, {} workers, {}",
-            self.jobs,
-            self.body,
-            self.batch,
-            self.queues,
-            self.parallel(self.submitters),
-            self.sessions(),
-            if self.phases { "submitted before leased" } else { "overlapped" }
-        )
-    }
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct Overload {
-    /// Connections that make the load
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(50..=200_000))]
-    pub connections: u32,
-    /// Length of the load, s
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
-    pub seconds: u64,
-    /// Offered load, as a multiple of what the cluster carries
-    #[arg(long, default_value_t = 10.0, value_parser = positive)]
-    pub factor: f64,
-    /// How long the carried load is measured first
-    #[arg(long, default_value = "5s", value_parser = duration)]
-    pub calibrate: Duration,
-    /// Jobs held by workers throughout
-    #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    pub held: u32,
-    /// Workers that hold these jobs
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
-    pub workers: u32,
-    /// Lease time of the held jobs; workers send a heartbeat every tenth of it
-    #[arg(long, default_value = "15s", value_parser = duration)]
-    pub lease: Duration,
-    /// Jobs per submission
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    pub batch: u32,
-    /// Bytes of a job's body
-    #[arg(long, default_value_t = 256, value_parser = body_bytes)]
-    pub body: usize,
-    /// Time after the load within which the cluster must be back to normal
-    #[arg(long, default_value = "10s", value_parser = duration)]
-    pub recover: Duration,
-    /// Count the cluster as back to normal once all nodes accept submissions, at any speed: for a machine with other
-    /// load
-    #[arg(long)]
-    pub any_speed: bool,
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct Running {
-    /// Jobs held
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
-    pub jobs: u32,
-    /// Heartbeat interval of each job
-    #[arg(long, default_value = "60s", value_parser = duration)]
-    pub heartbeat: Duration,
-    /// Send heartbeats as fast as they are answered
-    #[arg(long)]
-    pub flood: bool,
-    /// How long the jobs are held
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
-    pub seconds: u64,
-    /// Bytes of a job's body
-    #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
-    pub body: usize,
-    /// Queues the jobs are spread over
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    pub queues: u32,
-    /// Worker sessions
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
-    pub workers: u32,
-    /// Jobs that pass through another queue while the others are held
-    #[arg(long, default_value_t = 50_000)]
-    pub through: u32,
-    /// Afterwards, kill the node that leads most shards, and later all nodes at once, and time until all leases are
-    /// confirmed
-    #[arg(long)]
-    pub failover: bool,
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct Latency {
-    /// Submissions a second
-    #[arg(long, default_value_t = 200.0, value_parser = positive)]
-    pub rate: f64,
-    /// Length of the measurement, s
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
-    pub seconds: u64,
-    /// Time before the measurement that is not counted, s
-    #[arg(long, default_value_t = 3)]
-    pub warmup: u64,
-    /// Jobs per submission
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    pub batch: u32,
-    /// Bytes of a job's body
-    #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
-    pub body: usize,
-    /// Queues the jobs are spread over
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    pub queues: u32,
-    /// Maximum number of submissions in flight; later ones start late, but are timed from when they were due
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..))]
-    pub submitters: u32,
-    /// Worker sessions that wait for work
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
-    pub workers: u32,
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct Replay {
-    /// Trace in the Standard Workload Format, plain or gzip; a built-in workload by default
-    #[arg(long, value_name = "FILE.swf[.gz]")]
-    pub trace: Option<PathBuf>,
-    /// Jobs of the built-in workload, or the number of jobs read from the trace
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    pub jobs: Option<u32>,
-    /// How many times faster than recorded
-    #[arg(long, default_value_t = 10_000.0, value_parser = positive)]
-    pub speedup: f64,
-    /// Submit each job of the trace this many times
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    pub amplify: u32,
-    /// Kill a random node this often while the trace lasts, and restart it 2 s later (only with a started cluster)
-    #[arg(long, value_parser = duration)]
-    pub kill_every: Option<Duration>,
-    /// Compare how long jobs wait if each is bound to one site, and if each may run at any site. Replays the trace
-    /// twice with shuffled sites that have little spare room, half of them closed for the first day
-    #[arg(long, conflicts_with_all = ["kill_every", "workers"])]
-    pub choice: bool,
-    /// Bytes of a job's body
-    #[arg(long, default_value_t = 256, value_parser = body_bytes)]
-    pub body: usize,
-    /// Maximum number of submissions in flight
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
-    pub submitters: u32,
-    /// Worker sessions; each serves some sites
-    #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..))]
-    pub workers: u32,
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct Chaos {
-    /// How long faults are injected, min; a fault under way is brought to its end
-    #[arg(long, default_value_t = 10.0, value_parser = positive)]
-    pub minutes: f64,
-    /// Number of faults to inject, however long that takes; replaces --minutes
-    #[arg(long)]
-    pub faults: Option<u32>,
-    /// Kinds of faults; by default all that this machine has the tools for
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
-    pub kinds: Vec<FaultKind>,
-    /// Write the history, one event per line as JSON
-    #[arg(long, value_name = "FILE")]
-    pub history: Option<PathBuf>,
-    /// Only check a history written earlier
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["history", "kinds", "faults"])]
-    pub check: Option<PathBuf>,
-    /// Mean pause before each fault
-    #[arg(long, default_value = "6s", value_parser = duration)]
-    pub calm: Duration,
-    /// Maximum duration of a fault
-    #[arg(long, default_value = "60s", value_parser = duration)]
-    pub hold_max: Duration,
-    /// Minimum number of operations answered per second, averaged over the times between faults
-    #[arg(long, default_value_t = 50.0, value_parser = not_negative)]
-    pub min_rate: f64,
-    /// Time within which the cluster must recover from a fault, and all jobs must end after the last one
-    #[arg(long, default_value = "120s", value_parser = duration)]
-    pub bound: Duration,
-    /// Submissions in flight
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
-    pub submitters: u32,
-    /// Worker sessions
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
-    pub workers: u32,
-    /// Jobs kept ready for workers
-    #[arg(long, default_value_t = 300)]
-    pub backlog: u64,
-    /// Maximum run time of a job
-    #[arg(long, default_value = "30s", value_parser = duration)]
-    pub job_max: Duration,
-    /// Zones over which the nodes are spread; by default each has its own
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    pub zones: Option<u32>,
-    /// Time of a round trip between zones
-    #[arg(long, default_value = "0s", value_parser = humantime::parse_duration, requires = "zones")]
-    pub zone_delay: Duration,
-    /// Time of a round trip between workers and nodes
-    #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
-    pub worker_delay: Duration,
-    /// Time within which all shards must serve again after the loss of a zone
-    #[arg(long, default_value = "5s", value_parser = duration)]
-    pub failover_max: Duration,
-    /// Add up to three nodes before each fault, until there are this many
-    #[arg(long, value_name = "NODES", conflicts_with = "zones", value_parser = clap::value_parser!(u32).range(2..=99))]
-    pub grow_to: Option<u32>,
-}
-
-#[derive(Clone, Debug, Args, Serialize)]
-pub struct Scale {
-    /// Jobs held by workers
-    #[arg(long, default_value_t = 10_000_000.0, value_parser = not_negative)]
-    pub running: f64,
-    /// Jobs that wait, spread over shards and queues
-    #[arg(long, default_value_t = 1_000_000.0, value_parser = not_negative)]
-    pub queued: f64,
-    /// Jobs per day
-    #[arg(long, default_value_t = 1_500_000.0, value_parser = positive)]
-    pub jobs_per_day: f64,
-    /// Jobs per second, instead of --jobs-per-day
-    #[arg(long, value_parser = positive, conflicts_with = "jobs_per_day")]
-    pub rate: Option<f64>,
-    /// Jobs per submission, lease request and report
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    pub batch: u32,
-    /// Bytes of a job's body
-    #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
-    pub body: usize,
-    /// Interval of each worker's heartbeats
-    #[arg(long, default_value = "60s", value_parser = duration)]
-    pub heartbeat: Duration,
-    /// Worker sessions; the running jobs are spread over them
-    #[arg(long, default_value_t = 10_000.0, value_parser = positive)]
-    pub workers: f64,
-    /// Workers that wait for work
-    #[arg(long, default_value_t = 0.0, value_parser = not_negative)]
-    pub idle_workers: f64,
-    /// Queues
-    #[arg(long, default_value_t = 170.0, value_parser = positive)]
-    pub queues: f64,
-    /// Users with running jobs
-    #[arg(long, default_value_t = 1_400.0, value_parser = not_negative)]
-    pub users: f64,
-    /// Replicas of a shard
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=5))]
-    pub replicas: u32,
-    /// Cores of a node
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=512))]
-    pub cores: u32,
-    /// Memory of a node, GB
-    #[arg(long, default_value_t = 64.0, value_parser = positive)]
-    pub memory_gb: f64,
-    /// Bandwidth of a node's disk, MB/s
-    #[arg(long, default_value_t = 1_000.0, value_parser = positive)]
-    pub disk_mb: f64,
-    /// Bandwidth of a node's network in each direction, Gbit/s
-    #[arg(long, default_value_t = 10.0, value_parser = positive)]
-    pub line_gbit: f64,
-    /// Network latency between nodes, one way, µs
-    #[arg(long, default_value_t = 100.0, value_parser = not_negative)]
-    pub latency_us: f64,
-    /// All nodes and the load generator share the cores of one machine
-    #[arg(long)]
-    pub one_machine: bool,
-    /// Batches under way at the highest rate; by default as many as the shards need
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    pub in_flight: Option<u32>,
-    /// Maximum number of nodes that each node sends its hints to, to model a change of design
-    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
-    pub hint_receivers: u32,
-    /// Minimum time between two hints of a node, to model a change of design
-    #[arg(long, default_value = "2ms", value_parser = duration)]
-    pub hint_spacing: Duration,
-    /// Spread the shards that a node leads evenly over its reactors, to model a change of design
-    #[arg(long)]
-    pub spread_reactors: bool,
-    /// Costs of single steps as JSON; those that the file does not name keep their defaults
-    #[arg(long, value_name = "FILE")]
-    pub costs: Option<PathBuf>,
-    /// Measure the costs with a small cluster on this machine, print them as a costs file, and end
-    #[arg(long)]
-    pub calibrate: bool,
-    /// Has no effect: nothing is simulated
-    #[arg(long, hide = true)]
-    pub no_simulation: bool,
 }
 
 /// Reads `250ms`, `20s`, `1.5m` or `2h`; a plain number is seconds.

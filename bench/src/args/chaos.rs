@@ -1,0 +1,64 @@
+//! Options of `chaos`.
+
+use super::{FaultKind, duration, not_negative, positive};
+use clap::Args;
+use std::path::PathBuf;
+use std::time::Duration;
+
+#[derive(Clone, Debug, Args)]
+pub struct Chaos {
+    /// How long faults are injected, min; a fault under way is brought to its end
+    #[arg(long, default_value_t = 10.0, value_parser = positive)]
+    pub minutes: f64,
+    /// Number of faults to inject, however long that takes; replaces --minutes
+    #[arg(long)]
+    pub faults: Option<u32>,
+    /// Kinds of faults; by default all that this machine has the tools for
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
+    pub kinds: Vec<FaultKind>,
+    /// Write the history, one event per line as JSON
+    #[arg(long, value_name = "FILE")]
+    pub history: Option<PathBuf>,
+    /// Only check a history written earlier
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["history", "kinds", "faults"])]
+    pub check: Option<PathBuf>,
+    /// Mean pause before each fault
+    #[arg(long, default_value = "6s", value_parser = duration)]
+    pub calm: Duration,
+    /// Maximum duration of a fault
+    #[arg(long, default_value = "60s", value_parser = duration)]
+    pub hold_max: Duration,
+    /// Minimum number of operations answered per second, averaged over the times between faults
+    #[arg(long, default_value_t = 50.0, value_parser = not_negative)]
+    pub min_rate: f64,
+    /// Time within which the cluster must recover from a fault, and all jobs must end after the last one
+    #[arg(long, default_value = "120s", value_parser = duration)]
+    pub bound: Duration,
+    /// Submissions in flight
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
+    pub submitters: u32,
+    /// Worker sessions
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
+    pub workers: u32,
+    /// Jobs kept ready for workers
+    #[arg(long, default_value_t = 300)]
+    pub backlog: u64,
+    /// Maximum run time of a job
+    #[arg(long, default_value = "30s", value_parser = duration)]
+    pub job_max: Duration,
+    /// Zones over which the nodes are spread; by default each has its own
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    pub zones: Option<u32>,
+    /// Time of a round trip between zones
+    #[arg(long, default_value = "0s", value_parser = humantime::parse_duration, requires = "zones")]
+    pub zone_delay: Duration,
+    /// Time of a round trip between workers and nodes
+    #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
+    pub worker_delay: Duration,
+    /// Time within which all shards must serve again after the loss of a zone
+    #[arg(long, default_value = "5s", value_parser = duration)]
+    pub failover_max: Duration,
+    /// Add up to three nodes before each fault, until there are this many
+    #[arg(long, value_name = "NODES", conflicts_with = "zones", value_parser = clap::value_parser!(u32).range(2..=99))]
+    pub grow_to: Option<u32>,
+}
