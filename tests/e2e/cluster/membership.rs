@@ -5,6 +5,7 @@ use crate::common::{Cluster, ReservedPort, eventually, http, set_level, until};
 use moso_client::proto::level::LEVEL;
 use moso_client::proto::object::{Node, Setting, ShardTable, kind};
 use moso_client::proto::shards::node_of;
+use moso_client::v1::AuditRequest;
 use moso_client::{Client, Code};
 use moso_local::LocalOptions;
 use std::collections::BTreeSet;
@@ -91,6 +92,21 @@ async fn two_founders_are_replaced_while_an_admitted_node_never_starts() {
     cluster.queue("AFTER").await;
     until("the three running nodes vote", async || {
         BTreeSet::from_iter(cluster.client.cluster().await.unwrap().shards.remove(0).replicas) == [3, 5, 6].into()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_removal_that_would_end_the_majority_is_refused_and_audited() {
+    let mut cluster =
+        Cluster::start_with(LocalOptions { shards: 1, replicas: Some(1), ..LocalOptions::default() }).await;
+    cluster.nodes.kill(2).unwrap();
+    let reason = "1 of the meta group's 3 voters would be up";
+    until("the refusal is in the audit log", async || {
+        // The wrong version prevents the removal until the leader has noticed that node 2 is down.
+        let error = cluster.client.delete_object(kind::NODE, "3", Some(1 << 40)).await.unwrap_err();
+        let log = cluster.client.audit(AuditRequest { limit: 10, ..AuditRequest::default() }).await.unwrap();
+        error.to_string().contains(reason) && log.entries.iter().any(|entry| entry.outcome.contains(reason))
     })
     .await;
 }

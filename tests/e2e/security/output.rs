@@ -1,8 +1,9 @@
 //! What a job prints reaches no other user, by either API.
 
 use super::{own, raw, secure, submit_one, token, user};
-use crate::common::{failure, report, retry, take_one};
+use crate::common::{failure, program, report, retry, run, take_one};
 use moso_client::v1::TaskSpec;
+use tokio::process::Command;
 
 #[tokio::test]
 async fn the_error_of_a_failed_attempt_is_for_its_owner() {
@@ -25,4 +26,8 @@ async fn the_error_of_a_failed_attempt_is_for_its_owner() {
             }
         }
     }
+    let mut logs = Command::new(program("moso"));
+    logs.args(["--connect", &cluster.nodes.addrs()[0], "--ca"]).arg(ca).args(["logs", &job.to_string()]);
+    let logs = run(logs.env("MOSO_TOKEN", token(&cluster, "bob", &[], &["submitter"]))).await;
+    assert!(logs.stdout.is_empty() && logs.stderr.contains("withheld: only anna"), "{logs:?}");
 }
