@@ -1,6 +1,7 @@
 //! Parses what users type both into the command line and into the pages.
 
 use moso_proto::counts;
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 /// Maximum duration: a date this far ahead can still be printed.
@@ -103,7 +104,16 @@ fn unambiguous(text: &str) -> Result<(), String> {
 /// # Errors
 /// If the path is empty, or the current directory is gone or not UTF-8.
 pub fn directory(text: &str) -> Result<String, String> {
-    let path = std::path::absolute(text).map_err(|error| format!("cannot resolve the directory {text:?}: {error}"))?;
+    let resolve = || {
+        // The current directory may be gone when the job starts, so a path that leaves it must not pass through it.
+        let mut rest = Path::new(text).components().peekable();
+        let is_dots = |part: &Component<'_>| matches!(part, Component::CurDir | Component::ParentDir);
+        let start: PathBuf = std::iter::from_fn(|| rest.next_if(is_dots)).collect();
+        let mut path = if start.as_os_str().is_empty() { start } else { start.canonicalize()? };
+        path.extend(rest);
+        std::path::absolute(path)
+    };
+    let path = resolve().map_err(|error| format!("cannot resolve the directory {text:?}: {error}"))?;
     path.into_os_string().into_string().map_err(|path| format!("the directory {path:?} is not UTF-8: rename it"))
 }
 
@@ -117,6 +127,8 @@ mod tests {
         assert_eq!(directory("."), Ok(here.clone()));
         assert_eq!(directory("./run 7"), Ok(format!("{here}/run 7")));
         assert_eq!(directory("/only/on/workers").as_deref(), Ok("/only/on/workers"));
+        assert_eq!(directory("./../run/"), Ok(format!("{}/run", here.rsplit_once('/').unwrap().0)));
+        assert_eq!(directory("link/.."), Ok(format!("{here}/link/..")), "only the worker knows where a link leads");
         assert!(directory("").is_err());
     }
 

@@ -49,7 +49,7 @@ impl Runtime {
             vec![self.program.clone(), "--silent".into(), "--nocolor".into(), "exec".into(), "--no-eval".into()];
         argv.extend(option.map(str::to_owned));
         let mut cwd = command.cwd.clone();
-        if let Ok(folder) = std::path::absolute(cwd.as_deref().unwrap_or(".")) {
+        if let Ok(folder) = crate::process::pwd(cwd.as_deref().unwrap_or(".")) {
             argv.extend(["--pwd".into(), folder.to_string_lossy().into_owned()]);
             match is_of_image(&folder) {
                 true => cwd = None,

@@ -26,7 +26,7 @@ use std::fs::File;
 use std::future::Future;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -394,7 +394,8 @@ fn spawn<'a>(
     process
         .args(args)
         // Shells correct this variable, but other programs would take the worker's directory for their own.
-        .envs(command.cwd.as_ref().map(std::path::absolute).transpose()?.map(|directory| ("PWD", directory)))
+        .envs(command.cwd.as_deref().map(pwd).transpose()?.map(|directory| ("PWD", directory)))
+        .env_remove("OLDPWD")
         .envs(&command.env)
         .envs(env.iter().map(|(name, value)| (name, value)))
         .stdin(input.map_or_else(Stdio::null, Stdio::from))
@@ -404,6 +405,16 @@ fn spawn<'a>(
         process.current_dir(folder);
     }
     Ok((Group::start(&mut process, &pipe, guard)?, printed))
+}
+
+/// A directory in the form that POSIX requires of `PWD`: absolute, and without `.` or `..`.
+pub(crate) fn pwd(directory: &str) -> io::Result<PathBuf> {
+    let path: PathBuf = std::path::absolute(directory)?.components().collect();
+    if !path.components().any(|part| part == Component::ParentDir) {
+        return Ok(path);
+    }
+    // The directory of a job in a container may exist only there.
+    Ok(path.canonicalize().unwrap_or(path))
 }
 
 #[cfg(test)]

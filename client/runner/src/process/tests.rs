@@ -316,3 +316,17 @@ async fn the_end_of_a_job_spares_the_orphans_of_another() {
         ends(escaped(long.path())).await;
     }
 }
+
+#[tokio::test]
+async fn pwd_has_no_dots_and_keeps_links_where_it_can() {
+    let temporary = tempfile::tempdir().unwrap();
+    let root = temporary.path().canonicalize().unwrap();
+    std::fs::create_dir_all(root.join("real/deep")).unwrap();
+    std::os::unix::fs::symlink("real/deep", root.join("link")).unwrap();
+    for (given, expected) in [("link/..", "real"), ("./link/", "link")] {
+        let argv = ["printenv", "PWD", "OLDPWD"].map(String::from).into();
+        let command = Command { argv, env: Default::default(), cwd: Some(format!("{}/{given}", root.display())) };
+        let ended = within(run(&command, &[], None, pending())).await.unwrap();
+        assert_eq!(text(&ended), format!("{}/{expected}\n", root.display()));
+    }
+}
