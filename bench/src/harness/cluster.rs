@@ -37,7 +37,8 @@ pub async fn on_cluster(common: &Common, command: impl AsyncFnOnce(&Target) -> R
     let done = until_interrupted(command(&target)).await;
     // The result stands, whether or not this succeeds.
     if let Err(error) = until_interrupted(target.clean_up()).await {
-        eprintln!("moso-bench: {error:#}");
+        let left = target.namespace.name("*");
+        eprintln!("moso-bench: cannot clean up ({error:#}): delete the queues and shares {left} yourself");
     }
     let closed = target.close(common.keep && done.is_ok()).await;
     let ok = done?;
@@ -191,7 +192,7 @@ impl Target {
         }
         let options = ClientOptions { retry_budget: CLEANUP_RETRIES, ..self.options.clone() };
         let client = Client::connect_with(self.addresses.iter().cloned(), options).await;
-        self.namespace.remove(&client.context("cannot connect to delete the queues of this run")?).await
+        self.namespace.remove(&client.context("cannot connect")?).await
     }
 
     /// Stops the cluster if it was started here; with `keep` only after Ctrl-C.

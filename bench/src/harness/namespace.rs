@@ -3,7 +3,7 @@
 //! The names of its queues and shares get a random prefix, so it changes no existing object and no real worker gets its jobs.
 //! Users' jobs can still reach these queues through a pool such as `*`, so its workers only ask for jobs with [`LABEL`].
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{ActRequest, Kill, Selector};
 use moso_client::{Client, Code};
@@ -41,22 +41,19 @@ impl Namespace {
 
     /// Kills the jobs that the run has left, and deletes its queues and shares.
     pub async fn remove(&self, client: &Client) -> Result<()> {
-        let remove = async {
-            for kind in [kind::QUEUE, kind::SHARE] {
-                for object in client.list_objects(kind).await?.iter().filter(|object| self.owns(&object.name)) {
-                    if kind == kind::QUEUE {
-                        kill_jobs(client, &object.name).await?;
-                    }
-                    match client.delete_object(kind, &object.name, None).await {
-                        // The reply to an earlier try was lost.
-                        Err(error) if error.code() == Some(Code::NotFound) => {}
-                        deleted => drop(deleted?),
-                    }
+        for kind in [kind::QUEUE, kind::SHARE] {
+            for object in client.list_objects(kind).await?.iter().filter(|object| self.owns(&object.name)) {
+                if kind == kind::QUEUE {
+                    kill_jobs(client, &object.name).await?;
+                }
+                match client.delete_object(kind, &object.name, None).await {
+                    // The reply to an earlier try was lost.
+                    Err(error) if error.code() == Some(Code::NotFound) => {}
+                    deleted => drop(deleted?),
                 }
             }
-            anyhow::Ok(())
-        };
-        remove.await.with_context(|| format!("cannot clean up: delete the queues and shares {}* yourself", self.prefix))
+        }
+        Ok(())
     }
 }
 
