@@ -47,6 +47,7 @@ async fn no_attack_on_any_port_harms_a_running_job() {
 }
 
 /// How much is wasted and used depends on the machine, so only what must hold everywhere is checked.
+#[needs(time)]
 #[tokio::test]
 async fn broken_sites_and_wide_jobs_are_measured() {
     let folder = tempfile::tempdir().unwrap();
@@ -155,6 +156,7 @@ async fn every_load_ends_every_job_once() {
     }
 }
 
+#[needs(time)]
 #[tokio::test]
 async fn a_replay_while_nodes_are_killed() {
     let folder = tempfile::tempdir().unwrap();
@@ -167,6 +169,7 @@ async fn a_replay_while_nodes_are_killed() {
     assert!(failed > 0 && report["states"]["failed"] == failed, "{report}");
 }
 
+#[needs(time)]
 #[tokio::test]
 async fn users_do_not_notice_maintenance() {
     let printed = passes("moso-bench", "upkeep --jobs 5000 --rate 100").await;
@@ -200,6 +203,7 @@ async fn nothing_is_lost_or_done_twice_under_faults() {
 }
 
 /// The command fails unless every end is reported, and no task changes the meta group.
+#[needs(time)]
 #[tokio::test]
 async fn tasks_of_both_apis_leave_the_meta_group_alone() {
     let printed = passes("moso-bench", "tasks --first 100 --tasks 300 --users 7 --samples 5 --settle 0s").await;

@@ -136,6 +136,7 @@ async fn each_job_is_in_the_history_once_whoever_writes_it() {
     assert!(by_pattern(&folder) == Some(ended));
 }
 
+#[needs(time)]
 #[tokio::test]
 async fn neither_a_retry_nor_a_restore_takes_rows_away() {
     let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 64, ..LocalOptions::default() }).await;

@@ -11,6 +11,7 @@ use moso_client::StagedCommand;
 use moso_client::proto::level;
 use moso_client::proto::object::Queue;
 use moso_client::v1::{Outcome, TaskView};
+use moso_needs::needs;
 use serde_json::json;
 use std::fs;
 
@@ -210,6 +211,7 @@ async fn a_repeat_with_the_same_key_submits_nothing() {
     assert_ne!(site.task("--task-key plain --owner other -- true", &[]).await, mine);
 }
 
+#[needs(time)]
 #[tokio::test]
 async fn a_merge_reads_what_older_workers_wrote_and_more_names_than_an_argument_holds() {
     let site = site(0).await;

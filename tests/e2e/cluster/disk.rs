@@ -185,6 +185,7 @@ async fn a_disk_that_hangs_does_not_lead() {
     verified(&cluster.nodes).await;
 }
 
+#[needs(time)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_is_whole_however_threads_share_the_work() {
     for (reactors, api_threads) in [("1", "1"), ("1", "2"), ("3", "2")] {

@@ -9,6 +9,7 @@ use moso_client::v1::act_request::Action;
 use moso_client::v1::{EndedRequest, Selector, SubmitReply, SubmitRequest, TaskSubmission};
 use moso_client::{Code, Submission};
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -111,6 +112,7 @@ async fn nodes_that_join_under_load_get_shards_of_their_own() {
     .await;
 }
 
+#[needs(time)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_from_before_and_after_are_restored_and_no_number_is_used_twice() {
     let (mut cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
@@ -133,6 +135,7 @@ async fn backups_from_before_and_after_are_restored_and_no_number_is_used_twice(
     known.check(&cluster).await;
 }
 
+#[needs(time)]
 #[tokio::test]
 async fn the_cluster_of_moso_up_gets_more_nodes_and_keeps_its_jobs() {
     let folder = tempfile::tempdir().unwrap();

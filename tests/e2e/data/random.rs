@@ -3,6 +3,7 @@
 
 use super::{Site, stop};
 use crate::common::Program;
+use moso_needs::needs;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng as _};
@@ -205,6 +206,7 @@ async fn try_seed(site: &Site, seed: u64) -> bool {
     is_accepted
 }
 
+#[needs(time)]
 #[tokio::test]
 async fn a_task_is_refused_or_does_what_a_plain_loop_does() {
     let seeds = std::env::var(SEEDS).unwrap_or_else(|_| "0..80".into());

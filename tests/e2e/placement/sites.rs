@@ -5,6 +5,7 @@ use crate::common::{Cluster, Run, eventually, program, run, take_one, task, unti
 use moso_client::proto::object::{Queue, QueueState, Timeouts, kind};
 use moso_client::v1::{Needs, TaskSpec};
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use serde_json::{Map, Value, json};
 
 async fn cluster() -> Cluster {
@@ -90,6 +91,7 @@ fn cric(queues: u32) -> Map<String, Value> {
     (0..queues).map(queue).collect()
 }
 
+#[needs(time)]
 #[tokio::test]
 async fn an_import_follows_its_source_and_keeps_what_operators_have_set() {
     let (cluster, folder) = (cluster().await, tempfile::tempdir().unwrap());

@@ -8,6 +8,7 @@ use moso_client::proto::object::{Queue, QueueState};
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{ActRequest, AgainRequest, Hold, JobSpec, JobView, Kill, Release, Selector, TaskSpec};
 use moso_client::{Client, Job, JobOutcome, Submission, Worker};
+use moso_needs::needs;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -167,6 +168,7 @@ async fn disturb(cluster: &mut Cluster) {
     }
 }
 
+#[needs(time)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_job_ends_as_its_owner_asked() {
     let mut cluster = Cluster::start().await;

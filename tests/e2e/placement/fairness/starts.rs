@@ -6,6 +6,7 @@ use crate::common::{DEADLINE, take_one, takes_nothing};
 use crate::security::token;
 use futures::future::join_all;
 use moso_client::v1::Selector;
+use moso_needs::needs;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -182,6 +183,7 @@ async fn try_rate(site: &Site) -> Vec<String> {
     wrong
 }
 
+#[needs(time)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_way_to_start_a_job_obeys_every_right_ban_and_cap() {
     let site = Site::start(1).await;
