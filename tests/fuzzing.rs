@@ -2,6 +2,7 @@
 
 use moso_tests::fuzz::engine::Engine;
 use moso_tests::fuzz::{self, Target};
+use std::path::Path;
 use std::time::Duration;
 
 /// The inputs are the same each time, so that a change fails only for what it has broken.
@@ -10,7 +11,8 @@ const SEED: u64 = 1;
 const TIME: Duration = Duration::from_millis(600);
 
 fn engine(target: &Target, seed: u64) -> Engine<'_> {
-    Engine::new(target, seed, &std::env::temp_dir().join("moso-fuzz")).unwrap()
+    // A fixed name in the system's temporary directory may belong to another user.
+    Engine::new(target, seed, &Path::new(env!("CARGO_TARGET_TMPDIR")).join("fuzz")).unwrap()
 }
 
 fn run(name: &str) {
