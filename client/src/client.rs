@@ -108,7 +108,8 @@ impl Client {
         }
         let client = self.clone();
         tokio::spawn(async move {
-            let node = client.pool().pick(None, Instant::now());
+            let began = Instant::now();
+            let node = client.pool().pick(None, began);
             let mut request = Request::new(ClusterRequest { local: false });
             request.set_timeout(client.options().call_deadline);
             match admin(&node).cluster(request).await {
@@ -118,7 +119,7 @@ impl Client {
                 },
                 Err(status) => {
                     tracing::debug!(node = %node.address, %status, "cannot update the list of nodes");
-                    client.pool().mark_down(&node.address, Instant::now());
+                    client.pool().mark_failed(&node.address, began, Instant::now());
                     client.pool().forget(Instant::now());
                 }
             }

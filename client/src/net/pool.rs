@@ -21,6 +21,8 @@ use tower::service_fn;
 
 /// How long a node is avoided after a failure, unless all have failed.
 const DOWN: Duration = Duration::from_secs(1);
+/// The same after an attempt that took longer than that to fail, because the next one would probably wait as long.
+const SILENT: Duration = Duration::from_secs(30);
 /// Age at which the list of nodes and leaders is updated.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// Time limit for connecting, which takes far less on a working network.
@@ -50,6 +52,10 @@ struct Entry {
     /// Number in the cluster; `u32::MAX` while it is known only from the user.
     number: u32,
     down_until: Option<Instant>,
+    failed_at: Option<Instant>,
+    /// Its last failure was a timeout.
+    is_silent: bool,
+    has_answered: bool,
 }
 
 #[derive(Default)]
@@ -96,10 +102,13 @@ impl Pool {
         self.state.lock().expect("no code panics while it holds this lock")
     }
 
-    /// The preferred node unless it is down, else the next one that is not, else the one that has been down for
-    /// longest.
+    /// The preferred node unless it is down, else the next one that is not, else the one whose last failure is the
+    /// oldest.
     pub fn pick(&self, preferred: Option<&str>, now: Instant) -> Node {
         let mut state = self.lock();
+        if let Some(entry) = state.load_balancer(now) {
+            return entry.node.clone();
+        }
         if let Some(entry) = preferred.and_then(|address| state.find(address))
             && entry.is_up(now)
         {
@@ -114,7 +123,7 @@ impl Pool {
         };
         in_turn(&|entry| entry.is_up(now) && entry.number != u32::MAX)
             .or_else(|| in_turn(&|entry| entry.is_up(now)))
-            .or_else(|| state.entries.iter().min_by_key(|entry| entry.down_until))
+            .or_else(|| state.entries.iter().min_by_key(|entry| entry.failed_at))
             .map(|entry| entry.node.clone())
             .expect("a pool is never empty")
     }
@@ -134,6 +143,11 @@ impl Pool {
         Ok(state.find(address).expect("it was just added").node.clone())
     }
 
+    /// The node with this address, even if it is being avoided.
+    pub fn known(&self, address: &str) -> Option<Node> {
+        self.lock().find(address).map(|entry| entry.node.clone())
+    }
+
     /// Whether any node may be up.
     pub fn any_up(&self, now: Instant) -> bool {
         self.lock().entries.iter().any(|e| e.is_up(now))
@@ -143,16 +157,24 @@ impl Pool {
         self.mark_down_for(address, now, DOWN);
     }
 
+    /// Avoids a node after the failure of an attempt that `began` at this time.
+    pub fn mark_failed(&self, address: &str, began: Instant, now: Instant) {
+        if let Some(entry) = self.lock().find_mut(address) {
+            entry.is_silent = now.duration_since(began) > DOWN;
+            entry.avoid(now, if entry.is_silent { SILENT } else { DOWN });
+        }
+    }
+
     /// Avoids a node for this long, for example because it is stopping.
     pub fn mark_down_for(&self, address: &str, now: Instant, time: Duration) {
         if let Some(entry) = self.lock().find_mut(address) {
-            entry.down_until = Some(now + time);
+            entry.avoid(now, time);
         }
     }
 
     pub fn mark_up(&self, address: &str) {
         if let Some(entry) = self.lock().find_mut(address) {
-            entry.down_until = None;
+            (entry.down_until, entry.is_silent, entry.has_answered) = (None, false, true);
         }
     }
 
@@ -247,6 +269,14 @@ impl Pool {
 }
 
 impl State {
+    /// An address from the user that works, while those that the cluster lists seem to be behind a firewall.
+    fn load_balancer(&self, now: Instant) -> Option<&Entry> {
+        let listed = || self.entries.iter().filter(|entry| entry.number != u32::MAX);
+        let are_hidden =
+            !listed().any(|entry| entry.has_answered) && listed().any(|entry| entry.is_silent && !entry.is_up(now));
+        self.entries.iter().take_while(|_| are_hidden).find(|entry| entry.has_answered && entry.is_up(now))
+    }
+
     fn find(&self, address: &str) -> Option<&Entry> {
         self.entries.iter().find(|e| &*e.node.address == address)
     }
@@ -264,7 +294,14 @@ impl State {
             return Err(Error::invalid(format!("a client can use at most {NODES_MAX} nodes")));
         }
         let node = Node { address: address.into(), channel: lines.to(address)? };
-        self.entries.push(Entry { node, number, down_until: None });
+        self.entries.push(Entry {
+            node,
+            number,
+            down_until: None,
+            failed_at: None,
+            is_silent: false,
+            has_answered: false,
+        });
         Ok(())
     }
 }
@@ -295,6 +332,10 @@ impl Connector {
 }
 
 impl Entry {
+    fn avoid(&mut self, now: Instant, time: Duration) {
+        (self.failed_at, self.down_until) = (Some(now), self.down_until.max(Some(now + time)));
+    }
+
     fn is_up(&self, now: Instant) -> bool {
         self.down_until.is_none_or(|until| until <= now)
     }
@@ -396,6 +437,31 @@ mod tests {
         assert!(!pool.any_up(now));
         assert_eq!(&*pool.pick(None, now).address, "a:1");
         assert_eq!(&*pool.pick(Some("b:2"), now + 2 * DOWN).address, "b:2");
+    }
+
+    #[tokio::test]
+    async fn a_node_that_timed_out_is_avoided_for_long_unless_the_others_fail() {
+        let pool = Pool::new(vec!["a:1".into(), "b:2".into()], true, Connector::default()).unwrap();
+        let began = Instant::now();
+        pool.mark_failed("a:1", began, began + CONNECT_TIMEOUT);
+        let later = began + SILENT / 2;
+        assert_eq!(&*pool.pick(Some("a:1"), later).address, "b:2");
+        pool.mark_failed("b:2", later, later);
+        assert_eq!(&*pool.pick(None, later).address, "a:1");
+        assert_eq!(&*pool.pick(None, later + DOWN).address, "b:2");
+    }
+
+    #[tokio::test]
+    async fn one_timeout_leads_back_to_the_load_balancer() {
+        let pool = Pool::new(vec!["balancer:9".into()], true, Connector::default()).unwrap();
+        let began = Instant::now();
+        let now = began + CONNECT_TIMEOUT;
+        pool.mark_up("balancer:9");
+        pool.adopt(&cluster(), began);
+        pool.mark_failed("a:1", began, now);
+        assert_eq!(&*pool.pick(Some("b:2"), now).address, "balancer:9");
+        pool.mark_up("b:2");
+        assert_eq!(&*pool.pick(None, now).address, "b:2");
     }
 
     #[tokio::test]

@@ -108,7 +108,10 @@ pub(crate) struct Tries<'a> {
     shard: Option<u16>,
     started: Instant,
     backoff: Backoff,
+    attempt_began: Instant,
     preferred: Option<String>,
+    /// The node for the next attempt, although the pool avoids it.
+    forced: Option<Node>,
     redirects: u32,
     /// Whether the token was renewed because a node refused it.
     renewed: bool,
@@ -118,15 +121,26 @@ impl<'a> Tries<'a> {
     /// `shard`: the call must go to the leader of this shard; `None`: to any node.
     pub fn new(client: &'a Client, shard: Option<u16>) -> Self {
         let (started, backoff) = (Instant::now(), Backoff::new());
-        Tries { client, shard, started, backoff, preferred: None, redirects: 0, renewed: false }
+        Tries {
+            client,
+            shard,
+            started,
+            backoff,
+            attempt_began: started,
+            preferred: None,
+            forced: None,
+            redirects: 0,
+            renewed: false,
+        }
     }
 
     /// The node for the next attempt.
     pub fn node(&mut self) -> Node {
+        self.attempt_began = Instant::now();
         let pool = self.client.pool();
         let leader = || Some(pool.leader(self.shard?)?.to_string());
         let preferred = self.preferred.take().or_else(leader);
-        pool.pick(preferred.as_deref(), Instant::now())
+        self.forced.take().unwrap_or_else(|| pool.pick(preferred.as_deref(), self.attempt_began))
     }
 
     /// Tries this node first.
@@ -156,8 +170,9 @@ impl<'a> Tries<'a> {
             Failure::Final(error) => return Err(error),
             Failure::Moved { leader, error } => {
                 pool.set_leader(self.shard, &leader);
-                self.preferred = Some(leader);
                 self.redirects += 1;
+                self.forced = pool.known(&leader).filter(|_| self.redirects > REDIRECTS_MAX);
+                self.preferred = Some(leader);
                 let wait = (self.redirects > REDIRECTS_MAX).then(|| self.backoff.wait());
                 (error, wait.unwrap_or_default())
             }
@@ -167,9 +182,11 @@ impl<'a> Tries<'a> {
                 (error, self.backoff.wait() + asked)
             }
             Failure::Transport(reason) => {
-                pool.mark_down(node, now);
+                pool.mark_failed(node, self.attempt_began, now);
                 pool.forget(now);
                 let wait = (!pool.any_up(now)).then(|| self.backoff.wait());
+                // After the wait, a node that fails quickly would count as up again, and the others would get no turn.
+                self.forced = wait.map(|_| pool.pick(None, now));
                 let addresses = pool.addresses().join(", ");
                 let reason = if addresses == node { reason } else { format!("{node}: {reason}") };
                 (Error::Unreachable { addresses, reason }, wait.unwrap_or_default())
