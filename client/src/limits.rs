@@ -1,18 +1,10 @@
 //! Limits of the client, each with its unit and reason.
 
+pub use moso_proto::result::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX, OUTPUT_BYTES_MAX};
 use std::time::Duration;
 
 /// Maximum wait of a lease request, as on the nodes. A dead worker's request would otherwise stay open for longer.
 pub const LEASE_WAIT_MAX: Duration = Duration::from_secs(30);
-
-/// Maximum number of bytes kept from the end of a job's output, because every replica stores them.
-pub const OUTPUT_BYTES_MAX: usize = 4 * 1024;
-
-/// Maximum number of errors in one result. The first ones explain a failure best.
-pub const ERRORS_MAX: usize = 16;
-
-/// Maximum size of an error's text in bytes, which should be one line.
-pub const ERROR_TEXT_BYTES_MAX: usize = 1024;
 
 /// Maximum number of results in one frame. With full outputs they take 4 MiB, well below the message limit.
 pub const FRAME_RESULTS_MAX: usize = 1_000;

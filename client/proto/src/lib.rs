@@ -29,6 +29,7 @@ pub mod pool;
 pub mod queue_data;
 #[cfg(feature = "messages")]
 mod resources;
+pub mod result;
 pub mod rules;
 pub mod secret;
 pub mod setting;

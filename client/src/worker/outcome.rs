@@ -5,7 +5,12 @@ use bytes::Bytes;
 use moso_proto::v1::{Data, ErrorPair, JobResult, Outcome};
 use std::time::Duration;
 
+/// The worker's error code for a result that no node would accept.
+const INVALID_RESULT: i32 = 2;
+
 /// How a job ended, with the details to record.
+///
+/// If its [value](Self::value) or [details](Self::details) are invalid, the job fails with that reason and is not retried.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobOutcome {
     result: JobResult,
@@ -39,7 +44,7 @@ impl JobOutcome {
         Self::new(Outcome::Cancelled)
     }
 
-    /// Adds an error. At most 16 are kept, each with at most 1 KiB of text.
+    /// Adds an error. At most 8 are kept, each with at most 1 KiB of text.
     pub fn error(mut self, source: impl Into<String>, code: i32, text: impl Into<String>) -> Self {
         if self.result.errors.len() < ERRORS_MAX {
             let mut text = text.into();
@@ -112,13 +117,35 @@ impl JobOutcome {
     }
 
     pub(crate) fn into_result(self, job_id: u64, attempt: u32, started_ms: u64) -> JobResult {
-        JobResult { job_id, attempt, started_ms, ..self.result }
+        let mut result = JobResult { job_id, attempt, started_ms, ..self.result };
+        if let Err((_, text)) = moso_proto::result::check(&result) {
+            (result.details, result.value) = (Bytes::new(), None);
+            result.errors.truncate(ERRORS_MAX - 1);
+            result.errors.push(ErrorPair { source: "worker".into(), code: INVALID_RESULT, text });
+            if matches!(result.outcome(), Outcome::Finished | Outcome::Failed) {
+                // Another attempt would repeat the work and return the same.
+                (result.outcome, result.no_retry) = (Outcome::Failed.into(), true);
+            }
+        }
+        result
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_result_that_a_node_would_refuse_fails_with_the_reason() {
+        let value = Data { bytes: vec![0; 4_000].into(), ..Data::default() };
+        let finished = JobOutcome::finished;
+        for (outcome, reason) in [(finished().value(value), "has 4000"), (finished().details("[1]"), "JSON object")] {
+            let result = outcome.output("kept").into_result(1, 1, 1);
+            assert_eq!(moso_proto::result::check(&result), Ok(()));
+            assert_eq!((result.outcome(), result.no_retry, &result.output[..]), (Outcome::Failed, true, &b"kept"[..]));
+            assert!(result.errors[0].text.contains(reason), "{result:?}");
+        }
+    }
 
     #[test]
     fn output_and_errors_are_bounded() {

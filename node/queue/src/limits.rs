@@ -1,5 +1,7 @@
 //! Limits of a shard, each with its unit and reason.
 
+pub use moso_proto::result::{DETAILS_BYTES_MAX, ERRORS_MAX, OUTPUT_BYTES_MAX};
+
 /// Maximum number of jobs listed in a submission. With bodies of 1 KiB, the log takes a tenth of a second to write this
 /// many.
 pub const SUBMISSION_JOBS_MAX: usize = 10_000;
@@ -17,14 +19,8 @@ pub const TAGS_MAX: usize = 32;
 pub const PARENTS_MAX: usize = 10_000;
 /// Maximum number of dependencies in a submission. They stay in memory while the task is live.
 pub const SUBMISSION_EDGES_MAX: usize = 100_000;
-/// Maximum bytes kept from the end of a job's output.
-pub const OUTPUT_BYTES_MAX: usize = 4 * 1024;
-/// Maximum bytes of a result's further details. A pilot's job report is usually about 10 KiB, and sometimes 100 KiB.
-pub const DETAILS_BYTES_MAX: usize = 256 * 1024;
-/// Maximum number of errors in a result. PanDA has eight sources.
-pub const ERRORS_MAX: usize = 8;
 /// Maximum bytes of an error's text or of a reason.
-pub const TEXT_BYTES_MAX: usize = 1024;
+pub const TEXT_BYTES_MAX: usize = moso_proto::result::ERROR_TEXT_BYTES_MAX;
 /// Maximum bytes of the address of a log. Harvester's have about 150.
 pub const LOG_URL_BYTES_MAX: usize = 512;
 /// Maximum number of results in one command.

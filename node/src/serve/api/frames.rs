@@ -6,12 +6,11 @@ use crate::model::values;
 use crate::node_state::Counters;
 use crate::node_state::sessions::Push;
 use crate::serve::status::invalid;
-use moso_proto::call::VALUE_INLINE_BYTES_MAX;
 use moso_proto::{Code, JobId, v1};
 use moso_queue::Fault;
 use moso_queue::command::{JobResult, Outcome, Reply, ResultStatus};
 use moso_queue::job::{Report, Used};
-use moso_queue::limits::{DETAILS_BYTES_MAX, ERRORS_MAX, OUTPUT_BYTES_MAX, TEXT_BYTES_MAX};
+use moso_queue::limits::TEXT_BYTES_MAX;
 use std::collections::BTreeMap;
 
 /// Splits results by shard, into parts that are each small enough for one command.
@@ -113,24 +112,8 @@ pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
         (Ok(v1::Outcome::Cancelled), _) => Outcome::Cancelled,
         _ => return Err(invalid("the outcome is not one of finished, failed, released, cancelled")),
     };
-    if result.output.len() > OUTPUT_BYTES_MAX || result.errors.len() > ERRORS_MAX {
-        return Err(Fault::new(
-            Code::TooLarge,
-            format!("result too large: the limits are {OUTPUT_BYTES_MAX} bytes of output and {ERRORS_MAX} errors"),
-        ));
-    }
-    let is_object = |json: &[u8]| serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(json).is_ok();
-    if result.details.len() > DETAILS_BYTES_MAX || !result.details.is_empty() && !is_object(&result.details) {
-        return Err(invalid(format!(
-            "the details of a result must be a JSON object of at most {DETAILS_BYTES_MAX} bytes"
-        )));
-    }
+    moso_proto::result::check(&result).map_err(|(code, message)| Fault::new(code, message))?;
     let output = match &result.value {
-        Some(value) if value.bytes.len() + value.file.len() > VALUE_INLINE_BYTES_MAX => {
-            let text =
-                format!("a result holds a value of up to {VALUE_INLINE_BYTES_MAX} bytes: store a larger one as a file");
-            return Err(Fault::new(Code::TooLarge, text));
-        }
         Some(value) => values::join(&result.output, value),
         None => result.output,
     };

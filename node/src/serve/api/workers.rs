@@ -415,11 +415,13 @@ impl Session {
         for mut result in results {
             // Older nodes could not read it.
             result.disk_peak_kib *= u64::from(keeps_disk);
-            let id = JobId(result.job_id);
+            let (id, attempt) = (JobId(result.job_id), result.attempt);
             match (id.shard().filter(|s| s.0 <= self.api.router.node_state.shards.known()), read(result)) {
                 (Some(shard), Ok(result)) => valid.push((shard.0, result)),
-                (None, _) => ack.refused.push(refusal(id.0, 0, Code::NotFound, "no shard has a job with this number")),
-                (_, Err(fault)) => ack.refused.push(refusal(id.0, 0, fault.code, &fault.message)),
+                (None, _) => {
+                    ack.refused.push(refusal(id.0, attempt, Code::NotFound, "no shard has a job with this number"))
+                }
+                (_, Err(fault)) => ack.refused.push(refusal(id.0, attempt, fault.code, &fault.message)),
             }
         }
         let (router, session, mut parts) = (self.api.router.clone(), self.number, split(valid));
