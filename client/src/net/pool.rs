@@ -15,6 +15,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::io::AsyncWrite;
+use tokio::runtime::Handle;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
@@ -69,6 +70,8 @@ struct State {
     /// The shards that new tasks should go to, in order.
     open: Vec<u16>,
     refreshed: Option<Instant>,
+    /// The runtime that drives the connections. `None`: that of whoever creates them.
+    runtime: Option<Handle>,
 }
 
 /// Nodes by address, sorted by their numbers. Those that the cluster does not list come last.
@@ -100,6 +103,15 @@ impl Pool {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no code panics while it holds this lock")
+    }
+
+    /// Lets another runtime drive the connections from now on. Calls in progress complete on the old ones.
+    pub fn move_to(&self, runtime: &Handle) {
+        let mut state = self.lock();
+        if state.runtime.replace(runtime.clone()).is_none() {
+            let _entered = runtime.enter();
+            state.entries.iter_mut().for_each(|entry| entry.reconnect(&self.lines));
+        }
     }
 
     /// The preferred node unless it is down, else the next one that is not, else the one whose last failure is the
@@ -293,6 +305,7 @@ impl State {
         if self.entries.len() >= NODES_MAX {
             return Err(Error::invalid(format!("a client can use at most {NODES_MAX} nodes")));
         }
+        let _entered = self.runtime.as_ref().map(Handle::enter);
         let node = Node { address: address.into(), channel: lines.to(address)? };
         self.entries.push(Entry {
             node,
@@ -332,6 +345,10 @@ impl Connector {
 }
 
 impl Entry {
+    fn reconnect(&mut self, lines: &Connector) {
+        self.node.channel = lines.to(&self.node.address).expect("the address was checked when it was added");
+    }
+
     fn avoid(&mut self, now: Instant, time: Duration) {
         (self.failed_at, self.down_until) = (Some(now), self.down_until.max(Some(now + time)));
     }

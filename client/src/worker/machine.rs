@@ -21,6 +21,15 @@ pub fn control_group_limits() -> Resources {
     Resources { memory_mib: bytes.map_or(0, mib), ..Resources::default() }
 }
 
+/// Returns `HOST:PID`.
+pub(super) fn process_name() -> String {
+    #[cfg(unix)]
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    let host = std::env::var("COMPUTERNAME").unwrap_or_default();
+    format!("{host}:{}", std::process::id())
+}
+
 fn mib(bytes: u64) -> u32 {
     u32::try_from(bytes >> 20).unwrap_or(u32::MAX).max(1)
 }

@@ -1,5 +1,6 @@
 //! Workers lease jobs, run an async closure for each, and report the results.
 
+mod handlers;
 pub(crate) mod held;
 pub(crate) mod job;
 pub(crate) mod lifetime;
@@ -7,6 +8,7 @@ pub(crate) mod machine;
 pub(crate) mod outcome;
 mod prefetch;
 mod run;
+mod thread;
 mod withheld;
 
 use crate::client::Client;
@@ -21,6 +23,8 @@ use run::Run;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tracing::Instrument as _;
 
 /// Commands from a [`WorkerHandle`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,6 +92,9 @@ pub struct WorkerReport {
 /// lost, and when the lease may soon expire. It keeps each result until a majority has recorded it, and moves to
 /// another node when one fails. Results, heartbeats and requests for jobs share a frame where possible.
 ///
+/// Closures run on the caller's runtime. Heartbeats do not: the workers of a process share one thread, which also
+/// takes over the connections of their clients. A closure that blocks therefore delays other jobs, but loses no lease.
+///
 /// ```no_run
 /// use moso_client::{Client, Job, JobOutcome, Worker};
 ///
@@ -131,7 +138,7 @@ impl Worker {
     pub fn new(client: &Client) -> Self {
         Worker {
             client: client.clone(),
-            session: SessionOptions::default(),
+            session: SessionOptions { worker: machine::process_name(), node: None },
             request: LeaseRequest::default(),
             slots: None,
             machine: Resources::default(),
@@ -205,7 +212,7 @@ impl Worker {
     }
 
     /// Lets the [`machine`](Self::machine)'s disk follow what is free, in MiB. `measure` is called before each request for
-    /// jobs; `None` changes nothing.
+    /// jobs, on the thread that sends heartbeats, so it must return quickly. `None` changes nothing.
     pub fn free_disk(mut self, measure: impl Fn() -> Option<u32> + Send + Sync + 'static) -> Self {
         self.free_disk = Some(Arc::new(measure));
         self
@@ -234,7 +241,8 @@ impl Worker {
         self
     }
 
-    /// Name for people, such as host, slot or batch id.
+    /// The worker's name. The cluster takes its [machine](moso_proto::worker::machine_of) from it, so that a failed job
+    /// is retried on another. Default: `HOST:PID`.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.session.worker = name.into();
         self
@@ -273,7 +281,17 @@ impl Worker {
         if self.request.queues.is_empty() {
             return Err(Error::invalid("a worker needs at least one queue"));
         }
-        let session = self.client.session(self.session.clone()).await?;
-        Run::new(self, session, handler).until_drained().await
+        let (thread, on_leave) = (thread::shared()?, self.on_leave.clone());
+        self.client.pool().move_to(&thread);
+        let (handlers, serving) = handlers::serve(handler, move |why| on_leave(why));
+        let main_loop = async move {
+            let session = self.client.session(self.session.clone()).await?;
+            Run::new(self, session, handlers).until_drained().await
+        };
+        // Unlike a `JoinHandle`, a set aborts its task when this future is dropped.
+        let mut task = JoinSet::new();
+        task.spawn_on(main_loop.in_current_span(), &thread);
+        serving.await;
+        task.join_all().await.remove(0)
     }
 }

@@ -308,6 +308,7 @@ async fn a_panic_is_a_failure_of_the_job() {
     let frame = peer.recv_when(|frame| !frame.results.is_empty()).await;
     assert_eq!(frame.results[0].outcome(), Outcome::Failed);
     assert_eq!(frame.results[0].errors[0].source, "worker");
+    assert_eq!(frame.results[0].errors[0].text, "the job's closure panicked: as the test wants it");
     running.handle.drain();
     peer.send(NodeFrame { results: ack([1].into_iter()), ..NodeFrame::default() }).await;
     peer.accept_until_drained().await;
@@ -396,4 +397,34 @@ async fn a_cautious_worker_prefetches_only_jobs_that_would_survive_it() {
     }
     assert!(id > 132, "prefetches before job {id}");
     task.abort();
+}
+
+#[tokio::test]
+async fn heartbeats_go_on_while_a_handler_blocks_its_runtime() {
+    let mut node = Node::start().await;
+    let (address, (blocks, mut is_blocked)) = (node.address.clone(), mpsc::unbounded_channel());
+    let worker = std::thread::spawn(move || {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            let worker = Worker::new(&Client::connect([address]).await.unwrap()).queue("q");
+            let handle = worker.handle();
+            let handler = |_| {
+                let (release, released) = std::sync::mpsc::channel();
+                blocks.send(release).unwrap();
+                handle.drain();
+                async move { released.recv().unwrap() }
+            };
+            worker.run(handler).await.unwrap()
+        })
+    });
+    let mut peer = node.accept().await;
+    let name = peer.recv().await.hello.unwrap().worker;
+    assert!(!moso_client::proto::worker::machine_of(&name).is_empty(), "the default name is {name:?}");
+    peer.give(vec![lease(1, LONG_MS, 20)]).await;
+    let release = within(is_blocked.recv()).await.unwrap();
+    for _ in 0..20 {
+        peer.recv_when(|frame| frame.heartbeat.is_some()).await;
+    }
+    release.send(JobOutcome::finished()).unwrap();
+    assert_eq!(peer.accept_until_drained().await[0].outcome(), Outcome::Finished);
+    assert_eq!(tokio::task::spawn_blocking(|| worker.join().unwrap()).await.unwrap().finished, 1);
 }

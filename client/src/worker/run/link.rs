@@ -4,13 +4,14 @@ use super::Run;
 use crate::error::Error;
 use crate::net::wire::Wire;
 use crate::worker::Control;
+use crate::worker::handlers::Call;
 use crate::worker::lifetime::Leaving;
 use futures::FutureExt as _;
 use moso_proto::Code;
 use moso_proto::v1::Fault;
 use std::time::Instant;
 
-impl<F> Run<F> {
+impl Run {
     pub(super) fn leave_if_due(&mut self, now: Instant) {
         let is_cut_off = self.connecting.is_some() || self.session.unacked() > 0;
         // One that is cut off must say so, and not end as if there were no work.
@@ -22,7 +23,7 @@ impl<F> Run<F> {
     }
 
     pub(super) fn leave(&mut self, why: Leaving) {
-        (self.worker.on_leave)(why);
+        self.handlers.call(Call::Leave(why));
         self.is_time_up |= why == Leaving::TimeIsUp;
         if why == Leaving::CutOff {
             let addresses = self.session.node().to_owned();

@@ -8,6 +8,7 @@ use crate::limits::{ERRORS_MAX, FRAME_RESULTS_MAX, UNACKED_MAX};
 use crate::net::retry::Backoff;
 use crate::net::wire::Wire;
 use crate::session::{Session, Turn};
+use crate::worker::handlers::{Call, Done, Handlers};
 use crate::worker::held::{Held, Taken};
 use crate::worker::job::{Job, Progress, Stop};
 use crate::worker::lifetime::Leaving;
@@ -23,11 +24,9 @@ use moso_proto::v1::{
     ErrorPair, JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, Outcome, Resources, ResultAck, WorkerStatus,
 };
 use rand::Rng;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
-use tokio::task::{JoinError, JoinSet};
 
 /// PanDA's dispatcher error, which the cluster gives when a lease expires.
 const LOST_HEARTBEAT: i32 = 100;
@@ -56,21 +55,19 @@ const SETTLE_AGAIN: Duration = Duration::from_secs(1);
 /// Random deviation from the heartbeat interval, so that workers do not send at the same time.
 const JITTER: f64 = 0.1;
 
-/// Result of a job's task: job, attempt and outcome.
-type Done = (u64, u32, JobOutcome);
 type Connecting = BoxFuture<'static, Result<Wire>>;
 
 enum Event {
     Frame(Result<NodeFrame>),
     Wire(Result<Wire>),
-    Done(std::result::Result<Done, JoinError>),
+    Done(Vec<Done>),
     Control,
     Wake,
 }
 
-pub(crate) struct Run<F> {
+pub(super) struct Run {
     worker: Worker,
-    handler: F,
+    handlers: Handlers,
     control: watch::Receiver<Control>,
     session: Session,
     /// The next stream while it is being opened; `None` while the current one works.
@@ -78,7 +75,8 @@ pub(crate) struct Run<F> {
     held: Held,
     /// The held jobs that have not started.
     prefetch: Prefetch,
-    tasks: JoinSet<Done>,
+    /// Jobs to hand to the handlers, together, since that wakes another thread.
+    starting: Vec<Job>,
     /// Results for the next turn, and since when the first one has been waiting.
     results: Vec<JobResult>,
     results_since: Option<Instant>,
@@ -114,7 +112,7 @@ pub(crate) struct Run<F> {
     report: WorkerReport,
 }
 
-impl<F> Run<F> {
+impl Run {
     fn control(&self) -> Control {
         *self.control.borrow()
     }
@@ -129,24 +127,18 @@ impl<F> Run<F> {
         let idle = wanted > 0 && self.prefetch.len() == 0 && self.free().is_some_and(|(slots, _)| slots > wanted);
         if idle { 0 } else { wanted }
     }
-}
 
-impl<F, Fut> Run<F>
-where
-    F: Fn(Job) -> Fut,
-    Fut: Future<Output = JobOutcome> + Send + 'static,
-{
-    pub fn new(worker: Worker, session: Session, handler: F) -> Self {
+    pub fn new(worker: Worker, session: Session, handlers: Handlers) -> Self {
         let now = Instant::now();
         Run {
             control: worker.control.subscribe(),
             prefetch: Prefetch::new(worker.prefetch),
             worker,
-            handler,
+            handlers,
             session,
             connecting: None,
             held: Held::default(),
-            tasks: JoinSet::new(),
+            starting: Vec::new(),
             results: Vec::new(),
             results_since: None,
             withheld: Withheld::default(),
@@ -181,8 +173,8 @@ where
                 self.check_status(Instant::now());
             }
             self.on_event(event, Instant::now()).await;
-            while let Some(done) = self.tasks.try_join_next() {
-                self.on_done(done, Instant::now());
+            while let Ok(done) = self.handlers.done.try_recv() {
+                done.into_iter().for_each(|done| self.on_done(done, Instant::now()));
             }
             while let Some(result) = self.withheld.pop(self.control() == Control::Evict, Instant::now()) {
                 self.push(result, Instant::now());
@@ -192,6 +184,9 @@ where
                 tracing::warn!(fenced, "stopping jobs because their heartbeats are not answered");
             }
             self.start_prefetched(Instant::now());
+            if !self.starting.is_empty() {
+                self.handlers.call(Call::Start(std::mem::take(&mut self.starting)));
+            }
         }
         if self.connecting.is_none()
             && !self.has_given_up
@@ -206,7 +201,7 @@ where
     }
 
     fn is_done(&self) -> bool {
-        let idle = self.is_draining() && self.held.is_empty() && self.tasks.is_empty() && self.withheld.is_empty();
+        let idle = self.is_draining() && self.held.is_empty() && self.withheld.is_empty();
         let recalled = self.recalled_at.is_some_and(|at| at.elapsed() >= RECALL_TIMEOUT);
         let reported =
             self.results.is_empty() && self.session.unacked() == 0 && (recalled || !self.session.awaits_lease());
@@ -217,7 +212,7 @@ where
 
     async fn next_event(&mut self) -> Event {
         let wake = tokio::time::Instant::from_std(self.wake_at(Instant::now()));
-        let Run { session, connecting, tasks, control, .. } = self;
+        let Run { session, connecting, handlers, control, .. } = self;
         let link = async {
             match connecting {
                 Some(connecting) => Event::Wire(connecting.await),
@@ -226,7 +221,7 @@ where
         };
         tokio::select! {
             event = link => event,
-            Some(done) = tasks.join_next() => Event::Done(done),
+            Some(done) = handlers.done.recv() => Event::Done(done),
             Ok(()) = control.changed() => Event::Control,
             () = tokio::time::sleep_until(wake) => Event::Wake,
         }
@@ -364,7 +359,7 @@ where
             Event::Frame(Err(error)) => self.on_broken(error),
             Event::Wire(Ok(wire)) => self.on_wire(wire, now).await,
             Event::Wire(Err(error)) => self.on_no_wire(error),
-            Event::Done(done) => self.on_done(done, now),
+            Event::Done(done) => done.into_iter().for_each(|done| self.on_done(done, now)),
             Event::Control => {
                 if self.control() >= Control::Abort {
                     self.held.stop_all();
@@ -445,7 +440,7 @@ where
         match taken {
             Taken::Twice => {}
             Taken::Busy => self.push(JobOutcome::released().into_result(id, attempt, 0), now),
-            Taken::New(job) if starts => self.start(job),
+            Taken::New(job) if starts => self.starting.push(job),
             Taken::New(job) => self.prefetch.push(job, now),
         }
     }
@@ -458,31 +453,17 @@ where
             let leaves = |job: &Job| back || job.stop().is_some() || has_room(&job.needs, &job.counts);
             let Some(job) = self.prefetch.pop_if(leaves) else { return };
             match job.stop() {
-                Some(_) => self.on_done(Ok((job.id, job.attempt, JobOutcome::cancelled())), now),
-                None if back => self.on_done(Ok((job.id, job.attempt, JobOutcome::released())), now),
+                Some(_) => self.on_done((job.id, job.attempt, JobOutcome::cancelled()), now),
+                None if back => self.on_done((job.id, job.attempt, JobOutcome::released()), now),
                 None => {
                     self.held.start(job.id, unix_ms());
-                    self.start(job);
+                    self.starting.push(job);
                 }
             }
         }
     }
 
-    fn start(&mut self, job: Job) {
-        let (id, attempt) = (job.id, job.attempt);
-        let run = catch_unwind(AssertUnwindSafe(|| (self.handler)(job)));
-        self.tasks.spawn(async move {
-            let outcome = match run {
-                Ok(run) => AssertUnwindSafe(run).catch_unwind().await.ok(),
-                Err(_) => None,
-            };
-            let panicked = || JobOutcome::failed("worker", 1, "the job's closure panicked");
-            (id, attempt, outcome.unwrap_or_else(panicked))
-        });
-    }
-
-    fn on_done(&mut self, done: std::result::Result<Done, JoinError>, now: Instant) {
-        let (id, attempt, outcome) = done.expect("a job's task catches its panics and is aborted only with the worker");
+    fn on_done(&mut self, (id, attempt, outcome): Done, now: Instant) {
         let ended = self.held.remove(id, attempt).expect("a job is held until its task has ended");
         let took = Duration::from_millis(unix_ms().saturating_sub(ended.started_ms));
         self.offer_again(&ended, took);

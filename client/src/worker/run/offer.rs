@@ -15,7 +15,7 @@ const STATUS_PAUSE: Duration = Duration::from_secs(1);
 const OFFER_AGAIN_PART: u32 = 50;
 const OFFER_AGAIN: Duration = Duration::from_secs(1);
 
-impl<F> Run<F> {
+impl Run {
     /// How many more jobs can run, and with what. `None`: none.
     pub(super) fn free(&self) -> Option<(usize, Resources)> {
         let machine = self.worker.machine;
@@ -29,7 +29,7 @@ impl<F> Run<F> {
     }
 
     /// Says whether a job with these needs could start now.
-    pub(super) fn has_room(&self) -> impl Fn(&Resources, &Counts) -> bool + use<F> {
+    pub(super) fn has_room(&self) -> impl Fn(&Resources, &Counts) -> bool + use<> {
         let (free, counts) = (self.free(), self.held.leave_of(&self.worker.counts));
         move |needs, named| free.is_some_and(|(_, left)| left.fits(needs)) && counts::room(&counts, named) > 0
     }
