@@ -24,6 +24,8 @@ use tower::service_fn;
 const DOWN: Duration = Duration::from_secs(1);
 /// The same after an attempt that took longer than that to fail, because the next one would probably wait as long.
 const SILENT: Duration = Duration::from_secs(30);
+/// How long to avoid a node that a session has left: about as long as a restart takes.
+const LEFT: Duration = Duration::from_secs(10);
 /// Age at which the list of nodes and leaders is updated.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// Time limit for connecting, which takes far less on a working network.
@@ -177,7 +179,20 @@ impl Pool {
         }
     }
 
-    /// Avoids a node for this long, for example because it is stopping.
+    /// Avoids a node that a session leaves. The address gets a new connection, which a load balancer can send elsewhere.
+    pub fn leave(&self, address: &str, now: Instant) {
+        let mut state = self.lock();
+        let runtime = state.runtime.clone();
+        let Some(entry) = state.find_mut(address) else { return };
+        // Sessions that leave together share the new connection.
+        if entry.failed_at.is_none_or(|at| now.duration_since(at) >= DOWN) {
+            let _entered = runtime.as_ref().map(Handle::enter);
+            entry.reconnect(&self.lines);
+        }
+        entry.avoid(now, LEFT);
+    }
+
+    /// Avoids a node for this long.
     pub fn mark_down_for(&self, address: &str, now: Instant, time: Duration) {
         if let Some(entry) = self.lock().find_mut(address) {
             entry.avoid(now, time);

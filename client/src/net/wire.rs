@@ -6,13 +6,10 @@ use crate::limits::FRAMES_QUEUED_MAX;
 use crate::net::retry::{Failure, Tries};
 use crate::session::NodeRef;
 use moso_proto::v1::{Hello, NodeFrame, WorkerFrame};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-
-/// How long to avoid a node that is stopping: about as long as a restart takes.
-const STOPPING: Duration = Duration::from_secs(10);
 
 /// An open stream, closed when dropped.
 pub(crate) struct Wire {
@@ -87,8 +84,7 @@ impl Wire {
         match self.frames.message().await {
             Ok(Some(frame)) => {
                 if frame.drain {
-                    let now = Instant::now();
-                    self.client.pool().mark_down_for(&self.node, now, STOPPING);
+                    self.client.pool().leave(&self.node, Instant::now());
                 }
                 Ok(frame)
             }

@@ -180,6 +180,11 @@ impl Held {
         self.entries.values().map(|entry| entry.heartbeat).min()
     }
 
+    /// The duration of the shortest lease; `None`: there are no jobs.
+    pub fn shortest_ttl(&self) -> Option<Duration> {
+        self.entries.values().map(|entry| entry.ttl).min()
+    }
+
     /// The next heartbeat. It includes every lease except those known to be lost.
     pub fn heartbeat(&mut self, now: Instant) -> Heartbeat {
         self.seq += 1;

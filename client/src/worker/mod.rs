@@ -1,5 +1,6 @@
 //! Workers lease jobs, run an async closure for each, and report the results.
 
+mod doubt;
 mod handlers;
 pub(crate) mod held;
 pub(crate) mod job;
@@ -90,7 +91,8 @@ pub struct WorkerReport {
 ///
 /// The worker sends heartbeats for all its jobs. It tells a job ([`Job::stopped`]) when it is killed, when its lease is
 /// lost, and when the lease may soon expire. It keeps each result until a majority has recorded it, and moves to
-/// another node when one fails. Results, heartbeats and requests for jobs share a frame where possible.
+/// another node when one fails or does not confirm its heartbeats.
+/// Results, heartbeats and requests for jobs share a frame where possible.
 ///
 /// Closures run on the caller's runtime. Heartbeats do not: the workers of a process share one thread, which also
 /// takes over the connections of their clients. A closure that blocks therefore delays other jobs, but loses no lease.

@@ -428,3 +428,19 @@ async fn heartbeats_go_on_while_a_handler_blocks_its_runtime() {
     assert_eq!(peer.accept_until_drained().await[0].outcome(), Outcome::Finished);
     assert_eq!(tokio::task::spawn_blocking(|| worker.join().unwrap()).await.unwrap().finished, 1);
 }
+
+#[tokio::test]
+async fn a_node_that_cannot_confirm_heartbeats_is_left() {
+    let (mut a, mut b) = (Node::start().await, Node::start().await);
+    describe(&[&a, &b], 0);
+    let _running = start(&a, 1, |_| std::future::pending()).await;
+    let mut old = a.accept().await;
+    let session = old.recv().await.hello.unwrap().session;
+    old.give(vec![lease(1, 3_000, 1_500)]).await;
+    let seq = old.recv_when(|frame| frame.heartbeat.is_some()).await.heartbeat.unwrap().seq;
+    let reply = HeartbeatReply { seq, unknown: vec![1], ..HeartbeatReply::default() };
+    old.send(NodeFrame { heartbeat: Some(reply), ..NodeFrame::default() }).await;
+    let mut new = b.accept().await;
+    assert_eq!(new.recv().await.hello.unwrap().session, session);
+    assert_eq!(new.recv_when(|frame| frame.heartbeat.is_some()).await.heartbeat.unwrap().jobs, [1]);
+}

@@ -9,9 +9,28 @@ use crate::worker::lifetime::Leaving;
 use futures::FutureExt as _;
 use moso_proto::Code;
 use moso_proto::v1::Fault;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// If a stream ends sooner than this, the worker backs off before it opens the next.
+const STREAM_SHORT: Duration = Duration::from_secs(2);
 
 impl Run {
+    pub(super) fn move_if_unconfirmed(&mut self, now: Instant) {
+        if self.connecting.is_none() && self.doubt.leave_at().is_some_and(|at| at <= now) {
+            tracing::warn!(node = self.session.node(), "the node does not confirm heartbeats; trying another");
+            self.worker.client.pool().leave(self.session.node(), now);
+            self.reconnect(now);
+        }
+    }
+
+    /// Replaces the current stream.
+    pub(super) fn reconnect(&mut self, now: Instant) {
+        if now.duration_since(self.connected_at) >= STREAM_SHORT {
+            self.reconnect_backoff.reset();
+        }
+        self.connect_after_backoff();
+    }
+
     pub(super) fn leave_if_due(&mut self, now: Instant) {
         let is_cut_off = self.connecting.is_some() || self.session.unacked() > 0;
         // One that is cut off must say so, and not end as if there were no work.
@@ -55,7 +74,7 @@ impl Run {
             self.failure.get_or_insert(error);
             self.held.stop_all();
         }
-        self.connecting = Some(self.session.new_wire().boxed());
+        self.reconnect(Instant::now());
     }
 
     /// Whether the cluster rejects this worker for good. A token or certificate in a file may be renewed late: until
@@ -71,7 +90,8 @@ impl Run {
         self.connecting = None;
         (self.recalled_at, self.unreached) = (None, None);
         (self.status, self.status_at) = (None, Some(now));
-        self.reconnect_backoff.reset();
+        self.connected_at = now;
+        self.doubt.moved();
         // Tell the node at once that the leases are still held.
         self.heartbeat_at = now;
         if let Err(error) = self.session.attach(wire).await {
@@ -87,6 +107,10 @@ impl Run {
         } else {
             self.unreached = Some(error);
         }
+        self.connect_after_backoff();
+    }
+
+    fn connect_after_backoff(&mut self) {
         let (wait, wire) = (self.reconnect_backoff.wait(), self.session.new_wire());
         self.connecting = Some(
             async move {

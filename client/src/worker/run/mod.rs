@@ -8,6 +8,7 @@ use crate::limits::{ERRORS_MAX, FRAME_RESULTS_MAX, UNACKED_MAX};
 use crate::net::retry::Backoff;
 use crate::net::wire::Wire;
 use crate::session::{Session, Turn};
+use crate::worker::doubt::Doubt;
 use crate::worker::handlers::{Call, Done, Handlers};
 use crate::worker::held::{Held, Taken};
 use crate::worker::job::{Job, Progress, Stop};
@@ -16,7 +17,6 @@ use crate::worker::outcome::JobOutcome;
 use crate::worker::prefetch::Prefetch;
 use crate::worker::withheld::Withheld;
 use crate::worker::{Control, Worker, WorkerReport};
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use moso_proto::counts::Counts;
 use moso_proto::pilot::error::WALL_TIME;
@@ -72,6 +72,8 @@ pub(super) struct Run {
     session: Session,
     /// The next stream while it is being opened; `None` while the current one works.
     connecting: Option<Connecting>,
+    connected_at: Instant,
+    doubt: Doubt,
     held: Held,
     /// The held jobs that have not started.
     prefetch: Prefetch,
@@ -137,6 +139,8 @@ impl Run {
             handlers,
             session,
             connecting: None,
+            connected_at: now,
+            doubt: Doubt::default(),
             held: Held::default(),
             starting: Vec::new(),
             results: Vec::new(),
@@ -166,6 +170,7 @@ impl Run {
 
     pub async fn until_drained(mut self) -> Result<WorkerReport> {
         while !self.is_done() {
+            self.move_if_unconfirmed(Instant::now());
             self.send_turn(Instant::now()).await;
             self.leave_if_due(Instant::now());
             let event = self.next_event().await;
@@ -247,6 +252,7 @@ impl Run {
         if self.connecting.is_some() {
             return wake;
         }
+        self.doubt.leave_at().into_iter().for_each(&mut due);
         if self.session.room() < ROOM_MIN {
             due(now + ROOM_WAIT);
             return wake;
@@ -310,6 +316,7 @@ impl Run {
         if self.beats() && self.heartbeat_at <= now {
             turn.heartbeat = Some(self.held.heartbeat(now));
             self.session.measure(self.held.measures());
+            self.held.shortest_ttl().into_iter().for_each(|ttl| self.doubt.sent(ttl, now));
             turn.complete = true;
             self.schedule_heartbeat(now);
         }
@@ -372,7 +379,12 @@ impl Run {
     fn on_frame(&mut self, frame: NodeFrame, now: Instant) {
         if let Some(reply) = frame.heartbeat {
             self.held.answered(&reply);
-            if self.session.settles() && !reply.settled {
+            if reply.seq != 0 && reply.unknown.is_empty() {
+                self.doubt = Doubt::default();
+            }
+            if !reply.unknown.is_empty() {
+                self.heartbeat_at = self.heartbeat_at.min(now + self.doubt.unknown().max(SETTLE_AGAIN));
+            } else if self.session.settles() && !reply.settled {
                 self.heartbeat_at = self.heartbeat_at.min(now + SETTLE_AGAIN);
             }
         }
@@ -392,8 +404,8 @@ impl Run {
             self.leave(if leave.at_once { Leaving::Stopped } else { Leaving::Drained });
         }
         if frame.drain {
-            tracing::info!(node = self.session.node(), "the node is stopping; moving to another");
-            self.connecting = Some(self.session.new_wire().boxed());
+            tracing::info!(node = self.session.node(), "the node asks this worker to move to another");
+            self.reconnect(now);
         }
     }
 
