@@ -225,7 +225,7 @@ impl Session {
         self.send(results, heartbeat, lease).await
     }
 
-    /// The next frame from the node. Cancel-safe. If `drain` is set, the node is stopping: call
+    /// The next frame from the node. Cancel-safe. If `drain` is set, the node sends the session away: call
     /// [`reconnect`](Self::reconnect) to move to another one.
     ///
     /// # Errors

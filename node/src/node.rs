@@ -11,7 +11,7 @@ use crate::cluster::caps::Collector;
 use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::info::ClusterInfo;
 use crate::cluster::router::Router;
-use crate::cluster::{hints, placement};
+use crate::cluster::{hints, placement, rebalance};
 use crate::config::Config;
 use crate::model::clock::Clock;
 use crate::model::error::Error;
@@ -168,6 +168,7 @@ pub async fn run(
         std::future::pending().await
     });
     background::start_duties(&mut tasks, &config, &router);
+    tasks.restarting("worker rebalancing", &info, rebalance::run);
     background::start_audit(&mut tasks, &router, &guard, audited);
     security.iter().for_each(|security| background::start_key_refresh(&mut tasks, security));
     reloads.start(config.clone(), node_state.clone(), security, &mut tasks);

@@ -25,6 +25,8 @@ pub struct NodeHealth {
     pub history_fails: bool,
     /// The nodes that it hears, but cannot connect to.
     pub unreached: Vec<u32>,
+    /// The number of shards whose leader it does not know or cannot connect to.
+    pub unreached_shards: u32,
     /// Number of its threads that own shards.
     pub reactors: u32,
     /// Number of shards that it knows, also after a restart.

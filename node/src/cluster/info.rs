@@ -103,7 +103,14 @@ impl ClusterInfo {
         let meta = self.node_state.meta.load();
         let others = meta.nodes().keys().copied().filter(|node| *node != self.node_state.node);
         health.unreached = others.filter(is_unreached).collect();
+        health.unreached_shards = self.unreached_shards();
         health
+    }
+
+    /// The number of shards to whose leader this node cannot forward a heartbeat.
+    pub fn unreached_shards(&self) -> u32 {
+        let reaches = |node: u32| node == self.node_state.node || self.peers.is_connected(node);
+        self.node_state.shards.iter().filter(|slot| !reaches(slot.leader())).count() as u32
     }
 
     pub fn figures(&self) -> Figures {

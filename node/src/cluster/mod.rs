@@ -15,6 +15,7 @@ pub mod info;
 pub mod messages;
 pub mod placement;
 pub mod pools;
+pub mod rebalance;
 pub mod router;
 pub mod successors;
 pub mod usage;

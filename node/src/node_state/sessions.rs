@@ -4,13 +4,14 @@ use crate::model::hints::WorkerSignal;
 use moso_proto::v1::Leave;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 /// A message to a worker's stream.
 #[derive(Clone, Copy, Debug)]
 pub enum Push {
     Signal(WorkerSignal),
-    /// The node is stopping.
+    /// The worker should connect to another node.
     Drain,
     /// Somebody has asked the worker to end.
     Leave(Leave),
@@ -22,10 +23,18 @@ pub const PUSHES: usize = 1_024;
 /// Maximum open streams. Each is a worker or a pilot farm, and costs a task and about 10 KiB.
 pub const STREAMS_MAX: usize = 200_000;
 
+struct Stream {
+    ticket: u64,
+    pushes: mpsc::Sender<Push>,
+    opened: Instant,
+    /// A stream is asked to move only once, because a program may collect the frames that it does not handle.
+    is_dismissed: bool,
+}
+
 #[derive(Default)]
 struct Open {
-    /// By session: the ticket of its newest stream, and where to send its messages.
-    sessions: BTreeMap<u64, (u64, mpsc::Sender<Push>)>,
+    /// The newest stream of each session.
+    sessions: BTreeMap<u64, Stream>,
     /// Tickets issued so far.
     tickets: u64,
     /// Number of open streams. Several may belong to one session.
@@ -52,7 +61,7 @@ impl Sessions {
         open.streams += 1;
         open.tickets += 1;
         let ticket = open.tickets;
-        open.sessions.insert(session, (ticket, pushes));
+        open.sessions.insert(session, Stream { ticket, pushes, opened: Instant::now(), is_dismissed: false });
         Some(ticket)
     }
 
@@ -60,7 +69,7 @@ impl Sessions {
     pub fn close(&self, session: u64, ticket: u64) {
         let mut open = self.open.lock();
         open.streams -= 1;
-        if open.sessions.get(&session).is_some_and(|(current, _)| *current == ticket) {
+        if open.sessions.get(&session).is_some_and(|stream| stream.ticket == ticket) {
             open.sessions.remove(&session);
         }
     }
@@ -72,16 +81,27 @@ impl Sessions {
 
     /// Like [`tell`](Self::tell), for any message.
     pub fn push(&self, session: u64, push: Push) -> bool {
-        self.open.lock().sessions.get(&session).map(|(_, pushes)| pushes.try_send(push)).is_some()
+        self.open.lock().sessions.get(&session).map(|stream| stream.pushes.try_send(push)).is_some()
     }
 
     /// Tells all workers, and those that connect later, that the node is stopping.
     pub fn drain(&self) {
         let mut open = self.open.lock();
         open.draining = true;
-        for (_, pushes) in open.sessions.values() {
+        for Stream { pushes, .. } in open.sessions.values() {
             let _ = pushes.try_send(Push::Drain);
         }
+    }
+
+    /// Asks up to `most` workers that have been connected for `stay` to move to another node. Returns their number.
+    pub fn dismiss(&self, most: usize, stay: Duration) -> usize {
+        let (mut open, now) = (self.open.lock(), Instant::now());
+        let due = open.sessions.values_mut().filter(|stream| !stream.is_dismissed && stream.opened + stay <= now);
+        let ask = |stream: &mut Stream| {
+            stream.is_dismissed = stream.pushes.try_send(Push::Drain).is_ok();
+            usize::from(stream.is_dismissed)
+        };
+        due.take(most).map(ask).sum()
     }
 
     pub fn len(&self) -> usize {
@@ -132,6 +152,16 @@ mod tests {
         sessions.open(2, send).unwrap();
         assert!(matches!(early.try_recv(), Ok(Push::Drain)));
         assert!(matches!(late.try_recv(), Ok(Push::Drain)));
+    }
+
+    #[test]
+    fn a_stream_is_dismissed_once_and_not_while_it_is_new() {
+        let sessions = Sessions::default();
+        let (send, pushed) = mpsc::channel(8);
+        (1..=3).for_each(|session| assert!(sessions.open(session, send.clone()).is_some()));
+        assert_eq!(sessions.dismiss(2, Duration::from_secs(3_600)), 0);
+        assert_eq!([2; 3].map(|most| sessions.dismiss(most, Duration::ZERO)), [2, 1, 0]);
+        assert_eq!(pushed.len(), 3);
     }
 
     #[test]

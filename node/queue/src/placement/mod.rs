@@ -5,6 +5,7 @@ pub mod askers;
 pub mod health;
 pub mod preference;
 pub mod room;
+pub mod sessions;
 
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

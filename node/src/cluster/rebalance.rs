@@ -1,0 +1,52 @@
+//! Sends workers to other nodes when this one is cut off, is leaving the cluster, or has too many of them.
+
+use crate::cluster::info::ClusterInfo;
+use moso_queue::placement::sessions::{Standing, dismissal};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const ROUND: Duration = Duration::from_secs(1);
+
+pub async fn run(info: Arc<ClusterInfo>) {
+    let state = &info.node_state;
+    let (mut reached_at, mut logged) = (Instant::now(), None);
+    loop {
+        tokio::time::sleep_until(state.clock.beat_after(ROUND)).await;
+        let unreached = info.unreached_shards();
+        if unreached == 0 {
+            reached_at = Instant::now();
+        }
+        if info.sessions.is_empty() || state.hints.load().is_empty() {
+            continue;
+        }
+        let own =
+            Standing { sessions: info.sessions.len() as u64, unreached, is_leaving: is_leaving(&info, state.node) };
+        let (unreached_ms, shards) = (reached_at.elapsed().as_millis() as u64, state.shards.iter().count() as u32);
+        let Some(dismissal) = dismissal(own, unreached_ms, shards, &others(&info)) else {
+            logged = None;
+            continue;
+        };
+        let asked = info.sessions.dismiss(dismissal.sessions as usize, Duration::from_millis(dismissal.stay_ms));
+        if asked > 0 && logged.replace(dismissal.cause) != Some(dismissal.cause) {
+            tracing::info!(cause = ?dismissal.cause, sessions = own.sessions, "sending workers to other nodes");
+        }
+    }
+}
+
+fn is_leaving(info: &ClusterInfo, node: u32) -> bool {
+    info.node_state.meta.load().node(node).is_none_or(|node| node.drain)
+}
+
+fn others(info: &ClusterInfo) -> Vec<Standing> {
+    let reports = info.node_state.hints.load();
+    let connected = reports.iter().filter(|(node, _)| info.peers.is_connected(**node));
+    let standings = connected.filter_map(|(&node, report)| {
+        let hints = report.load();
+        Some(Standing {
+            sessions: hints.node_view()?.sessions,
+            unreached: hints.node_health().map_or(0, |health| health.unreached_shards),
+            is_leaving: hints.draining || is_leaving(info, node),
+        })
+    });
+    standings.collect()
+}
