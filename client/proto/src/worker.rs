@@ -3,6 +3,9 @@
 /// The tag of workers that can run jobs in containers.
 pub const CONTAINERS: &str = "apptainer";
 
+/// The longest grace period that a lease allows, in seconds. A week is longer than batch systems let a worker run.
+pub const OUTAGE_GRACE_S_MAX: u32 = 7 * 86_400;
+
 /// The machine on which a worker runs, by the worker's name: the same text for all slots, processes and pilots of one
 /// host. Empty if the name does not tell.
 ///

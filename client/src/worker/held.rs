@@ -2,6 +2,7 @@
 //! time is always an argument.
 
 use crate::limits::HEARTBEATS_OPEN_MAX;
+use crate::worker::confirmation::Confirmation;
 use crate::worker::job::{Job, Phase, Progress, Stop};
 use moso_proto::counts::{self, Counts};
 use moso_proto::v1::{CommandKind, Ending, Heartbeat, HeartbeatReply, JobCommand, Lease, Measures, Resources};
@@ -28,9 +29,8 @@ struct Entry {
     run_s: u32,
     ttl: Duration,
     heartbeat: Duration,
-    /// When the lease was last known to be valid: when it was granted, or when the last acknowledged heartbeat was
-    /// sent.
-    confirmed: Instant,
+    confirmation: Arc<Confirmation>,
+    grace: Duration,
     /// The first heartbeat that includes the lease.
     since: u64,
     /// 0: the job is prefetched.
@@ -73,11 +73,19 @@ pub(crate) struct Held {
     /// Number and sending time of heartbeats without an answer.
     open: VecDeque<(u64, Instant)>,
     seq: u64,
-    /// No job has to be fenced before this time; `None`: there are no jobs.
+    /// No lease becomes unconfirmed and no job is fenced before this time; `None`: there are no jobs.
     fence: Option<Instant>,
+    /// The worker's grace period. A lease may allow less.
+    grace: Duration,
+    grace_end: Option<Instant>,
+    is_in_outage: bool,
 }
 
 impl Held {
+    pub fn new(grace: Duration) -> Self {
+        Held { grace, ..Held::default() }
+    }
+
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -133,6 +141,9 @@ impl Held {
             memory_peak_kib: AtomicU64::new(0),
             waits: Default::default(),
         });
+        let ttl = Duration::from_millis(lease.ttl_ms.into());
+        let confirmation = Arc::new(Confirmation::new(ttl, now));
+        let grace = self.grace.min(Duration::from_secs(lease.outage_grace_s.into()));
         let entry = Entry {
             attempt,
             spare_attempt: lease.spare_attempt,
@@ -140,18 +151,20 @@ impl Held {
             needs: lease.needs.unwrap_or_default(),
             counts: lease.counts.clone(),
             run_s: if lease.run_s == 0 { lease.wall_time_s } else { lease.run_s },
-            ttl: Duration::from_millis(lease.ttl_ms.into()),
+            ttl,
             heartbeat: Duration::from_millis(lease.heartbeat_ms.into()).max(HEARTBEAT_MIN),
-            confirmed: now,
+            confirmation: confirmation.clone(),
+            grace,
             since: self.seq + 1,
             started_ms: now_ms,
             stop,
             progress: progress.clone(),
         };
-        let fence = entry.fence();
+        self.grace_end = self.grace_end.max(entry.grace_end());
+        let fence = confirmation.until();
         self.fence = Some(self.fence.map_or(fence, |at| at.min(fence)));
         self.entries.insert(id, entry);
-        Taken::New(Job::new(lease, stopped, progress))
+        Taken::New(Job::new(lease, stopped, progress, confirmation, grace))
     }
 
     /// A prefetched job starts.
@@ -168,7 +181,7 @@ impl Held {
         }
         let entry = self.entries.remove(&id)?;
         if self.entries.is_empty() {
-            self.fence = None;
+            (self.fence, self.is_in_outage) = (None, false);
         }
         let stop = *entry.stop.borrow();
         let Entry { started_ms, spare_attempt, runs_once, needs, counts, progress, .. } = entry;
@@ -247,10 +260,15 @@ impl Held {
         }
         let mut unknown: Vec<u64> = reply.unknown.clone();
         unknown.sort_unstable();
-        for (id, entry) in &mut self.entries {
+        for (id, entry) in &self.entries {
             if entry.since <= reply.seq && unknown.binary_search(id).is_err() {
-                entry.confirmed = entry.confirmed.max(at);
+                entry.confirmation.renew(at);
+                self.grace_end = self.grace_end.max(entry.grace_end());
             }
+        }
+        if self.is_in_outage {
+            // The outage may be over.
+            self.fence = Some(at);
         }
     }
 
@@ -259,16 +277,28 @@ impl Held {
         self.fence
     }
 
-    /// Stops every job whose lease was not confirmed for three quarters of its duration. The last quarter is for the
-    /// job to stop before another worker may start it.
+    /// Whether [`fence`](Self::fence) has found a job that is within its grace period.
+    pub fn is_in_outage(&self) -> bool {
+        self.is_in_outage
+    }
+
+    /// When the last grace period ends, including those of jobs that have ended.
+    pub fn grace_end(&self) -> Option<Instant> {
+        self.grace_end
+    }
+
+    /// Stops every job whose lease has been unconfirmed for its grace period.
     pub fn fence(&mut self, now: Instant) -> usize {
         if self.fence.is_none_or(|at| at > now) {
             return 0;
         }
         let mut fenced = 0;
         let mut next = None;
+        self.is_in_outage = false;
         for entry in self.entries.values() {
-            let at = entry.fence();
+            let until = entry.confirmation.until();
+            let at = if until > now { until } else { until + entry.grace };
+            self.is_in_outage |= until <= now && now < at;
             if at > now {
                 next = Some(next.map_or(at, |next: Instant| next.min(at)));
             } else if entry.tell(Stop::Fenced) {
@@ -303,8 +333,8 @@ impl Held {
 }
 
 impl Entry {
-    fn fence(&self) -> Instant {
-        self.confirmed + self.ttl * 3 / 4
+    fn grace_end(&self) -> Option<Instant> {
+        (!self.grace.is_zero()).then(|| self.confirmation.until() + self.grace)
     }
 
     /// Tells the job to stop, unless it was told before. Only a gentle kill can be followed by another reason, and any
@@ -382,6 +412,24 @@ mod tests {
         assert_eq!(held.fence(sent + TTL * 3 / 4), 1);
         assert_eq!(job.stop(), Some(Stop::Fenced));
         assert_eq!(held.fence(sent + TTL), 0);
+    }
+
+    #[test]
+    fn a_job_is_kept_for_the_shorter_of_the_workers_and_the_leases_grace_period() {
+        let (s, t0) = (Duration::from_secs, Instant::now());
+        let mut held = Held::new(s(600));
+        let jobs =
+            [0, 100, 9_000].map(|grace| take(&mut held, Lease { outage_grace_s: grace, ..lease(grace.into(), 1) }, t0));
+        assert_eq!([44, 45, 144, 145, 600].map(|at| held.fence(t0 + s(at))), [0, 1, 0, 1, 0]);
+        assert_eq!(jobs.each_ref().map(Job::stop), [Some(Stop::Fenced), Some(Stop::Fenced), None]);
+        assert!(held.is_in_outage());
+
+        let beat = held.heartbeat(t0 + s(600));
+        held.answered(&reply(beat.seq));
+        assert_eq!((held.fence(t0 + s(601)), held.is_in_outage()), (0, false));
+        assert_eq!(jobs.each_ref().map(Job::is_confirmed), [false, false, true]);
+        assert_eq!(held.grace_end(), Some(t0 + s(1_245)));
+        assert_eq!([1_244, 1_245].map(|at| held.fence(t0 + s(at))), [0, 1]);
     }
 
     #[test]

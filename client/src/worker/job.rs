@@ -1,11 +1,12 @@
 //! A leased job, as the worker's closure sees it.
 
+use super::confirmation::Confirmation;
 use bytes::Bytes;
 use moso_proto::counts::Counts;
 use moso_proto::v1::{Lease, Resources};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// Maximum length of what a job says about its waiting, bytes.
@@ -20,7 +21,8 @@ pub enum Stop {
     Killed,
     /// The lease was lost. The job may be running elsewhere, and its result will not be sent.
     Lost,
-    /// No heartbeat was acknowledged for three quarters of the lease, so the job may soon run elsewhere.
+    /// No heartbeat was acknowledged for three quarters of the lease and any
+    /// [grace period](crate::Worker::outage_grace), so the job may run elsewhere.
     Fenced,
     /// The worker is shutting down.
     Shutdown,
@@ -72,10 +74,19 @@ pub struct Job {
     pub owner: Box<str>,
     stop: watch::Receiver<Option<Stop>>,
     progress: Arc<Progress>,
+    confirmation: Arc<Confirmation>,
+    grace: Duration,
+    runs_once: bool,
 }
 
 impl Job {
-    pub(crate) fn new(lease: Lease, stop: watch::Receiver<Option<Stop>>, progress: Arc<Progress>) -> Self {
+    pub(crate) fn new(
+        lease: Lease,
+        stop: watch::Receiver<Option<Stop>>,
+        progress: Arc<Progress>,
+        confirmation: Arc<Confirmation>,
+        grace: Duration,
+    ) -> Self {
         Job {
             id: lease.job_id,
             attempt: lease.attempt,
@@ -90,6 +101,9 @@ impl Job {
             owner: lease.owner.into(),
             stop,
             progress,
+            confirmation,
+            grace,
+            runs_once: lease.runs_once,
         }
     }
 
@@ -117,6 +131,46 @@ impl Job {
     /// Why the job must stop, if it must.
     pub fn stop(&self) -> Option<Stop> {
         *self.stop.borrow()
+    }
+
+    /// Whether the lease is confirmed, so that no other worker can have the job. A heartbeat confirms it for three
+    /// quarters of its duration. With a [grace period](crate::Worker::outage_grace), a job that is not told to
+    /// [stop](Self::stop) may still be unconfirmed.
+    pub fn is_confirmed(&self) -> bool {
+        Instant::now() < self.confirmation.until() && !matches!(self.stop(), Some(Stop::Lost | Stop::Fenced))
+    }
+
+    /// Waits until the lease [is confirmed](Self::is_confirmed). That may never happen, so wait for
+    /// [`stopped`](Self::stopped) at the same time.
+    pub async fn confirmed(&self) {
+        loop {
+            let renewed = self.confirmation.renewed.notified();
+            if self.is_confirmed() {
+                return;
+            }
+            renewed.await;
+        }
+    }
+
+    /// Waits until the lease is no longer [confirmed](Self::is_confirmed).
+    pub async fn unconfirmed(&self) {
+        let mut stop = self.stop.clone();
+        while self.is_confirmed() {
+            tokio::select! {
+                () = tokio::time::sleep_until(self.confirmation.until().into()) => {}
+                Ok(()) = stop.changed() => {}
+            }
+        }
+    }
+
+    /// How long the lease may stay unconfirmed before the job gets [`Stop::Fenced`].
+    pub fn outage_grace(&self) -> Duration {
+        self.grace
+    }
+
+    /// Whether its owner allows only one attempt, so that the cluster starts no other when the lease expires.
+    pub fn runs_once(&self) -> bool {
+        self.runs_once
     }
 
     /// Reports the job's progress with the next heartbeat. Initially it is [`Phase::Running`].

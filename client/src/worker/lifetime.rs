@@ -27,12 +27,16 @@ pub(crate) struct Lifetime {
     pub ends_at: Option<Instant>,
     pub idle_timeout: Option<Duration>,
     pub cut_off_timeout: Option<Duration>,
+    /// Whether the cut-off timeout waits for `grace_end`.
+    pub waits_for_grace: bool,
+    /// When the grace period of the worker's jobs and results ends. `None`: it has none.
+    pub grace_end: Option<Instant>,
     idle_since: Option<Instant>,
     cut_off_since: Option<Instant>,
 }
 
 impl Lifetime {
-    /// `is_cut_off`: the worker has no node, or results that are not acknowledged.
+    /// `is_cut_off`: the worker has no node, unconfirmed leases, or results that are not acknowledged.
     pub fn note(&mut self, is_idle: bool, is_cut_off: bool, now: Instant) {
         self.idle_since = is_idle.then(|| self.idle_since.unwrap_or(now));
         self.cut_off_since = is_cut_off.then(|| self.cut_off_since.unwrap_or(now));
@@ -46,10 +50,12 @@ impl Lifetime {
     /// When the worker leaves if nothing changes, and why.
     pub fn next(&self) -> Option<(Instant, Leaving)> {
         let after = |since: Option<Instant>, time: Option<Duration>| since?.checked_add(time?);
+        let cut_off = after(self.cut_off_since, self.cut_off_timeout);
+        let grace_end = self.grace_end.filter(|_| self.waits_for_grace);
         let all = [
             (self.ends_at, Leaving::TimeIsUp),
             (after(self.idle_since, self.idle_timeout), Leaving::Idle),
-            (after(self.cut_off_since, self.cut_off_timeout), Leaving::CutOff),
+            (cut_off.and(cut_off.max(grace_end)), Leaving::CutOff),
         ];
         all.into_iter().filter_map(|(at, why)| Some((at?, why))).min_by_key(|(at, _)| *at)
     }
@@ -97,6 +103,18 @@ mod tests {
         life.note(false, true, start + s(38));
         let due = [60, 68, 69, 100, 101].map(|at| life.take_due(start + s(at)));
         assert_eq!(due, [None, Some(Leaving::CutOff), None, Some(Leaving::TimeIsUp), None]);
+    }
+
+    #[test]
+    fn only_a_patient_cut_off_timeout_waits_for_the_grace_period() {
+        let (now, s) = (Instant::now(), Duration::from_secs);
+        for (waits_for_grace, grace, expected) in [(true, Some(900), 900), (true, None, 300), (false, Some(900), 300)] {
+            let (cut_off_timeout, grace_end) = (Some(s(300)), grace.map(|grace| now + s(grace)));
+            let mut life = Lifetime { cut_off_timeout, waits_for_grace, grace_end, ..Lifetime::default() };
+            assert_eq!(life.next(), None);
+            life.note(false, true, now);
+            assert_eq!(life.next(), Some((now + s(expected), Leaving::CutOff)));
+        }
     }
 
     #[test]

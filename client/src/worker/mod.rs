@@ -1,5 +1,6 @@
 //! Workers lease jobs, run an async closure for each, and report the results.
 
+mod confirmation;
 mod doubt;
 mod handlers;
 pub(crate) mod held;
@@ -127,6 +128,7 @@ pub struct Worker {
     machine: Resources,
     counts: Counts,
     lifetime: Lifetime,
+    outage_grace: Duration,
     allocation: Option<Allocation>,
     on_leave: Arc<dyn Fn(Leaving) + Send + Sync>,
     free_disk: Option<Arc<dyn Fn() -> Option<u32> + Send + Sync>>,
@@ -146,6 +148,7 @@ impl Worker {
             machine: Resources::default(),
             counts: Counts::new(),
             lifetime: Lifetime::default(),
+            outage_grace: Duration::ZERO,
             allocation: None,
             on_leave: Arc::new(|_| {}),
             free_disk: None,
@@ -197,7 +200,25 @@ impl Worker {
 
     /// Stops its jobs and fails once it has reached no node, or could report no result, for this long. Default: never.
     pub fn cut_off_timeout(mut self, time: Duration) -> Self {
-        self.lifetime.cut_off_timeout = Some(time);
+        (self.lifetime.cut_off_timeout, self.lifetime.waits_for_grace) = (Some(time), false);
+        self
+    }
+
+    /// Like [`cut_off_timeout`](Self::cut_off_timeout), but waits while jobs or results are within their
+    /// [grace period](Self::outage_grace).
+    pub fn patient_cut_off_timeout(mut self, time: Duration) -> Self {
+        (self.lifetime.cut_off_timeout, self.lifetime.waits_for_grace) = (Some(time), true);
+        self
+    }
+
+    /// Lets jobs run on for this long when the cluster does not confirm their leases, before they get
+    /// [`Stop::Fenced`](crate::Stop::Fenced). Default: zero. A lease allows up to a week, but nothing if the job is
+    /// under a named limit or the node is older than version 0.4.
+    ///
+    /// If the whole cluster was down, the jobs keep their leases. If only this worker was cut off, they may run elsewhere
+    /// meanwhile, so a closure should await [`Job::confirmed`] before it does what must not happen twice.
+    pub fn outage_grace(mut self, time: Duration) -> Self {
+        self.outage_grace = time;
         self
     }
 

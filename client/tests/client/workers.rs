@@ -444,3 +444,31 @@ async fn a_node_that_cannot_confirm_heartbeats_is_left() {
     assert_eq!(new.recv().await.hello.unwrap().session, session);
     assert_eq!(new.recv_when(|frame| frame.heartbeat.is_some()).await.heartbeat.unwrap().jobs, [1]);
 }
+
+#[tokio::test]
+async fn a_job_with_a_grace_period_sees_its_lease_unconfirmed_and_confirmed_again() {
+    let mut node = Node::start().await;
+    let client = Client::connect([node.address.clone()]).await.unwrap();
+    let (started, mut jobs) = mpsc::unbounded_channel();
+    let worker = Worker::new(&client).queue("q").outage_grace(std::time::Duration::MAX);
+    let _running = tokio::spawn(worker.run(move |job| {
+        started.send(job).unwrap();
+        std::future::pending()
+    }));
+    let mut peer = node.accept().await;
+    peer.give(vec![Lease { outage_grace_s: 3_600, ..lease(1, 400, 50) }]).await;
+    let job = within(jobs.recv()).await.unwrap();
+    within(job.unconfirmed()).await;
+    assert_eq!((job.is_confirmed(), job.stop()), (false, None));
+    let answer = async {
+        loop {
+            let seq = peer.recv_when(|frame| frame.heartbeat.is_some()).await.heartbeat.unwrap().seq;
+            let reply = HeartbeatReply { seq, ..HeartbeatReply::default() };
+            peer.send(NodeFrame { heartbeat: Some(reply), ..NodeFrame::default() }).await;
+        }
+    };
+    tokio::select! {
+        () = answer => {}
+        () = within(job.confirmed()) => assert_eq!(job.stop(), None),
+    }
+}

@@ -42,6 +42,7 @@ pub struct LeasedJob {
     /// Another attempt is allowed after this one.
     pub spare_attempt: bool,
     pub runs_once: bool,
+    pub has_named_limit: bool,
     pub body_type: Arc<str>,
     /// Only if its worker needs it.
     pub owner: Option<Arc<str>>,
@@ -301,6 +302,7 @@ pub(crate) mod tests {
             attempt: 2,
             spare_attempt: false,
             runs_once: false,
+            has_named_limit: false,
             body_type: "".into(),
             owner: None,
             wall_time_s: 0,

@@ -311,6 +311,7 @@ fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry) -> v1::Le
         owner: job.owner.as_deref().unwrap_or_default().to_owned(),
         spare_attempt: job.spare_attempt,
         runs_once: job.runs_once,
+        outage_grace_s: if job.has_named_limit { 0 } else { moso_proto::worker::OUTAGE_GRACE_S_MAX },
     }
 }
 

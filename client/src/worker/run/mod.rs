@@ -135,13 +135,13 @@ impl Run {
         Run {
             control: worker.control.subscribe(),
             prefetch: Prefetch::new(worker.prefetch),
+            held: Held::new(worker.outage_grace),
             worker,
             handlers,
             session,
             connecting: None,
             connected_at: now,
             doubt: Doubt::default(),
-            held: Held::default(),
             starting: Vec::new(),
             results: Vec::new(),
             results_since: None,
@@ -491,7 +491,8 @@ impl Run {
             result.set_outcome(Outcome::Released);
         }
         // Had the cluster noticed the silence first, it would not have run the job again either.
-        if result.outcome() == Outcome::Released && ended.stop == Some(Stop::Fenced) && ended.has_had_its_run() {
+        let is_cut_off = ended.stop == Some(Stop::Fenced) || self.has_given_up;
+        if result.outcome() == Outcome::Released && is_cut_off && ended.has_had_its_run() {
             result.set_outcome(Outcome::Failed);
             let text = "its worker stopped it because the cluster did not answer, and it may run only once".into();
             result.errors.insert(0, ErrorPair { source: "jobDispatcher".into(), code: LOST_HEARTBEAT, text });

@@ -32,6 +32,7 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
         attempt,
         spare_attempt: attempt < job.last_attempt,
         runs_once: task.retry.max_attempts == 1,
+        has_named_limit: class.tags.iter().any(|tag| tag.starts_with(LIMIT)),
         body_type: (*task.body_type).into(),
         owner: (*task.body_type == *moso_proto::call::PYTHON).then(|| class.owner.clone()),
         wall_time_s: class.wall_time_s,
