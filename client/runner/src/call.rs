@@ -4,8 +4,10 @@ use crate::environment;
 use crate::host::{Host, Stopping};
 use crate::log::Log;
 use crate::machine::gpus::Taken;
+use crate::outage::{may_go_on, suspend_when_unconfirmed};
 use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
 use crate::process::printed::Printed;
+use crate::process::suspension::Suspension;
 use crate::process::{Cause, Ended, Process};
 use crate::python::interpreter::{Interpreter, Line, Purpose, Reply, SERVE, Usage};
 use bytes::Bytes;
@@ -62,6 +64,9 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
     let (owner, queue, counts) = (job.owner.clone(), job.queue.clone(), job.counts.clone());
     let purpose = Purpose { owner, queue, needs: job.needs, counts, gpus: gpus.devices().to_vec(), setup };
     loop {
+        if !may_go_on(job).await {
+            return Ok(JobOutcome::cancelled());
+        }
         let mut interpreter = match host.interpreters.take(&purpose) {
             Some(interpreter) => interpreter,
             None => {
@@ -73,6 +78,8 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
         };
         let log = open_log(job, host, &mut interpreter).await;
         let answer = converse(job, &mut interpreter, &function, &arguments).await;
+        // The reply may have been on its way when the interpreter was suspended.
+        interpreter.suspension.set(false);
         let output = interpreter.printed.take_so_far(None);
         if let Some(log) = log {
             Box::pin(log.finish(job)).await;
@@ -143,15 +150,19 @@ async fn converse(
     function: &Bytes,
     arguments: &Bytes,
 ) -> Result<Reply, io::Result<Ended>> {
-    let Interpreter { line, printed, usage, stop, process, .. } = interpreter;
+    let Interpreter { line, printed, usage, suspension, stop, process, .. } = interpreter;
     let (began, cpu_before_ms) = (Instant::now(), usage.0.load(Relaxed));
     let cpu = || Duration::from_millis(usage.0.load(Relaxed) - cpu_before_ms);
     let (mut look_at, mut broken_at, mut is_late) = (began + REPORT_EVERY, None, false);
+    let (suspension, suspended_before) = (&*suspension, suspension.total());
+    let ran = || (began.elapsed() + suspended_before).saturating_sub(suspension.total());
+    let mut suspending = std::pin::pin!(suspend_when_unconfirmed(job, suspension));
     let mut call = std::pin::pin!(line.call(job, function, arguments));
     loop {
         let mut why = None;
         tokio::select! {
             biased;
+            never = &mut suspending => match never {},
             reply = &mut call, if broken_at.is_none() && stop.is_some() => match reply {
                 Ok(reply) => return Ok(reply),
                 Err(_) => broken_at = Some(Instant::now()),
@@ -169,7 +180,7 @@ async fn converse(
             () = tokio::time::sleep_until(look_at) => {
                 look_at += REPORT_EVERY;
                 job.set_usage(cpu(), usage.1.load(Relaxed));
-                is_late |= stop.is_some() && job.wall_time.is_some_and(|time| began.elapsed() >= time);
+                is_late |= stop.is_some() && job.wall_time.is_some_and(|time| ran() >= time);
                 why = (is_late || broken_at.is_some_and(|at| at.elapsed() >= END_WAIT)).then_some(Stop::Killed);
             }
             () = printed.read(), if printed.is_open => {}
@@ -193,7 +204,9 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
         let line = Line::new(tokio::net::UnixStream::from_std(socket)?);
         let printed = Printed::new(pipe::Receiver::from_owned_fd(printed.into())?, None);
         let ((stop, stopped), usage, mut process) = (oneshot::channel(), Arc::<Usage>::default(), JoinSet::new());
+        let suspension = Suspension::default();
         let start = Start {
+            suspension: suspension.clone(),
             command,
             job: job.clone(),
             gpus: gpus.variables(),
@@ -201,7 +214,7 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
             output: OwnedFd::from(its_output).into(),
         };
         process.spawn(start.watch(host.clone(), usage.clone(), stopped));
-        Ok(Interpreter { purpose, line, printed, usage, stop: Some(stop), process })
+        Ok(Interpreter { purpose, line, printed, usage, suspension, stop: Some(stop), process })
     };
     started().map_err(|error: io::Error| format!("cannot start Python: {error}"))
 }
@@ -214,18 +227,19 @@ struct Start {
     gpus: Vec<(&'static str, String)>,
     socket: OwnedFd,
     output: File,
+    suspension: Suspension,
 }
 
 impl Start {
     async fn watch(self, host: Arc<Host>, usage: Arc<Usage>, stopped: oneshot::Receiver<Stop>) -> io::Result<Ended> {
-        let (Start { mut command, job, gpus, socket, output }, guard) = (self, &host.cache.guard);
+        let (Start { mut command, job, gpus, socket, output, suspension }, guard) = (self, &host.cache.guard);
         let scratch = host.scratches[usize::from(job.needs.disk_mib == 0)].take(guard)?;
         environment::add_to(&mut command, &job, job.index.to_string(), Some(&scratch.path), gpus);
         command.cwd = Some(scratch.path.to_string_lossy().into_owned());
         let is_evicted = || *host.stopping.borrow() == Stopping::Evicted;
         let process = Process::new(&command).reads(socket).prints_to(Some(&output), Some(&output)).guard(guard);
         let process = process.memory(host.memory.watch(job.needs.memory_mib, guard)).hurries_if(&is_evicted);
-        let process = process.idle_max(Duration::ZERO).on_usage(|cpu, kib| {
+        let process = process.suspended_by(suspension).idle_max(Duration::ZERO).on_usage(|cpu, kib| {
             usage.0.store(cpu.as_millis() as u64, Relaxed);
             usage.1.store(kib, Relaxed);
         });

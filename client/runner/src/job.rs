@@ -4,7 +4,9 @@ use crate::call;
 use crate::environment;
 use crate::host::{Event, Host, Stopping};
 use crate::log::Log;
+use crate::outage::{may_go_on, suspend_when_unconfirmed, while_confirmed};
 use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
+use crate::process::suspension::Suspension;
 use crate::process::{Cause, Ended, Process};
 use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
@@ -54,8 +56,9 @@ async fn run_body(job: &Job, host: &Host) -> Attempt {
 async fn close(job: &Job, datasets: Vec<String>) -> Attempt {
     let patience = patience(job, Duration::MAX);
     for dataset in datasets {
+        let close = || patience.retry(|| async { rucio::close(&dataset.parse::<Location>()?).await });
         let closed = tokio::select! {
-            closed = patience.retry(|| async { rucio::close(&dataset.parse::<Location>()?).await }) => closed,
+            closed = while_confirmed(job, close) => closed,
             _ = job.stopped() => return Ok(JobOutcome::cancelled()),
         };
         closed.map_err(|error| JobOutcome::failed("worker", STAGE_OUT, format!("cannot close {dataset}: {error}")))?;
@@ -83,11 +86,15 @@ async fn look(job: &Job, client: &Client, rest_s: u32) -> Attempt {
 
 /// Fails while files are on their way. The jobs that wait for it read what does not come from where it is.
 async fn bring(job: &Job, client: &moso_client::Client, dataset: &str, site: &str) -> Attempt {
-    let brought = async {
+    let bring = || async {
         let queues = client.find_objects(moso_client::proto::object::kind::QUEUE).await?;
         rucio::bring_within(&dataset.parse::<Location>()?, site, &queues).await
     };
-    let missing = match brought.await {
+    let brought = tokio::select! {
+        brought = while_confirmed(job, bring) => brought,
+        _ = job.stopped_at_once() => return Ok(JobOutcome::cancelled()),
+    };
+    let missing = match brought {
         Ok(missing) => missing,
         Err(error) if job.attempt >= rucio::ARRIVAL_CHECKS_MAX => Some(error.to_string()),
         Err(error) => return Err(JobOutcome::failed("worker", STAGE_IN, error.to_string())),
@@ -103,6 +110,9 @@ impl Host {
             stage = Box::pin(Stage::new(job, staged, &self.cache, self.queues.get(&job.queue).and_then(Queue::rse))) => stage?,
             _ = job.stopped() => return Ok(JobOutcome::cancelled()),
         };
+        if !may_go_on(job).await {
+            return Ok(JobOutcome::cancelled());
+        }
         job.set_phase(Phase::Running);
         let attempt = self.run_staged(job, &stage).await;
         let has_succeeded = attempt.as_ref().is_ok_and(|outcome| outcome.outcome() == Outcome::Finished);
@@ -216,19 +226,28 @@ impl Host {
             process = process.wall_time(time);
         }
         let Some(store) = self.queues.get(&job.queue).and_then(LogStore::of_queue) else {
-            return process.run(job.stopped()).await;
+            return run_leased(process, job).await;
         };
         match Log::create(&store, job, &self.cache).await {
             Ok((log, file)) => {
-                let ended = process.log(file).run(job.stopped()).await;
+                let ended = run_leased(process.log(file), job).await;
                 log.finish(job).await;
                 ended
             }
             Err(error) => {
                 tracing::warn!("job {} runs without a log: {error}", job.id);
-                process.run(job.stopped()).await
+                run_leased(process, job).await
             }
         }
+    }
+}
+
+async fn run_leased(process: Process<'_>, job: &Job) -> io::Result<Ended> {
+    let suspension = Suspension::default();
+    tokio::select! {
+        biased;
+        never = suspend_when_unconfirmed(job, &suspension) => match never {},
+        ended = process.suspended_by(suspension.clone()).run(job.stopped()) => ended,
     }
 }
 

@@ -50,6 +50,7 @@ mod host;
 mod job;
 mod log;
 mod machine;
+mod outage;
 mod outcome;
 mod process;
 mod python;

@@ -214,6 +214,19 @@ impl Runner {
         self
     }
 
+    /// See [`Worker::patient_cut_off_timeout`].
+    pub fn patient_cut_off_timeout(mut self, time: Duration) -> Self {
+        (self.worker, self.cut_off_timeout) = (self.worker.patient_cut_off_timeout(time), Some(time));
+        self
+    }
+
+    /// Suspends jobs for up to this long while the cluster does not confirm their leases, instead of killing them. Jobs
+    /// that may run only once go on, but publish nothing. Default: zero. See [`Worker::outage_grace`].
+    pub fn outage_grace(mut self, time: Duration) -> Self {
+        self.worker = self.worker.outage_grace(time);
+        self
+    }
+
     /// See [`Worker::prefetch`]. Default: [`Worker::prefetch_cautiously`].
     pub fn prefetch(mut self, jobs: usize) -> Self {
         self.worker = self.worker.prefetch(jobs);

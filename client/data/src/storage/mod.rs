@@ -17,7 +17,10 @@ use crate::location::{Input, Location};
 use crate::outputs::Output;
 use crate::overwrite::Writer;
 use s3::Bucket;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 
 /// A file of this machine that goes to a bucket or a dataset.
 #[derive(Clone, Debug)]
@@ -50,6 +53,8 @@ impl Upload {
     }
 }
 
+type Begun = BTreeMap<(PathBuf, String), Arc<AtomicBool>>;
+
 /// The attempt that copies files. By it, Rucio's record of an earlier attempt is recognised.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -62,6 +67,8 @@ pub struct Attempt {
     pub number: u32,
     /// The storage of its queue in Rucio, which counts unless Rucio's settings name one.
     pub site: Option<String>,
+    /// Whether this attempt has begun to write a file at a Rucio storage, by the file's source and destination.
+    begun: Arc<Mutex<Begun>>,
 }
 
 /// Copies a file to `to`, unless this machine sees it. Returns the path at which it can be read. `site`: as in
@@ -84,6 +91,8 @@ pub async fn fetch(file: &Input, to: &Path, site: Option<&str>, patience: &Patie
 
 /// Copies files to buckets and datasets, where each appears once it is complete: first those for Rucio, all in one
 /// step, and then the others, the first one last. Returns them in their order.
+///
+/// A call that was dropped can be repeated with the same `attempt`, and then replaces what it has left behind.
 ///
 /// # Errors
 /// If a name is taken, or if a server refuses, damages a file or stays away.

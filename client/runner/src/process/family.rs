@@ -127,6 +127,30 @@ pub fn kill_all(mut search: impl FnMut() -> Vec<i32>) {
     stopped.into_iter().for_each(|pid| send(pid, Signal::SIGKILL));
 }
 
+/// Stops the processes that `search` finds and their descendants. Returns those that were running, parents first.
+pub fn suspend_all(mut search: impl FnMut() -> Vec<i32>) -> Vec<i32> {
+    let (mut seen, mut suspended) = (BTreeSet::new(), Vec::new());
+    for _ in 0..SEARCHES_MAX {
+        let found = with_descendants(search());
+        let mut new: Vec<_> = found.into_iter().filter(|pid| seen.insert(*pid)).filter_map(stat).collect();
+        if new.is_empty() {
+            break;
+        }
+        // A shell with job control that saw its child stop would go on with the next command.
+        new.sort_by_key(|stat| stat.starttime);
+        for stat in new.iter().filter(|stat| stat.state != 'T' && !FILE_SERVERS.contains(&&*stat.comm)) {
+            send(stat.pid, Signal::SIGSTOP);
+            suspended.push(stat.pid);
+        }
+    }
+    suspended
+}
+
+/// Undoes [`suspend_all`].
+pub fn resume_all(suspended: &[i32]) {
+    suspended.iter().rev().for_each(|&pid| send(pid, Signal::SIGCONT));
+}
+
 fn send(pid: i32, signal: Signal) {
     // The process may have ended, or belong to another user.
     let _ = kill(Pid::from_raw(pid), signal);

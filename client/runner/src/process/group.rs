@@ -61,6 +61,11 @@ impl<'a> Group<'a> {
         self.signal(Signal::SIGTERM)
     }
 
+    /// Stops the processes that are running, and returns them.
+    pub fn suspend(&self) -> Vec<i32> {
+        family::suspend_all(|| self.roots(false))
+    }
+
     /// Kills all processes.
     pub fn kill(&self) -> io::Result<()> {
         family::kill_all(|| self.roots(true));

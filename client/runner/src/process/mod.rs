@@ -10,6 +10,7 @@ mod oom;
 pub mod orphans;
 pub mod printed;
 mod rest;
+pub mod suspension;
 mod usage;
 
 use bytes::Bytes;
@@ -30,8 +31,9 @@ use std::path::{Component, Path, PathBuf};
 use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::Duration;
+use suspension::Suspension;
 use tokio::net::unix::pipe;
-use tokio::time::{Instant, Interval, sleep_until};
+use tokio::time::{Instant, Interval, MissedTickBehavior, sleep, sleep_until};
 
 /// Time between SIGTERM and SIGKILL, in which a job can save its work.
 const GRACE: Duration = Duration::from_secs(10);
@@ -47,6 +49,8 @@ const SAMPLE_FIRST: Duration = Duration::from_millis(10);
 const DRAIN: Duration = Duration::from_secs(1);
 /// How long processes that are left after the first one has ended may do nothing.
 const REST_IDLE: Duration = Duration::from_secs(60);
+/// Maximum time between two checks that a suspended job is still stopped.
+const SUSPEND_AGAIN_MAX: Duration = Duration::from_secs(5);
 /// Stands for "never" in timers that are not armed.
 const IDLE: Duration = Duration::from_secs(86_400);
 
@@ -130,6 +134,7 @@ pub struct Process<'a> {
     is_urgent: &'a (dyn Fn() -> bool + Sync),
     notes_handler: bool,
     input: Option<OwnedFd>,
+    suspension: Suspension,
 }
 
 impl<'a> Process<'a> {
@@ -150,6 +155,7 @@ impl<'a> Process<'a> {
             is_urgent: &|| false,
             notes_handler: false,
             input: None,
+            suspension: Suspension::default(),
         }
     }
 
@@ -180,6 +186,12 @@ impl<'a> Process<'a> {
     /// Gives the command this as its standard input.
     pub(crate) fn reads(mut self, input: OwnedFd) -> Self {
         self.input = Some(input);
+        self
+    }
+
+    /// Suspends all processes while this switch is on. That time does not count as wall time.
+    pub(crate) fn suspended_by(mut self, suspension: Suspension) -> Self {
+        self.suspension = suspension;
         self
     }
 
@@ -260,6 +272,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         is_urgent,
         notes_handler,
         input,
+        suspension,
     } = process;
     let started = Instant::now();
     let (mut group, pipe) = spawn(command, &env, (input, files), guard)?;
@@ -268,6 +281,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
     let (mut cause, mut kill_at, mut used) = (Cause::Exited, None, (Duration::ZERO, 0));
     let mut sample = tokio::time::interval_at(started + SAMPLE_FIRST, SAMPLE);
+    sample.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let (mut kills_before, mut catches_sigterm) = (None, false);
     tokio::pin!(stop);
     let (exit_code, signal) = loop {
@@ -294,13 +308,20 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
                 }
             }
             () = printed.read(), if printed.is_open => {}
+            () = suspension.until(true), if kill_at.is_none() => match stay_suspended(&group, &suspension, &mut stop).await {
+                None => rest.resumed(),
+                // No SIGTERM, because a handler could overwrite what another attempt has written meanwhile.
+                Some(why) => {
+                    (cause, kill_at) = (Cause::Stopped(why), Some(Instant::now()));
+                }
+            },
             why = &mut stop, if kill_at.is_none() => {
                 (cause, kill_at) = (Cause::Stopped(why), Some(Instant::now() + grace(why)));
                 used = measure(&group, &rest, used);
                 rest.give_up();
                 group.terminate()?;
             }
-            () = sleep_until(wall_time_at), if wall_time.is_some() && kill_at.is_none() => {
+            () = sleep_until(wall_time_at + suspension.total()), if wall_time.is_some() && kill_at.is_none() => {
                 // The command is done, and only waits for what it has left lying about.
                 cause = if first.is_some() && rest.is_idle() { Cause::Exited } else { Cause::WallTime };
                 kill_at = Some(Instant::now() + GRACE);
@@ -328,6 +349,31 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     let limit_kib = if let Cause::Memory(Excess::Own(mib)) = cause { u64::from(mib) << 10 } else { 0 };
     let (cpu, memory_peak_kib) = (used.0, used.1.max(group.end()).max(limit_kib));
     Ok(Ended { cause, exit_code, signal, output, cpu, memory_peak_kib, left, is_cut, lacked_memory, catches_sigterm })
+}
+
+/// Keeps a job's processes stopped until the suspension ends. If `stop` is ready first, they stay stopped.
+async fn stay_suspended(
+    group: &Group<'_>,
+    suspension: &Suspension,
+    mut stop: impl Future<Output = Stop> + Unpin,
+) -> Option<Stop> {
+    let (mut suspended, mut pause) = (Vec::new(), SAMPLE_AGAIN);
+    loop {
+        // This is repeated, because a fork may have been in progress, and a batch system may send SIGCONT.
+        for pid in group.suspend() {
+            if !suspended.contains(&pid) {
+                suspended.push(pid);
+            }
+        }
+        tokio::select! {
+            biased;
+            () = suspension.until(false) => break,
+            why = &mut stop => return Some(why),
+            () = sleep(pause) => pause = SUSPEND_AGAIN_MAX.min(pause * 4),
+        }
+    }
+    family::resume_all(&suspended);
+    None
 }
 
 /// Looks whether a job has too much memory.

@@ -78,6 +78,11 @@ impl<'a> Rest<'a> {
         }
     }
 
+    /// Call this after a suspension, which must not count as idle time.
+    pub fn resumed(&mut self) {
+        self.span = Span::new();
+    }
+
     pub async fn next_look(&self) {
         tokio::time::sleep_until(self.next.map_or_else(Instant::now, |(at, _)| at)).await;
     }

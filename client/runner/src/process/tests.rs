@@ -330,3 +330,46 @@ async fn pwd_has_no_dots_and_keeps_links_where_it_can() {
         assert_eq!(text(&ended), format!("{}/{expected}\n", root.display()));
     }
 }
+
+/// Suspends a job once it has written the ids of its processes to `pids`, and waits until they are stopped.
+async fn suspend(suspension: &Suspension, directory: &Path) {
+    appears(&directory.join("pids")).await;
+    suspension.set(true);
+    for pid in std::fs::read_to_string(directory.join("pids")).unwrap().split_whitespace() {
+        // A shell that waits in `vfork` for its stopped child is in state D.
+        while !matches!(family::stat(pid.parse().unwrap()).unwrap().state, 'T' | 'D') {
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_suspension_covers_other_sessions_and_does_not_count_as_wall_time() {
+    let (directory, suspension) = (tempfile::tempdir().unwrap(), Suspension::default());
+    let script = "setsid sh -c 'echo $PPID $$ > new; mv new pids; until test -e go; do sleep 0.05; done' & wait $!";
+    let command = Command { cwd: Some(directory.path().display().to_string()), ..shell(script) };
+    let process = Process::new(&command).wall_time(Duration::from_secs(100)).suspended_by(suspension.clone());
+    let outage = async {
+        within(suspend(&suspension, directory.path())).await;
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(1_000)).await;
+        tokio::time::resume();
+        std::fs::write(directory.path().join("go"), "").unwrap();
+        suspension.set(false);
+    };
+    let ended = tokio::join!(process.run(pending()), outage).0.unwrap();
+    assert_eq!((ended.cause, ended.exit_code), (Cause::Exited, 0));
+}
+
+#[tokio::test]
+async fn a_suspended_job_that_has_lost_its_lease_never_runs_again() {
+    let (directory, suspension) = (tempfile::tempdir().unwrap(), Suspension::default());
+    let script = "trap 'echo saved' TERM CONT; sleep 100 & echo $$ $! > new; mv new pids; wait";
+    let command = Command { cwd: Some(directory.path().display().to_string()), ..shell(script) };
+    let lost = async {
+        suspend(&suspension, directory.path()).await;
+        Stop::Lost
+    };
+    let ended = within(Process::new(&command).suspended_by(suspension.clone()).run(lost)).await.unwrap();
+    assert_eq!((ended.cause, ended.exit_code, text(&ended)), (Cause::Stopped(Stop::Lost), 137, ""));
+}

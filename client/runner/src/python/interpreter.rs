@@ -2,6 +2,7 @@
 
 use crate::process::Ended;
 use crate::process::printed::Printed;
+use crate::process::suspension::Suspension;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use moso_client::v1::Resources;
 use moso_client::{Job, Stop};
@@ -49,6 +50,7 @@ pub struct Interpreter {
     pub line: Line,
     pub printed: Printed,
     pub usage: Arc<Usage>,
+    pub suspension: Suspension,
     pub stop: Option<oneshot::Sender<Stop>>,
     /// The one task that watches its processes.
     pub process: JoinSet<io::Result<Ended>>,

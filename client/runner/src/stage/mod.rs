@@ -32,6 +32,8 @@ pub use streams::Streams;
 const HIDDEN: &str = ".moso";
 /// Maximum number of attempts to create a folder while other jobs delete the empty folder above it.
 const CREATIONS_MAX: usize = 100;
+/// Pause before a build is sent to the cluster again.
+const STORE_AGAIN: Duration = Duration::from_secs(1);
 /// Maximum number of names in a note.
 const NAMES_MAX: usize = 10;
 
@@ -70,7 +72,13 @@ impl<'a> Stage<'a> {
         if staged == StagedCommand::default() {
             return Ok(stage);
         }
-        let failed = |error: Error| JobOutcome::failed("worker", STAGE_IN, reason(&error));
+        let failed = |error: Error| match &error {
+            // The job has not run, and an outage of the cluster is not its fault.
+            Error::Cluster(cause) if cause.is_retryable() => {
+                JobOutcome::released().error("worker", STAGE_IN, reason(&error))
+            }
+            _ => JobOutcome::failed("worker", STAGE_IN, reason(&error)),
+        };
         let refused = |error: Error| match error {
             Error::Refused(text) => JobOutcome::failed("worker", NOT_RUN, text).no_retry(),
             error => failed(error),
@@ -317,8 +325,17 @@ impl<'a> Stage<'a> {
     async fn store_build(&self, folder: PathBuf, job: &Job) -> Result<()> {
         let attempt = job.attempt;
         let archive = blocking(move || bundle::pack_build(&folder, attempt)).await?;
-        self.cache.client.put_job_file(job.id, attempt, archive).await?;
-        Ok(())
+        loop {
+            job.confirmed().await;
+            match self.cache.client.put_job_file(job.id, attempt, archive.clone()).await {
+                // The work is done, so an outage of the cluster is waited out.
+                Err(error) if error.is_retryable() => {
+                    job.set_waits(Some(&format!("cannot store the build: {error}")));
+                    tokio::time::sleep(STORE_AGAIN).await;
+                }
+                stored => return Ok(stored.map(drop)?),
+            }
+        }
     }
 }
 

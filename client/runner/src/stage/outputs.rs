@@ -1,7 +1,8 @@
 //! Publishes all that a job has written as its outputs and beside them, or nothing.
 
 use super::{blocking, cannot, patience};
-use moso_client::{Job, Stop};
+use crate::outage::{may_go_on_blocking, while_confirmed};
+use moso_client::Job;
 use moso_data::overwrite::{self, Writer};
 use moso_data::storage::{self, Attempt, Upload};
 use moso_data::{Error, Input, Location, Result, links, outputs};
@@ -112,8 +113,8 @@ pub async fn publish(
     (attempt.task, attempt.job, attempt.number, attempt.site) =
         (job.task, job.id, job.attempt, site.map(str::to_owned));
     // The work is done, so no outage is too long.
-    let stored =
-        storage::put(&remote.iter().map(upload).collect::<Vec<_>>(), &attempt, &patience(job, Duration::MAX)).await?;
+    let (uploads, patience) = (remote.iter().map(upload).collect::<Vec<_>>(), patience(job, Duration::MAX));
+    let stored = while_confirmed(job, || Box::pin(storage::put(&uploads, &attempt, &patience))).await?;
     let mut published: Vec<_> = remote.iter().zip(stored).map(|(output, stored)| output.reported(stored)).collect();
     let job = job.clone();
     // The first output appears last, so that whoever sees it finds the others too.
@@ -196,7 +197,7 @@ fn sync(path: &Path) -> io::Result<()> {
 fn move_out(output: &Output, job: &Job) -> Result<outputs::Output> {
     let destination = output.path().unwrap_or_default();
     // Without the lease, another attempt may have put its output there.
-    if !matches!(job.stop(), None | Some(Stop::SoftKilled)) {
+    if !may_go_on_blocking(job) {
         return Err(cannot(
             "write",
             &destination,

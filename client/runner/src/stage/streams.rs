@@ -3,9 +3,10 @@
 //! The job gets pipes, which a thread copies to the files. Given a file itself, `echo > /dev/stderr` would empty it.
 
 use super::cannot;
+use crate::outage::may_go_on_blocking;
 use bytes::Bytes;
+use moso_client::Job;
 use moso_client::limits::OUTPUT_BYTES_MAX;
-use moso_client::{Job, Stop};
 use moso_data::overwrite::{StreamFile, Writer};
 use moso_data::streams::DISCARDED;
 use moso_data::{Input, Result};
@@ -81,7 +82,7 @@ impl Copy {
 
 impl Streams {
     pub fn create(Wanted { paths, inputs, writer, input }: Wanted, job: &Job) -> Result<Streams> {
-        let (mut streams, is_current) = (Streams::default(), || matches!(job.stop(), None | Some(Stop::SoftKilled)));
+        let (mut streams, is_current) = (Streams::default(), || may_go_on_blocking(job));
         for (at, path) in paths.iter().enumerate() {
             let Some(path) = path else { continue };
             let file = match &streams.files[0] {

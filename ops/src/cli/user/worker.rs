@@ -6,6 +6,7 @@ use crate::format::text;
 use anyhow::Result;
 use clap::Args;
 use moso_client::{Client, Discovery, Leaving};
+use moso_proto::worker::OUTAGE_GRACE_S_MAX;
 use moso_runner::{Allocation, Cause, END_MARGIN, Ended, Event, Runner, RunnerHandle};
 use serde_json::json;
 use std::io::Write as _;
@@ -62,9 +63,13 @@ pub struct WorkerArgs {
     /// End after this time without a job; 0: never. Default: 5m in a batch job, else never.
     #[arg(long, value_parser = input::timeout, value_name = "TIME")]
     idle_timeout: Option<Duration>,
-    /// Fail after this time without the cluster; 0: never. Default: 5m in a batch job, else never.
+    /// Fail after this time without the cluster; 0: never. Default: in a batch job 5m, but not while jobs or results
+    /// are within --outage-grace; else never.
     #[arg(long, value_parser = input::timeout, value_name = "TIME")]
     cut_off_timeout: Option<Duration>,
+    /// How long jobs stay suspended while the cluster does not answer, before they are killed; 0: kill them at once.
+    #[arg(long, value_parser = outage_grace, value_name = "TIME", default_value = "1h")]
+    outage_grace: Duration,
     /// How long running jobs may go on after SIGTERM, before they are given back. Default: not at all in a batch job, else
     /// as long as they take.
     #[arg(long, value_parser = input::timeout, value_name = "TIME")]
@@ -86,6 +91,11 @@ pub struct WorkerArgs {
 fn time_limit(text: &str) -> Result<Duration, String> {
     let too_short = format!("must be more than {} s, which a worker keeps for giving jobs back", END_MARGIN.as_secs());
     Some(input::duration(text)?).filter(|time| *time > END_MARGIN).ok_or(too_short)
+}
+
+fn outage_grace(text: &str) -> Result<Duration, String> {
+    let too_long = format!("must be at most {} days, the longest that a lease allows", OUTAGE_GRACE_S_MAX / 86_400);
+    Some(input::timeout(text)?).filter(|time| time.as_secs() <= u64::from(OUTAGE_GRACE_S_MAX)).ok_or(too_long)
 }
 
 impl WorkerArgs {
@@ -133,9 +143,11 @@ impl WorkerArgs {
         // This path stays valid when an upgrade replaces the program's file.
         let mut guard = Command::new("/proc/self/exe");
         guard.arg(GUARD);
-        let mut runner = Runner::new(client).guard_program(guard).on_event(print);
+        let mut runner = Runner::new(client).guard_program(guard).on_event(print).outage_grace(self.outage_grace);
         runner = self.or_default(self.idle_timeout).into_iter().fold(runner, Runner::idle_timeout);
-        runner = self.or_default(self.cut_off_timeout).into_iter().fold(runner, Runner::cut_off_timeout);
+        let cut_off =
+            if self.cut_off_timeout.is_some() { Runner::cut_off_timeout } else { Runner::patient_cut_off_timeout };
+        runner = self.or_default(self.cut_off_timeout).into_iter().fold(runner, cut_off);
         runner = self.allocation.into_iter().fold(runner.label(self.label), Runner::allocation);
         runner = self.gpus.into_iter().fold(runner, Runner::gpus);
         runner = self.resources.into_iter().fold(runner, |runner, (name, count)| runner.count(&name, count));

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -62,13 +63,15 @@ struct Outgoing<'a> {
     attempt: &'a Attempt,
     sums: Sums,
     /// This attempt has begun an upload, so what the storage has is its own.
-    has_begun: bool,
+    has_begun: Arc<AtomicBool>,
 }
 
 impl<'a> Outgoing<'a> {
     async fn new(server: &'a Rucio, rse: &'a str, upload: &'a Upload, attempt: &'a Attempt) -> Result<Self> {
         let sums = Sums::of(&upload.from, 0..u64::MAX, false).await?;
-        Ok(Outgoing { server, rse, upload, attempt, sums, has_begun: false })
+        let mut begun = attempt.begun.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_begun = begun.entry((upload.from.clone(), upload.file().to_string())).or_default().clone();
+        Ok(Outgoing { server, rse, upload, attempt, sums, has_begun })
     }
 
     /// Stores the file. Returns `true` if it is in its dataset already.
@@ -109,7 +112,7 @@ impl<'a> Outgoing<'a> {
         let mut outage = None;
         for protocol in usable(&protocols, self.rse)? {
             let address = self.server.place(self.rse, &protocol.scheme, scope, name).await.map_err(failure)?;
-            match self.store(&address, replace || self.has_begun, patience).await {
+            match self.store(&address, replace || self.has_begun.load(Relaxed), patience).await {
                 Err(error) if error.is_temporary() => drop(outage.get_or_insert(error)),
                 stored => return stored.map(|is_stored| is_stored.then_some(false)),
             }
@@ -122,15 +125,23 @@ impl<'a> Outgoing<'a> {
         let (from, sums) = (&self.upload.from, self.sums);
         if let Some(to) = path_of(address) {
             let (from, to) = (from.to_owned(), to.to_owned());
-            return blocking(move || copy(&from, &sums, &to, replace)).await;
+            // The thread goes on if this future is dropped, and must then not publish the file.
+            let (wanted, has_begun) = (Arc::new(()), self.has_begun.clone());
+            let is_wanted = Arc::downgrade(&wanted);
+            return blocking(move || {
+                let is_stored = copy(&from, &sums, &to, replace, || is_wanted.strong_count() > 0)?;
+                has_begun.fetch_or(is_stored, Relaxed);
+                Ok(is_stored)
+            })
+            .await;
         }
         let Some(address) = webdav::address(address, &self.upload.name) else {
             if !replace && xroot::exists(address).await? {
                 return Ok(false);
             }
-            self.has_begun = true;
+            self.has_begun.store(true, Relaxed);
             let put = xroot::put(from, &sums, address, replace).await;
-            self.has_begun = replace || !matches!(put, Ok(false));
+            self.has_begun.store(replace || !matches!(put, Ok(false)), Relaxed);
             return put;
         };
         let doors = doors().await?;
@@ -139,9 +150,9 @@ impl<'a> Outgoing<'a> {
         } else if doors.exists(&address, patience).await? {
             return Ok(false);
         }
-        self.has_begun = true;
+        self.has_begun.store(true, Relaxed);
         if !doors.put(from, sums.bytes.unwrap_or(0), &address, patience).await? {
-            self.has_begun = replace;
+            self.has_begun.store(replace, Relaxed);
             return if replace {
                 refuse!("the server has another file there, and does not delete it")
             } else {
@@ -270,7 +281,7 @@ async fn register(server: &Rucio, files: &[Attachment]) -> Result<()> {
 }
 
 /// Copies a file to a storage that is a folder, where it gets its name once it has been read back.
-fn copy(from: &Path, file: &Sums, to: &Path, replace: bool) -> Result<bool> {
+fn copy(from: &Path, file: &Sums, to: &Path, replace: bool, is_wanted: impl Fn() -> bool) -> Result<bool> {
     if !replace && to.symlink_metadata().is_ok() {
         return Ok(false);
     }
@@ -287,6 +298,9 @@ fn copy(from: &Path, file: &Sums, to: &Path, replace: bool) -> Result<bool> {
         })
     };
     file.check(&copy().context(failed)?, &to.display().to_string())?;
+    if !is_wanted() {
+        return Ok(false);
+    }
     match if replace { partial.persist(to) } else { partial.persist_noclobber(to) } {
         Err(failed) if failed.error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
         kept => {
@@ -305,7 +319,7 @@ mod tests {
         let [from, stored] = ["from", "site/ab/file"].map(|name| folder.path().join(name));
         let store = |text: &str, replace| {
             std::fs::write(&from, text).unwrap();
-            let copied = copy(&from, &Sums::parse(Some(3), None, None), &stored, replace);
+            let copied = copy(&from, &Sums::parse(Some(3), None, None), &stored, replace, || true);
             (copied.ok(), std::fs::read_to_string(&stored).unwrap())
         };
         assert_eq!(
@@ -313,5 +327,8 @@ mod tests {
             [(Some(true), "one".into()), (Some(false), "one".into())]
         );
         assert_eq!([store("t", true), store("two", true)], [(None, "one".into()), (Some(true), "two".into())]);
+        std::fs::write(&from, "old").unwrap();
+        assert!(!copy(&from, &Sums::parse(Some(3), None, None), &stored, true, || false).unwrap());
+        assert_eq!(std::fs::read_to_string(&stored).unwrap(), "two", "an abandoned copy replaces nothing");
     }
 }
