@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 
 /// If a stream ends sooner than this, the worker backs off before it opens the next.
 const STREAM_SHORT: Duration = Duration::from_secs(2);
+/// A move to another node that takes no longer than this does not restart the idle timeout.
+const MOVE_MAX: Duration = Duration::from_secs(1);
 
 impl Run {
     pub(super) fn move_if_unconfirmed(&mut self, now: Instant) {
@@ -25,6 +27,7 @@ impl Run {
 
     /// Replaces the current stream.
     pub(super) fn reconnect(&mut self, now: Instant) {
+        self.disconnected_at = now;
         if now.duration_since(self.connected_at) >= STREAM_SHORT {
             self.reconnect_backoff.reset();
         }
@@ -36,7 +39,8 @@ impl Run {
         let has_results = !self.results.is_empty() || !self.withheld.is_empty() || self.session.unacked() > 0;
         self.worker.lifetime.grace_end = self.held.grace_end().filter(|_| has_results || !self.held.is_empty());
         // One that is cut off must say so, and not end as if there were no work.
-        let is_idle = self.held.is_empty() && !self.is_draining() && self.connecting.is_none();
+        let has_node = self.connecting.is_none() || now < self.disconnected_at + MOVE_MAX;
+        let is_idle = self.held.is_empty() && !self.is_draining() && has_node;
         self.worker.lifetime.note(is_idle, is_cut_off, now);
         while let Some(why) = self.worker.lifetime.take_due(now) {
             self.leave(why);

@@ -73,6 +73,7 @@ pub(super) struct Run {
     /// The next stream while it is being opened; `None` while the current one works.
     connecting: Option<Connecting>,
     connected_at: Instant,
+    disconnected_at: Instant,
     doubt: Doubt,
     held: Held,
     /// The held jobs that have not started.
@@ -141,6 +142,7 @@ impl Run {
             session,
             connecting: None,
             connected_at: now,
+            disconnected_at: now,
             doubt: Doubt::default(),
             starting: Vec::new(),
             results: Vec::new(),
