@@ -40,15 +40,16 @@ fn group_limits(root: &Path, groups: &str) -> Vec<u64> {
     let mut limits = Vec::new();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (folder, file) = match fields.next() {
-            Some("") => (root.to_owned(), "memory.max"),
-            Some("memory") => (root.join("memory"), "memory.limit_in_bytes"),
+        let (folder, files): (_, &[&str]) = match fields.next() {
+            // Above `memory.high`, the kernel throttles the whole group, including the worker.
+            Some("") => (root.to_owned(), &["memory.max", "memory.high"]),
+            Some("memory") => (root.join("memory"), &["memory.limit_in_bytes"]),
             _ => continue,
         };
         // In a container, the path may be that of the host, and only the outermost group is visible.
         for group in Path::new(fields.next().unwrap_or_default().trim_start_matches('/')).ancestors() {
-            let limit = std::fs::read_to_string(folder.join(group).join(file)).unwrap_or_default();
-            limits.extend(limit.trim().parse::<u64>());
+            let read = |file| std::fs::read_to_string(folder.join(group).join(file)).ok()?.trim().parse::<u64>().ok();
+            limits.extend(files.iter().filter_map(read));
         }
     }
     limits
@@ -68,6 +69,8 @@ mod tests {
             std::fs::write(root.path().join(file), text).unwrap();
         }
         assert_eq!(group_limits(root.path(), "3:cpu:/x\n0::/a/b\n"), [8_192, 4_096]);
+        std::fs::write(root.path().join("a/memory.high"), "2048\n").unwrap();
+        assert_eq!(group_limits(root.path(), "0::/a"), [4_096, 2_048]);
         assert!(group_limits(root.path(), "0::/elsewhere").is_empty());
     }
 }
