@@ -1,6 +1,7 @@
 //! Workers: commands, killed workers, draining.
 
 mod lifetime;
+mod outages;
 mod resources;
 
 use crate::common::{Cluster, Program, checkout, failure, program, report, retry, run, take_one, task, until};
