@@ -173,9 +173,14 @@ impl Pool {
 
     /// Avoids a node after the failure of an attempt that `began` at this time.
     pub fn mark_failed(&self, address: &str, began: Instant, now: Instant) {
-        if let Some(entry) = self.lock().find_mut(address) {
-            entry.is_silent = now.duration_since(began) > DOWN;
-            entry.avoid(now, if entry.is_silent { SILENT } else { DOWN });
+        let mut state = self.lock();
+        let Some(entry) = state.find_mut(address) else { return };
+        entry.is_silent = now.duration_since(began) > DOWN;
+        entry.avoid(now, if entry.is_silent { SILENT } else { DOWN });
+        if entry.is_silent && !entry.has_answered {
+            // A firewall may hide all nodes but the one that a session has just left.
+            let proven = state.entries.iter_mut().filter(|entry| entry.has_answered && !entry.is_silent);
+            proven.for_each(|entry| entry.down_until = None);
         }
     }
 
@@ -490,6 +495,7 @@ mod tests {
         let now = began + CONNECT_TIMEOUT;
         pool.mark_up("balancer:9");
         pool.adopt(&cluster(), began);
+        pool.leave("balancer:9", began);
         pool.mark_failed("a:1", began, now);
         assert_eq!(&*pool.pick(Some("b:2"), now).address, "balancer:9");
         pool.mark_up("b:2");

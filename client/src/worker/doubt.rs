@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// A node gets this fraction of the lease. Heartbeats are at most half a lease apart, so the worker has moved before
-/// three quarters of it have passed.
+/// three quarters of it have passed. With a lease of less than 30 s, [`SILENCE_MIN`] can delay that.
 const LEASE_PART: u32 = 6;
 const PATIENCE_MAX: Duration = Duration::from_secs(30);
 /// A node waits five seconds for a shard's leader. Leaving sooner would discard the answers of a slow cluster.

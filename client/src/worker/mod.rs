@@ -271,7 +271,7 @@ impl Worker {
         self
     }
 
-    /// The node to try first. Default: any.
+    /// The node to try first. It may still send the worker elsewhere, for example if it has too many. Default: any.
     pub fn node(mut self, node: impl Into<NodeRef>) -> Self {
         self.session.node = Some(node.into());
         self

@@ -1,7 +1,7 @@
 //! Sends workers to other nodes when this one is cut off, is leaving the cluster, or has too many of them.
 
 use crate::cluster::info::ClusterInfo;
-use moso_queue::placement::sessions::{Standing, dismissal};
+use moso_queue::placement::sessions::{Dismissal, Episode, Standing, dismissal};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,27 +9,29 @@ const ROUND: Duration = Duration::from_secs(1);
 
 pub async fn run(info: Arc<ClusterInfo>) {
     let state = &info.node_state;
-    let (mut reached_at, mut logged) = (Instant::now(), None);
+    let (mut reached_at, mut episode) = (Instant::now(), Episode::default());
     loop {
         tokio::time::sleep_until(state.clock.beat_after(ROUND)).await;
         let unreached = info.unreached_shards();
         if unreached == 0 {
             reached_at = Instant::now();
         }
-        if info.sessions.is_empty() || state.hints.load().is_empty() {
+        if info.sessions.is_empty() && episode.is_new() || state.hints.load().is_empty() {
             continue;
         }
         let own =
             Standing { sessions: info.sessions.len() as u64, unreached, is_leaving: is_leaving(&info, state.node) };
         let (unreached_ms, shards) = (reached_at.elapsed().as_millis() as u64, state.shards.iter().count() as u32);
-        let Some(dismissal) = dismissal(own, unreached_ms, shards, &others(&info)) else {
-            logged = None;
-            continue;
-        };
-        let asked = info.sessions.dismiss(dismissal.sessions as usize, Duration::from_millis(dismissal.stay_ms));
-        if asked > 0 && logged.replace(dismissal.cause) != Some(dismissal.cause) {
-            tracing::info!(cause = ?dismissal.cause, sessions = own.sessions, "sending workers to other nodes");
+        let dismissal = dismissal(own, unreached_ms, shards, &others(&info));
+        episode.begin_round(dismissal.map(|dismissal| dismissal.cause));
+        let Some(Dismissal { cause, sessions, stay_ms }) = dismissal else { continue };
+        let asked = info
+            .sessions
+            .dismiss(sessions as usize, Duration::from_millis(stay_ms), |session| episode.may_ask(session));
+        if episode.is_new() && !asked.is_empty() {
+            tracing::info!(?cause, sessions = own.sessions, "sending workers to other nodes");
         }
+        episode.asked(&asked);
     }
 }
 

@@ -93,15 +93,19 @@ impl Sessions {
         }
     }
 
-    /// Asks up to `most` workers that have been connected for `stay` to move to another node. Returns their number.
-    pub fn dismiss(&self, most: usize, stay: Duration) -> usize {
+    /// Asks up to `most` workers that have been connected for `stay` to move to another node, if `may_ask` agrees for
+    /// their session. Returns these sessions.
+    pub fn dismiss(&self, most: usize, stay: Duration, may_ask: impl Fn(u64) -> bool) -> Vec<u64> {
         let (mut open, now) = (self.open.lock(), Instant::now());
-        let due = open.sessions.values_mut().filter(|stream| !stream.is_dismissed && stream.opened + stay <= now);
-        let ask = |stream: &mut Stream| {
+        let due = open
+            .sessions
+            .iter_mut()
+            .filter(|(session, stream)| !stream.is_dismissed && stream.opened + stay <= now && may_ask(**session));
+        let ask = |(session, stream): (&u64, &mut Stream)| {
             stream.is_dismissed = stream.pushes.try_send(Push::Drain).is_ok();
-            usize::from(stream.is_dismissed)
+            stream.is_dismissed.then_some(*session)
         };
-        due.take(most).map(ask).sum()
+        due.take(most).filter_map(ask).collect()
     }
 
     pub fn len(&self) -> usize {
@@ -158,9 +162,12 @@ mod tests {
     fn a_stream_is_dismissed_once_and_not_while_it_is_new() {
         let sessions = Sessions::default();
         let (send, pushed) = mpsc::channel(8);
-        (1..=3).for_each(|session| assert!(sessions.open(session, send.clone()).is_some()));
-        assert_eq!(sessions.dismiss(2, Duration::from_secs(3_600)), 0);
-        assert_eq!([2; 3].map(|most| sessions.dismiss(most, Duration::ZERO)), [2, 1, 0]);
+        (1..=4).for_each(|session| assert!(sessions.open(session, send.clone()).is_some()));
+        assert!(sessions.dismiss(2, Duration::from_secs(3_600), |_| true).is_empty());
+        assert_eq!(
+            [2; 3].map(|most| sessions.dismiss(most, Duration::ZERO, |session| session != 2)),
+            [vec![1, 3], vec![4], vec![]]
+        );
         assert_eq!(pushed.len(), 3);
     }
 

@@ -1,5 +1,7 @@
 //! Decides when a node asks its workers to connect to another one. They keep their leases when they move.
 
+use std::collections::BTreeMap;
+
 /// A node may be unable to reach a leader for this long before it acts, which covers an election.
 const UNREACHED_MS: u64 = 3_000;
 /// Maximum number of workers that are sent away in a round. Each causes a TLS handshake and a call to every shard.
@@ -12,6 +14,10 @@ const BALANCE_STAY_MS: u64 = 60_000;
 const TOLERANCE_MIN: u64 = 2;
 /// The fraction of the excess that moves in a round. It is small, because the other nodes' figures lag.
 const EXCESS_PART: u64 = 8;
+/// How often a worker is asked for an urgent cause. It may have met other nodes with the same trouble before it returns.
+const URGENT_ASKS_MAX: u8 = 3;
+/// Maximum number of sessions that an episode remembers, which is as many as a node accepts at once.
+const REMEMBERED_MAX: usize = 200_000;
 
 /// How well a node can serve workers.
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,6 +74,39 @@ pub fn dismissal(own: Standing, unreached_ms: u64, shards: u32, others: &[Standi
     })
 }
 
+/// Consecutive rounds with the same cause. A worker that keeps coming back has no other node. Asking it again would only
+/// add load, and would keep restarting the idle timeout of a worker of version 0.3.
+#[derive(Debug, Default)]
+pub struct Episode {
+    cause: Option<Cause>,
+    asks: BTreeMap<u64, u8>,
+}
+
+impl Episode {
+    /// Starts another episode if the cause has changed.
+    pub fn begin_round(&mut self, cause: Option<Cause>) {
+        if cause != self.cause || self.asks.len() > REMEMBERED_MAX {
+            *self = Episode { cause, asks: BTreeMap::new() };
+        }
+    }
+
+    /// Whether no worker has been asked yet.
+    pub fn is_new(&self) -> bool {
+        self.asks.is_empty()
+    }
+
+    /// Whether this session may be asked to move.
+    pub fn may_ask(&self, session: u64) -> bool {
+        let most = if self.cause == Some(Cause::Crowded) { 1 } else { URGENT_ASKS_MAX };
+        self.asks.get(&session).is_none_or(|asks| *asks < most)
+    }
+
+    /// Notes that these sessions were asked.
+    pub fn asked(&mut self, sessions: &[u64]) {
+        sessions.iter().for_each(|session| *self.asks.entry(*session).or_default() += 1);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,6 +130,20 @@ mod tests {
         assert_eq!(cause(leaving, &[node(900, 0)]), Some(Cause::Leaving));
         assert_eq!(cause(leaving, &[leaving]), None);
         assert_eq!(cause(node(900, 0), &[leaving]), None);
+    }
+
+    #[test]
+    fn a_worker_that_keeps_coming_back_stays_until_the_cause_changes() {
+        let mut episode = Episode::default();
+        for (cause, asks) in [(Cause::CutOff, URGENT_ASKS_MAX), (Cause::Crowded, 1)] {
+            for _ in 0..asks {
+                episode.begin_round(Some(cause));
+                assert!(episode.may_ask(7));
+                episode.asked(&[7]);
+            }
+            episode.begin_round(Some(cause));
+            assert!(!episode.may_ask(7) && episode.may_ask(8));
+        }
     }
 
     #[test]
