@@ -24,6 +24,7 @@ const CRATES: &[(&str, &[&str])] = &[
         &[
             "rescue",
             "process",
+            "outage",
             "machine",
             "container",
             "environment",

@@ -10,7 +10,7 @@ use crate::process::suspension::Suspension;
 use crate::process::{Cause, Ended, Process};
 use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
-use moso_client::{Client, Code, Command, Job, JobOutcome, Phase, StagedCommand};
+use moso_client::{Client, Code, Command, Job, JobOutcome, Phase, StagedCommand, Stop};
 use moso_data::outputs::Outputs;
 use moso_data::storage::rucio;
 use moso_data::{Error, Extension, Location, LogStore};
@@ -186,6 +186,7 @@ impl Host {
                     outputs.notes.extend(ended.left.clone());
                     Ok(if outputs == Outputs::default() { outcome } else { outcome.details(outputs.encode()) })
                 }
+                Err(_) if job.stop().is_some_and(|stop| stop != Stop::SoftKilled) => Ok(JobOutcome::cancelled()),
                 Err(failure) => Err(with_usage(failure, ended).disk_peak(disk_kib)),
             },
             _ = job.stopped_at_once() => Ok(JobOutcome::cancelled()),

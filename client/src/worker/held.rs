@@ -57,6 +57,7 @@ impl Ended {
 }
 
 /// What to do with a lease that arrived.
+#[expect(clippy::large_enum_variant, reason = "nearly every lease is new, and the value is unpacked at once")]
 pub(crate) enum Taken {
     /// Run the job.
     New(Job),
