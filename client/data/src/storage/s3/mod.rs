@@ -1,5 +1,6 @@
 //! Buckets of S3 servers.
 
+mod condition;
 mod list;
 mod request;
 mod settings;

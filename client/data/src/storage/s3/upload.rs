@@ -1,6 +1,7 @@
 //! Writes an object. The server checks each part by its MD5, and an upload goes on after an outage with the parts that
 //! are missing.
 
+use super::condition::Condition;
 use super::request::{Failure, Request, read};
 use super::{ADLER32, BESIDE, Bucket, Head, WRITER};
 use crate::error::{Error, IoContext as _, Result, refuse};
@@ -41,8 +42,6 @@ struct Upload<'a> {
     writer: Writer,
     beside: &'a [String],
     patience: &'a Patience,
-    /// The object must not exist yet. Not every server knows this condition.
-    is_new: AtomicBool,
     /// A server has named another MD5 than it was sent. Some do so for every object.
     is_doubtful: AtomicBool,
 }
@@ -59,8 +58,8 @@ impl Bucket {
     ) -> Result<(u64, u64)> {
         let bytes = from.metadata().context(|| format!("cannot read {}", from.display()))?.len();
         let sums = Sums::of(from, 0..bytes, bytes <= PART_BYTES).await?;
-        let (is_new, is_doubtful) = Default::default();
-        let upload = Upload { bucket: self, key, from, bytes, sums, writer, beside, patience, is_new, is_doubtful };
+        let is_doubtful = AtomicBool::new(false);
+        let upload = Upload { bucket: self, key, from, bytes, sums, writer, beside, patience, is_doubtful };
         let mut uploads = 1;
         loop {
             match upload.run().await {
@@ -78,10 +77,9 @@ impl Upload<'_> {
         if let Some(there) = &there {
             self.patience.retry(|| self.remove_stale(there)).await?;
         }
-        self.is_new.store(there.is_none() && !self.writer.overwrites, Relaxed);
         let e_tag = match self.sums.md5 {
-            Some(_) => self.in_one().await?,
-            None => self.in_parts().await?,
+            Some(_) => self.in_one(there.as_ref()).await?,
+            None => self.in_parts(there.as_ref()).await?,
         };
         let head = self.patience.retry(|| self.look()).await?;
         let checked = self.verify(head.as_ref(), e_tag.as_deref()).await;
@@ -165,13 +163,13 @@ impl Upload<'_> {
         head.e_tag
     }
 
-    async fn in_one(&self) -> Result<Option<String>> {
+    async fn in_one(&self, replaced: Option<&Head>) -> Result<Option<String>> {
         let request = Request { headers: self.description(), ..self.request(Method::PUT, Vec::new()) };
-        let reply = self.publish(self.with_part(request, 0..self.bytes, &self.sums)).await?;
+        let reply = self.publish(self.with_part(request, 0..self.bytes, &self.sums), replaced).await?;
         Ok(self.tag(&reply, &self.sums))
     }
 
-    async fn in_parts(&self) -> Result<Option<String>> {
+    async fn in_parts(&self, replaced: Option<&Head>) -> Result<Option<String>> {
         let begin =
             Request { headers: self.description(), ..self.request(Method::POST, vec![("uploads", String::new())]) };
         let begun = self.patience.retry(|| async {
@@ -187,7 +185,7 @@ impl Upload<'_> {
             let text = format!("<CompleteMultipartUpload>{}</CompleteMultipartUpload>", parts.concat());
             let request = Request { text, ..self.request(Method::POST, vec![("uploadId", id.clone())]) };
             loop {
-                let reply = self.publish(request.clone()).await?;
+                let reply = self.publish(request.clone(), replaced).await?;
                 match read::<Reply>(reply, self.patience).await.and_then(|read| read.map_err(forgotten)) {
                     Ok(reply) => return Ok(reply.e_tag),
                     Err(error) => self.patience.wait(error).await?,
@@ -212,20 +210,23 @@ impl Upload<'_> {
         Ok(format!("<Part><PartNumber>{number}</PartNumber><ETag>{}</ETag></Part>", quick_xml::escape::escape(tag)))
     }
 
-    /// Sends the request that makes the object appear.
-    async fn publish(&self, request: Request<'_>) -> Result<reqwest::Response> {
+    /// Sends the request that makes the object appear. It is conditional even if the object may be replaced, because a
+    /// request that was abandoned can still arrive after another attempt has written its output.
+    async fn publish(&self, request: Request<'_>, replaced: Option<&Head>) -> Result<reqwest::Response> {
+        let mut condition = unchanged(replaced);
         loop {
-            let (mut request, is_new) = (request.clone(), self.is_new.load(Relaxed));
-            request.headers.extend(is_new.then(|| ("if-none-match".into(), "*".into())));
+            let mut request = request.clone();
+            request.headers.extend(condition.header());
             let error = match self.bucket.0.send(&request, self.patience).await {
                 Ok(Ok(reply)) => return Ok(reply),
-                Ok(Err(failure)) if is_new && (failure.status == 412 || is_unknown_header(&failure)) => {
+                Ok(Err(failure)) if condition.may_cause(failure.status.as_u16(), &failure.code) => {
                     // The object may be this job's own, from a try whose answer was lost.
                     let there = self.patience.retry(|| self.look()).await?;
-                    if failure.status == 412 || there.is_some() {
-                        self.writer.check(there.and_then(|head| head.writer), &self.bucket.location(self.key))?;
+                    if failure.status == 412 && condition == Condition::Absent || there.is_some() {
+                        self.writer
+                            .check(there.as_ref().and_then(|head| head.writer), &self.bucket.location(self.key))?;
                     }
-                    self.is_new.store(false, Relaxed);
+                    condition = condition.after_refusal(unchanged(there.as_ref()));
                     continue;
                 }
                 Ok(Err(failure)) => forgotten(failure),
@@ -236,9 +237,9 @@ impl Upload<'_> {
     }
 }
 
-fn is_unknown_header(failure: &Failure) -> bool {
-    failure.status == 501
-        || failure.status == 400 && ["NotImplemented", "InvalidArgument", "InvalidRequest"].contains(&&*failure.code)
+/// The condition that the key still has this object, or still none.
+fn unchanged(there: Option<&Head>) -> Condition {
+    there.map_or(Condition::Absent, |head| head.e_tag.clone().map_or(Condition::None, Condition::Matches))
 }
 
 /// A server may forget the parts of an upload while it is down. The upload then begins anew, as after damage.
