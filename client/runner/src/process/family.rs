@@ -6,7 +6,7 @@
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use procfs::process::Process;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -127,27 +127,24 @@ pub fn kill_all(mut search: impl FnMut() -> Vec<i32>) {
     stopped.into_iter().for_each(|pid| send(pid, Signal::SIGKILL));
 }
 
-/// Stops the processes that `search` finds and their descendants. Returns those that were running, parents first.
-pub fn suspend_all(mut search: impl FnMut() -> Vec<i32>) -> Vec<i32> {
-    let (mut seen, mut suspended) = (BTreeSet::new(), Vec::new());
-    for _ in 0..SEARCHES_MAX {
-        let found = with_descendants(search());
-        let mut new: Vec<_> = found.into_iter().filter(|pid| seen.insert(*pid)).filter_map(stat).collect();
-        if new.is_empty() {
-            break;
-        }
-        // A shell with job control that saw its child stop would go on with the next command.
-        new.sort_by_key(|stat| stat.starttime);
-        for stat in new.iter().filter(|stat| stat.state != 'T' && !FILE_SERVERS.contains(&&*stat.comm)) {
-            send(stat.pid, Signal::SIGSTOP);
-            suspended.push(stat.pid);
-        }
-    }
-    suspended
+/// Stops those of these processes and their descendants that are running, and returns them, parents first.
+///
+/// A shell with job control that saw its child stop would go on with the next command. So if `parents_first` is set, a
+/// process in another group than its parent is left for a later call, when the parent has stopped.
+pub fn suspend(roots: Vec<i32>, parents_first: bool) -> Vec<i32> {
+    let mut running: Vec<_> = with_descendants(roots).into_iter().filter_map(stat).collect();
+    // A process whose first thread has ended looks like a zombie.
+    running.retain(|stat| {
+        stat.state != 'T' && (stat.state != 'Z' || stat.num_threads > 1) && !FILE_SERVERS.contains(&&*stat.comm)
+    });
+    running.sort_by_key(|stat| stat.starttime);
+    let groups: BTreeMap<i32, i32> = running.iter().map(|stat| (stat.pid, stat.pgrp)).collect();
+    running.retain(|stat| !parents_first || groups.get(&stat.ppid).is_none_or(|group| *group == stat.pgrp));
+    running.iter().map(|stat| stat.pid).inspect(|&pid| send(pid, Signal::SIGSTOP)).collect()
 }
 
-/// Undoes [`suspend_all`].
-pub fn resume_all(suspended: &[i32]) {
+/// Undoes [`suspend`], children first.
+pub fn resume(suspended: &[i32]) {
     suspended.iter().rev().for_each(|&pid| send(pid, Signal::SIGCONT));
 }
 

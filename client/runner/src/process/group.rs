@@ -61,9 +61,9 @@ impl<'a> Group<'a> {
         self.signal(Signal::SIGTERM)
     }
 
-    /// Stops the processes that are running, and returns them.
-    pub fn suspend(&self) -> Vec<i32> {
-        family::suspend_all(|| self.roots(false))
+    /// See [`family::suspend`].
+    pub fn suspend(&self, parents_first: bool) -> Vec<i32> {
+        family::suspend(self.roots(false), parents_first)
     }
 
     /// Kills all processes.

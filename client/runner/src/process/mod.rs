@@ -31,9 +31,9 @@ use std::path::{Component, Path, PathBuf};
 use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::Duration;
-use suspension::Suspension;
+use suspension::{Resumed, Suspension};
 use tokio::net::unix::pipe;
-use tokio::time::{Instant, Interval, MissedTickBehavior, sleep, sleep_until};
+use tokio::time::{Instant, Interval, MissedTickBehavior, sleep_until};
 
 /// Time between SIGTERM and SIGKILL, in which a job can save its work.
 const GRACE: Duration = Duration::from_secs(10);
@@ -49,8 +49,6 @@ const SAMPLE_FIRST: Duration = Duration::from_millis(10);
 const DRAIN: Duration = Duration::from_secs(1);
 /// How long processes that are left after the first one has ended may do nothing.
 const REST_IDLE: Duration = Duration::from_secs(60);
-/// Maximum time between two checks that a suspended job is still stopped.
-const SUSPEND_AGAIN_MAX: Duration = Duration::from_secs(5);
 /// Stands for "never" in timers that are not armed.
 const IDLE: Duration = Duration::from_secs(86_400);
 
@@ -283,6 +281,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     let mut sample = tokio::time::interval_at(started + SAMPLE_FIRST, SAMPLE);
     sample.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let (mut kills_before, mut catches_sigterm) = (None, false);
+    let mut resumed: Option<Resumed> = None;
     tokio::pin!(stop);
     let (exit_code, signal) = loop {
         let first = group.ended()?;
@@ -295,6 +294,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
             possible = exit.possible(), if first.is_none() => possible?,
             () = rest.next_look(), if first.is_some() => {}
             _ = sample.tick() => {
+                resumed = resumed.filter(|_| kill_at.is_none()).and_then(Resumed::check);
                 kills_before.get_or_insert_with(oom::kills);
                 catches_sigterm |= notes_handler && family::catches_sigterm(group.pid.as_raw());
                 used = measure(&group, &rest, used);
@@ -308,12 +308,13 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
                 }
             }
             () = printed.read(), if printed.is_open => {}
-            () = suspension.until(true), if kill_at.is_none() => match stay_suspended(&group, &suspension, &mut stop).await {
-                None => rest.resumed(),
-                // No SIGTERM, because a handler could overwrite what another attempt has written meanwhile.
-                Some(why) => {
-                    (cause, kill_at) = (Cause::Stopped(why), Some(Instant::now()));
+            () = suspension.until(true), if kill_at.is_none() => match suspension.hold(&group, &mut stop).await {
+                Ok(processes) => {
+                    resumed = Some(processes);
+                    rest.resumed();
                 }
+                // No SIGTERM, because a handler could overwrite what another attempt has written meanwhile.
+                Err(why) => (cause, kill_at) = (Cause::Stopped(why), Some(Instant::now())),
             },
             why = &mut stop, if kill_at.is_none() => {
                 (cause, kill_at) = (Cause::Stopped(why), Some(Instant::now() + grace(why)));
@@ -349,31 +350,6 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     let limit_kib = if let Cause::Memory(Excess::Own(mib)) = cause { u64::from(mib) << 10 } else { 0 };
     let (cpu, memory_peak_kib) = (used.0, used.1.max(group.end()).max(limit_kib));
     Ok(Ended { cause, exit_code, signal, output, cpu, memory_peak_kib, left, is_cut, lacked_memory, catches_sigterm })
-}
-
-/// Keeps a job's processes stopped until the suspension ends. If `stop` is ready first, they stay stopped.
-async fn stay_suspended(
-    group: &Group<'_>,
-    suspension: &Suspension,
-    mut stop: impl Future<Output = Stop> + Unpin,
-) -> Option<Stop> {
-    let (mut suspended, mut pause) = (Vec::new(), SAMPLE_AGAIN);
-    loop {
-        // This is repeated, because a fork may have been in progress, and a batch system may send SIGCONT.
-        for pid in group.suspend() {
-            if !suspended.contains(&pid) {
-                suspended.push(pid);
-            }
-        }
-        tokio::select! {
-            biased;
-            () = suspension.until(false) => break,
-            why = &mut stop => return Some(why),
-            () = sleep(pause) => pause = SUSPEND_AGAIN_MAX.min(pause * 4),
-        }
-    }
-    family::resume_all(&suspended);
-    None
 }
 
 /// Looks whether a job has too much memory.

@@ -338,7 +338,7 @@ async fn suspend(suspension: &Suspension, directory: &Path) {
     for pid in std::fs::read_to_string(directory.join("pids")).unwrap().split_whitespace() {
         // A shell that waits in `vfork` for its stopped child is in state D.
         while !matches!(family::stat(pid.parse().unwrap()).unwrap().state, 'T' | 'D') {
-            sleep(Duration::from_millis(5)).await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 }
@@ -372,4 +372,22 @@ async fn a_suspended_job_that_has_lost_its_lease_never_runs_again() {
     };
     let ended = within(Process::new(&command).suspended_by(suspension.clone()).run(lost)).await.unwrap();
     assert_eq!((ended.cause, ended.exit_code, text(&ended)), (Cause::Stopped(Stop::Lost), 137, ""));
+}
+
+#[tokio::test]
+async fn shells_with_job_control_and_launchers_that_stop_themselves_go_on_after_a_suspension() {
+    let child = "sh -c 'echo $PPID $$ > new; mv new pids; until test -e go; do sleep 0.05; done'";
+    for script in [format!("set -m; {child} & wait $!"), format!("{child}; kill -STOP $$")] {
+        let (directory, suspension) = (tempfile::tempdir().unwrap(), Suspension::default());
+        let command =
+            Command { cwd: Some(directory.path().display().to_string()), ..Command::new(["bash", "-c", &script]) };
+        let outage = async {
+            suspend(&suspension, directory.path()).await;
+            std::fs::write(directory.path().join("go"), "").unwrap();
+            suspension.set(false);
+        };
+        let process = Process::new(&command).suspended_by(suspension.clone()).run(pending());
+        let (ended, ()) = within(futures::future::join(process, outage)).await;
+        assert_eq!(ended.unwrap().exit_code, 0, "{script}");
+    }
 }
