@@ -44,6 +44,12 @@ pub fn decide(local: Option<u64>, placement: Placement<'_>) -> Decision {
     if is_known && !stays { Decision::Destroy } else { Decision::Stay }
 }
 
+/// Whether a replica may be opened now. `waiting` are new replicas whose predecessors on this node are still being
+/// destroyed. If one of them were overtaken by a greater id, it would count as lost, and its move could never end.
+pub fn may_open(replica: u64, waiting: &[u64]) -> bool {
+    waiting.iter().all(|&other| replica < other)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -52,6 +58,12 @@ mod tests {
 
     fn placement(wanted: Option<u64>, leaving: &[u64], last_incarnation: u32) -> Placement<'_> {
         Placement { wanted, leaving, last_incarnation }
+    }
+
+    #[test]
+    fn no_replica_overtakes_one_that_waits_for_its_predecessor() {
+        assert_eq!([4, 6, 8].map(|replica| may_open(replica, &[7, 5])), [true, false, false]);
+        assert!(may_open(8, &[]));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use moso_proto::shards::{FOUNDING_INCARNATION, node_of};
 use moso_queue::meta::MetaView;
 use moso_queue::meta::growth::Growth;
 use moso_shard::ConfState;
-use moso_shard::lifecycle::{Decision, Placement, decide};
+use moso_shard::lifecycle::{Decision, Placement, decide, may_open};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -53,7 +53,7 @@ impl LocalReplicas {
             let reason = format!("shards = {configured}: the cluster was created with {founding}, so set it to that");
             return Err(Error::Config(vec![reason]));
         }
-        let mut wanted_here = Vec::new();
+        let (mut wanted_here, mut waiting) = (Vec::new(), Vec::new());
         for (slot, nodes) in self.node_state.shards.with_new().zip(&table.replicas) {
             let shard = slot.shard;
             if **slot.replicas.load() != *nodes {
@@ -69,11 +69,13 @@ impl LocalReplicas {
                 Decision::Stay => {}
                 Decision::Open(peer) => wanted_here.push((peer, shard)),
                 Decision::Destroy => {
+                    waiting.extend(placement.wanted.filter(|&peer| self.incarnations.is_unused(peer as u32)));
                     let mailbox = &self.mailboxes[reactor_of(shard, self.mailboxes.len())];
                     mailbox.task(Task::Retire { shard, peer: local });
                 }
             }
         }
+        wanted_here.retain(|&(peer, _)| may_open(peer, &waiting));
         Ok(wanted_here)
     }
 
