@@ -117,6 +117,7 @@ async fn a_heartbeat_carries_all_jobs_with_their_phases() {
     let mut peer = node.accept().await;
     let batch = (1..=3).map(|id| lease(id, LONG_MS, 20)).collect();
     peer.give(batch).await;
+    assert_eq!(peer.recv_when(|frame| frame.heartbeat.is_some()).await.heartbeat.unwrap().seq, 1);
     // The first heartbeats may be sent before the handler is called.
     let first = peer.recv_when(|frame| frame.heartbeat.as_ref().is_some_and(|beat| beat.phases.contains(&1))).await;
     for seq in (first.heartbeat.unwrap().seq + 1..).take(3) {
