@@ -3,7 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `tools`, `faults` | what each kind of fault needs, and how it is made |
-//! | `site`, `links`, `disk` | the cluster, and the links and disk of its nodes |
+//! | `site`, `disk` | the cluster, and the disk of its nodes |
 //! | `load`, `submitter`, `worker` | its clients |
 //! | `chains` | tasks with steps, their workers, and their checks |
 //! | `history`, `checker` | what the clients did and were told, and whether it is consistent |
@@ -17,7 +17,6 @@ mod faults;
 mod finish;
 mod gaps;
 mod history;
-mod links;
 mod load;
 mod report;
 mod site;
@@ -28,12 +27,12 @@ mod worker;
 
 use crate::args::{Chaos, Common, FaultKind};
 use crate::harness::hook::Hook;
+use crate::harness::links::Proxy;
 use crate::harness::report::write_json;
 use anyhow::{Context, Result};
 use chains::Chains;
 use futures::future::try_join_all;
 use history::History;
-use links::Proxy;
 use load::{Load, Phase};
 use moso_client::{Client, ClientOptions};
 use moso_local::LocalOptions;

@@ -2,10 +2,10 @@
 
 use super::disk::SmallDisk;
 use super::history::{History, What};
-use super::links::Links;
 use super::tools::Tools;
 use crate::args::{Chaos, FaultKind};
 use crate::harness::clock::Clocks;
+use crate::harness::links::Links;
 use anyhow::{Context, Result, anyhow};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
 use rand::Rng;

@@ -13,6 +13,7 @@ pub mod hook;
 pub mod http;
 pub mod lease_check;
 pub mod ledger;
+pub mod links;
 pub mod load;
 pub mod mark;
 pub mod meter;

@@ -7,9 +7,9 @@ mod zones;
 
 pub(super) use members::{add_nodes, await_parts};
 
-use super::links::LinkState;
 use super::site::Site;
 use crate::args::FaultKind;
+use crate::harness::links::LinkState;
 use crate::harness::metrics::Metrics;
 use anyhow::{Context, Result, bail};
 use rand::rngs::StdRng;

@@ -1,9 +1,9 @@
 //! The loss of a whole zone.
 
 use crate::args::FaultKind;
-use crate::chaos::links::LinkState;
 use crate::chaos::site::Site;
 use crate::harness::cluster::shard_table;
+use crate::harness::links::LinkState;
 use anyhow::{Result, bail};
 use futures::future::join_all;
 use moso_client::proto::ShardId;

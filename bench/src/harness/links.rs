@@ -27,7 +27,7 @@ const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The state of one direction of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct LinkState {
+pub struct LinkState {
     /// Nothing passes. Data waits, as in a network that loses packets, and arrives once the link is mended, unless the
     /// connection was given up before.
     pub cut: bool,
@@ -36,7 +36,7 @@ pub(super) struct LinkState {
 
 /// The proxies between all nodes. Dropping the value ends them.
 #[derive(Debug)]
-pub(super) struct Links {
+pub struct Links {
     pub nodes: u32,
     /// By the node that connects and the one it connects to.
     proxies: BTreeMap<(u32, u32), Proxy>,
@@ -96,7 +96,7 @@ struct Link {
 
 /// Forwards each connection that it accepts to the other node. Dropping the proxy ends all its connections.
 #[derive(Debug)]
-pub(super) struct Proxy {
+pub struct Proxy {
     address: SocketAddr,
     link: Arc<Link>,
     listener: JoinHandle<()>,
