@@ -144,7 +144,7 @@ pub struct Config {
     pub api_threads: usize,
     /// Maximum connections of clients and workers.
     pub api_connections: usize,
-    /// Maximum connections from one address. Those from this machine are not counted.
+    /// Maximum connections from one address. Those from this machine and those of authenticated workers are not counted.
     pub address_connections: usize,
     /// Maximum connections to the HTTP port.
     pub http_connections: usize,

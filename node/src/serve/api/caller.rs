@@ -2,12 +2,13 @@
 
 use super::login::Public;
 use crate::net::tls::Caller;
+use crate::serve::gate::connection::Connection;
 use crate::serve::identity::Guard;
 use crate::serve::status::status;
 use moso_proto::Code;
 use moso_queue::Fault;
 use moso_queue::meta::MetaView;
-use moso_queue::rights::Principal;
+use moso_queue::rights::{Principal, Queues};
 use std::sync::Arc;
 use tonic::{Request, Status};
 
@@ -23,6 +24,11 @@ pub fn identify(guard: &Guard, mut request: Request<()>) -> Result<Request<()>, 
     let authorization = request.metadata().get(AUTHORIZATION).map(|value| value.to_str().unwrap_or_default());
     match guard.identify_as_member(authorization, request.extensions().get::<Caller>()) {
         Ok(principal) => {
+            // All workers of a site may be behind one NAT gateway.
+            let is_worker = !principal.is_anyone() && (principal.operator || principal.worker != Queues::None);
+            if is_worker && let Some(connection) = request.extensions().get::<Arc<Connection>>() {
+                connection.exempt_from_address_limit();
+            }
             request.extensions_mut().insert(principal);
             Ok(request)
         }

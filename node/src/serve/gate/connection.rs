@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -36,6 +36,8 @@ pub struct Connection {
     gate: Arc<Gate>,
     kind: Use,
     caller: Caller,
+    /// The socket owns it, because calls may outlive that.
+    permit: OnceLock<Weak<ConnectionPermit>>,
     opened: Instant,
     /// Calls in progress.
     calls: AtomicU32,
@@ -55,6 +57,7 @@ impl Connection {
             gate,
             kind,
             caller,
+            permit: OnceLock::new(),
             opened: Instant::now(),
             calls: AtomicU32::new(0),
             begun: AtomicU64::new(0),
@@ -73,6 +76,13 @@ impl Connection {
     pub fn earn(&self) {
         if !self.earned.load(Relaxed) {
             self.earned.store(true, Relaxed);
+        }
+    }
+
+    /// See [`ConnectionPermit::exempt_from_address_limit`].
+    pub fn exempt_from_address_limit(&self) {
+        if let Some(permit) = self.permit.get().and_then(Weak::upgrade) {
+            permit.exempt_from_address_limit();
         }
     }
 
@@ -127,7 +137,7 @@ pub fn time_for(bytes: usize) -> Duration {
 pub struct Guarded<IO> {
     io: IO,
     connection: Arc<Connection>,
-    _permit: ConnectionPermit,
+    _permit: Arc<ConnectionPermit>,
     look: Pin<Box<Sleep>>,
     /// When writing was blocked.
     stuck: Option<Instant>,
@@ -144,6 +154,8 @@ impl<IO> Guarded<IO> {
 
     pub fn new(io: IO, connection: Arc<Connection>, permit: ConnectionPermit) -> Self {
         let look = Box::pin(tokio::time::sleep_until(Instant::now() + CONNECTION_CHECK.min(CALL_BEGIN_MAX)));
+        let permit = Arc::new(permit);
+        connection.permit.get_or_init(|| Arc::downgrade(&permit));
         Guarded { io, connection, _permit: permit, look, stuck: None, credit: 0, turn: None, ended: false }
     }
 

@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 #[derive(Default)]
 struct Open {
     all: usize,
-    /// Connections from this machine are not counted here.
+    /// Connections from this machine and those of authenticated workers are not counted here.
     of_address: BTreeMap<IpAddr, usize>,
 }
 
@@ -29,14 +29,21 @@ pub struct ConnectionLimiter {
 /// Permission for one connection, returned when dropped.
 pub struct ConnectionPermit {
     limiter: Arc<ConnectionLimiter>,
-    address: Option<IpAddr>,
+    address: Mutex<Option<IpAddr>>,
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
+        self.exempt_from_address_limit();
+        self.limiter.open.lock().all -= 1;
+    }
+}
+
+impl ConnectionPermit {
+    /// From now on, the connection counts only towards the port's total.
+    pub fn exempt_from_address_limit(&self) {
+        let Some(address) = self.address.lock().take() else { return };
         let mut open = self.limiter.open.lock();
-        open.all -= 1;
-        let Some(address) = self.address else { return };
         if let Some(count) = open.of_address.get_mut(&address) {
             *count -= 1;
             if *count == 0 {
@@ -75,7 +82,7 @@ impl ConnectionLimiter {
         if let Some(address) = address {
             *open.of_address.entry(address).or_default() += 1;
         }
-        Ok(ConnectionPermit { limiter: self.clone(), address })
+        Ok(ConnectionPermit { limiter: self.clone(), address: address.into() })
     }
 
     /// The next connection that is admitted. While the node is overloaded, connections take turns, so that a flood of
@@ -143,6 +150,17 @@ mod tests {
         assert_eq!((limiter.connections(), gate.refusals.counted(Reason::Address)), (3, 2));
         drop(again);
         assert_eq!(limiter.open.lock().of_address.len(), 2);
+    }
+
+    #[test]
+    fn exempt_connections_count_only_towards_the_total() {
+        let ((_gate, limiter), address) = (limiter(3, 1), "192.0.2.1".parse().ok());
+        let exempt =
+            [(); 2].map(|()| limiter.enter(address).inspect(ConnectionPermit::exempt_from_address_limit).unwrap());
+        let _counted = limiter.enter(address).unwrap();
+        assert_eq!(limiter.enter(address).err(), Some(Reason::Connections));
+        drop(exempt);
+        assert_eq!(limiter.enter(address).err(), Some(Reason::Address));
     }
 
     #[test]
