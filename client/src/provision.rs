@@ -3,10 +3,12 @@
 use crate::client::Client;
 use crate::error::Result;
 use crate::net::pool::{Connection, Node};
-use crate::sites::too_old;
-use moso_proto::MESSAGE_BYTES_MAX;
+use crate::sites::{below_level, too_old};
 use moso_proto::v1::provisioning_client::ProvisioningClient;
-use moso_proto::v1::{Demand, DemandRequest, Leave, StopWorkersRequest};
+use moso_proto::v1::worker_tokens_client::WorkerTokensClient;
+use moso_proto::v1::{Demand, DemandRequest, Leave, StopWorkersRequest, WorkerTokenRequest};
+use moso_proto::{MESSAGE_BYTES_MAX, Secret, level};
+use std::time::Duration;
 
 impl Client {
     /// The ready jobs that a kind of worker could take if it were large enough, as far as caps let them start.
@@ -33,6 +35,21 @@ impl Client {
     /// The same.
     pub async fn stop_workers(&self, name: &str) -> Result<Vec<String>> {
         self.ask_to_leave(name, true).await
+    }
+
+    /// Gets a token with which workers can take jobs from these queues. It has none of the caller's other rights, and may
+    /// outlast the caller's credentials. Locking the caller or revoking their tokens ends it too.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error). The caller must be allowed to take jobs from the queues, `lifetime` must be at most 90
+    /// days, and the cluster must have feature level 9.
+    pub async fn worker_token(&self, queues: Vec<String>, lifetime: Duration) -> Result<Secret> {
+        let ask = |node: Node, call| async move {
+            let issued = WorkerTokensClient::new(node.channel.clone()).issue(call).await;
+            issued.map_err(|status| below_level(status, level::OUTAGES))
+        };
+        let lifetime_s = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
+        Ok(Secret::new(self.call(None, WorkerTokenRequest { queues, lifetime_s }, ask).await?.token))
     }
 
     async fn ask_to_leave(&self, name: &str, at_once: bool) -> Result<Vec<String>> {

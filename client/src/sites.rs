@@ -35,12 +35,16 @@ fn sites(node: &Node) -> SitesClient<Connection> {
     SitesClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Makes an older node, which lacks the service, answer like a newer one whose cluster still has older nodes.
 pub(crate) fn too_old(status: Status) -> Status {
+    below_level(status, moso_proto::level::PLACEMENT)
+}
+
+/// Makes an older node, which lacks the service, answer like a newer one whose cluster still has older nodes.
+pub(crate) fn below_level(status: Status, level: u32) -> Status {
     if status.code() != tonic::Code::Unimplemented {
         return status;
     }
-    let mut status = Status::failed_precondition("this needs feature level 8: upgrade all nodes");
+    let mut status = Status::failed_precondition(format!("this needs feature level {level}: upgrade all nodes"));
     status.metadata_mut().insert(META_CODE, MetadataValue::from_static(Code::WrongState.name()));
     status
 }

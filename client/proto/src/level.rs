@@ -6,7 +6,7 @@
 //! then on, nodes that do not support this level cannot run in it.
 
 /// Highest level that this version supports.
-pub const LEVEL: u32 = 8;
+pub const LEVEL: u32 = 9;
 
 /// Level of a cluster that has not recorded one.
 pub const FIRST: u32 = 1;
@@ -49,3 +49,7 @@ pub const PLACEMENT: u32 = 8;
 
 /// Since this level, a cluster adds shards as nodes join.
 pub const MORE_SHARDS: u32 = 8;
+
+/// Since this level, a shard counts how often a job was returned or lost its worker, queues have downtimes, tasks can
+/// allow their attempts to overlap, and nodes issue tokens for workers.
+pub const OUTAGES: u32 = 9;

@@ -2,6 +2,7 @@
 //! settings, nodes and the shard table. Unknown fields are refused, so that typing errors do not go unnoticed.
 
 pub mod account;
+pub mod outages;
 pub mod share_rules;
 
 use crate::level;
@@ -34,12 +35,14 @@ pub mod kind {
     pub const ACCOUNT: &str = "account";
     /// [`super::share_rules::ShareRules`]. There is one, named `default`.
     pub const SHARE_RULES: &str = "share_rules";
+    /// [`super::outages::Outages`]. Named after the queue.
+    pub const OUTAGES: &str = "outages";
     /// The kinds that operators may change in version 0.2. See [`all`].
     pub const ALL: [&str; 9] = [QUEUE, SHARE, USER, TIMEOUTS, RULES, SETTING, NODE, SHARDS, PANDA_QUEUE];
 
     /// The kinds that operators may change. [`ALL`] cannot grow, because its length is part of its type.
     pub fn all() -> Vec<&'static str> {
-        [&ALL[..], &[ACCOUNT, SHARE_RULES, crate::exclusion::KIND]].concat()
+        [&ALL[..], &[ACCOUNT, SHARE_RULES, crate::exclusion::KIND, OUTAGES]].concat()
     }
 
     /// A task of a PanDA client, and the moso tasks with its jobs.

@@ -76,6 +76,10 @@ impl Shape for v1::DemandRequest {
     ];
 }
 
+impl Shape for v1::WorkerTokenRequest {
+    const LISTS: &'static [List] = &[list(&[1], 10_000, "queues")];
+}
+
 impl Shape for v1::ListRequest {
     const LISTS: &'static [List] = &[list(&[1, 4], 1_000, "states")];
 }
@@ -144,7 +148,7 @@ without_lists! {
     SubmitReply SubmitAnswers JobView JobList TaskView TaskList Explanation ActReply AgainReply NodeFrame Object
     ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList
     NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest LoginOfferRequest
-    DryRunReply BatchJobRequest JobIds DemandReply StopWorkersRequest StoppedWorkers AwaitRequest JobEnds
+    DryRunReply BatchJobRequest JobIds DemandReply StopWorkersRequest StoppedWorkers AwaitRequest JobEnds WorkerToken
 }
 
 /// The first list of `M` that has too many items. Malformed messages are scanned up to the first error; decoding

@@ -3,6 +3,9 @@
 /// The tag of workers that can run jobs in containers.
 pub const CONTAINERS: &str = "apptainer";
 
+/// Longest lifetime of a token that a node issues for workers, in seconds. Batch jobs end well within 90 days.
+pub const TOKEN_LIFETIME_S_MAX: u32 = 90 * 86_400;
+
 /// The longest grace period that a lease allows, in seconds. A week is longer than batch systems let a worker run.
 pub const OUTAGE_GRACE_S_MAX: u32 = 7 * 86_400;
 

@@ -2,7 +2,7 @@
 //! because it is slow.
 
 use crate::job::{Job, Reason};
-use crate::limits::{ATTEMPTS_MAX, DEDUP_MAX};
+use crate::limits::DEDUP_MAX;
 use crate::machine::{Machine, submission_time_ms};
 use crate::plan::Stage;
 use crate::task::Task;
@@ -20,8 +20,8 @@ pub fn check(machine: &Machine) -> Result<(), String> {
     check_dependencies(machine)?;
     check_classes(machine)?;
     check_holders(machine)?;
-    if let Some(seq) = machine.logged.keys().find(|seq| machine.job(**seq).is_none()) {
-        return Err(format!("job {seq} has progress, but is not live"));
+    if let Some(seq) = machine.logged.keys().chain(machine.setbacks.keys()).find(|seq| machine.job(**seq).is_none()) {
+        return Err(format!("job {seq} has progress or setbacks, but is not live"));
     }
     check_totals(machine)
 }
@@ -53,6 +53,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
             queue_use: _,
             jumps: _,
             logged: _,
+            setbacks: _,
             by_owner,
             due_workflows,
             due_notices,
@@ -74,6 +75,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     same("use of a queue", memory.queue_use.values(), loaded.queue_use.values())?;
     same("jump", memory.jumps.values(), loaded.jumps.values())?;
     same("progress", memory.logged.values(), loaded.logged.values())?;
+    same("setback", memory.setbacks.values(), loaded.setbacks.values())?;
     same("session", memory.holders.iter(), loaded.holders.iter())
 }
 
@@ -108,7 +110,7 @@ fn check_jobs(machine: &Machine) -> Result<(), String> {
         if job.state.is_leased() && (job.attempt == 0 || job.ttl_ms == 0) {
             return fail("it has a lease without attempt or time");
         }
-        if job.attempt > job.last_attempt || job.last_attempt > ATTEMPTS_MAX {
+        if job.attempt > job.last_attempt || job.last_attempt > machine.leases_max() {
             return fail("it had more attempts than allowed");
         }
         let reason_fits = match job.state {

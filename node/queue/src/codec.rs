@@ -19,6 +19,10 @@ pub trait Put {
     fn put_bytes(&mut self, value: &[u8]);
     /// A length (two bytes), then UTF-8. Longer texts are cut between characters.
     fn put_str(&mut self, value: &str);
+    /// One byte, in which the first flag is the lowest bit.
+    fn put_flags(&mut self, [first, second]: [bool; 2]) {
+        self.put_u8(u8::from(first) | u8::from(second) << 1);
+    }
 }
 
 impl Put for Vec<u8> {
@@ -105,6 +109,11 @@ impl Get {
     /// The error for an invalid value.
     pub fn damaged(&self) -> Error {
         Error::Damaged { what: self.what, at: self.at }
+    }
+
+    pub fn flags(&mut self) -> Result<[bool; 2], Error> {
+        let bits = self.u8()?;
+        if bits < 4 { Ok([bits & 1 != 0, bits & 2 != 0]) } else { Err(self.damaged()) }
     }
 
     /// Remaining bytes.

@@ -45,6 +45,8 @@ pub struct Submit {
     pub expires_at_ms: u64,
     /// Whether jobs that depend on a failed one run anyway.
     pub run_dependents: bool,
+    /// Whether two attempts of a job may run at once. From feature level 9 on.
+    pub allows_overlap: bool,
     /// If more jobs fail, the rest are closed; 0: no limit.
     pub max_failed: u32,
     /// Tells workers how to interpret bodies.
@@ -78,6 +80,17 @@ pub enum Outcome {
     Cancelled = 4,
     /// Failed, and not to be retried.
     FailedForGood = 5,
+    /// Like `Released`, but the job waits if this keeps happening. From feature level 9 on.
+    Declined = 6,
+    /// Like `Declined`, because the worker could not start the job. If this keeps happening, the job is held.
+    NotStarted = 7,
+}
+
+impl Outcome {
+    /// Whether the job is returned without using up an attempt.
+    pub fn gives_back(self) -> bool {
+        matches!(self, Outcome::Released | Outcome::Declined | Outcome::NotStarted)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -61,8 +61,14 @@ pub const PRIORITY_DEFAULT: i32 = 1_000;
 /// Up to this attempt, a job that goes back before it has begun keeps its place. Later it goes last, so that a job that
 /// no worker wants holds up no others.
 pub const PLACE_KEPT_ATTEMPTS: u32 = 3;
-/// Maximum number of attempts of a job.
+/// Maximum number of attempts that an owner can ask for at once.
 pub const ATTEMPTS_MAX: u32 = 1_000;
+/// Longest wait of a job that workers keep returning, ms.
+pub const RETURN_WAIT_MS_MAX: u64 = 30_000;
+/// Number of returns in a row that a job's status log records. Otherwise the log could grow without limit.
+pub const RETURNS_LOGGED_MAX: u32 = 100;
+/// A job is held once workers have failed to start it this many times in a row, which takes at least 20 minutes.
+pub const NOT_STARTED_MAX: u32 = 50;
 /// Maximum number of cores of a job: more than any machine has.
 pub const CORES_MAX: u32 = 100_000;
 /// Maximum run time, s: a year.
@@ -72,6 +78,12 @@ pub const WALL_TIME_S_MAX: u32 = 366 * 86_400;
 pub const LIVE_JOBS_MAX: u64 = 1_000_000_000;
 /// Highest sequence number in a shard. Numbers are never reused.
 pub const SEQ_MAX: u64 = moso_proto::id::SEQ_MAX;
+
+/// Maximum number of a job's leases at a feature level, including those that were returned. Records of attempts have 31
+/// bits for it.
+pub fn leases_max(level: u32) -> u32 {
+    if level >= moso_proto::level::OUTAGES { 1_000_000_000 } else { ATTEMPTS_MAX }
+}
 
 const _: () = {
     assert!(SUBMISSION_BYTES_MAX >= BODY_BYTES_HARD_MAX);

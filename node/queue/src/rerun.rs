@@ -2,7 +2,7 @@
 
 use crate::command::Rerun;
 use crate::job::{EndedJob, Reason, Report, StepOf};
-use crate::limits::{ATTEMPTS_MAX, COMMAND_JOBS_MAX};
+use crate::limits::{COMMAND_JOBS_MAX, leases_max};
 use crate::task::{EndedTask, Task};
 use bytes::Bytes;
 use moso_proto::JobState;
@@ -16,6 +16,8 @@ const BYTES_MAX: usize = 1024 * 1024;
 pub struct ArchivedTask {
     /// The value of [`Machine::rounds`](crate::Machine::rounds) before the archive was read.
     pub round: u64,
+    /// The feature level at which the command will be applied.
+    pub level: u32,
     pub task: EndedTask,
     /// Number of the step whose jobs these are, or of the plain task.
     pub step: u64,
@@ -38,7 +40,7 @@ impl ArchivedTask {
     /// `jobs`: the archive's records of the task's jobs. `unmade`: positions of array jobs that do not live and have no
     /// record there.
     pub fn new(
-        round: u64,
+        (round, level): (u64, u32),
         (task, step): (EndedTask, u64),
         lives: bool,
         mut jobs: BTreeMap<u32, EndedJob>,
@@ -53,7 +55,7 @@ impl ArchivedTask {
             Some((at, EndedJob { job, key: record.key_at(at, key), created_ms, ended_ms, worker, report, step: of }))
         }));
         jobs.retain(|_, job| job.job.state != JobState::Finished);
-        ArchivedTask { round, task, step, lives, jobs }
+        ArchivedTask { round, level, task, step, lives, jobs }
     }
 
     /// The record of the step or plain task.
@@ -63,7 +65,7 @@ impl ArchivedTask {
 
     /// Chooses the wanted jobs, and those that were closed because of them. Those in `gone` cannot run.
     pub fn choose(&self, gone: &BTreeSet<u64>, wanted: impl Fn(&EndedJob) -> bool) -> Chosen {
-        let can_run = |job: &EndedJob| job.job.attempt < ATTEMPTS_MAX && !gone.contains(&job.job.seq);
+        let can_run = |job: &EndedJob| job.job.attempt < leases_max(self.level) && !gone.contains(&job.job.seq);
         let asked = self.jobs.iter().filter(|(_, job)| can_run(job) && wanted(job));
         let asked: BTreeSet<u32> = asked.map(|(&at, _)| at).collect();
         let Some(deps) = self.task.task.deps() else {

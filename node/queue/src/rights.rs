@@ -70,6 +70,8 @@ pub struct Principal {
     pub issued_s: u64,
     /// When the caller's credentials expire, Unix s; 0: with the connection.
     pub expires_s: u64,
+    /// The user who has asked a node for this worker's token.
+    pub sponsor: Option<Arc<str>>,
 }
 
 impl Principal {
@@ -91,6 +93,19 @@ impl Principal {
             }
         }
         principal
+    }
+
+    /// A worker that `sponsor` has started. No user's name contains a space, so it has no owner's rights.
+    pub fn sponsored(sponsor: &str, queues: &[String]) -> Self {
+        let (user, sponsor) = (format!("worker of {sponsor}").into(), Some(sponsor.into()));
+        let mut principal = Principal { user, sponsor, ..Principal::default() };
+        principal.worker.add(queues);
+        principal
+    }
+
+    /// The user to whom the caller's sessions belong, and whose lock and revocations apply.
+    pub fn responsible(&self) -> &str {
+        self.sponsor.as_deref().unwrap_or(&self.user)
     }
 
     /// Whether the caller is not authenticated.
@@ -175,6 +190,13 @@ mod tests {
         assert!(dan.may_read("bob", "top") && !dan.may_steer("bob", "top"));
         let all = Principal::granted(&Grants { roles: vec!["worker:*".parse().unwrap()], ..grants });
         assert!(all.may_work("D") && !all.may_submit("dan", ""));
+    }
+
+    #[test]
+    fn a_sponsored_worker_has_none_of_its_sponsors_other_rights() {
+        let worker = Principal::sponsored("anna", &["CERN".into()]);
+        assert!(worker.may_work("CERN") && !worker.may_work("BNL") && worker.responsible() == "anna");
+        assert!(!worker.may_submit("anna", "") && !worker.may_steer("anna", "") && !worker.may_read("anna", ""));
     }
 
     #[test]

@@ -93,6 +93,8 @@ pub struct Task {
     pub retry: RetryPolicy,
     /// Whether jobs that depend on a failed one run anyway.
     pub run_dependents: bool,
+    /// Whether two attempts of a job may run at once. From feature level 9 on.
+    pub allows_overlap: bool,
     /// If more jobs fail, the rest are closed; 0: no limit.
     pub max_failed: u32,
     /// Tells workers how to interpret bodies.
@@ -148,6 +150,7 @@ impl Task {
             expires_at_ms: submit.expires_at_ms,
             retry: RetryPolicy { max_attempts: submit.retry.max_attempts.clamp(1, ATTEMPTS_MAX), ..submit.retry },
             run_dependents: submit.run_dependents,
+            allows_overlap: submit.allows_overlap,
             max_failed: submit.max_failed,
             body_type: submit.body_type.clone(),
             submission: submit.submission,
@@ -331,7 +334,7 @@ impl Task {
         ] {
             out.put_u32(number);
         }
-        out.put_u8(u8::from(self.run_dependents));
+        out.put_flags([self.run_dependents, self.allows_overlap]);
         out.put_u8(u8::from(self.array));
         out.put_u8(self.rest_state as u8);
         out.extend_from_slice(&self.submission);
@@ -390,7 +393,7 @@ impl Task {
             backoff_ceiling_ms: get.u32()?,
         };
         let max_failed = get.u32()?;
-        let (run_dependents, array) = (get.bool()?, get.bool()?);
+        let ([run_dependents, allows_overlap], array) = (get.flags()?, get.bool()?);
         let rest_state = JobState::from_number(get.u8()?).ok_or_else(|| get.damaged())?;
         let submission = get.id128()?;
         let (name, body_type) = (get.str()?, get.str()?);
@@ -418,6 +421,7 @@ impl Task {
             expires_at_ms,
             retry,
             run_dependents,
+            allows_overlap,
             max_failed,
             body_type,
             submission,

@@ -2,6 +2,7 @@
 //! periodic tasks.
 
 mod clock;
+pub mod downtimes;
 mod leading;
 pub mod leases;
 mod periodic;
@@ -12,6 +13,7 @@ pub mod timeouts;
 use crate::core::{Core, Rejected};
 use crate::machine::{Entry, Priority};
 use bytes::Bytes;
+use downtimes::Downtimes;
 use leading::Leading;
 pub use leading::Wait;
 use leases::ExpiryPolicy;
@@ -32,6 +34,7 @@ use timeouts::TimeoutTable;
 pub struct Policy {
     pub expiry: ExpiryPolicy,
     pub timeouts: Arc<TimeoutTable>,
+    pub downtimes: Arc<Downtimes>,
     /// The cluster's feature level.
     pub level: u32,
 }

@@ -43,6 +43,8 @@ pub struct LeasedJob {
     pub spare_attempt: bool,
     pub runs_once: bool,
     pub has_named_limit: bool,
+    pub allows_overlap: bool,
+    pub lost_workers: u32,
     pub body_type: Arc<str>,
     /// Only if its worker needs it.
     pub owner: Option<Arc<str>>,
@@ -303,6 +305,8 @@ pub(crate) mod tests {
             spare_attempt: false,
             runs_once: false,
             has_named_limit: false,
+            allows_overlap: false,
+            lost_workers: 0,
             body_type: "".into(),
             owner: None,
             wall_time_s: 0,

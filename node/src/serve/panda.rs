@@ -90,7 +90,13 @@ impl Node for ThisNode {
         // An unreadable header counts as a bad token, not as none.
         let authorization = head.headers.get(AUTHORIZATION).map(|value| value.to_str().unwrap_or_default());
         let caller = head.extensions.get::<ConnectInfo<Caller>>().map(|ConnectInfo(caller)| caller);
-        self.guard.identify_as_member(authorization, caller)
+        let who = self.guard.identify_as_member(authorization, caller)?;
+        match who.sponsor {
+            Some(_) => {
+                Err(self.guard.forbid(&who, "worker", "a provisioned worker's token is not valid for PanDA's API"))
+            }
+            None => Ok(who),
+        }
     }
 
     fn login_providers(&self) -> Vec<v1::LoginProvider> {

@@ -43,6 +43,7 @@ use moso_proto::v1::login_server::LoginServer;
 use moso_proto::v1::provisioning_server::ProvisioningServer;
 use moso_proto::v1::sites_server::SitesServer;
 use moso_proto::v1::tasks_server::TasksServer;
+use moso_proto::v1::worker_tokens_server::WorkerTokensServer;
 use moso_proto::v1::workers_server::WorkersServer;
 use moso_rucio::Rucio;
 use moso_uploads::{Sandboxes, Uploads};
@@ -223,6 +224,7 @@ async fn serve_api(
         .add_service(workers)
         .add_service(admin)
         .add_service(sites)
+        .add_service(WorkerTokensServer::new(provisioning.clone()))
         .add_service(ProvisioningServer::new(provisioning))
         .add_service(login)
         .add_service(BackupsServer::new(backups))

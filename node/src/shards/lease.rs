@@ -194,6 +194,8 @@ impl LocalShards {
         let store = store.ok_or_else(|| Fault::not_leader(shard))?;
         let mut leases = Vec::with_capacity(jobs.len());
         let mut bytes = 0;
+        let overlap =
+            self.node_state.meta.load().outages().get(&queue.name).is_some_and(|outages| outages.allow_overlap);
         let step_jobs = BODIES_STEP_BYTES / self.body_bytes.load(Ordering::Relaxed).max(1);
         'steps: for step in jobs.chunks(step_jobs.clamp(BODIES_STEP_MIN, BODIES_STEP_MAX)) {
             let bodies = match bodies(&store, step) {
@@ -206,7 +208,7 @@ impl LocalShards {
                     break 'steps;
                 }
                 bytes += body.len();
-                leases.push(lease(shard, job, body, queue));
+                leases.push(lease(shard, job, body, queue, overlap));
             }
         }
         if let Some(average) = bytes.checked_div(leases.len()) {
@@ -292,7 +294,7 @@ fn bodies(store: &StateStore, jobs: &[LeasedJob]) -> Result<Vec<Bytes>, Error> {
     Ok(jobs.iter().map(body).collect())
 }
 
-fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry) -> v1::Lease {
+fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry, queue_allows_overlap: bool) -> v1::Lease {
     v1::Lease {
         job_id: ShardId(shard).id(job.seq),
         attempt: job.attempt,
@@ -311,6 +313,8 @@ fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry) -> v1::Le
         owner: job.owner.as_deref().unwrap_or_default().to_owned(),
         spare_attempt: job.spare_attempt,
         runs_once: job.runs_once,
+        allows_overlap: job.allows_overlap || queue_allows_overlap,
+        lost_workers: job.lost_workers,
         outage_grace_s: if job.has_named_limit { 0 } else { moso_proto::worker::OUTAGE_GRACE_S_MAX },
     }
 }

@@ -18,6 +18,7 @@ use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
 use moso_shard::group::Progress;
 use moso_shard::jobs::Policy;
+use moso_shard::jobs::downtimes::Downtimes;
 use moso_shard::jobs::leases::ExpiryPolicy;
 use moso_shard::jobs::timeouts::TimeoutTable;
 use moso_shard::{Floors, Replica};
@@ -298,6 +299,7 @@ pub fn policy(meta: &MetaView) -> Policy {
             breaker_percent: meta.setting(&setting::EXPIRY_BREAKER_PERCENT),
         },
         timeouts: Arc::new(TimeoutTable::new(meta.timeouts(), |name| meta.queue(name).map(|q| q.id))),
+        downtimes: Arc::new(Downtimes::of(meta)),
         level: meta.level(),
     }
 }

@@ -67,7 +67,7 @@ pub(super) fn worker(data: &[u8]) {
     let results: Vec<_> = frame
         .results
         .into_iter()
-        .filter_map(|result| Some((result.job_id as u16 % 3, fault(frames::read(result))?)))
+        .filter_map(|result| Some((result.job_id as u16 % 3, fault(frames::read(result, moso_proto::level::LEVEL))?)))
         .collect();
     let read = results.len();
     let parts = frames::split(results);

@@ -171,7 +171,13 @@ impl Oracle {
         let known = |seq| self.ended.contains_key(&seq) || self.machine.job(seq).is_some();
         let unmade = (0..count).filter(|at| !known(first + u64::from(*at)));
         let lives = self.machine.task(step).is_some();
-        let archived = ArchivedTask::new(self.machine.rounds(), (ended, step), lives, jobs.collect(), unmade);
+        let archived = ArchivedTask::new(
+            (self.machine.rounds(), self.machine.level()),
+            (ended, step),
+            lives,
+            jobs.collect(),
+            unmade,
+        );
         let chosen = archived.choose(&BTreeSet::new(), |_| true);
         let body = |seq| Ok::<_, ()>(self.bodies.get(&seq).cloned());
         let (rerun, count, _) = archived.command(&chosen.jobs, 2, "operator", body).ok()?;

@@ -192,6 +192,7 @@ impl Plan {
         Policy {
             expiry: ExpiryPolicy { grace_ms: self.grace_ms, breaker_percent: self.breaker_percent },
             timeouts: Arc::new(TimeoutTable::new(&Timeouts { rows }, |_| None)),
+            downtimes: Arc::default(),
             level: self.level,
         }
     }

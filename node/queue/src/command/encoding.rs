@@ -269,7 +269,7 @@ impl Submit {
         }
         out.put_u64(self.not_before_ms);
         out.put_u64(self.expires_at_ms);
-        out.put_u8(u8::from(self.run_dependents));
+        out.put_flags([self.run_dependents, self.allows_overlap]);
         out.put_u32(self.max_failed);
         out.put_str(&self.body_type);
         out.put_bytes(&self.body);
@@ -305,7 +305,7 @@ impl Submit {
             backoff_ceiling_ms: get.u32()?,
         };
         let (not_before_ms, expires_at_ms) = (get.u64()?, get.u64()?);
-        let (run_dependents, max_failed) = (get.bool()?, get.u32()?);
+        let ([run_dependents, allows_overlap], max_failed) = (get.flags()?, get.u32()?);
         let (body_type, body, array) = (get.str()?, get.bytes()?, get.u32()?);
         let count = get.count(5)?;
         let mut jobs = Vec::with_capacity(count);
@@ -330,6 +330,7 @@ impl Submit {
             not_before_ms,
             expires_at_ms,
             run_dependents,
+            allows_overlap,
             max_failed,
             body_type,
             body,
@@ -519,6 +520,8 @@ fn get_result(get: &mut Get) -> Result<JobResult, Error> {
         3 => Outcome::Released,
         4 => Outcome::Cancelled,
         5 => Outcome::FailedForGood,
+        6 => Outcome::Declined,
+        7 => Outcome::NotStarted,
         _ => return Err(get.damaged()),
     };
     let report = if byte & REPORT != 0 { Some(Box::new(Report::decode(get)?)) } else { None };

@@ -2,11 +2,12 @@
 
 use super::Machine;
 use super::refusal::rest_refusal;
-use crate::command::{ActRefusal, Action, Reply, Target};
+use crate::command::{ActRefusal, Action, Outcome, Reply, Target};
 use crate::effect::{Change, Effects};
 use crate::job::{Job, Reason, Report, killed_state};
 use crate::limits::ATTEMPTS_MAX;
 use crate::plan::Stage;
+use crate::tables::Setbacks;
 use crate::task::{RestEnd, Task};
 use moso_proto::{JobState, level};
 use std::collections::BTreeSet;
@@ -118,6 +119,7 @@ impl Machine {
                 self.log_change(seq, JobState::Throttled, Reason::Held, actor, text, effects);
             }
             Action::Release => {
+                self.setbacks.edit(&seq).into_iter().for_each(Setbacks::forget_returns);
                 match job.state {
                     state if state.is_leased() => {
                         self.jobs.edit(seq).expect("just looked at").reason = Reason::None;
@@ -133,8 +135,8 @@ impl Machine {
                 self.log_change(seq, state, Reason::None, actor, "released", effects);
             }
             Action::Retry(attempts) => {
-                let job_mut = self.jobs.edit(seq).expect("just looked at");
-                job_mut.last_attempt = job.last_attempt.saturating_add(*attempts).min(ATTEMPTS_MAX);
+                let last_attempt = job.last_attempt.saturating_add(*attempts).min(self.leases_max());
+                self.jobs.edit(seq).expect("just looked at").last_attempt = last_attempt;
                 if job.state == JobState::Defined && job.reason == Reason::BackOff {
                     self.make_ready(seq, 0, Reason::None, effects);
                 }
@@ -389,7 +391,7 @@ impl Machine {
             let report =
                 Report { errors: vec![("jobDispatcher".into(), i32::from(code), text.into())], ..Report::default() };
             if leased {
-                self.end_attempt(seq, Reason::TimedOut, report, false, None, effects);
+                self.end_attempt(seq, Reason::TimedOut, report, Outcome::Failed, None, effects);
             } else {
                 // The job is not leased, so there is no attempt to fail.
                 self.end_job(seq, JobState::Failed, Reason::TimedOut, report, effects);

@@ -3,11 +3,12 @@
 use super::Machine;
 use super::attempts::has_run;
 use crate::class::ClassKey;
-use crate::command::Reply;
+use crate::command::{Outcome, Reply};
 use crate::effect::Effects;
 use crate::job::{Job, Reason, Report};
-use crate::limits::{ATTEMPTS_MAX, PLACE_KEPT_ATTEMPTS};
+use crate::limits::{ATTEMPTS_MAX, PLACE_KEPT_ATTEMPTS, RETURNS_LOGGED_MAX};
 use crate::plan::Then;
+use crate::tables::Setbacks;
 use crate::task::Task;
 use moso_proto::{JobState, level};
 
@@ -85,7 +86,7 @@ impl Machine {
                 continue;
             }
             self.signal(seq, true, effects);
-            self.end_attempt(seq, Reason::LostHeartbeat, lost_heartbeat(), false, None, effects);
+            self.end_attempt(seq, Reason::LostHeartbeat, lost_heartbeat(), Outcome::Failed, None, effects);
         }
         Reply::Done
     }
@@ -94,9 +95,9 @@ impl Machine {
     pub(super) fn unheld(&mut self, session: u64, jobs: &[(u64, u32)], effects: &mut Effects) -> Reply {
         for &(seq, attempt) in jobs {
             let leased = |job: &Job| job.state.is_leased() && job.attempt == attempt && job.session == session;
-            let Some(job) = self.jobs.edit_if(seq, leased) else { continue };
-            job.last_attempt = (job.last_attempt + 1).min(ATTEMPTS_MAX);
-            self.end_attempt(seq, Reason::Unheld, Report::default(), false, None, effects);
+            if self.jobs.get(seq).is_some_and(leased) {
+                self.end_attempt(seq, Reason::Unheld, Report::default(), Outcome::Released, None, effects);
+            }
         }
         Reply::Done
     }
@@ -107,10 +108,12 @@ impl Machine {
         seq: u64,
         reason: Reason,
         report: Report,
-        for_good: bool,
+        outcome: Outcome,
         then: Option<Then>,
         effects: &mut Effects,
     ) {
+        let (for_good, given_back) = (outcome == Outcome::FailedForGood, outcome.gives_back());
+        let return_wait_ms = given_back.then(|| self.note_return(seq, outcome, &report));
         let job = self.jobs.get(seq).expect("the caller holds a live job").clone();
         if job.kill != 0 {
             return self.end_job(seq, JobState::Cancelled, Reason::Killed, report, effects);
@@ -125,7 +128,9 @@ impl Machine {
         if for_good || job.attempt >= job.last_attempt {
             return self.end_job(seq, JobState::Failed, reason, report, effects);
         }
-        let given_back = matches!(reason, Reason::Released | Reason::Unheld);
+        if !given_back {
+            self.note_failure(seq, reason);
+        }
         let task = self.tasks.get(&job.task).expect("a live job has a live task");
         let closed = match job.reason {
             _ if task.too_many_failed() => Some(Reason::TooManyFailures),
@@ -137,12 +142,19 @@ impl Machine {
             let (state, reason) = if given_back { (JobState::Closed, closed) } else { (JobState::Failed, reason) };
             return self.end_job(seq, state, reason, report, effects);
         }
-        let wait = if given_back { 0 } else { task.retry.wait_ms(seq, job.attempt) };
-        self.log_attempt(&job, reason, job.last_attempt == last_attempt, &report, effects);
+        let wait = return_wait_ms.unwrap_or_else(|| task.retry.wait_ms(seq, job.attempt - self.given_back(seq)));
+        if outcome == Outcome::Declined && self.setbacks(seq).is_some_and(|so_far| so_far.returns > RETURNS_LOGGED_MAX)
+        {
+            self.logged.remove(&seq);
+        } else {
+            self.log_attempt(&job, reason, job.last_attempt == last_attempt, &report, effects);
+        }
         self.holders.release(job.session);
         self.prepare_next(&job, then, given_back, &report, effects);
-        let ready_ms = self.now_ms.saturating_add(wait);
-        if job.reason == Reason::Held || self.tasks[&job.task].is_paused() {
+        let hold = self.setbacks(seq).and_then(Setbacks::hold_reason);
+        let ready_ms = self.now_ms.saturating_add(if hold.is_some() { 0 } else { wait });
+        hold.iter().for_each(|why| self.log_change(seq, JobState::Throttled, Reason::Held, "moso", why, effects));
+        if hold.is_some() || job.reason == Reason::Held || self.tasks[&job.task].is_paused() {
             self.set_state(seq, JobState::Throttled, Reason::Held, effects);
             self.jobs.edit(seq).expect("just set").ready_ms = ready_ms;
         } else {
@@ -157,7 +169,8 @@ impl Machine {
     /// the owner allowed only one, the job must not run twice.
     fn not_counted(&mut self, mut job: Job) -> Job {
         let allowed = self.tasks[&job.task].retry.max_attempts;
-        if allowed > 1 && job.last_attempt < allowed.saturating_mul(3).min(ATTEMPTS_MAX) {
+        let most = allowed.saturating_mul(3).min(ATTEMPTS_MAX) + self.given_back(job.seq);
+        if allowed > 1 && job.last_attempt < most.min(self.leases_max()) {
             job.last_attempt += 1;
             self.jobs.edit(job.seq).expect("the caller holds a live job").last_attempt = job.last_attempt;
         }

@@ -23,6 +23,7 @@ mod reclass;
 mod refusal;
 mod rerun;
 mod results;
+mod setbacks;
 mod submit;
 mod time;
 mod workflow;
@@ -36,7 +37,7 @@ use crate::notice::Notices;
 use crate::plan::{Sample, Stage};
 use crate::rows::{self, Row};
 use crate::tables::{
-    ClassTable, Counters, Holders, Logged, QueueUse, Records, Slots, Submissions, Tasks, Usage, Volatile,
+    ClassTable, Counters, Holders, Logged, QueueUse, Records, Setbacks, Slots, Submissions, Tasks, Usage, Volatile,
 };
 use crate::task::{EndedTask, Task};
 use crate::time::Jumps;
@@ -80,6 +81,7 @@ pub struct Machine {
     pub(crate) queue_use: Records<QueueUse>,
     pub(crate) jumps: Records<Jumps>,
     pub(crate) logged: Records<Logged>,
+    pub(crate) setbacks: Records<Setbacks>,
     /// Indexes of live workflows and notifications. Loading rebuilds them.
     pub(crate) by_owner: BTreeSet<(Arc<str>, u64)>,
     pub(crate) due_workflows: BTreeSet<u64>,
@@ -112,6 +114,7 @@ impl Machine {
             queue_use: Records::default(),
             jumps: Records::default(),
             logged: Records::default(),
+            setbacks: Records::default(),
             by_owner: BTreeSet::new(),
             due_workflows: BTreeSet::new(),
             due_notices: BTreeSet::new(),
@@ -141,6 +144,7 @@ impl Machine {
         self.queue_use.take_marks(effects);
         self.jumps.take_marks(effects);
         self.logged.take_marks(effects);
+        self.setbacks.take_marks(effects);
         Ok(())
     }
 
@@ -272,7 +276,7 @@ impl Machine {
             + self.classes.memory_bytes()
             + self.known.len() * 64
             + self.holders.len() * 96
-            + self.logged.len() * 192
+            + (self.logged.len() + self.setbacks.len()) * 192
             + (self.workflows.len() + self.notices.len()) * 512
     }
 
@@ -309,7 +313,7 @@ impl Machine {
         let tables = [self.workflows.digest(), self.notices.digest(), self.usage.digest(), self.counters.digest()];
         tables
             .into_iter()
-            .chain([self.queue_use.digest(), self.jumps.digest(), self.logged.digest()])
+            .chain([self.queue_use.digest(), self.jumps.digest(), self.logged.digest(), self.setbacks.digest()])
             .fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)
     }
 
@@ -373,6 +377,7 @@ impl Machine {
         effects: &mut Effects,
     ) -> Option<u64> {
         let mut job = self.jobs.remove(seq)?;
+        self.setbacks.remove(&seq);
         if let Some(jumps) = self.jumps.get(&()) {
             for time_ms in [&mut job.ready_ms, &mut job.leased_ms, &mut job.started_ms] {
                 *time_ms = jumps.caught_up_ms(*time_ms);

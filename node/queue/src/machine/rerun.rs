@@ -6,7 +6,7 @@ use crate::command::{ActRefusal, Amend, Reply, Rerun};
 use crate::effect::Effects;
 use crate::error::Refusal;
 use crate::job::{Attempt, EndedJob, Job, Reason};
-use crate::limits::{ATTEMPTS_MAX, LIVE_JOBS_MAX};
+use crate::limits::LIVE_JOBS_MAX;
 use crate::plan::Stage;
 use crate::rows::{self, Row};
 use crate::task::EndedTask;
@@ -81,7 +81,7 @@ impl Machine {
         let step = &self.tasks[&task];
         let Some(plan) = step.plan.as_ref().filter(|plan| plan.stage == Stage::Stopped) else { return false };
         let is_back =
-            |scout: u64| jobs.iter().any(|(ended, _)| ended.job.seq == scout && ended.job.attempt < ATTEMPTS_MAX);
+            |scout: u64| jobs.iter().any(|(ended, _)| ended.job.seq == scout && ended.job.attempt < self.leases_max());
         step.role.is_some()
             && !step.is_live()
             && step.finished() == 0
@@ -165,7 +165,7 @@ impl Machine {
         // A job cannot be rerun once a job that depends on it has stopped waiting.
         let runs = |child: &u64| self.jobs.get(*child).is_some_and(|child| child.unmet == 0);
         let follows = !task.run_dependents && children.iter().any(runs);
-        if !has_ended || !failed || follows || old.attempt >= ATTEMPTS_MAX {
+        if !has_ended || !failed || follows || old.attempt >= self.leases_max() {
             return false;
         }
         let attempts = if attempts == 0 { task.retry.max_attempts.max(1) } else { attempts };
@@ -180,7 +180,7 @@ impl Machine {
         let mut job = Job::new(old.seq, task_seq, class, JobState::Waiting, self.now_ms);
         job.reason = Reason::Parents;
         (job.priority, job.attempt, job.session) = (old.priority, old.attempt, old.session);
-        job.last_attempt = old.attempt.saturating_add(attempts).min(ATTEMPTS_MAX);
+        job.last_attempt = old.attempt.saturating_add(attempts).min(self.leases_max());
         job.leased_ms = old.leased_ms.min(self.now_ms);
         self.jobs.insert(job);
         self.classes.counts_mut(class)[JobState::Waiting as usize] += 1;

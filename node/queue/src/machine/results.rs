@@ -4,7 +4,6 @@ use super::Machine;
 use crate::command::{JobResult, Outcome, Reply, ResultStatus};
 use crate::effect::Effects;
 use crate::job::{Job, Reason, Report};
-use crate::limits::ATTEMPTS_MAX;
 use crate::plan::{Rule, Then};
 use crate::task::Task;
 use moso_proto::{Code, JobState, level};
@@ -44,7 +43,7 @@ impl Machine {
         let leased = job.state.is_leased();
         // The lease has expired, but no other worker has the job yet, so the work is not wasted.
         let waits = matches!(job.state, JobState::Activated | JobState::Defined | JobState::Throttled);
-        let (seq, task, last) = (job.seq, job.task, job.last_attempt);
+        let (seq, task) = (job.seq, job.task);
         let report = result.report.map_or_else(Report::default, |r| *r);
         match result.outcome {
             Outcome::Finished if waits && self.merges_all(task) => return ResultStatus::Refused(Code::StaleAttempt),
@@ -55,7 +54,6 @@ impl Machine {
                 self.end_job(seq, JobState::Finished, Reason::None, report, effects);
             }
             Outcome::Failed | Outcome::FailedForGood | Outcome::Cancelled if leased => {
-                let for_good = result.outcome == Outcome::FailedForGood;
                 let rules = self.tasks[&task].plan.as_ref().map_or(&[][..], |plan| &plan.rules);
                 let then = match (Rule::find(rules, &report), result.then) {
                     // The leader has fitted the task's rule to the workers that it knows.
@@ -66,16 +64,14 @@ impl Machine {
                     }
                     (own, common) => own.or(common),
                 };
-                self.end_attempt(seq, Reason::WorkerFailed, report, for_good, then, effects);
+                self.end_attempt(seq, Reason::WorkerFailed, report, result.outcome, then, effects);
             }
-            Outcome::Released if leased => {
-                // The attempt does not count, so one more is allowed, up to the limit for all jobs.
-                self.jobs.edit(seq).expect("guarded").last_attempt = (last + 1).min(ATTEMPTS_MAX);
+            outcome if leased && outcome.gives_back() => {
                 let then = result.then.filter(|then| *then == Then::Elsewhere && self.level >= level::PLACEMENT);
-                self.end_attempt(seq, Reason::Released, report, false, then, effects);
+                self.end_attempt(seq, Reason::Released, report, outcome, then, effects);
             }
             // The attempt was already counted as lost, so a late failure changes nothing for the job.
-            Outcome::Released if waits => self.keep_late(seq, JobState::Closed, &report, effects),
+            outcome if waits && outcome.gives_back() => self.keep_late(seq, JobState::Closed, &report, effects),
             _ if waits => self.keep_late(seq, JobState::Failed, &report, effects),
             _ => return ResultStatus::Refused(Code::WrongState),
         }

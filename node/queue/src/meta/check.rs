@@ -3,6 +3,7 @@
 use super::{RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, limits};
 use moso_proto::exclusion::{self, Exclusion};
 use moso_proto::object::account::{Account, fields_of};
+use moso_proto::object::outages::Outages;
 use moso_proto::object::share_rules::{self, ShareRules};
 use moso_proto::object::{Node, ObjectError, Queue, Rules, Setting, ShardTable, Share, Timeouts, User, kind};
 use moso_proto::rules::FaultThen;
@@ -32,6 +33,7 @@ pub(super) fn canonical(object_kind: &str, name: &str, json: &str, level: u32) -
         kind::RULES => typed(object_kind, json, check_rules),
         kind::SETTING => typed(object_kind, json, |value| check_setting(name, value)),
         exclusion::KIND if level >= level::PLACEMENT => typed(object_kind, json, check_exclusion),
+        kind::OUTAGES if level >= level::OUTAGES => typed(object_kind, json, check_outages),
         kind::NODE => typed(object_kind, json, check_node),
         kind::SHARDS => typed(object_kind, json, check_shards),
         _ if object_kind == kind::PANDA_QUEUE || kind::PANDA.contains(&object_kind) => {
@@ -121,6 +123,13 @@ fn check_queue(queue: &Queue) -> Result<()> {
 fn check_exclusion(exclusion: &Exclusion) -> Result<()> {
     let max = limits::REASON_BYTES_MAX;
     require(exclusion.reason.len() <= max, || format!("reason has at most {max} bytes"))
+}
+
+fn check_outages(outages: &Outages) -> Result<()> {
+    let Some(downtime) = &outages.downtime else { return Ok(()) };
+    let (from_ms, until_ms, max) = (downtime.from_ms, downtime.until_ms, limits::REASON_BYTES_MAX);
+    require(from_ms <= until_ms, || format!("the downtime ends at {until_ms}, before it begins at {from_ms}"))?;
+    require(downtime.reason.len() <= max, || format!("reason has at most {max} bytes"))
 }
 
 fn check_pool(pool: &Queue) -> Result<()> {

@@ -10,6 +10,7 @@ use super::{MetaError, MetaMachine, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEF
 use crate::class::Numbers;
 use moso_proto::exclusion::{self, Exclusion, State};
 use moso_proto::object::account::Account;
+use moso_proto::object::outages::Outages;
 use moso_proto::object::share_rules::ShareRules;
 use moso_proto::object::{Node, Queue, QueueState, Rules, Setting, ShardTable, Share, Timeouts, User, kind};
 use moso_proto::setting::{self, Schema};
@@ -102,6 +103,7 @@ pub struct MetaView {
     /// The queues that read from each storage. `None`: it must be recomputed.
     readers: Option<Arc<BTreeMap<String, Vec<u32>>>>,
     exclusions: Arc<BTreeMap<String, Exclusion>>,
+    outages: Arc<BTreeMap<String, Outages>>,
     shares: Arc<Named<ShareEntry>>,
     users: Arc<Named<UserEntry>>,
     accounts: Arc<BTreeMap<String, Account>>,
@@ -242,6 +244,7 @@ impl MetaView {
             exclusion::KIND => {
                 set(Arc::make_mut(&mut self.exclusions), name.to_owned(), object.map(typed).transpose()?)
             }
+            kind::OUTAGES => set(Arc::make_mut(&mut self.outages), name.to_owned(), object.map(typed).transpose()?),
             kind::SHARE => {
                 let entry = object.map(share_entry).transpose()?;
                 Arc::make_mut(&mut self.shares).put(name, entry.map(|e| (e.id, e)), |e| e.id);
@@ -339,6 +342,11 @@ impl MetaView {
     pub fn readers(&self, storage: &str) -> impl Iterator<Item = &QueueEntry> {
         let queues = self.readers.as_ref().and_then(|readers| readers.get(storage));
         queues.into_iter().flatten().filter_map(|&queue| self.queue_by_id(queue))
+    }
+
+    /// By the name of the queue.
+    pub fn outages(&self) -> &BTreeMap<String, Outages> {
+        &self.outages
     }
 
     /// All decisions about queues and machines by name, also those that have ended.

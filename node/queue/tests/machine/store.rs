@@ -154,7 +154,13 @@ impl Store {
         let known = |at: &u32| self.ended_jobs.contains_key(&(first + u64::from(*at)));
         let lives = |at: &u32| machine.job(first + u64::from(*at)).is_some();
         let unmade = (0..count).filter(|at| !known(at) && !lives(at));
-        Some(ArchivedTask::new(machine.rounds(), (ended, task), live.is_some(), jobs.collect(), unmade))
+        Some(ArchivedTask::new(
+            (machine.rounds(), machine.level()),
+            (ended, task),
+            live.is_some(),
+            jobs.collect(),
+            unmade,
+        ))
     }
 
     /// More jobs for a task, with what a leader reads if it has ended.

@@ -204,6 +204,7 @@ pub fn submit() -> impl Strategy<Value = Submit> {
                 not_before_ms,
                 expires_at_ms,
                 run_dependents,
+                allows_overlap: max_failed % 2 == 1,
                 max_failed,
                 body_type,
                 body: vec![7; array as usize].into(),
@@ -248,6 +249,8 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
         Outcome::Failed,
         Outcome::Failed,
         Outcome::Released,
+        Outcome::Declined,
+        Outcome::NotStarted,
         Outcome::Cancelled,
         Outcome::FailedForGood,
     ])

@@ -7,8 +7,8 @@
 //! All times are milliseconds of the leader's monotonic clock.
 
 use crate::limits::{EXPIRIES_PER_SECOND_MIN, EXPIRY_SESSIONS_MIN, EXPIRY_WINDOW_MS, LEASE_BUCKET_MS, LEASE_LOOK_MS};
-use moso_queue::Machine;
 use moso_queue::task::mix;
+use moso_queue::{Job, Machine};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// When leases expire.
@@ -99,8 +99,14 @@ impl LeaseTable {
     }
 
     /// Jobs whose leases have expired at `now_ms`, with their attempts. The caller proposes their expiry. Call this
-    /// only while no other replica can lead.
-    pub fn expired(&mut self, machine: &Machine, now_ms: u64, policy: ExpiryPolicy) -> Vec<(u64, u32)> {
+    /// only while no other replica can lead. `is_protected`: the job keeps its lease although its worker is silent.
+    pub fn expired(
+        &mut self,
+        machine: &Machine,
+        now_ms: u64,
+        policy: ExpiryPolicy,
+        is_protected: impl Fn(&Job) -> bool,
+    ) -> Vec<(u64, u32)> {
         self.refill(machine, now_ms);
         let mut silent = Vec::new();
         let mut again = Vec::new();
@@ -119,6 +125,8 @@ impl LeaseTable {
                         self.held.remove(&session);
                     }
                     again.push(((seq, attempt), due));
+                } else if is_protected(job) {
+                    again.push(((seq, attempt), now_ms + ttl_ms / 4));
                 } else {
                     silent.push(Silent { lease: (seq, attempt), session, ttl_ms });
                 }

@@ -24,7 +24,7 @@ pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
     leading.tick_ms = now_ms;
     let second = now_ms >= leading.second_ms + 1_000;
     core.probe(now_ms);
-    core.expire(now_ms);
+    core.expire(now_ms, time_ms);
     if jumps {
         if !core.has_batches() {
             core.propose(&Command::Prune { below_ms: 0 }, None);
@@ -42,13 +42,14 @@ pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
 
 /// All but [`Core::expire`] and [`Core::take_back_unheld`] require that this replica leads, which `tick` has checked.
 impl<T> Core<Jobs, T> {
-    fn expire(&mut self, now_ms: u64) {
+    fn expire(&mut self, now_ms: u64, time_ms: u64) {
         if !self.quorum.valid(now_ms) || self.room(Priority::High).is_err() {
             return;
         }
         let Jobs { jobs, leading, policy, .. } = &mut self.machine;
         let Some(leading) = leading else { return };
-        let expired = leading.leases.expired(jobs, now_ms, policy.expiry);
+        let expired =
+            leading.leases.expired(jobs, now_ms, policy.expiry, |job| policy.downtimes.protect(jobs, job, time_ms));
         self.machine.reserve(&expired);
         self.log_progress(expired.iter().map(|&(seq, _)| seq));
         for jobs in expired.chunks(COMMAND_JOBS_MAX) {
@@ -122,7 +123,9 @@ impl<T> Core<Jobs, T> {
         for job in jobs.jobs().from(leading.sweep_from).take(part) {
             seen += 1;
             last = job.seq;
-            late.extend(policy.timeouts.check(jobs, job, time_ms));
+            late.extend(
+                policy.timeouts.check(jobs, job, time_ms).filter(|_| !policy.downtimes.protect(jobs, job, time_ms)),
+            );
         }
         leading.sweep_from = if seen < part { 0 } else { last + 1 };
         leading.sweep_arrays_from = policy.timeouts.check_arrays(jobs, leading.sweep_arrays_from, time_ms, &mut late);

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod giving;
+mod setbacks;
 mod writes;
 
 use super::cluster::{Disk, Reader, SHARD};
@@ -35,6 +36,7 @@ fn policy(rows: Vec<Timeout>, level: u32) -> Policy {
     Policy {
         expiry: ExpiryPolicy { grace_ms: 0, breaker_percent: 100 },
         timeouts: Arc::new(TimeoutTable::new(&Timeouts { rows }, |_| None)),
+        downtimes: Arc::default(),
         level,
     }
 }

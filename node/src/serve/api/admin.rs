@@ -94,6 +94,7 @@ impl AdminApi {
             // If the JSON is invalid, the meta group refuses it and says why.
             kind::USER => serde_json::from_str::<User>(json).map_or(level::FIRST, |user| user.since()),
             moso_proto::exclusion::KIND => level::PLACEMENT,
+            kind::OUTAGES => level::OUTAGES,
             kind::PANDA_QUEUE => level::PANDA,
             kind::RULES => level::PLANS,
             kind::ACCOUNT | kind::SHARE_RULES => level::PLACEMENT,

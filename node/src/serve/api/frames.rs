@@ -6,11 +6,12 @@ use crate::model::values;
 use crate::node_state::Counters;
 use crate::node_state::sessions::Push;
 use crate::serve::status::invalid;
-use moso_proto::{Code, JobId, v1};
+use moso_proto::{Code, JobId, level, v1};
 use moso_queue::Fault;
 use moso_queue::command::{JobResult, Outcome, Reply, ResultStatus};
 use moso_queue::job::{Report, Used};
 use moso_queue::limits::TEXT_BYTES_MAX;
+use moso_queue::plan::Then;
 use std::collections::BTreeMap;
 
 /// Splits results by shard, into parts that are each small enough for one command.
@@ -102,13 +103,18 @@ pub fn measured(measures: Option<v1::Measures>) -> Result<Measured, Fault> {
     Ok(by_shard)
 }
 
-/// Checks and converts a worker's result.
-pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
+/// Checks and converts a worker's result. What nodes at the cluster's feature `level` could not read is left out.
+pub fn read(result: v1::JobResult, level: u32) -> Result<JobResult, Fault> {
     let outcome = match (v1::Outcome::try_from(result.outcome), result.no_retry) {
         (Ok(v1::Outcome::Finished), _) => Outcome::Finished,
         (Ok(v1::Outcome::Failed), false) => Outcome::Failed,
         (Ok(v1::Outcome::Failed), true) => Outcome::FailedForGood,
-        (Ok(v1::Outcome::Released), _) => Outcome::Released,
+        (Ok(v1::Outcome::Released), _) => match result.release_cause() {
+            _ if level < level::OUTAGES => Outcome::Released,
+            v1::ReleaseCause::Routine => Outcome::Released,
+            v1::ReleaseCause::Declined => Outcome::Declined,
+            v1::ReleaseCause::NotStarted => Outcome::NotStarted,
+        },
         (Ok(v1::Outcome::Cancelled), _) => Outcome::Cancelled,
         _ => return Err(invalid("the outcome is not one of finished, failed, released, cancelled")),
     };
@@ -130,7 +136,7 @@ pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
         output,
         cpu_ms: result.cpu_ms,
         memory_peak_kib: result.memory_peak_kib,
-        disk_peak_kib: result.disk_peak_kib,
+        disk_peak_kib: if level < level::PLACEMENT { 0 } else { result.disk_peak_kib },
         started_ms: result.started_ms,
         details: result.details,
     };
@@ -140,7 +146,7 @@ pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
         attempt: result.attempt,
         outcome,
         report: (!empty).then(|| Box::new(report)),
-        then: None,
+        then: (outcome == Outcome::NotStarted).then_some(Then::Elsewhere),
     })
 }
 

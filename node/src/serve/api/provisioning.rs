@@ -1,7 +1,7 @@
 //! The service for those who start and stop workers.
 
 use super::caller::caller;
-use super::sites::placement_meta;
+use super::sites::{meta_at_level, placement_meta};
 use super::{check, offer};
 use crate::cluster::router::Router;
 use crate::model::calls::{call, pack, unpack};
@@ -11,8 +11,9 @@ use crate::node_state::registry::{StopCall, Stopped};
 use crate::node_state::sessions::Sessions;
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
-use moso_proto::Code;
-use moso_proto::v1::{self, provisioning_server::Provisioning};
+use moso_proto::v1::{self, provisioning_server::Provisioning, worker_tokens_server::WorkerTokens};
+use moso_proto::worker::TOKEN_LIFETIME_S_MAX;
+use moso_proto::{Code, level};
 use moso_queue::Fault;
 use moso_queue::rights::Principal;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ const NOTE_BYTES_MAX: usize = 1_000;
 /// How long other nodes may take to look for a worker.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
+#[derive(Clone)]
 pub struct ProvisioningApi {
     pub router: Arc<Router>,
     pub guard: Arc<Guard>,
@@ -51,6 +53,18 @@ impl ProvisioningApi {
         let ready = self.router.ready_for(&queues, &offer, &meta).await?;
         let demands = ready.into_iter().map(|(class, jobs)| v1::Demand { needs: Some(views::needs(&class)), jobs });
         Ok(v1::DemandReply { demands: demands.collect() })
+    }
+
+    async fn token(&self, who: &Principal, request: v1::WorkerTokenRequest) -> Result<v1::WorkerToken, Fault> {
+        let v1::WorkerTokenRequest { queues, lifetime_s } = request;
+        if !(1..=TOKEN_LIFETIME_S_MAX).contains(&lifetime_s) {
+            return Err(invalid(format!("a worker's token can last 1 to {TOKEN_LIFETIME_S_MAX} s, not {lifetime_s}")));
+        }
+        let worker = v1::LeaseRequest { queues, ..v1::LeaseRequest::default() };
+        offer::offer(&worker)?;
+        offer::queues_of(&worker, who, &self.router, &self.guard).await?;
+        meta_at_level(&self.router, level::OUTAGES, "a token for workers").await?;
+        Ok(v1::WorkerToken { token: self.guard.worker_token(who, worker.queues, lifetime_s)? })
     }
 
     async fn stop(&self, who: &Principal, request: v1::StopWorkersRequest) -> Result<v1::StoppedWorkers, Fault> {
@@ -108,5 +122,13 @@ impl Provisioning for ProvisioningApi {
     ) -> Result<Response<v1::StoppedWorkers>, Status> {
         let who = caller(&request)?;
         self.answer(self.stop(&who, request.into_inner()).await)
+    }
+}
+
+#[tonic::async_trait]
+impl WorkerTokens for ProvisioningApi {
+    async fn issue(&self, request: Request<v1::WorkerTokenRequest>) -> Result<Response<v1::WorkerToken>, Status> {
+        let who = caller(&request)?;
+        self.answer(self.token(&who, request.into_inner()).await)
     }
 }

@@ -59,13 +59,18 @@ impl SitesApi {
 
 /// The cluster's objects, if all shards can answer questions about placement.
 pub(super) async fn placement_meta(router: &Router) -> Result<Arc<MetaView>, Fault> {
+    meta_at_level(router, level::PLACEMENT, "this").await
+}
+
+/// The cluster's objects, if it has the feature level that `what` needs.
+pub(super) async fn meta_at_level(router: &Router, needed: u32, what: &str) -> Result<Arc<MetaView>, Fault> {
     // This waits for a new cluster to find its level.
     router.has_steps().await;
-    let (meta, needed) = (router.node_state.meta.load_full(), level::PLACEMENT);
+    let meta = router.node_state.meta.load_full();
     match meta.level() {
         now if now >= needed => Ok(meta),
         now => {
-            let text = format!("this needs feature level {needed}, the cluster is at {now}: upgrade all nodes");
+            let text = format!("{what} needs feature level {needed}, the cluster is at {now}: upgrade all nodes");
             Err(Fault::new(Code::WrongState, text))
         }
     }

@@ -142,7 +142,7 @@ impl WorkersApi {
         }
         let name = match who.is_anyone() {
             true => hello.worker,
-            false => format!("{}:{}", who.user, hello.worker),
+            false => format!("{}:{}", who.responsible(), hello.worker),
         };
         let worker: Arc<str> = check::name("worker", &name)?.into();
         // No other caller can have the number that this returns.
@@ -411,12 +411,10 @@ impl Session {
         }
         let mut ack = v1::ResultAck::default();
         let mut valid: Vec<(u16, JobResult)> = Vec::with_capacity(results.len());
-        let keeps_disk = self.api.router.node_state.meta.load().level() >= moso_proto::level::PLACEMENT;
-        for mut result in results {
-            // Older nodes could not read it.
-            result.disk_peak_kib *= u64::from(keeps_disk);
+        let level = self.api.router.node_state.meta.load().level();
+        for result in results {
             let (id, attempt) = (JobId(result.job_id), result.attempt);
-            match (id.shard().filter(|s| s.0 <= self.api.router.node_state.shards.known()), read(result)) {
+            match (id.shard().filter(|s| s.0 <= self.api.router.node_state.shards.known()), read(result, level)) {
                 (Some(shard), Ok(result)) => valid.push((shard.0, result)),
                 (None, _) => {
                     ack.refused.push(refusal(id.0, attempt, Code::NotFound, "no shard has a job with this number"))

@@ -4,7 +4,7 @@ use super::audit::AuditTrail;
 use super::offer;
 use super::rate::Rates;
 use super::tokens::{Checked, Tokens, digest};
-use super::{SessionKey, SessionKeys};
+use super::{SessionKey, SessionKeys, worker_tokens};
 use crate::config::Config;
 use crate::model::clock::Clock;
 use crate::model::error::{Error, Result};
@@ -147,6 +147,9 @@ impl Security {
         if let Some(principal) = self.checked.get(&digest, now_s) {
             return Ok(principal);
         }
+        if let Some(worker) = worker_tokens::verify(&self.session_keys.load(), token)? {
+            return Ok(Arc::new(worker));
+        }
         let granted = self.tokens.load().check(token)?;
         let (issued_s, expires_s) = (granted.issued_s, granted.expires_s + LEEWAY_S);
         let principal = Arc::new(Principal { issued_s, expires_s, ..Principal::granted(&granted.grants) });
@@ -256,7 +259,7 @@ impl Guard {
     /// Refuses users who are locked out or call too often.
     fn admit(&self, principal: &Principal) -> std::result::Result<(), Fault> {
         self.still_welcome(principal)?;
-        let per_s = self.node_state.meta.load().user(&principal.user).calls_per_s;
+        let per_s = self.node_state.meta.load().user(principal.responsible()).calls_per_s;
         self.within(&self.calls, "calls", principal, per_s, 1)
     }
 
@@ -274,14 +277,14 @@ impl Guard {
             return Ok(());
         }
         let meta = self.node_state.meta.load();
-        let user = meta.user(&principal.user);
+        let user = meta.user(principal.responsible());
         if user.locked {
-            let text = format!("user {} is locked out", principal.user);
+            let text = format!("user {} is locked out", principal.responsible());
             return Err(("locked", Fault::new(Code::Forbidden, text)));
         }
         let by_token = principal.expires_s > 0;
         if by_token && principal.issued_s < user.tokens_from_s {
-            let text = format!("this token of {} was revoked: get a new one", principal.user);
+            let text = format!("this token of {} was revoked: get a new one", principal.responsible());
             return Err(("revoked", Fault::new(Code::Unauthenticated, text)));
         }
         if by_token && principal.expires_s <= self.clock.wall_ms() / 1_000 {
@@ -345,10 +348,36 @@ impl Guard {
         used: SessionKey,
     ) -> std::result::Result<(u64, SessionKey), Fault> {
         let Some(security) = &self.security else { return Ok((session, 0)) };
-        security.session_keys.load().number(&principal.user, session, used).map_err(|_| Fault {
+        security.session_keys.load().number(principal.responsible(), session, used).map_err(|_| Fault {
             retry_after_ms: KEY_RETRY_MS,
             ..Fault::new(Code::Unavailable, format!("this node does not have session key {used} yet"))
         })
+    }
+
+    /// Issues a token for the caller's workers. The caller must have been checked for the right to work for `queues`.
+    pub fn worker_token(
+        &self,
+        who: &Principal,
+        queues: Vec<String>,
+        lifetime_s: u32,
+    ) -> std::result::Result<String, Fault> {
+        let Some(security) = &self.security else {
+            return Err(Fault::new(
+                Code::WrongState,
+                "this cluster authenticates nobody, so its workers need no token",
+            ));
+        };
+        if who.sponsor.is_some() {
+            return Err(self.forbid(who, "worker", "a provisioned worker's token cannot be used to get another token"));
+        }
+        self.did(
+            &who.user,
+            "issue",
+            format!("worker token for {}", queues.join(",")),
+            format!("valid for {lifetime_s} s"),
+        );
+        let now_s = self.clock.wall_ms() / 1_000;
+        Ok(worker_tokens::issue(&security.session_keys.load(), &who.user, queues, now_s, lifetime_s))
     }
 
     /// Counts and returns the refusal of something that the user may not do.

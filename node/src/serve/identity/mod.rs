@@ -9,6 +9,7 @@ mod rate;
 mod remote;
 mod session_keys;
 mod tokens;
+mod worker_tokens;
 
 #[cfg(test)]
 mod tests;

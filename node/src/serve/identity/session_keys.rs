@@ -63,20 +63,25 @@ impl SessionKeys {
     /// # Errors
     /// `KeyMissing` if this node does not have the key yet.
     pub fn number(&self, user: &str, session: u64, used: SessionKey) -> Result<(u64, SessionKey), KeyMissing> {
-        let (newest, in_use) = self.keys.last_key_value().expect("there is a key");
-        let (number, key) = match self.keys.get_key_value(&used) {
-            Some((number, key)) => (number, key),
-            None if used > *newest => return Err(KeyMissing),
-            // This is a new session, or its key was removed.
-            None => (newest, in_use),
-        };
+        // The newest is for a new session, or one whose key was removed.
+        let (number, key) = self.find(used)?.map_or_else(|| self.newest(), |key| (used, key));
         let mut context = hmac::Context::with_key(key);
         context.update(b"moso session\0");
         context.update(&session.to_le_bytes());
         context.update(user.as_bytes());
         let tag = context.sign();
         let digest = u64::from_le_bytes(tag.as_ref()[..8].try_into().expect("a digest has 32 bytes"));
-        Ok((digest.max(1), *number))
+        Ok((digest.max(1), number))
+    }
+
+    pub(super) fn newest(&self) -> (SessionKey, &hmac::Key) {
+        let (number, key) = self.keys.last_key_value().expect("there is a key");
+        (*number, key)
+    }
+
+    /// `None`: the key was removed.
+    pub(super) fn find(&self, number: SessionKey) -> Result<Option<&hmac::Key>, KeyMissing> {
+        if number > self.newest().0 { Err(KeyMissing) } else { Ok(self.keys.get(&number)) }
     }
 }
 
@@ -86,10 +91,10 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn keys(numbers: &[u32]) -> SessionKeys {
+    pub fn keys(numbers: &[u32]) -> SessionKeys {
         let keys: BTreeMap<_, _> = numbers.iter().map(|n| (n.to_string(), format!("{n:064x}"))).collect();
         SessionKeys::from_json(serde_json::json!({ "keys": keys }).to_string().as_bytes()).unwrap()
     }

@@ -32,6 +32,8 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
         attempt,
         spare_attempt: attempt < job.last_attempt,
         runs_once: task.retry.max_attempts == 1,
+        allows_overlap: task.allows_overlap,
+        lost_workers: machine.setbacks(seq).map_or(0, |setbacks| setbacks.lost_workers),
         has_named_limit: class.tags.iter().any(|tag| tag.starts_with(LIMIT)),
         body_type: (*task.body_type).into(),
         owner: (*task.body_type == *moso_proto::call::PYTHON).then(|| class.owner.clone()),

@@ -144,7 +144,10 @@ fn archived(live: &Live, call: &RerunCall) -> Result<(ArchivedTask, u32), Fault>
     let decode = |(at, record): (u32, _)| Ok((at, EndedJob::decode(first + u64::from(at), record).map_err(damaged)?));
     let jobs = window.records.into_iter().map(decode).collect::<Result<_, Fault>>()?;
     let task = (window.task, call.task);
-    Ok((ArchivedTask::new(live.round, task, window.lives, jobs, window.unmade.into_iter()), window.positions.end))
+    Ok((
+        ArchivedTask::new((live.round, live.level), task, window.lives, jobs, window.unmade.into_iter()),
+        window.positions.end,
+    ))
 }
 
 /// Chooses the jobs below position `end`, and makes the command for them.

@@ -18,6 +18,7 @@ use std::sync::Arc;
 pub(super) struct Live {
     pub store: Arc<StateStore>,
     pub round: u64,
+    pub level: u32,
     pub now_ms: u64,
     /// When the time was last set back.
     pub era_ms: u64,
@@ -64,6 +65,7 @@ pub(super) async fn live(local: &LocalShards, shard: u16, step: u64, from: u32) 
         Live {
             store,
             round,
+            level: machine.level(),
             now_ms,
             era_ms: machine.jumps().era_start_ms(),
             oldest: node_state.oldest_day(machine).into(),

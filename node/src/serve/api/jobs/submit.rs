@@ -5,6 +5,7 @@ use crate::cluster::router::unknown;
 use crate::cluster::successors;
 use crate::node_state::Counters;
 use crate::serve::api::check;
+use crate::serve::api::sites::meta_at_level;
 use crate::serve::gate::{Held, share};
 use crate::serve::status::invalid;
 use bytes::Bytes;
@@ -89,6 +90,9 @@ impl JobsApi {
         self.fill_in(who, &mut request);
         let admitted = self.admit(request.encoded_len())?;
         let spec = request.task.as_ref().ok_or_else(|| invalid("task is missing"))?;
+        if spec.allow_overlap {
+            Box::pin(meta_at_level(&self.router, level::OUTAGES, "allow_overlap")).await?;
+        }
         check::submission_id(&request.submission_id)?;
         let v1::TaskSpec { owner, group, name, campaign, processing_type, body_type, .. } = spec;
         let label = if spec.label.is_empty() { check::LABEL_DEFAULT } else { &spec.label };

@@ -1,0 +1,86 @@
+//! Jobs that workers return or lose, and downtimes.
+
+use super::*;
+use crate::jobs::downtimes::Downtimes;
+use moso_proto::level::{OUTAGES, PLACEMENT};
+use moso_queue::job::Report;
+use moso_queue::limits::{ATTEMPTS_MAX, NOT_STARTED_MAX};
+
+fn with_job(level: u32) -> (One, u64) {
+    let mut one = One::new();
+    one.command(&Command::Level(level));
+    let seq = one.submit(1, 0);
+    (one, seq)
+}
+
+/// Leases the job, returns it, and waits until it is no longer delayed. Returns the wait in seconds.
+fn give_back(one: &mut One, outcome: Outcome) -> u64 {
+    let (lease, began) = (one.lease(5, 1)[0], one.wall);
+    let report = Report { errors: vec![("worker".into(), 1, "no space".into())], ..Report::default() };
+    let results = vec![JobResult { report: Some(report.into()), ..result_of(lease, outcome) }];
+    one.command(&Command::Results { session: 5, results });
+    while one.state(lease.0) == Some(JobState::Defined) {
+        one.tick();
+    }
+    (one.wall - began) / 1_000
+}
+
+fn act(one: &mut One, action: Action, seq: u64) {
+    one.command(&Command::Act { action, targets: vec![Target::Job(seq)], actor: "ann".into() });
+}
+
+#[test]
+fn a_job_that_is_declined_again_and_again_waits_longer_each_time() {
+    let (mut one, _) = with_job(OUTAGES);
+    assert_eq!([(); 10].map(|()| give_back(&mut one, Outcome::Declined)), [0, 0, 0, 1, 2, 4, 8, 16, 30, 30]);
+    let next = [Outcome::Released, Outcome::Declined, Outcome::Failed, Outcome::Declined];
+    assert_eq!(next.map(|outcome| give_back(&mut one, outcome)), [0, 30, 0, 0]);
+
+    let (mut old, seq) = with_job(PLACEMENT);
+    assert_eq!([(); 10].map(|()| give_back(&mut old, Outcome::Declined)), [0; 10]);
+    assert_eq!(old.core.state().setbacks(seq), None);
+}
+
+#[test]
+fn returns_use_up_neither_attempts_nor_the_allowance_for_lost_workers() {
+    let (mut one, seq) = with_job(OUTAGES);
+    for _ in 0..ATTEMPTS_MAX + 1 {
+        give_back(&mut one, Outcome::Released);
+    }
+    for lost in 0..9 {
+        assert_eq!(one.core.state().setbacks(seq).unwrap().lost_workers, lost);
+        let jobs = one.lease(5, 1);
+        one.command(&Command::Expire { jobs });
+    }
+    assert_eq!((one.state(seq), one.core.state().setbacks(seq)), (None, None));
+}
+
+#[test]
+fn a_job_that_no_worker_can_start_is_held_with_the_reason() {
+    let (mut one, seq) = with_job(OUTAGES);
+    let waited_s: u64 = (0..NOT_STARTED_MAX).map(|_| give_back(&mut one, Outcome::NotStarted)).sum();
+    assert_eq!((one.state(seq), waited_s / 60), (Some(JobState::Throttled), 21));
+    assert_eq!(&*one.core.state().setbacks(seq).unwrap().obstacle, "no space");
+    act(&mut one, Action::Release, seq);
+    assert_eq!(give_back(&mut one, Outcome::NotStarted), 0);
+    let job = one.core.state().job(seq).unwrap();
+    assert_eq!((job.state, job.last_attempt - job.attempt), (JobState::Activated, 3));
+}
+
+#[test]
+fn silent_jobs_keep_their_leases_until_one_lease_after_a_downtime() {
+    for (queue, starts_in_ms, is_kept) in [(QUEUE, 0, true), (QUEUE + 1, 0, false), (QUEUE, 30_000, false)] {
+        let (mut one, seq) = with_job(OUTAGES);
+        let killed = one.submit(1, 0);
+        let (label, name, since, action) = (String::new(), String::new(), TimeoutSince::Change, TimeoutAction::Fail);
+        let timeout = Timeout { state: JobState::Sent, label, queue: name, limit_s: 5, since, action, code: 102 };
+        let downtimes = Downtimes([(queue, one.wall + starts_in_ms..one.wall + 60_000)].into()).into();
+        one.core.set_policy(Policy { downtimes, ..policy(vec![timeout], OUTAGES) });
+        one.lease(5, 2);
+        act(&mut one, Action::Kill(9), killed);
+        one.ticks(60_000 + u64::from(TTL_MS) - 100);
+        assert_eq!((one.state(seq) == Some(JobState::Sent), one.state(killed)), (is_kept, None));
+        one.ticks(3_000);
+        assert_eq!(one.state(seq), Some(JobState::Activated));
+    }
+}
