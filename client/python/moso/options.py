@@ -29,6 +29,7 @@ class Options(TypedDict, total=False):
     tags: Sequence[str] | None
     priority: int | None
     max_attempts: int | None
+    allow_overlap: bool | None
     group: str | None
     share: str | None
     label: str | None

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import os
 import pickle
 import signal
 import threading
 import traceback
 from collections.abc import Callable, Sequence
+from datetime import timedelta
 
 from . import _native, pickles
 from .client import Client, native
+from .options import duration
 from .waiting import log
 
 
@@ -30,6 +31,11 @@ class Job:
     def must_stop(self) -> bool:
         """It was killed, has exceeded its wall time or may run elsewhere. Nothing can end a thread, so return soon."""
         return self._leased.must_stop()
+
+    @property
+    def is_confirmed(self) -> bool:
+        """No other worker can have this job now. With `outage_grace`, check this before what must not happen twice."""
+        return self._leased.is_confirmed()
 
 
 class Worker:
@@ -91,7 +97,13 @@ class Worker:
 
 
 def worker(
-    queue: str | Sequence[str], *, slots: int = 1, body_type: str = "data", tags: Sequence[str] = (), client: Client | None = None
+    queue: str | Sequence[str],
+    *,
+    slots: int = 1,
+    body_type: str = "data",
+    tags: Sequence[str] = (),
+    outage_grace: str | float | timedelta | None = None,
+    client: Client | None = None,
 ) -> Callable[[Callable[[Job], object]], Worker]:
     """Makes a `Worker` of a function that gets a `Job`, such as those of `submit_jobs`.
 
@@ -102,12 +114,14 @@ def worker(
         slots: So many jobs run at once, each in a thread.
         body_type: It takes only jobs of this type.
         tags: What this machine offers.
+        outage_grace: How long jobs run on while the cluster does not answer, such as "1h". By default they must stop.
     """
     if slots < 1:
         raise ValueError(f"slots must be at least 1, not {slots}")
     queues, offered = ([words] if isinstance(words, str) else list(words) for words in (queue, tags))
+    grace = None if outage_grace is None else duration(outage_grace)
 
     def connect() -> _native.Worker:
-        return _native.Worker(native(client), queues, slots, (body_type, offered), f"{os.uname().nodename}:{os.getpid()}")
+        return _native.Worker(native(client), queues, slots, (body_type, offered), grace)
 
     return lambda function: Worker(function, connect, slots)

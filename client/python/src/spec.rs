@@ -23,6 +23,7 @@ struct Options {
     tags: Vec<String>,
     priority: Option<i32>,
     max_attempts: u32,
+    allow_overlap: bool,
     group: String,
     share: String,
     label: String,
@@ -51,6 +52,7 @@ pub async fn task(client: &Client, options: &str) -> Result<TaskSpec> {
         mut tags,
         priority,
         max_attempts,
+        allow_overlap,
         group,
         share,
         label,
@@ -78,6 +80,7 @@ pub async fn task(client: &Client, options: &str) -> Result<TaskSpec> {
         group,
         share,
         label,
+        allow_overlap,
         ..TaskSpec::default()
     })
 }

@@ -3,8 +3,10 @@
 use crate::client::Client;
 use crate::error::Failure;
 use crate::runtime::{self, Local, Running, wait};
+use crate::spec::parsed;
 use moso_client::v1::LeaseRequest;
 use moso_client::{JobOutcome, WorkerHandle};
+use moso_overview::parse;
 use moso_proto::pilot::error::{STAGE_OUT, WALL_TIME};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -37,6 +39,10 @@ impl Job {
 
     fn must_stop(&self) -> bool {
         self.job.stop().is_some() || is_late(&self.job, self.began)
+    }
+
+    fn is_confirmed(&self) -> bool {
+        self.job.is_confirmed()
     }
 
     fn end(&self, value: Option<Vec<u8>>, error: Option<String>) {
@@ -86,13 +92,14 @@ impl Worker {
         queues: Vec<String>,
         slots: usize,
         offer: (String, Vec<String>),
-        name: String,
+        outage_grace: Option<String>,
     ) -> PyResult<Self> {
         let (client, (body_type, tags)) = (client.get(py)?, offer);
+        let grace = parsed("outage_grace", outage_grace.as_deref(), parse::duration)?;
         let offer = LeaseRequest { body_types: vec![body_type], tags, ..LeaseRequest::default() };
         let ((threads, jobs), (end, ended)) = (mpsc::unbounded_channel(), mpsc::channel(1));
         let worker = queues.into_iter().fold(moso_client::Worker::new(&client), moso_client::Worker::queue);
-        let worker = worker.slots(slots).offer(offer).name(name);
+        let worker = worker.slots(slots).offer(offer).outage_grace(grace);
         let handle = worker.handle();
         let running = runtime::spawn(py, async move {
             let report = worker.run(move |job| run(client.clone(), job, threads.clone())).await;

@@ -24,6 +24,10 @@ impl Confirmation {
         *self.until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub fn at(&self) -> Instant {
+        self.until() - self.lasts
+    }
+
     /// Notes the answer to a heartbeat that was `sent` at this time.
     pub fn renew(&self, sent: Instant) {
         let until = self.until().max(sent + self.lasts);

@@ -23,6 +23,7 @@ struct Entry {
     attempt: u32,
     spare_attempt: bool,
     runs_once: bool,
+    lost_workers: u32,
     needs: Resources,
     counts: Counts,
     /// Probable run time; 0: unknown.
@@ -100,6 +101,11 @@ impl Held {
         self.entries.contains_key(&id)
     }
 
+    /// How many workers each job has lost.
+    pub fn lost_workers(&self) -> impl Iterator<Item = u32> {
+        self.entries.values().map(|entry| entry.lost_workers)
+    }
+
     /// What the jobs that have started need, one by one.
     pub fn needs(&self) -> impl Iterator<Item = Resources> {
         self.entries.values().filter(|entry| entry.started_ms > 0).map(|entry| entry.needs)
@@ -149,6 +155,7 @@ impl Held {
             attempt,
             spare_attempt: lease.spare_attempt,
             runs_once: lease.runs_once,
+            lost_workers: lease.lost_workers,
             needs: lease.needs.unwrap_or_default(),
             counts: lease.counts.clone(),
             run_s: if lease.run_s == 0 { lease.wall_time_s } else { lease.run_s },

@@ -77,6 +77,8 @@ pub struct Job {
     confirmation: Arc<Confirmation>,
     grace: Duration,
     runs_once: bool,
+    allows_overlap: bool,
+    pub(super) lost_workers: u32,
 }
 
 impl Job {
@@ -104,6 +106,8 @@ impl Job {
             confirmation,
             grace,
             runs_once: lease.runs_once,
+            allows_overlap: lease.allows_overlap,
+            lost_workers: lease.lost_workers,
         }
     }
 
@@ -140,6 +144,11 @@ impl Job {
         Instant::now() < self.confirmation.until() && !matches!(self.stop(), Some(Stop::Lost | Stop::Fenced))
     }
 
+    /// When the worker sent the last heartbeat that confirmed the lease, or else when the lease arrived.
+    pub fn confirmed_at(&self) -> Instant {
+        self.confirmation.at()
+    }
+
     /// Waits until the lease [is confirmed](Self::is_confirmed). That may never happen, so wait for
     /// [`stopped`](Self::stopped) at the same time.
     pub async fn confirmed(&self) {
@@ -171,6 +180,11 @@ impl Job {
     /// Whether its owner allows only one attempt, so that the cluster starts no other when the lease expires.
     pub fn runs_once(&self) -> bool {
         self.runs_once
+    }
+
+    /// Whether its task or queue lets it run on while its lease is unconfirmed, although another attempt may have started.
+    pub fn allows_overlap(&self) -> bool {
+        self.allows_overlap
     }
 
     /// Reports the job's progress with the next heartbeat. Initially it is [`Phase::Running`].

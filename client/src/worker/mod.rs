@@ -9,7 +9,9 @@ pub(crate) mod lifetime;
 pub(crate) mod machine;
 pub(crate) mod outcome;
 mod prefetch;
+mod restraint;
 mod run;
+mod suspects;
 mod thread;
 mod withheld;
 

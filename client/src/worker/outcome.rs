@@ -2,7 +2,8 @@
 
 use crate::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX, OUTPUT_BYTES_MAX};
 use bytes::Bytes;
-use moso_proto::v1::{Data, ErrorPair, JobResult, Outcome};
+use moso_proto::pilot::error::NOT_RUN;
+use moso_proto::v1::{Data, ErrorPair, JobResult, Outcome, ReleaseCause};
 use std::time::Duration;
 
 /// The worker's error code for a result that no node would accept.
@@ -33,9 +34,22 @@ impl JobOutcome {
         Self::new(Outcome::Failed).error(source, code, text)
     }
 
-    /// Returned without having run. The attempt does not count.
+    /// Returned without having run. The attempt does not count. From the fourth return in a row, the job waits for 1 s
+    /// before it is leased again, and twice as long each time, up to 30 s.
     pub fn released() -> Self {
         Self::new(Outcome::Released)
+    }
+
+    /// Like [`released`](Self::released), because this worker has trouble of its own, such as a full disk. The worker
+    /// then asks for jobs one at a time until they start again. After 50 such returns in a row, the job is held.
+    pub fn not_started(reason: impl Into<String>) -> Self {
+        Self::released_for(ReleaseCause::NotStarted).error("worker", NOT_RUN, reason)
+    }
+
+    pub(super) fn released_for(cause: ReleaseCause) -> Self {
+        let mut outcome = Self::released();
+        outcome.result.set_release_cause(cause);
+        outcome
     }
 
     /// Ended because it was told to ([`Job::stopped`](crate::Job::stopped)). If it was not killed, but its lease was

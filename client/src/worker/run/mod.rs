@@ -15,15 +15,19 @@ use crate::worker::job::{Job, Progress, Stop};
 use crate::worker::lifetime::Leaving;
 use crate::worker::outcome::JobOutcome;
 use crate::worker::prefetch::Prefetch;
+use crate::worker::restraint::Restraint;
+use crate::worker::suspects::{self, is_suspect};
 use crate::worker::withheld::Withheld;
 use crate::worker::{Control, Worker, WorkerReport};
 use futures::future::BoxFuture;
 use moso_proto::counts::Counts;
 use moso_proto::pilot::error::WALL_TIME;
 use moso_proto::v1::{
-    ErrorPair, JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, Outcome, Resources, ResultAck, WorkerStatus,
+    ErrorPair, JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, Outcome, ReleaseCause, Resources, ResultAck,
+    WorkerStatus,
 };
 use rand::Rng;
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
@@ -80,6 +84,8 @@ pub(super) struct Run {
     prefetch: Prefetch,
     /// Jobs to hand to the handlers, together, since that wakes another thread.
     starting: Vec<Job>,
+    /// [Suspects](suspects) that have their slots, and when they start.
+    delayed: VecDeque<(Instant, Job)>,
     /// Results for the next turn, and since when the first one has been waiting.
     results: Vec<JobResult>,
     results_since: Option<Instant>,
@@ -94,6 +100,7 @@ pub(super) struct Run {
     /// Ask for no jobs before this time.
     lease_after: Instant,
     lease_backoff: Backoff,
+    restraint: Restraint,
     /// When a draining worker replaced its open request with an empty one.
     recalled_at: Option<Instant>,
     heartbeat_at: Instant,
@@ -128,7 +135,7 @@ impl Run {
     fn ahead(&self) -> usize {
         let wanted = self.prefetch.wanted();
         let idle = wanted > 0 && self.prefetch.len() == 0 && self.free().is_some_and(|(slots, _)| slots > wanted);
-        if idle { 0 } else { wanted }
+        if idle || self.restraint.until().is_some() { 0 } else { wanted }
     }
 
     pub fn new(worker: Worker, session: Session, handlers: Handlers) -> Self {
@@ -145,6 +152,7 @@ impl Run {
             disconnected_at: now,
             doubt: Doubt::default(),
             starting: Vec::new(),
+            delayed: VecDeque::new(),
             results: Vec::new(),
             results_since: None,
             withheld: Withheld::default(),
@@ -154,6 +162,7 @@ impl Run {
             offers_more: false,
             lease_after: now,
             lease_backoff: Backoff::new(),
+            restraint: Restraint::default(),
             recalled_at: None,
             heartbeat_at: now,
             again_at: now,
@@ -190,6 +199,7 @@ impl Run {
             if fenced > 0 {
                 tracing::warn!(fenced, "stopping jobs because their heartbeats are not answered");
             }
+            self.start_delayed(Instant::now());
             self.start_prefetched(Instant::now());
             if !self.starting.is_empty() {
                 self.handlers.call(Call::Start(std::mem::take(&mut self.starting)));
@@ -243,6 +253,7 @@ impl Run {
             .into_iter()
             .chain(self.prefetch.deadline())
             .chain(self.withheld.deadline())
+            .chain(self.delayed.front().map(|(at, _)| *at))
             .for_each(&mut due);
         self.worker.lifetime.next().into_iter().for_each(|(at, _)| due(at));
         if let Some(at) = self.recalled_at
@@ -269,7 +280,7 @@ impl Run {
         match self.results_since {
             // While too many results are unacknowledged, only an acknowledgement helps.
             Some(since) if self.session.unacked() < UNACKED_MAX => due(since + self.linger()),
-            None if self.wants_jobs() => due(self.lease_after),
+            None if self.wants_jobs() => due(self.ask_at()),
             _ => {}
         }
         wake
@@ -284,6 +295,10 @@ impl Run {
             && (self.offers_more || !self.session.awaits_lease())
             && (self.ahead() > 0 || self.prefetch.len() == 0 && self.free().is_some())
             && self.session.unacked() < UNACKED_MAX / 2
+    }
+
+    fn ask_at(&self) -> Instant {
+        self.restraint.until().map_or(self.lease_after, |until| until.max(self.lease_after))
     }
 
     /// Whether heartbeats are needed.
@@ -326,7 +341,7 @@ impl Run {
         if lingers && turn.heartbeat.is_none() {
             return turn;
         }
-        if self.wants_jobs() && self.lease_after <= now {
+        if self.wants_jobs() && self.ask_at() <= now {
             self.measure_disk();
             let request = turn.lease.insert(self.request(now));
             self.offered = (request.total.unwrap_or_default(), request.counts.clone());
@@ -416,6 +431,7 @@ impl Run {
             self.on_fault(fault, now);
         } else if !reply.leases.is_empty() {
             self.lease_backoff.reset();
+            self.restraint.leased(now);
             self.lease_after = now;
         } else if self.asked_ahead {
             self.prefetch.ran_dry();
@@ -447,15 +463,38 @@ impl Run {
         let starts = self.prefetch.len() == 0 && self.has_room()(&needs, &lease.counts);
         // A request that is sent again on a new stream offers the time that was left when it was made.
         let is_late = self.worker.lifetime.left_s(now).is_some_and(|left| lease.run_s > left.max(1));
-        let taken = match self.is_draining() || is_late || !(starts || self.prefetch.has_room()) {
-            true => Taken::Busy,
-            false => self.held.insert(lease, now, if starts { unix_ms() } else { 0 }),
+        let lost_workers = || self.held.lost_workers().chain([lease.lost_workers]);
+        let must_wait = is_suspect(lease.lost_workers)
+            && !self.held.holds(id)
+            && !suspects::may_share(lost_workers(), self.slots());
+        let cause = if self.is_draining() || is_late || !(starts || self.prefetch.has_room()) {
+            ReleaseCause::Routine
+        } else if must_wait {
+            ReleaseCause::Declined
+        } else {
+            match self.held.insert(lease, now, if starts { unix_ms() } else { 0 }) {
+                Taken::Twice => return,
+                Taken::New(job) if starts => return self.start(job, now),
+                Taken::New(job) => return self.prefetch.push(job, now),
+                Taken::Busy => ReleaseCause::Declined,
+            }
         };
-        match taken {
-            Taken::Twice => {}
-            Taken::Busy => self.push(JobOutcome::released().into_result(id, attempt, 0), now),
-            Taken::New(job) if starts => self.starting.push(job),
-            Taken::New(job) => self.prefetch.push(job, now),
+        self.push(JobOutcome::released_for(cause).into_result(id, attempt, 0), now);
+    }
+
+    fn start(&mut self, job: Job, now: Instant) {
+        match is_suspect(job.lost_workers) && self.slots() > 1 {
+            true => self.delayed.push_back((now + suspects::START_DELAY, job)),
+            false => self.starting.push(job),
+        }
+    }
+
+    fn start_delayed(&mut self, now: Instant) {
+        while let Some((_, job)) = self.delayed.pop_front_if(|(at, job)| *at <= now || job.stop().is_some()) {
+            match job.stop() {
+                Some(_) => self.on_done((job.id, job.attempt, JobOutcome::cancelled()), now),
+                None => self.starting.push(job),
+            }
         }
     }
 
@@ -468,10 +507,12 @@ impl Run {
             let Some(job) = self.prefetch.pop_if(leaves) else { return };
             match job.stop() {
                 Some(_) => self.on_done((job.id, job.attempt, JobOutcome::cancelled()), now),
-                None if back => self.on_done((job.id, job.attempt, JobOutcome::released()), now),
+                None if back => {
+                    self.on_done((job.id, job.attempt, JobOutcome::released_for(ReleaseCause::Routine)), now)
+                }
                 None => {
                     self.held.start(job.id, unix_ms());
-                    self.starting.push(job);
+                    self.start(job, now);
                 }
             }
         }
@@ -493,8 +534,9 @@ impl Run {
             result.set_outcome(Outcome::Released);
         }
         // Had the cluster noticed the silence first, it would not have run the job again either.
+        let has_run = ended.has_had_its_run() && result.release_cause() != ReleaseCause::NotStarted;
         let is_cut_off = ended.stop == Some(Stop::Fenced) || self.has_given_up;
-        if result.outcome() == Outcome::Released && is_cut_off && ended.has_had_its_run() {
+        if result.outcome() == Outcome::Released && is_cut_off && has_run {
             result.set_outcome(Outcome::Failed);
             let text = "its worker stopped it because the cluster did not answer, and it may run only once".into();
             result.errors.insert(0, ErrorPair { source: "jobDispatcher".into(), code: LOST_HEARTBEAT, text });
@@ -517,7 +559,12 @@ impl Run {
         }
     }
 
-    fn push(&mut self, result: JobResult, now: Instant) {
+    fn push(&mut self, mut result: JobResult, now: Instant) {
+        if result.release_cause() == ReleaseCause::NotStarted {
+            self.restraint.not_started(now);
+        } else if result.outcome() == Outcome::Released && self.is_draining() {
+            result.set_release_cause(ReleaseCause::Routine);
+        }
         match result.outcome() {
             Outcome::Finished => self.report.finished += 1,
             Outcome::Released => self.report.released += 1,

@@ -16,11 +16,14 @@ const OFFER_AGAIN_PART: u32 = 50;
 const OFFER_AGAIN: Duration = Duration::from_secs(1);
 
 impl Run {
+    pub(super) fn slots(&self) -> usize {
+        self.worker.slots.unwrap_or(self.worker.machine.cores.max(1) as usize)
+    }
+
     /// How many more jobs can run, and with what. `None`: none.
     pub(super) fn free(&self) -> Option<(usize, Resources)> {
         let machine = self.worker.machine;
-        let slots = self.worker.slots.unwrap_or(machine.cores.max(1) as usize);
-        let slots = slots.checked_sub(self.held.len() - self.prefetch.len()).filter(|free| *free > 0)?;
+        let slots = self.slots().checked_sub(self.held.len() - self.prefetch.len()).filter(|free| *free > 0)?;
         if machine == Resources::default() {
             return Some((slots, machine));
         }
@@ -49,7 +52,7 @@ impl Run {
         let offer = Resources { cores: asked.cores, memory_mib: asked.memory_mib, disk_mib: asked.disk_mib };
         let each = offer.least(left);
         LeaseRequest {
-            max_jobs: jobs.min(self.worker.batch) as u32,
+            max_jobs: jobs.min(if self.restraint.until().is_some() { 1 } else { self.worker.batch }) as u32,
             wait_ms: wait.as_millis() as u32,
             cores: each.cores,
             memory_mib: each.memory_mib,
