@@ -22,10 +22,16 @@ const STEP: u64 = 8 << 20;
 type Named<T> = (String, Arc<OnceCell<T>>);
 
 /// The values that were used last, by name.
-struct Recent<T>(Mutex<VecDeque<Named<T>>>);
+pub struct Recent<T>(Mutex<VecDeque<Named<T>>>);
+
+impl<T> Default for Recent<T> {
+    fn default() -> Self {
+        Recent(Mutex::default())
+    }
+}
 
 impl<T: Clone> Recent<T> {
-    async fn get(&self, name: &str, make: impl Future<Output = Result<T>>) -> Result<T> {
+    pub async fn get(&self, name: &str, make: impl Future<Output = Result<T>>) -> Result<T> {
         let cell = {
             let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let at = kept.iter().position(|(found, _)| found == name);
@@ -54,7 +60,7 @@ pub struct TaskCache {
 
 impl TaskCache {
     pub fn new(client: &Client, parent: PathBuf, guard: Guard) -> Self {
-        let (manifests, bundles) = (Recent(Mutex::default()), Recent(Mutex::default()));
+        let (manifests, bundles) = Default::default();
         TaskCache { client: client.clone(), guard, parent, folder: OnceCell::new(), manifests, bundles }
     }
 

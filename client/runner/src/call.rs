@@ -10,6 +10,7 @@ use crate::process::printed::Printed;
 use crate::process::suspension::Suspension;
 use crate::process::{Cause, Ended, Process};
 use crate::python::interpreter::{Interpreter, Line, Purpose, Reply, SERVE, Usage};
+use crate::shortage::cannot_start;
 use bytes::Bytes;
 use moso_client::v1::Outcome;
 use moso_client::{Code, Command, Job, JobOutcome, Stop};
@@ -52,7 +53,11 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
     let (function, arguments) = tokio::select! {
         biased;
         read = host.calls.read(job) => read.map_err(|error| {
-            let failure = JobOutcome::failed("worker", STAGE_IN, format!("cannot read the call: {error}"));
+            let text = format!("cannot read the call: {error}");
+            if error.is_retryable() {
+                return JobOutcome::released().error("worker", STAGE_IN, text);
+            }
+            let failure = JobOutcome::failed("worker", STAGE_IN, text);
             if error.code() == Some(Code::Invalid) { failure.no_retry() } else { failure }
         })?,
         _ = job.stopped() => return Ok(JobOutcome::cancelled()),
@@ -72,8 +77,7 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
             None => {
                 host.interpreters.make_room(&purpose.gpus).await;
                 // A copy, so that the interpreter does not keep the whole function in memory.
-                start(job, host, Purpose { setup: Bytes::copy_from_slice(&purpose.setup), ..purpose.clone() }, &gpus)
-                    .map_err(not_run)?
+                start(job, host, Purpose { setup: Bytes::copy_from_slice(&purpose.setup), ..purpose.clone() }, &gpus)?
             }
         };
         let log = open_log(job, host, &mut interpreter).await;
@@ -86,6 +90,10 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
         }
         match answer {
             Ok(Reply::Outdated) => interpreter.process.shutdown().await,
+            Ok(Reply::Unsuitable(why)) => {
+                host.interpreters.put(interpreter);
+                return Err(JobOutcome::not_started(why));
+            }
             Ok(Reply::Ended { value, error, cpu, has_children }) => {
                 // An exception would come again, and is the call's result.
                 let ended = error.map_or_else(JobOutcome::finished, |text| {
@@ -99,13 +107,12 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
                 }
                 return returned(job, host, ended, value).await;
             }
-            Err(ended) => {
-                return broken(
-                    host,
-                    Ended { output, ..ended.map_err(|error| not_run(format!("cannot run Python: {error}")))? },
-                )
-                .await;
+            Err(Ok(ended)) => return broken(host, Ended { output, ..ended }).await,
+            // The worker has chosen the program and its directory, unlike those of a command.
+            Err(Err(error)) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
+                return Err(JobOutcome::not_started(format!("cannot start Python: {error}")));
             }
+            Err(Err(error)) => return Err(cannot_start("Python", &error)),
         }
     }
 }
@@ -192,11 +199,14 @@ async fn converse(
     }
 }
 
-fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Result<Interpreter, String> {
+#[expect(clippy::result_large_err, reason = "the caller returns it as it is")]
+fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Result<Interpreter, JobOutcome> {
     let Setup { python, env } = serde_json::from_slice(&purpose.setup)
-        .map_err(|error| format!("the job is no call of a Python function: {error}"))?;
+        .map_err(|error| not_run(format!("the job is no call of a Python function: {error}")))?;
     let program = host.pythons.iter().find(|own| own.version == python);
-    let program = &program.ok_or_else(|| format!("this worker has no Python {python} with cloudpickle"))?.program;
+    let program = &program
+        .ok_or_else(|| JobOutcome::not_started(format!("this worker has no Python {python} with cloudpickle")))?
+        .program;
     let command = Command { env, ..Command::new([program, "-c", SERVE, &VALUE_BYTES_MAX.to_string()]) };
     let started = || {
         let ((socket, its_socket), (printed, its_output)) = (UnixStream::pair()?, io::pipe()?);
@@ -216,7 +226,7 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
         process.spawn(start.watch(host.clone(), usage.clone(), stopped));
         Ok(Interpreter { purpose, line, printed, usage, suspension, stop: Some(stop), process })
     };
-    started().map_err(|error: io::Error| format!("cannot start Python: {error}"))
+    started().map_err(|error: io::Error| cannot_start("Python", &error))
 }
 
 /// The command, devices and files of a new interpreter.

@@ -35,6 +35,11 @@ impl Runtime {
         })
     }
 
+    /// The command that writes an image from a registry to a file.
+    pub fn pull(&self, address: &str, file: &Path) -> Command {
+        Command::new([&self.program, "--silent", "--nocolor", "pull", "--force", &file.to_string_lossy(), address])
+    }
+
     /// The command that runs another in an image, with its variables and working folder, and with these folders at the
     /// same paths. `option`: the one for GPUs.
     pub fn wrap(

@@ -2,6 +2,7 @@
 
 use crate::cache::TaskCache;
 use crate::container::Runtime;
+use crate::images::Images;
 use crate::machine::gpus::Gpus;
 use crate::machine::scratch::Scratches;
 use crate::process::Ended;
@@ -35,6 +36,14 @@ pub enum Event<'a> {
         /// Why it failed.
         reason: &'a str,
     },
+    /// This machine could not start a job, which goes back to its queue without losing an attempt.
+    #[non_exhaustive]
+    NotStarted {
+        /// The job.
+        job: &'a Job,
+        /// What the machine lacks.
+        reason: &'a str,
+    },
     /// The runner ends by itself.
     Leaving(Leaving),
 }
@@ -61,6 +70,7 @@ pub(crate) struct Host {
     pub gpus: Gpus,
     pub memory: Memory,
     pub runtime: Option<Runtime>,
+    pub images: Images,
     /// For jobs that have asked for disk space, and for the others.
     pub scratches: [Scratches; 2],
     pub listener: Listener,

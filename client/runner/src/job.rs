@@ -3,11 +3,13 @@
 use crate::call;
 use crate::environment;
 use crate::host::{Event, Host, Stopping};
+use crate::images::Image;
 use crate::log::Log;
 use crate::outage::{may_go_on, suspend_when_unconfirmed, while_confirmed};
 use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
 use crate::process::suspension::Suspension;
 use crate::process::{Cause, Ended, Process};
+use crate::shortage::{cannot_start, is_shortage};
 use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
 use moso_client::{Client, Code, Command, Job, JobOutcome, Phase, StagedCommand, Stop};
@@ -34,7 +36,10 @@ pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
     };
     ended.unwrap_or_else(|failure| {
         let reason = failure.result().errors.first().map_or("", |error| &error.text);
-        (host.listener)(Event::Failed { job: &job, reason });
+        (host.listener)(match failure.outcome() {
+            Outcome::Released => Event::NotStarted { job: &job, reason },
+            _ => Event::Failed { job: &job, reason },
+        });
         failure
     })
 }
@@ -104,8 +109,13 @@ async fn bring(job: &Job, client: &moso_client::Client, dataset: &str, site: &st
 }
 
 impl Host {
-    async fn run_command(&self, job: &Job, staged: StagedCommand) -> Attempt {
+    async fn run_command(&self, job: &Job, mut staged: StagedCommand) -> Attempt {
         job.set_phase(Phase::Starting);
+        let _image = tokio::select! {
+            biased;
+            image = self.localise_image(job, &mut staged) => image?,
+            _ = job.stopped() => return Ok(JobOutcome::cancelled()),
+        };
         let stage = tokio::select! {
             stage = Box::pin(Stage::new(job, staged, &self.cache, self.queues.get(&job.queue).and_then(Queue::rse))) => stage?,
             _ = job.stopped() => return Ok(JobOutcome::cancelled()),
@@ -123,10 +133,21 @@ impl Host {
         attempt.map(told).map_err(told)
     }
 
+    /// Replaces the address of an image with the path of a copy, which exists as long as the result does.
+    async fn localise_image(&self, job: &Job, staged: &mut StagedCommand) -> Result<Option<Image>, JobOutcome> {
+        let (Some(address), Some(runtime)) = (&mut staged.image, &self.runtime) else { return Ok(None) };
+        let image = Box::pin(self.images.get(job.task, address, runtime, &self.cache)).await;
+        let image = image.map_err(|error| JobOutcome::not_started(error.to_string()))?;
+        Ok(image.inspect(|file| *address = file.to_string_lossy().into_owned()))
+    }
+
     async fn run_staged(&self, job: &Job, stage: &Stage<'_>) -> Attempt {
-        let streams = stage.streams(job).await?;
-        // Without a place for temporary files, most jobs still do their work.
         let scratch = self.scratches[usize::from(job.needs.disk_mib == 0)].take(&self.cache.guard);
+        if let Some(error) = scratch.as_ref().err().filter(|error| is_shortage(error)) {
+            return Err(JobOutcome::not_started(error.to_string()));
+        }
+        let streams = stage.streams(job).await?;
+        // On a machine that has no place for temporary files at all, most jobs still do their work.
         let lack = scratch.as_ref().err().map(|error| format!("had no scratch folder in {error}"));
         let scratch =
             scratch.inspect_err(|error| tracing::warn!("job {} has no scratch folder in {error}", job.id)).ok();
@@ -140,7 +161,7 @@ impl Host {
         let ended = ended.map_err(|error| {
             let Command { argv, cwd, .. } = &stage.command;
             let folder = cwd.as_ref().map(|folder| format!(" in {folder}")).unwrap_or_default();
-            JobOutcome::failed("worker", NOT_RUN, format!("cannot start {}{folder}: {error}", argv[0]))
+            cannot_start(&format!("{}{folder}", argv[0]), &error)
         })?;
         (self.listener)(Event::Ended { job, ended: &ended });
         let ran = self.is_in_allocation.then(|| started.elapsed());

@@ -47,6 +47,7 @@ mod call;
 mod container;
 mod environment;
 mod host;
+mod images;
 mod job;
 mod log;
 mod machine;
@@ -56,6 +57,7 @@ mod process;
 mod python;
 mod rescue;
 mod runner;
+mod shortage;
 mod stage;
 
 pub use container::has_container_runtime;

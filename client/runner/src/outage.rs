@@ -42,7 +42,7 @@ pub async fn while_confirmed<F: Future>(job: &Job, begin: impl Fn() -> F) -> F::
 /// Suspends the job's processes whenever its lease is unconfirmed.
 pub async fn suspend_when_unconfirmed(job: &Job, suspension: &Suspension) -> Infallible {
     // A job that runs only once cannot meet another attempt, and one without a grace period is stopped instead.
-    if job.runs_once() || job.outage_grace().is_zero() {
+    if job.runs_once() || job.allows_overlap() || job.outage_grace().is_zero() {
         return pending().await;
     }
     loop {

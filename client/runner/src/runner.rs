@@ -3,15 +3,17 @@
 use crate::cache::TaskCache;
 use crate::container::Runtime;
 use crate::host::{Event, Host, Listener, Stopping};
+use crate::images::Images;
 use crate::job;
 use crate::machine::allocation::Allocation;
 use crate::machine::gpus::{self, Gpus};
 use crate::machine::leftovers;
 use crate::machine::limits::Limits;
-use crate::machine::scratch::Scratches;
+use crate::machine::scratch::{self, Scratches};
 use crate::process::cgroup::Cgroups;
 use crate::process::guard::Guard;
 use crate::process::memory::Memory;
+use crate::process::open_files;
 use crate::python::Python;
 use crate::python::idle::Idle;
 use moso_client::calls::CallReader;
@@ -221,7 +223,7 @@ impl Runner {
     }
 
     /// Suspends jobs for up to this long while the cluster does not confirm their leases, instead of killing them. Jobs
-    /// that may run only once go on, but publish nothing. Default: zero. See [`Worker::outage_grace`].
+    /// that may run only once or allow overlap go on, but publish nothing. Default: zero. See [`Worker::outage_grace`].
     pub fn outage_grace(mut self, time: Duration) -> Self {
         self.worker = self.worker.outage_grace(time);
         self
@@ -282,7 +284,8 @@ impl Runner {
         RunnerHandle { worker: self.worker.handle(), stopping: self.stopping.clone() }
     }
 
-    /// Runs jobs until it is stopped by its [`handle`](Self::handle). Dropping the future kills the jobs.
+    /// Runs jobs until it is stopped by its [`handle`](Self::handle). Dropping the future kills the jobs. Raises the
+    /// process's soft limit on open files if the jobs may need that.
     ///
     /// # Errors
     /// See [`Error`], and [`Worker::run`].
@@ -293,7 +296,10 @@ impl Runner {
         if let Some(folder) = self.folder.clone() {
             Scratches::new(folder).check().map_err(failed("cannot make scratch folders"))?;
         }
-        let chosen = self.folder.take().or_else(|| self.allocation.as_ref()?.scratch.clone());
+        let allowed =
+            control_group_limits().least(self.allocation.as_ref().map(|found| found.resources).unwrap_or_default());
+        let safe = |directory| if allowed.memory_mib > 0 { scratch::on_disk(directory) } else { directory };
+        let chosen = self.folder.take().or_else(|| self.allocation.as_ref()?.scratch.clone().map(safe));
         let folder = std::path::absolute(chosen.as_deref().unwrap_or(Path::new(".")));
         let folder = folder.map_err(failed("cannot find the working directory"))?;
         let disk_mib = free_mib(&folder)?;
@@ -310,14 +316,12 @@ impl Runner {
         self.offer.tags.extend(seen.cloned().chain(runtime.as_ref().map(|_| CONTAINERS.to_owned())));
         let found = self.allocation.as_ref().map_or_else(gpus::find, |allocation| allocation.gpus.clone());
         let gpus = self.limits.gpus(found, is_in_allocation);
-        let allowed =
-            control_group_limits().least(self.allocation.as_ref().map(|found| found.resources).unwrap_or_default());
         let worker =
             self.worker(&folder, self.limits.offers(Resources { disk_mib, ..this_machine() }, allowed), gpus.len());
         let memory = Memory::new(allowed.memory_mib, Cgroups::prepare());
         let guard = self.guard.map_or_else(Guard::start, Guard::start_program);
         let guard = guard.map_err(failed("cannot start the process that ends jobs if this worker is killed"))?;
-        let temporary = chosen.map_or_else(std::env::temp_dir, |_| folder.clone());
+        let temporary = chosen.map_or_else(|| safe(std::env::temp_dir()), |_| folder.clone());
         for parent in BTreeSet::from([folder.clone(), temporary.clone()]) {
             // Unlike a task, a thread does not hold up the end of the program.
             std::thread::spawn(move || leftovers::delete_in(&parent, leftovers::GUARD_TIME));
@@ -332,9 +336,10 @@ impl Runner {
             is_in_allocation,
             memory,
             runtime,
+            images: Images::default(),
             pythons,
             calls: CallReader::new(&self.client),
-            interpreters: Idle::new(allowed.least(this_machine()), self.limits.slots),
+            interpreters: Idle::new(allowed.least(this_machine()).least(self.limits.total_memory()), self.limits.slots),
         });
         let shared = host.clone();
         tokio::select! {
@@ -350,9 +355,7 @@ impl Runner {
         let name = format!("{}:{}", self.name.clone().unwrap_or_else(host_name), std::process::id());
         let mut worker =
             self.queues.iter().fold(self.worker.clone(), Worker::queue).name(name).machine(all).offer(offer);
-        if let Some(slots) = self.limits.slots {
-            worker = worker.slots(slots as usize);
-        }
+        worker = worker.slots(open_files::reserve_for(self.limits.slots.unwrap_or(all.cores)) as usize);
         if gpus > 0 {
             worker = worker.count(GPU, gpus as u32);
         }

@@ -41,6 +41,12 @@ impl Limits {
         (each.least(Resources { cores: allowed.cores, ..Resources::default() }), all)
     }
 
+    /// The memory that the caller has set, for all jobs together.
+    pub fn total_memory(self) -> Resources {
+        let memory_mib = self.memory_mib.unwrap_or(0).saturating_mul(self.slots.unwrap_or(1));
+        Resources { memory_mib, ..Resources::default() }
+    }
+
     /// The GPUs to offer. Outside an allocation, the caller may know of some that were not found.
     pub fn gpus(self, mut found: Vec<String>, is_in_allocation: bool) -> Vec<String> {
         match self.gpus {

@@ -2,13 +2,17 @@
 
 use super::leftovers::{Held, JOB};
 use crate::process::guard::Guard;
+use crate::shortage::is_shortage;
 use moso_data::overwrite::remove_folder;
+use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 const MODE: u32 = 0o700;
+/// With less free space, no job is started.
+const FREE_BYTES_MIN: u64 = 1 << 20;
 /// Stands for a folder that could not be made. With an empty variable, `rm -r $MOSO_SCRATCH/*` would begin at the root.
 pub const MISSING: &str = "/dev/null/no-scratch-folder";
 
@@ -34,6 +38,12 @@ impl Scratches {
     }
 
     pub fn take<'a>(&'a self, guard: &'a Guard) -> io::Result<Scratch<'a>> {
+        // Some file systems report no size at all.
+        let space = rustix::fs::statvfs(&self.parent).ok().filter(|space| space.f_blocks > 0);
+        if space.is_some_and(|space| space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN) {
+            let text = format!("the scratch directory {} has less than 1 MiB free", self.parent.display());
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        }
         let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let held = match spare {
             Some(held) if is_intact(&held.path) => held,
@@ -52,10 +62,29 @@ impl Scratches {
     }
 
     fn create(&self) -> io::Result<Held> {
-        let told =
-            |error: io::Error| io::Error::new(error.kind(), format!("{}: {}", self.parent.display(), error.kind()));
+        let told = |error: io::Error| match is_shortage(&error) {
+            true => io::Error::new(io::ErrorKind::StorageFull, format!("{}: {error}", self.parent.display())),
+            false => io::Error::new(error.kind(), format!("{}: {}", self.parent.display(), error.kind())),
+        };
         Held::create(&self.parent, JOB, MODE).map_err(told)
     }
+}
+
+/// Replaces a directory on a tmpfs with one on a disk, if there is one. Files in a tmpfs count towards the worker's memory
+/// limit, and killing the job that wrote them frees nothing, so the kernel would go on to kill the worker.
+pub fn on_disk(directory: PathBuf) -> PathBuf {
+    let is_in_memory = |path: &Path| statfs(path).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC);
+    if !is_in_memory(&directory) {
+        return directory;
+    }
+    let mut others = [PathBuf::from("/var/tmp")].into_iter().chain(std::env::current_dir());
+    let other = others.find(|other| !is_in_memory(other) && Scratches::new(other.clone()).check().is_ok());
+    let consequence = other.as_ref().map_or_else(
+        || "files of jobs count towards the worker's memory limit".to_owned(),
+        |other| format!("jobs use {} instead", other.display()),
+    );
+    tracing::warn!("{} is a tmpfs, so {consequence}; --scratch chooses another directory", directory.display());
+    other.unwrap_or(directory)
 }
 
 fn is_intact(path: &Path) -> bool {

@@ -2,7 +2,7 @@
 
 use super::family::{self, Family, MARK};
 use super::guard::Guard;
-use super::{orphans, usage};
+use super::{open_files, orphans, usage};
 use nix::errno::Errno;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::signal::{Signal, killpg};
@@ -38,6 +38,7 @@ impl<'a> Group<'a> {
     pub fn start(command: &mut Command, pipe: &Metadata, guard: Option<&'a Guard>) -> io::Result<Self> {
         let mark = family::new_mark(guard.map_or("", Guard::mark));
         let child = orphans::start_job(command.env(MARK, &mark).process_group(0))?;
+        open_files::restore_for(&child);
         let pid = Pid::from_raw(child.id() as i32);
         guard.inspect(|guard| guard.add_group(pid));
         let pipe = Some((pipe.dev(), pipe.ino()));

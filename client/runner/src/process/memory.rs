@@ -4,7 +4,7 @@
 
 use super::cgroup::{self, Cgroup, Cgroups};
 use super::guard::Guard;
-use super::usage;
+use super::{oom, usage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
@@ -68,8 +68,13 @@ impl Watch<'_> {
     /// starts another, both seem to have its memory.
     pub async fn look(&mut self, first: i32, peak_kib: u64, members: impl Fn() -> BTreeSet<i32>) -> Option<Excess> {
         let limit_kib = u64::from(self.limit_mib) << 10;
-        if self.first.replace(first).is_none() && limit_kib > 0 {
-            self.confine(first, &members).await;
+        if self.first.replace(first).is_none() {
+            // The first process comes first, so that the children that it starts during the search inherit the score.
+            oom::prefer(first);
+            members().into_iter().filter(|pid| *pid != first).for_each(oom::prefer);
+            if limit_kib > 0 {
+                self.confine(first, &members).await;
+            }
         }
         let matters = self.all.total_mib > 0 || (1..peak_kib).contains(&limit_kib);
         let kib = if matters { usage::unreclaimable_kib(&members()) } else { 0 };

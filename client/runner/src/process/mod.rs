@@ -7,6 +7,7 @@ mod group;
 pub mod guard;
 pub mod memory;
 mod oom;
+pub mod open_files;
 pub mod orphans;
 pub mod printed;
 mod rest;

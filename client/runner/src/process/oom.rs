@@ -1,4 +1,4 @@
-//! Counts the processes that the kernel has killed for a lack of memory.
+//! The kernel's out-of-memory killer: whom it chooses, and how many processes it has killed.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
@@ -7,6 +7,12 @@ use std::sync::LazyLock;
 /// The file with the count for this process's control group, which its jobs share, or else for the whole machine.
 static COUNTER: LazyLock<PathBuf> =
     LazyLock::new(|| counter(Path::new("/sys/fs/cgroup"), &read_to_string("/proc/self/cgroup").unwrap_or_default()));
+
+/// Makes the kernel kill this process and its later children before it kills the worker.
+pub fn prefer(pid: i32) {
+    // The process may have ended.
+    let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "1000");
+}
 
 /// The number of kills so far. `None`: the kernel does not say.
 pub fn kills() -> Option<u64> {

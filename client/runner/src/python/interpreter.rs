@@ -38,6 +38,8 @@ pub enum Reply {
     Ended { value: Bytes, error: Option<String>, cpu: Duration, has_children: bool },
     /// A module has changed since the interpreter has loaded it, so the call has not begun.
     Outdated,
+    /// This installation cannot read the call, for this reason.
+    Unsuitable(String),
 }
 
 /// What an interpreter has used so far: CPU time in ms, and the most memory in KiB.
@@ -100,16 +102,21 @@ impl Line {
         let mut head = &head[..];
         let (kind, has_children, cpu) = (head.get_u8(), head.get_u8() > 0, Duration::from_micros(head.get_u64_le()));
         let (text, value) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
-        if kind > 2 || text.max(value) > VALUE_BYTES_MAX {
+        if kind > 3 || text.max(value) > VALUE_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the call has written to the worker's socket"));
         }
         let mut rest = vec![0; text + value];
         self.socket.read_exact(&mut rest).await?;
-        let error = (kind == 1).then(|| String::from_utf8_lossy(&rest[..text]).into_owned());
-        Ok(if kind == 2 {
-            Reply::Outdated
-        } else {
-            Reply::Ended { value: Bytes::from(rest).slice(text..), error, cpu, has_children }
+        let line = String::from_utf8_lossy(&rest[..text]).into_owned();
+        Ok(match kind {
+            2 => Reply::Outdated,
+            3 => Reply::Unsuitable(line),
+            _ => Reply::Ended {
+                value: Bytes::from(rest).slice(text..),
+                error: (kind == 1).then_some(line),
+                cpu,
+                has_children,
+            },
         })
     }
 }

@@ -43,9 +43,9 @@ with contextlib.suppress(ImportError):
 
 # Job, task, index, attempt, and the lengths of the function and the arguments.
 REQUEST = struct.Struct("<QQIIII")
-# RETURNED, RAISED or OUTDATED, whether processes are left, CPU time in microseconds, and the lengths of the text and the value.
+# One of the kinds below, whether processes are left, CPU time in microseconds, and the lengths of the text and the value.
 REPLY = struct.Struct("<B?QII")
-RETURNED, RAISED, OUTDATED = range(3)
+RETURNED, RAISED, OUTDATED, UNSUITABLE = range(4)
 VARIABLES = ("MOSO_JOB_ID", "MOSO_TASK_ID", "MOSO_ARRAY_INDEX", "MOSO_ATTEMPT")
 PROTOCOL = 5
 PR_SET_CHILD_SUBREAPER = 36
@@ -92,6 +92,10 @@ def dumps(value: object) -> bytes:
     return file.getvalue()
 
 
+class UnsuitableError(Exception):
+    """The call was pickled by a version of cloudpickle that this one cannot read. Another worker may be able to."""
+
+
 class Script(types.ModuleType):
     """A job's `__main__`. Plain pickle, and so multiprocessing, looks there for the functions and classes that came with the call."""
 
@@ -102,7 +106,13 @@ class Script(types.ModuleType):
     def __call__(self, pickled: bytes) -> Any:
         """Unpickles. A method with a name would hide the script's function of that name."""
         self.__readers.append(reader := pickle.Unpickler(io.BytesIO(pickled)))
-        return reader.load()
+        try:
+            return reader.load()
+        except (AttributeError, ImportError) as error:
+            if "'cloudpickle." not in str(error):
+                raise
+            own = f"cloudpickle {cloudpickle.__version__} of {sys.executable}"
+            raise UnsuitableError(f"{own} cannot read the call ({error}): install the submitter's version") from None
 
     def __getattr__(self, name: str) -> object:
         for reader in reversed(self.__readers) if not name.startswith("__") else ():
@@ -256,6 +266,8 @@ def serve() -> None:
             if surroundings and kind != OUTDATED:
                 surroundings.enter()
                 value = call(function, arguments)
+        except UnsuitableError as error:
+            kind, line = UNSUITABLE, str(error)
         except BaseException as error:
             kind, (line, value) = RAISED, raised(error)
         # An alarm would end a later call, and a stream that was replaced would take its output.

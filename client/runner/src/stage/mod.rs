@@ -11,6 +11,7 @@ mod streams;
 
 use crate::cache::TaskCache;
 use crate::rescue;
+use crate::shortage::is_due_to_shortage;
 use inputs::Inputs;
 use moso_client::{Command, Job, JobOutcome, StagedCommand};
 use moso_data::outputs::Outputs;
@@ -77,6 +78,7 @@ impl<'a> Stage<'a> {
             Error::Cluster(cause) if cause.is_retryable() => {
                 JobOutcome::released().error("worker", STAGE_IN, reason(&error))
             }
+            _ if is_due_to_shortage(&error) => JobOutcome::not_started(error.to_string()),
             _ => JobOutcome::failed("worker", STAGE_IN, reason(&error)),
         };
         let refused = |error: Error| match error {
@@ -108,6 +110,7 @@ impl<'a> Stage<'a> {
         blocking(move || Streams::create(wanted, &own)).await.map(Some).map_err(|error| match error {
             _ if job.stop().is_some() => JobOutcome::cancelled(),
             Error::Refused(text) => JobOutcome::failed("worker", NOT_RUN, text).no_retry(),
+            error if is_due_to_shortage(&error) => JobOutcome::not_started(error.to_string()),
             error => JobOutcome::failed("worker", NOT_RUN, error.to_string()),
         })
     }
