@@ -38,7 +38,8 @@ pub fn reason(job: &JobView) -> String {
     match job.errors.first().filter(|error| (failed || job.reason.is_empty()) && !error.text.is_empty()) {
         Some(error) => error.text.clone(),
         None if job.reason.is_empty() => job.waits.clone(),
-        None => job.reason.clone(),
+        None if job.waits.is_empty() => job.reason.clone(),
+        None => format!("{}; {}", job.reason, job.waits),
     }
 }
 

@@ -10,3 +10,4 @@ pub mod plan;
 pub mod room;
 pub mod rounds;
 pub mod slurm;
+pub mod token;

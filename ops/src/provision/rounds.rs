@@ -4,6 +4,7 @@ use super::batch::{BatchJob, BatchSystem, words};
 use super::folder::Folder;
 use super::plan::{Plan, Planner, Seen};
 use super::room::{Jobs, Room};
+use super::token::WorkerToken;
 use crate::format::text;
 use moso_client::{Client, Code, Error};
 use moso_proto::counts;
@@ -22,6 +23,8 @@ pub struct Provisioner<'a> {
     pub client: &'a Client,
     pub system: &'a dyn BatchSystem,
     pub folder: Folder,
+    /// `None`: the workers get a copy of existing credentials, or need none.
+    pub token: Option<WorkerToken>,
     pub planner: Planner,
     /// The queues, tags and label of its workers.
     pub worker: LeaseRequest,
@@ -93,6 +96,12 @@ impl Provisioner<'_> {
         self.system.read_list(&printed).ok_or_else(|| format!("its list cannot be read: {}", words(&printed)))
     }
 
+    pub async fn refresh_credentials(&mut self) -> anyhow::Result<()> {
+        self.folder.refresh()?;
+        let Some(token) = &mut self.token else { return Ok(()) };
+        token.renew_if_due(self.client, &self.worker.queues, &self.folder).await
+    }
+
     /// Returns whether anything was submitted.
     async fn round(&mut self, start: Instant, demand: &[Demand], workers: &[WorkerView]) -> bool {
         let (listed, now_s) = (self.list().await, || start.elapsed().as_secs());
@@ -101,7 +110,7 @@ impl Provisioner<'_> {
         if let Some(line) = wasted.and_then(|id| self.folder.last_line(&id)) {
             self.planner.quote(&line);
         }
-        let refreshed = self.folder.refresh();
+        let refreshed = self.refresh_credentials().await;
         self.tell("folder", refreshed.err().map(|error| format!("{error:#}")).unwrap_or_default());
         for _ in 0..submit {
             let answer = self.submit().await;

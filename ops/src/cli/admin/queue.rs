@@ -4,6 +4,7 @@ mod cric;
 mod edit;
 mod exclusions;
 mod import;
+mod outages;
 mod site;
 mod values;
 
@@ -18,7 +19,7 @@ use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use moso_client::{Client, Code, Error};
 use moso_proto::JobState;
-use moso_proto::object::kind::{PANDA_QUEUE, QUEUE};
+use moso_proto::object::kind::{OUTAGES, PANDA_QUEUE, QUEUE};
 use moso_proto::object::{Queue as Object, QueueState};
 use moso_proto::pool::{is_pool, name_of};
 use moso_proto::v1::{ListRequest, Selector};
@@ -91,6 +92,11 @@ pub enum Queue {
         #[arg(long, default_value = "")]
         reason: String,
     },
+    /// Declare a period in which the queue's workers may be silent without losing their jobs. Workers that still reach the
+    /// cluster go on getting jobs, unless the queue is paused too.
+    Downtime(outages::DowntimeArgs),
+    /// Let jobs keep running while their worker is cut off, although another attempt may start elsewhere.
+    Overlap(outages::OverlapArgs),
     /// List the queues and machines that get no work because jobs fail there, and what operators have decided.
     Exclusions { name: Option<String> },
     /// Give a queue, or one of its machines, no more jobs. Running jobs continue.
@@ -129,6 +135,8 @@ impl Queue {
             Queue::List => list(client, out).await,
             Queue::Import(import) => import.run(client, out).await,
             Queue::Remove(target) => remove(client, &name_of(&target.name), target.dry_run, out).await,
+            Queue::Downtime(args) => args.run(client, out).await,
+            Queue::Overlap(args) => args.run(client, out).await,
             Queue::Exclusions { name } => exclusions::list(client, name.as_deref(), out).await,
             Queue::Exclude(place) => place.exclude(client, out).await,
             Queue::Include(place) => place.include(client, out).await,
@@ -215,6 +223,9 @@ async fn remove(client: &Client, name: &str, dry_run: bool, out: &Output) -> Res
     if !site.stored_data().is_empty() {
         client.delete_object(PANDA_QUEUE, name, None).await?;
     }
+    if outages::read(client, name).await?.is_some() {
+        client.delete_object(OUTAGES, name, None).await?;
+    }
     list(client, out).await
 }
 
@@ -271,7 +282,11 @@ async fn print(client: &Client, site: &Site, all: bool, out: &Output) -> Result<
     let decided: Vec<Decision> =
         exclusions::read(client).await?.into_iter().filter(|one| one.queue == site.name).collect();
     fields["exclusions"] = json!(decided);
-    out.show(&fields, |_| show(&site.name, &site.queue) + &exclusions::told(&decided) + &table)
+    let outages = outages::read(client, &site.name).await?.unwrap_or_default();
+    fields["outages"] = json!(outages);
+    out.show(&fields, |_| {
+        show(&site.name, &site.queue) + &outages::describe(&outages) + &exclusions::told(&decided) + &table
+    })
 }
 
 /// A value for people.

@@ -11,6 +11,7 @@ use crate::provision::plan::{Planner, Policy, Seen};
 use crate::provision::room::Room;
 use crate::provision::rounds::{Provisioner, WORKERS_MAX, too_large};
 use crate::provision::slurm::Slurm;
+use crate::provision::token::{self, WorkerToken};
 use anyhow::{Context as _, Result, anyhow};
 use clap::{Args, ValueEnum, value_parser};
 use moso_client::{Client, Discovery, Token, is_loopback};
@@ -102,7 +103,8 @@ pub struct Provision {
     /// Path of `moso` on the workers' machines. Default: this program, which HTCondor copies there.
     #[arg(long, value_name = "PATH")]
     program: Option<String>,
-    /// Token for the workers, which their jobs can read. Default: your own credentials.
+    /// Token for the workers, which their jobs can read. Default: one from the cluster, which outlasts the batch jobs
+    /// and only allows working for these queues.
     #[arg(long, value_name = "FILE")]
     worker_token_file: Option<PathBuf>,
     /// The only address that the workers can reach, such as a tunnel on the login node; their --via.
@@ -141,11 +143,9 @@ impl Provision {
         }
         self.gpus =
             self.resources.extract_if(.., |(name, _)| name == GPU).fold(self.gpus, |most, (_, count)| most.max(count));
-        let name = match self.name.clone() {
-            Some(name) => name,
-            None => self.default_name(&client.cluster().await?.cluster),
-        };
-        let (request, folder) = self.request(name.clone(), cluster)?;
+        let view = client.cluster().await?;
+        let name = self.name.clone().unwrap_or_else(|| self.default_name(&view.cluster));
+        let (request, folder, token) = self.request(name.clone(), cluster, view.feature_level)?;
         let policy = |system| Policy {
             system,
             name,
@@ -162,6 +162,7 @@ impl Provision {
             client,
             system: &*system,
             folder,
+            token,
             planner: Planner::new(policy(system.name())),
             worker: self.offer(client).await?,
             interval_s: self.interval.into(),
@@ -222,7 +223,7 @@ impl Provision {
         })
     }
 
-    fn request(&self, name: String, cluster: &Discovery) -> Result<(Request, Folder)> {
+    fn request(&self, name: String, cluster: &Discovery, level: u32) -> Result<(Request, Folder, Option<WorkerToken>)> {
         let mut direct = cluster.clone();
         direct.via = None;
         let settings = direct.settings()?;
@@ -241,20 +242,21 @@ impl Provision {
         arguments.extend(Some(self.resources().disk_mib).filter(|mib| *mib > 0).map(|mib| format!("--disk={mib}M")));
         arguments.extend([format!("--time-limit={}s", self.time), format!("--idle-timeout={}s", self.idle_timeout)]);
         let (ca, identity) = settings.tls.map(|tls| (tls.ca, tls.identity)).unzip();
-        let token = self.worker_token_file.clone().map(Token::File).or(settings.token);
-        let (cert, key) = identity.flatten().filter(|_| token.is_none()).unzip();
-        if self.worker_token_file.is_none() && (token.is_some() || key.is_some()) {
-            say(
-                "the workers get your credentials, and all jobs that they run can read them: --worker-token-file gives others",
-            );
-        }
+        let (identity, token) =
+            (identity.flatten(), self.worker_token_file.clone().map(Token::File).or(settings.token));
+        let needs_token = self.worker_token_file.is_none() && ca.is_some() && (token.is_some() || identity.is_some());
+        let issued = needs_token.then(|| self.worker_token(level)).flatten();
+        let (cert, key) = identity.filter(|_| token.is_none() && issued.is_none()).unzip();
+        let token = token.filter(|_| issued.is_none());
         let files = [("--ca", "ca.pem", ca), ("--cert", "cert.pem", cert), ("--key", "key.pem", key)];
         let files = files.into_iter().map(|(option, name, path)| (option, name, path.map(Token::File))).chain([(
             "--token-file",
-            "token",
+            token::FILE,
             token,
         )]);
-        let (options, files) = files.filter_map(|(option, name, from)| Some(((option, name), (name, from?)))).unzip();
+        let (mut options, files): (Vec<_>, _) =
+            files.filter_map(|(option, name, from)| Some(((option, name), (name, from?)))).unzip();
+        options.extend(issued.as_ref().map(|_| ("--token-file", token::FILE)));
         let folder = Folder { path: self.folder_for(&name)?, files };
         let request = Request {
             name,
@@ -270,7 +272,21 @@ impl Provision {
             extra: self.extra.clone(),
             omit: self.omit.iter().map(|name| name.trim_start_matches('-').to_owned()).collect(),
         };
-        Ok((request, folder))
+        Ok((request, folder, issued))
+    }
+
+    /// `None`, with a warning, if a cluster at this feature level cannot issue one.
+    fn worker_token(&self, level: u32) -> Option<WorkerToken> {
+        let why = match level >= moso_proto::level::OUTAGES {
+            true if self.time <= token::TIME_S_MAX => return Some(WorkerToken::new(self.time)),
+            true => format!("for more than {} days", token::TIME_S_MAX / 86_400),
+            false => "until all its nodes are upgraded".to_owned(),
+        };
+        say(format!(
+            "the cluster cannot issue a token for workers {why}, so they get your credentials. Their jobs can read \
+             these, and may be lost when they expire: --worker-token-file gives others"
+        ));
+        None
     }
 
     fn folder_for(&self, name: &str) -> Result<PathBuf> {
@@ -307,7 +323,7 @@ async fn until_stopped(provisioner: &mut Provisioner<'_>) -> Result<()> {
             system.name()
         ));
     }
-    provisioner.folder.refresh()?;
+    provisioner.refresh_credentials().await?;
     let name = &provisioner.planner.policy.name;
     log(&format!("batch jobs are named {name}, and their logs go to {}", provisioner.folder.path.display()));
     tokio::select! {

@@ -107,6 +107,10 @@ pub struct Submit {
     /// longer, the given time.
     #[arg(long, value_parser = input::duration, value_name = "TIME")]
     retry_wait: Option<Duration>,
+    /// Keep jobs running while their worker is cut off from the cluster, although another attempt may start elsewhere.
+    /// By default they are suspended.
+    #[arg(long)]
+    allow_overlap: bool,
     /// Close the remaining jobs once more than N have failed.
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
     max_failed: u32,
@@ -200,6 +204,7 @@ impl Submit {
             campaign: self.campaign,
             processing_type: self.processing_type,
             label: self.label,
+            allow_overlap: self.allow_overlap,
             priority: self.priority,
             needs: Some(Needs {
                 cores: self.cores,

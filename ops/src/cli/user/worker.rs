@@ -234,6 +234,7 @@ fn print(event: Event<'_>) {
     let (job, text) = match event {
         Event::Ended { job, ended, .. } => (job, summary(ended)),
         Event::Failed { job, reason, .. } => (job, reason.to_owned()),
+        Event::NotStarted { job, reason, .. } => (job, format!("not started, and returned to its queue: {reason}")),
         Event::Leaving(why) => return say(&format!("moso: the worker ends: {}\n", leaving(why))),
         _ => return,
     };
