@@ -55,10 +55,17 @@ fn main() -> ExitCode {
 /// started; the other commands handle Ctrl-C themselves.
 async fn run(cli: &Cli) -> Result<bool> {
     let common = &cli.common;
+    let has_production =
+        matches!(cli.command, Command::Chaos(_) | Command::Running(_) | Command::Survive(_) | Command::Maintenance(_));
+    anyhow::ensure!(
+        has_production || !common.production,
+        "--production is only for chaos, running, survive and upkeep"
+    );
     match &cli.command {
         Command::Lifecycle(args) => lifecycle::run(common, args).await,
         Command::Running(args) => running::run(common, args).await,
         Command::Survive(args) => survive::run(common, args).await,
+        Command::WorkerHost => survive::serve_host().await,
         Command::Latency(args) => latency::run(common, args).await,
         Command::Replay(args) if args.choice => choice::run(common, args).await,
         Command::Replay(args) => replay::run(common, args).await,

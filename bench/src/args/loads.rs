@@ -126,7 +126,7 @@ pub struct Running {
     /// Queues the jobs are spread over
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub queues: u32,
-    /// Worker sessions
+    /// Workers, each with a client of its own; at least one for every 100,000 jobs
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
     pub workers: u32,
     /// Jobs that pass through another queue while the others are held

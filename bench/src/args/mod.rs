@@ -22,7 +22,7 @@ pub use peers::{BareNode, Compare, Peer};
 pub use placement::{BrokenSites, WideJobs};
 pub use scale::Scale;
 pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Rest, Shares, Soak, Tasks, name_of};
-pub use survive::Survive;
+pub use survive::{Disruption, Survive};
 
 use clap::{Args, Parser, Subcommand};
 use moso_local::{LocalCluster, LocalOptions};
@@ -57,6 +57,10 @@ pub struct Common {
     /// Start the cluster with TLS and tokens
     #[arg(long, global = true)]
     pub tls: bool,
+    /// Start the cluster as on real servers: TLS and tokens, 64 shards, 4 reactors and 4 API threads (for chaos, running,
+    /// survive and upkeep)
+    #[arg(long, global = true, conflicts_with = "connect")]
+    pub production: bool,
     /// Certificate of the authority (PEM) of the cluster named with --connect
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
@@ -109,13 +113,25 @@ impl Common {
         self.own_cluster(name)
     }
 
+    /// Applies `--tls` and `--production`.
+    pub fn hardened(&self, mut options: LocalOptions) -> LocalOptions {
+        options.secure = self.tls || self.production;
+        if self.production {
+            options.env.extend(["MOSO_NODE_REACTORS", "MOSO_NODE_API_THREADS"].map(|name| (name.into(), "4".into())));
+        }
+        options
+    }
+
     pub fn size(&self) -> anyhow::Result<(u32, u16)> {
         let (nodes, shards) = (self.nodes.as_slice(), self.shards.as_slice());
         anyhow::ensure!(
             nodes.len() <= 1 && shards.len() <= 1,
             "only `scale` takes several values for --nodes and --shards"
         );
-        Ok((nodes.first().copied().unwrap_or(3), shards.first().copied().unwrap_or(6)))
+        Ok((
+            nodes.first().copied().unwrap_or(3),
+            shards.first().copied().unwrap_or(if self.production { 64 } else { 6 }),
+        ))
     }
 }
 
@@ -125,8 +141,11 @@ pub enum Command {
     Lifecycle(Lifecycle),
     /// Hold leased jobs with heartbeats and measure what they cost
     Running(Running),
-    /// Kill a node while 200,000 jobs are running, and check that each of them runs once and finishes
+    /// Kill or disrupt nodes while 200,000 jobs are running, and check that each of them runs once and finishes
     Survive(Survive),
+    /// A process with workers, which `survive` starts
+    #[command(hide = true)]
+    WorkerHost,
     /// Submit at a fixed rate and measure how long each step takes
     Latency(Latency),
     /// Replay a trace of a real grid, or a workload that resembles one

@@ -122,7 +122,7 @@ impl Chains {
         let tags = if array > 0 { vec![LIMIT.to_owned()] } else { Vec::new() };
         let task = TaskSpec {
             queue: QUEUE.into(),
-            owner: QUEUE.into(),
+            owner: "chaos".into(),
             body_type: QUEUE.into(),
             body: json(step),
             needs: Some(v1::Needs { tags, ..v1::Needs::default() }),
@@ -184,7 +184,7 @@ impl Chains {
     pub async fn work(self: Arc<Self>) {
         while self.load.phase() < Phase::Over {
             let options = SessionOptions { worker: QUEUE.into(), node: None };
-            if let Ok(mut session) = self.load.client.session(options).await {
+            if let Ok(mut session) = self.load.workers.session(options).await {
                 while self.load.phase() < Phase::Over && self.turn(&mut session).await.is_ok() {}
             }
             sleep(PAUSE).await;
@@ -212,7 +212,7 @@ impl Chains {
 
     /// Returns the inputs that go into the job's output.
     async fn run(&self, lease: &Lease, step: &Step) -> Result<Vec<u32>> {
-        let (client, job) = (&self.load.client, lease.job_id);
+        let (client, job) = (&self.load.workers, lease.job_id);
         let check =
             |holds: bool, otherwise: &str| (!holds).then(|| self.load.problem(format!("job {job} {otherwise}")));
         let mut inputs = Vec::new();

@@ -87,6 +87,8 @@ pub enum What {
     ResultUnknown { session: u64, job: u64, attempt: u32 },
     // A worker disappears; whatever it has under way will never be answered.
     WorkerDied { session: u64 },
+    // A job of a healthy `Worker` was stopped or started again at `at_ns`. This is recorded at the end of the run.
+    Interrupted { job: u64, attempt: u32, at_ns: u64, how: String, had_grace: bool },
     FaultBegin { fault: u32, kind: String, detail: String },
     // The cause is gone, and nodes that are down are being started.
     FaultHealed { fault: u32 },
@@ -152,6 +154,10 @@ impl History {
         log.write(&event);
         log.events.push(event);
         ns
+    }
+
+    pub fn ns_of(&self, time: Instant) -> u64 {
+        time.duration_since(self.started).as_nanos() as u64
     }
 
     pub fn now_ns(&self) -> u64 {

@@ -26,16 +26,20 @@ mod usage;
 mod worker;
 
 use crate::args::{Chaos, Common, FaultKind};
+use crate::harness::access::Access;
+use crate::harness::bystanders::Bystanders;
+use crate::harness::fleet::Interruption;
 use crate::harness::hook::Hook;
 use crate::harness::links::Proxy;
 use crate::harness::report::write_json;
 use anyhow::{Context, Result};
 use chains::Chains;
 use futures::future::try_join_all;
-use history::History;
+use history::{History, What};
 use load::{Load, Phase};
 use moso_client::{Client, ClientOptions};
 use moso_local::LocalOptions;
+use moso_proto::grant::Role;
 use moso_proto::object::{Queue, kind as object_kind};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -64,7 +68,7 @@ const WARM_UP: Duration = Duration::from_secs(2);
 
 /// `true`: no rule was broken. Dropping the future ends all processes that it started.
 pub async fn run(common: &Common, args: &Chaos) -> Result<bool> {
-    let cluster = common.dedicated_cluster("chaos")?;
+    let cluster = common.hardened(common.dedicated_cluster("chaos")?);
     let report = match &args.check {
         Some(path) => check_again(path)?,
         None => make_faults(common, args, cluster).await?,
@@ -113,10 +117,22 @@ async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -
         ..Report::default()
     };
     let chains = Chains::open(&operator(args, &site).await?, load.clone(), hook, args.bound).await?;
+    // With fewer nodes or with zones, faults of any kind may take a majority.
+    let mixed = nodes >= 3 && args.zones.is_none();
+    let mut bystanders = Bystanders::start(&site.cluster, &operator(args, &site).await?, mixed).await?;
     let mut crowd = Crowd::start(args, &load, Arc::new(chains), common.seed);
     let began = Instant::now();
     disturb(args, &kinds, &mut site, &load, &mut rng, &mut report.calm).await?;
     (report.seconds, report.zone_failovers_ms) = (began.elapsed().as_secs_f64(), site.failovers_ms.clone());
+    match bystanders.finish(args.bound).await {
+        Ok(jobs) => report.healthy_jobs = jobs,
+        Err(error) => site.problem(format!("{error:#}")),
+    }
+    for (job, Interruption { at, attempt, stop, had_grace }) in bystanders.interruptions() {
+        let how = stop.map_or("a second start".to_owned(), |stop| format!("stopped: {stop:?}"));
+        history.add(What::Interrupted { job, attempt, at_ns: history.ns_of(at), how, had_grace });
+    }
+    drop(bystanders);
     conclude(args, &mut site, &load, &mut crowd, &mut report).await?;
     site.cluster.stop().await.context("local cluster")?;
     Ok(report)
@@ -128,7 +144,9 @@ fn client_options(retry_budget: Duration) -> ClientOptions {
 
 /// A client for calls that must succeed: it retries for as long as the cluster may take to recover.
 async fn operator(args: &Chaos, site: &Site) -> Result<Client> {
-    Client::connect_with(site.cluster.addrs(), client_options(args.bound)).await.context("cluster")
+    Client::connect_with(site.cluster.addrs(), site.cluster.client_options(client_options(args.bound)))
+        .await
+        .context("cluster")
 }
 
 /// Also returns the proxies that delay the workers.
@@ -136,13 +154,14 @@ async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<(
     let queue = Queue { lease_ttl_ms: LEASE_MS, heartbeat_ms: HEARTBEAT_MS, ..Queue::default() };
     operator(args, site).await?.put_object(object_kind::QUEUE, QUEUE, &queue, None).await.context("queue")?;
     let options = ClientOptions { call_deadline: CALL_DEADLINE, ..client_options(RETRY_BUDGET) };
-    let client = Client::connect_with(site.cluster.addrs(), options.clone()).await.context("cluster")?;
-    let (mut workers, mut proxies) = (client.clone(), Vec::new());
+    let client = Access::new(&site.cluster, "chaos", Role::Submitter)?.client_with(options.clone()).await?;
+    let (mut access, mut proxies) = (Access::worker(&site.cluster)?, Vec::new());
     if !args.worker_delay.is_zero() {
         proxies = try_join_all((0..site.cluster.nodes()).map(|_| Proxy::open(args.worker_delay / 2))).await?;
         let far = proxies.iter().zip(site.cluster.addrs()).map(|(proxy, real)| proxy.route(&real));
-        workers = Client::connect_with(far, ClientOptions { discover: false, ..options }).await.context("cluster")?;
+        access.addresses = far.collect();
     }
+    let workers = access.client_with(ClientOptions { discover: proxies.is_empty(), ..options }).await?;
     Ok((Load::new([client, workers], history, QUEUE, args.backlog, args.job_max), proxies))
 }
 

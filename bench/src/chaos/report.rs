@@ -64,6 +64,10 @@ pub(super) struct Report {
     pub lost: u64,
     /// Jobs with two successes or two records, and submissions with two tasks.
     pub doubled: u64,
+    /// Jobs that ran in healthy workers of the client crate.
+    pub healthy_jobs: u64,
+    /// Those of them that were stopped or run again.
+    pub interrupted: u64,
     /// Results accepted although a later attempt had been leased.
     pub stale_accepted: u64,
     /// `None`: the history was not compared.
@@ -93,6 +97,7 @@ impl Report {
     pub fn judge(&mut self, verdict: Verdict) {
         self.lost = verdict.broken(Rule::Lost);
         self.doubled = verdict.broken(Rule::Doubled) + verdict.broken(Rule::SubmissionDoubled);
+        self.interrupted = verdict.broken(Rule::Interrupted);
         self.stale_accepted = verdict.broken(Rule::StaleAccepted);
         if self.calm.per_s < self.calm.least_per_s {
             let Calm { per_s, least_per_s, .. } = self.calm;
@@ -137,6 +142,11 @@ drained     every job ended {drain_seconds:.1} s after the load
         }
         self.write_faults(out)?;
         writeln!(out, "lost {}, doubled {}, stale accepted {}", self.lost, self.doubled, self.stale_accepted)?;
+        let (Report { interrupted, healthy_jobs, .. }, apart) = (self, self.verdict.interrupted_without_grace);
+        writeln!(
+            out,
+            "interrupted {interrupted} of {healthy_jobs} jobs of healthy workers, and {apart} without a grace period in outages"
+        )?;
         self.write_violations(out)?;
         writeln!(out, "{}", if self.ok { "ok: no rule was broken" } else { "NOT OK" })
     }

@@ -30,6 +30,15 @@ impl Count {
         self.states.get(state.name()).copied().unwrap_or(0)
     }
 
+    /// The jobs of these tasks, by state.
+    pub async fn of_tasks(client: &moso_client::Client, tasks: &[u64]) -> Result<Count> {
+        let mut count = Count::default();
+        for &task in tasks {
+            count.add(&client.task(task).await.with_context(|| format!("cannot read task {task}"))?);
+        }
+        Ok(count)
+    }
+
     fn add(&mut self, task: &TaskView) {
         self.tasks += 1;
         for count in &task.counts {

@@ -1,6 +1,7 @@
 //! The cluster that a command runs against: a running one, or local processes started for it.
 
 use crate::args::Common;
+use crate::harness::access::Access;
 use crate::harness::counter::Counter;
 use crate::harness::namespace::Namespace;
 use anyhow::{Context, Result, anyhow};
@@ -13,7 +14,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use std::path::Path;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// How long a killed node stays down.
@@ -33,7 +34,15 @@ pub async fn until_interrupted<T>(command: impl Future<Output = Result<T>>) -> R
 
 /// Runs a command on the cluster named with `--connect`, or on one that is started for it and stopped afterwards.
 pub async fn on_cluster(common: &Common, command: impl AsyncFnOnce(&Target) -> Result<bool>) -> Result<bool> {
-    let target = Target::open(common).await?;
+    on_target(common, Target::open(common).await?, command).await
+}
+
+/// Runs a command, and then cleans up and stops the cluster.
+pub async fn on_target(
+    common: &Common,
+    target: Target,
+    command: impl AsyncFnOnce(&Target) -> Result<bool>,
+) -> Result<bool> {
     let done = until_interrupted(command(&target)).await;
     // The result stands, whether or not this succeeds.
     if let Err(error) = until_interrupted(target.clean_up()).await {
@@ -66,8 +75,9 @@ impl Target {
     /// `env`: further environment variables of the nodes, if they are started here.
     pub async fn open_with(common: &Common, env: Vec<(String, String)>) -> Result<Target> {
         if common.connect.is_empty() {
-            return Target::start(common, LocalOptions { secure: common.tls, env, ..common.own_cluster("bench")? })
-                .await;
+            let mut options = common.hardened(common.own_cluster("bench")?);
+            options.env.extend(env);
+            return Target::start(common, options).await;
         }
         let options = ClientOptions {
             tls: common.ca.clone().map(|ca| TlsOptions { ca, ..TlsOptions::default() }),
@@ -91,9 +101,20 @@ impl Target {
         Ok(Target { addresses, own: Some(Mutex::new(cluster)), options, namespace, kills: Counter::default() })
     }
 
+    pub async fn local(&self) -> Result<MutexGuard<'_, LocalCluster>> {
+        Ok(self.own.as_ref().context("the cluster was not started here")?.lock().await)
+    }
+
+    /// A new client. If the cluster was started here, it has only the rights of `access`.
+    pub async fn client_as(&self, access: fn(&LocalCluster) -> Result<Access>) -> Result<Client> {
+        let Some(own) = &self.own else { return self.client().await };
+        let access = access(&*own.lock().await)?;
+        access.client_with(self.options.clone()).await
+    }
+
     /// What the nodes that were started here have used so far, by the system's count.
     pub async fn cpu_time(&self) -> Result<Duration> {
-        let cluster = self.own.as_ref().context("the cluster was not started here")?.lock().await;
+        let cluster = self.local().await?;
         let used = |node| {
             let pid = Pid::from_raw(cluster.pid(node).context("a node is down")?.try_into()?);
             Ok(Duration::from(clock_getcpuclockid(pid)?.now()?))
@@ -103,7 +124,7 @@ impl Target {
 
     /// The process id and HTTP address of each node that was started here.
     pub async fn processes(&self) -> Result<Vec<(u32, String)>> {
-        let cluster = self.own.as_ref().context("the cluster was not started here")?.lock().await;
+        let cluster = self.local().await?;
         let of = |(node, address)| Ok((cluster.pid(node).context("a node is down")?, address));
         (1..).zip(cluster.http_addrs()).map(of).collect()
     }

@@ -83,6 +83,12 @@ impl Links {
     }
 }
 
+impl moso_local::Hooks for Links {
+    fn peer_address(&self, from: u32, to: u32, real: &str) -> String {
+        self.route(from, to, real)
+    }
+}
+
 #[derive(Debug, Default)]
 struct Link {
     /// The node's real address; empty until it is known.

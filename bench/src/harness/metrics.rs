@@ -16,12 +16,16 @@ impl Metrics {
     pub async fn read(address: &str) -> Result<Metrics> {
         let page = async { Connection::open(address).await?.call(Method::GET, "/metrics", Vec::new()).await };
         let page = tokio::time::timeout(PAGE, page).await.with_context(|| format!("no page from {address}"))??;
-        let page = String::from_utf8_lossy(&page);
+        Ok(Metrics::parse(&page))
+    }
+
+    pub fn parse(page: &[u8]) -> Metrics {
+        let page = String::from_utf8_lossy(page);
         let figure = |line: &str| {
             let (name, value) = line.rsplit_once(' ')?;
             Some((name.to_owned(), value.parse().ok()?))
         };
-        Ok(Metrics(page.lines().filter(|line| !line.starts_with('#')).filter_map(figure).collect()))
+        Metrics(page.lines().filter(|line| !line.starts_with('#')).filter_map(figure).collect())
     }
 
     /// 0 if there is no such metric.

@@ -1,14 +1,18 @@
 //! What the commands share: the cluster under test, submitters and workers, the ledger of jobs, measurements and
 //! reports.
 
+pub mod access;
 pub mod account;
+pub mod bystanders;
 pub mod check;
 pub mod clock;
 pub mod cluster;
 pub mod counter;
+pub mod fleet;
 pub mod flow;
 pub mod histogram;
 pub mod holder;
+pub mod holders;
 pub mod hook;
 pub mod http;
 pub mod lease_check;

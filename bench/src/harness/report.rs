@@ -50,6 +50,9 @@ pub struct Report {
     pub lost: u64,
     /// Jobs whose end was accepted twice.
     pub doubled: u64,
+    /// Running jobs of the client crate's workers that were stopped or run again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub interrupted: Option<u64>,
     /// Results refused because the attempt was no longer current.
     pub stale_refused: u64,
     /// Every job ended exactly once, by the ledger and by the cluster's count.
@@ -189,8 +192,9 @@ impl Report {
     pub fn checked(&mut self, balance: &Balance, count: &Count) {
         self.balanced(balance);
         self.states.clone_from(&count.states);
-        let asked = self.jobs;
+        let (asked, interrupted) = (self.jobs, self.interrupted.unwrap_or(0));
         let mut problem = |wrong: bool, text: String| self.problem(wrong, text);
+        problem(interrupted > 0, format!("{interrupted} running jobs were interrupted"));
         problem(count.missing > 0, format!("{} jobs unknown to the cluster", count.missing));
         problem(count.ended() != asked, format!("{} of {asked} jobs ended by the cluster's count", count.ended()));
         let unseen = asked.saturating_sub(balance.finished + balance.failed);

@@ -2,7 +2,7 @@
 //! again, and whether any was lost.
 
 use crate::harness::cluster::Target;
-use crate::harness::lease_check::Checks;
+use crate::harness::holders::Holders;
 use crate::harness::load::{Load, finish_all, make_queues};
 use crate::harness::mark::Bodies;
 use crate::harness::report::{Failover, Report};
@@ -32,9 +32,7 @@ pub struct FailoverTest<'a> {
     pub target: &'a Target,
     pub run: &'a Arc<Run>,
     pub timeout: Duration,
-    pub checks: &'a Checks,
-    /// Workers that hold jobs.
-    pub holders: u32,
+    pub holders: &'a Holders,
 }
 
 impl FailoverTest<'_> {
@@ -83,27 +81,24 @@ impl FailoverTest<'_> {
     async fn fail(&self, killed: String, nodes: &[u32], shards: &[u16]) -> Result<Failover> {
         let run = self.run;
         tokio::time::sleep(CALM).await;
-        let (lost, passed) = (run.leases_lost.get(), self.checks.passed.get());
+        let lost = run.leases_lost.get();
         let all = nodes.len() > 1;
         let (began, began_us) = (Instant::now(), run.now_us());
         run.flow.begin(began_us);
         self.target.kill(nodes).await?;
-        self.checks.start();
+        let are_confirmed = self.holders.begin_check();
         let mut ready_s = if all { self.restart().await? } else { 0.0 };
         let mut leases_live_s = None;
         while leases_live_s.is_none() || !run.flow.all_came(shards, began_us) {
-            let live = self.checks.passed.get() - passed;
-            if live >= u64::from(self.holders) {
-                leases_live_s.get_or_insert_with(|| began.elapsed().as_secs_f64());
-            }
+            leases_live_s = leases_live_s.or_else(|| are_confirmed().then(|| began.elapsed().as_secs_f64()));
             ensure!(!run.is_stopped(), "the load ended");
             if began.elapsed() > self.timeout {
                 let silent_s = run.flow.silence_s(shards, run.now_us()).1;
                 bail!(
-                    "{killed}: not recovered within {:?}: the leases of {live} of {} workers are confirmed, a shard gave no \
+                    "{killed}: not recovered within {:?}: {} leases are confirmed, a shard gave no \
                      lease for {silent_s:.1} s",
                     self.timeout,
-                    self.holders
+                    if leases_live_s.is_some() { "all" } else { "not all" }
                 );
             }
             tokio::time::sleep(POLL).await;

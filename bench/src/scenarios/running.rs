@@ -1,8 +1,11 @@
 //! `running`: workers hold jobs with heartbeats, to measure what they cost the nodes.
 
 use crate::args::{Common, Running};
+use crate::harness::access::Access;
 use crate::harness::cluster::Target;
+use crate::harness::fleet::{self, Handlers};
 use crate::harness::holder::{Plan, hold};
+use crate::harness::holders::{Holders, hold_with};
 use crate::harness::lease_check::Checks;
 use crate::harness::ledger::Ending;
 use crate::harness::load::{Load, finish_all, make_queues, queue_names, submit_all};
@@ -14,6 +17,7 @@ use crate::harness::run::Run;
 use crate::scenarios::failover::{self, FailoverTest};
 use crate::scenarios::lifecycle::rate;
 use anyhow::{Result, ensure};
+use moso_client::Worker;
 use moso_proto::object::Queue;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -23,6 +27,8 @@ use tokio::sync::watch;
 const BATCH: u32 = 100;
 const BEAT_JOBS: usize = 100;
 const LEASE_JOBS: u32 = 1_000;
+/// A heartbeat lists all jobs of a worker, and a node accepts no more than this.
+const SLOTS_MAX: u32 = 100_000;
 const SUBMITTERS: u32 = 16;
 /// A run time far beyond the length of any run.
 const FOREVER_US: u64 = 1 << 50;
@@ -57,7 +63,8 @@ pub async fn command(common: &Common, args: &Running, target: &Target) -> Result
     report.batch = Some(BATCH);
     report.body_bytes = Some(args.body);
 
-    let (release, released) = watch::channel(false);
+    let handlers = Arc::<Handlers>::default();
+    let floods = args.flood || args.heartbeat < Duration::from_secs(1);
     let stage = Stage {
         common,
         args,
@@ -65,26 +72,31 @@ pub async fn command(common: &Common, args: &Running, target: &Target) -> Result
         monitor: &monitor,
         idle_cores: idle_cores(common, &monitor).await,
         empty_rss: monitor.read(|meter| meter.rss_bytes()),
-        checks: Checks::new(),
+        target,
+        holders: match floods {
+            true => Holders::Flooding { checks: Checks::new(), sessions: args.workers },
+            false => Holders::Shipped(handlers.clone()),
+        },
     };
-    let good = stage.fill(&queues, released, &mut report).await;
+    let good = stage.fill(&queues, handlers.finish.subscribe(), &mut report).await;
     if good {
         stage.watch(&passing, &mut report).await;
     }
     let mut all: Vec<String> = queues.into_iter().chain(passing).collect();
     let mut jobs = jobs;
     if good && args.failover {
-        let checks = &stage.checks;
-        let failing = FailoverTest { target, run: &run, timeout: common.timeout, checks, holders: args.workers };
+        let failing =
+            FailoverTest { target, run: &run, timeout: common.timeout + args.heartbeat * 2, holders: &stage.holders };
         jobs += failing.measure(&mut report, |line| monitor.say(line)).await?;
         all.push(target.namespace.name(failover::QUEUE));
         report.jobs = jobs;
     }
-    release.send_replace(true);
+    handlers.finish.send_replace(true);
     let drain = Instant::now();
     if run.wait_ended(common.timeout, jobs).await {
         report.phases.drain_per_s = Some(rate(held, drain));
     }
+    report.interrupted = (!floods).then(|| handlers.counts(None).interrupted);
     let mut outcome = conclude(run, monitor, report, &all).await?;
     // These figures are meaningless over a run that mostly waits.
     outcome.report.jobs_per_s = None;
@@ -100,7 +112,8 @@ struct Stage<'a> {
     idle_cores: f64,
     /// Resident memory of all nodes without jobs.
     empty_rss: u64,
-    checks: Checks,
+    target: &'a Target,
+    holders: Holders,
 }
 
 async fn idle_cores(common: &Common, monitor: &Monitor) -> f64 {
@@ -129,12 +142,8 @@ impl Stage<'_> {
         report.phases.submit_per_s = Some(rate(held, started));
 
         let started = Instant::now();
-        let plan = self.plan(queues, released);
-        for index in 0..args.workers as usize {
-            let mut plan = plan.clone();
-            let shift = index % plan.queues.len();
-            plan.queues.rotate_left(shift);
-            run.spawn(hold(run.clone(), index, plan));
+        if let Err(error) = self.start_workers(queues, released).await {
+            run.fail(error);
         }
         let leased = |run: &Run| run.running() >= held;
         if !run.wait_until(self.common.timeout, leased).await {
@@ -184,15 +193,39 @@ impl Stage<'_> {
         }
     }
 
-    fn plan(&self, queues: &[String], release: watch::Receiver<bool>) -> Plan {
-        Plan {
-            lease_jobs: LEASE_JOBS.min(self.args.jobs.div_ceil(self.args.workers)),
-            heartbeat_jobs: BEAT_JOBS,
-            heartbeat_us: self.args.heartbeat.as_micros() as u64,
-            flood: self.args.flood,
-            wanted: Some(Arc::new(AtomicI64::new(self.args.jobs.into()))),
-            checks: Some(self.checks.clone()),
-            ..Plan::new(queues.to_vec(), Arc::new(|_| (FOREVER_US, Ending::Finished)), release)
+    async fn start_workers(&self, queues: &[String], release: watch::Receiver<bool>) -> Result<()> {
+        let (run, args) = (self.run, self.args);
+        let rotated = |index: u32| queues.iter().cycle().skip(index as usize).take(queues.len());
+        match &self.holders {
+            Holders::Shipped(handlers) => {
+                fleet::raise_open_files_limit()?;
+                let workers = args.workers.max(args.jobs.div_ceil(SLOTS_MAX));
+                for index in 0..workers {
+                    let client = self.target.client_as(Access::worker).await?;
+                    let worker =
+                        fleet::worker(&client, index, args.jobs.div_ceil(workers)).lease_batch(LEASE_JOBS as usize);
+                    run.spawn(hold_with(rotated(index).fold(worker, Worker::queue), handlers.clone(), run.clone()));
+                }
+            }
+            Holders::Flooding { checks, .. } => {
+                let plan = Plan {
+                    lease_jobs: LEASE_JOBS.min(args.jobs.div_ceil(args.workers)),
+                    heartbeat_jobs: BEAT_JOBS,
+                    heartbeat_us: args.heartbeat.as_micros() as u64,
+                    flood: args.flood,
+                    wanted: Some(Arc::new(AtomicI64::new(args.jobs.into()))),
+                    checks: Some(checks.clone()),
+                    ..Plan::new(Vec::new(), Arc::new(|_| (FOREVER_US, Ending::Finished)), release)
+                };
+                for index in 0..args.workers {
+                    run.spawn(hold(
+                        run.clone(),
+                        index as usize,
+                        Plan { queues: rotated(index).cloned().collect(), ..plan.clone() },
+                    ));
+                }
+            }
         }
+        Ok(())
     }
 }

@@ -7,7 +7,7 @@ use super::config::{Record, config_path, log_path};
 use super::hooks::{Hooks, NoHooks};
 use super::node::{Process, tail};
 use super::ports::Ports;
-use super::probe::{is_ready, view};
+use super::probe::{is_ready, page, view};
 use super::secure::Credentials;
 use moso_client::ClientOptions;
 use moso_proto::object::Node;
@@ -275,6 +275,17 @@ impl LocalCluster {
     /// The cluster as a node sees it (HTTP `/v1/cluster`); `None` if it does not answer within 2 s.
     pub async fn view(&self, node: u32) -> Option<Cluster> {
         view(&self.record.members[self.index(node).ok()?].http, self.credentials.as_ref()).await
+    }
+
+    /// A node's `/metrics`; `None` if it does not answer within 2 s.
+    pub async fn metrics(&self, node: u32) -> Option<Vec<u8>> {
+        page(&self.record.members[self.index(node).ok()?].http, self.credentials.as_ref(), "/metrics").await
+    }
+
+    /// Chooses the program of the nodes that are started from now on. See [`LocalOptions::binary`].
+    pub fn set_binary(&mut self, binary: Option<&Path>) -> Result<(), LocalError> {
+        self.binary = find_binary(binary)?;
+        Ok(())
     }
 
     /// Whether a node answers that it is ready, within 2 s.

@@ -20,8 +20,13 @@ pub(super) async fn is_ready(address: &str, credentials: Option<&Credentials>) -
 
 /// The reply to `GET /v1/cluster`; `None` if there was none or it cannot be parsed.
 pub(super) async fn view(address: &str, credentials: Option<&Credentials>) -> Option<Cluster> {
+    serde_json::from_slice(&page(address, credentials, "/v1/cluster").await?).ok()
+}
+
+/// The body of a reply; `None` if there was none in time.
+pub(super) async fn page(address: &str, credentials: Option<&Credentials>, path: &str) -> Option<Vec<u8>> {
     let read = async {
-        let mut stream = get(address, credentials, "/v1/cluster").await?;
+        let mut stream = get(address, credentials, path).await?;
         let mut reply = Vec::new();
         let read = (&mut stream).take(VIEW_BYTES_MAX).read_to_end(&mut reply).await;
         // Some servers close without TLS's close_notify. A truncated reply is detected as invalid JSON.
@@ -32,7 +37,7 @@ pub(super) async fn view(address: &str, credentials: Option<&Credentials>) -> Op
     };
     let reply = tokio::time::timeout(TIMEOUT, read).await.ok()?.ok()?;
     let head_end = reply.windows(4).position(|bytes| bytes == b"\r\n\r\n")?;
-    serde_json::from_slice(&reply[head_end + 4..]).ok()
+    Some(reply[head_end + 4..].to_vec())
 }
 
 /// A connection, encrypted or not.

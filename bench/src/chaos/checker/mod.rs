@@ -9,14 +9,18 @@ mod submission;
 mod tests;
 
 use super::history::{Event, SubmissionId, What};
+use crate::args::FaultKind;
 use job::{Attempt, JobRecord};
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
+use std::ops::Range;
 use submission::SubmissionRecord;
 
 /// Share of the lease time for which an answered heartbeat protects a lease; the rest allows for clock drift.
 const KEPT_PART: f64 = 0.9;
+/// How long after an outage workers may need to have their leases confirmed: one heartbeat interval.
+const RECONFIRM_NS: u64 = 15_000_000_000;
 
 /// The rules of the checker, each named after its violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
@@ -49,6 +53,8 @@ pub enum Rule {
     LeaseCutShort,
     /// A lease names another submission, task or position than the job has.
     WrongJob,
+    /// A running job of a healthy worker was stopped or run again.
+    Interrupted,
 }
 
 impl fmt::Display for Rule {
@@ -77,6 +83,8 @@ pub struct Verdict {
     /// Jobs recorded as successful although nobody was told so.
     pub successes_unseen: u64,
     pub leases_again: u64,
+    /// Jobs without a grace period that were interrupted while a majority was down, which is allowed.
+    pub interrupted_without_grace: u64,
 }
 
 impl Verdict {
@@ -108,6 +116,8 @@ struct Checker {
     asked: HashMap<(u64, u64), u64>,
     /// By session and sequence number.
     beats: HashMap<(u64, u64), Beat>,
+    /// When a majority of the nodes was down, by fault.
+    outages: BTreeMap<u32, Range<u64>>,
     verdict: Verdict,
 }
 
@@ -154,13 +164,27 @@ impl Checker {
                 let found = job::Found { ns, task: *task, state: state.clone(), attempt };
                 self.jobs.entry(*job).or_default().found.push(found);
             }
+            What::FaultBegin { fault, kind, .. } => {
+                if [FaultKind::KillMajority, FaultKind::KillAll].map(FaultKind::name).contains(kind) {
+                    self.outages.insert(*fault, ns..u64::MAX);
+                }
+            }
+            What::FaultOver { fault } => {
+                self.outages.get_mut(fault).into_iter().for_each(|down| down.end = ns + RECONFIRM_NS)
+            }
+            What::Interrupted { at_ns, had_grace: false, .. }
+                if self.outages.values().any(|down| down.contains(at_ns)) =>
+            {
+                self.verdict.interrupted_without_grace += 1;
+            }
+            What::Interrupted { job, attempt, at_ns, how, .. } => {
+                self.verdict.broke(Rule::Interrupted, *at_ns, format!("attempt {attempt} of job {job} was {how}"));
+            }
             What::SubmitUnknown { .. }
             | What::WorkerDied { .. }
             | What::ResultFail { .. }
             | What::ResultUnknown { .. }
-            | What::FaultBegin { .. }
-            | What::FaultHealed { .. }
-            | What::FaultOver { .. } => {}
+            | What::FaultHealed { .. } => {}
         }
     }
 

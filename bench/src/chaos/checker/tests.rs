@@ -285,3 +285,23 @@ fn a_lease_names_the_job_that_was_submitted() {
     let story = Story::submitted().lease(A, 1).finish(A, 1).then(many).then(found_job("finished", 1, A));
     assert_eq!(story.broken(), [Rule::WrongJob], "more jobs than were asked for");
 }
+
+#[test]
+fn only_a_job_without_grace_may_be_interrupted_and_only_while_a_majority_is_down() {
+    for (kind, had_grace, at_s, counts) in [
+        ("kill-all", false, 20, (0, 1)),
+        ("kill-all", true, 20, (1, 0)),
+        ("kill-all", false, 5, (1, 0)),
+        ("kill-majority", false, 50, (1, 0)),
+        ("partition", false, 20, (1, 0)),
+    ] {
+        let second = 1_000_000_000;
+        let events = [
+            (10, What::FaultBegin { fault: 1, kind: kind.into(), detail: String::new() }),
+            (30, What::FaultOver { fault: 1 }),
+            (60, What::Interrupted { job: 7, attempt: 1, at_ns: at_s * second, how: "stopped".into(), had_grace }),
+        ];
+        let verdict = check(&events.map(|(s, what)| Event { ns: s * second, what }));
+        assert_eq!((verdict.broken(Rule::Interrupted), verdict.interrupted_without_grace), counts, "{kind} {at_s}");
+    }
+}

@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_millis(200);
 
 async fn client(site: &Site) -> Result<Client> {
     let options = ClientOptions { retry_budget: DONE_MAX, author: "chaos".into(), ..ClientOptions::default() };
-    Ok(Client::connect_with(site.cluster.addrs(), options).await?)
+    Ok(Client::connect_with(site.cluster.addrs(), site.cluster.client_options(options)).await?)
 }
 
 /// Destroys a shard's replica in place; a new one is built from a snapshot.

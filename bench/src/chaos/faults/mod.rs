@@ -200,10 +200,11 @@ async fn jump(site: &mut Site, rng: &mut StdRng) -> Result<()> {
 /// Sets the offset of a node's clock, and waits until the node reports it, so that the fault cannot be without effect.
 async fn set_clock(site: &mut Site, node: u32, offset_s: i64) -> Result<()> {
     site.clocks()?.set(node, offset_s)?;
-    let (address, started) = (site.cluster.http_addrs().swap_remove(node as usize - 1), Instant::now());
+    let started = Instant::now();
     // A single node has no other clock to compare with, and `Site::pass` has reported a node that exited.
     while site.cluster.nodes() > 1 && site.cluster.pid(node).is_some() {
-        let off_s = Metrics::read(&address).await.map(|metrics| metrics.get("moso_clock_off_ms") / 1e3);
+        let page = site.cluster.metrics(node).await.with_context(|| format!("node {node} does not answer"));
+        let off_s = page.map(|page| Metrics::parse(&page).get("moso_clock_off_ms") / 1e3);
         match off_s {
             Ok(off_s) if (off_s - offset_s as f64).abs() < CLOCK_JUMP_S as f64 / 2.0 => {
                 println!("           node {node} reports that its clock is off by {off_s:+.0} s");

@@ -27,7 +27,11 @@ pub(super) async fn lose(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     let (lost, left): (Vec<u32>, Vec<u32>) = (1..=site.cluster.nodes()).partition(|node| site.zone_of(*node) == zone);
     let addresses = site.cluster.addrs();
     let addresses = left.iter().map(|node| addresses[*node as usize - 1].clone());
-    let client = Client::connect_with(addresses, ClientOptions { discover: false, ..ClientOptions::default() }).await?;
+    let client = Client::connect_with(
+        addresses,
+        site.cluster.client_options(ClientOptions { discover: false, ..ClientOptions::default() }),
+    )
+    .await?;
     let shards = await_spread(site, &client).await?;
     site.begin(FaultKind::LoseZone, format!("nodes {lost:?} are {}", if is_killed { "killed" } else { "cut off" }));
     let began = Instant::now();

@@ -11,6 +11,8 @@ mod report;
 mod traffic;
 
 use crate::args::{Common, Maintenance};
+use crate::harness::access::{Access, operator_command, program, timed};
+use crate::harness::bystanders::Bystanders;
 use crate::harness::cluster::{bytes_in, set_drain, shard_table};
 use crate::harness::load::{Load, submit_all};
 use crate::harness::mark::Bodies;
@@ -21,7 +23,7 @@ use moso_client::{Client, ClientOptions, Code, Error};
 use moso_local::{LocalCluster, LocalOptions};
 use moso_proto::object::{Queue, QueueState, kind};
 use report::Report;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
 use traffic::Traffic;
@@ -37,9 +39,9 @@ const POLL: Duration = Duration::from_millis(200);
 /// The node that loses its disk.
 const LOST: u32 = 3;
 
-/// `true`: no request failed, and the restored cluster holds every job.
+/// `true`: no request failed, no running job was interrupted, and the restored cluster holds every job.
 pub async fn run(common: &Common, args: &Maintenance) -> Result<bool> {
-    let options = common.own_cluster("upkeep")?;
+    let options = common.hardened(common.own_cluster("upkeep")?);
     ensure!(options.nodes >= 3, "upkeep replaces a node, which takes --nodes 3 or more");
     // Removed when this call ends or is dropped.
     let temporary = tempfile::Builder::new().prefix("moso-upkeep-").tempdir().context("temporary folder")?;
@@ -62,11 +64,14 @@ async fn measure(common: &Common, args: &Maintenance, folder: &Path, options: Lo
     let mut cluster = LocalCluster::start(options("upkeep")).await.context("local cluster")?;
     println!("upkeep: {} jobs of {} bytes on {nodes} local nodes, {shards} shards", args.jobs, args.body);
     let mut report = Report { jobs: args.jobs, body_bytes: args.body, nodes, shards, ..Report::default() };
-    let client = Client::connect(cluster.addrs()).await.context("cluster")?;
+    let client = Access::submitter(&cluster)?.client().await?;
     let operator = operator(&cluster).await?;
+    let paused = Queue { state: QueueState::Paused, ..Queue::default() };
+    operator.put_object(kind::QUEUE, QUEUE, &paused, None).await.context("queue")?;
     fill(&client, args, common.seed, &mut report).await?;
 
-    let traffic = Traffic::start(&client, args.rate, "calm").await?;
+    let mut bystanders = Bystanders::start(&cluster, &operator, true).await?;
+    let traffic = Traffic::start(&cluster, &operator, args.rate, "calm").await?;
     tokio::time::sleep(CALM).await;
     report.phases.push(traffic.next("restart of all nodes"));
     report.restart_s = restart_all(&mut cluster).await?;
@@ -80,8 +85,10 @@ async fn measure(common: &Common, args: &Maintenance, folder: &Path, options: Lo
     println!("backup: {:.1} s", report.backup_s);
     report.phases.push(traffic.next("end"));
     traffic.stop().await?;
+    bystanders.finish(common.timeout).await?;
+    report.interrupted = bystanders.interruptions().len() as u64;
     report.backup_bytes = bytes_in(&backup);
-    drop(client);
+    drop((client, bystanders));
     cluster.stop().await.context("local cluster")?;
     restore(options("restored"), &backup, common, &mut report).await?;
     Ok(report)
@@ -89,13 +96,11 @@ async fn measure(common: &Common, args: &Maintenance, folder: &Path, options: Lo
 
 async fn operator(cluster: &LocalCluster) -> Result<Client> {
     let options = ClientOptions { retry_budget: STEP_MAX, author: "upkeep".into(), ..ClientOptions::default() };
-    Client::connect_with(cluster.addrs(), options).await.context("cluster")
+    Client::connect_with(cluster.addrs(), cluster.client_options(options)).await.context("cluster")
 }
 
 /// Submits jobs that wait in a paused queue.
 async fn fill(client: &Client, args: &Maintenance, seed: u64, report: &mut Report) -> Result<()> {
-    let queue = Queue { state: QueueState::Paused, ..Queue::default() };
-    client.put_object(kind::QUEUE, QUEUE, &queue, None).await.context("queue")?;
     let started = Instant::now();
     let run = Run::new(client.clone(), None);
     let load = Load::new(vec![QUEUE.to_owned()], args.jobs, BATCH, Bodies::new(seed, args.body));
@@ -147,25 +152,8 @@ async fn replace(cluster: &mut LocalCluster, client: &Client) -> Result<f64> {
     }
 }
 
-/// A program in the same folder as this one.
-fn program(name: &str) -> Result<PathBuf> {
-    let path = std::env::current_exe().context("own path")?.with_file_name(name);
-    ensure!(path.exists(), "{} is missing: build it first", path.display());
-    Ok(path)
-}
-
-async fn timed(command: &mut Command) -> Result<f64> {
-    let started = Instant::now();
-    let done = command.kill_on_drop(true).output().await.context("program")?;
-    let said = String::from_utf8_lossy(&done.stderr);
-    ensure!(done.status.success(), "{:?}: {}: {said}", command.as_std(), done.status);
-    Ok(started.elapsed().as_secs_f64())
-}
-
 async fn back_up(cluster: &LocalCluster, folder: &Path) -> Result<f64> {
-    let mut command = Command::new(program("moso")?);
-    command.arg("--connect").arg(cluster.addrs().join(",")).args(["backup", "create"]).arg(folder);
-    timed(&mut command).await
+    timed(operator_command(cluster)?.args(["backup", "create"]).arg(folder)).await
 }
 
 /// Restores into a cluster of the same size, and counts its jobs.
@@ -179,7 +167,7 @@ async fn restore(options: LocalOptions, backup: &Path, common: &Common, report: 
     let started = Instant::now();
     cluster.start_nodes().await.context("restored cluster")?;
     report.start_s = started.elapsed().as_secs_f64();
-    let client = Client::connect(cluster.addrs()).await.context("restored cluster")?;
+    let client = operator(&cluster).await.context("restored cluster")?;
     let waited = Instant::now();
     loop {
         let queues = client.cluster().await?.queues;

@@ -22,17 +22,21 @@ pub(super) struct Report {
     /// Time from the start of the restored nodes until all were ready.
     pub start_s: f64,
     pub restored_jobs: u64,
+    /// Running jobs that were stopped or run again.
+    pub interrupted: u64,
     pub phases: Vec<PhaseReport>,
 }
 
 impl Report {
-    /// No request failed, and the restored cluster holds every job.
+    /// No request failed, no running job was interrupted, and the restored cluster holds every job.
     pub fn ok(&self) -> bool {
-        self.restored_jobs == u64::from(self.jobs) && self.phases.iter().all(|phase| phase.failed == 0)
+        self.interrupted == 0
+            && self.restored_jobs == u64::from(self.jobs)
+            && self.phases.iter().all(|phase| phase.failed == 0)
     }
 
     pub fn text(&self) -> String {
-        let Report { restart_s, replace_s, backup_s, start_s, restored_jobs, jobs, .. } = self;
+        let Report { restart_s, replace_s, backup_s, start_s, restored_jobs, jobs, interrupted, .. } = self;
         let backup_mib = self.backup_bytes >> 20;
         let restore_s = self.restore_s.iter().map(|s| format!("{s:.1}")).collect::<Vec<_>>().join(" / ");
         let mut out = format!(
@@ -40,6 +44,7 @@ impl Report {
 disk lost, node replaced  {replace_s:.1} s
 backup                    {backup_s:.1} s, {backup_mib} MiB
 restore                   {restore_s} s a node, ready {start_s:.1} s after the start, {restored_jobs} of {jobs} jobs
+running jobs interrupted  {interrupted}
 
 phase                                    s  requests  failed   p50 ms   p99 ms   max ms
 "

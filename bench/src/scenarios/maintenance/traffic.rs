@@ -1,10 +1,12 @@
 //! Users during a maintenance run: they submit single jobs and query them at a fixed rate, through the client with
 //! default options. Any error that the client returns counts as a failure.
 
+use crate::harness::access::Access;
 use crate::harness::histogram::{Spread, Times};
 use anyhow::{Context, Result};
 use moso_client::v1::TaskSpec;
 use moso_client::{Client, Job, JobOutcome, Submission, Worker, WorkerHandle, WorkerReport};
+use moso_local::LocalCluster;
 use moso_proto::object::{Queue, kind};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -66,8 +68,9 @@ pub struct Traffic {
 
 impl Traffic {
     /// `rate`: requests per second.
-    pub async fn start(client: &Client, rate: f64, phase: &str) -> Result<Traffic> {
-        client.put_object(kind::QUEUE, QUEUE, &Queue::default(), None).await.context("queue")?;
+    pub async fn start(cluster: &LocalCluster, operator: &Client, rate: f64, phase: &str) -> Result<Traffic> {
+        let (client, site) = (Access::submitter(cluster)?.client().await?, Access::worker(cluster)?);
+        operator.put_object(kind::QUEUE, QUEUE, &Queue::default(), None).await.context("queue")?;
         let mut traffic = Traffic {
             phase: Arc::new(Mutex::new(Phase::new(phase))),
             stop: Arc::default(),
@@ -75,7 +78,7 @@ impl Traffic {
             workers: Vec::new(),
         };
         for number in 0..WORKERS {
-            let worker = Worker::new(client).queue(QUEUE).slots(SLOTS).name(format!("upkeep-{number}")).node(number);
+            let worker = Worker::new(&site.client().await?).queue(QUEUE).slots(SLOTS).name(format!("upkeep-{number}"));
             let handle = worker.handle();
             let run = worker.run(|_: Job| async { JobOutcome::finished() });
             traffic.workers.push((handle, tokio::spawn(run)));

@@ -1,191 +1,234 @@
-//! `survive`: kills a node while many jobs are running, and checks that each of them runs once and finishes.
+//! `survive`: disrupts the nodes while many jobs are running, and checks that each job runs once and finishes.
 //!
-//! The jobs run in the client crate's `Worker`, as users' jobs do. Each waits until the run tells it to finish.
+//! The jobs run in the workers that users have. Each waits until the run tells it to finish.
 
-use crate::args::{Common, Survive};
-use crate::harness::cluster::{Target, on_cluster};
-use crate::harness::counter::Counter;
-use crate::harness::load::task;
+mod host;
+mod nodes;
+mod workers;
+
+pub use host::serve as serve_host;
+
+use crate::args::{Common, Disruption, Survive, name_of};
+use crate::harness::access::Access;
+use crate::harness::check::Count;
+use crate::harness::cluster::{Target, on_target};
+use crate::harness::links::Links;
 use crate::harness::report::write_json;
-use crate::harness::worker::labelled_worker;
-use anyhow::{Context, Result, bail, ensure};
-use futures::{StreamExt as _, TryStreamExt as _};
-use moso_client::{Client, Job, JobOutcome, Submission};
+use anyhow::{Result, ensure};
+use moso_client::{Client, Submission};
 use moso_proto::JobState;
 use moso_proto::object::{Queue, kind};
+use nodes::{Cost, Nodes};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
+use workers::Workers;
 
-const SUBMITTERS: usize = 8;
-const POLL: Duration = Duration::from_millis(200);
+/// Enough tasks to reach every shard.
+const TASKS_MAX: u64 = 256;
+const POLL: Duration = Duration::from_secs(1);
+/// How long the workers get to spread after a restart.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(300);
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct Report {
     jobs: u64,
-    /// Time from the kill until every shard had a leader and every worker a session again.
-    recovered_s: f64,
     /// Jobs that have finished, by the cluster's count.
     finished: u64,
-    /// Jobs that their worker told to stop.
+    /// Jobs that were stopped or started again.
     interrupted: u64,
     /// Starts beyond the first of each job.
     restarted: u64,
+    steps: Vec<Step>,
+    /// Time from the end of the rolling restart until no node had over 20 % more workers than the mean.
+    spread_s: Option<f64>,
+    cost: Option<Cost>,
     seconds: f64,
     ok: bool,
 }
 
-/// What the handlers of all jobs share.
-#[derive(Default)]
-struct Handlers {
-    started: Counter,
-    interrupted: Counter,
-    finish: watch::Sender<bool>,
-}
-
-impl Handlers {
-    async fn run(self: Arc<Self>, job: Job) -> JobOutcome {
-        self.started.add(1);
-        let mut finish = self.finish.subscribe();
-        tokio::select! {
-            _ = finish.wait_for(|finish| *finish) => JobOutcome::finished(),
-            _ = job.stopped() => {
-                self.interrupted.add(1);
-                JobOutcome::released()
-            }
-        }
-    }
+#[derive(Debug, Serialize)]
+struct Step {
+    name: String,
+    /// Time from the end of the step until a later heartbeat had confirmed every lease.
+    confirmed_s: f64,
+    /// Since the run began.
+    interrupted: u64,
+    workers_by_node: Vec<u64>,
 }
 
 pub async fn run(common: &Common, args: &Survive) -> Result<bool> {
-    let nodes = common.own_cluster("survive")?.nodes;
+    let mut options = common.hardened(common.own_cluster("bench")?);
+    let nodes = options.nodes;
     ensure!(nodes >= 3, "a cluster needs at least 3 nodes to survive the loss of one, but --nodes is {nodes}");
     ensure!(common.svg.is_none() && common.hdr.is_none(), "survive has no data for --svg or --hdr: use --json");
-    on_cluster(common, async |target| {
-        let (client, queue) = (target.client().await?, target.namespace.name("survive"));
-        client.put_object(kind::QUEUE, &queue, &Queue::default(), None).await?;
-        let trial = Trial { common, args, target, client, queue, handlers: Arc::default(), began: Instant::now() };
-        let mut workers = JoinSet::new();
-        for number in 0..args.workers {
-            let worker = labelled_worker(&target.client().await?).queue(&trial.queue).slots(args.slots as usize);
-            let handlers = trial.handlers.clone();
-            workers.spawn(worker.name(format!("machine-{number}:1")).run(move |job| handlers.clone().run(job)));
-        }
-        let report = tokio::select! {
-            report = trial.run() => report?,
-            Some(ended) = workers.join_next() => bail!("a worker ended early: {:?}", ended??),
-        };
+    let cuts = args.faults.iter().any(|fault| matches!(fault, Disruption::Partition | Disruption::Link));
+    let links = Arc::new(Links::open(if cuts { nodes } else { 0 }, |_, _| Duration::ZERO).await?);
+    (options.hooks, options.binary, options.ready_timeout) = (links.clone(), args.upgrade_from.clone(), common.timeout);
+    on_target(common, Target::start(common, options).await?, async |target| {
+        let (operator, user) = (target.client().await?, target.client_as(Access::submitter).await?);
+        let (mut cluster, queue, began) = (target.local().await?, target.namespace.name("survive"), Instant::now());
+        let is_harmless = args.faults == [Disruption::Kill] && args.upgrade_from.is_none();
+        ensure!(
+            cluster.is_new() || is_harmless,
+            "--data holds a cluster that these faults could harm: use an empty directory"
+        );
+        operator.put_object(kind::QUEUE, &queue, &Queue::default(), None).await?;
+        let workers = Workers::start(args, Access::worker(&cluster)?, &queue).await?;
+        let (count, slots) = (args.workers, args.slots);
+        say(began, &format!("{count} workers with {slots} slots each are connected to {}", target.describe()));
+        let nodes = Nodes { cluster: &mut cluster, links: &links, operator };
+        let trial =
+            Trial { args, patience: common.timeout, nodes, workers, user, queue, began, report: Report::default() };
+        let report = trial.run().await?;
         write_json(common, &report)?;
-        if common.keep {
-            target.restore().await?;
-        }
         Ok(report.ok)
     })
     .await
 }
 
 struct Trial<'a> {
-    common: &'a Common,
     args: &'a Survive,
-    target: &'a Target,
-    client: Client,
+    patience: Duration,
+    nodes: Nodes<'a>,
+    workers: Workers,
+    user: Client,
     queue: String,
-    handlers: Arc<Handlers>,
     began: Instant,
+    report: Report,
 }
 
 impl Trial<'_> {
-    async fn run(&self) -> Result<Report> {
-        let Survive { workers, slots, hold } = *self.args;
-        let jobs = u64::from(workers) * u64::from(slots);
-        self.say(&format!("{workers} workers with {slots} slots each are connected to {}", self.target.describe()));
-        let submit = |_| self.client.submit(Submission::new(task(&self.queue)).array(slots));
-        let submitted = futures::stream::iter(0..workers).map(submit).buffer_unordered(SUBMITTERS);
-        let tasks: Vec<u64> = submitted.map_ok(|reply| reply.task_id).try_collect().await?;
-        let running = async || Ok(self.handlers.started.get().saturating_sub(self.handlers.interrupted.get()));
-        self.wait_for(jobs, "jobs are running", running).await?;
-        self.say(&format!("{jobs} jobs are running at once"));
-
-        let recovered_s = self.kill_a_node().await?.as_secs_f64();
-        self.say(&format!("the other nodes have taken over after {recovered_s:.1} s"));
-        sleep(hold).await;
-        self.say(&format!("{} jobs are still running, and now finish", running().await?));
-
-        self.handlers.finish.send_replace(true);
-        let mut finished = 0;
-        for task in tasks {
-            self.wait_for(slots.into(), "jobs of a task have ended", async || {
-                self.count(task, JobState::is_final).await
-            })
-            .await?;
-            finished += self.count(task, |state| state == JobState::Finished).await?;
+    async fn run(mut self) -> Result<Report> {
+        let began = self.began;
+        // The leases of an older node have no grace period, so the faults get jobs of their own.
+        if self.args.upgrade_from.is_some() {
+            let tasks = self.fill().await?;
+            say(began, "the nodes are upgraded one by one");
+            self.nodes.cluster.set_binary(None)?;
+            self.nodes.restart().await?;
+            self.recover("upgrade".into()).await?;
+            self.finish(&tasks).await?;
         }
-        let (interrupted, restarted) = (self.handlers.interrupted.get(), self.handlers.started.get() - jobs);
-        let (lost, ok) = (jobs - finished, finished == jobs && interrupted + restarted == 0);
-        let verdict = if ok { "" } else { "WRONG: " };
-        self.say(&format!(
-            "{verdict}{finished} jobs finished: {lost} lost, {interrupted} interrupted, {restarted} started twice"
-        ));
-        Ok(Report {
-            jobs,
-            recovered_s,
-            finished,
-            interrupted,
-            restarted,
-            seconds: self.began.elapsed().as_secs_f64(),
-            ok,
-        })
-    }
-
-    /// Kills the node whose shards have the most running jobs. Returns how long the cluster took to recover.
-    async fn kill_a_node(&self) -> Result<Duration> {
-        let cluster = self.client.cluster().await?;
-        let led = |node: u32| cluster.shards.iter().filter(move |shard| shard.leader == node);
-        let victim = cluster.nodes.iter().max_by_key(|node| led(node.id).map(|shard| shard.leased).sum::<u64>());
-        let victim = victim.context("the cluster lists no nodes")?;
-        self.target.kill(&[victim.id]).await?;
-        let (killed, shards) = (Instant::now(), led(victim.id).count());
-        self.say(&format!(
-            "killed node {}, which led {shards} shards and served {} workers",
-            victim.id, victim.sessions
-        ));
-        self.wait_for(cluster.shards.len() as u64, "shards have a leader", async || {
-            let shards = self.client.cluster().await?.shards;
-            Ok(shards.iter().filter(|shard| ![0, victim.id].contains(&shard.leader)).count() as u64)
-        })
-        .await?;
-        self.wait_for(self.args.workers.into(), "workers are connected", async || {
-            let nodes = self.client.cluster().await?.nodes;
-            Ok(nodes.iter().filter(|node| node.id != victim.id).map(|node| node.sessions).sum())
-        })
-        .await?;
-        Ok(killed.elapsed())
-    }
-
-    async fn count(&self, task: u64, is_counted: fn(JobState) -> bool) -> Result<u64> {
-        let counts = self.client.task(task).await?.counts.into_iter();
-        Ok(counts.filter(|count| count.state.parse().is_ok_and(is_counted)).map(|count| u64::from(count.jobs)).sum())
-    }
-
-    /// Waits until `count` reaches `goal`. Fails if it does not rise for the time of `--patience`.
-    async fn wait_for(&self, goal: u64, what: &str, count: impl AsyncFn() -> Result<u64>) -> Result<()> {
-        let (mut most, mut since, timeout) = (0, Instant::now(), self.common.timeout);
-        loop {
-            let now = count().await?;
-            if now >= goal {
-                return Ok(());
-            } else if now > most {
-                (most, since) = (now, Instant::now());
+        let tasks = self.fill().await?;
+        for &fault in BTreeSet::from_iter(&self.args.faults) {
+            self.nodes.disrupt(fault, self.args, |text| say(began, text)).await?;
+            let ended = Instant::now();
+            self.recover(name_of(&fault)).await?;
+            if fault == Disruption::Restart {
+                self.measure(ended).await?;
             }
-            ensure!(since.elapsed() < timeout, "only {now} of {goal} {what}, with no progress for {timeout:?}");
-            sleep(POLL).await;
         }
+        self.finish(&tasks).await?;
+
+        let (counts, Report { jobs, finished, .. }) = (self.workers.counts(None).await?, &self.report);
+        let (lost, interrupted, restarted) = (jobs - finished, counts.interrupted, counts.started - jobs);
+        let ok = lost + interrupted + restarted == 0;
+        let verdict = if ok { "" } else { "WRONG: " };
+        say(
+            began,
+            &format!(
+                "{verdict}{finished} jobs finished: {lost} lost, {interrupted} interrupted, {restarted} started twice"
+            ),
+        );
+        Ok(Report { interrupted, restarted, seconds: began.elapsed().as_secs_f64(), ok, ..self.report })
     }
 
-    fn say(&self, text: &str) {
-        println!("{:5.1} s  {text}", self.began.elapsed().as_secs_f64());
+    fn slots(&self) -> u64 {
+        u64::from(self.args.workers) * u64::from(self.args.slots)
     }
+
+    async fn workers_by_node(&self) -> Result<Vec<u64>> {
+        Ok(self.nodes.views().await?.iter().map(|node| node.sessions).collect())
+    }
+
+    /// Gives every slot a job, and returns the tasks.
+    async fn fill(&mut self) -> Result<Vec<u64>> {
+        self.workers.set_finish(false).await?;
+        let (jobs, task, parts) =
+            (self.slots(), self.workers.task(&self.queue), TASKS_MAX.min(self.args.workers.into()));
+        let mut tasks = Vec::new();
+        for part in 0..parts {
+            let size = (jobs + part) / parts;
+            tasks.push(self.user.submit(Submission::new(task.clone()).array(size as u32)).await?.task_id);
+        }
+        self.report.jobs += jobs;
+        wait_for(jobs, "jobs are running", self.patience, async || Ok(self.workers.counts(None).await?.running))
+            .await?;
+        say(
+            self.began,
+            &format!("{jobs} jobs are running at once; workers by node: {:?}", self.workers_by_node().await?),
+        );
+        Ok(tasks)
+    }
+
+    async fn recover(&mut self, name: String) -> Result<()> {
+        let (since, jobs) = (Instant::now(), self.slots());
+        let confirmed = async || {
+            self.nodes.cluster.check()?;
+            Ok(self.workers.counts(Some(since)).await?.confirmed)
+        };
+        wait_for(jobs, "leases are confirmed", self.patience, confirmed).await?;
+        let confirmed_s = since.elapsed().as_secs_f64();
+        self.nodes.cluster.wait_ready().await?;
+        let (interrupted, workers_by_node) =
+            (self.workers.counts(None).await?.interrupted, self.workers_by_node().await?);
+        let text =
+            format!("all leases are confirmed {confirmed_s:.0} s after that; {interrupted} jobs interrupted so far");
+        say(self.began, &format!("{text}; workers by node: {workers_by_node:?}"));
+        self.report.steps.push(Step { name, confirmed_s, interrupted, workers_by_node });
+        Ok(())
+    }
+
+    async fn measure(&mut self, restarted: Instant) -> Result<()> {
+        while self.report.spread_s.is_none() && restarted.elapsed() < SPREAD_TIMEOUT {
+            sleep(POLL).await;
+            let by_node = self.workers_by_node().await?;
+            let mean = f64::from(self.args.workers) / by_node.len() as f64;
+            // Nodes tolerate a difference of three workers.
+            let is_even = by_node.iter().all(|workers| *workers as f64 <= (mean * 1.2).max(mean + 3.0));
+            self.report.spread_s = is_even.then(|| restarted.elapsed().as_secs_f64());
+        }
+        let spread = self.report.spread_s.map_or("have NOT spread".into(), |s| format!("have spread after {s:.0} s"));
+        say(self.began, &format!("the workers {spread}: {:?}", self.workers_by_node().await?));
+        let Cost { cores, rss_mib } = self.report.cost.insert(self.nodes.cost(self.args.hold).await?);
+        let text = format!("the nodes use {cores:.2} cores together, and {rss_mib:?} MiB");
+        say(self.began, &format!("{text}; workers by node: {:?}", self.workers_by_node().await?));
+        Ok(())
+    }
+
+    async fn finish(&mut self, tasks: &[u64]) -> Result<()> {
+        self.workers.set_finish(true).await?;
+        let count = async || Count::of_tasks(&self.user, tasks).await;
+        wait_for(self.slots(), "jobs have ended", self.patience, async || Ok(count().await?.ended())).await?;
+        self.report.finished += count().await?.of(JobState::Finished);
+        Ok(())
+    }
+}
+
+/// Waits until `count` reaches `goal`. Fails if it does not rise for `patience`.
+async fn wait_for(
+    goal: u64,
+    what: &str,
+    patience: Duration,
+    mut count: impl AsyncFnMut() -> Result<u64>,
+) -> Result<()> {
+    let (mut most, mut since) = (0, Instant::now());
+    loop {
+        let now = count().await?;
+        tracing::info!("{now} of {goal} {what}");
+        if now >= goal {
+            return Ok(());
+        } else if now > most {
+            (most, since) = (now, Instant::now());
+        }
+        ensure!(since.elapsed() < patience, "only {now} of {goal} {what}, with no progress for {patience:?}");
+        sleep(POLL).await;
+    }
+}
+
+fn say(began: Instant, text: &str) {
+    println!("{:6.1} s  {text}", began.elapsed().as_secs_f64());
 }

@@ -1,0 +1,112 @@
+//! The workers of a run: the client crate's in child processes, or `moso worker` programs.
+
+use super::host::{self, Host, Request};
+use crate::args::Survive;
+use crate::harness::access::Access;
+use crate::harness::fleet::Counts;
+use crate::harness::load::task;
+use crate::harness::namespace::LABEL;
+use anyhow::{Context, Result, bail};
+use futures::future::try_join_all;
+use moso_client::Command;
+use moso_client::v1::TaskSpec;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Instant;
+use tempfile::TempDir;
+use tokio::process::Child;
+
+/// Each job notes its start, and then waits for a lock that the run holds.
+const SCRIPT: &str = "echo $MOSO_JOB_ID $$ >> starts; exec flock --shared starts true";
+
+pub enum Workers {
+    Hosts(Vec<Host>),
+    Programs { children: Vec<Child>, starts: File, directory: TempDir },
+}
+
+impl Workers {
+    pub async fn start(args: &Survive, access: Access, queue: &str) -> Result<Workers> {
+        if let Some(program) = &args.worker_program {
+            return Workers::of_program(program, args, &access, queue);
+        }
+        let start = async |first: u32| {
+            let (mut host, numbers) = (Host::spawn()?, first..args.workers.min(first + host::WORKERS_MAX));
+            host.ask(Request::Start { access: access.clone(), queue: queue.into(), numbers, slots: args.slots })
+                .await?;
+            Ok(host)
+        };
+        try_join_all((0..args.workers).step_by(host::WORKERS_MAX as usize).map(start)).await.map(Workers::Hosts)
+    }
+
+    fn of_program(program: &Path, args: &Survive, access: &Access, queue: &str) -> Result<Workers> {
+        let directory = tempfile::tempdir()?;
+        let starts = File::create(directory.path().join("starts"))?;
+        let start = |number| {
+            let mut command = access.command(program);
+            command.args(["worker", "--queue", queue, "--label", LABEL, "--slots", &args.slots.to_string()]);
+            command.arg(format!("--node-name=machine-{number}")).stdout(Stdio::null()).stderr(Stdio::null());
+            command.spawn().with_context(|| format!("cannot start {}", program.display()))
+        };
+        Ok(Workers::Programs { children: (0..args.workers).map(start).collect::<Result<_>>()?, starts, directory })
+    }
+
+    pub fn task(&self, queue: &str) -> TaskSpec {
+        let Workers::Programs { directory, .. } = self else { return task(queue) };
+        let command =
+            Command { cwd: Some(directory.path().display().to_string()), ..Command::new(["sh", "-c", SCRIPT]) };
+        TaskSpec { body_type: Command::BODY_TYPE.into(), body: command.encode(), ..task(queue) }
+    }
+
+    /// Makes jobs finish at once, or run indefinitely.
+    pub async fn set_finish(&mut self, finish: bool) -> Result<()> {
+        match self {
+            Workers::Hosts(hosts) => {
+                drop(try_join_all(hosts.iter_mut().map(|host| host.ask(Request::Finish(finish)))).await?)
+            }
+            Workers::Programs { starts, .. } if finish => starts.unlock()?,
+            Workers::Programs { starts, .. } => starts.lock()?,
+        }
+        Ok(())
+    }
+
+    pub async fn counts(&mut self, confirmed_since: Option<Instant>) -> Result<Counts> {
+        match self {
+            Workers::Hosts(hosts) => {
+                let request = Request::Count { confirmed_within: confirmed_since.map(|since| since.elapsed()) };
+                let all = try_join_all(hosts.iter_mut().map(|host| host.ask(request.clone()))).await?;
+                let sum = |field: fn(&Counts) -> u64| all.iter().map(field).sum();
+                let (started, running) = (sum(|one| one.started), sum(|one| one.running));
+                Ok(Counts {
+                    started,
+                    running,
+                    confirmed: sum(|one| one.confirmed),
+                    interrupted: sum(|one| one.interrupted),
+                })
+            }
+            Workers::Programs { children, directory, .. } => {
+                if let Some(status) = children.iter_mut().find_map(|child| child.try_wait().ok()?) {
+                    bail!("a worker ended early: {status}");
+                }
+                Ok(count_processes(&fs::read_to_string(directory.path().join("starts"))?))
+            }
+        }
+    }
+}
+
+/// A job that was stopped shows up when it starts again. One that is not suspended counts as confirmed.
+fn count_processes(starts: &str) -> Counts {
+    let (mut counts, mut by_job) = (Counts::default(), BTreeMap::<&str, Vec<&str>>::new());
+    for (job, pid) in starts.lines().filter_map(|line| line.split_once(' ')) {
+        by_job.entry(job).or_default().push(pid);
+    }
+    for pids in by_job.values() {
+        let status = pids.last().and_then(|pid| fs::read_to_string(format!("/proc/{pid}/status")).ok());
+        counts.started += pids.len() as u64;
+        counts.interrupted += u64::from(pids.len() > 1);
+        counts.running += u64::from(status.is_some());
+        counts.confirmed += u64::from(status.is_some_and(|status| !status.contains("T (stopped)")));
+    }
+    counts
+}
