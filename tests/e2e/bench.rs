@@ -109,8 +109,7 @@ async fn a_running_cluster_keeps_its_queues_and_its_users_jobs() {
 #[tokio::test]
 async fn running_jobs_survive_the_loss_of_a_node_in_the_production_setup() {
     let mut bench = Command::new(program("moso-bench"));
-    bench.args("survive --tls --shards 64 --workers 12 --slots 50 --hold 1s".split(' '));
-    bench.env("MOSO_NODE_REACTORS", "4").env("MOSO_NODE_API_THREADS", "4");
+    bench.args("survive --production --workers 12 --slots 50 --hold 1s".split(' '));
     let run = Program::start(&mut bench).end_within(DEADLINE).await;
     assert_eq!(run.code, Some(0), "{run:?}");
     assert!(run.stdout.ends_with(" 600 jobs finished: 0 lost, 0 interrupted, 0 started twice\n"), "{run:?}");
@@ -146,7 +145,7 @@ async fn every_load_ends_every_job_once() {
         (format!("lifecycle {small}"), ["/latency_ms/finish/p50", "/server/cpu_us_per_job"]),
         (format!("lifecycle {small} --phases"), ["/phases/submit_per_s", "/phases/drain_per_s"]),
         ("latency --rate 500 --seconds 1 --warmup 0 --queues 2".to_owned(), ["/latency_ms/submit/p99", "/ended"]),
-        (format!("running {held}"), ["/server/heartbeats_per_s", "/server/through_per_s"]),
+        (format!("running {held} --production"), ["/server/heartbeats_per_s", "/server/through_per_s"]),
         (format!("running {held} --flood"), ["/server/heartbeats_per_s", "/peak_running"]),
     ] {
         passes("moso-bench", &format!("{args} --json {}", json.display())).await;
@@ -172,7 +171,7 @@ async fn a_replay_while_nodes_are_killed() {
 #[needs(time)]
 #[tokio::test]
 async fn users_do_not_notice_maintenance() {
-    let printed = passes("moso-bench", "upkeep --jobs 5000 --rate 100").await;
+    let printed = passes("moso-bench", "upkeep --production --jobs 5000 --rate 100").await;
     assert!(printed.contains("5000 of 5000 jobs"), "{printed}");
 }
 
@@ -181,7 +180,7 @@ async fn nothing_is_lost_or_done_twice_under_faults() {
     let folder = tempfile::tempdir().unwrap();
     let [json, history] = ["report.json", "history.jsonl"].map(|name| folder.path().join(name));
     let kinds = ["kill-leader", "kill-all", "stop", "rolling-restart", "partition"];
-    let args = "chaos --nodes 3 --faults 5 --calm 1s --hold-max 3s --job-max 2s --min-rate 0";
+    let args = "chaos --production --faults 5 --calm 1s --hold-max 3s --job-max 2s --min-rate 0";
     let files = format!("--json {} --history {}", json.display(), history.display());
     passes("moso-bench", &format!("{args} --kinds {} {files}", kinds.join(","))).await;
 
@@ -189,6 +188,7 @@ async fn nothing_is_lost_or_done_twice_under_faults() {
     for kind in kinds {
         assert_eq!(report["faults"][kind]["faults"], 1, "{report}");
     }
+    assert!(report["interrupted"] == 0 && report["healthy_jobs"].as_u64() > Some(0), "{report}");
     assert!(report["chains"].as_u64().unwrap() > 0, "{report}");
     let verdict = |key: &str| report["verdict"][key].as_u64().unwrap();
     let jobs = verdict("jobs");

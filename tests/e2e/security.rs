@@ -3,6 +3,7 @@
 mod issuer;
 mod output;
 pub mod raw;
+mod workers;
 
 use crate::common::{self, Cluster, eventually, result, task, until};
 use moso_client::proto::grant::{Grants, Role};

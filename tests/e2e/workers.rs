@@ -1,8 +1,9 @@
 //! Workers: commands, killed workers, draining.
 
 mod lifetime;
-mod outages;
+pub mod outages;
 mod resources;
+mod trouble;
 
 use crate::common::{Cluster, Program, checkout, failure, program, report, retry, run, take_one, task, until};
 use moso_client::Command;

@@ -5,6 +5,7 @@ mod cluster;
 pub mod http;
 pub mod load;
 mod program;
+pub mod tunnel;
 
 pub use cluster::{Cluster, set_level};
 pub use program::{Program, Run, checkout, installed, oidc_provider, program, run};

@@ -14,9 +14,9 @@ const OUTAGE_S: &str = "MOSO_OUTAGE_S";
 const COPY: [&str; 3] = ["cp", "{input}", "{output}"];
 
 /// A server that can be started again with its data and its port.
-struct Server {
+pub(super) struct Server {
     command: Command,
-    port: ReservedPort,
+    pub port: ReservedPort,
     running: Option<Program>,
 }
 
@@ -56,7 +56,7 @@ impl Site {
     }
 
     /// Starts SeaweedFS. Its key is in a profile, where AWS's tools keep it.
-    async fn s3(&mut self) -> Server {
+    pub(super) async fn s3(&mut self) -> Server {
         let (python, programs) = installed().await;
         let server = Server::start(&python, "servers/seaweed.py", [&programs, &self.path("s3")], &[]).await;
         self.write("home/.aws/credentials", "[site]\naws_access_key_id = key\naws_secret_access_key = secret\n");
@@ -67,7 +67,7 @@ impl Site {
     }
 
     /// Starts XRootD and Rucio. Rucio takes a user's certificate, and XRootD a token.
-    async fn grid(&mut self) -> [Server; 2] {
+    pub(super) async fn grid(&mut self) -> [Server; 2] {
         let ((python, programs), keys) = (installed().await, self.path("xrootd"));
         let door = Server::start(&python, "servers/xrootd.py", [&programs, &keys], &[]).await;
         let env = [
@@ -98,7 +98,7 @@ impl Site {
         reasons.as_array().unwrap().iter().map(|stuck| stuck["reason"].as_str().unwrap()).collect()
     }
 
-    async fn rclone(&self, s3: &Server, line: &[&str]) -> String {
+    pub(super) async fn rclone(&self, s3: &Server, line: &[&str]) -> String {
         let remote = format!(
             ":s3,provider=Other,access_key_id=key,secret_access_key=secret,endpoint='http://{}':bucket",
             s3.port.address()

@@ -1,6 +1,7 @@
 //! What happens to the jobs of `moso worker` when nodes or the network fail.
 
 use super::{command, shell, start, waits_in};
+use crate::common::tunnel::Tunnel;
 use crate::common::{Cluster, Program, eventually, retry, until};
 use crate::security::token;
 use moso_client::v1::TaskSpec;
@@ -8,8 +9,7 @@ use moso_local::LocalOptions;
 use moso_needs::needs;
 use moso_proto::object::{Node, kind};
 use std::path::Path;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use std::time::Duration;
 
 /// Waits until the first attempt of [`waits_in`] runs, and returns its process id.
 async fn first_process(directory: &Path) -> u32 {
@@ -18,18 +18,24 @@ async fn first_process(directory: &Path) -> u32 {
 }
 
 /// A shell that waits in `vfork` is not shown as stopped, but its child is.
-fn is_suspended(pid: u32) -> bool {
+pub fn is_suspended(pid: u32) -> bool {
     let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/{file}")).unwrap_or_default();
     read("status").contains("T (stopped)") || read("children").split_whitespace().flat_map(str::parse).any(is_suspended)
 }
 
+/// `MOSO_OUTAGE_S=600` makes the outage longer than the time for which a worker in a batch job waits without jobs.
 #[needs(time)]
 #[tokio::test]
-async fn jobs_survive_an_outage_of_all_nodes() {
-    let mut cluster = Cluster::start_with(LocalOptions { secure: true, ..LocalOptions::default() }).await;
+async fn jobs_in_an_allocation_survive_an_outage_of_all_nodes() {
+    let env = ["MOSO_NODE_REACTORS", "MOSO_NODE_API_THREADS"].map(|name| (name.into(), "4".into())).into();
+    let mut cluster =
+        Cluster::start_with(LocalOptions { secure: true, shards: 64, env, ..LocalOptions::default() }).await;
     cluster.short_lease_queue("Q").await;
     let mut worker = command(&cluster, "--slots 2");
-    worker.arg("--ca").arg(&cluster.nodes.credentials().unwrap().ca);
+    worker
+        .arg("--ca")
+        .arg(&cluster.nodes.credentials().unwrap().ca)
+        .envs([("SLURM_JOB_ID", "7"), ("SLURM_CPUS_ON_NODE", "2")]);
     let _worker = Program::start(worker.env("MOSO_TOKEN", token(&cluster, "site", &[], &["worker:Q"])));
     let [once, usual] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let mut jobs = Vec::new();
@@ -42,6 +48,7 @@ async fn jobs_survive_an_outage_of_all_nodes() {
     until("the job with more attempts is suspended", async || is_suspended(jobs[1].1)).await;
     [&once, &usual].iter().for_each(|directory| std::fs::write(directory.path().join("go"), "").unwrap());
     until("the other runs to its end", async || !Path::new(&format!("/proc/{}", jobs[0].1)).exists()).await;
+    tokio::time::sleep(Duration::from_secs(std::env::var("MOSO_OUTAGE_S").map_or(0, |s| s.parse().unwrap()))).await;
     assert!(is_suspended(jobs[1].1));
 
     (1..=3).for_each(|node| cluster.nodes.start_node(node).unwrap());
@@ -56,33 +63,19 @@ async fn jobs_survive_an_outage_of_all_nodes() {
 async fn a_suspended_job_that_has_finished_elsewhere_is_not_resumed() {
     let (cluster, directory) = (Cluster::single().await, tempfile::tempdir().unwrap());
     cluster.short_lease_queue("Q").await;
-    let (tunnel, node) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), cluster.nodes.addrs()[0].clone());
-    let _far = start(&cluster, &format!("--node-name far --via {}", tunnel.local_addr().unwrap()));
-    let (cut, is_cut) = watch::channel(false);
-    tokio::spawn(async move {
-        loop {
-            let (mut from, mut to) = (tunnel.accept().await.unwrap().0, TcpStream::connect(&node).await.unwrap());
-            let mut is_cut = is_cut.clone();
-            tokio::spawn(async move {
-                tokio::select! {
-                    biased;
-                    _ = is_cut.wait_for(|is_cut| *is_cut) => {}
-                    _ = tokio::io::copy_bidirectional(&mut from, &mut to) => {}
-                }
-            });
-        }
-    });
+    let tunnel = Tunnel::to(&cluster.nodes.addrs()[0]).await;
+    let _far = start(&cluster, &format!("--node-name far --via {}", tunnel.address));
     let output = directory.path().join("output");
     let script = format!("{}; echo $MOSO_ATTEMPT >> {}", waits_in(directory.path()), output.display());
     let job = cluster.submit_array(shell("Q", &script), 1).await.first_job_id;
     let first = first_process(directory.path()).await;
 
-    cut.send_replace(true);
+    tunnel.is_cut.send_replace(true);
     until("the job is suspended", async || is_suspended(first)).await;
     std::fs::write(directory.path().join("go"), "").unwrap();
     let _near = start(&cluster, "--node-name near");
     cluster.job_in(job, "finished").await;
-    cut.send_replace(false);
+    tunnel.is_cut.send_replace(false);
     until("the first attempt is killed", async || !Path::new(&format!("/proc/{first}")).exists()).await;
     assert_eq!(std::fs::read_to_string(output).unwrap(), "2\n");
 }

@@ -1,0 +1,64 @@
+//! The tokens of provisioned workers, and workers that share an address.
+
+use super::{HOUR, forbidden, options, refusal, token, user};
+use crate::common::tunnel::Tunnel;
+use crate::common::{Cluster, report, result, take_one, task, until};
+use moso_client::proto::object::{User, kind};
+use moso_client::v1::{Outcome, TaskSpec};
+use moso_client::{Client, ClientOptions, Code, SessionOptions, Submission};
+use moso_local::LocalOptions;
+use moso_needs::needs;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+fn one_secure_node() -> LocalOptions {
+    LocalOptions { nodes: 1, shards: 1, secure: true, ..LocalOptions::default() }
+}
+
+#[tokio::test]
+async fn a_token_for_workers_allows_only_working_for_its_queues() {
+    let cluster = Cluster::start_with(one_secure_node()).await;
+    for queue in ["Q", "R", "S"] {
+        cluster.queue(queue).await;
+    }
+    let anna = user(&cluster, "anna", &[], &["submitter", "worker:Q,R"]).await;
+    forbidden(anna.worker_token(vec!["S".into()], HOUR).await);
+    assert_eq!(anna.worker_token(vec!["Q".into()], HOUR * 24 * 91).await.unwrap_err().code(), Some(Code::Invalid));
+    let issued = options(&cluster, Some(anna.worker_token(vec!["Q".into()], HOUR * 48).await.unwrap().reveal().into()));
+    let worker = Client::connect_with(cluster.nodes.addrs(), issued.clone()).await.unwrap();
+    let hers = || Submission::new(TaskSpec { owner: "anna".into(), ..task("Q") }).job("secret");
+    let job = anna.submit(hers()).await.unwrap().first_job_id;
+
+    forbidden(worker.submit(hers()).await);
+    forbidden(worker.job_with_body(job).await);
+    forbidden(worker.worker_token(vec!["Q".into()], HOUR).await);
+    let mut session = worker.session(SessionOptions { worker: "wn1".into(), node: None }).await.unwrap();
+    let lease = take_one(&mut session, "Q").await;
+    report(&mut session, vec![result(&lease, Outcome::Finished)]).await;
+    assert_eq!(cluster.job(job).await.worker, "anna:wn1");
+    forbidden(session.lease(&["R"], 1, Duration::ZERO).await);
+
+    cluster.client.put_object(kind::USER, "anna", &User { locked: true, ..User::default() }, None).await.unwrap();
+    until("the lock holds for her workers", async || worker.cluster().await.is_err()).await;
+    assert!(refusal(&cluster, issued).await.to_string().contains("user anna is locked out"));
+}
+
+/// Loopback has no limit, so the connections come from another address of this machine.
+#[needs(time)]
+#[tokio::test]
+async fn only_authenticated_workers_may_exceed_the_limit_of_an_address() {
+    let routes = std::fs::read_to_string("/proc/net/fib_trie").unwrap();
+    let own = routes.lines().zip(routes.lines().skip(1)).filter(|(_, kind)| kind.contains("/32 host LOCAL"));
+    let mut own = own.filter_map(|(address, _)| address.rsplit(' ').next()?.parse::<Ipv4Addr>().ok());
+    let source = own.find(|address| !address.is_loopback()).expect("this test needs an IPv4 address besides loopback");
+    let env = vec![("MOSO_NODE_ADDRESS_CONNECTIONS".into(), "2".into())];
+    let cluster = Cluster::start_with(LocalOptions { env, ..one_secure_node() }).await;
+    let gateway = Tunnel::open(source.into(), cluster.nodes.addrs()[0].parse().ok()).await;
+    let mut clients = Vec::new();
+    for role in [["worker:Q"; 10].as_slice(), &["submitter"; 3]].concat() {
+        let own = options(&cluster, Some(token(&cluster, "site", &[], &[role])));
+        let own = ClientOptions { discover: false, retry_budget: Duration::from_secs(3), ..own };
+        clients.push(Client::connect_with([gateway.address.to_string()], own).await);
+    }
+    assert_eq!(clients.iter().position(Result::is_err), Some(12));
+}
