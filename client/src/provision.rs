@@ -38,7 +38,7 @@ impl Client {
     }
 
     /// Gets a token with which workers can take jobs from these queues. It has none of the caller's other rights, and may
-    /// outlast the caller's credentials. Locking the caller or revoking their tokens ends it too.
+    /// outlast the token of a submitter or operator. Locking the caller or revoking their tokens ends it too.
     ///
     /// # Errors
     /// See [`Error`](crate::Error). The caller must be allowed to take jobs from the queues, `lifetime` must be at most 90

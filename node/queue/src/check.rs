@@ -23,6 +23,9 @@ pub fn check(machine: &Machine) -> Result<(), String> {
     if let Some(seq) = machine.logged.keys().chain(machine.setbacks.keys()).find(|seq| machine.job(**seq).is_none()) {
         return Err(format!("job {seq} has progress or setbacks, but is not live"));
     }
+    if let Some(seq) = machine.failed_starts.keys().find(|seq| machine.task(**seq).is_none()) {
+        return Err(format!("task {seq} has failed starts, but is not live"));
+    }
     check_totals(machine)
 }
 
@@ -54,6 +57,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
             jumps: _,
             logged: _,
             setbacks: _,
+            failed_starts: _,
             by_owner,
             due_workflows,
             due_notices,
@@ -76,6 +80,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     same("jump", memory.jumps.values(), loaded.jumps.values())?;
     same("progress", memory.logged.values(), loaded.logged.values())?;
     same("setback", memory.setbacks.values(), loaded.setbacks.values())?;
+    same("failed start", memory.failed_starts.values(), loaded.failed_starts.values())?;
     same("session", memory.holders.iter(), loaded.holders.iter())
 }
 

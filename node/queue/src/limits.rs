@@ -67,8 +67,10 @@ pub const ATTEMPTS_MAX: u32 = 1_000;
 pub const RETURN_WAIT_MS_MAX: u64 = 30_000;
 /// Number of returns in a row that a job's status log records. Otherwise the log could grow without limit.
 pub const RETURNS_LOGGED_MAX: u32 = 100;
-/// A job is held once workers have failed to start it this many times in a row, which takes at least 20 minutes.
+/// A task's jobs are held once workers have failed to start them this many times, while none has run.
 pub const NOT_STARTED_MAX: u32 = 50;
+/// The failures must also have lasted this long, so that a short outage of a registry holds no large task, ms.
+pub const NOT_STARTED_MS_MIN: u64 = 20 * 60_000;
 /// Maximum number of cores of a job: more than any machine has.
 pub const CORES_MAX: u32 = 100_000;
 /// Maximum run time, s: a year.

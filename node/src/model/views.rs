@@ -113,11 +113,8 @@ pub fn live_job(machine: &Machine, job: &Job, meta: &MetaView) -> v1::JobView {
         let progress = machine.progress(job).unwrap_or_default();
         Used { cpu_ms: view.cpu_ms, memory_peak_kib: view.memory_peak_kib } = progress.used;
         view.waits = machine.jobs().waits(job).to_owned();
-    } else if let Some(setbacks) = machine.setbacks(job.seq).filter(|setbacks| setbacks.not_started > 0) {
+    } else if let Some(setbacks) = machine.setbacks(job.seq).filter(|setbacks| !setbacks.obstacle.is_empty()) {
         view.waits = format!("its last worker could not start it: {}", setbacks.obstacle);
-        if let Some(why) = setbacks.hold_reason().filter(|_| job.state == JobState::Throttled) {
-            view.reason = format!("{}: {why}", view.reason);
-        }
     }
     if let Some(task) = machine.task(job.task) {
         view.created_ms = task.created_ms;

@@ -3,26 +3,23 @@
 use super::folder::Folder;
 use anyhow::{Context as _, Result};
 use moso_client::Client;
-use moso_proto::worker::TOKEN_LIFETIME_S_MAX;
 use std::time::{Duration, Instant};
 
 /// The name of the token's file in the provisioner's directory.
 pub const FILE: &str = "token";
 /// A batch job reads the file when it starts, which may be this long after the provisioner was stopped.
 const START_WITHIN_S: u32 = 3 * 86_400;
-/// The longest batch job for which a token can be issued, in seconds.
-pub const TIME_S_MAX: u32 = TOKEN_LIFETIME_S_MAX - START_WITHIN_S;
 const RENEW_AFTER: Duration = Duration::from_secs(3_600);
 
 pub struct WorkerToken {
-    lifetime: Duration,
+    pub lifetime: Duration,
     written_at: Option<Instant>,
 }
 
 impl WorkerToken {
     /// For batch jobs with this time limit.
     pub fn new(time_s: u32) -> Self {
-        WorkerToken { lifetime: Duration::from_secs((time_s + START_WITHIN_S).into()), written_at: None }
+        WorkerToken { lifetime: Duration::from_secs(time_s.saturating_add(START_WITHIN_S).into()), written_at: None }
     }
 
     pub async fn renew_if_due(&mut self, client: &Client, queues: &[String], folder: &Folder) -> Result<()> {

@@ -24,6 +24,7 @@ async fn a_token_for_workers_allows_only_working_for_its_queues() {
     let anna = user(&cluster, "anna", &[], &["submitter", "worker:Q,R"]).await;
     forbidden(anna.worker_token(vec!["S".into()], HOUR).await);
     assert_eq!(anna.worker_token(vec!["Q".into()], HOUR * 24 * 91).await.unwrap_err().code(), Some(Code::Invalid));
+    forbidden(user(&cluster, "pilot", &[], &["worker:Q"]).await.worker_token(vec!["Q".into()], HOUR * 2).await);
     let issued = options(&cluster, Some(anna.worker_token(vec!["Q".into()], HOUR * 48).await.unwrap().reveal().into()));
     let worker = Client::connect_with(cluster.nodes.addrs(), issued.clone()).await.unwrap();
     let hers = || Submission::new(TaskSpec { owner: "anna".into(), ..task("Q") }).job("secret");

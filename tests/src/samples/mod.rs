@@ -14,6 +14,9 @@ pub use api::MESSAGES;
 pub use records::submit_to;
 pub use segments::write_folder;
 
+use moso_queue::codec::encode_value;
+use moso_queue::command::{Command, JobResult, Outcome, Submit};
+use moso_queue::tables::{FailedStarts, Setbacks};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
@@ -32,7 +35,18 @@ pub struct Sample {
 /// Names and bytes of the samples that this version adds. Remove them once `MOSO_WRITE_FORMATS` has written them to the
 /// folder of this version.
 fn added() -> Vec<(&'static str, Vec<u8>)> {
-    Vec::new()
+    let returned = |outcome| JobResult { seq: 2, attempt: 1, outcome, report: None, then: None };
+    let results = [Outcome::Declined, Outcome::NotStarted].map(returned).into();
+    let overlapping = Submit { allows_overlap: true, array: 1, ..Submit::default() };
+    vec![
+        ("command/results-returned", Command::Results { session: 7, results }.to_bytes()),
+        ("command/submit-overlap", Command::Submit(overlapping.into()).to_bytes()),
+        (
+            "record/setbacks",
+            encode_value(&Setbacks { seq: 2, ignored: 5, returns: 4, obstacle: "no space".into(), lost_workers: 3 }),
+        ),
+        ("record/failed_starts", encode_value(&FailedStarts { task: 1, count: 4, since_ms: 1_800_000_000_000 })),
+    ]
 }
 
 /// All samples of this version.

@@ -49,6 +49,8 @@ pub(super) fn read_record(what: &str, bytes: &[u8]) -> Result<Value, String> {
         "ended_task" => again(EndedTask::decode(1, copy), EndedTask::encode),
         "attempt" => again(Attempt::decode(2, copy), Attempt::encode),
         "checked" => read_row::<moso_queue::rows::batch::Checked>(bytes),
+        "setbacks" => read_row::<moso_queue::tables::Setbacks>(bytes),
+        "failed_starts" => read_row::<moso_queue::tables::FailedStarts>(bytes),
         "workflow" => read_row::<moso_queue::workflow::Workflow>(bytes),
         "notices" => read_row::<moso_queue::notice::Notices>(bytes),
         "blob" => read_row::<moso_queue::blob::Blob>(bytes),

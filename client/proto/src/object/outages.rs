@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Outages {
-    /// The queue's last or next downtime.
-    pub downtime: Option<Downtime>,
+    /// Recent, current and future downtimes; at most 32. They may overlap.
+    pub downtimes: Vec<Downtime>,
     /// Whether two attempts of a job may run at once, so that a worker that is cut off need not suspend it.
     pub allow_overlap: bool,
 }

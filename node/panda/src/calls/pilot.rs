@@ -138,6 +138,9 @@ impl PandaService {
                     let errors = vec![("jobDispatcher".into(), 102, cut(&fault.message, TEXT_BYTES_MAX).into())];
                     self.decline(lease, Outcome::FailedForGood, Report { errors, ..Report::default() }).await;
                 }
+                Err(_) if view.level() >= moso_proto::level::OUTAGES => {
+                    self.decline(lease, Outcome::Declined, Report::default()).await
+                }
                 Err(_) => self.decline(lease, Outcome::Released, Report::default()).await,
             }
         }

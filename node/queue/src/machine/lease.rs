@@ -8,7 +8,6 @@ use crate::effect::Effects;
 use crate::job::{Job, Reason, Report};
 use crate::limits::{ATTEMPTS_MAX, PLACE_KEPT_ATTEMPTS, RETURNS_LOGGED_MAX};
 use crate::plan::Then;
-use crate::tables::Setbacks;
 use crate::task::Task;
 use moso_proto::{JobState, level};
 
@@ -113,6 +112,9 @@ impl Machine {
         effects: &mut Effects,
     ) {
         let (for_good, given_back) = (outcome == Outcome::FailedForGood, outcome.gives_back());
+        if outcome == Outcome::NotStarted {
+            self.note_failed_start(seq, effects);
+        }
         let return_wait_ms = given_back.then(|| self.note_return(seq, outcome, &report));
         let job = self.jobs.get(seq).expect("the caller holds a live job").clone();
         if job.kill != 0 {
@@ -142,8 +144,9 @@ impl Machine {
             let (state, reason) = if given_back { (JobState::Closed, closed) } else { (JobState::Failed, reason) };
             return self.end_job(seq, state, reason, report, effects);
         }
-        let wait = return_wait_ms.unwrap_or_else(|| task.retry.wait_ms(seq, job.attempt - self.given_back(seq)));
-        if outcome == Outcome::Declined && self.setbacks(seq).is_some_and(|so_far| so_far.returns > RETURNS_LOGGED_MAX)
+        let wait = return_wait_ms.unwrap_or_else(|| task.retry.wait_ms(seq, job.attempt - self.ignored_leases(seq)));
+        if matches!(outcome, Outcome::Declined | Outcome::NotStarted)
+            && self.setbacks(seq).is_some_and(|so_far| so_far.returns > RETURNS_LOGGED_MAX)
         {
             self.logged.remove(&seq);
         } else {
@@ -151,10 +154,8 @@ impl Machine {
         }
         self.holders.release(job.session);
         self.prepare_next(&job, then, given_back, &report, effects);
-        let hold = self.setbacks(seq).and_then(Setbacks::hold_reason);
-        let ready_ms = self.now_ms.saturating_add(if hold.is_some() { 0 } else { wait });
-        hold.iter().for_each(|why| self.log_change(seq, JobState::Throttled, Reason::Held, "moso", why, effects));
-        if hold.is_some() || job.reason == Reason::Held || self.tasks[&job.task].is_paused() {
+        let ready_ms = self.now_ms.saturating_add(wait);
+        if job.reason == Reason::Held || self.tasks[&job.task].is_paused() {
             self.set_state(seq, JobState::Throttled, Reason::Held, effects);
             self.jobs.edit(seq).expect("just set").ready_ms = ready_ms;
         } else {
@@ -169,7 +170,7 @@ impl Machine {
     /// the owner allowed only one, the job must not run twice.
     fn not_counted(&mut self, mut job: Job) -> Job {
         let allowed = self.tasks[&job.task].retry.max_attempts;
-        let most = allowed.saturating_mul(3).min(ATTEMPTS_MAX) + self.given_back(job.seq);
+        let most = allowed.saturating_mul(3).min(ATTEMPTS_MAX) + self.ignored_leases(job.seq);
         if allowed > 1 && job.last_attempt < most.min(self.leases_max()) {
             job.last_attempt += 1;
             self.jobs.edit(job.seq).expect("the caller holds a live job").last_attempt = job.last_attempt;

@@ -190,6 +190,7 @@ impl Machine {
             Some(&rows::QUEUE_USE) => drop(self.queue_use.load(key, value, LOADING)?),
             Some(&rows::JUMPS) => self.jumps.load(key, value, LOADING)?,
             Some(&rows::SETBACKS) => drop(self.setbacks.load(key, value, LOADING)?),
+            Some(&rows::FAILED_STARTS) => drop(self.failed_starts.load(key, value, LOADING)?),
             Some(&rows::PROGRESS) => drop(self.logged.load(key, value, LOADING)?),
             _ => self.counters.load(key, value, LOADING)?,
         }

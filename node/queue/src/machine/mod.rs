@@ -37,7 +37,8 @@ use crate::notice::Notices;
 use crate::plan::{Sample, Stage};
 use crate::rows::{self, Row};
 use crate::tables::{
-    ClassTable, Counters, Holders, Logged, QueueUse, Records, Setbacks, Slots, Submissions, Tasks, Usage, Volatile,
+    ClassTable, Counters, FailedStarts, Holders, Logged, QueueUse, Records, Setbacks, Slots, Submissions, Tasks, Usage,
+    Volatile,
 };
 use crate::task::{EndedTask, Task};
 use crate::time::Jumps;
@@ -82,6 +83,7 @@ pub struct Machine {
     pub(crate) jumps: Records<Jumps>,
     pub(crate) logged: Records<Logged>,
     pub(crate) setbacks: Records<Setbacks>,
+    pub(crate) failed_starts: Records<FailedStarts>,
     /// Indexes of live workflows and notifications. Loading rebuilds them.
     pub(crate) by_owner: BTreeSet<(Arc<str>, u64)>,
     pub(crate) due_workflows: BTreeSet<u64>,
@@ -115,6 +117,7 @@ impl Machine {
             jumps: Records::default(),
             logged: Records::default(),
             setbacks: Records::default(),
+            failed_starts: Records::default(),
             by_owner: BTreeSet::new(),
             due_workflows: BTreeSet::new(),
             due_notices: BTreeSet::new(),
@@ -145,6 +148,7 @@ impl Machine {
         self.jumps.take_marks(effects);
         self.logged.take_marks(effects);
         self.setbacks.take_marks(effects);
+        self.failed_starts.take_marks(effects);
         Ok(())
     }
 
@@ -313,7 +317,8 @@ impl Machine {
         let tables = [self.workflows.digest(), self.notices.digest(), self.usage.digest(), self.counters.digest()];
         tables
             .into_iter()
-            .chain([self.queue_use.digest(), self.jumps.digest(), self.logged.digest(), self.setbacks.digest()])
+            .chain([self.queue_use.digest(), self.jumps.digest(), self.logged.digest()])
+            .chain([self.setbacks.digest(), self.failed_starts.digest()])
             .fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)
     }
 
@@ -378,6 +383,7 @@ impl Machine {
     ) -> Option<u64> {
         let mut job = self.jobs.remove(seq)?;
         self.setbacks.remove(&seq);
+        self.failed_starts.remove(&job.task);
         if let Some(jumps) = self.jumps.get(&()) {
             for time_ms in [&mut job.ready_ms, &mut job.leased_ms, &mut job.started_ms] {
                 *time_ms = jumps.caught_up_ms(*time_ms);

@@ -183,6 +183,7 @@ impl Machine {
         job.last_attempt = old.attempt.saturating_add(attempts).min(self.leases_max());
         job.leased_ms = old.leased_ms.min(self.now_ms);
         self.jobs.insert(job);
+        self.note_rerun(old.seq, old.attempt);
         self.classes.counts_mut(class)[JobState::Waiting as usize] += 1;
         self.tasks.recount(task_seq, old.state, JobState::Waiting);
         if !self.tasks[&task_seq].array {

@@ -1,11 +1,12 @@
 //! Counts a job's returns and lost workers, which decide how long it waits and whether it is held.
 
 use super::Machine;
-use crate::command::Outcome;
+use crate::command::{Action, Outcome};
+use crate::effect::Effects;
 use crate::job::{Reason, Report};
-use crate::limits::{self, RETURN_WAIT_MS_MAX};
-use crate::tables::Setbacks;
-use moso_proto::level;
+use crate::limits::{self, NOT_STARTED_MAX, NOT_STARTED_MS_MIN, RETURN_WAIT_MS_MAX};
+use crate::tables::{FailedStarts, Setbacks};
+use moso_proto::{JobState, level};
 
 impl Machine {
     pub fn setbacks(&self, seq: u64) -> Option<&Setbacks> {
@@ -17,8 +18,8 @@ impl Machine {
         limits::leases_max(self.level)
     }
 
-    pub(super) fn given_back(&self, seq: u64) -> u32 {
-        self.setbacks(seq).map_or(0, |setbacks| setbacks.given_back)
+    pub(super) fn ignored_leases(&self, seq: u64) -> u32 {
+        self.setbacks(seq).map_or(0, |setbacks| setbacks.ignored)
     }
 
     /// Allows another lease in place of one that is given back. Returns how long the job must wait, ms.
@@ -28,15 +29,15 @@ impl Machine {
         job.last_attempt = (job.last_attempt + 1).min(most);
         let held_ms = self.now_ms.saturating_sub(job.leased_ms);
         let Some(setbacks) = self.edit_setbacks(seq) else { return 0 };
-        setbacks.given_back += 1;
+        setbacks.ignored += 1;
         match outcome {
             Outcome::NotStarted => {
-                setbacks.not_started += 1;
                 setbacks.obstacle = report.errors.first().map(|(_, _, text)| text.clone()).unwrap_or_default();
             }
             // It has run for a while, for example up to a checkpoint.
             _ if held_ms >= RETURN_WAIT_MS_MAX => {
                 setbacks.forget_returns();
+                setbacks.lost_workers = 0;
                 return 0;
             }
             Outcome::Declined => {}
@@ -44,6 +45,46 @@ impl Machine {
         }
         setbacks.returns += 1;
         setbacks.interval_ms().saturating_sub(held_ms)
+    }
+
+    /// Holds all jobs of a task that no worker can start. Holding them one by one would take so long that a large task
+    /// could keep workers from other work for days.
+    pub(super) fn note_failed_start(&mut self, seq: u64, effects: &mut Effects) {
+        let job = self.jobs.get(seq).expect("the caller holds a live job");
+        let (task, now_ms) = (job.task, self.now_ms);
+        let others_run =
+            self.tasks[&task].counts[JobState::Running as usize] > u32::from(job.state == JobState::Running);
+        let before = self.failed_starts.remove(&task);
+        if others_run || self.level < level::OUTAGES {
+            return;
+        }
+        let (count, since_ms) =
+            before.map_or((1, now_ms), |before| (before.count.saturating_add(1), before.since_ms.min(now_ms)));
+        if count < NOT_STARTED_MAX || self.jumps().passed_ms(since_ms, now_ms) < NOT_STARTED_MS_MIN {
+            return self.failed_starts.insert(FailedStarts { task, count, since_ms });
+        }
+        // Everybody can read this, so it does not quote the worker.
+        let why = format!(
+            "workers failed {count} times to start jobs of its task, and `moso job {}` shows why",
+            self.shard.id(seq)
+        );
+        let hold = Action::Hold(why.into());
+        for job in self.jobs_of(task).map(|job| job.seq).collect::<Vec<_>>() {
+            // It is refused only for jobs that are held already, or will not run again.
+            let _ = self.act_on_job(job, &hold, "moso", effects);
+        }
+        if self.act_on_rest(task, &hold, effects).is_ok_and(|jobs| jobs > 0) {
+            self.log_rest(task, &hold, "moso", effects);
+        }
+    }
+
+    /// Lets the retry policy start afresh for a job that runs again.
+    pub(super) fn note_rerun(&mut self, seq: u64, leases: u32) {
+        if leases > 0
+            && let Some(setbacks) = self.edit_setbacks(seq)
+        {
+            setbacks.ignored = leases;
+        }
     }
 
     /// Notes an attempt that has failed or was lost.

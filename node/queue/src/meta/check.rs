@@ -3,7 +3,7 @@
 use super::{RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, limits};
 use moso_proto::exclusion::{self, Exclusion};
 use moso_proto::object::account::{Account, fields_of};
-use moso_proto::object::outages::Outages;
+use moso_proto::object::outages::{Downtime, Outages};
 use moso_proto::object::share_rules::{self, ShareRules};
 use moso_proto::object::{Node, ObjectError, Queue, Rules, Setting, ShardTable, Share, Timeouts, User, kind};
 use moso_proto::rules::FaultThen;
@@ -126,10 +126,13 @@ fn check_exclusion(exclusion: &Exclusion) -> Result<()> {
 }
 
 fn check_outages(outages: &Outages) -> Result<()> {
-    let Some(downtime) = &outages.downtime else { return Ok(()) };
-    let (from_ms, until_ms, max) = (downtime.from_ms, downtime.until_ms, limits::REASON_BYTES_MAX);
-    require(from_ms <= until_ms, || format!("the downtime ends at {until_ms}, before it begins at {from_ms}"))?;
-    require(downtime.reason.len() <= max, || format!("reason has at most {max} bytes"))
+    use limits::*;
+    let count = outages.downtimes.len();
+    require(count <= DOWNTIMES_MAX, || format!("a queue has at most {DOWNTIMES_MAX} downtimes, not {count}"))?;
+    outages.downtimes.iter().try_for_each(|Downtime { from_ms, until_ms, reason, .. }| {
+        require(from_ms <= until_ms, || format!("a downtime ends at {until_ms}, before it begins at {from_ms}"))?;
+        require(reason.len() <= REASON_BYTES_MAX, || format!("reason has at most {REASON_BYTES_MAX} bytes"))
+    })
 }
 
 fn check_pool(pool: &Queue) -> Result<()> {

@@ -58,6 +58,8 @@ pub const TAGS_MAX: usize = 64;
 pub const TAG_BYTES_MAX: usize = 64;
 /// Maximum bytes of the reason for a queue's state. It is shown on one line.
 pub const REASON_BYTES_MAX: usize = 1024;
+/// Maximum number of a queue's downtimes. Each silent lease is compared with all of them.
+pub const DOWNTIMES_MAX: usize = 32;
 /// Maximum target of a share. Sums of targets stay exact enough.
 pub const SHARE_TARGET_MAX: f64 = 1e9;
 /// Maximum number of rules for shares. A submission is compared with every rule.

@@ -21,7 +21,7 @@ pub(crate) use counters::{Counters, QueueUse, Usage};
 pub(crate) use holders::Holders;
 pub(crate) use logged::Logged;
 pub(crate) use records::{Records, Stored};
-pub use setbacks::Setbacks;
+pub use setbacks::{FailedStarts, Setbacks};
 pub use slots::{Slots, Volatile};
 pub(crate) use submissions::{Known, Submissions};
 pub(crate) use tasks::Tasks;

@@ -1,7 +1,8 @@
-//! How often a live job was returned or has lost its worker. Most jobs have no such record.
+//! How often a live job was returned or has lost its worker, and how often the jobs of a task could not start. Most
+//! have no such record.
 
 use super::Stored;
-use crate::limits::{NOT_STARTED_MAX, PLACE_KEPT_ATTEMPTS, RETURN_WAIT_MS_MAX};
+use crate::limits::{PLACE_KEPT_ATTEMPTS, RETURN_WAIT_MS_MAX};
 use crate::rows;
 use serde::{Deserialize, Serialize};
 
@@ -11,13 +12,11 @@ const RETURN_WAIT_MS_MIN: u64 = 1_000;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Setbacks {
     pub seq: u64,
-    /// All leases that were given back. They raise the job's attempt number, but are not attempts.
-    pub given_back: u32,
+    /// Leases that were given back or preceded a rerun. They raise the attempt number, but the retry policy ignores them.
+    pub ignored: u32,
     /// Returns in a row by workers that would not or could not start the job.
     pub returns: u32,
-    /// How many of these workers could not start it.
-    pub not_started: u32,
-    /// Why the last of them could not.
+    /// Why the last of those that could not start it has failed. May be empty.
     pub obstacle: Box<str>,
     /// Workers in a row that fell silent while they had the job.
     pub lost_workers: u32,
@@ -31,14 +30,8 @@ impl Setbacks {
         doublings.map_or(0, |doublings| (RETURN_WAIT_MS_MIN << doublings.min(16)).min(RETURN_WAIT_MS_MAX))
     }
 
-    /// Why the job must be held, if it must.
-    pub fn hold_reason(&self) -> Option<String> {
-        let count = self.not_started;
-        (count >= NOT_STARTED_MAX).then(|| format!("workers failed to start it {count} times"))
-    }
-
     pub(crate) fn forget_returns(&mut self) {
-        (self.returns, self.not_started, self.obstacle) = Default::default();
+        (self.returns, self.obstacle) = Default::default();
     }
 }
 
@@ -52,5 +45,26 @@ impl Stored for Setbacks {
 
     fn row(seq: &u64) -> Vec<u8> {
         rows::numbered(rows::SETBACKS, *seq)
+    }
+}
+
+/// Failures to start the jobs of a task, since one of them last ran or ended.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FailedStarts {
+    pub task: u64,
+    pub count: u32,
+    pub since_ms: u64,
+}
+
+impl Stored for FailedStarts {
+    type Key = u64;
+    const WHAT: &'static str = "failed starts of a task";
+
+    fn key(&self) -> u64 {
+        self.task
+    }
+
+    fn row(task: &u64) -> Vec<u8> {
+        rows::numbered(rows::FAILED_STARTS, *task)
     }
 }

@@ -7,13 +7,12 @@ use std::ops::Range;
 
 /// Unix ms, by the number of the queue.
 #[derive(Clone, Debug, Default)]
-pub struct Downtimes(pub BTreeMap<u32, Range<u64>>);
+pub struct Downtimes(pub BTreeMap<u32, Vec<Range<u64>>>);
 
 impl Downtimes {
     pub fn of(meta: &MetaView) -> Self {
         let periods = meta.outages().iter().filter_map(|(queue, outages)| {
-            let downtime = outages.downtime.as_ref()?;
-            Some((meta.queue(queue)?.id, downtime.from_ms..downtime.until_ms))
+            Some((meta.queue(queue)?.id, outages.downtimes.iter().map(|down| down.from_ms..down.until_ms).collect()))
         });
         Downtimes(periods.collect())
     }
@@ -24,6 +23,6 @@ impl Downtimes {
         let covers = |down: &Range<u64>| (down.start..down.end.saturating_add(job.ttl_ms.into())).contains(&time_ms);
         job.state.is_leased()
             && job.kill == 0
-            && self.0.get(&machine.classes().get(job.class).key.queue).is_some_and(covers)
+            && self.0.get(&machine.classes().get(job.class).key.queue).is_some_and(|all| all.iter().any(covers))
     }
 }

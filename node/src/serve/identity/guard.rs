@@ -370,13 +370,20 @@ impl Guard {
         if who.sponsor.is_some() {
             return Err(self.forbid(who, "worker", "a provisioned worker's token cannot be used to get another token"));
         }
+        let now_s = self.clock.wall_ms() / 1_000;
+        // Jobs can read the tokens of their workers and pilots, and must not be able to prolong them.
+        if !(who.submitter || who.operator) && (1..now_s + u64::from(lifetime_s)).contains(&who.expires_s) {
+            let left_s = who.expires_s.saturating_sub(now_s);
+            let text =
+                format!("your token expires in {left_s} s, and only submitters and operators can get a longer one");
+            return Err(self.forbid(who, "worker", text));
+        }
         self.did(
             &who.user,
             "issue",
             format!("worker token for {}", queues.join(",")),
             format!("valid for {lifetime_s} s"),
         );
-        let now_s = self.clock.wall_ms() / 1_000;
         Ok(worker_tokens::issue(&security.session_keys.load(), &who.user, queues, now_s, lifetime_s))
     }
 

@@ -145,7 +145,7 @@ impl Provision {
             self.resources.extract_if(.., |(name, _)| name == GPU).fold(self.gpus, |most, (_, count)| most.max(count));
         let view = client.cluster().await?;
         let name = self.name.clone().unwrap_or_else(|| self.default_name(&view.cluster));
-        let (request, folder, token) = self.request(name.clone(), cluster, view.feature_level)?;
+        let (request, folder, token) = self.request(name.clone(), cluster, client).await?;
         let policy = |system| Policy {
             system,
             name,
@@ -223,7 +223,12 @@ impl Provision {
         })
     }
 
-    fn request(&self, name: String, cluster: &Discovery, level: u32) -> Result<(Request, Folder, Option<WorkerToken>)> {
+    async fn request(
+        &self,
+        name: String,
+        cluster: &Discovery,
+        client: &Client,
+    ) -> Result<(Request, Folder, Option<WorkerToken>)> {
         let mut direct = cluster.clone();
         direct.via = None;
         let settings = direct.settings()?;
@@ -245,7 +250,7 @@ impl Provision {
         let (identity, token) =
             (identity.flatten(), self.worker_token_file.clone().map(Token::File).or(settings.token));
         let needs_token = self.worker_token_file.is_none() && ca.is_some() && (token.is_some() || identity.is_some());
-        let issued = needs_token.then(|| self.worker_token(level)).flatten();
+        let issued = if needs_token { self.worker_token(client).await? } else { None };
         let (cert, key) = identity.filter(|_| token.is_none() && issued.is_none()).unzip();
         let token = token.filter(|_| issued.is_none());
         let files = [("--ca", "ca.pem", ca), ("--cert", "cert.pem", cert), ("--key", "key.pem", key)];
@@ -275,18 +280,22 @@ impl Provision {
         Ok((request, folder, issued))
     }
 
-    /// `None`, with a warning, if a cluster at this feature level cannot issue one.
-    fn worker_token(&self, level: u32) -> Option<WorkerToken> {
-        let why = match level >= moso_proto::level::OUTAGES {
-            true if self.time <= token::TIME_S_MAX => return Some(WorkerToken::new(self.time)),
-            true => format!("for more than {} days", token::TIME_S_MAX / 86_400),
-            false => "until all its nodes are upgraded".to_owned(),
-        };
-        say(format!(
-            "the cluster cannot issue a token for workers {why}, so they get your credentials. Their jobs can read \
-             these, and may be lost when they expire: --worker-token-file gives others"
-        ));
-        None
+    /// `None`, with a warning, if the cluster refuses to issue one.
+    async fn worker_token(&self, client: &Client) -> Result<Option<WorkerToken>> {
+        let token = WorkerToken::new(self.time);
+        if self.dry_run {
+            return Ok(Some(token));
+        }
+        match client.worker_token(self.queues.clone(), token.lifetime).await {
+            Err(moso_client::Error::Refused { message, .. }) => {
+                say(format!(
+                    "the workers get your credentials, because the cluster issues no token for them ({message}). Their jobs \
+                     can read these, and may be lost when they expire: --worker-token-file gives others"
+                ));
+                Ok(None)
+            }
+            issued => Ok(issued.map(|_| Some(token))?),
+        }
     }
 
     fn folder_for(&self, name: &str) -> Result<PathBuf> {

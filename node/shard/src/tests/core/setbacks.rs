@@ -62,9 +62,29 @@ fn a_job_that_no_worker_can_start_is_held_with_the_reason() {
     assert_eq!((one.state(seq), waited_s / 60), (Some(JobState::Throttled), 21));
     assert_eq!(&*one.core.state().setbacks(seq).unwrap().obstacle, "no space");
     act(&mut one, Action::Release, seq);
+    one.ticks(30_000);
     assert_eq!(give_back(&mut one, Outcome::NotStarted), 0);
     let job = one.core.state().job(seq).unwrap();
     assert_eq!((job.state, job.last_attempt - job.attempt), (JobState::Activated, 3));
+}
+
+#[test]
+fn a_large_task_is_held_as_a_whole_after_twenty_minutes_unless_one_of_its_jobs_runs() {
+    for (one_runs, held) in [(false, 10_000), (true, 0)] {
+        let mut one = One::new();
+        one.command(&Command::Level(OUTAGES));
+        let task = one.submit(0, 10_000) - 1;
+        if one_runs {
+            let (seq, attempt) = one.lease_for(6, 1, 3_600_000)[0];
+            one.command(&Command::Phase { jobs: vec![(seq, attempt, 2)] });
+        }
+        for _ in 0..=120 {
+            give_back(&mut one, Outcome::NotStarted);
+            one.ticks(10_000);
+        }
+        assert_eq!(one.core.state().task(task).unwrap().counts[JobState::Throttled as usize], held);
+        assert_eq!(moso_queue::check::check(one.core.state()), Ok(()));
+    }
 }
 
 #[test]
@@ -74,7 +94,7 @@ fn silent_jobs_keep_their_leases_until_one_lease_after_a_downtime() {
         let killed = one.submit(1, 0);
         let (label, name, since, action) = (String::new(), String::new(), TimeoutSince::Change, TimeoutAction::Fail);
         let timeout = Timeout { state: JobState::Sent, label, queue: name, limit_s: 5, since, action, code: 102 };
-        let downtimes = Downtimes([(queue, one.wall + starts_in_ms..one.wall + 60_000)].into()).into();
+        let downtimes = Downtimes([(queue, vec![0..1, one.wall + starts_in_ms..one.wall + 60_000])].into()).into();
         one.core.set_policy(Policy { downtimes, ..policy(vec![timeout], OUTAGES) });
         one.lease(5, 2);
         act(&mut one, Action::Kill(9), killed);

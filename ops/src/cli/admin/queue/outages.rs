@@ -14,6 +14,9 @@ use moso_proto::object::outages::{Downtime, Outages};
 use moso_proto::pool::is_pool;
 use std::time::Duration;
 
+/// A downtime stays on record for the longest possible lease after its end, because workers have that long to report.
+const KEPT_MS: u64 = 86_400_000;
+
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("length").required(true))]
 pub struct DowntimeArgs {
@@ -27,9 +30,12 @@ pub struct DowntimeArgs {
     /// When it ends: a wait or a UTC time.
     #[arg(long, group = "length", value_parser = input::moment, value_name = "TIME")]
     until: Option<u64>,
-    /// End the current downtime now, or cancel a future one.
+    /// End the current downtime now.
     #[arg(long, group = "length", conflicts_with_all = ["from", "reason"])]
     end: bool,
+    /// Cancel all downtimes that have not begun.
+    #[arg(long, group = "length", conflicts_with_all = ["from", "reason"])]
+    cancel: bool,
     /// Reason, shown to people.
     #[arg(long)]
     reason: Option<String>,
@@ -45,35 +51,29 @@ pub struct OverlapArgs {
 
 impl DowntimeArgs {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let change = |outages: &mut Outages| {
-            outages.downtime = self.after(outages.downtime.take(), text::now_ms()).map_err(Usage)?;
-            Ok(())
-        };
+        let now_ms = text::now_ms();
+        let change = |outages: &mut Outages| Ok(self.apply(&mut outages.downtimes, now_ms).map_err(Usage)?);
         let outages = update(client, &self.name, change).await?;
         out.show(&outages, |_| downtime_text(&outages).unwrap_or_else(|| format!("{} has no downtime.\n", self.name)))
     }
 
-    fn after(&self, before: Option<Downtime>, now_ms: u64) -> Result<Option<Downtime>, String> {
-        let begun = before.filter(|before| before.from_ms <= now_ms);
-        if self.end {
-            // It stays on record, because workers have one lease duration from its end to report.
-            return Ok(begun.map(|begun| Downtime::new(begun.from_ms, begun.until_ms.min(now_ms), begun.reason)));
+    fn apply(&self, all: &mut Vec<Downtime>, now_ms: u64) -> Result<(), String> {
+        all.retain(|down| down.until_ms.saturating_add(KEPT_MS) > now_ms && !(self.cancel && down.from_ms > now_ms));
+        for down in all.iter_mut().filter(|down| self.end && down.from_ms <= now_ms) {
+            down.until_ms = down.until_ms.min(now_ms);
         }
         let from_ms = self.from.unwrap_or(now_ms);
-        let until_ms = self.until.unwrap_or(from_ms.saturating_add(self.time.unwrap_or_default().as_millis() as u64));
+        let Some(until_ms) = self.until.or(self.time.map(|time| from_ms.saturating_add(time.as_millis() as u64)))
+        else {
+            return Ok(());
+        };
         if until_ms <= from_ms.max(now_ms) {
             return Err(format!("the downtime would end at {}: give a later end", text::time(until_ms)));
         }
-        let Some(current) = begun.filter(|begun| begun.until_ms > now_ms) else {
-            return Ok(Some(Downtime::new(from_ms, until_ms, self.reason.clone().unwrap_or_default())));
-        };
-        if from_ms > current.until_ms {
-            let until = text::time(current.until_ms);
-            return Err(format!(
-                "a queue has one downtime at a time, and this one lasts until {until}: add the next after that"
-            ));
-        }
-        Ok(Some(Downtime::new(current.from_ms, until_ms, self.reason.clone().unwrap_or(current.reason))))
+        all.retain(|down| down.from_ms != from_ms);
+        all.push(Downtime::new(from_ms, until_ms, self.reason.clone().unwrap_or_default()));
+        all.sort_by_key(|down| down.from_ms);
+        Ok(())
     }
 }
 
@@ -116,13 +116,13 @@ pub fn describe(outages: &Outages) -> String {
 }
 
 fn downtime_text(outages: &Outages) -> Option<String> {
-    let downtime = outages.downtime.as_ref().filter(|downtime| downtime.until_ms > text::now_ms())?;
-    let (from, until) = (text::time(downtime.from_ms), text::time(downtime.until_ms));
-    let reason =
-        if downtime.reason.is_empty() { String::new() } else { format!(" ({})", text::plain(&downtime.reason)) };
-    Some(format!(
-        "Downtime from {from} until {until}{reason}: silent workers keep their leases. Each keeps its jobs only for its --outage-grace.\n"
-    ))
+    let line = |Downtime { from_ms, until_ms, reason, .. }: &Downtime| {
+        let reason = if reason.is_empty() { String::new() } else { format!(" ({})", text::plain(reason)) };
+        format!("Downtime from {} until {}{reason}.\n", text::time(*from_ms), text::time(*until_ms))
+    };
+    let lines: String = outages.downtimes.iter().filter(|down| down.until_ms > text::now_ms()).map(line).collect();
+    (!lines.is_empty())
+        .then(|| lines + "Meanwhile silent workers keep their leases, but their jobs only for --outage-grace.\n")
 }
 
 fn overlap_text(allow: bool) -> &'static str {
@@ -138,14 +138,14 @@ mod tests {
 
     #[test]
     fn no_change_takes_the_protection_from_silent_workers_at_once() {
-        let change = |from, until: Option<u64>, now_ms| {
-            let args = DowntimeArgs { name: "Q".into(), from, time: None, until, end: until.is_none(), reason: None };
-            let after = args.after(Some(Downtime::new(10, 20, "power")), now_ms);
-            after.ok().map(|after| after.map(|after| after.from_ms..after.until_ms))
+        let after = |from, until, (end, cancel)| {
+            let args = DowntimeArgs { name: "Q".into(), from, time: None, until, end, cancel, reason: None };
+            let mut all = [(1, 2), (10, 20), (30, 40)].map(|(from, until)| Downtime::new(from, until, "")).to_vec();
+            args.apply(&mut all, 15).map(|()| all.iter().map(|down| down.from_ms..down.until_ms).collect::<Vec<_>>())
         };
-        assert_eq!([5, 15, 25].map(|now| change(None, None, now).unwrap()), [None, Some(10..15), Some(10..20)]);
-        assert_eq!(change(Some(18), Some(40), 15), Some(Some(10..40)));
-        assert_eq!([5, 15].map(|now| change(Some(30), Some(40), now)), [Some(Some(30..40)), None]);
-        assert_eq!(change(None, Some(3), 5), None);
+        assert_eq!(after(None, None, (true, false)).unwrap(), [1..2, 10..15, 30..40]);
+        assert_eq!(after(None, None, (false, true)).unwrap(), [1..2, 10..20]);
+        assert_eq!(after(Some(22), Some(25), (false, false)).unwrap(), [1..2, 10..20, 22..25, 30..40]);
+        assert!(after(None, Some(3), (false, false)).is_err());
     }
 }
