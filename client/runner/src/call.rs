@@ -208,6 +208,7 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
         .ok_or_else(|| JobOutcome::not_started(format!("this worker has no Python {python} with cloudpickle")))?
         .program;
     let command = Command { env, ..Command::new([program, "-c", SERVE, &VALUE_BYTES_MAX.to_string()]) };
+    host.scratches_of(job).check_space().map_err(JobOutcome::not_started)?;
     let started = || {
         let ((socket, its_socket), (printed, its_output)) = (UnixStream::pair()?, io::pipe()?);
         socket.set_nonblocking(true)?;
@@ -243,7 +244,7 @@ struct Start {
 impl Start {
     async fn watch(self, host: Arc<Host>, usage: Arc<Usage>, stopped: oneshot::Receiver<Stop>) -> io::Result<Ended> {
         let (Start { mut command, job, gpus, socket, output, suspension }, guard) = (self, &host.cache.guard);
-        let scratch = host.scratches[usize::from(job.needs.disk_mib == 0)].take(guard)?;
+        let scratch = host.scratches_of(&job).take(guard)?;
         environment::add_to(&mut command, &job, job.index.to_string(), Some(&scratch.path), gpus);
         command.cwd = Some(scratch.path.to_string_lossy().into_owned());
         let is_evicted = || *host.stopping.borrow() == Stopping::Evicted;

@@ -78,3 +78,9 @@ pub(crate) struct Host {
     pub calls: CallReader,
     pub interpreters: Idle,
 }
+
+impl Host {
+    pub fn scratches_of(&self, job: &Job) -> &Scratches {
+        &self.scratches[usize::from(job.needs.disk_mib == 0)]
+    }
+}

@@ -2,23 +2,18 @@
 //! start, even if it has the image in its cache.
 
 use crate::cache::{Recent, TaskCache};
-use crate::container::Runtime;
-use crate::process::Process;
-use crate::shortage::is_due_to_shortage;
+use crate::process::Ended;
 use moso_data::{Error, Result};
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 use tempfile::TempPath;
 use tokio::sync::Mutex;
 
 const REMOTE: [&str; 6] = ["docker://", "oras://", "library://", "shub://", "http://", "https://"];
-/// Converting an image of many gigabytes takes a good part of this.
-const PULL_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Parts of Apptainer's messages, in lower case, that mean trouble with the network, the registry or this machine.
-const TEMPORARY: [&str; 18] = [
+const TEMPORARY: [&str; 15] = [
     "connection refused",
     "connection reset",
     "is unreachable",
@@ -31,12 +26,9 @@ const TEMPORARY: [&str; 18] = [
     "server misbehaving",
     "toomanyrequests",
     "too many ",
-    "internal server error",
-    "bad gateway",
     "unavailable",
-    "gateway timeout",
-    "no space left",
-    "quota exceeded",
+    "no such host",
+    "deadline exceeded",
 ];
 /// The header of a SIF file, which has the image's UUID and time of creation, lies within this many bytes.
 const HEADER_BYTES: u64 = 4_096;
@@ -52,19 +44,32 @@ pub struct Images {
 }
 
 impl Images {
-    /// This machine's copy of a task's image. With `None`, the runtime should get the address, and will report any
-    /// mistake in it as the job's failure.
+    /// This machine's copy of a task's image. `pull` writes it to a path. With `None`, the runtime should get the address:
+    /// either there is no room for a copy, or the runtime will report a mistake in the address as the job's failure.
     ///
     /// # Errors
     /// If a later try, or another worker, may succeed.
-    pub async fn get(&self, task: u64, address: &str, runtime: &Runtime, cache: &TaskCache) -> Result<Option<Image>> {
+    pub async fn get<F>(
+        &self,
+        task: u64,
+        address: &str,
+        cache: &TaskCache,
+        pull: impl FnOnce(PathBuf) -> F,
+    ) -> Result<Option<Image>>
+    where
+        F: Future<Output = io::Result<Ended>>,
+    {
         if !REMOTE.iter().any(|scheme| address.starts_with(scheme)) {
             return Ok(None);
         }
         let pulled = async {
             let latest = self.latest.get(address, async { Ok(Arc::default()) }).await?;
             let mut latest = latest.lock().await;
-            let Some(new) = pull(address, runtime, cache).await? else { return Ok(None) };
+            let Some(new) = new_file(cache).await else { return Ok(None) };
+            let has_pulled = pull(new.to_path_buf()).await.and_then(has_pulled);
+            if !has_pulled.map_err(|error| Error::io(format!("cannot pull the image {address}"), error))? {
+                return Ok(None);
+            }
             // Many small tasks with one image must not fill the disk with copies.
             let is_same = |old: &Image| identity(old).is_some_and(|old| identity(&new) == Some(old));
             let image = latest.upgrade().filter(is_same).unwrap_or_else(|| Arc::new(new));
@@ -75,30 +80,39 @@ impl Images {
     }
 }
 
-async fn pull(address: &str, runtime: &Runtime, cache: &TaskCache) -> Result<Option<TempPath>> {
-    let cannot = |error| Error::io(format!("cannot pull the image {address}"), error);
-    let directory = match cache.folder().await {
-        // Jobs without files do not need a writable working directory.
-        Err(error) if !is_due_to_shortage(&error) => return Ok(None),
-        directory => directory?,
-    };
-    let file = tempfile::Builder::new().prefix("image-").tempfile_in(directory).map_err(cannot)?.into_temp_path();
-    let command = runtime.pull(address, &file);
-    let process = Process::new(&command).guard(&cache.guard).wall_time(PULL_TIMEOUT);
-    let ended = Box::pin(process.run(std::future::pending())).await.map_err(cannot)?;
-    let output = String::from_utf8_lossy(&ended.output);
-    match ended.exit_code {
-        0 => Ok(Some(file)),
-        _ if ended.signal.is_some() || TEMPORARY.iter().any(|part| output.to_lowercase().contains(part)) => {
-            let words: Vec<_> = output.split_whitespace().collect();
-            Err(cannot(io::Error::other(format!("{}: {}", ended.exit(), words.join(" ")))))
-        }
-        _ => Ok(None),
+async fn new_file(cache: &TaskCache) -> Option<TempPath> {
+    Some(tempfile::Builder::new().prefix("image-").tempfile_in(cache.folder().await.ok()?).ok()?.into_temp_path())
+}
+
+/// Whether a pull has succeeded. An error means that it has failed for now.
+fn has_pulled(ended: Ended) -> io::Result<bool> {
+    let output = String::from_utf8_lossy(&ended.output).split_whitespace().collect::<Vec<_>>().join(" ");
+    match ended.exit_code != 0 && (ended.signal.is_some() || is_temporary(&output)) {
+        true => Err(io::Error::other(format!("{}: {output}", ended.exit()))),
+        false => Ok(ended.exit_code == 0),
     }
+}
+
+fn is_temporary(message: &str) -> bool {
+    let is_busy = |word: &str| matches!(word.trim_end_matches(':').parse(), Ok(429 | 500..=599));
+    message.split(' ').any(is_busy) || TEMPORARY.iter().any(|part| message.to_lowercase().contains(part))
 }
 
 fn identity(image: &Path) -> Option<(u64, Vec<u8>)> {
     let (file, mut header) = (File::open(image).ok()?, Vec::new());
     (&file).take(HEADER_BYTES).read_to_end(&mut header).ok()?;
     Some((file.metadata().ok()?.len(), header))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_is_told_from_a_wrong_address() {
+        let outages =
+            ["Download did not succeed: 429 slow down", "unexpected HTTP status: 522", "connect: connection refused"];
+        let mistakes = ["Download did not succeed: 404", "GET http://a:500/v2/b/manifests/503: MANIFEST_UNKNOWN"];
+        assert_eq!((outages.map(is_temporary), mistakes.map(is_temporary)), ([true; 3], [false; 2]));
+    }
 }

@@ -21,13 +21,15 @@ use moso_proto::counts::{self, GPU};
 use moso_proto::object::Queue;
 use moso_proto::pilot::error::{NOT_RUN, STAGE_IN, STAGE_OUT};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The result of a job with a handler for SIGTERM waits for this long, without its slot. A busy machine can leave many
 /// milliseconds between the job's signal and the worker's.
 const WITHHELD: Duration = Duration::from_secs(1);
+/// Converting an image of many gigabytes takes a good part of this.
+const PULL_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
     let ended = match job.body_type == PYTHON {
@@ -111,6 +113,7 @@ async fn bring(job: &Job, client: &moso_client::Client, dataset: &str, site: &st
 impl Host {
     async fn run_command(&self, job: &Job, mut staged: StagedCommand) -> Attempt {
         job.set_phase(Phase::Starting);
+        self.scratches_of(job).check_space().map_err(JobOutcome::not_started)?;
         let _image = tokio::select! {
             biased;
             image = self.localise_image(job, &mut staged) => image?,
@@ -136,13 +139,22 @@ impl Host {
     /// Replaces the address of an image with the path of a copy, which exists as long as the result does.
     async fn localise_image(&self, job: &Job, staged: &mut StagedCommand) -> Result<Option<Image>, JobOutcome> {
         let (Some(address), Some(runtime)) = (&mut staged.image, &self.runtime) else { return Ok(None) };
-        let image = Box::pin(self.images.get(job.task, address, runtime, &self.cache)).await;
+        let (source, guard) = (address.as_str(), &self.cache.guard);
+        let pull = |file: PathBuf| async move {
+            let (command, scratch) = (runtime.pull(source, &file), self.scratches_of(job).take(guard));
+            let process =
+                Process::new(&command).guard(guard).memory(self.memory.watch(0, guard)).wall_time(PULL_TIMEOUT);
+            let process =
+                scratch.iter().fold(process, |process, scratch| process.env("TMPDIR", scratch.path.display()));
+            process.run(std::future::pending()).await
+        };
+        let image = Box::pin(self.images.get(job.task, source, &self.cache, pull)).await;
         let image = image.map_err(|error| JobOutcome::not_started(error.to_string()))?;
         Ok(image.inspect(|file| *address = file.to_string_lossy().into_owned()))
     }
 
     async fn run_staged(&self, job: &Job, stage: &Stage<'_>) -> Attempt {
-        let scratch = self.scratches[usize::from(job.needs.disk_mib == 0)].take(&self.cache.guard);
+        let scratch = self.scratches_of(job).take(&self.cache.guard);
         if let Some(error) = scratch.as_ref().err().filter(|error| is_shortage(error)) {
             return Err(JobOutcome::not_started(error.to_string()));
         }

@@ -4,6 +4,7 @@
 use crate::limits::HEARTBEATS_OPEN_MAX;
 use crate::worker::confirmation::Confirmation;
 use crate::worker::job::{Job, Phase, Progress, Stop};
+use crate::worker::suspects;
 use moso_proto::counts::{self, Counts};
 use moso_proto::v1::{CommandKind, Ending, Heartbeat, HeartbeatReply, JobCommand, Lease, Measures, Resources};
 use std::collections::{HashMap, VecDeque};
@@ -23,7 +24,6 @@ struct Entry {
     attempt: u32,
     spare_attempt: bool,
     runs_once: bool,
-    lost_workers: u32,
     needs: Resources,
     counts: Counts,
     /// Probable run time; 0: unknown.
@@ -72,6 +72,8 @@ pub(crate) enum Taken {
 #[derive(Default)]
 pub(crate) struct Held {
     entries: HashMap<u64, Entry>,
+    /// How many workers each suspect has lost.
+    suspects: HashMap<u64, u32>,
     /// Number and sending time of heartbeats without an answer.
     open: VecDeque<(u64, Instant)>,
     seq: u64,
@@ -101,9 +103,15 @@ impl Held {
         self.entries.contains_key(&id)
     }
 
-    /// How many workers each job has lost.
-    pub fn lost_workers(&self) -> impl Iterator<Item = u32> {
-        self.entries.values().map(|entry| entry.lost_workers)
+    /// Whether a job must be kept apart from those that are held: see [`suspects`].
+    pub fn conflicts_with(&self, lease: &Lease, slots: usize) -> bool {
+        let all_lost = self.suspects.values().copied();
+        let conflicts = match lease.lost_workers {
+            _ if lease.runs_once => all_lost.into_iter().any(suspects::is_dangerous),
+            lost if suspects::is_dangerous(lost) && self.entries.values().any(|entry| entry.runs_once) => true,
+            lost => suspects::is_suspect(lost) && !suspects::may_share(all_lost.chain([lost]), slots),
+        };
+        conflicts && !self.holds(lease.job_id)
     }
 
     /// What the jobs that have started need, one by one.
@@ -155,7 +163,6 @@ impl Held {
             attempt,
             spare_attempt: lease.spare_attempt,
             runs_once: lease.runs_once,
-            lost_workers: lease.lost_workers,
             needs: lease.needs.unwrap_or_default(),
             counts: lease.counts.clone(),
             run_s: if lease.run_s == 0 { lease.wall_time_s } else { lease.run_s },
@@ -172,6 +179,7 @@ impl Held {
         let fence = confirmation.until();
         self.fence = Some(self.fence.map_or(fence, |at| at.min(fence)));
         self.entries.insert(id, entry);
+        self.suspects.extend(suspects::is_suspect(lease.lost_workers).then_some((id, lease.lost_workers)));
         Taken::New(Job::new(lease, stopped, progress, confirmation, grace))
     }
 
@@ -188,6 +196,7 @@ impl Held {
             return None;
         }
         let entry = self.entries.remove(&id)?;
+        self.suspects.remove(&id);
         if self.entries.is_empty() {
             (self.fence, self.is_in_outage) = (None, false);
         }
@@ -438,6 +447,18 @@ mod tests {
         assert_eq!(jobs.each_ref().map(Job::is_confirmed), [false, false, true]);
         assert_eq!(held.grace_end(), Some(t0 + s(1_245)));
         assert_eq!([1_244, 1_245].map(|at| held.fence(t0 + s(at))), [0, 1]);
+    }
+
+    #[test]
+    fn a_likely_culprit_shares_no_worker_with_a_job_that_runs_only_once() {
+        let (culprit, once) = (Lease { lost_workers: 3, ..lease(1, 1) }, Lease { runs_once: true, ..lease(2, 1) });
+        for (first, second) in [(&culprit, &once), (&once, &culprit)] {
+            let mut held = Held::default();
+            take(&mut held, first.clone(), Instant::now());
+            assert_eq!([first, second, &lease(3, 1)].map(|lease| held.conflicts_with(lease, 64)), [false, true, false]);
+            held.remove(first.job_id, 1);
+            assert!(!held.conflicts_with(second, 64));
+        }
     }
 
     #[test]

@@ -41,7 +41,8 @@ impl JobOutcome {
     }
 
     /// Like [`released`](Self::released), because this worker has trouble of its own, such as a full disk. The worker
-    /// then asks for jobs one at a time until they start again. After 50 such returns in a row, the job is held.
+    /// then asks for jobs one at a time until they start again. A task's jobs are held after 50 such returns over at least
+    /// 20 minutes in which none of them has run.
     pub fn not_started(reason: impl Into<String>) -> Self {
         Self::released_for(ReleaseCause::NotStarted).error("worker", NOT_RUN, reason)
     }

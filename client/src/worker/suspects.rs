@@ -8,8 +8,16 @@ use std::time::Duration;
 /// A suspect starts this late, so that the return of the others has left the worker before it can crash.
 pub(super) const START_DELAY: Duration = Duration::from_millis(1_500);
 
+/// The pause after a worker had to decline all jobs of a reply, so that it does not churn through a backlog of them.
+pub(super) const DECLINE_PAUSE: Duration = Duration::from_millis(500);
+
 pub(super) fn is_suspect(lost_workers: u32) -> bool {
     lost_workers >= 2
+}
+
+/// Whether a job is kept away from jobs that run only once, which a single crash would fail.
+pub(super) fn is_dangerous(lost_workers: u32) -> bool {
+    lost_workers >= 3
 }
 
 /// Whether jobs that have lost these numbers of workers may share a worker. A job with two attempts can lose four

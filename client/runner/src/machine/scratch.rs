@@ -38,12 +38,6 @@ impl Scratches {
     }
 
     pub fn take<'a>(&'a self, guard: &'a Guard) -> io::Result<Scratch<'a>> {
-        // Some file systems report no size at all.
-        let space = rustix::fs::statvfs(&self.parent).ok().filter(|space| space.f_blocks > 0);
-        if space.is_some_and(|space| space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN) {
-            let text = format!("the scratch directory {} has less than 1 MiB free", self.parent.display());
-            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-        }
         let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).pop();
         let held = match spare {
             Some(held) if is_intact(&held.path) => held,
@@ -54,6 +48,16 @@ impl Scratches {
             }
         };
         Ok(Scratch { path: held.path.clone(), held: Some(held), from: self, guard })
+    }
+
+    /// Fails if the disk is full.
+    pub fn check_space(&self) -> Result<(), String> {
+        // Some file systems report no size at all.
+        let space = rustix::fs::statvfs(&self.parent).ok().filter(|space| space.f_blocks > 0);
+        match space.is_some_and(|space| space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN) {
+            true => Err(format!("the scratch directory {} has less than 1 MiB free", self.parent.display())),
+            false => Ok(()),
+        }
     }
 
     /// Fails if no folder can be made.

@@ -16,9 +16,9 @@ pub enum Exit {
 impl Exit {
     /// The caller must check afterwards whether the child has already ended.
     pub fn of(child: &Child) -> io::Result<Exit> {
-        match pidfd_open(Pid::from_child(child), PidfdFlags::empty()) {
-            Ok(own) => Receiver::from_owned_fd_unchecked(own).map(Exit::Own),
-            Err(_) => signal(SignalKind::child()).map(Exit::Any),
+        match pidfd_open(Pid::from_child(child), PidfdFlags::empty()).map(Receiver::from_owned_fd_unchecked) {
+            Ok(Ok(own)) => Ok(Exit::Own(own)),
+            _ => signal(SignalKind::child()).map(Exit::Any),
         }
     }
 

@@ -443,6 +443,9 @@ impl Run {
         }
         let has_new = !reply.leases.is_empty();
         let was_idle = self.held.is_empty() && !self.session.settles();
+        if has_new && reply.leases.iter().all(|lease| self.held.conflicts_with(lease, self.slots())) {
+            self.lease_after = now + suspects::DECLINE_PAUSE;
+        }
         for lease in reply.leases {
             self.on_lease(lease, now);
         }
@@ -463,13 +466,9 @@ impl Run {
         let starts = self.prefetch.len() == 0 && self.has_room()(&needs, &lease.counts);
         // A request that is sent again on a new stream offers the time that was left when it was made.
         let is_late = self.worker.lifetime.left_s(now).is_some_and(|left| lease.run_s > left.max(1));
-        let lost_workers = || self.held.lost_workers().chain([lease.lost_workers]);
-        let must_wait = is_suspect(lease.lost_workers)
-            && !self.held.holds(id)
-            && !suspects::may_share(lost_workers(), self.slots());
         let cause = if self.is_draining() || is_late || !(starts || self.prefetch.has_room()) {
             ReleaseCause::Routine
-        } else if must_wait {
+        } else if self.held.conflicts_with(&lease, self.slots()) {
             ReleaseCause::Declined
         } else {
             match self.held.insert(lease, now, if starts { unix_ms() } else { 0 }) {
