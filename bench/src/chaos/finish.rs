@@ -1,6 +1,7 @@
 //! The end of a run: the queue drains, the replicas catch up, and all remaining tasks and jobs are read.
 
-use super::history::{History, SubmissionId, What};
+use super::history::{SubmissionId, What};
+use super::load::Load;
 use super::site::Site;
 use crate::harness::check::list;
 use anyhow::{Context, Result};
@@ -41,7 +42,8 @@ async fn left(site: &Site) -> Result<u64, String> {
     Ok(live)
 }
 
-pub(super) async fn read(client: &Client, queue: &str, history: &History) -> Result<()> {
+pub(super) async fn read(client: &Client, load: &Load) -> Result<()> {
+    let (queue, history) = (&load.queue, &load.history);
     let tasks = async |request| client.list_tasks(request).await.map(|page| (page.tasks, page.cursor));
     let found = |task: TaskView| {
         let submission = SubmissionId::try_from(task.name).ok();
@@ -52,7 +54,10 @@ pub(super) async fn read(client: &Client, queue: &str, history: &History) -> Res
     list(queue, tasks, found).await.context("tasks")?;
     let jobs = async |request| client.list_jobs(request).await.map(|page| (page.jobs, page.cursor));
     let found = |job: JobView| {
-        let JobView { job_id: job, task_id: task, state, attempt, session, .. } = job;
+        let JobView { job_id: job, task_id: task, state, attempt, session, worker, .. } = job;
+        // A secure cluster records a keyed hash of the session's number, and puts the user before the worker's name.
+        let known = worker.split_once(':').and_then(|(_, name)| load.sessions.lock().get(name).copied());
+        let session = known.unwrap_or(session);
         history.add(What::FoundJob { job, task, state, attempt, session });
     };
     list(queue, jobs, found).await.context("jobs")

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
 use serde::Serialize;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -55,6 +56,8 @@ pub(super) struct Load {
     pub workers: Client,
     pub history: Arc<History>,
     pub operations: Mutex<Operations>,
+    /// The session of each worker, by its name.
+    pub sessions: Mutex<HashMap<String, u64>>,
     pub queue: String,
     /// Submitters pause while this many jobs are ready.
     pub backlog: u64,
@@ -75,6 +78,7 @@ impl Load {
         job_max: Duration,
     ) -> Load {
         Load {
+            sessions: Mutex::default(),
             client,
             workers,
             history,

@@ -253,7 +253,7 @@ async fn conclude(
         crowd.workers.shutdown().await;
     }
     (report.operations, report.chains) = (*load.operations.lock(), crowd.chains.finish());
-    let read = async { finish::read(&operator(args, site).await?, QUEUE, &load.history).await }.await;
+    let read = async { finish::read(&operator(args, site).await?, load).await }.await;
     if let Err(error) = &read {
         site.problem(format!("the jobs could not be listed at the end: {error:#}"));
     }

@@ -43,9 +43,12 @@ pub(super) async fn run(load: Arc<Load>, index: usize, seed: u64) {
             return;
         }
         let node = Some(NodeRef::Index(rng.random_range(0..1_000)));
-        let options = SessionOptions { worker: format!("chaos-{index}-{life}"), node };
-        match load.workers.session(options).await {
-            Ok(session) => live(load.clone(), session, rng.random()).await,
+        let name = format!("chaos-{index}-{life}");
+        match load.workers.session(SessionOptions { worker: name.clone(), node }).await {
+            Ok(session) => {
+                load.sessions.lock().insert(name, session.number());
+                live(load.clone(), session, rng.random()).await;
+            }
             Err(error) => {
                 tracing::debug!(%error, "no session");
                 sleep(NO_SESSION_PAUSE).await;
