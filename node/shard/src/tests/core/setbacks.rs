@@ -74,15 +74,19 @@ fn a_large_task_is_held_as_a_whole_after_twenty_minutes_unless_one_of_its_jobs_r
         let mut one = One::new();
         one.command(&Command::Level(OUTAGES));
         let task = one.submit(0, 10_000) - 1;
+        one.ticks(1_000);
         if one_runs {
             let (seq, attempt) = one.lease_for(6, 1, 3_600_000)[0];
             one.command(&Command::Phase { jobs: vec![(seq, attempt, 2)] });
         }
-        for _ in 0..=120 {
-            give_back(&mut one, Outcome::NotStarted);
-            one.ticks(10_000);
+        let held_jobs = |one: &One| one.core.state().task(task).unwrap().counts[JobState::Throttled as usize];
+        for lease in one.lease(5, 2 * NOT_STARTED_MAX as usize) {
+            one.result(5, lease, Outcome::NotStarted);
         }
-        assert_eq!(one.core.state().task(task).unwrap().counts[JobState::Throttled as usize], held);
+        assert_eq!(held_jobs(&one), 0);
+        one.ticks(20 * 60_000);
+        give_back(&mut one, Outcome::NotStarted);
+        assert_eq!(held_jobs(&one), held);
         assert_eq!(moso_queue::check::check(one.core.state()), Ok(()));
     }
 }
