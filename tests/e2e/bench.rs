@@ -145,7 +145,7 @@ async fn every_load_ends_every_job_once() {
         (format!("lifecycle {small}"), ["/latency_ms/finish/p50", "/server/cpu_us_per_job"]),
         (format!("lifecycle {small} --phases"), ["/phases/submit_per_s", "/phases/drain_per_s"]),
         ("latency --rate 500 --seconds 1 --warmup 0 --queues 2".to_owned(), ["/latency_ms/submit/p99", "/ended"]),
-        (format!("running {held} --production"), ["/server/heartbeats_per_s", "/server/through_per_s"]),
+        (format!("running {held} --tls"), ["/server/heartbeats_per_s", "/server/through_per_s"]),
         (format!("running {held} --flood"), ["/server/heartbeats_per_s", "/peak_running"]),
     ] {
         passes("moso-bench", &format!("{args} --json {}", json.display())).await;
@@ -171,7 +171,7 @@ async fn a_replay_while_nodes_are_killed() {
 #[needs(time)]
 #[tokio::test]
 async fn users_do_not_notice_maintenance() {
-    let printed = passes("moso-bench", "upkeep --production --jobs 5000 --rate 100").await;
+    let printed = passes("moso-bench", "upkeep --tls --jobs 5000 --rate 100").await;
     assert!(printed.contains("5000 of 5000 jobs"), "{printed}");
 }
 
@@ -180,7 +180,7 @@ async fn nothing_is_lost_or_done_twice_under_faults() {
     let folder = tempfile::tempdir().unwrap();
     let [json, history] = ["report.json", "history.jsonl"].map(|name| folder.path().join(name));
     let kinds = ["kill-leader", "kill-all", "stop", "rolling-restart", "partition"];
-    let args = "chaos --production --faults 5 --calm 1s --hold-max 3s --job-max 2s --min-rate 0";
+    let args = "chaos --tls --nodes 3 --faults 5 --calm 1s --hold-max 3s --job-max 2s --min-rate 0";
     let files = format!("--json {} --history {}", json.display(), history.display());
     passes("moso-bench", &format!("{args} --kinds {} {files}", kinds.join(","))).await;
 
