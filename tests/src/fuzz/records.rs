@@ -7,7 +7,7 @@ use moso_proto::ShardId;
 use moso_queue::command::{Command, EntryBuilder, read_entry};
 use moso_queue::{Effects, Machine, check};
 
-pub(super) const KINDS: [&str; 13] = [
+pub(super) const KINDS: [&str; 15] = [
     "job",
     "task",
     "class",
@@ -21,6 +21,8 @@ pub(super) const KINDS: [&str; 13] = [
     "blob",
     "attempt",
     "checked",
+    "setbacks",
+    "failed_starts",
 ];
 
 /// Reads the bytes as the sample `name`. Each value has one encoding.
