@@ -72,7 +72,7 @@ impl CutOff {
     }
 
     /// The storages return first, while the worker does not know what has become of its leases.
-    async fn mend(&self) {
+    async fn reconnect(&self) {
         self.tunnels.iter().for_each(|tunnel| _ = tunnel.stalls.send_replace(false));
         self.site.write("go", "");
         let has_ended = |kind: &&str| self.site.path(&format!("{kind}-upload.1.end")).exists();
@@ -114,7 +114,7 @@ async fn a_worker_that_was_cut_off_never_replaces_the_output_of_a_later_attempt(
     let cut = CutOff::begin(Site::with(0).await).await;
     let _near = cut.site.worker();
     cut.wait_until_done().await;
-    cut.mend().await;
+    cut.reconnect().await;
     cut.check_outputs(2).await;
 }
 
@@ -127,7 +127,7 @@ async fn after_a_declared_downtime_jobs_and_uploads_go_on_in_their_first_attempt
     let _near = cut.site.worker();
     // A further lease duration, by which the leases would have expired.
     tokio::time::sleep(Duration::from_secs(15)).await;
-    cut.mend().await;
+    cut.reconnect().await;
     cut.wait_until_done().await;
     cut.check_outputs(1).await;
 }
