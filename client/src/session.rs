@@ -13,13 +13,15 @@ use moso_proto::v1::{
 use moso_proto::{Code, MESSAGE_BYTES_MAX};
 use rand::Rng;
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A lease that was in progress when its answer was lost may be granted after the first heartbeat. The second one is an
 /// interval later.
 const SETTLE_ROUNDS: u32 = 2;
 /// Time for the node to process a session's last frame and close the stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many lease requests are remembered with their times. A reply may cross the requests that replace its own.
+const REQUEST_TIMES_MAX: usize = 8;
 
 /// The node to try first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,6 +124,8 @@ pub struct Session {
     settle_rounds: u32,
     /// The lease request without an answer.
     open_lease: Option<LeaseRequest>,
+    /// The latest lease requests, and when each was sent.
+    request_times: VecDeque<(u64, Instant)>,
     /// Unacknowledged results, by job. A later attempt's result replaces an earlier one.
     unacked: HashMap<u64, JobResult>,
     /// Those that the node asked to send again.
@@ -154,6 +158,7 @@ impl Client {
             settled_request: 0,
             settle_rounds: 0,
             open_lease: None,
+            request_times: VecDeque::new(),
             unacked: HashMap::new(),
             again: Vec::new(),
             measures: Measures::default(),
@@ -335,6 +340,12 @@ impl Session {
         self.wire.room()
     }
 
+    /// When the leases of a reply began. `None`: the node does not say.
+    pub(crate) fn granted_at(&self, reply: &LeaseReply) -> Option<Instant> {
+        let (_, sent) = self.request_times.iter().rfind(|(id, _)| *id == reply.request_id)?;
+        Some(*sent + Duration::from_millis(reply.waited_ms?.into()))
+    }
+
     /// Whether the node asked for results to be sent again.
     pub(crate) fn wants_again(&self) -> bool {
         !self.again.is_empty()
@@ -426,6 +437,10 @@ impl Session {
         }
         self.request_id = request.request_id;
         self.open_lease = Some(request.clone());
+        if self.request_times.len() == REQUEST_TIMES_MAX {
+            self.request_times.pop_front();
+        }
+        self.request_times.push_back((request.request_id, Instant::now()));
         request
     }
 

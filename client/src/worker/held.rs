@@ -142,7 +142,7 @@ impl Held {
     }
 
     /// `now_ms` is 0 for a job that does not start yet.
-    pub fn insert(&mut self, lease: Lease, now: Instant, now_ms: u64) -> Taken {
+    pub fn insert(&mut self, lease: Lease, granted: Instant, now_ms: u64) -> Taken {
         let (id, attempt) = (lease.job_id, lease.attempt);
         match self.entries.get(&id) {
             Some(entry) if entry.attempt == attempt => return Taken::Twice,
@@ -157,7 +157,7 @@ impl Held {
             waits: Default::default(),
         });
         let ttl = Duration::from_millis(lease.ttl_ms.into());
-        let confirmation = Arc::new(Confirmation::new(ttl, now));
+        let confirmation = Arc::new(Confirmation::new(ttl, granted));
         let grace = self.grace.min(Duration::from_secs(lease.outage_grace_s.into()));
         let entry = Entry {
             attempt,

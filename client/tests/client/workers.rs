@@ -475,3 +475,22 @@ async fn a_job_with_a_grace_period_sees_its_lease_unconfirmed_and_confirmed_agai
         () = within(job.confirmed()) => assert_eq!(job.stop(), None),
     }
 }
+
+#[tokio::test]
+async fn a_lease_whose_reply_was_held_up_is_returned_without_starting() {
+    let mut node = Node::start().await;
+    let running = start(&node, 2, |_| async { JobOutcome::finished() }).await;
+    let mut peer = node.accept().await;
+    let request = peer.recv_when(|frame| frame.lease.is_some()).await;
+    let mut reply = leases_for(&request, vec![lease(1, 100, 25), lease(2, LONG_MS, LONG_MS)]);
+    reply.lease.as_mut().unwrap().waited_ms = Some(0);
+    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    peer.send(reply).await;
+    let mut results = Vec::new();
+    while results.len() < 2 {
+        results.extend(peer.recv().await.results);
+    }
+    let ends: Vec<_> = results.iter().map(|result| (result.job_id, result.outcome(), result.started_ms > 0)).collect();
+    assert_eq!(ends, [(1, Outcome::Released, false), (2, Outcome::Finished, true)]);
+    running.task.abort();
+}

@@ -427,6 +427,7 @@ impl Run {
     }
 
     fn on_leases(&mut self, reply: LeaseReply, now: Instant) {
+        let granted = self.session.granted_at(&reply).map_or(now, |at| at.min(now));
         if let Some(fault) = reply.fault {
             self.on_fault(fault, now);
         } else if !reply.leases.is_empty() {
@@ -447,31 +448,33 @@ impl Run {
             self.lease_after = now + suspects::DECLINE_PAUSE;
         }
         for lease in reply.leases {
-            self.on_lease(lease, now);
+            self.on_lease(lease, granted, now);
         }
         if was_idle {
-            self.schedule_heartbeat(now);
+            self.schedule_heartbeat(granted);
         } else if let Some(interval) = self.held.heartbeat_interval() {
             // A new queue may need a shorter interval.
-            self.heartbeat_at = self.heartbeat_at.min(now + interval);
+            self.heartbeat_at = self.heartbeat_at.min(granted + interval);
         }
         if has_new && self.held.len() <= REPORT_JOBS_MAX {
             self.heartbeat_at = self.heartbeat_at.min(now + REPORT);
         }
     }
 
-    fn on_lease(&mut self, lease: Lease, now: Instant) {
+    fn on_lease(&mut self, lease: Lease, granted: Instant, now: Instant) {
         let (id, attempt) = (lease.job_id, lease.attempt);
         let needs = lease.needs.unwrap_or_default();
         let starts = self.prefetch.len() == 0 && self.has_room()(&needs, &lease.counts);
         // A request that is sent again on a new stream offers the time that was left when it was made.
         let is_late = self.worker.lifetime.left_s(now).is_some_and(|left| lease.run_s > left.max(1));
-        let cause = if self.is_draining() || is_late || !(starts || self.prefetch.has_room()) {
+        // The reply was held up, for example because this process was stopped. The job may have finished elsewhere.
+        let is_stale = now - granted > Duration::from_millis(lease.ttl_ms.into()) / 2;
+        let cause = if self.is_draining() || is_late || is_stale || !(starts || self.prefetch.has_room()) {
             ReleaseCause::Routine
         } else if self.held.conflicts_with(&lease, self.slots()) {
             ReleaseCause::Declined
         } else {
-            match self.held.insert(lease, now, if starts { unix_ms() } else { 0 }) {
+            match self.held.insert(lease, granted, if starts { unix_ms() } else { 0 }) {
                 Taken::Twice => return,
                 Taken::New(job) if starts => return self.start(job, now),
                 Taken::New(job) => return self.prefetch.push(job, now),

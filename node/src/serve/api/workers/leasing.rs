@@ -15,7 +15,7 @@ use moso_queue::filter::WorkerOffer;
 use moso_queue::limits::LEASE_JOBS_MAX;
 use std::sync::Arc;
 use std::task::{Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, oneshot};
 
@@ -77,12 +77,13 @@ impl Leasing {
         }
         let (wanted, replaced) = oneshot::channel();
         let future = Box::pin(async move {
-            let request_id = request.request_id;
+            let (request_id, began) = (request.request_id, Instant::now());
             let (Leased { leases, unsettled }, fault) = match session.lease(request, serving, replaced).await {
                 Ok(leased) => (leased, None),
                 Err(fault) => (Leased::default(), Some(fault_of(&fault))),
             };
-            (v1::LeaseReply { request_id, fault, unsettled, ..v1::LeaseReply::default() }, leases)
+            let waited_ms = (!leases.is_empty()).then(|| began.elapsed().as_millis() as u32);
+            (v1::LeaseReply { request_id, fault, unsettled, waited_ms, ..v1::LeaseReply::default() }, leases)
         });
         self.active = Some((future, wanted));
         self.woken.set();
