@@ -208,7 +208,7 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
         .ok_or_else(|| JobOutcome::not_started(format!("this worker has no Python {python} with cloudpickle")))?
         .program;
     let command = Command { env, ..Command::new([program, "-c", SERVE, &VALUE_BYTES_MAX.to_string()]) };
-    host.scratches_of(job).check_space().map_err(JobOutcome::not_started)?;
+    host.check_space(job).map_err(JobOutcome::not_started)?;
     let started = || {
         let ((socket, its_socket), (printed, its_output)) = (UnixStream::pair()?, io::pipe()?);
         socket.set_nonblocking(true)?;

@@ -83,4 +83,9 @@ impl Host {
     pub fn scratches_of(&self, job: &Job) -> &Scratches {
         &self.scratches[usize::from(job.needs.disk_mib == 0)]
     }
+
+    /// Fails with the reason if the disk or the memory is too full to start a job.
+    pub fn check_space(&self, job: &Job) -> Result<(), String> {
+        self.scratches_of(job).check_space().and_then(|()| self.memory.check_space())
+    }
 }

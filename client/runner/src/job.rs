@@ -113,7 +113,7 @@ async fn bring(job: &Job, client: &moso_client::Client, dataset: &str, site: &st
 impl Host {
     async fn run_command(&self, job: &Job, mut staged: StagedCommand) -> Attempt {
         job.set_phase(Phase::Starting);
-        self.scratches_of(job).check_space().map_err(JobOutcome::not_started)?;
+        self.check_space(job).map_err(JobOutcome::not_started)?;
         let _image = tokio::select! {
             biased;
             image = self.localise_image(job, &mut staged) => image?,

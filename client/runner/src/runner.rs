@@ -296,8 +296,8 @@ impl Runner {
         if let Some(folder) = self.folder.clone() {
             Scratches::new(folder).check().map_err(failed("cannot make scratch folders"))?;
         }
-        let allowed =
-            control_group_limits().least(self.allocation.as_ref().map(|found| found.resources).unwrap_or_default());
+        let enforced = control_group_limits();
+        let allowed = enforced.least(self.allocation.as_ref().map(|found| found.resources).unwrap_or_default());
         let safe = |directory| if allowed.memory_mib > 0 { scratch::on_disk(directory) } else { directory };
         let chosen = self.folder.take().or_else(|| self.allocation.as_ref()?.scratch.clone().map(safe));
         let folder = std::path::absolute(chosen.as_deref().unwrap_or(Path::new(".")));
@@ -318,9 +318,14 @@ impl Runner {
         let gpus = self.limits.gpus(found, is_in_allocation);
         let worker =
             self.worker(&folder, self.limits.offers(Resources { disk_mib, ..this_machine() }, allowed), gpus.len());
-        let memory = Memory::new(allowed.memory_mib, Cgroups::prepare());
+        let mut cgroups = Cgroups::prepare();
         let guard = self.guard.map_or_else(Guard::start, Guard::start_program);
         let guard = guard.map_err(failed("cannot start the process that ends jobs if this worker is killed"))?;
+        if let Some(cgroups) = cgroups.as_mut().filter(|_| enforced.memory_mib > 0)
+            && let Err(error) = cgroups.reserve_for_worker(u64::from(enforced.memory_mib) << 10, &guard)
+        {
+            tracing::warn!("cannot reserve memory for the worker, so a job that fills a tmpfs may kill it: {error}");
+        }
         let temporary = chosen.map_or_else(|| safe(std::env::temp_dir()), |_| folder.clone());
         for parent in BTreeSet::from([folder.clone(), temporary.clone()]) {
             // Unlike a task, a thread does not hold up the end of the program.
@@ -334,7 +339,7 @@ impl Runner {
             queues,
             stopping,
             is_in_allocation,
-            memory,
+            memory: Memory::new(allowed.memory_mib, cgroups),
             runtime,
             images: Images::default(),
             pythons,

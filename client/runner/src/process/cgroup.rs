@@ -7,10 +7,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
+/// The fraction of a worker's memory limit that its jobs cannot use, and its bounds in KiB.
+const RESERVE_PART: u64 = 32;
+const RESERVE_KIB: (u64, u64) = (32 << 10, 256 << 10);
+
 /// The place below this process's own control group where it may make others.
 pub struct Cgroups {
     parent: PathBuf,
     is_v2: bool,
+    /// The limit of `parent` after [`reserve_for_worker`](Self::reserve_for_worker).
+    jobs_kib: Option<u64>,
     /// Groups whose processes had not quite ended when their jobs did.
     left: Mutex<Vec<PathBuf>>,
 }
@@ -39,18 +45,53 @@ impl Cgroups {
         if is_v2 {
             make_way(&parent)?;
         }
-        Some(Cgroups { parent, is_v2, left: Mutex::default() })
+        Some(Cgroups { parent, is_v2, jobs_kib: None, left: Mutex::default() })
     }
 
-    /// An empty group for the job with this first process.
+    /// Puts the groups of all jobs into one whose limit is a little below the worker's own. Killing a job does not free
+    /// the files that it has written to a tmpfs, so without this the kernel would go on to kill the worker.
+    pub fn reserve_for_worker(&mut self, limit_kib: u64, guard: &Guard) -> io::Result<()> {
+        let jobs_kib = limit_kib - (limit_kib / RESERVE_PART).clamp(RESERVE_KIB.0, RESERVE_KIB.1).min(limit_kib / 2);
+        let path = self.parent.join(format!("moso-jobs-{}", std::process::id()));
+        fs::create_dir(&path)?;
+        guard.add_folder(&path);
+        fs::write(path.join(self.limit_file()), (jobs_kib << 10).to_string())?;
+        if self.is_v2 {
+            fs::write(path.join("cgroup.subtree_control"), "+memory")?;
+        }
+        (self.parent, self.jobs_kib) = (path, Some(jobs_kib));
+        Ok(())
+    }
+
+    /// Whether a job needs a group even if it has no limit of its own.
+    pub fn limits_all_jobs(&self) -> bool {
+        self.jobs_kib.is_some()
+    }
+
+    /// How much memory the jobs' files in a tmpfs take, and the limit of all jobs, KiB.
+    pub fn tmpfs_kib(&self) -> Option<(u64, u64)> {
+        let (limit_kib, key) = (self.jobs_kib?, if self.is_v2 { "shmem " } else { "total_shmem " });
+        let counts = fs::read_to_string(self.parent.join("memory.stat")).ok()?;
+        let bytes: u64 = counts.lines().find_map(|line| line.strip_prefix(key)?.parse().ok())?;
+        Some((bytes >> 10, limit_kib))
+    }
+
+    fn limit_file(&self) -> &'static str {
+        if self.is_v2 { "memory.max" } else { "memory.limit_in_bytes" }
+    }
+
+    /// An empty group for the job with this first process. A limit of 0 means none.
     pub fn create<'a>(&'a self, pid: i32, limit_kib: u64, guard: &'a Guard) -> io::Result<Cgroup<'a>> {
         self.left.lock().unwrap_or_else(PoisonError::into_inner).retain(|path| !remove(path, guard));
         let path = self.parent.join(format!("moso-job-{}-{pid}", std::process::id()));
         fs::create_dir(&path)?;
         guard.add_folder(&path);
         let (group, bytes) = (Cgroup { path, all: self, guard }, (limit_kib << 10).to_string());
+        if limit_kib == 0 {
+            return Ok(group);
+        }
         let write = |file: &str, text: &str| fs::write(group.path.join(file), text);
-        write(if self.is_v2 { "memory.max" } else { "memory.limit_in_bytes" }, &bytes)?;
+        write(self.limit_file(), &bytes)?;
         // A job that swaps would slow all others down. The file is missing if the kernel does not count swap.
         let _ = if self.is_v2 { write("memory.swap.max", "0") } else { write("memory.memsw.limit_in_bytes", &bytes) };
         Ok(group)

@@ -32,10 +32,10 @@ tree() {
 }
 awk '/^-/ { delete left[substr($0, 2)]; next } /^=/ { mark = $0; next } { left[$0] }
     END { for (line in left) if (line ~ /^[0-9]/) print line; print mark
-          for (line in left) if (line ~ /^\//) print line }' |
+          fflush(); for (line in left) if (line ~ /^\//) print line | "LC_ALL=C sort -r" }' |
 while IFS= read -r line; do
     case $line in
-        /*) rm -rf -- "$line" || { sleep 1; rmdir -- "$line" || rm -rf -- "$line"; } ;;
+        /*) rmdir -- "$line" || rm -rf -- "$line" || { sleep 1; rmdir -- "$line" || rm -rf -- "$line"; } ;;
         =?*) for search in 1 2 3; do
             for pid in $(grep -lsF "MOSO_MARK$line" /proc/[0-9]*/environ | cut -d / -f 3); do tree "$pid"; done
         done ;;
@@ -177,7 +177,8 @@ fn watch(input: impl BufRead) {
         let _ = killpg(Pid::from_raw(group), Signal::SIGKILL);
     }
     crate::rescue::keep(&folders);
-    for folder in folders {
+    // A cgroup can be removed only after those inside it.
+    for folder in folders.into_iter().rev() {
         delete(Path::new(folder));
     }
 }

@@ -10,6 +10,8 @@ use std::sync::{Mutex, PoisonError};
 
 /// Jobs may fill the memory of an allocation up to this many percent. Beyond it, the batch system would end them all.
 const FULL_PERCENT: u64 = 95;
+/// No job starts while files in a tmpfs take more than this many percent of the memory for jobs.
+const TMPFS_PERCENT_MAX: u64 = 90;
 /// Maximum number of searches for processes that were started while others were moved into a control group.
 const SEARCHES_MAX: usize = 5;
 
@@ -35,6 +37,18 @@ pub struct Memory {
 impl Memory {
     pub fn new(total_mib: u32, cgroups: Option<Cgroups>) -> Memory {
         Memory { total_mib, cgroups, used: Mutex::default() }
+    }
+
+    /// Fails if files that jobs have left behind would get any further job killed.
+    pub fn check_space(&self) -> Result<(), String> {
+        match self.cgroups.as_ref().and_then(Cgroups::tmpfs_kib) {
+            Some((kib, limit_kib)) if kib > limit_kib * TMPFS_PERCENT_MAX / 100 => Err(format!(
+                "files that jobs wrote to /dev/shm or another tmpfs take {} of the {} MiB for jobs: delete them",
+                kib >> 10,
+                limit_kib >> 10
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// `limit_mib`: what the job has asked for; 0: nothing.
@@ -72,9 +86,7 @@ impl Watch<'_> {
             // The first process comes first, so that the children that it starts during the search inherit the score.
             oom::prefer(first);
             members().into_iter().filter(|pid| *pid != first).for_each(oom::prefer);
-            if limit_kib > 0 {
-                self.confine(first, &members).await;
-            }
+            self.confine(first, &members).await;
         }
         let matters = self.all.total_mib > 0 || (1..peak_kib).contains(&limit_kib);
         let kib = if matters { usage::unreclaimable_kib(&members()) } else { 0 };
@@ -101,7 +113,8 @@ impl Watch<'_> {
 
     /// This happens at the first look, so that it costs the shortest jobs nothing.
     async fn confine(&mut self, first: i32, members: impl Fn() -> BTreeSet<i32>) {
-        let Some(cgroups) = &self.all.cgroups else { return };
+        let is_needed = |cgroups: &&Cgroups| self.limit_mib > 0 || cgroups.limits_all_jobs();
+        let Some(cgroups) = self.all.cgroups.as_ref().filter(is_needed) else { return };
         let group = match cgroups.create(first, u64::from(self.limit_mib) << 10, self.guard) {
             Ok(group) => self.cgroup.insert(group),
             Err(error) => return tracing::debug!(%error, "a job runs without a control group"),
