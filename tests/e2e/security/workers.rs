@@ -2,8 +2,9 @@
 
 use super::{HOUR, forbidden, options, refusal, token, user};
 use crate::common::tunnel::Tunnel;
-use crate::common::{Cluster, report, result, take_one, task, until};
+use crate::common::{Cluster, Program, program, report, result, run, take_one, task, until};
 use moso_client::proto::object::{User, kind};
+use moso_client::proto::step::build_file;
 use moso_client::v1::{Outcome, TaskSpec};
 use moso_client::{Client, ClientOptions, Code, SessionOptions, Submission};
 use moso_local::LocalOptions;
@@ -42,6 +43,36 @@ async fn a_token_for_workers_allows_only_working_for_its_queues() {
     cluster.client.put_object(kind::USER, "anna", &User { locked: true, ..User::default() }, None).await.unwrap();
     until("the lock holds for her workers", async || worker.cluster().await.is_err()).await;
     assert!(refusal(&cluster, issued).await.to_string().contains("user anna is locked out"));
+}
+
+#[tokio::test]
+async fn a_token_for_workers_reads_only_the_files_of_the_tasks_that_it_runs() {
+    let (cluster, directory) = (Cluster::start_with(one_secure_node()).await, tempfile::tempdir().unwrap());
+    for queue in ["Q", "R"] {
+        cluster.queue(queue).await;
+    }
+    let anna = user(&cluster, "anna", &[], &["submitter", "worker:Q,R"]).await;
+    let issue = async |queue: &str| anna.worker_token(vec![queue.into()], HOUR).await.unwrap().reveal().to_owned();
+    let moso = |token: String, line: &str| {
+        let mut moso = tokio::process::Command::new(program("moso"));
+        moso.env("MOSO_CA", &cluster.nodes.credentials().unwrap().ca).env("MOSO_TOKEN", token);
+        moso.args(["--json", "--connect", &cluster.nodes.addrs()[0]]).args(line.split('|'));
+        moso.current_dir(directory.path());
+        moso
+    };
+    std::fs::write(directory.path().join("source"), "secret").unwrap();
+    let submit = "submit|--queue=Q|--send=source|--build=cp source made|--|cat|made";
+    let submitted = run(&mut moso(token(&cluster, "anna", &[], &["submitter"]), submit)).await.json();
+    let id = submitted["task_id"].as_u64().unwrap();
+    let _worker = Program::start(&mut moso(issue("Q").await, "worker|--queue=Q"));
+    let ended = cluster.ended_task(id).await;
+    assert!(ended.state == "done" && !ended.files.is_empty(), "{ended:?}");
+
+    let other = Client::connect_with(cluster.nodes.addrs(), options(&cluster, Some(issue("R").await))).await.unwrap();
+    assert!(other.task(id).await.unwrap().files.is_empty());
+    forbidden(other.files_of(id).await);
+    assert_eq!(other.get_file(&build_file(id), 0, 1).await.unwrap_err().code(), Some(Code::NotFound));
+    anna.get_file(&build_file(id), 0, 1).await.unwrap();
 }
 
 /// Loopback has no limit, so the connections come from another address of this machine.

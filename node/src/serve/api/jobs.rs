@@ -13,6 +13,7 @@ mod newest;
 mod rerun;
 mod submit;
 mod tally;
+pub(super) mod task_files;
 mod workflow;
 
 use super::caller::caller;
@@ -501,23 +502,25 @@ impl Jobs for JobsApi {
     }
 
     async fn get_task(&self, request: Request<v1::TaskRequest>) -> Result<Response<v1::TaskView>, Status> {
-        self.answer(self.task(request.into_inner().task_id).await)
+        let who = caller(&request)?;
+        self.answer(self.task_for(&who, request.into_inner().task_id).await)
     }
 
     async fn list_tasks(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::TaskList>, Status> {
-        let call = request.extensions().get::<Arc<Call>>().cloned();
+        let (who, call) = (caller(&request)?, request.extensions().get::<Arc<Call>>().cloned());
         let result = self.list(request.into_inner(), Of::Tasks).await;
         made(call, &result);
-        self.answer(result.and_then(|(items, cursor)| Ok(v1::TaskList { tasks: decode_all(items)?, cursor })))
+        let list = result.and_then(|(items, cursor)| Ok(v1::TaskList { tasks: decode_all(items)?, cursor }));
+        self.answer(list.map(|list| task_files::list_for(&who, list)))
     }
 
     type WatchTaskStream = Pin<Box<dyn Stream<Item = Result<v1::TaskView, Status>> + Send>>;
 
     async fn watch_task(&self, request: Request<v1::TaskRequest>) -> Result<Response<Self::WatchTaskStream>, Status> {
-        let id = request.into_inner().task_id;
+        let (who, id) = (caller(&request)?, request.into_inner().task_id);
         let watch = self.watches.clone().try_acquire_owned();
         let watch = watch.map_err(|_| status(self.full("watched tasks"), &self.meta()))?;
-        let first = self.task(id).await.map_err(|fault| status(fault, &self.meta()))?;
+        let first = self.task_for(&who, id).await.map_err(|fault| status(fault, &self.meta()))?;
         let (send, views) = mpsc::channel(4);
         let api = self.clone();
         tokio::spawn(async move {
@@ -527,7 +530,7 @@ impl Jobs for JobsApi {
             let mut sent = send.send_timeout(Ok(last.clone()), SLOW_MAX).await;
             while sent.is_ok() && last.ended_ms == 0 {
                 tokio::time::sleep(WATCH).await;
-                match api.task(id).await {
+                match api.task_for(&who, id).await {
                     Ok(view) if view == last => {
                         if send.is_closed() {
                             return;

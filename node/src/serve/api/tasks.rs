@@ -1,7 +1,7 @@
 //! The service for tasks with steps.
 
 use super::caller::caller;
-use super::jobs::JobsApi;
+use super::jobs::{JobsApi, task_files};
 use moso_panda::TaskExtras;
 use moso_proto::v1::{self, tasks_server::Tasks};
 use tonic::{Request, Response, Status};
@@ -33,6 +33,6 @@ impl Tasks for JobsApi {
         if request.owner.is_empty() && !request.key.is_empty() {
             request.owner = who.user.to_string();
         }
-        self.answer(self.find(request).await)
+        self.answer(self.find(request).await.map(|list| task_files::list_for(&who, list)))
     }
 }

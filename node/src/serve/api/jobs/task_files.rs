@@ -1,0 +1,46 @@
+//! Keeps a provisioned worker away from the files of tasks that it does not work for.
+//!
+//! A file's name is random, except for a build's result, so it is enough to hide the names and to guard that one.
+
+use super::JobsApi;
+use crate::serve::api::selector::Of;
+use moso_proto::{Code, JobState, v1};
+use moso_queue::Fault;
+use moso_queue::rights::{Principal, Queues};
+
+impl JobsApi {
+    /// Whether the caller may learn the names of a task's files.
+    pub(in crate::serve) async fn may_see_files(&self, who: &Principal, task: u64) -> Result<bool, Fault> {
+        let (Some(_), Queues::Named(queues)) = (&who.sponsor, &who.worker) else { return Ok(true) };
+        // The task's own queue does not decide, because it may be a pool, and jobs may have been moved.
+        let states: Vec<_> =
+            JobState::ALL.into_iter().filter(|state| state.is_leased()).map(|state| state.to_string()).collect();
+        for queue in queues {
+            let (tasks, queue, states) = (vec![task], queue.to_string(), states.clone());
+            let selector = Some(v1::Selector { tasks, queue, states, ..v1::Selector::default() });
+            match self.list(v1::ListRequest { selector, limit: 1, cursor: String::new() }, Of::Jobs).await {
+                Ok((jobs, _)) if !jobs.is_empty() => return Ok(true),
+                Err(fault) if fault.code != Code::NotFound => return Err(fault),
+                _ => {}
+            }
+        }
+        Ok(false)
+    }
+
+    /// The task, without the files that the caller may not see.
+    pub(super) async fn task_for(&self, who: &Principal, id: u64) -> Result<v1::TaskView, Fault> {
+        let mut task = self.task(id).await?;
+        if !task.files.is_empty() && !self.may_see_files(who, id).await? {
+            task.files.clear();
+        }
+        Ok(task)
+    }
+}
+
+/// Removes the names of files from a list. A worker has no use for them there.
+pub(in crate::serve) fn list_for(who: &Principal, mut list: v1::TaskList) -> v1::TaskList {
+    if who.sponsor.is_some() {
+        list.tasks.iter_mut().for_each(|task| task.files.clear());
+    }
+    list
+}
