@@ -193,6 +193,10 @@ async fn those_who_may_read_whole_logs_and_close_queues() {
     let anna = token(&cluster, "anna", &[], &["submitter"]);
     assert_eq!(get(&path, &anna).await.code, 403);
 
+    common::run(moso(&cluster).args(["queue", "downtime", "Q", "--for=1h", "--reason=<b>router"])).await;
+    let shown = get("/queue?name=Q", &site.key).await.body;
+    assert!(shown.contains("Downtime from") && shown.contains("router") && !shown.contains("<b>router"), "{shown}");
+
     let close = "name=Q&action=pause&reason=flood";
     assert_eq!(post(close, &anna).await.code, 403);
     assert_eq!(post(close, &site.key).await.code, 303);

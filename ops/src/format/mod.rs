@@ -6,6 +6,7 @@ pub mod exclusions;
 pub mod health;
 pub mod job;
 pub mod limits;
+pub mod outages;
 pub mod shares;
 pub mod states;
 pub mod task;

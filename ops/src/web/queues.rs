@@ -4,19 +4,19 @@ use super::chart::Chart;
 use super::errors::{Failure, by_error};
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::exclusions::{self, Decision};
-use crate::format::text;
+use crate::format::{outages, text};
 use askama::Template;
 use axum::http::StatusCode;
 use axum::http::header::LOCATION;
 use axum::response::{IntoResponse as _, Response};
 use moso_history::{DAY, Query, Sum};
 use moso_overview::waits::is_stuck;
-use moso_proto::JobState;
-use moso_proto::exclusion;
+use moso_proto::object::outages::Outages;
 use moso_proto::object::{Queue, QueueState, kind};
 use moso_proto::pool::{Patterns, is_pool};
 use moso_proto::v1::{CountRequest, Explanation, ListRequest, LiveCount, Selector, WorkerList, WorkersRequest};
 use moso_proto::view::QueueView;
+use moso_proto::{Code, JobState, exclusion};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -135,6 +135,7 @@ pub struct QueuePage {
     verdict: &'static str,
     state: String,
     settings: Queue,
+    outages: Outages,
     exclusions: Vec<Decision>,
     counts: QueueView,
     /// Jobs that are ready for this queue and for others.
@@ -147,6 +148,12 @@ pub struct QueuePage {
     /// Why one of the ready jobs waits.
     example: Option<Explanation>,
     failures: Vec<Failure>,
+}
+
+impl QueuePage {
+    fn outage_lines(&self) -> Vec<String> {
+        outages::describe(&self.outages).lines().map(str::to_owned).collect()
+    }
 }
 
 pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> {
@@ -175,6 +182,11 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
     let (failed, _) = visit.failed(&selector, DAY).await?;
     let exclusions: Vec<Decision> = decisions(visit).await?.into_iter().filter(|one| one.queue == name).collect();
     let is_excluded = exclusions.iter().any(|one| one.machine.is_empty() && one.excludes());
+    let outages = match visit.object(kind::OUTAGES, name).await {
+        // Older nodes do not know this kind of object.
+        Err(error) if error.code() == Some(Code::Invalid) => None,
+        found => found?,
+    };
     Ok(QueuePage {
         verdict: if is_excluded {
             "It is excluded."
@@ -186,6 +198,7 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         exclusions,
         state: state(&settings),
         settings,
+        outages: outages.unwrap_or_default(),
         day: visit.day(&only).await?,
         ended: sums.and_then(|sums| sums.first().map(|(_, sum)| Ended::of(sum))),
         users,

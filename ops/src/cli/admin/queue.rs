@@ -285,7 +285,10 @@ async fn print(client: &Client, site: &Site, all: bool, out: &Output) -> Result<
     let outages = outages::read(client, &site.name).await?.unwrap_or_default();
     fields["outages"] = json!(outages);
     out.show(&fields, |_| {
-        show(&site.name, &site.queue) + &outages::describe(&outages) + &exclusions::told(&decided) + &table
+        show(&site.name, &site.queue)
+            + &crate::format::outages::describe(&outages)
+            + &exclusions::told(&decided)
+            + &table
     })
 }
 

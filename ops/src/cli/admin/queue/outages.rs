@@ -3,6 +3,7 @@
 use crate::cli::exit::Usage;
 use crate::cli::input;
 use crate::cli::output::Output;
+use crate::format::outages::{downtime_text, overlap_text};
 use crate::format::text;
 use anyhow::Result;
 use clap::builder::BoolishValueParser;
@@ -107,28 +108,6 @@ pub async fn read(client: &Client, name: &str) -> Result<Option<Outages>> {
         // Older nodes do not know this kind of object.
         Err(error) if error.code() == Some(Code::Invalid) => Ok(None),
         found => Ok(found?.map(|(outages, _)| outages)),
-    }
-}
-
-/// What differs from the defaults, for people.
-pub fn describe(outages: &Outages) -> String {
-    downtime_text(outages).unwrap_or_default() + if outages.allow_overlap { overlap_text(true) } else { "" }
-}
-
-fn downtime_text(outages: &Outages) -> Option<String> {
-    let line = |Downtime { from_ms, until_ms, reason, .. }: &Downtime| {
-        let reason = if reason.is_empty() { String::new() } else { format!(" ({})", text::plain(reason)) };
-        format!("Downtime from {} until {}{reason}.\n", text::time(*from_ms), text::time(*until_ms))
-    };
-    let lines: String = outages.downtimes.iter().filter(|down| down.until_ms > text::now_ms()).map(line).collect();
-    (!lines.is_empty())
-        .then(|| lines + "Meanwhile silent workers keep their leases, but their jobs only for --outage-grace.\n")
-}
-
-fn overlap_text(allow: bool) -> &'static str {
-    match allow {
-        true => "Jobs keep running while their worker is cut off, although another attempt may start.\n",
-        false => "Jobs are suspended while their worker is cut off, unless their task allows overlap.\n",
     }
 }
 
