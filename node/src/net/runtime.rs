@@ -11,10 +11,11 @@ use crossbeam::channel::{Receiver, Sender, bounded};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 
@@ -169,16 +170,42 @@ pub fn within<T>(runtime: &Handle, make: impl FnOnce() -> T) -> T {
     make()
 }
 
+/// Maximum connections that wait to be accepted; the system may allow fewer (`net.core.somaxconn`). When another node
+/// fails, thousands of workers connect at once, and each that does not fit waits a second or more.
+const BACKLOG: u32 = 16_384;
+
 /// Binds a port that `runtime` serves.
 pub async fn listen(runtime: &Handle, what: &str, address: &str) -> Result<TcpListener, Error> {
-    let bound = TcpListener::bind(address).await.and_then(TcpListener::into_std);
-    let moved = bound.and_then(|listener| within(runtime, || TcpListener::from_std(listener)));
-    moved.map_err(|source| Error::io(format!("listening on {what} address {address}"), source))
+    let failed = |source| Error::io(format!("listening on {what} address {address}"), source);
+    let mut error = std::io::Error::new(std::io::ErrorKind::NotFound, "the host has no address");
+    for address in tokio::net::lookup_host(address).await.map_err(failed)? {
+        match within(runtime, || bind(address)) {
+            Ok(listener) => return Ok(listener),
+            Err(refused) => error = refused,
+        }
+    }
+    Err(failed(error))
+}
+
+fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn more_connections_wait_than_the_default_backlog_allows() {
+        let listener = listen(&Handle::current(), "the test's", "127.0.0.1:0").await.unwrap();
+        let allowed: usize = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap().trim().parse().unwrap();
+        let connect =
+            |_| std::net::TcpStream::connect_timeout(&listener.local_addr().unwrap(), Duration::from_secs(30));
+        (0..allowed.min(300)).map(connect).collect::<Result<Vec<_>, _>>().unwrap();
+    }
 
     #[tokio::test]
     async fn tasks_and_timers_go_on_while_a_call_hangs() {
