@@ -102,14 +102,15 @@ impl Client {
     }
 
     /// Updates the list of nodes and leaders in the background if it is old. Tries once, because later calls try again.
-    pub(crate) fn refresh_when_due(&self) {
+    /// `from`: the node to ask; `None`: any.
+    pub(crate) fn refresh_when_due(&self, from: Option<&Node>) {
         if !self.pool().claim_refresh(Instant::now()) {
             return;
         }
-        let client = self.clone();
+        let (client, from) = (self.clone(), from.cloned());
         tokio::spawn(async move {
             let began = Instant::now();
-            let node = client.pool().pick(None, began);
+            let node = from.unwrap_or_else(|| client.pool().pick(None, began));
             let mut request = Request::new(ClusterRequest { local: false });
             request.set_timeout(client.options().call_deadline);
             match admin(&node).cluster(request).await {

@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 /// A lease that was in progress when its answer was lost may be granted after the first heartbeat. The second one is an
 /// interval later.
 const SETTLE_ROUNDS: u32 = 2;
+/// For this long after a reply, its node may still be returning leases that it did not pass on.
+const RETURN_TIME: Duration = Duration::from_secs(20);
 /// Time for the node to process a session's last frame and close the stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many lease requests are remembered with their times. A reply may cross the requests that replace its own.
@@ -126,6 +128,8 @@ pub struct Session {
     open_lease: Option<LeaseRequest>,
     /// The latest lease requests, and when each was sent.
     request_times: VecDeque<(u64, Instant)>,
+    /// When the current stream last brought the reply to a lease request.
+    replied_at: Option<Instant>,
     /// Unacknowledged results, by job. A later attempt's result replaces an earlier one.
     unacked: HashMap<u64, JobResult>,
     /// Those that the node asked to send again.
@@ -159,6 +163,7 @@ impl Client {
             settle_rounds: 0,
             open_lease: None,
             request_times: VecDeque::new(),
+            replied_at: None,
             unacked: HashMap::new(),
             again: Vec::new(),
             measures: Measures::default(),
@@ -360,6 +365,11 @@ impl Session {
         }
     }
 
+    /// Updates the client's list of nodes in the background.
+    pub(crate) fn refresh_nodes(&self) {
+        self.wire.refresh_nodes();
+    }
+
     /// Opens a new stream for [`attach`](Self::attach).
     pub(crate) fn new_wire(&self) -> impl Future<Output = Result<Wire>> + Send + 'static {
         let hello = Hello { session: self.number, worker: self.options.worker.clone(), key: self.key };
@@ -373,7 +383,11 @@ impl Session {
         let results = self.unacked.values().cloned().collect();
         // Answers that were not read from the old stream are lost.
         self.settled_request = self.request_id;
-        self.settle_rounds = if self.request_id > 0 { SETTLE_ROUNDS } else { 0 };
+        // Settling calls every shard twice, which adds up when thousands of busy workers move at once.
+        let is_recent = self.replied_at.take().is_some_and(|at| at.elapsed() < RETURN_TIME);
+        if is_recent || self.awaits_lease() || self.settles() {
+            self.settle_rounds = SETTLE_ROUNDS;
+        }
         let lease =
             self.open_lease.take().map(|request| self.numbered_lease(LeaseRequest { request_id: 0, ..request }));
         self.send(results, None, lease).await
@@ -492,6 +506,7 @@ impl Session {
             self.settle_rounds = self.settle_rounds.saturating_sub(1);
         }
         if let Some(reply) = &frame.lease {
+            self.replied_at = Some(Instant::now());
             self.settled_request = self.settled_request.max(reply.request_id.min(self.request_id));
             if reply.unsettled {
                 self.settle_rounds = SETTLE_ROUNDS;

@@ -203,5 +203,7 @@ async fn try_with(target: &Target, bearer: Bearer, identity: Option<tls::Identit
         None => tls,
     });
     let options = ClientOptions { retry_budget: RETRY_BUDGET, ..ClientOptions::default() };
-    Ok(Client::open(target.addresses.clone(), options, Connector { tls, bearer }, None).await?.1)
+    Ok(Client::open(target.addresses.clone(), options, Connector { tls, bearer, ..Connector::default() }, None)
+        .await?
+        .1)
 }

@@ -5,7 +5,7 @@ use crate::discover::ConnectError;
 use crate::error::Error;
 use crate::net::pool::Connector;
 use crate::net::retry::{Backoff, Failure};
-use crate::net::tls::{self, Bearer, Tls};
+use crate::net::tls::{self, Tls};
 use moso_proto::Code;
 use moso_proto::v1::login_client::LoginClient;
 use moso_proto::v1::{LoginOffer, LoginOfferRequest};
@@ -236,7 +236,7 @@ enum NoOffer {
 async fn ask_node(address: &str, tls: &Tls) -> std::result::Result<Option<LoginOffer>, NoOffer> {
     // A call's status would not say whether the network or the certificate is at fault.
     tls.clone().connect(address.into()).await.map_err(|error| explain(&error))?;
-    let connector = Connector { tls: Some(tls.clone()), bearer: Bearer::default() };
+    let connector = Connector { tls: Some(tls.clone()), ..Connector::default() };
     let connection = connector.to(address).map_err(|error| NoOffer::Refused(error.to_string()))?;
     match LoginClient::new(connection).get_login_offer(LoginOfferRequest {}).await {
         Ok(reply) => Ok(Some(reply.into_inner())),

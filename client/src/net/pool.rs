@@ -12,6 +12,8 @@ use moso_proto::id::{ShardId, name_shard, shard_of_submission};
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 use std::collections::HashMap;
+use std::io;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::io::AsyncWrite;
@@ -30,6 +32,9 @@ const LEFT: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// Time limit for connecting, which takes far less on a working network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// It doubles this often while no node answers. They may be busy with a crowd of other clients, and giving up early
+/// would only make them repeat the handshakes.
+const CONNECT_DOUBLINGS_MAX: u32 = 2;
 /// A silent connection is probed after this time, and closed if it stays silent for another [`PROBE_TIMEOUT`]. Together
 /// this is less than the shortest lease (15 s).
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -88,6 +93,8 @@ pub(crate) struct Pool {
 pub(crate) struct Connector {
     pub tls: Option<Tls>,
     pub bearer: Bearer,
+    /// Timeouts since a node last answered.
+    pub timeouts: Arc<AtomicU32>,
 }
 
 impl Pool {
@@ -205,6 +212,7 @@ impl Pool {
     }
 
     pub fn mark_up(&self, address: &str) {
+        self.lines.timeouts.store(0, Relaxed);
         if let Some(entry) = self.lock().find_mut(address) {
             (entry.down_until, entry.is_silent, entry.has_answered) = (None, false, true);
         }
@@ -345,19 +353,19 @@ impl Connector {
             return Err(Error::invalid("a token requires an encrypted connection: set the cluster's CA certificate"));
         }
         let tls = options.tls.clone().map(Tls::new).transpose()?;
-        Ok(Connector { tls, bearer: Bearer::new(options.token.as_ref())? })
+        Ok(Connector { tls, bearer: Bearer::new(options.token.as_ref())?, ..Connector::default() })
     }
 
     /// Creates a connection to the node at this address.
     pub fn to(&self, address: &str) -> Result<Connection> {
         let endpoint = endpoint(address)?;
-        let address: Arc<str> = address.into();
+        let (address, timeouts): (Arc<str>, _) = (address.into(), self.timeouts.clone());
         let channel = match self.tls.clone() {
-            None => {
-                endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| connect(address.clone()).map_ok(corked)))
-            }
+            None => endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
+                in_time(timeouts.clone(), connect(address.clone())).map_ok(corked)
+            })),
             Some(tls) => endpoint.connect_with_connector_lazy(service_fn(move |_: Uri| {
-                tls.clone().connect(address.clone()).map_ok(corked)
+                in_time(timeouts.clone(), tls.clone().connect(address.clone())).map_ok(corked)
             })),
         };
         Ok(InterceptedService::new(channel, self.bearer.clone()))
@@ -388,6 +396,15 @@ pub(crate) fn new_id() -> [u8; 16] {
     id
 }
 
+async fn in_time<IO>(timeouts: Arc<AtomicU32>, connecting: impl Future<Output = io::Result<IO>>) -> io::Result<IO> {
+    let before = timeouts.load(Relaxed);
+    let time = CONNECT_TIMEOUT * (1 << before);
+    tokio::time::timeout(time, connecting).await.unwrap_or_else(|_| {
+        timeouts.store(CONNECT_DOUBLINGS_MAX.min(before + 1), Relaxed);
+        Err(io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {time:?}")))
+    })
+}
+
 fn corked<IO: AsyncWrite + Unpin>(stream: IO) -> TokioIo<Corked<IO>> {
     TokioIo::new(Corked::new(stream, WRITE_BYTES))
 }
@@ -400,7 +417,6 @@ fn endpoint(address: &str) -> Result<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|e| Error::invalid(format!("{address:?} is not a valid host:port: {e}")))?;
     Ok(endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
         .max_frame_size(WRITE_BYTES as u32)
         .http2_keep_alive_interval(PROBE_INTERVAL)
         .keep_alive_timeout(PROBE_TIMEOUT)
@@ -486,6 +502,19 @@ mod tests {
         pool.mark_failed("b:2", later, later);
         assert_eq!(&*pool.pick(None, later).address, "a:1");
         assert_eq!(&*pool.pick(None, later + DOWN).address, "b:2");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connecting_gets_more_time_until_a_node_answers() {
+        let pool = Pool::new(vec!["a:1".into()], true, Connector::default()).unwrap();
+        let waited_s = async || {
+            let began = tokio::time::Instant::now();
+            in_time::<()>(pool.lines.timeouts.clone(), std::future::pending()).await.unwrap_err();
+            began.elapsed().as_secs()
+        };
+        assert_eq!([waited_s().await, waited_s().await, waited_s().await, waited_s().await], [2, 4, 8, 8]);
+        pool.mark_up("a:1");
+        assert_eq!(waited_s().await, 2);
     }
 
     #[tokio::test]

@@ -225,7 +225,7 @@ impl Client {
         F: Fn(Node, Request<Q>) -> Fut,
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
     {
-        self.refresh_when_due();
+        self.refresh_when_due(None);
         let mut tries = Tries::new(self, shard);
         loop {
             let node = tries.node();

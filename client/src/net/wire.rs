@@ -3,6 +3,7 @@
 use crate::client::{Client, workers};
 use crate::error::{Error, Result};
 use crate::limits::FRAMES_QUEUED_MAX;
+use crate::net::pool::Node;
 use crate::net::retry::{Failure, Tries};
 use crate::session::NodeRef;
 use moso_proto::v1::{Hello, NodeFrame, WorkerFrame};
@@ -14,7 +15,7 @@ use tonic::Streaming;
 /// An open stream, closed when dropped.
 pub(crate) struct Wire {
     client: Client,
-    node: String,
+    node: Node,
     /// `None` after the last frame.
     out: Option<mpsc::Sender<WorkerFrame>>,
     frames: Streaming<NodeFrame>,
@@ -23,7 +24,6 @@ pub(crate) struct Wire {
 impl Wire {
     /// Opens a stream to the preferred node, or else to any, within the retry budget.
     pub async fn open(client: Client, preferred: Option<NodeRef>, hello: Hello) -> Result<Self> {
-        client.refresh_when_due();
         let mut tries = Tries::new(&client, None);
         tries.prefer(match preferred {
             Some(NodeRef::Index(index)) => Some(client.pool().at(index).address.to_string()),
@@ -42,12 +42,9 @@ impl Wire {
             let failure = match tokio::time::timeout(deadline, opened).await {
                 Ok(Ok(response)) => {
                     client.pool().mark_up(&address);
-                    return Ok(Wire {
-                        client: client.clone(),
-                        node: address,
-                        out: Some(out),
-                        frames: response.into_inner(),
-                    });
+                    let wire = Wire { client: client.clone(), node, out: Some(out), frames: response.into_inner() };
+                    wire.refresh_nodes();
+                    return Ok(wire);
                 }
                 Ok(Err(status)) => Failure::of(&status, &address),
                 Err(_) => Failure::Transport(format!("no answer within {deadline:?}")),
@@ -59,7 +56,12 @@ impl Wire {
 
     /// Address of the node.
     pub fn node(&self) -> &str {
-        &self.node
+        &self.node.address
+    }
+
+    /// Updates the client's list of nodes if it is old. Asking this node saves a second connection.
+    pub fn refresh_nodes(&self) {
+        self.client.refresh_when_due(Some(&self.node));
     }
 
     /// Number of frames that can be sent without waiting.
@@ -84,12 +86,12 @@ impl Wire {
         match self.frames.message().await {
             Ok(Some(frame)) => {
                 if frame.drain {
-                    self.client.pool().leave(&self.node, Instant::now());
+                    self.client.pool().leave(self.node(), Instant::now());
                 }
                 Ok(frame)
             }
             Ok(None) => Err(self.broken("the node closed the stream")),
-            Err(status) => match Failure::of(&status, &self.node) {
+            Err(status) => match Failure::of(&status, self.node()) {
                 Failure::Final(error) => Err(error),
                 _ => Err(self.broken(status.message())),
             },
@@ -105,7 +107,7 @@ impl Wire {
     fn broken(&mut self, reason: &str) -> Error {
         self.out = None;
         let pool = self.client.pool();
-        pool.mark_down(&self.node, Instant::now());
-        Error::Disconnected { node: self.node.clone(), reason: reason.to_owned() }
+        pool.mark_down(self.node(), Instant::now());
+        Error::Disconnected { node: self.node().to_owned(), reason: reason.to_owned() }
     }
 }

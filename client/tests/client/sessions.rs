@@ -185,3 +185,23 @@ async fn closing_says_farewell() {
     closed.unwrap();
     assert!(last.unwrap().drained);
 }
+
+#[tokio::test]
+async fn a_session_that_can_have_lost_no_lease_does_not_settle_when_it_moves() {
+    let mut node = Node::start().await;
+    let client = Client::connect([node.address.clone()]).await.unwrap();
+    let mut session = client.session(SessionOptions::default()).await.unwrap();
+    let mut peer = node.accept().await;
+    let (leased, _) = tokio::join!(session.lease(&["q"], 1, Duration::ZERO), peer.give(vec![lease(1, 60_000, 15_000)]));
+    assert_eq!(leased.unwrap().len(), 1);
+    within(session.reconnect()).await.unwrap();
+    let peer = node.accept().await;
+    for _ in 0..2 {
+        assert!(session.settles(), "the first node may not have returned its surplus leases");
+        let reply = HeartbeatReply { settled: true, ..HeartbeatReply::default() };
+        peer.send(NodeFrame { heartbeat: Some(reply), ..NodeFrame::default() }).await;
+        within(session.next()).await.unwrap();
+    }
+    within(session.reconnect()).await.unwrap();
+    assert!(!session.settles());
+}

@@ -15,8 +15,18 @@ use std::time::{Duration, Instant};
 const STREAM_SHORT: Duration = Duration::from_secs(2);
 /// A move to another node that takes no longer than this does not restart the idle timeout.
 const MOVE_MAX: Duration = Duration::from_secs(1);
+/// How often a worker asks its node for the others, at most. They may all have been replaced by the time that it needs one.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
 impl Run {
+    /// The loop runs at least as often as it sends heartbeats or requests, so this needs no timer.
+    pub(super) fn refresh_nodes_if_due(&mut self, now: Instant) {
+        if self.connecting.is_none() && self.refresh_at <= now {
+            self.refresh_at = next_refresh(now);
+            self.session.refresh_nodes();
+        }
+    }
+
     pub(super) fn move_if_unconfirmed(&mut self, now: Instant) {
         if self.connecting.is_none() && self.doubt.leave_at().is_some_and(|at| at <= now) {
             tracing::warn!(node = self.session.node(), "the node does not confirm heartbeats; trying another");
@@ -127,4 +137,9 @@ impl Run {
             .boxed(),
         );
     }
+}
+
+/// The time is random, so that workers that started together do not ask together.
+pub(super) fn next_refresh(now: Instant) -> Instant {
+    now + REFRESH_INTERVAL.mul_f64(rand::random_range(0.5..=1.0))
 }

@@ -78,6 +78,7 @@ pub(super) struct Run {
     connecting: Option<Connecting>,
     connected_at: Instant,
     disconnected_at: Instant,
+    refresh_at: Instant,
     doubt: Doubt,
     held: Held,
     /// The held jobs that have not started.
@@ -150,6 +151,7 @@ impl Run {
             connecting: None,
             connected_at: now,
             disconnected_at: now,
+            refresh_at: link::next_refresh(now),
             doubt: Doubt::default(),
             starting: Vec::new(),
             delayed: VecDeque::new(),
@@ -182,6 +184,7 @@ impl Run {
     pub async fn until_drained(mut self) -> Result<WorkerReport> {
         while !self.is_done() {
             self.move_if_unconfirmed(Instant::now());
+            self.refresh_nodes_if_due(Instant::now());
             self.send_turn(Instant::now()).await;
             self.leave_if_due(Instant::now());
             let event = self.next_event().await;
