@@ -1,7 +1,7 @@
 //! State shared by submitters, workers and the run.
 
 use super::history::{History, SubmissionId};
-use crate::harness::namespace::LABEL;
+use crate::harness::cluster::namespace::LABEL;
 use moso_client::v1::{JobSpec, RetryPolicy, TaskSpec};
 use moso_client::{Client, Submission};
 use parking_lot::Mutex;

@@ -26,12 +26,12 @@ mod usage;
 mod worker;
 
 use crate::args::{Chaos, Common, FaultKind};
-use crate::harness::access::Access;
-use crate::harness::bystanders::Bystanders;
-use crate::harness::fleet::Interruption;
+use crate::harness::cluster::access::Access;
+use crate::harness::cluster::links::Proxy;
 use crate::harness::hook::Hook;
-use crate::harness::links::Proxy;
 use crate::harness::report::write_json;
+use crate::harness::workers::bystanders::Bystanders;
+use crate::harness::workers::fleet::Interruption;
 use anyhow::{Context, Result};
 use chains::Chains;
 use futures::future::try_join_all;

@@ -4,7 +4,7 @@
 use super::history::{Leased, Outcome, SubmissionId, What};
 use super::load::{Load, Phase, submission_of};
 use super::usage::cpu_ms;
-use crate::harness::worker::{Work, drive, heartbeat, lease_request};
+use crate::harness::workers::worker::{Work, drive, heartbeat, lease_request};
 use anyhow::Result;
 use moso_client::v1::{Heartbeat, HeartbeatReply, JobResult, LeaseReply, LeaseRequest, ResultAck};
 use moso_client::{Error, NodeRef, Session, SessionOptions, Turn};

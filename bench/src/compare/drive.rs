@@ -2,11 +2,11 @@
 
 use crate::args::{Common, Lifecycle, Peer as PeerArgs};
 use crate::harness::cluster::until_interrupted;
-use crate::harness::histogram::Step;
 use crate::harness::ledger::Ending;
 use crate::harness::load::{Load, queue_names};
 use crate::harness::mark::{self, Bodies, Mark};
-use crate::harness::monitor::{Counted, Monitor};
+use crate::harness::measure::histogram::Step;
+use crate::harness::measure::monitor::{Counted, Monitor};
 use crate::harness::outcome::{Outcome, end, publish};
 use crate::harness::report::PeerServer;
 use crate::harness::run::Run;

@@ -2,12 +2,12 @@
 //! next in one frame.
 
 use crate::args::QUEUES_SERVED;
-use crate::harness::account::{Account, LEASE_WAIT_MS};
+use crate::harness::cluster::namespace::LABEL;
 use crate::harness::ledger::Ending;
 use crate::harness::mark::{Bodies, Mark};
-use crate::harness::namespace::LABEL;
 use crate::harness::run::{Jobs, Run};
-use crate::harness::worker::{Work, drive, lease_request};
+use crate::harness::workers::account::{Account, LEASE_WAIT_MS};
+use crate::harness::workers::worker::{Work, drive, lease_request};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};

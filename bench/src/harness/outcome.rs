@@ -4,7 +4,7 @@
 use crate::args::Common;
 use crate::harness::check;
 use crate::harness::cluster::{Target, on_cluster};
-use crate::harness::monitor::{Counted, Monitor, Sample, Seen};
+use crate::harness::measure::monitor::{Counted, Monitor, Sample, Seen};
 use crate::harness::picture::{self, Panel};
 use crate::harness::report::{Report, write_json};
 use crate::harness::run::Run;

@@ -2,9 +2,9 @@
 
 use crate::args::Common;
 use crate::harness::check::Count;
-use crate::harness::histogram::{Percentiles, Step};
 use crate::harness::ledger::Balance;
-use crate::harness::monitor::Seen;
+use crate::harness::measure::histogram::{Percentiles, Step};
+use crate::harness::measure::monitor::Seen;
 use crate::harness::run::Run;
 use anyhow::{Context, Result};
 use moso_proto::JobState;

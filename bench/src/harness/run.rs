@@ -1,10 +1,10 @@
 //! What all parts of a run share: client, clock, ledger and latencies.
 
 use crate::harness::counter::Counter;
-use crate::harness::flow::Flow;
-use crate::harness::histogram::{Latencies, Step, Times};
 use crate::harness::ledger::{Ending, Ledger};
 use crate::harness::mark::Mark;
+use crate::harness::measure::flow::Flow;
+use crate::harness::measure::histogram::{Latencies, Step, Times};
 use crate::harness::pace::Pace;
 use anyhow::{Context, Result, bail};
 use moso_bench::workload::Workload;

@@ -1,11 +1,11 @@
 //! `broken-sites`: replays a trace whose jobs may run anywhere while some sites fail every job at once, and then mends them.
 
 use crate::args::{BrokenSites, Common};
+use crate::harness::cluster::metrics::Metrics;
 use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::load::task;
-use crate::harness::metrics::Metrics;
 use crate::harness::report::write_json;
-use crate::harness::worker::labelled_worker;
+use crate::harness::workers::worker::labelled_worker;
 use crate::scenarios::{choice, replay};
 use anyhow::{Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};

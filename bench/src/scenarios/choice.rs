@@ -2,7 +2,7 @@
 //! any.
 
 use crate::args::{Common, Replay};
-use crate::harness::histogram::Step;
+use crate::harness::measure::histogram::Step;
 use crate::harness::outcome::report_on;
 use crate::scenarios::replay::{self, Grid};
 use anyhow::{Result, ensure};

@@ -2,11 +2,11 @@
 //! again, and whether any was lost.
 
 use crate::harness::cluster::Target;
-use crate::harness::holders::Holders;
 use crate::harness::load::{Load, finish_all, make_queues};
 use crate::harness::mark::Bodies;
 use crate::harness::report::{Failover, Report};
 use crate::harness::run::Run;
+use crate::harness::workers::holders::Holders;
 use anyhow::{Context, Result, bail, ensure};
 use moso_proto::health::Status;
 use moso_proto::object::Queue;

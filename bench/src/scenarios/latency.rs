@@ -5,7 +5,7 @@ use crate::args::{Common, Latency};
 use crate::harness::cluster::Target;
 use crate::harness::load::{Load, finish_all, make_queues, queue_names};
 use crate::harness::mark::Bodies;
-use crate::harness::monitor::Monitor;
+use crate::harness::measure::monitor::Monitor;
 use crate::harness::outcome::{Outcome, conclude, report_on};
 use crate::harness::report::Report;
 use crate::harness::run::Run;

@@ -2,11 +2,11 @@
 //! running, report it finished. Idle pilots ask an empty queue; running jobs send an occasional heartbeat.
 
 use crate::args::{Common, Panda};
+use crate::harness::cluster::namespace::LABEL;
 use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::counter::Counter;
-use crate::harness::histogram::{Spread, Times};
 use crate::harness::http::Connection;
-use crate::harness::namespace::LABEL;
+use crate::harness::measure::histogram::{Spread, Times};
 use crate::harness::report::write_json;
 use anyhow::{Context, Result, ensure};
 use flate2::Compression;

@@ -2,11 +2,11 @@
 //! large task.
 
 use crate::args::{Common, Plans};
+use crate::harness::cluster::namespace::LABEL;
 use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::load::task;
-use crate::harness::namespace::LABEL;
 use crate::harness::report::write_json;
-use crate::harness::worker::lease_request;
+use crate::harness::workers::worker::lease_request;
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use moso_client::v1::act_request::Action;

@@ -3,14 +3,14 @@
 
 use crate::args::{Common, Replay};
 use crate::harness::cluster::Target;
-use crate::harness::holder::{JobPlan, Plan, hold};
 use crate::harness::ledger::Ending;
 use crate::harness::load::{make_queues, task};
 use crate::harness::mark::{Bodies, Mark};
-use crate::harness::monitor::Monitor;
+use crate::harness::measure::monitor::Monitor;
 use crate::harness::outcome::{Outcome, conclude, report_on};
 use crate::harness::report::Report;
 use crate::harness::run::Run;
+use crate::harness::workers::holder::{JobPlan, Plan, hold};
 use anyhow::{Result, ensure};
 use moso_bench::swf;
 use moso_bench::workload::{self, Workload};

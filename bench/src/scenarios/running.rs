@@ -1,19 +1,19 @@
 //! `running`: workers hold jobs with heartbeats, to measure what they cost the nodes.
 
 use crate::args::{Common, Running};
-use crate::harness::access::Access;
 use crate::harness::cluster::Target;
-use crate::harness::fleet::{self, Handlers};
-use crate::harness::holder::{Plan, hold};
-use crate::harness::holders::{Holders, hold_with};
-use crate::harness::lease_check::Checks;
+use crate::harness::cluster::access::Access;
 use crate::harness::ledger::Ending;
 use crate::harness::load::{Load, finish_all, make_queues, queue_names, submit_all};
 use crate::harness::mark::Bodies;
-use crate::harness::monitor::Monitor;
+use crate::harness::measure::monitor::Monitor;
 use crate::harness::outcome::{Outcome, conclude, report_on};
 use crate::harness::report::Report;
 use crate::harness::run::Run;
+use crate::harness::workers::fleet::{self, Handlers};
+use crate::harness::workers::holder::{Plan, hold};
+use crate::harness::workers::holders::{Holders, hold_with};
+use crate::harness::workers::lease_check::Checks;
 use crate::scenarios::failover::{self, FailoverTest};
 use crate::scenarios::lifecycle::rate;
 use anyhow::{Result, ensure};

@@ -2,13 +2,13 @@
 
 use crate::args::{Common, Shares};
 use crate::harness::cluster::{Target, on_cluster};
-use crate::harness::holder::{Plan, hold};
 use crate::harness::ledger::Ending;
 use crate::harness::load::{make_queues, task};
 use crate::harness::mark::{Bodies, Mark};
 use crate::harness::picture::{self, Panel};
 use crate::harness::report::write_json;
 use crate::harness::run::Run;
+use crate::harness::workers::holder::{Plan, hold};
 use anyhow::{Context, Result, ensure};
 use moso_bench::swf;
 use moso_client::v1::{CountRequest, TaskSpec};

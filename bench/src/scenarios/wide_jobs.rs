@@ -7,7 +7,7 @@ use crate::args::{Common, WideJobs};
 use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::load::task;
 use crate::harness::report::write_json;
-use crate::harness::worker::labelled_worker;
+use crate::harness::workers::worker::labelled_worker;
 use anyhow::{Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use moso_client::v1::{Needs, Resources, TaskSpec};

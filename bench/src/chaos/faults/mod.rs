@@ -9,8 +9,8 @@ pub(super) use members::{add_nodes, await_parts};
 
 use super::site::Site;
 use crate::args::FaultKind;
-use crate::harness::links::LinkState;
-use crate::harness::metrics::Metrics;
+use crate::harness::cluster::links::LinkState;
+use crate::harness::cluster::metrics::Metrics;
 use anyhow::{Context, Result, bail};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;

@@ -4,7 +4,7 @@ use super::table::Tables;
 use super::{folder, limits};
 use crate::args::{Common, Compare};
 use crate::compare::servers::{Servers, bare, bare_alone, nats, postgres, rabbitmq, redis};
-use crate::harness::meter::Meter;
+use crate::harness::measure::meter::Meter;
 use anyhow::{Context, Result, ensure};
 use moso_client::Client;
 use moso_local::{LocalCluster, LocalOptions};

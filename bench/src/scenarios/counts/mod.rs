@@ -8,9 +8,9 @@ mod callgrind;
 
 use crate::args::{Common, Counts};
 use crate::harness::cluster::Target;
+use crate::harness::cluster::metrics::Metrics;
 use crate::harness::load::{Load, finish_all, make_queues, queue_names};
 use crate::harness::mark::Bodies;
-use crate::harness::metrics::Metrics;
 use crate::harness::report::write_json;
 use crate::harness::run::Run;
 use anyhow::{Context, Result, ensure};

@@ -11,13 +11,13 @@ mod report;
 mod traffic;
 
 use crate::args::{Common, Maintenance};
-use crate::harness::access::{Access, operator_command, program, timed};
-use crate::harness::bystanders::Bystanders;
+use crate::harness::cluster::access::{Access, operator_command, program, timed};
 use crate::harness::cluster::{bytes_in, set_drain, shard_table};
 use crate::harness::load::{Load, submit_all};
 use crate::harness::mark::Bodies;
 use crate::harness::report::write_json;
 use crate::harness::run::Run;
+use crate::harness::workers::bystanders::Bystanders;
 use anyhow::{Context, Result, bail, ensure};
 use moso_client::{Client, ClientOptions, Code, Error};
 use moso_local::{LocalCluster, LocalOptions};

@@ -1,8 +1,8 @@
 //! Users during a maintenance run: they submit single jobs and query them at a fixed rate, through the client with
 //! default options. Any error that the client returns counts as a failure.
 
-use crate::harness::access::Access;
-use crate::harness::histogram::{Spread, Times};
+use crate::harness::cluster::access::Access;
+use crate::harness::measure::histogram::{Spread, Times};
 use anyhow::{Context, Result};
 use moso_client::v1::TaskSpec;
 use moso_client::{Client, Job, JobOutcome, Submission, Worker, WorkerHandle, WorkerReport};

@@ -14,13 +14,13 @@ mod tally;
 
 use crate::args::{Common, Overload};
 use crate::harness::cluster::client_options;
-use crate::harness::histogram::Step;
-use crate::harness::holder::{Plan as HolderPlan, hold};
 use crate::harness::ledger::Ending;
 use crate::harness::load::{Load, submit_all};
 use crate::harness::mark::{Bodies, MARK_BYTES};
+use crate::harness::measure::histogram::Step;
 use crate::harness::report::write_json;
 use crate::harness::run::Run;
+use crate::harness::workers::holder::{Plan as HolderPlan, hold};
 use anyhow::{Context, Result, bail, ensure};
 use caller::{Caller, Reply, Requests, read_reply};
 use crowd::{Behaviour, Crowd, Plan};

@@ -1,6 +1,6 @@
 //! What the nodes use and refuse, by their metrics.
 
-use crate::harness::metrics::Metrics;
+use crate::harness::cluster::metrics::Metrics;
 use anyhow::{Context, Result};
 use moso_local::LocalCluster;
 use serde::Serialize;

@@ -2,7 +2,7 @@
 
 use super::nodes::Memory;
 use super::tally::Tally;
-use crate::harness::histogram::Spread;
+use crate::harness::measure::histogram::Spread;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;

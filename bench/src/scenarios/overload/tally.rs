@@ -2,7 +2,7 @@
 
 use super::caller::Reply;
 use crate::harness::counter::Counter;
-use crate::harness::histogram::Times;
+use crate::harness::measure::histogram::Times;
 use std::sync::Arc;
 use std::time::Duration;
 

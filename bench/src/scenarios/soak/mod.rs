@@ -6,12 +6,12 @@
 mod report;
 
 use crate::args::{Common, Soak};
-use crate::harness::clock::{Clocks, working_faketime};
+use crate::harness::cluster::clock::{Clocks, working_faketime};
 use crate::harness::cluster::{bytes_in, client_options};
-use crate::harness::histogram::Step;
 use crate::harness::load::{Load, finish_all, make_queues, queue_names};
 use crate::harness::mark::Bodies;
-use crate::harness::meter::{Meter, Used};
+use crate::harness::measure::histogram::Step;
+use crate::harness::measure::meter::{Meter, Used};
 use crate::harness::report::write_json;
 use crate::harness::run::Run;
 use crate::scenarios::latency::{job_count, submit_at_rate};

@@ -3,8 +3,8 @@
 //! The parent writes one line of JSON for each request, and the child answers each with its counts. The child exits when
 //! its standard input is closed.
 
-use crate::harness::access::Access;
-use crate::harness::fleet::{self, Counts, Fleet};
+use crate::harness::cluster::access::Access;
+use crate::harness::workers::fleet::{self, Counts, Fleet};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;

@@ -9,10 +9,10 @@ mod workers;
 pub use host::serve as serve_host;
 
 use crate::args::{Common, Disruption, Survive, name_of};
-use crate::harness::access::Access;
 use crate::harness::check::Count;
+use crate::harness::cluster::access::Access;
+use crate::harness::cluster::links::Links;
 use crate::harness::cluster::{Target, on_target};
-use crate::harness::links::Links;
 use crate::harness::report::write_json;
 use anyhow::{Result, ensure};
 use moso_client::{Client, Submission};

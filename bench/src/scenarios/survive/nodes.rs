@@ -1,8 +1,8 @@
 //! What a run does to the nodes, and what it reads from them.
 
 use crate::args::{Disruption, Survive};
-use crate::harness::access::{operator_command, timed};
-use crate::harness::links::{LinkState, Links};
+use crate::harness::cluster::access::{operator_command, timed};
+use crate::harness::cluster::links::{LinkState, Links};
 use anyhow::{Context, Result, ensure};
 use moso_client::Client;
 use moso_local::LocalCluster;

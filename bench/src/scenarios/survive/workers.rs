@@ -2,10 +2,10 @@
 
 use super::host::{self, Host, Request};
 use crate::args::Survive;
-use crate::harness::access::Access;
-use crate::harness::fleet::Counts;
+use crate::harness::cluster::access::Access;
+use crate::harness::cluster::namespace::LABEL;
 use crate::harness::load::task;
-use crate::harness::namespace::LABEL;
+use crate::harness::workers::fleet::Counts;
 use anyhow::{Context, Result, bail};
 use futures::future::try_join_all;
 use moso_client::Command;

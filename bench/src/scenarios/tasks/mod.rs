@@ -7,8 +7,8 @@ mod site;
 
 use crate::args::{Common, Tasks};
 use crate::harness::cluster::{Target, until_interrupted};
-use crate::harness::histogram::Times;
 use crate::harness::hook::Hook;
+use crate::harness::measure::histogram::Times;
 use crate::harness::report::write_json;
 use anyhow::{Result, ensure};
 use calls::Call;

@@ -1,10 +1,10 @@
 //! The part of the ledger that one worker keeps: the jobs it was given, and its reports until they are answered.
 
-use crate::harness::histogram::Step;
 use crate::harness::ledger::Ending;
 use crate::harness::mark::Mark;
+use crate::harness::measure::histogram::Step;
 use crate::harness::run::Run;
-use crate::harness::worker::heartbeat;
+use crate::harness::workers::worker::heartbeat;
 use anyhow::{Result, bail};
 use moso_client::v1::{ErrorPair, JobResult, LeaseReply, Outcome, ResultAck};
 use moso_client::{Session, Turn};

@@ -1,7 +1,7 @@
 //! Watches a run: a progress bar, the jobs queued, running and ended over time, and what the nodes use.
 
 use crate::args::Common;
-use crate::harness::meter::{Meter, Used};
+use crate::harness::measure::meter::{Meter, Used};
 use crate::harness::run::Run;
 use indicatif::{ProgressBar, ProgressStyle};
 use moso_client::Client;

@@ -31,7 +31,7 @@ impl Access {
         Ok(Access { addresses: cluster.addrs(), credentials })
     }
 
-    /// For the owner of [`task`](super::load::task).
+    /// For the owner of [`task`](crate::harness::load::task).
     pub fn submitter(cluster: &LocalCluster) -> Result<Access> {
         Access::new(cluster, "bench", Role::Submitter)
     }

@@ -1,11 +1,11 @@
 //! The workers of `running`, and how to tell that their leases are confirmed.
 
-use crate::harness::fleet::Handlers;
-use crate::harness::histogram::Step;
-use crate::harness::lease_check::Checks;
 use crate::harness::ledger::Ending;
 use crate::harness::mark::Mark;
+use crate::harness::measure::histogram::Step;
 use crate::harness::run::Run;
+use crate::harness::workers::fleet::Handlers;
+use crate::harness::workers::lease_check::Checks;
 use anyhow::{Result, ensure};
 use moso_client::v1::Outcome;
 use moso_client::{Job, Worker};

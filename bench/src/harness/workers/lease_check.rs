@@ -1,7 +1,7 @@
 //! After nodes were killed, every holder asks the leaders to confirm each of its leases, as fast as they answer.
 
 use crate::harness::counter::Counter;
-use crate::harness::worker::heartbeat;
+use crate::harness::workers::worker::heartbeat;
 use moso_client::v1::Heartbeat;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! Healthy workers whose jobs no fault of the nodes may interrupt. Half of their slots have jobs that last for the whole
 //! run, and short jobs pass through the others.
 
-use crate::harness::access::Access;
 use crate::harness::check::Count;
-use crate::harness::fleet::{self, Fleet, Interruption};
+use crate::harness::cluster::access::Access;
 use crate::harness::load::task;
+use crate::harness::workers::fleet::{self, Fleet, Interruption};
 use anyhow::{Context, Result, ensure};
 use moso_client::v1::TaskSpec;
 use moso_client::{Client, ClientOptions, Job, Submission};

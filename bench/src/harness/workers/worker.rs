@@ -2,7 +2,7 @@
 //! one breaks. `moso_client::Worker` runs a task per job; here one [`Work`] decides for all of them, so that a load
 //! generator can hold a million.
 
-use crate::harness::namespace::LABEL;
+use crate::harness::cluster::namespace::LABEL;
 use anyhow::{Context, Result};
 use moso_client::v1::{Heartbeat, HeartbeatReply, LeaseReply, LeaseRequest, NodeFrame, ResultAck};
 use moso_client::{Error, Session, Turn};

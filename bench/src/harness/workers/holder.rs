@@ -1,11 +1,11 @@
 //! A worker that holds many jobs at once, and sends heartbeats until each job's time is over.
 
-use crate::harness::account::{Account, Held, LEASE_WAIT_MS};
-use crate::harness::lease_check::{Checks, LeaseCheck};
 use crate::harness::ledger::Ending;
 use crate::harness::mark::Mark;
 use crate::harness::run::Run;
-use crate::harness::worker::{Work, drive, heartbeat, lease_request};
+use crate::harness::workers::account::{Account, Held, LEASE_WAIT_MS};
+use crate::harness::workers::lease_check::{Checks, LeaseCheck};
+use crate::harness::workers::worker::{Work, drive, heartbeat, lease_request};
 use anyhow::{Context, Result};
 use moso_client::v1::{Heartbeat, HeartbeatReply, JobResult, LeaseReply, ResultAck};
 use moso_client::{NodeRef, Session, SessionOptions, Turn};

@@ -1,13 +1,19 @@
 //! The cluster that a command runs against: a running one, or local processes started for it.
 
+pub mod access;
+pub mod clock;
+pub mod links;
+pub mod metrics;
+pub mod namespace;
+
 use crate::args::Common;
-use crate::harness::access::Access;
 use crate::harness::counter::Counter;
-use crate::harness::namespace::Namespace;
+use access::Access;
 use anyhow::{Context, Result, anyhow};
 use moso_client::{Client, ClientOptions, Code, Error, TlsOptions, Token};
 use moso_local::{LocalCluster, LocalOptions};
 use moso_proto::object::{Node, ShardTable, kind};
+use namespace::Namespace;
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 use rand::{Rng, SeedableRng, rngs::StdRng};

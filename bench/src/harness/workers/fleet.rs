@@ -1,6 +1,6 @@
 //! The client crate's `Worker`s, as users run them, and a record of whether their jobs ran undisturbed.
 
-use crate::harness::worker::labelled_worker;
+use crate::harness::workers::worker::labelled_worker;
 use anyhow::{Context as _, Result, bail};
 use moso_client::{Client, Job, JobOutcome, Stop, Worker, WorkerReport};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};

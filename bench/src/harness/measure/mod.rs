@@ -1,0 +1,6 @@
+//! Measures latencies, gaps in dispatch, and the resources that the nodes use.
+
+pub mod flow;
+pub mod histogram;
+pub mod meter;
+pub mod monitor;
