@@ -32,8 +32,9 @@ use tracing_subscriber::EnvFilter;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// RabbitMQ's client logs an error when it asks whether a queue exists and it does not.
-const LOG: &str = "warn,lapin=off";
+/// RabbitMQ's client logs an error when it asks whether a queue exists and it does not. Workers warn whenever a fault
+/// makes them reconnect.
+const LOG: &str = "warn,lapin=off,moso_client::worker::run::link=error";
 
 fn main() -> ExitCode {
     let cli = Cli::parse();

@@ -57,7 +57,9 @@ pub(super) async fn read(client: &Client, load: &Load) -> Result<()> {
         let JobView { job_id: job, task_id: task, state, attempt, session, worker, .. } = job;
         // A secure cluster records a keyed hash of the session's number, and puts the user before the worker's name.
         let known = worker.split_once(':').and_then(|(_, name)| load.sessions.lock().get(name).copied());
-        let session = known.unwrap_or(session);
+        // A success that arrives after its lease has expired is recorded without the name.
+        let is_unknown = worker.is_empty() && client.options().tls.is_some();
+        let session = if is_unknown { 0 } else { known.unwrap_or(session) };
         history.add(What::FoundJob { job, task, state, attempt, session });
     };
     list(queue, jobs, found).await.context("jobs")

@@ -96,7 +96,7 @@ pub enum What {
     FaultOver { fault: u32 },
     // A task listed at the end. `finished` is its own count.
     FoundTask { task: u64, submission: Option<SubmissionId>, first_job: u64, jobs: u32, finished: u32 },
-    // A job listed at the end, with the attempt and session recorded for it.
+    // A job listed at the end, with the attempt and session recorded for it. Session 0 is unknown.
     FoundJob { job: u64, task: u64, state: String, attempt: u32, session: u64 },
 }
 

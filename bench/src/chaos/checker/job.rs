@@ -222,13 +222,14 @@ impl JobRecord {
             return;
         }
         let success = |report: &&Report| report.outcome == Outcome::Finished;
+        let is_end = |attempt: &Attempt| attempt == end || end.session == 0 && attempt.number == end.number;
         match self.accepted.iter().find(success) {
-            Some(Report { attempt, .. }) if attempt != end => {
+            Some(Report { attempt, .. }) if !is_end(attempt) => {
                 let text = format!("job {job} ended by {end}, but {attempt} was acknowledged");
                 verdict.broke(Rule::ForeignEnd, *ns, text);
             }
             Some(_) => {}
-            None if self.reports.iter().filter(success).any(|report| report.attempt == *end) => {
+            None if self.reports.iter().filter(success).any(|report| is_end(&report.attempt)) => {
                 verdict.successes_unseen += 1;
             }
             None => {

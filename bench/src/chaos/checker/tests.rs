@@ -184,6 +184,8 @@ fn every_job_ends_as_a_success() {
 fn the_recorded_end_is_the_acknowledged_one() {
     let story = || Story::submitted().lease(A, 1);
     assert_eq!(story().finish(A, 1).found(1, B).broken(), [Rule::ForeignEnd], "another session");
+    assert_eq!(story().finish(A, 1).found(1, 0).broken(), [], "an unknown session");
+    assert_eq!(story().finish(A, 1).found(2, 0).broken(), [Rule::ForeignEnd], "another attempt");
     assert_eq!(story().found(1, A).broken(), [Rule::ForeignEnd], "reported by nobody");
     assert_eq!(story().send(A, 1, Outcome::Failed).found(1, A).broken(), [Rule::ForeignEnd], "a failure reported");
     let verdict = check(&story().send(A, 1, Outcome::Finished).found(1, A).events);
