@@ -291,6 +291,19 @@ async fn a_node_that_stops_is_left() {
 }
 
 #[tokio::test]
+async fn a_worker_renews_its_leases_before_it_leaves_a_node() {
+    let (mut a, mut b) = (Node::start().await, Node::start().await);
+    describe(&[&a, &b], 0);
+    let _running = start(&a, 1, |_| std::future::pending()).await;
+    let mut old = a.accept().await;
+    let request = old.recv_when(|frame| frame.lease.is_some()).await;
+    old.send(NodeFrame { drain: true, ..leases_for(&request, vec![lease(1, LONG_MS, LONG_MS)]) }).await;
+    assert_eq!(old.recv_when(|frame| frame.heartbeat.is_some()).await.heartbeat.unwrap().jobs, [1]);
+    // It moves although the node does not answer.
+    assert_eq!(b.accept().await.recv_when(|frame| frame.heartbeat.is_some()).await.heartbeat.unwrap().jobs, [1]);
+}
+
+#[tokio::test]
 async fn an_idle_worker_ends_without_its_cluster() {
     let mut node = Node::start().await;
     let running = start(&node, 1, |_| async { JobOutcome::finished() }).await;

@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 const STREAM_SHORT: Duration = Duration::from_secs(2);
 /// A move to another node that takes no longer than this does not restart the idle timeout.
 const MOVE_MAX: Duration = Duration::from_secs(1);
+/// A stopping node serves its streams for three more seconds.
+const LAST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a worker asks its node for the others, at most. They may all have been replaced by the time that it needs one.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -27,8 +29,18 @@ impl Run {
         }
     }
 
-    pub(super) fn move_if_unconfirmed(&mut self, now: Instant) {
-        if self.connecting.is_none() && self.doubt.leave_at().is_some_and(|at| at <= now) {
+    /// The worker renews its leases before it moves. The other nodes may be slow to accept it, because all workers of
+    /// this node arrive at once, and in a rolling restart it may have to move again.
+    pub(super) fn on_dismissal(&mut self, now: Instant) {
+        tracing::info!(node = self.session.node(), "the node asks this worker to move to another");
+        self.heartbeat_at = now;
+        self.move_at.get_or_insert(if self.held.is_empty() { now } else { now + LAST_HEARTBEAT_TIMEOUT });
+    }
+
+    pub(super) fn move_if_due(&mut self, now: Instant) {
+        if self.move_at.is_some_and(|at| at <= now) {
+            self.reconnect(now);
+        } else if self.connecting.is_none() && self.doubt.leave_at().is_some_and(|at| at <= now) {
             tracing::warn!(node = self.session.node(), "the node does not confirm heartbeats; trying another");
             self.worker.client.pool().leave(self.session.node(), now);
             self.reconnect(now);
@@ -37,7 +49,7 @@ impl Run {
 
     /// Replaces the current stream.
     pub(super) fn reconnect(&mut self, now: Instant) {
-        self.disconnected_at = now;
+        (self.disconnected_at, self.move_at) = (now, None);
         if now.duration_since(self.connected_at) >= STREAM_SHORT {
             self.reconnect_backoff.reset();
         }

@@ -54,7 +54,8 @@ const HEARTBEAT_IDLE: Duration = Duration::from_secs(15);
 /// How soon a worker reports that a new job runs, if it has only this many jobs: heartbeats list all of them.
 const REPORT: Duration = Duration::from_secs(1);
 const REPORT_JOBS_MAX: usize = 64;
-/// When to repeat a complete heartbeat that some shard could not process.
+/// When to repeat a complete heartbeat that some shard could not process. The pause doubles, because the node may
+/// be busy with a crowd of workers that have moved.
 const SETTLE_AGAIN: Duration = Duration::from_secs(1);
 /// Random deviation from the heartbeat interval, so that workers do not send at the same time.
 const JITTER: f64 = 0.1;
@@ -79,6 +80,9 @@ pub(super) struct Run {
     connected_at: Instant,
     disconnected_at: Instant,
     refresh_at: Instant,
+    /// When to leave a node that has asked for that, if it does not answer the last heartbeat.
+    move_at: Option<Instant>,
+    settle_pause: Duration,
     doubt: Doubt,
     held: Held,
     /// The held jobs that have not started.
@@ -152,6 +156,8 @@ impl Run {
             connected_at: now,
             disconnected_at: now,
             refresh_at: link::next_refresh(now),
+            move_at: None,
+            settle_pause: SETTLE_AGAIN,
             doubt: Doubt::default(),
             starting: Vec::new(),
             delayed: VecDeque::new(),
@@ -183,7 +189,7 @@ impl Run {
 
     pub async fn until_drained(mut self) -> Result<WorkerReport> {
         while !self.is_done() {
-            self.move_if_unconfirmed(Instant::now());
+            self.move_if_due(Instant::now());
             self.refresh_nodes_if_due(Instant::now());
             self.send_turn(Instant::now()).await;
             self.leave_if_due(Instant::now());
@@ -268,7 +274,7 @@ impl Run {
         if self.connecting.is_some() {
             return wake;
         }
-        self.doubt.leave_at().into_iter().for_each(&mut due);
+        self.doubt.leave_at().into_iter().chain(self.move_at).for_each(&mut due);
         if self.session.room() < ROOM_MIN {
             due(now + ROOM_WAIT);
             return wake;
@@ -405,7 +411,13 @@ impl Run {
             if !reply.unknown.is_empty() {
                 self.heartbeat_at = self.heartbeat_at.min(now + self.doubt.unknown().max(SETTLE_AGAIN));
             } else if self.session.settles() && !reply.settled {
-                self.heartbeat_at = self.heartbeat_at.min(now + SETTLE_AGAIN);
+                self.heartbeat_at = self.heartbeat_at.min(now + self.settle_pause);
+                self.settle_pause = HEARTBEAT_IDLE.min(self.settle_pause * 2);
+            } else {
+                self.settle_pause = SETTLE_AGAIN;
+            }
+            if reply.seq != 0 {
+                self.move_at = self.move_at.map(|_| now);
             }
         }
         if let Some(reply) = frame.lease {
@@ -424,8 +436,7 @@ impl Run {
             self.leave(if leave.at_once { Leaving::Stopped } else { Leaving::Drained });
         }
         if frame.drain {
-            tracing::info!(node = self.session.node(), "the node asks this worker to move to another");
-            self.reconnect(now);
+            self.on_dismissal(now);
         }
     }
 

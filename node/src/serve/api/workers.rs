@@ -34,7 +34,7 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -43,6 +43,9 @@ use tonic::{Request, Response, Status, Streaming};
 const SEND_QUEUE: usize = 4;
 /// Maximum jobs in one heartbeat.
 const BEATS_MAX: usize = 100_000;
+/// Maximum heartbeats that ask every shard for lost leases at the same time. Further ones only renew their leases, and
+/// their workers ask again later. Otherwise the workers of a stopped node would crowd out each other's heartbeats.
+const SETTLING_MAX: usize = 8;
 
 /// A frame to a worker.
 struct Out {
@@ -66,6 +69,7 @@ pub struct WorkersApi {
     dispatcher: Arc<Dispatcher>,
     sessions: Arc<Sessions>,
     gate: Arc<Gate>,
+    settling: Arc<Semaphore>,
 }
 
 impl WorkersApi {
@@ -76,7 +80,7 @@ impl WorkersApi {
         sessions: Arc<Sessions>,
         gate: Arc<Gate>,
     ) -> Self {
-        WorkersApi { router, guard, dispatcher, sessions, gate }
+        WorkersApi { router, guard, dispatcher, sessions, gate, settling: Arc::new(Semaphore::new(SETTLING_MAX)) }
     }
 }
 
@@ -314,7 +318,7 @@ impl Session {
         }
         if let Some(heartbeat) = frame.heartbeat {
             let bytes = heartbeat.encoded_len();
-            parts.push(self.heartbeat(heartbeat, measured(frame.measures)?)?, bytes);
+            parts.push(self.heartbeat(heartbeat, measured(frame.measures)?, frame.drained)?, bytes);
         }
         if let Some(request) = frame.lease {
             // A new request replaces the previous one.
@@ -339,6 +343,7 @@ impl Session {
         &self,
         heartbeat: v1::Heartbeat,
         mut measured: Measured,
+        is_last: bool,
     ) -> Result<impl Future<Output = v1::NodeFrame> + use<>, Fault> {
         let v1::Heartbeat { seq, jobs, attempts, phases, settled_request } = heartbeat;
         if jobs.len() != attempts.len() || (!phases.is_empty() && phases.len() != jobs.len()) {
@@ -358,6 +363,8 @@ impl Session {
             }
         }
         let settled = (settled_request != 0).then_some(settled_request as u32);
+        let permit = settled.and_then(|_| self.api.settling.clone().try_acquire_owned().ok());
+        let settled = settled.filter(|_| permit.is_some() || is_last);
         if settled.is_some() {
             // Shards without a job in this heartbeat may have leased jobs that the session does not know about.
             for slot in self.api.router.node_state.shards.iter() {
@@ -366,6 +373,7 @@ impl Session {
         }
         let (router, session, connection) = (self.api.router.clone(), self.number, self.connection.clone());
         Ok(async move {
+            let _permit = permit;
             reply.settled = settled.is_some();
             let asked = by_shard.into_iter().map(|(shard, beats)| {
                 let (router, (measured, waits)) = (&router, measured.remove(&shard).unwrap_or_default());
