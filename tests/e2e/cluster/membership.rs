@@ -225,7 +225,7 @@ async fn all_nodes_are_upgraded_one_by_one_and_no_request_fails() {
     assert!(!ended.success(), "{ended}");
     let said = cluster.nodes.log_tail(3);
     // A release with an older format stops earlier, at its state.
-    let reason = if std::env::var_os("MOSO_RELEASED").is_some() && old_level < LEVEL {
+    let reason = if std::env::var_os("MOSO_RELEASED").is_some() && old_level < moso_proto::level::STEPS {
         "this version reads up to"
     } else {
         "moso-node: the cluster uses features that this version does not support"
