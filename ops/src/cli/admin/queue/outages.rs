@@ -17,6 +17,8 @@ use std::time::Duration;
 
 /// A downtime stays on record for the longest possible lease after its end, because workers have that long to report.
 const KEPT_MS: u64 = 86_400_000;
+/// A longer downtime is probably a typing error, and no dead worker's job would be retried during it.
+const DAYS_MAX: u64 = 30;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("length").required(true))]
@@ -70,6 +72,12 @@ impl DowntimeArgs {
         };
         if until_ms <= from_ms.max(now_ms) {
             return Err(format!("the downtime would end at {}: give a later end", text::time(until_ms)));
+        }
+        let days = (until_ms - from_ms).div_ceil(86_400_000);
+        if days > DAYS_MAX {
+            return Err(format!(
+                "the downtime would last {days} days, but the limit is {DAYS_MAX}: give an earlier end (m means minutes, M months)"
+            ));
         }
         all.retain(|down| down.from_ms != from_ms);
         all.push(Downtime::new(from_ms, until_ms, self.reason.clone().unwrap_or_default()));
@@ -126,5 +134,6 @@ mod tests {
         assert_eq!(after(None, None, (false, true)).unwrap(), [1..2, 10..20]);
         assert_eq!(after(Some(22), Some(25), (false, false)).unwrap(), [1..2, 10..20, 22..25, 30..40]);
         assert!(after(None, Some(3), (false, false)).is_err());
+        assert!(after(None, Some(31 * 86_400_000), (false, false)).unwrap_err().contains("31 days"));
     }
 }
