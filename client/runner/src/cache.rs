@@ -31,6 +31,11 @@ impl<T> Default for Recent<T> {
 }
 
 impl<T: Clone> Recent<T> {
+    /// Forgets the values, except those that are being made.
+    pub fn clear(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|(_, cell)| !cell.initialized());
+    }
+
     pub async fn get(&self, name: &str, make: impl Future<Output = Result<T>>) -> Result<T> {
         let cell = {
             let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,6 +84,11 @@ impl TaskCache {
             Ok(folder)
         };
         self.folder.get_or_try_init(make).await.map(|held| &held.path)
+    }
+
+    /// Deletes the archives that no job is using.
+    pub fn free_space(&self) {
+        self.bundles.clear();
     }
 
     pub async fn manifest(&self, name: &str) -> Result<Arc<Manifest>> {

@@ -44,6 +44,11 @@ pub struct Images {
 }
 
 impl Images {
+    /// Deletes the images that no job is using.
+    pub fn free_space(&self) {
+        self.by_task.clear();
+    }
+
     /// This machine's copy of a task's image. `pull` writes it to a path. With `None`, the runtime should get the address:
     /// either there is no room for a copy, or the runtime will report a mistake in the address as the job's failure.
     ///
@@ -95,7 +100,9 @@ fn has_pulled(ended: Ended) -> io::Result<bool> {
 
 fn is_temporary(message: &str) -> bool {
     let is_busy = |word: &str| matches!(word.trim_end_matches(':').parse(), Ok(429 | 500..=599));
-    message.split(' ').any(is_busy) || TEMPORARY.iter().any(|part| message.to_lowercase().contains(part))
+    message.split(' ').any(is_busy)
+        || crate::shortage::says_disk_is_full(message)
+        || TEMPORARY.iter().any(|part| message.to_lowercase().contains(part))
 }
 
 fn identity(image: &Path) -> Option<(u64, Vec<u8>)> {

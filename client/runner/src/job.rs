@@ -9,7 +9,7 @@ use crate::outage::{may_go_on, suspend_when_unconfirmed, while_confirmed};
 use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
 use crate::process::suspension::Suspension;
 use crate::process::{Cause, Ended, Process};
-use crate::shortage::{cannot_start, is_shortage};
+use crate::shortage::{cannot_start, is_shortage, says_disk_is_full};
 use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
 use moso_client::{Client, Code, Command, Job, JobOutcome, Phase, StagedCommand, Stop};
@@ -38,6 +38,10 @@ pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
     };
     ended.unwrap_or_else(|failure| {
         let reason = failure.result().errors.first().map_or("", |error| &error.text);
+        if says_disk_is_full(reason) {
+            host.cache.free_space();
+            host.images.free_space();
+        }
         (host.listener)(match failure.outcome() {
             Outcome::Released => Event::NotStarted { job: &job, reason },
             _ => Event::Failed { job: &job, reason },
@@ -126,6 +130,7 @@ impl Host {
         if !may_go_on(job).await {
             return Ok(JobOutcome::cancelled());
         }
+        let _descriptors = stage.reserve_descriptors().map_err(JobOutcome::not_started)?;
         job.set_phase(Phase::Running);
         let attempt = self.run_staged(job, &stage).await;
         let has_succeeded = attempt.as_ref().is_ok_and(|outcome| outcome.outcome() == Outcome::Finished);
@@ -146,7 +151,10 @@ impl Host {
                 Process::new(&command).guard(guard).memory(self.memory.watch(0, guard)).wall_time(PULL_TIMEOUT);
             let process =
                 scratch.iter().fold(process, |process, scratch| process.env("TMPDIR", scratch.path.display()));
-            process.run(std::future::pending()).await
+            job.set_waits(Some(&format!("pulling the image {source}")));
+            let pulled = process.run(std::future::pending()).await;
+            job.set_waits(None);
+            pulled
         };
         let image = Box::pin(self.images.get(job.task, source, &self.cache, pull)).await;
         let image = image.map_err(|error| JobOutcome::not_started(error.to_string()))?;

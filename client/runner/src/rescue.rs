@@ -18,7 +18,10 @@ pub fn keep(folders: &[impl AsRef<Path>]) -> Vec<(PathBuf, Vec<PathBuf>)> {
         let gone = list.lines().map(Path::new).filter(|input| !input.starts_with(own)).find(is_gone)?;
         let keep_one = |folder: &Path| {
             let kind = if folder == own { "job" } else { "kept" };
-            let to = folder.parent()?.with_file_name(format!(".moso-{kind}-{}", folder.file_name()?.display()));
+            let (parent, name) = (folder.parent()?, folder.file_name()?.to_str()?);
+            let places =
+                [name.split('-').next()?, name].map(|name| parent.with_file_name(format!(".moso-{kind}-{name}")));
+            let to = places.into_iter().find(|place| !place.exists())?;
             let mut names = fs::read_dir(folder).ok()?.flatten().map(|entry| entry.file_name());
             let has_files = names.any(|name| folder != own || name == "out" || name == "files");
             (has_files && fs::rename(folder, &to).is_ok()).then_some(to)

@@ -349,6 +349,7 @@ impl Runner {
         let shared = host.clone();
         tokio::select! {
             report = worker.run(move |job| Box::pin(job::run(job, shared.clone()))) => Ok(report?),
+            never = crate::shortage::keep_a_thread() => match never {},
             never = host.interpreters.tend() => match never {},
         }
     }

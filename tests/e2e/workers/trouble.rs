@@ -124,3 +124,64 @@ async fn jobs_wait_for_a_registry_without_losing_an_attempt_and_share_one_pull()
     assert_eq!(cluster.ended_task(task["task_id"].as_u64().unwrap()).await.state, "done");
     assert_eq!(fs::read_to_string(path("pulls")).unwrap(), "docker://a/b\n");
 }
+
+/// Submits to the queue `Q` from the cluster's directory, and returns the task.
+async fn submit(cluster: &Cluster, options: &str, script: &str) -> u64 {
+    let mut submit = Command::new(program("moso"));
+    submit.args(["--json", "--connect", &cluster.nodes.addrs()[0], "submit", "--queue=Q", "--max-attempts=1"]);
+    submit.args(options.split(' ')).args(["--", "sh", "-c", script]).current_dir(cluster.nodes.folder());
+    run(&mut submit).await.json()["task_id"].as_u64().unwrap()
+}
+
+#[tokio::test]
+async fn jobs_with_output_files_wait_for_descriptors() {
+    let (cluster, scratch) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    cluster.queue("Q").await;
+    let files =
+        format!("--count=12 --stdout=logs/ --stderr=logs/ --output=file:{}/out", cluster.nodes.folder().display());
+    let task = submit(&cluster, &files, "sleep 0.5; : > {output}").await;
+    let options = format!("--slots 16 --scratch {}", scratch.path().display());
+    let _worker = Program::start(&mut worker_after("ulimit -n 100", &cluster, &options));
+    assert_eq!(cluster.ended_task(task).await.state, "done");
+    assert!(fs::read_dir(scratch.path()).unwrap().count() <= 17, "a directory for each slot, and the worker's");
+}
+
+/// A restored cluster repeats attempt numbers in the same way as these two do.
+#[tokio::test]
+async fn attempts_with_the_same_number_do_not_share_an_output() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, mut running) = (directory.path().display(), Vec::new());
+    for name in ["old", "new"] {
+        let cluster = Cluster::start_with(moso_local::LocalOptions { nodes: 1, shards: 1, ..Default::default() }).await;
+        cluster.queue("Q").await;
+        let script = format!("echo {name} >> {{output}}; touch {path}/{name}; [ {name} = new ] || sleep 600");
+        let task = submit(&cluster, &format!("--output=file:{path}/out/{{index}}"), &script).await;
+        let worker = Program::start(&mut command(&cluster, "--slots 1"));
+        until("the job has written", async || {
+            let job = cluster.job(task + 1).await;
+            assert!(job.errors.is_empty(), "{job:?}");
+            directory.path().join(name).exists()
+        })
+        .await;
+        running.push((worker, cluster, task));
+    }
+    let (_, cluster, task) = &running[1];
+    assert_eq!((*task, &*cluster.ended_task(*task).await.state), (running[0].2, "done"));
+    assert_eq!(fs::read_to_string(directory.path().join("out/0")).unwrap(), "new\n");
+}
+
+#[needs(root)]
+#[tokio::test]
+async fn cached_archives_make_room_for_the_next_task() {
+    let (cluster, disk) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    cluster.queue("Q").await;
+    let setup = format!("mount -t tmpfs -o size=4M tmpfs {}", disk.path().display());
+    let inner = worker_after(&setup, &cluster, &format!("--slots 1 --scratch {}", disk.path().display()));
+    let _worker = Program::start(Command::new("unshare").args(["--mount", "sh"]).args(inner.as_std().get_args()));
+    for _ in 0..2 {
+        let mut bytes = vec![0; 3 << 19];
+        rand::fill(&mut bytes[..]);
+        fs::write(cluster.nodes.folder().join("sent"), bytes).unwrap();
+        assert_eq!(cluster.ended_task(submit(&cluster, "--send=sent", "true").await).await.state, "done");
+    }
+}

@@ -34,8 +34,11 @@ impl Held {
         let prefix = format!("{kind}{}-", *BOOT);
         let make = |path: &Path| {
             DirBuilder::new().mode(mode).create(path)?;
-            let lock =
-                File::open(path).ok().filter(|lock| !matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock)));
+            let lock = match File::open(path) {
+                Ok(lock) => Some(lock).filter(|lock| !matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock))),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+                Err(error) => return fs::remove_dir(path).and(Err(error)),
+            };
             // Another worker may have taken it for a leftover just now. With this error, another name is tried.
             lock.filter(|_| path.is_dir()).ok_or_else(|| io::Error::from(io::ErrorKind::AlreadyExists))
         };

@@ -13,6 +13,7 @@ use std::{fs, io};
 const MODE: u32 = 0o700;
 /// With less free space, no job is started.
 const FREE_BYTES_MIN: u64 = 1 << 20;
+const FREE_INODES_MIN: u64 = 16;
 /// Stands for a folder that could not be made. With an empty variable, `rm -r $MOSO_SCRATCH/*` would begin at the root.
 pub const MISSING: &str = "/dev/null/no-scratch-folder";
 
@@ -54,10 +55,12 @@ impl Scratches {
     pub fn check_space(&self) -> Result<(), String> {
         // Some file systems report no size at all.
         let space = rustix::fs::statvfs(&self.parent).ok().filter(|space| space.f_blocks > 0);
-        match space.is_some_and(|space| space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN) {
-            true => Err(format!("the scratch directory {} has less than 1 MiB free", self.parent.display())),
-            false => Ok(()),
-        }
+        let lacks = match space {
+            Some(space) if space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN => "less than 1 MiB free",
+            Some(space) if space.f_files > 0 && space.f_favail < FREE_INODES_MIN => "fewer than 16 free inodes",
+            _ => return Ok(()),
+        };
+        Err(format!("no space left: the scratch directory {} has {lacks}", self.parent.display()))
     }
 
     /// Fails if no folder can be made.

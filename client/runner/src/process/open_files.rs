@@ -4,11 +4,14 @@
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 use std::process::Child;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The worker's own connections and files, and those that it opens while it starts a job.
 const OWN: u64 = 48;
 /// A job needs its pipe, its process and the lock on its scratch directory.
 const PER_JOB_MIN: u64 = 3;
+/// Both ends of a pipe, the file twice, and a copy for the new process.
+const PER_STREAM: u64 = 5;
 /// Logs, transfers and idle interpreters need more.
 const PER_JOB_MAX: u64 = 32;
 
@@ -31,6 +34,31 @@ pub fn reserve_for(jobs: u32) -> u32 {
         );
     }
     possible
+}
+
+/// The descriptors that a job may need until its outputs are published. The number of slots allows only for plain jobs.
+pub struct Reservation(u64);
+
+static RESERVED: AtomicU64 = AtomicU64::new(0);
+
+impl Reservation {
+    /// `streams`: how many of `--stdout` and `--stderr` the job has. A job that runs alone may always try.
+    pub fn new(streams: usize, has_outputs: bool) -> Result<Reservation, String> {
+        let own = Reservation(PER_JOB_MIN + streams as u64 * PER_STREAM + u64::from(has_outputs));
+        let others = RESERVED.fetch_add(own.0, Relaxed);
+        match getrlimit(Resource::Nofile).current {
+            Some(limit) if others > 0 && OWN + others + own.0 > limit => Err(format!(
+                "the running jobs need all of the worker's {limit} open files: raise the limit with `ulimit -Hn` or LimitNOFILE="
+            )),
+            _ => Ok(own),
+        }
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        RESERVED.fetch_sub(self.0, Relaxed);
+    }
 }
 
 /// Gives a new process the limit with which the worker was started. Doing that before `exec` would need `fork`, which

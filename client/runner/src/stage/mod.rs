@@ -10,6 +10,7 @@ mod outputs;
 mod streams;
 
 use crate::cache::TaskCache;
+use crate::process::open_files::Reservation;
 use crate::rescue;
 use crate::shortage::is_due_to_shortage;
 use inputs::Inputs;
@@ -78,6 +79,12 @@ impl<'a> Stage<'a> {
             Error::Cluster(cause) if cause.is_retryable() => {
                 JobOutcome::released().error("worker", STAGE_IN, reason(&error))
             }
+            // The message of a failed unpacking leaves out its cause.
+            Error::Io { error: cause, .. }
+                if matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+            {
+                JobOutcome::not_started(format!("no space left: {error}"))
+            }
             _ if is_due_to_shortage(&error) => JobOutcome::not_started(error.to_string()),
             _ => JobOutcome::failed("worker", STAGE_IN, reason(&error)),
         };
@@ -113,6 +120,11 @@ impl<'a> Stage<'a> {
             error if is_due_to_shortage(&error) => JobOutcome::not_started(error.to_string()),
             error => JobOutcome::failed("worker", NOT_RUN, error.to_string()),
         })
+    }
+
+    pub fn reserve_descriptors(&self) -> std::result::Result<Reservation, String> {
+        let streams = self.streams.iter().flat_map(|wanted| &wanted.paths).flatten().count();
+        Reservation::new(streams, !self.outputs.is_empty())
     }
 
     /// The folders in which the job writes its outputs.
@@ -174,7 +186,8 @@ impl<'a> Stage<'a> {
     }
 
     async fn stage_in(&mut self, job: &Job, staged: &StagedCommand) -> Result<()> {
-        let own = self.cache.folder().await?.join(format!("{}.{}", job.id, job.attempt));
+        let parent = self.cache.folder().await?;
+        let own = parent.join(attempt_name(job, parent));
         self.create_temporary(&own)?;
         self.unpack(job, staged, &own).await?;
         let mut targets: Vec<_> = Target::of_merge(staged)?.into_iter().map(|target| (None, target)).collect();
@@ -199,7 +212,7 @@ impl<'a> Stage<'a> {
             let may_collide = staged.reads_outputs && staged.merges_to.is_none() && !target.tells_inputs_apart();
             let input = self.inputs.files.first().filter(|_| may_collide).map_or("", |input| &input.path);
             let writer = Writer::of(staged).job(&[&name, input]);
-            let written = self.prepare_output(job, &target, &own)?.join(&name);
+            let written = self.prepare_output(&target, &own)?.join(&name);
             self.outputs.push(Output {
                 label,
                 written,
@@ -265,7 +278,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Returns the folder in which the job writes.
-    fn prepare_output(&mut self, job: &Job, target: &Target, own: &Path) -> Result<PathBuf> {
+    fn prepare_output(&mut self, target: &Target, own: &Path) -> Result<PathBuf> {
         match target.local_folder() {
             // Outputs for different servers may have the same name.
             None => create(own.join(format!("out/{}", self.outputs.len()))),
@@ -274,7 +287,7 @@ impl<'a> Stage<'a> {
                 Err(Error::Refused(text + ": this machine may lack a file system"))
             }
             Some(folder) => {
-                let folder = folder.join(HIDDEN).join(format!("{}.{}", job.id, job.attempt));
+                let folder = folder.join(HIDDEN).join(own.file_name().unwrap_or_default());
                 self.create_temporary(&folder).map(|()| folder)
             }
         }
@@ -401,11 +414,21 @@ fn note(what: &str, paths: impl IntoIterator<Item = PathBuf>) -> Option<String> 
     (!names.is_empty()).then(|| format!("{what}: {}{more}", names.join(", ")))
 }
 
+/// The name of an attempt's directories, which ends with the random part of the worker's own. A restored cluster repeats
+/// attempt numbers, and a worker of the old cluster may still be writing.
+fn attempt_name(job: &Job, worker_directory: &Path) -> String {
+    let worker = worker_directory.to_string_lossy();
+    format!("{}.{}-{}", job.id, job.attempt, worker.rsplit('-').next().unwrap_or_default())
+}
+
 /// Deletes what earlier attempts have left, whose workers are lost.
 fn remove_older(hidden: &Path, job: &Job) {
     let prefix = format!("{}.", job.id);
     for entry in fs::read_dir(hidden).into_iter().flatten().flatten() {
-        let attempt = entry.file_name().to_str().and_then(|name| name.strip_prefix(&prefix)?.parse::<u32>().ok());
+        let attempt = entry
+            .file_name()
+            .to_str()
+            .and_then(|name| name.strip_prefix(&prefix)?.split('-').next()?.parse::<u32>().ok());
         if attempt.is_some_and(|attempt| attempt < job.attempt) {
             let _ = remove_folder(&entry.path());
         }
