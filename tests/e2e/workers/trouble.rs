@@ -179,7 +179,7 @@ async fn cached_archives_make_room_for_the_next_task() {
     let inner = worker_after(&setup, &cluster, &format!("--slots 1 --scratch {}", disk.path().display()));
     let _worker = Program::start(Command::new("unshare").args(["--mount", "sh"]).args(inner.as_std().get_args()));
     for _ in 0..2 {
-        let mut bytes = vec![0; 3 << 19];
+        let mut bytes = vec![0; 1_400 << 10];
         rand::fill(&mut bytes[..]);
         fs::write(cluster.nodes.folder().join("sent"), bytes).unwrap();
         assert_eq!(cluster.ended_task(submit(&cluster, "--send=sent", "true").await).await.state, "done");
