@@ -1,5 +1,6 @@
 //! Writes rows to a Parquet file, and reads them back.
 
+use crate::checksum::{self, Summed};
 use crate::error::at;
 use crate::row::Column::{self, Measure, Number, Text, Time};
 use crate::row::{Key, Row, Table, key};
@@ -44,7 +45,7 @@ fn properties(table: Table) -> Arc<WriterProperties> {
         properties = properties.set_column_dictionary_enabled(column.clone(), false);
         properties = properties.set_column_encoding(column, Encoding::DELTA_BINARY_PACKED);
     }
-    Arc::new(properties.build())
+    Arc::new(properties.set_key_value_metadata(Some(vec![checksum::placeholder()])).build())
 }
 
 /// Keeps the system's errors, which may pass. All others are damage.
@@ -62,14 +63,15 @@ fn of_parquet(error: ParquetError) -> io::Error {
 
 /// A file that is being written.
 pub(crate) struct Writer {
-    file: SerializedFileWriter<File>,
+    file: SerializedFileWriter<Summed>,
     table: Table,
     group: Vec<Row>,
 }
 
 impl Writer {
     pub fn new(file: File, table: Table) -> io::Result<Writer> {
-        let file = SerializedFileWriter::new(file, schema(table), properties(table)).map_err(of_parquet)?;
+        let file =
+            SerializedFileWriter::new(Summed::new(file), schema(table), properties(table)).map_err(of_parquet)?;
         Ok(Writer { file, table, group: Vec::new() })
     }
 
@@ -94,7 +96,7 @@ impl Writer {
         if !self.group.is_empty() {
             self.write_group(pace)?;
         }
-        let file = self.file.into_inner().map_err(of_parquet)?;
+        let file = self.file.into_inner().map_err(of_parquet)?.finish()?;
         file.sync_all()?;
         file.metadata()
     }
@@ -138,12 +140,15 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Reads the file's footer.
+    /// Reads the file's footer, and verifies its checksum.
     ///
     /// # Errors
     /// If the file cannot be read, or is damaged.
     pub fn open(path: &Path) -> io::Result<Reader> {
-        let file = File::open(path).and_then(|file| decoded(|| SerializedFileReader::new(file)));
+        let file = File::open(path).and_then(|file| {
+            let reader = decoded(|| SerializedFileReader::new(file.try_clone()?))?;
+            checksum::verify(&file, reader.metadata().file_metadata()).map(|()| reader)
+        });
         Ok(Reader { file: file.map_err(at(path))?, path: path.to_owned() })
     }
 

@@ -24,6 +24,7 @@
 #![warn(missing_docs)]
 
 mod access;
+pub mod checksum;
 mod day;
 mod draft;
 mod error;

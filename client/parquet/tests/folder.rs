@@ -279,3 +279,19 @@ fn other_accounts_are_shut_out_and_the_group_is_not() {
     add(&mut Day::new(path.clone(), 1), 0..1);
     assert_eq!([folder.path(), &path, &path.join(&names(&path)[0])].map(mode), [0o2770, 0o2750, 0o640]);
 }
+
+#[test]
+fn a_flipped_bit_anywhere_in_the_data_is_noticed() {
+    let (_folder, path) = folder();
+    add(&mut Day::new(path.clone(), 1), 0..100);
+    let part = path.join(&names(&path)[0]);
+    let sound = std::fs::read(&part).unwrap();
+    Reader::open(&part).unwrap();
+    let footer = u32::from_le_bytes(sound[sound.len() - 8..][..4].try_into().unwrap()) as usize;
+    for at in (0..sound.len() - 8 - footer).step_by(17) {
+        let mut bytes = sound.clone();
+        bytes[at] ^= 1;
+        std::fs::write(&part, bytes).unwrap();
+        assert_eq!(Reader::open(&part).err().map(|error| error.kind()), Some(io::ErrorKind::InvalidData), "byte {at}");
+    }
+}
