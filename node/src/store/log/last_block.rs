@@ -50,6 +50,12 @@ fn decode<'a>(head: &Head, block: &'a [u8]) -> Option<(usize, &'a [u8])> {
     is_good.then(|| (end as usize - last.len(), last))
 }
 
+/// A position up to which the segment was synced: the end of the older copy, since another write has begun after it.
+pub fn synced_end(head: &Head, file: &[u8]) -> u64 {
+    let end = |at: u64| decode(head, file.get(at as usize..)?.get(..BLOCK)?).map(|(at, last)| (at + last.len()) as u64);
+    PLACES.into_iter().map(end).min().flatten().unwrap_or(0)
+}
+
 /// Puts the copies in a file's head back in their places. Returns the places at which that changed something.
 pub fn restore(head: &Head, file: &mut Vec<u8>) -> Vec<Range<usize>> {
     let blocks = file.chunks(BLOCK).take(PLACES.len());

@@ -13,6 +13,7 @@ mod direct;
 pub mod format;
 mod index;
 mod last_block;
+mod newest;
 mod recover;
 mod segments;
 mod space;

@@ -80,17 +80,18 @@ struct Shard {
 pub fn recover(dir: &Path, access: Access) -> Result<Recovered> {
     let mut recovered = Recovered::default();
     let mut found = heads(dir, access, &mut recovered)?;
-    let Some((number, end, bytes)) = newest(dir, access, &mut found, &mut recovered)? else { return Ok(recovered) };
+    let (recorded, newest) = (super::newest::recorded(dir), newest(dir, access, &mut found, &mut recovered)?);
+    if newest.as_ref().map_or(0, |(number, ..)| *number) < recorded {
+        return Err(missing(dir, recorded));
+    }
+    let Some((number, end, bytes)) = newest else { return Ok(recovered) };
     let newest = &found[&number];
     let mut ends = needed(&newest.head, &bytes).ok_or_else(|| damaged(dir, newest.slot, HEAD_BYTES))?;
     ends.insert(number, end);
     drop(bytes);
     let mut shards = BTreeMap::new();
     for (&number, &end) in &ends {
-        let Some(mut segment) = found.remove(&number) else {
-            let reason = format!("segment {number} of the Raft log is missing: {WHAT_TO_DO}");
-            return Err(Error::Folder { path: dir.to_owned(), reason });
-        };
+        let mut segment = found.remove(&number).ok_or_else(|| missing(dir, number))?;
         let bytes = segment.bytes(dir, access)?;
         replay(dir, &segment, &bytes, end, &mut shards)?;
         let Found { slot, file, .. } = segment;
@@ -142,6 +143,10 @@ fn newest(
         }
         if tail::is_one_bit_off(&newest.get().head, &bytes, end) {
             tracing::error!(end, "the last batch of the Raft log is damaged: one bit is wrong");
+            return Err(damaged(dir, newest.get().slot, end));
+        }
+        if end < last_block::synced_end(&newest.get().head, &bytes) {
+            tracing::error!(end, "the end of the Raft log is missing");
             return Err(damaged(dir, newest.get().slot, end));
         }
         if end > HEAD_BYTES {
@@ -219,6 +224,10 @@ pub(super) fn no_head(dir: &Path, slot: u32, bytes: &[u8]) -> Error {
         }
         None => damaged(dir, slot, 0),
     }
+}
+
+fn missing(dir: &Path, number: u64) -> Error {
+    Error::Folder { path: dir.to_owned(), reason: format!("segment {number} of the Raft log is missing: {WHAT_TO_DO}") }
 }
 
 fn damaged(dir: &Path, slot: u32, at: u64) -> Error {

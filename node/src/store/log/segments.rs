@@ -299,8 +299,12 @@ impl SegmentLog {
 
     /// Writes and syncs the batch, then updates the index.
     fn commit(&self, writer: &mut Writer, done: Vec<Done<'_>>) -> Result<()> {
+        let is_first = writer.at == HEAD_BYTES;
         writer.write(&self.space)?;
         let Writer { head, at, batch, spares, retired, .. } = &mut *writer;
+        if is_first {
+            super::newest::record(&self.dir, head.number);
+        }
         if batch.capacity() as u64 > self.segment_bytes {
             *batch = Vec::new();
         }

@@ -88,6 +88,9 @@ fn look(path: PathBuf, bytes: &mut Vec<u8>) -> (Surveyed, Option<Head>) {
     } else if tail::is_one_bit_off(&head, bytes, file.end) {
         file.damage.push((file.end, "one bit of the last batch is wrong".into()));
         file.torn = false;
+    } else if file.end < last_block::synced_end(&head, bytes) {
+        file.damage.push((file.end, "batches that were synced are missing from here on".into()));
+        (file.torn, file.restored) = (false, None);
     }
     (file, Some(head))
 }

@@ -17,7 +17,7 @@ pub fn open(dir: &Path) -> SegmentLog {
 }
 
 pub fn files(dir: &Path) -> Vec<PathBuf> {
-    std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect()
+    std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).filter(|file| !file.ends_with("NEWEST")).collect()
 }
 
 pub fn entries(indexes: Range<u64>, term: u64) -> Vec<Entry> {

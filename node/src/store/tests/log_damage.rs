@@ -226,3 +226,20 @@ fn looking_at_a_log_changes_nothing() {
     }
     assert_eq!(files(dir.path()).len(), files(before.path()).len());
 }
+
+#[test]
+fn a_newest_segment_that_is_cut_short_or_gone_is_noticed() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || SegmentLog::open(dir.path(), &Default::default());
+    write_some(&open().unwrap());
+    let (log, large) = (open().unwrap(), |entry| raft::eraftpb::Entry { data: vec![1; 9_000].into(), ..entry });
+    entries(8..14, 1).into_iter().for_each(|entry| append(&log, 1, &[large(entry)]).unwrap());
+    drop(log);
+    let newest = files(dir.path()).into_iter().max().unwrap();
+    for length in [20_000, 0] {
+        fs::File::options().write(true).open(&newest).unwrap().set_len(length).unwrap();
+        assert!(open().is_err_and(|error| error.to_string().contains("under a new number")), "{length}");
+    }
+    fs::remove_file(newest).unwrap();
+    assert!(open().is_err_and(|error| error.to_string().contains("segment 2 of the Raft log is missing")));
+}
