@@ -42,7 +42,7 @@ const CRATES: &[(&str, &[&str])] = &[
         ],
     ),
     ("client/history/src", &["error", "time", "files", "column", "sum", "query", "export", "mirror", "copy", "source"]),
-    ("client/parquet/src", &["error", "row", "access", "file", "listing", "draft", "day", "merge"]),
+    ("client/parquet/src", &["error", "row", "access", "checksum", "file", "listing", "draft", "day", "merge"]),
 ];
 
 /// Folders whose files may import each other, because some of them still do. Do not add to this list.

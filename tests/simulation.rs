@@ -140,3 +140,8 @@ fn clusters_add_shards() {
         assert!(coverage.of(what) >= least, "{what}: at least {least} are expected\n{coverage}");
     }
 }
+
+#[test]
+fn every_change_of_members_ends_and_keeps_a_majority() {
+    (0..200).try_for_each(moso_tests::membership::run).unwrap();
+}

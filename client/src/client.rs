@@ -15,7 +15,8 @@ use moso_proto::v1::tasks_client::TasksClient;
 use moso_proto::v1::workers_client::WorkersClient;
 use moso_proto::v1::{ClusterReply, ClusterRequest};
 use moso_proto::view::Cluster;
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use tonic::Request;
 
@@ -23,6 +24,8 @@ use tonic::Request;
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
+    /// The shards that lists have left out, if they may.
+    pub(crate) missing: Option<Arc<Mutex<BTreeSet<u16>>>>,
 }
 
 struct Inner {
@@ -63,7 +66,10 @@ impl Client {
         renewal: Option<Arc<Renewal>>,
     ) -> Result<(Self, Cluster)> {
         let pool = Pool::new(addresses, options.discover, connector)?;
-        let client = Client { inner: Arc::new(Inner { pool, submissions: Submissions::default(), options, renewal }) };
+        let client = Client {
+            inner: Arc::new(Inner { pool, submissions: Submissions::default(), options, renewal }),
+            missing: None,
+        };
         // Claimed here, so that the first call below does not fetch the list a second time.
         client.pool().claim_refresh(Instant::now());
         let cluster = client.cluster().await?;

@@ -78,6 +78,7 @@ pub mod login;
 mod net;
 mod objects;
 mod options;
+mod partial;
 mod provision;
 mod query;
 mod session;

@@ -56,7 +56,10 @@ impl Client {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn list_jobs(&self, request: ListRequest) -> Result<JobList> {
-        self.call(None, request, |node, call| async move { jobs(&node).list_jobs(call).await }).await
+        self.call(None, request, |node, call| async move {
+            jobs(&node).list_jobs(self.allow_partial(call)).await.inspect(|page| self.note_missing(page))
+        })
+        .await
     }
 
     /// A page of the tasks that match a selector. Pages work as in [`list_jobs`](Self::list_jobs).
@@ -64,7 +67,10 @@ impl Client {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn list_tasks(&self, request: ListRequest) -> Result<TaskList> {
-        self.call(None, request, |node, call| async move { jobs(&node).list_tasks(call).await }).await
+        self.call(None, request, |node, call| async move {
+            jobs(&node).list_tasks(self.allow_partial(call)).await.inspect(|page| self.note_missing(page))
+        })
+        .await
     }
 
     /// Kills, holds, releases, retries or re-prioritises the jobs that match a selector. If `actor` is empty, the

@@ -2,6 +2,7 @@
 
 use crate::client::{Client, admin};
 use crate::error::{Error, Result};
+use crate::net::retry::Failure;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use moso_proto::health::Status;
@@ -25,10 +26,7 @@ impl Client {
             admin(&node).cluster(call).await.map(|reply| reply.map(|reply| (node.address, reply)))
         };
         let (asked, reply) = self.call(None, request, ask).await?;
-        let mut status = Status::from_json(&reply.json).map_err(|error| Error::Defect {
-            node: "any".into(),
-            message: format!("cannot parse its view of the cluster: {error}"),
-        })?;
+        let mut status = parse(&asked, &reply.json)?;
         self.pool().adopt(&status, Instant::now());
         if is_cut_off(&status)
             && let Some(other) = self.second_opinion(&asked).await
@@ -43,12 +41,33 @@ impl Client {
         Ok(status)
     }
 
+    /// The cluster as the node at this address sees it. The node is asked only once.
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`] if it does not answer within `timeout`, or else its refusal.
+    pub async fn status_at(&self, address: &str, timeout: Duration) -> Result<Status> {
+        let unreachable = |reason| Error::Unreachable { addresses: address.to_owned(), reason };
+        let mut node = admin(&self.pool().named(address)?);
+        let reply = tokio::time::timeout(timeout, node.cluster(ClusterRequest { local: false })).await;
+        let reply = reply.map_err(|_| unreachable(format!("no answer within {timeout:?}")))?;
+        let reply = reply.map_err(|status| match Failure::of(&status, address) {
+            Failure::Transport(reason) => unreachable(reason),
+            Failure::Final(error) | Failure::Later(error) | Failure::Moved { error, .. } => error,
+        })?;
+        parse(address, &reply.get_ref().json)
+    }
+
+    /// Updates the list of open shards if this client has been idle, so that a new task avoids shards that have lost
+    /// their majority since. Once a submission has been sent, it must stay with its shard.
+    pub(crate) async fn refresh_if_idle(&self) {
+        if self.pool().is_outdated(Instant::now()) && self.pool().claim_refresh(Instant::now()) {
+            let _ = tokio::time::timeout(PATIENCE, Box::pin(self.status())).await;
+        }
+    }
+
     async fn second_opinion(&self, asked: &str) -> Option<Status> {
-        let ask = async |address: String| {
-            let node = self.pool().named(&address).ok()?;
-            let reply = tokio::time::timeout(PATIENCE, admin(&node).cluster(ClusterRequest { local: false })).await;
-            Status::from_json(&reply.ok()?.ok()?.get_ref().json).ok().filter(|status| !is_cut_off(status))
-        };
+        let ask =
+            async |address: String| self.status_at(&address, PATIENCE).await.ok().filter(|status| !is_cut_off(status));
         let others = self.pool().addresses().into_iter().filter(|address| address != asked);
         let mut answers: FuturesUnordered<_> = others.take(OTHERS_MAX).map(ask).collect();
         while let Some(answer) = answers.next().await {
@@ -58,6 +77,12 @@ impl Client {
         }
         None
     }
+}
+
+fn parse(node: &str, json: &str) -> Result<Status> {
+    let defect =
+        |error| Error::Defect { node: node.into(), message: format!("cannot parse its view of the cluster: {error}") };
+    Status::from_json(json).map_err(defect)
 }
 
 /// Whether the node reaches at most half of the nodes, or hears no leader. One that has lost its disk knows no nodes.

@@ -119,6 +119,7 @@ impl Client {
     /// See [`Error`]. After [`Error::Unavailable`] or [`Error::Unreachable`] the task may or may not exist. It is safe
     /// to submit a clone of the same submission, which returns the first task's id.
     pub async fn submit(&self, mut submission: Submission) -> Result<SubmitReply> {
+        self.refresh_if_idle().await;
         let id = *submission.id.get_or_init(|| self.submission_id());
         let bytes = submission.bytes();
         let plan = submission.plan.take();

@@ -30,6 +30,7 @@ impl Client {
     pub async fn submit_task(&self, mut task: TaskSubmission) -> Result<SubmitReply> {
         let work = task.work.get_or_insert_default();
         if work.submission_id.is_empty() {
+            self.refresh_if_idle().await;
             work.submission_id = Bytes::copy_from_slice(&self.submission_id());
         }
         self.call(None, task, |node, call| async move { tasks(&node).submit_task(call).await.map_err(upgraded) }).await

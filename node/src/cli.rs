@@ -20,6 +20,7 @@ pub struct MosoNode {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     Restore(Restore),
+    Recover(crate::offline::recover::Recover),
     #[command(flatten)]
     Offline(Offline),
 }

@@ -171,6 +171,10 @@ pub struct Config {
     pub snapshot_mib_per_s: u64,
     /// Whether this node joins an existing cluster. Then `members` must list itself and some of the cluster's nodes.
     pub join: bool,
+    /// Whether a new cluster is created only once all `members` have answered that they are empty.
+    pub bootstrap_needs_all: bool,
+    /// Time within which all stored data is read to find damage, s; 0: never.
+    pub scrub_s: u64,
     /// Space reserved for when the disk is full, MiB. With less free space, the disk counts as full.
     pub reserve_mib: usize,
     /// With less free space than this, submissions are refused and leaderships handed over, MiB.
@@ -228,6 +232,8 @@ impl Default for Config {
             log_keep_mib: 96,
             snapshot_mib_per_s: 100,
             join: false,
+            bootstrap_needs_all: false,
+            scrub_s: 7 * 86_400,
             reserve_mib: 64,
             disk_low_mib: 256,
             disk_stuck_ms: 3_000,

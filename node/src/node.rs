@@ -19,6 +19,7 @@ use crate::net::notifier::Notifier;
 use crate::net::peer::{PeerConfig, Peers};
 use crate::net::runtime::{listen, within};
 use crate::node_state::NodeState;
+use crate::node_state::founding::Founding;
 use crate::node_state::inbox::{INBOX, Inbox};
 use crate::node_state::sessions::Sessions;
 use crate::node_state::shards::Shards;
@@ -37,11 +38,12 @@ use crate::shards::outbound::Outbound;
 use crate::shards::reactor::Reactor;
 use crate::shards::replicas::LocalReplicas;
 use crate::shards::salvage::Salvage;
+use crate::shards::scrub;
 use crate::shards::snapshot::receiver::Receiver;
 use crate::shards::snapshot::sender::Sender;
 use crate::shards::state_writer::StateWriter;
 use crate::shards::ticks::Ticks;
-use crate::store::damaged::{whole_node, write_down};
+use crate::store::damaged::whole_node;
 use crate::store::disk::watch::Watch;
 use crate::store::disk::{self, Disk};
 use crate::store::{self, DataFolder, LogOptions, SegmentLog, SharedOptions, SharedRocks};
@@ -97,7 +99,12 @@ pub async fn run(
     let (trail, audited) = AuditTrail::new();
     let guard = Arc::new(Guard::new(security.clone(), node_state.clone(), clock, trail));
     let shared = built.shared.clone();
-    let receiver = Arc::new(Receiver::new(config.data.clone(), mailboxes.clone(), shared.clone()));
+    let receiver = Arc::new(Receiver::new(
+        config.data.clone(),
+        mailboxes.clone(),
+        shared.clone(),
+        (config.disk_low_mib as u64) << 20,
+    ));
     let handler = Handler {
         mailboxes: mailboxes.clone(),
         sessions: sessions.clone(),
@@ -161,7 +168,9 @@ pub async fn run(
     let hints_info = info.clone();
     let hints = hints::run(node_state.clone(), peers.clone(), move || hints_info.figures());
     let hints = loops.peers().spawn(essential("hints", hints));
-    let placement = placement::run(Arc::new(local_replicas), router.clone());
+    let local_replicas = Arc::new(local_replicas);
+    tasks.restarting("scrub", &local_replicas, scrub::run);
+    let placement = placement::run(local_replicas, router.clone());
     tasks.essential("placement", async move {
         let _ = failed.send(placement.await);
         // The node now ends with that error, which says more than the name of this task.
@@ -214,7 +223,11 @@ pub async fn run(
 /// Puts everything on disk. The log comes first, because it has what the states lack.
 fn close(node_state: &NodeState, log: &SegmentLog) -> Result<(), Error> {
     log.close()?;
-    node_state.shards.with_new().filter_map(|slot| slot.store.load_full()).try_for_each(|store| store.flush())
+    node_state
+        .shards
+        .with_new()
+        .filter_map(|slot| slot.store.load_full())
+        .try_for_each(|store| store.flush().or_else(|error| if store.is_damaged() { Ok(()) } else { Err(error) }))
 }
 
 fn threads(source: std::io::Error) -> Error {
@@ -232,8 +245,14 @@ fn start_threads(
     failed: &UnboundedSender<Error>,
 ) -> Result<Vec<JoinHandle<()>>, Error> {
     let Built { mailboxes, node_state, groups, log, shared } = built;
-    let sender =
-        Arc::new(Sender::new(peers.clone(), mailboxes.clone(), config.data.clone(), shared, config.snapshot_mib_per_s));
+    let sender = Arc::new(Sender::new(
+        node_state.clone(),
+        peers.clone(),
+        mailboxes.clone(),
+        config.data.clone(),
+        shared,
+        config.snapshot_mib_per_s,
+    ));
     let replicas = mailboxes.clone();
     let persisted = move |shard, number| replicas[reactor_of(shard, replicas.len())].persisted(shard, number);
     let (writer, writer_thread) =
@@ -310,10 +329,10 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: Fail
     folder.incarnations()?.is_new(newest.unwrap_or(0))?;
     let node_state = Arc::new(NodeState {
         meta_inbox: Some(Inbox::new(META_INBOX, 0, mailboxes[0].bell())),
-        damaged: arc_swap::ArcSwap::from_pointee(damaged),
+        lost: arc_swap::ArcSwap::from_pointee(damaged),
         notifier: Notifier::new(config).map_err(|why| Error::Config(vec![why]))?,
         reactors: mailboxes.len(),
-        joins: config.join,
+        founding: Founding::new(config),
         failing_tasks,
         ..NodeState::new(config.node, config.cluster.clone(), shards, clock, disk)
     });
@@ -348,12 +367,17 @@ fn open_shards(
         let here = on_disk.keys().filter(|key| key.0 == shard && node_of(key.1) == config.node);
         let is_founder = founds && nodes.contains(&config.node) && !(has_run && log.load(shard).last_index == 0);
         let founded = is_founder.then(|| bootstrap::initial_members(&nodes));
+        // In a smaller shard, a witness could end up as the only replica.
+        let may_witness = nodes.len() >= 3 || nodes.is_empty() && config.replicas >= 3;
         slot.replicas.store(Arc::new(nodes));
         let Some(peer) = here.map(|key| key.1).max().or(is_founder.then(|| bootstrap::peer_of(config.node))) else {
             continue;
         };
         let founded = founded.filter(|_| peer == bootstrap::peer_of(config.node));
-        match salvage.open(shard, peer, founded.as_ref())? {
+        match salvage
+            .open(shard, peer, founded.as_ref())?
+            .or_else(|| may_witness.then(|| salvage.witness(shard, peer))?)
+        {
             Some((store, group)) => {
                 groups.push(AnyGroup::Jobs(group));
                 let mailbox = &mailboxes[reactor_of(shard, mailboxes.len())];
@@ -376,9 +400,7 @@ fn open_disk(config: &Config, data: &std::path::Path) -> Result<Disk, Error> {
 }
 
 async fn run_reactor(reactor: Reactor, failed: UnboundedSender<Error>) {
-    let disk = reactor.node_state.disk.clone();
     if let Err(error) = reactor.run().await {
-        write_down(disk.folder(), disk.node(), &error);
         tracing::error!(%error, "a reactor failed; stopping the node");
         let _ = failed.send(error);
     }

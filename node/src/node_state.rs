@@ -4,10 +4,12 @@
 
 mod clocks;
 pub mod ends;
+pub mod founding;
 pub mod inbox;
 pub mod live;
 pub mod names;
 pub mod offers;
+pub mod outlook;
 pub mod parked;
 pub mod places;
 pub mod registry;
@@ -40,11 +42,10 @@ use crate::supervisor::FailingTasks;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam::queue::SegQueue;
 use crossbeam_skiplist::SkipSet;
-use moso_proto::Code;
+use moso_queue::ReadyIndex;
 use moso_queue::meta::MetaView;
 use moso_queue::ready::Popped;
 use moso_queue::share::ShareOrder;
-use moso_queue::{Fault, ReadyIndex};
 use moso_shard::objects::Objects;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,6 +90,8 @@ pub struct ShardSlot {
     pub ended: tokio::sync::Notify,
     /// Only if this node has a replica.
     pub named: Mutex<names::Named>,
+    /// Only while the shard is led here.
+    pub change: Mutex<outlook::ChangeProgress>,
 }
 
 impl ShardSlot {
@@ -112,6 +115,7 @@ impl ShardSlot {
             matched: Default::default(),
             ended: Default::default(),
             named: Default::default(),
+            change: Default::default(),
         }
     }
 
@@ -158,8 +162,7 @@ pub struct NodeState {
     pub shards: Shards,
     /// Number of threads that own shards.
     pub reactors: usize,
-    /// The node is not among those with which the cluster was created.
-    pub joins: bool,
+    pub founding: founding::Founding,
     /// Number of the node that leads the meta group; 0: unknown.
     pub meta_leader: AtomicU32,
     /// Nodes that vote in the meta group.
@@ -198,8 +201,13 @@ pub struct NodeState {
     pub notifier: Notifier,
     /// The disk of the data folder.
     pub disk: Arc<Disk>,
-    /// Shards whose replica on this node was damaged and set aside. It must be replaced by one with another id.
-    pub damaged: ArcSwap<Vec<u16>>,
+    /// Shards whose replica on this node is lost. It must be replaced by one with another id.
+    pub lost: ArcSwap<Vec<u16>>,
+    /// Shards whose replica on this node is relearning entries that it has lost.
+    pub stale: Mutex<BTreeSet<u16>>,
+    pub log_damage: Mutex<Option<String>>,
+    pub outlook: ArcSwap<outlook::Outlook>,
+    pub meta_store: ArcSwapOption<StateStore>,
     /// This node is stopping, and should lead nothing.
     pub draining: AtomicBool,
     pub updates: Updates,
@@ -215,7 +223,7 @@ impl NodeState {
             cluster,
             shards,
             reactors: 1,
-            joins: false,
+            founding: Default::default(),
             meta_leader: Default::default(),
             meta_voters: Default::default(),
             meta_quorum_nodes: Default::default(),
@@ -240,7 +248,11 @@ impl NodeState {
             registry: Default::default(),
             notifier: Default::default(),
             disk,
-            damaged: Default::default(),
+            lost: Default::default(),
+            stale: Default::default(),
+            log_damage: Default::default(),
+            outlook: Default::default(),
+            meta_store: Default::default(),
             draining: Default::default(),
             failing_tasks: Default::default(),
             updates: Default::default(),
@@ -250,15 +262,6 @@ impl NodeState {
 
     pub fn shard(&self, shard: u16) -> Option<&ShardSlot> {
         self.shards.get(shard)
-    }
-
-    /// Refuses callers until a node that joins has the cluster's objects, without which it would overlook shards.
-    pub fn check_joined(&self) -> Result<(), Fault> {
-        if self.joins && self.meta.load().version() == 0 {
-            let message = format!("node {} has not joined the cluster yet: ask another one", self.node);
-            return Err(Fault { retry_after_ms: 100, ..Fault::new(Code::Unavailable, message) });
-        }
-        Ok(())
     }
 
     /// The node that leads a group; 0: none known. `None` if there is no such group.

@@ -28,6 +28,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let MosoNode { node, command } = MosoNode::parse_from(args);
     match command {
         Some(Command::Restore(restore)) => return ended(restore.run()),
+        Some(Command::Recover(recover)) => return ended(recover.run().map(|report| print!("{report}"))),
         Some(Command::Offline(offline)) => return offline.run(),
         None => {}
     }

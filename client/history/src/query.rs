@@ -180,14 +180,19 @@ impl Query {
 fn each_group(folder: &Path, files: &[Entry], mut f: impl FnMut(&Part<'_>) -> Result<()>) -> Result<()> {
     let mut read = |path: &Path| {
         let file = File::open(path).map_err(Error::io(path.display()))?;
-        let reader = SerializedFileReader::new(file).map_err(Error::damaged)?;
+        let reader =
+            SerializedFileReader::new(file.try_clone().map_err(Error::io(path.display()))?).map_err(Error::damaged)?;
+        moso_parquet::checksum::verify(&file, reader.metadata().file_metadata()).map_err(Error::damaged)?;
         let schema = reader.metadata().file_metadata().schema_descr();
         (0..reader.num_row_groups())
             .try_for_each(|number| f(&Part { group: &*reader.get_row_group(number).map_err(Error::damaged)?, schema }))
     };
     files.iter().map(|file| folder.join(&file.name)).try_for_each(|path| {
         read(&path).map_err(|error| match error {
-            Error::Damaged(why) => Error::Damaged(format!("{}: {why}", path.display())),
+            Error::Damaged(why) => Error::Damaged(format!(
+                "{}: {why}. Delete it, and the nodes write again what they still have",
+                path.display()
+            )),
             error => error,
         })
     })

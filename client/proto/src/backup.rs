@@ -25,6 +25,20 @@ const NAME_BYTES_MAX: usize = 64;
 /// Maximum length of a cluster's name, bytes.
 const CLUSTER_BYTES_MAX: usize = 64;
 
+/// The cluster's record of its last complete backup. The time is that of the object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct LastBackup {
+    /// The backup's size.
+    pub bytes: u64,
+}
+
+impl LastBackup {
+    /// The name of the object.
+    pub const NAME: &str = "last";
+}
+
 /// A file of a shard's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

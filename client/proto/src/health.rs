@@ -1,4 +1,4 @@
-//! What an operator must know of the nodes before it causes harm: the ends of certificates, and wrong clocks.
+//! The health of a cluster: its nodes, their links and replicas, and the moves in progress.
 
 use crate::view::Cluster;
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,39 @@ pub struct NodeHealth {
     pub shards: u16,
     /// The names of its background tasks that have failed, and have not yet recovered.
     pub failing_tasks: Vec<String>,
+    /// Why it is not ready.
+    pub not_ready: Option<String>,
+    /// Whether its data directory has the objects of a cluster.
+    pub knows_cluster: Option<bool>,
+    /// The nodes to which it has no connection.
+    pub disconnected: Vec<u32>,
+    /// The shards among its damaged replicas that still have their log and their vote. Shard 0 is the meta group.
+    pub unreadable_replicas: Vec<u16>,
+    /// The shards whose replica has lost acknowledged entries, and does not vote until it has caught up.
+    pub stale_replicas: Vec<u16>,
+    /// The damage that its scrub has found in its Raft log.
+    pub log_damage: Option<String>,
+    /// The moves of the shards that it leads.
+    pub moves: Vec<Move>,
+}
+
+/// A shard whose replicas are changing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Move {
+    /// The shard's number.
+    pub shard: u16,
+    /// The nodes whose replicas will be deleted.
+    pub from: Vec<u32>,
+    /// The nodes whose new replicas do not vote yet. Empty if the shard's leader has not reported.
+    pub to: Vec<u32>,
+    /// How long the nodes have known of the move. It starts again from zero if they restart.
+    pub age_s: u64,
+    /// What the move waits for.
+    pub waits_for: String,
+    /// Whether it cannot continue until a node returns or an operator acts.
+    pub is_stuck: bool,
 }
 
 /// The cluster with the health of its nodes. As JSON, it is a [`Cluster`] with further keys.
@@ -50,18 +83,16 @@ pub struct Status {
     pub founding_shards: u16,
     /// The shards that new tasks should go to; none from an older node.
     pub open_shards: Vec<u16>,
+    /// The shards whose replicas are changing; none from an older node.
+    pub moves: Vec<Move>,
+    /// When `moso backup create` last succeeded, Unix time in ms.
+    pub last_backup_ms: Option<u64>,
 }
 
 impl Status {
     /// Puts the parts together.
     pub fn new(cluster: Cluster, time_ms: u64, health: Vec<NodeHealth>) -> Self {
-        Status {
-            founding_shards: last_shard(&cluster),
-            cluster,
-            time_ms: Some(time_ms),
-            health,
-            open_shards: Vec::new(),
-        }
+        Status { founding_shards: last_shard(&cluster), cluster, time_ms: Some(time_ms), health, ..Status::default() }
     }
 
     /// Reads a node's answer.
@@ -78,11 +109,15 @@ impl Status {
             founding_shards: Option<u16>,
             #[serde(default)]
             open_shards: Vec<u16>,
+            #[serde(default)]
+            moves: Vec<Move>,
+            last_backup_ms: Option<u64>,
         }
-        let Further { time_ms, health, founding_shards, open_shards } = serde_json::from_str(json)?;
+        let Further { time_ms, health, founding_shards, open_shards, moves, last_backup_ms } =
+            serde_json::from_str(json)?;
         let cluster = serde_json::from_str(json)?;
         let founding_shards = founding_shards.unwrap_or_else(|| last_shard(&cluster));
-        Ok(Status { cluster, time_ms, health, founding_shards, open_shards })
+        Ok(Status { cluster, time_ms, health, founding_shards, open_shards, moves, last_backup_ms })
     }
 
     /// The health of a node, with nothing set if it has not reported any.

@@ -53,3 +53,6 @@ pub const MORE_SHARDS: u32 = 8;
 /// Since this level, a shard counts how often a job was returned or lost its worker, queues have downtimes, tasks can
 /// allow their attempts to overlap, and nodes issue tokens for workers.
 pub const OUTAGES: u32 = 9;
+
+/// Since this level, the cluster records its last backup.
+pub const BACKUPS: u32 = 9;

@@ -67,3 +67,7 @@ pub const META_CODE: &str = "moso-code";
 pub const META_RETRY_AFTER: &str = "moso-retry-after-ms";
 /// Metadata key of the address of the shard's leader.
 pub const META_LEADER: &str = "moso-leader";
+/// Metadata key with which a request for a list of jobs or tasks accepts one without the shards that have no leader.
+pub const META_PARTIAL: &str = "moso-partial";
+/// Metadata key of the shards that such a list leaves out, separated by commas.
+pub const META_MISSING_SHARDS: &str = "moso-missing-shards";

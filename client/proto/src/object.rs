@@ -37,12 +37,14 @@ pub mod kind {
     pub const SHARE_RULES: &str = "share_rules";
     /// [`super::outages::Outages`]. Named after the queue.
     pub const OUTAGES: &str = "outages";
+    /// [`crate::backup::LastBackup`]. There is one, named `last`.
+    pub const BACKUP: &str = "backup";
     /// The kinds that operators may change in version 0.2. See [`all`].
     pub const ALL: [&str; 9] = [QUEUE, SHARE, USER, TIMEOUTS, RULES, SETTING, NODE, SHARDS, PANDA_QUEUE];
 
     /// The kinds that operators may change. [`ALL`] cannot grow, because its length is part of its type.
     pub fn all() -> Vec<&'static str> {
-        [&ALL[..], &[ACCOUNT, SHARE_RULES, crate::exclusion::KIND, OUTAGES]].concat()
+        [&ALL[..], &[ACCOUNT, SHARE_RULES, crate::exclusion::KIND, OUTAGES, BACKUP]].concat()
     }
 
     /// A task of a PanDA client, and the moso tasks with its jobs.

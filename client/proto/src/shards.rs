@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 /// Incarnation of the replicas with which a cluster is created.
 pub const FOUNDING_INCARNATION: u32 = 1;
 
+/// Nodes refuse a table with more replicas leaving one shard.
+const LEAVING_MAX: usize = 7;
+
 /// The id of a replica: its node in the upper half, its incarnation in the lower half. No two replicas in a cluster's
 /// lifetime have the same incarnation, except those with which it or one of its shards was created.
 pub fn replica_id(node: u32, incarnation: u32) -> u64 {
@@ -69,10 +72,19 @@ impl ShardTable {
     /// # Errors
     /// A message if the shard is already changing, if `from` has no replica or `to` has one, or if none would remain.
     pub fn replace(&mut self, shard: u16, from: Option<u32>, to: Option<u32>) -> Result<(), String> {
-        let place = self.place(shard).ok_or_else(|| format!("there is no shard {shard}"))?;
         if self.leaving.contains_key(&shard) {
             return Err(format!("shard {shard} is changing its replicas already: try again once it is done"));
         }
+        self.redirect(shard, from, to)
+    }
+
+    /// Like [`replace`](Self::replace), but the shard may be changing already. If `to` still has a replica that is
+    /// leaving, that one stays, so a move is cancelled by moving its target back to its origin.
+    ///
+    /// # Errors
+    /// A message if `from` has no replica or `to` has one, if none would remain, or if too many are leaving.
+    pub fn redirect(&mut self, shard: u16, from: Option<u32>, to: Option<u32>) -> Result<(), String> {
+        let place = self.place(shard).ok_or_else(|| format!("there is no shard {shard}"))?;
         if let Some(to) = to
             && Some(to) != from
             && self.replicas[place].contains(&to)
@@ -90,23 +102,41 @@ impl ShardTable {
             return Err(format!("shard {shard} must keep a replica"));
         }
         // One replica is missing until the new one has a copy of the state.
-        if from == to && self.replicas[place].len() < 3 {
+        if from == to && self.replicas[place].len() < 3 && !self.leaving.contains_key(&shard) {
             return Err(format!("shard {shard} has too few replicas to rebuild one in place: move it to another node"));
         }
         let last = self.last_incarnation.max(FOUNDING_INCARNATION);
         let next = last.checked_add(1).ok_or("no incarnations are left")?;
+        let mut leaving = self.leaving(shard).to_vec();
+        // A node has only its newest replica of a shard, so an older one must never be taken back.
+        leaving.retain(|&replica| Some(node_of(replica)) != from);
+        let kept = leaving.iter().position(|&replica| Some(node_of(replica)) == to).map(|at| leaving.remove(at) as u32);
+        leaving.extend(at.map(|at| self.wanted(shard)[at]));
+        if leaving.len() > LEAVING_MAX {
+            return Err(format!(
+                "{LEAVING_MAX} replicas are leaving shard {shard} already: move it back to one of their nodes"
+            ));
+        }
         self.spell_out();
         let (nodes, incarnations) = (&mut self.replicas[place], &mut self.incarnations[place]);
-        let gone = at.map(|at| (nodes.remove(at), incarnations.remove(at)));
+        if let Some(at) = at {
+            nodes.remove(at);
+            incarnations.remove(at);
+        }
         if let Some(to) = to {
             let at = at.unwrap_or(nodes.len());
             nodes.insert(at, to);
-            incarnations.insert(at, next);
-            self.last_incarnation = next;
+            incarnations.insert(at, kept.unwrap_or(next));
+            self.last_incarnation = if kept.is_some() { self.last_incarnation } else { next };
         }
-        let gone = gone.map(|(node, incarnation)| replica_id(node, incarnation));
-        self.leaving.insert(shard, gone.into_iter().collect());
+        self.leaving.insert(shard, leaving);
         Ok(())
+    }
+
+    /// The nodes that a shard is moving away from, beginning with the one where the move started.
+    pub fn origins(&self, shard: u16) -> impl Iterator<Item = u32> {
+        let is_wanted = move |node: &u32| self.place(shard).is_some_and(|place| self.replicas[place].contains(node));
+        self.leaving(shard).iter().map(|&replica| node_of(replica)).filter(move |node| !is_wanted(node))
     }
 
     /// Adds a shard with replicas on these nodes, and returns its number.

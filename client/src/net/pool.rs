@@ -293,6 +293,11 @@ impl Pool {
         due
     }
 
+    /// Whether the list is older than that of a client in regular use would be.
+    pub fn is_outdated(&self, now: Instant) -> bool {
+        self.lock().refreshed.is_some_and(|at| now.duration_since(at) >= REFRESH_INTERVAL + DOWN)
+    }
+
     /// Call this when leaders have moved: the next call updates the list, at most once a second.
     pub fn forget(&self, now: Instant) {
         let mut state = self.lock();

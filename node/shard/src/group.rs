@@ -357,8 +357,11 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         if durable > self.core.replica.applied_index() {
             return None;
         }
-        let cut = durable.min(cut_to).saturating_sub(self.config.keep_entries);
-        let worth_it = cut >= self.core.replica.first_index() + self.config.cut_entries_min;
+        // Entries may be large, so those below the floor go however few they are.
+        let (most, first) = (durable.min(cut_to), self.core.replica.first_index());
+        let by_size = most.min(floors.laggards);
+        let cut = most.saturating_sub(self.config.keep_entries).max(by_size);
+        let worth_it = by_size >= first || cut >= first + self.config.cut_entries_min;
         worth_it.then(|| self.core.replica.truncate_to(cut, durable))
     }
 

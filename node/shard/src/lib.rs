@@ -53,6 +53,6 @@ pub use quorum::QuorumLease;
 pub use raft::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType, HardState, Message, MessageType,
 };
-pub use replica::Replica;
+pub use replica::{Replica, Stale};
 pub use storage::{BOOTSTRAP, Durable, LogReader};
 pub use transfers::{Floors, TransferProgress};

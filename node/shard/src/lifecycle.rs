@@ -6,7 +6,8 @@
 //!   disk. A replica that returned under its old id would have forgotten its votes.
 //! - A replica is destroyed only on the basis of a table that is at least as new as the replica. After a start, a
 //!   node's view may be older than the replica.
-//! - A replica that was removed from the table never returns to it, because it may be destroyed.
+//! - A replica that was removed from the table never returns to it, because it may be destroyed. One that is only
+//!   leaving may be wanted again.
 //! - A leader follows a table only if it read the table after its term began. An older table may have been replaced,
 //!   the newer one applied, and the removed replicas destroyed.
 

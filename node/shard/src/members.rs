@@ -15,6 +15,8 @@ use std::collections::BTreeSet;
 pub struct Members {
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
+    /// Voters that get the leadership only if no other can take it.
+    pub damaged: BTreeSet<u64>,
 }
 
 /// The leader's next step.
@@ -73,7 +75,8 @@ pub fn next(own: u64, now: &ConfState, wanted: &Members, progress: &[PeerProgres
 /// vote first.
 fn hand_over(voters: &BTreeSet<u64>, wanted: &Members, promoted: &[u64], progress: &[PeerProgress]) -> Step {
     let stays = progress.iter().filter(|p| voters.contains(&p.peer) && wanted.voters.contains(&p.peer) && p.active);
-    match stays.min_by_key(|p| p.lag) {
+    let stays = stays.filter(|p| promoted.is_empty() || !wanted.damaged.contains(&p.peer));
+    match stays.min_by_key(|p| (wanted.damaged.contains(&p.peer), p.lag)) {
         Some(heir) => Step::GiveAway(heir.peer),
         None if !promoted.is_empty() => change(promoted.iter().map(|&peer| (peer, ConfChangeType::AddNode))),
         None => Step::Wait("no replica that stays can be reached"),
@@ -112,7 +115,7 @@ mod tests {
     }
 
     fn wanted(voters: &[u64]) -> Members {
-        Members { voters: voters.iter().copied().collect(), learners: BTreeSet::new() }
+        Members { voters: voters.iter().copied().collect(), ..Members::default() }
     }
 
     fn near(peers: &[u64]) -> Vec<PeerProgress> {

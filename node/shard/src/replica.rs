@@ -1,9 +1,11 @@
 //! One replica of a shard's Raft group.
 
+mod damage;
 mod election;
 mod snapshot;
 mod status;
 
+pub use self::damage::Stale;
 use crate::config::ReplicaConfig;
 use crate::error::{Error, Result};
 use crate::inbound;
@@ -52,6 +54,10 @@ pub struct Replica {
     campaign_request: Option<Message>,
     /// Ticks since each follower was sent a snapshot that it has not answered.
     answer_ticks: BTreeMap<u64, u32>,
+    /// The replica has lost entries, and is stale until it has committed one of a later term.
+    stale: Option<Stale>,
+    /// The replica has no state, and applies nothing.
+    is_witness: bool,
 }
 
 impl Replica {
@@ -91,6 +97,8 @@ impl Replica {
             restoring: None,
             campaign_request: None,
             answer_ticks: BTreeMap::new(),
+            stale: None,
+            is_witness: false,
             config,
             raw,
         })
@@ -114,7 +122,7 @@ impl Replica {
     ///
     /// # Errors
     /// `Refused` if no replica would send it; it is dropped. `Damaged` if a leader relies on entries that this replica
-    /// no longer has: acknowledged entries were lost, and the replica must be replaced. Neither changes anything.
+    /// no longer has: acknowledged entries were lost, and it must [relearn](Self::relearn) them. Neither changes anything.
     pub fn step(&mut self, message: Message) -> Result<()> {
         inbound::check(&self.raw.raft, &message)?;
         match message.get_msg_type() {
@@ -126,6 +134,9 @@ impl Replica {
             }
             MessageType::MsgAppend if self.is_joining() && message.index == 0 => {
                 return Err(Error::Refused("a joining replica needs a snapshot, not the start of the log"));
+            }
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote if !self.may_vote_on(&message) => {
+                return Ok(());
             }
             MessageType::MsgSnapshot => self.check_expected(&message)?,
             _ => {}
@@ -188,6 +199,10 @@ impl Replica {
             self.members_until = self.last_index();
         }
         let step = members::next(self.config.peer, &self.conf_state(), wanted, &self.progress());
+        // It was proposed for other members, before the move was cancelled.
+        if step == Step::Done && self.raw.raft.has_pending_conf() {
+            return Some(Step::Wait("an earlier change is not yet applied"));
+        }
         if step == Step::Done && self.committed_index() <= self.members_until {
             if self.last_index() <= self.members_until {
                 drop(self.propose_entry(Bytes::new()));
@@ -375,9 +390,9 @@ impl Replica {
 
     /// Whether this replica must not campaign yet. It cannot win before it has persisted its log. With committed
     /// entries still to hand out, raft would first read them all at once to look for configuration changes, and panic
-    /// if there are any. Both conditions are temporary.
+    /// if there are any. All these conditions are temporary.
     fn is_behind(&self) -> bool {
-        self.persisted_index() < self.last_index() || self.handed_out < self.committed_index()
+        self.persisted_index() < self.last_index() || self.handed_out < self.committed_index() || self.is_stale()
     }
 
     /// Called before each tick, because raft draws a new timeout at every change of role or term, and checks it only in
@@ -508,6 +523,7 @@ impl Replica {
             let position = Position { term: entry.term, index: entry.index };
             self.handed_out = position.index;
             let payload = match entry.get_entry_type() {
+                _ if self.is_witness => None,
                 EntryType::EntryNormal if entry.data.is_empty() => None,
                 EntryType::EntryNormal => Some(Payload::Command(entry.data)),
                 EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => self.change_members(&entry)?,

@@ -3,6 +3,7 @@
 use crate::cluster::router::Router;
 use crate::model::caps::{Capped, QuotaCall};
 use futures::FutureExt;
+use moso_proto::object::LIMIT;
 use parking_lot::Mutex;
 use rand::Rng;
 use std::collections::BTreeMap;
@@ -16,6 +17,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 const TRIES: u32 = 4;
 /// Maximum pause between attempts, ms.
 const APART_MS: u64 = 8;
+/// The jobs of a shard without a majority stop counting after this time. With the default lease, their workers have
+/// suspended them by then.
+const SUSPENDED: Duration = Duration::from_secs(45);
 
 /// The last collections that found too little, by how much they needed: when they ended, and since when their jobs had
 /// waited. Locked during a collection.
@@ -79,10 +83,23 @@ async fn attempt(router: &Router, shard: u16, capped: &Capped) -> Option<u64> {
     let cap = capped.cap(&node_state.meta.load());
     let ticket = (node_state.clock.wall_ms(), node_state.node);
     let call = QuotaCall { capped: capped.clone(), cap, ticket, size: None };
+    let outlook = node_state.outlook.load_full();
+    // Only the side of a partition with the meta group's leader may do this, and a named limit is never exceeded.
+    let is_strict = matches!(capped, Capped::User(name) | Capped::Starts(name) if name.starts_with(LIMIT));
+    let may_skip = !is_strict && outlook.unreached.age(0).is_none();
+    let is_reached = |leader| leader == node_state.node || router.peers.is_connected(leader);
+    let (others, silent): (Vec<_>, Vec<_>) = node_state
+        .shards
+        .iter()
+        .filter(|slot| slot.shard != shard)
+        .partition(|slot| is_reached(slot.leader()) && !outlook.health.leaderless.contains(&slot.shard));
+    // Otherwise the others would give up quota for a collection that cannot succeed.
+    if !silent.iter().all(|slot| may_skip && outlook.without_majority.age(slot.shard) >= Some(SUSPENDED)) {
+        return None;
+    }
     // This shard must see the ticket before the others are read.
     router.quota(shard, &call).await?;
-    let others = node_state.shards.iter().filter(|slot| slot.shard != shard);
-    let quotas = futures::future::join_all(others.map(|slot| router.quota(slot.shard, &call))).await;
+    let quotas = futures::future::join_all(others.iter().map(|slot| router.quota(slot.shard, &call))).await;
     let taken = quotas.into_iter().try_fold(0u64, |sum, quota| Some(sum.saturating_add(quota?.size)))?;
     let call = QuotaCall { size: Some(cap.saturating_sub(taken)), ..call };
     Some(router.quota(shard, &call).await?.free)

@@ -2,14 +2,17 @@
 
 use crate::cluster::founding;
 use crate::cluster::hints::waiting;
+use crate::cluster::outlook::{all_moves, moves_led_here};
 use crate::model::clock::{Clock, day_of};
 use crate::model::hints::{Figures, ShardStatus};
 use crate::model::process;
 use crate::net::peer::Peers;
 use crate::net::tls::{Tls, validity};
 use crate::node_state::NodeState;
+use crate::node_state::outlook::Outlook;
 use crate::node_state::rejections::Rejections;
 use crate::node_state::sessions::Sessions;
+use crate::node_state::updates::NodeReport;
 use crate::shards::mailbox::reactor_of;
 use moso_proto::health::{NodeHealth, Status};
 use moso_proto::object::LIMIT;
@@ -46,11 +49,12 @@ fn limits(meta: &MetaView, leased: &BTreeMap<String, u64>) -> Vec<LimitView> {
     limits.map(view).collect()
 }
 
-fn open_shards(meta: &MetaView, status: &Status, day: u16) -> Vec<u16> {
+fn open_shards(meta: &MetaView, status: &Status, outlook: &Outlook, day: u16) -> Vec<u16> {
     let reactors: BTreeMap<u32, usize> =
         status.health.iter().map(|of| (of.node, of.reactors.max(1) as usize)).collect();
     let usable = status.cluster.shards.iter().filter(|view| (1..=meta.growth().usable).contains(&view.shard));
-    let led = usable.filter_map(|view| {
+    let is_lost = |shard| outlook.without_majority.age(shard).is_some() || outlook.health.leaderless.contains(&shard);
+    let led = usable.filter(|view| view.leader > 0 || !is_lost(view.shard)).filter_map(|view| {
         // Clients keep the list for a while, and an election is short.
         let node = Some(view.leader).filter(|leader| *leader > 0).or(view.replicas.first().copied())?;
         let count = *reactors.get(&node)?;
@@ -83,7 +87,7 @@ impl ClusterInfo {
             job_bytes: node_state.shards.iter().map(|s| s.status.load().job_bytes).sum(),
             disk_low: node_state.disk.refusal().is_some(),
             disk_stuck: node_state.disk.is_stuck(),
-            damaged_replicas: node_state.damaged.load().to_vec(),
+            damaged_replicas: [node_state.lost.load().to_vec(), node_state.unreadable()].concat(),
             uptime_s: self.clock.mono_us() / 1_000_000,
             ready: Some(node_state.queues_ready()),
         }
@@ -102,6 +106,12 @@ impl ClusterInfo {
         let is_unreached = |node: &u32| self.peers.is_up(*node) && !self.peers.is_connected(*node);
         let meta = self.node_state.meta.load();
         let others = meta.nodes().keys().copied().filter(|node| *node != self.node_state.node);
+        health.disconnected = others.clone().filter(|node| !self.peers.is_connected(*node)).collect();
+        (health.not_ready, health.knows_cluster) = (self.ready().err(), Some(meta.version() > 0));
+        health.unreadable_replicas = self.node_state.unreadable();
+        health.stale_replicas = self.node_state.stale.lock().iter().copied().collect();
+        health.log_damage = self.node_state.log_damage.lock().clone();
+        health.moves = moves_led_here(&self.node_state, &self.peers);
         health.unreached = others.filter(is_unreached).collect();
         health.unreached_shards = self.unreached_shards();
         health
@@ -132,7 +142,8 @@ impl ClusterInfo {
         });
         let mut status = Status::new(self.view(), self.clock.wall_ms(), health.collect());
         status.founding_shards = self.node_state.shards.founding();
-        status.open_shards = open_shards(&meta, &status, day_of(self.clock.wall_ms()));
+        (status.moves, status.last_backup_ms) = (all_moves(&self.node_state, &status.health), meta.last_backup_ms());
+        status.open_shards = open_shards(&meta, &status, &self.node_state.outlook.load(), day_of(self.clock.wall_ms()));
         status
     }
 
@@ -151,6 +162,10 @@ impl ClusterInfo {
         node_state.queues_ready().into_iter().for_each(|(queue, ready)| add(queue, ready));
         for (&node, hints) in node_state.hints.load().iter() {
             let hints = hints.load();
+            // The last report of a node that is down would be counted beside those of its successors.
+            if hints.shards.iter().all(|hint| node_state.leader(hint.status.shard) != Some(node)) {
+                continue;
+            }
             let ready = hints.node_view().and_then(|view| view.ready);
             // Nodes of older versions only report their ready indexes, which differ.
             let told = ready.is_some();
@@ -202,11 +217,25 @@ impl ClusterInfo {
         meta.nodes().iter().map(view).collect()
     }
 
+    /// The node that leads a group; 0 if this node knows none, or has not heard from it for a while.
+    fn leader(&self, shard: u16) -> u32 {
+        let state = &self.node_state;
+        let confirms = |leader: u32| {
+            let reports = |report: &Arc<NodeReport>| {
+                shard == 0 || report.load().shards.iter().any(|hint| hint.status.shard == shard)
+            };
+            leader == state.node
+                || self.peers.is_connected(leader) && state.hints.load().get(&leader).is_some_and(reports)
+        };
+        let is_doubtful = state.outlook.load().health.leaderless.contains(&shard);
+        state.leader(shard).filter(|&leader| !is_doubtful || confirms(leader)).unwrap_or(0)
+    }
+
     fn shards(&self, statuses: &BTreeMap<u16, ShardStatus>) -> Vec<ShardView> {
         let node_state = &self.node_state;
         let meta_group = ShardView {
             shard: 0,
-            leader: node_state.meta_leader.load(Ordering::Relaxed),
+            leader: self.leader(0),
             replicas: node_state.meta_voters.load().to_vec(),
             ..ShardView::default()
         };
@@ -215,7 +244,7 @@ impl ClusterInfo {
             ShardView {
                 shard: slot.shard,
                 replicas: slot.replicas.load().to_vec(),
-                leader: slot.leader(),
+                leader: self.leader(slot.shard),
                 term: status.term,
                 commit: status.commit,
                 applied: status.applied,
@@ -237,13 +266,17 @@ impl ClusterInfo {
         }
         let meta = self.node_state.meta.load();
         if meta.version() == 0 {
-            let refusal = self.peers.refusal().map(|reason| format!(": {reason}")).unwrap_or_default();
+            let refusal = self.node_state.check_founding(&self.peers).err().into_iter().chain(self.peers.refusal());
+            let refusal: String = refusal.map(|reason| format!(": {reason}")).collect();
             return Err(format!("the meta group has not been formed yet{refusal}"));
         }
         let nodes: Vec<_> = meta.nodes().keys().map(|&node| (node, self.peers.level_if_connected(node))).collect();
         let waited = self.node_state.knows_cluster_since.get().map(Instant::elapsed).unwrap_or_default();
         founding::check(meta.level(), &nodes, waited)?;
-        match self.node_state.shards.iter().find(|s| s.leader() == 0) {
+        if self.leader(0) == 0 && self.node_state.outlook.load().health.leaderless.contains(&0) {
+            return Err("this node reaches no leader of the meta group, so its queues and users may be outdated".into());
+        }
+        match self.node_state.shards.iter().find(|slot| self.leader(slot.shard) == 0) {
             Some(slot) => Err(format!("shard {} has no leader", slot.shard)),
             None => Ok(()),
         }

@@ -13,6 +13,7 @@ pub mod hints;
 pub mod history;
 pub mod info;
 pub mod messages;
+pub mod outlook;
 pub mod placement;
 pub mod pools;
 pub mod rebalance;

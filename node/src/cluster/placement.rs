@@ -3,43 +3,40 @@
 //!
 //! The shard table is changed by compare-and-swap on its version, so two nodes that both believe they lead do no harm.
 
+mod controller;
+mod links;
+mod repair;
+mod write;
+
+use self::controller::Controller;
+use self::links::Links;
+use self::repair::Repair;
+use self::write::put;
 use crate::cluster::router::Router;
 use crate::config::Config;
 use crate::model::error::Error;
-use crate::node_state::NodeState;
 use crate::shards::mailbox::{Task, reactor_of};
 use crate::shards::query::MetaQueryCall;
 use crate::shards::replicas::LocalReplicas;
 use crate::supervisor::propagate_panic;
-use moso_proto::object::{Node, Setting, ShardTable, kind};
-use moso_proto::{level, setting};
-use moso_queue::meta::growth::{self, Report};
-use moso_queue::meta::placement::{self, Change};
-use moso_queue::meta::{MetaCommand, MetaView, SHARDS_NAME};
-use std::collections::{BTreeMap, BTreeSet};
+use moso_proto::object::{Node, kind};
+use moso_queue::meta::{MetaView, SHARDS_NAME};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// How often the table is checked when nothing changes.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How often the meta group's leader checks it while replicas move: the next move waits for one to end.
 const INTERVAL_MOVING: Duration = Duration::from_millis(100);
-/// How long a node must be up before it gets replicas, so that an unstable one gets none.
-const UP_MIN: Duration = Duration::from_millis(2_500);
-/// How long a replica must be missing before it is replaced.
-const LOST_MIN: Duration = Duration::from_millis(4_500);
-/// The author recorded for changes made by this module.
-const AUTHOR: &str = "placement";
 
 /// Runs until the node stops, or until an error after which it must end.
 pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Error {
     let node_state = local_replicas.node_state.clone();
-    let mut controller = Controller { router: router.clone(), up: BTreeMap::new() };
+    let mut controller = Controller::new(router.clone());
     let mut tables = Tables { read: BTreeMap::new() };
-    let mut repair = Repair { router: router.clone(), node: node_state.node, lost: BTreeMap::new() };
-    let (mut met, mut links) = (None, BTreeMap::new());
+    let (mut repair, mut links) = (Repair::default(), Links::default());
     loop {
         let view = node_state.meta.load_full();
         if !router.peers.use_level(view.level()) {
@@ -50,11 +47,7 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
             );
             return Error::Config(vec![reason]);
         }
-        let members = (view.version(), node_state.meta_quorum_nodes.load_full());
-        if met.as_ref() != Some(&members) {
-            links = meet(&local_replicas, &router, &view, &members.1, &links);
-            met = Some(members);
-        }
+        links.round(&local_replicas.config, &router, &view).await;
         let followed = match (local_replicas.follow(&view), local_replicas.clone()) {
             (Ok(missing), opener) if !missing.is_empty() => {
                 let view = view.clone();
@@ -64,8 +57,8 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
         };
         match propagate_panic(followed) {
             Some(Ok(lost)) => {
-                repair.round(&view, &lost).await;
-                node_state.damaged.store(Arc::new(lost));
+                node_state.lost.store(Arc::new(lost));
+                repair.round(&router, &view).await;
             }
             Some(Err(error)) => {
                 tracing::error!(%error, "cannot change the local replicas to match the shard table; stopping");
@@ -82,7 +75,7 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
         if leads {
             controller.round(&node_state, &view).await;
         } else {
-            controller.up.clear();
+            controller = Controller::new(router.clone());
         }
         let interval = if leads && view.shards().changing().next().is_some() { INTERVAL_MOVING } else { INTERVAL };
         let changed = node_state.meta_changed.notified();
@@ -91,40 +84,6 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
             let _ = tokio::time::timeout_at(node_state.clock.beat_after(interval), changed).await;
         }
     }
-}
-
-/// Connects to the nodes of the cluster, or to those in the configuration as long as this node does not know the
-/// cluster. An address in the configuration takes precedence. Returns the addresses, which the next call gets as `before`.
-///
-/// A removed node stays connected while it is one of the meta group's `voters`. Other voters may have failed unnoticed just
-/// before the removal, and then the group needs this vote in order to take it away.
-fn meet(
-    local_replicas: &LocalReplicas,
-    router: &Router,
-    view: &MetaView,
-    voters: &BTreeSet<u32>,
-    before: &BTreeMap<u32, String>,
-) -> BTreeMap<u32, String> {
-    let config = &local_replicas.config;
-    let configured: BTreeMap<u32, String> = config.members.iter().map(|m| (m.node, m.peer.clone())).collect();
-    let mut peers = match view.version() {
-        0 => configured.clone(),
-        _ => {
-            let address = |(&id, node): (&u32, &moso_proto::object::Node)| {
-                (id, configured.get(&id).cloned().unwrap_or_else(|| node.peer.clone()))
-            };
-            view.nodes().iter().map(address).collect()
-        }
-    };
-    for voter in voters {
-        if let Some(address) = before.get(voter).or(configured.get(voter)) {
-            peers.entry(*voter).or_insert_with(|| address.clone());
-        }
-    }
-    peers.remove(&config.node);
-    local_replicas.node_state.set_others(peers.keys().copied());
-    router.peers.set(&peers);
-    peers
 }
 
 /// Tells the cluster this node's addresses if its configuration has new ones.
@@ -170,146 +129,5 @@ impl Tables {
                 self.read.insert(shard, term);
             }
         }
-    }
-}
-
-/// Replaces replicas that were damaged or lost on this node with new ones.
-struct Repair {
-    router: Arc<Router>,
-    node: u32,
-    /// Since when a shard's replica is missing. It may just have been moved away, which this node learns late.
-    lost: BTreeMap<u16, Instant>,
-}
-
-impl Repair {
-    async fn round(&mut self, view: &MetaView, lost: &[u16]) {
-        self.lost.retain(|shard, _| lost.contains(shard));
-        metrics::gauge!("moso_replicas_missing").set(lost.len() as f64);
-        let mut due = None;
-        for &shard in lost {
-            if self.lost.entry(shard).or_insert_with(Instant::now).elapsed() >= LOST_MIN {
-                due = due.or(Some(shard));
-            }
-        }
-        let (Some(shard), Some(version)) = (due, view.shards_version()) else { return };
-        self.lost.insert(shard, Instant::now());
-        let mut table = view.shards().clone();
-        match table.replace(shard, Some(self.node), Some(self.node)) {
-            Ok(()) => {
-                tracing::warn!(shard, "the replica on this node is damaged or lost: replacing it with a new one");
-                put_table(&self.router, &table, version).await;
-            }
-            Err(reason) => {
-                tracing::warn!(shard, reason, "the replica on this node is damaged or lost, and cannot be replaced yet")
-            }
-        }
-    }
-}
-
-struct Controller {
-    router: Arc<Router>,
-    /// The nodes that are up, and since when.
-    up: BTreeMap<u32, Instant>,
-}
-
-impl Controller {
-    async fn round(&mut self, node_state: &NodeState, view: &MetaView) {
-        if view.version() == 0 {
-            return;
-        }
-        let up = view.nodes().keys().filter(|&&node| node == node_state.node || self.router.peers.is_connected(node));
-        self.up = up.map(|&node| (node, self.up.get(&node).copied().unwrap_or_else(Instant::now))).collect();
-        self.raise_level(view).await;
-        if self.grow(node_state, view).await {
-            return;
-        }
-        let Some(version) = view.shards_version() else { return };
-        let mut table = view.shards().clone();
-        if self.settle(node_state, version, &mut table) || self.plan(node_state, view, &mut table) {
-            put_table(&self.router, &table, version).await;
-        }
-    }
-
-    /// Takes a step towards as many shards as the nodes can use. Returns whether that has changed the objects.
-    async fn grow(&self, node_state: &NodeState, view: &MetaView) -> bool {
-        let hints = node_state.hints.load_full();
-        let report = |node: u32| match node == node_state.node {
-            true => {
-                Some(Report { known: node_state.shards.stored.load(Ordering::Relaxed), reactors: node_state.reactors })
-            }
-            false => {
-                let health = hints.get(&node)?.load().node_health()?;
-                Some(Report { known: health.shards, reactors: health.reactors as usize })
-            }
-        };
-        let reports = self.steady(node_state).filter_map(|node| Some((node, report(node)?)));
-        let Some(command) = growth::next(view, &reports.collect()) else { return false };
-        tracing::info!(?command, "growth");
-        let made = self.router.meta_command(command.encode().into()).await;
-        made.inspect_err(|fault| tracing::info!(error = %fault.message, "a change was rejected")).is_ok()
-    }
-
-    /// The nodes that may get replicas.
-    fn steady(&self, node_state: &NodeState) -> impl Iterator<Item = u32> {
-        let steady = self.up.iter().filter(|(_, since)| since.elapsed() >= UP_MIN).map(|(node, _)| *node);
-        steady.filter(|&node| !node_state.is_draining(node))
-    }
-
-    /// Raises the cluster's feature level once every node supports a higher one.
-    async fn raise_level(&self, view: &MetaView) {
-        let known = |&node: &u32| self.router.peers.level_if_connected(node).unwrap_or(level::FIRST);
-        let all = view.nodes().keys().map(known).min().unwrap_or(level::FIRST);
-        if all <= view.level() {
-            return;
-        }
-        tracing::info!(from = view.level(), to = all, "all nodes support a higher feature level");
-        let json = serde_json::to_string(&Setting { value: u64::from(all) }).expect("a number is JSON");
-        put(&self.router, kind::SETTING, setting::FEATURE_LEVEL.name, json, None).await;
-    }
-
-    /// Marks shards as settled that have the replicas they should have. Returns whether there were any.
-    fn settle(&self, node_state: &NodeState, version: u64, table: &mut ShardTable) -> bool {
-        let mut settled: BTreeMap<u16, u64> = BTreeMap::new();
-        for slot in node_state.led_here() {
-            settled.insert(slot.shard, slot.status.load().settled);
-        }
-        for hints in node_state.hints.load().values() {
-            for shard in &hints.load().shards {
-                let known = settled.entry(shard.status.shard).or_default();
-                *known = shard.status.settled.max(*known);
-            }
-        }
-        let done: Vec<u16> =
-            table.changing().filter(|shard| settled.get(shard).is_some_and(|at| *at >= version)).collect();
-        done.iter().for_each(|shard| table.settle(*shard));
-        !done.is_empty()
-    }
-
-    fn plan(&self, node_state: &NodeState, view: &MetaView, table: &mut ShardTable) -> bool {
-        if table.changing().count() as u64 >= view.setting(&setting::MOVES_MAX) {
-            return false;
-        }
-        let up: BTreeSet<u32> = self.steady(node_state).collect();
-        let Some(change) = placement::next(view, &up) else { return false };
-        tracing::info!(?change, "placement");
-        let made = match change {
-            Change::Replace { shard, from, to } => table.replace(shard, from, to),
-            Change::Prefer { shard, node } => table.prefer(shard, node),
-        };
-        made.inspect_err(|error| tracing::warn!(error, "cannot apply a planned change to the shard table")).is_ok()
-    }
-}
-
-/// Writes the table, unless it has changed since `version`.
-async fn put_table(router: &Router, table: &ShardTable, version: u64) {
-    let json = serde_json::to_string(table).expect("numbers and lists are JSON");
-    put(router, kind::SHARDS, SHARDS_NAME, json, Some(version)).await;
-}
-
-async fn put(router: &Router, kind: &str, name: &str, json: String, expected_version: Option<u64>) {
-    let command =
-        MetaCommand::Put { kind: kind.into(), name: name.into(), json, expected_version, author: AUTHOR.into() };
-    if let Err(fault) = router.meta_command(command.encode().into()).await {
-        tracing::info!(kind, name, error = %fault.message, "a change was rejected");
     }
 }

@@ -35,19 +35,6 @@ pub struct Router {
     pub peers: Arc<Peers>,
 }
 
-/// Repeats a call while its shard has no leader, until `time` is up.
-async fn retry<T, F: Future<Output = Result<T, Fault>>>(time: Duration, call: impl Fn() -> F) -> Result<T, Fault> {
-    let deadline = Instant::now() + time;
-    loop {
-        match call().await {
-            Err(fault) if fault.code == Code::NotLeader && Instant::now() + PAUSE < deadline => {
-                tokio::time::sleep(PAUSE).await;
-            }
-            result => return result,
-        }
-    }
-}
-
 pub fn unknown(kind: &str, name: &str) -> Fault {
     Fault::new(Code::NotFound, format!("there is no {kind} {name:?}; `moso {kind} --help` explains how to create one"))
 }
@@ -72,6 +59,28 @@ impl Router {
         }
     }
 
+    /// Repeats a call while its shard has no leader, until `time` is up. If the shard has had none for longer than that,
+    /// the caller is told so at once, and can try another node.
+    async fn retry<T, F>(&self, shard: u16, time: Duration, call: impl Fn() -> F) -> Result<T, Fault>
+    where
+        F: Future<Output = Result<T, Fault>>,
+    {
+        let deadline = Instant::now() + time;
+        loop {
+            let fault = match call().await {
+                Err(fault) if fault.code == Code::NotLeader && Instant::now() + PAUSE < deadline => fault,
+                result => return result,
+            };
+            if let Some(age) = self.node_state.outlook.load().unreached.age(shard).filter(|age| *age >= time) {
+                let (node, seconds) = (self.node_state.node, age.as_secs());
+                let message =
+                    format!("node {node} has reached no leader of shard {shard} for {seconds} s: see `moso status`");
+                return Err(Fault { message, ..fault });
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
     fn leader(&self, shard: u16) -> Result<u32, Fault> {
         let slot = self.node_state.shard(shard);
         let slot = slot.ok_or_else(|| Fault::new(Code::NotFound, format!("there is no shard {shard}")))?;
@@ -83,7 +92,7 @@ impl Router {
 
     /// Proposes an encoded command, and retries while the leadership changes. The command must be safe to repeat.
     pub async fn command(&self, shard: u16, bytes: Bytes) -> Result<Reply, Fault> {
-        retry(COMMAND_TIMEOUT, || self.command_once(shard, bytes.clone())).await
+        self.retry(shard, COMMAND_TIMEOUT, || self.command_once(shard, bytes.clone())).await
     }
 
     /// Proposes an encoded command without retries.
@@ -97,7 +106,7 @@ impl Router {
 
     /// Ends an attempt for a worker without a session, and retries while the leadership changes.
     pub async fn result(&self, shard: u16, result: JobResult) -> Result<Reply, Fault> {
-        retry(COMMAND_TIMEOUT, || self.result_once(shard, result.clone())).await
+        self.retry(shard, COMMAND_TIMEOUT, || self.result_once(shard, result.clone())).await
     }
 
     async fn result_once(&self, shard: u16, result: JobResult) -> Result<Reply, Fault> {
@@ -143,7 +152,7 @@ impl Router {
 
     /// Runs a query at the shard's leader, and retries while the leadership changes.
     pub async fn query(&self, shard: u16, query: &QueryCall) -> Result<Bytes, Fault> {
-        retry(QUERY_TIMEOUT, || self.query_once(shard, query)).await
+        self.retry(shard, QUERY_TIMEOUT, || self.query_once(shard, query)).await
     }
 
     /// Runs a query that reads and then proposes. Repeats it if another such change came in between.
@@ -186,7 +195,7 @@ impl Router {
 
     /// Reads objects at the meta group's leader.
     pub async fn meta_query(&self, query: &MetaQueryCall) -> Result<Vec<Object>, Fault> {
-        retry(QUERY_TIMEOUT, || self.meta_query_once(query)).await
+        self.retry(0, QUERY_TIMEOUT, || self.meta_query_once(query)).await
     }
 
     /// What the meta group's leader says about added shards.

@@ -34,6 +34,7 @@ const NUMBERS: &[Number] = &[
     number("state_memory_mib", 8, 1 << 20, "MiB"),
     number("block_cache_mib", 1, 1 << 20, "MiB"),
     number("log_keep_mib", 1, 1 << 20, "MiB"),
+    number("scrub_s", 0, 365 * 86_400, "s"),
     number("snapshot_mib_per_s", 1, 100_000, "MiB/s"),
     number("reserve_mib", 1, 1 << 16, "MiB"),
     number("disk_low_mib", 1, 1 << 20, "MiB"),
@@ -60,7 +61,7 @@ const TEXTS: [&str; 17] = [
     "token_issuers",
     "session_keys",
 ];
-const SWITCHES: [&str; 3] = ["listen_anywhere", "insecure", "join"];
+const SWITCHES: [&str; 4] = ["listen_anywhere", "insecure", "join", "bootstrap_needs_all"];
 const MEMBERS: &str = "members";
 
 pub(super) fn is_text(key: &str) -> bool {

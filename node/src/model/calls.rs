@@ -149,6 +149,8 @@ pub mod call {
     pub const WORKER_PAGE: u8 = 12;
     /// [`crate::node_state::registry::StopCall`], to be answered with a list of [`crate::node_state::registry::Stopped`].
     pub const STOP_WORKERS: u8 = 13;
+    /// Empty, to be answered with the version of the objects and the peer address of each node.
+    pub const NODES: u8 = 14;
     /// The result of a worker without a session: an encoded [`moso_queue::command::Command::Results`] of session 0 with
     /// one result.
     pub const RESULT: u8 = 20;

@@ -23,6 +23,7 @@ pub fn start_duties(tasks: &mut Supervisor, config: &Config, router: &Arc<Router
     tasks.restarting("downstream tasks", router, workflows::follow_parents);
     tasks.restarting("notifications", router, messages::run);
     tasks.restarting("cleanup", router, move |router| workflows::clean_up(router, upload_life));
+    tasks.restarting("shard health", router, crate::cluster::outlook::run);
     tasks.restarting("exclusions", router, exclusions::run);
     tasks.restarting("past usage", router, usage::run);
 }

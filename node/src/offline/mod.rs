@@ -3,12 +3,14 @@
 //! ```text
 //! folder.rs   a stopped node's folder    verify.rs  verifies folders; verify/ the log and the replicas
 //! finding.rs  what is wrong              dump.rs    prints a folder; dump/ entries and records
+//! recover.rs  makes a backup from the folders of surviving nodes
 //! replay.rs   applies the log to a replica's state in memory
 //! ```
 
 mod dump;
 mod finding;
 mod folder;
+pub mod recover;
 mod replay;
 pub mod restore;
 mod verify;

@@ -42,7 +42,10 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
         Some(place) => table.replicas[place].contains(&config.node),
     };
     let parts: Vec<&BackupShard> = backup.parts.iter().filter(holds).collect();
-    DataFolder::fill(&config.data, &config.cluster, config.node, |data| {
+    let positions =
+        backup.parts.iter().flat_map(|part| [part.index, part.term, part.time_ms]).flat_map(u64::to_be_bytes);
+    let id = store::identity::StoreId::restored_from(crc32c::crc32c(&positions.collect::<Vec<_>>()));
+    DataFolder::fill(&config.data, &config.cluster, config.node, id, |data| {
         check_room(data, &parts)?;
         let shared = SharedRocks::new(&SharedOptions::default())?;
         let (mut states, mut level) = (Vec::new(), 0);
@@ -121,7 +124,7 @@ fn hard_state(part: &BackupShard) -> HardState {
 }
 
 /// Copies a shard's files durably, and compares them with the manifest.
-fn copy_files(from: &Path, to: &Path, part: &BackupShard) -> Result<()> {
+pub(super) fn copy_files(from: &Path, to: &Path, part: &BackupShard) -> Result<()> {
     fs::create_dir_all(to).map_err(|error| Error::io(format!("making {}", to.display()), error))?;
     part.files.iter().try_for_each(|file| copy_file(from, to, file))?;
     sync_folder(to)
@@ -255,7 +258,7 @@ fn begin_log(config: &Config, data: &Path, states: &[(u16, u64, HardState)]) -> 
     sync_folder(&store::log_dir(data))
 }
 
-fn sync_folder(dir: &Path) -> Result<()> {
+pub(super) fn sync_folder(dir: &Path) -> Result<()> {
     let sync = File::open(dir).and_then(|dir| dir.sync_all());
     sync.map_err(|error| Error::io(format!("syncing {}", dir.display()), error))
 }

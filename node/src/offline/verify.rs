@@ -112,6 +112,8 @@ fn verify_folder(
     ));
     let log = log::verify(&folder.path, report);
     let mut without_state: BTreeSet<u16> = log.iter().flat_map(|log| log.shards()).collect();
+    // The log also names the shards that have moved away.
+    without_state.retain(|shard| log.as_ref().is_some_and(|log| log.load(*shard).last_index > 0));
     let runs = |replica: &&ReplicaFolder| {
         !folder.damaged.iter().any(|damaged| (damaged.shard, damaged.peer) == (replica.shard, replica.peer))
     };

@@ -103,6 +103,7 @@ impl BackupsApi {
                 Ok(bytes) => tracing::info!(shard, bytes, took = ?start.elapsed(), "sent a snapshot for a backup"),
                 Err(fault) => {
                     tracing::warn!(shard, error = %fault.message, "cannot send a snapshot for a backup");
+                    let fault = source.local.node_state.retry_if_damaged(shard, fault);
                     let status = status(fault, &source.local.node_state.meta.load());
                     let _ = tokio::time::timeout(TAKEN_WITHIN, send.send(Err(status))).await;
                 }
@@ -171,6 +172,7 @@ impl BackupSource {
     /// Makes the snapshot and sends it; returns the bytes of its files.
     async fn run(&self, shard: u16, store: Arc<StateStore>, outgoing: Outgoing, send: &Parts) -> Result<u64, Fault> {
         let (shared, time_ms) = (self.shared.clone(), self.clock.wall_ms());
+        let source = Arc::downgrade(&store);
         let made = on_disk(move || {
             let checkpoint = store.checkpoint(&outgoing.dir, &shared)?;
             // Otherwise the replica could not be closed meanwhile.
@@ -181,7 +183,7 @@ impl BackupSource {
             Ok((outgoing, checkpoint, figures))
         });
         let (_outgoing, checkpoint, figures) = made.await?;
-        let figures = figures.map_err(|error| self.unreadable(shard, error))?;
+        let figures = figures.map_err(|error| self.unreadable(source.upgrade(), error))?;
         give(send, Part::Head(self.head(&checkpoint, figures, time_ms))).await?;
         let mut pace = Pace { start: Instant::now(), bytes: 0, bytes_per_s: self.mib_per_s.max(1) << 20 };
         for (number, (name, bytes)) in checkpoint.files.iter().enumerate() {
@@ -193,19 +195,11 @@ impl BackupSource {
         Ok(pace.bytes)
     }
 
-    /// The fault for a snapshot that cannot be read, with the remedy if it is damaged.
-    fn unreadable(&self, shard: u16, error: Error) -> Fault {
-        if !error.is_damage() {
-            return error.into_fault();
-        }
-        let node = self.local.node_state.node;
-        let remedy = match shard {
-            0 => format!("replace node {node}"),
-            _ => format!("rebuild this one with `moso cluster move {shard} --from {node} --to {node}`"),
-        };
-        let message =
-            format!("on node {node}, {error}. If two other replicas are up, {remedy}, then repeat the backup");
-        Fault::new(Code::Internal, message)
+    /// The fault for a snapshot that cannot be read. It shares its files with `source`.
+    fn unreadable(&self, source: Option<Arc<StateStore>>, error: Error) -> Fault {
+        let (node, error) =
+            (self.local.node_state.node, source.iter().fold(error, |error, source| source.noted(error)));
+        Fault::new(Code::Internal, format!("on node {node}, {error}: see `moso doctor`"))
     }
 
     fn head(&self, checkpoint: &Checkpoint, figures: Figures, time_ms: u64) -> v1::BackupHead {

@@ -18,6 +18,7 @@ use moso_queue::{Command, Fault};
 use moso_shard::wire;
 use moso_uploads::Sandboxes;
 use prost::Message as _;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -128,6 +129,11 @@ impl Calls {
             call::WORKERS => {
                 let workers = self.local.node_state.workers(unpack(&body)?);
                 Ok(pack(&(&workers, &workers.notes)))
+            }
+            call::NODES => {
+                let meta = self.local.node_state.meta.load();
+                let nodes: BTreeMap<_, _> = meta.nodes().iter().map(|(id, node)| (id, &node.peer)).collect();
+                Ok(pack(&(meta.version(), nodes)))
             }
             call::STOP_WORKERS => Ok(pack(&self.local.node_state.registry.stop(&unpack(&body)?, &self.sessions))),
             call::WORKER_PAGE => {

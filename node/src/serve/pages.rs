@@ -189,9 +189,54 @@ fn render(state: &HttpState) -> String {
     of_shards("moso_shard_leased_jobs", "jobs that workers have", |status| status.leased);
     of_shards("moso_shard_applied_index", "entries applied by the leader", |status| status.applied);
     of_shards("moso_shard_lag_entries", "entries missing at the slowest replica", |status| status.lag);
+    of_health(&mut page, &state.info);
     of_queues(&mut page, &state.info.node_state);
     state.info.tls.iter().for_each(|tls| of_certificates(&mut page, tls));
     page
+}
+
+fn of_health(page: &mut String, info: &ClusterInfo) {
+    let (health, one) = (info.own_health(), |value: f64| [(String::new(), value)]);
+    add(page, "moso_ready", "1 if /readyz succeeds", one(health.not_ready.is_none().into()));
+    add(
+        page,
+        "moso_replicas_stale",
+        "replicas that are relearning lost entries",
+        one(health.stale_replicas.len() as f64),
+    );
+    add(
+        page,
+        "moso_log_damaged",
+        "1 if the scrub has found damage in the Raft log",
+        one(health.log_damage.is_some().into()),
+    );
+    let link = |node: u32| (format!("{{peer=\"{node}\"}}"), info.peers.is_connected(node).into());
+    add(
+        page,
+        "moso_peer_connected",
+        "1 if this node is connected to that one",
+        info.peers.others().into_iter().map(link),
+    );
+    let moves = || health.moves.iter().map(|one| (format!("{{shard=\"{}\"}}", one.shard), one));
+    add(
+        page,
+        "moso_move_age_seconds",
+        "time since the move began",
+        moves().map(|(shard, one)| (shard, one.age_s as f64)),
+    );
+    add(
+        page,
+        "moso_move_stuck",
+        "1 if the move cannot continue",
+        moves().map(|(shard, one)| (shard, one.is_stuck.into())),
+    );
+    let age = |at_ms: u64| (String::new(), info.clock.wall_ms().saturating_sub(at_ms) as f64 / 1e3);
+    add(
+        page,
+        "moso_backup_age_seconds",
+        "time since the last backup",
+        info.node_state.meta.load().last_backup_ms().map(age),
+    );
 }
 
 fn of_certificates(page: &mut String, tls: &Tls) {

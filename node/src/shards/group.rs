@@ -14,7 +14,7 @@ mod store;
 mod waking;
 
 use self::store::GroupStore;
-pub use self::store::{META_RECORD, put, remove};
+pub use self::store::{META_RECORD, Records, put, remove};
 use crate::model::clock::{Clock, Reading};
 use crate::model::error::Error;
 use crate::model::limits::{CACHE_SHARE_MAX, CACHE_SHARE_MIN, ENTRY_CACHE_BYTES, UNWRITTEN_BYTES};
@@ -25,9 +25,11 @@ use crate::shards::log_writer::{LogTask, LogWriter};
 use crate::shards::outbound::Outbound;
 use crate::shards::snapshot::{Loaded, Prepared};
 use crate::shards::state_writer::{StateWrite, StateWriter};
+use crate::store::stale::StaleMark;
 use crate::store::state::StateStore;
 use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
+use moso_shard::Stale;
 use moso_shard::core::{Answer, Core, CoreOutput};
 use moso_shard::group::{GroupConfig, Log, Now, Progress};
 use moso_shard::members::Members;
@@ -134,21 +136,24 @@ pub struct Group<K: Kind> {
     /// Kept to reuse its memory. `None` during a turn.
     out: Option<Box<CoreOutput<K::Machine, K::Waiter>>>,
     kind: K,
-    /// Whether the loss of acknowledged entries has been reported.
-    damaged: bool,
+    stale_mark: StaleMark,
+    /// Whether that mark must be removed once the replica has caught up.
+    is_marked: bool,
 }
 
 impl<K: Kind> Group<K> {
     /// A replica whose state was loaded from `store`.
-    pub fn new(core: Core<K::Machine, K::Waiter>, store: Arc<StateStore>, kind: K) -> Self {
-        Group {
-            shard: core.replica_ref().shard(),
-            raft: moso_shard::group::Group::new(core, GroupConfig::default()),
-            store: GroupStore::new(store),
-            out: None,
-            kind,
-            damaged: false,
-        }
+    pub fn new(
+        core: Core<K::Machine, K::Waiter>,
+        store: Arc<StateStore>,
+        kind: K,
+        data: &std::path::Path,
+    ) -> Result<Self, Error> {
+        let mut raft = moso_shard::group::Group::new(core, GroupConfig::default());
+        let replica = raft.core().replica();
+        let (shard, stale_mark) = (replica.shard(), StaleMark::new(data, replica.shard(), replica.peer()));
+        let is_marked = stale_mark.load()?.inspect(|stale| replica.relearn(*stale)).is_some();
+        Ok(Group { shard, raft, store: GroupStore::new(store), out: None, kind, stale_mark, is_marked })
     }
 
     pub fn core(&self) -> &Core<K::Machine, K::Waiter> {
@@ -165,10 +170,17 @@ impl<K: Kind> Group<K> {
 
     /// Handles a message from another replica.
     pub fn step(&mut self, message: Message) {
+        let stale = Stale { term: message.term, leader: message.from };
         let Err(error) = self.raft.step(message) else { return };
         metrics::counter!("moso_raft_messages_refused_total").increment(1);
-        if matches!(error, moso_shard::Error::Damaged { .. }) && !std::mem::replace(&mut self.damaged, true) {
-            tracing::error!(shard = self.shard, %error, "this replica must be replaced");
+        if matches!(error, moso_shard::Error::Damaged { .. }) {
+            tracing::error!(shard = self.shard, %error, "this replica has lost entries, and will fetch them again");
+            metrics::counter!("moso_replicas_found_stale_total").increment(1);
+            if let Err(error) = self.stale_mark.store(stale) {
+                tracing::error!(%error, "do not restart this node until it has caught up");
+            }
+            self.is_marked = true;
+            self.replica().relearn(stale);
         }
     }
 
@@ -266,11 +278,26 @@ impl<K: Kind> Group<K> {
     }
 
     /// Removes unneeded snapshots, and takes a step towards the members that the group should have.
-    pub fn maintain(&mut self, view: &MetaView, peers: &Peers, now_ms: u64) {
+    pub fn maintain(&mut self, node_state: &NodeState, peers: &Peers, now_ms: u64) {
         self.raft.tidy_snapshots(&mut self.store, now_ms);
-        if view.version() > 0 {
-            let wanted = K::members(self, view, peers);
-            self.raft.reconcile(&wanted, view.version());
+        if self.replica().is_stale() {
+            node_state.set_stale(self.shard, true);
+        } else if std::mem::take(&mut self.is_marked) {
+            node_state.set_stale(self.shard, false);
+            // A mark that stays is harmless, because the log has passed its term.
+            let _ = self.stale_mark.remove();
+        }
+        let view = node_state.meta.load();
+        if view.version() == 0 || !self.replica().leads() {
+            return;
+        }
+        let (mut wanted, outlook) = (K::members(self, &view, peers), node_state.outlook.load());
+        let is_damaged = |peer: &u64| outlook.health.damaged.contains(&(self.shard, node_of(*peer)));
+        wanted.damaged = wanted.voters.iter().copied().filter(is_damaged).collect();
+        let step = self.raft.reconcile(&wanted, view.version());
+        if let Some(slot) = node_state.shard(self.shard) {
+            let (voters, mut change) = (self.replica().conf_state().voters, slot.change.lock());
+            (change.voters, change.step) = (voters, step);
         }
     }
 
@@ -294,6 +321,7 @@ impl<K: Kind> Group<K> {
         self.raft.refused_reads().for_each(|query| query(None));
         self.role_changed(Role::Follower { term: 0, leader: None }, node_state);
         node_state.forget(self.shard);
+        node_state.set_stale(self.shard, false);
         (self.replica().peer(), self.store.current().clone())
     }
 

@@ -288,10 +288,14 @@ fn bodies(store: &StateStore, jobs: &[LeasedJob]) -> Result<Vec<Bytes>, Error> {
     let stored: Vec<u64> = stored.collect();
     let mut found = if stored.is_empty() { Vec::new() } else { store.bodies(&stored)? }.into_iter();
     let body = |job: &LeasedJob| match &job.body {
-        Body::Here(body) => body.clone(),
-        Body::Stored(_) => found.next().flatten().unwrap_or_default(),
+        Body::Here(body) => Ok(body.clone()),
+        // This does not prove damage, because the job may have ended since it was leased.
+        Body::Stored(at) => found.next().flatten().ok_or_else(|| Error::Read {
+            what: "the body of a job",
+            reason: format!("the state in {} has no body {at}", store.dir().display()),
+        }),
     };
-    Ok(jobs.iter().map(body).collect())
+    jobs.iter().map(body).collect()
 }
 
 fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry, queue_allows_overlap: bool) -> v1::Lease {
@@ -325,6 +329,15 @@ mod tests {
     use crate::node_state::request::tests::{job, released};
     use crate::shards::local::tests::leader;
     use futures::FutureExt;
+
+    #[test]
+    fn a_missing_body_is_an_error() {
+        let (dir, shared) =
+            (tempfile::tempdir().unwrap(), crate::store::SharedRocks::new(&Default::default()).unwrap());
+        let store = StateStore::open(dir.path(), 1, &shared).unwrap();
+        let error = bodies(&store, &[LeasedJob { body: Body::Stored(5), ..job(5) }]).unwrap_err();
+        assert!(error.to_string().contains("has no body 5"), "{error}");
+    }
 
     #[tokio::test]
     async fn jobs_leased_for_a_future_that_was_dropped_go_back() {

@@ -80,7 +80,8 @@ impl Flusher {
                     task.store.flush()?;
                     task.store.durable_applied()
                 };
-                match disk.while_full(flush) {
+                // The log of a damaged replica is kept until it is rebuilt.
+                match disk.while_full(flush).or_else(|error| if task.store.is_damaged() { Ok(None) } else { Err(error) }) {
                     // The node will stop. The log still has what was not flushed.
                     Err(error) if error.is_no_space() => {}
                     Ok(applied) => {
@@ -88,7 +89,6 @@ impl Flusher {
                         mailbox.flushed(task.shard, applied.map_or(0, |a| a.index));
                     }
                     Err(error) => {
-                        crate::store::damaged::write_down(disk.folder(), disk.node(), &error);
                         tracing::error!(shard = task.shard, %error, "the state could not be flushed; stopping the node");
                         std::process::abort();
                     }
@@ -206,7 +206,7 @@ impl Maintenance {
                 group.write_state(false)?;
                 self.sender.begin(shard, peer, group.store().clone(), group.write_in_progress());
             }
-            group.maintain(&node_state.meta.load(), &self.peers, now_ms);
+            group.maintain(node_state, &self.peers, now_ms);
         }
         if now_ms >= entry.balance_at_ms {
             let done = balance(&self.peers, group, node_state);
@@ -214,6 +214,7 @@ impl Maintenance {
         }
         if K::preferred(group, node_state) == Some(node_state.node)
             && !node_state.is_draining(node_state.node)
+            && !group.store().is_damaged()
             && now_ms >= entry.campaign_at_ms
             && campaign(&self.peers, group.replica(), node_state.node)
         {
@@ -263,7 +264,7 @@ fn campaign(peers: &crate::net::peer::Peers, replica: &mut Replica, own: u32) ->
 /// currently lags too far behind.
 fn balance<K: Kind>(peers: &crate::net::peer::Peers, group: &mut Group<K>, node_state: &NodeState) -> bool {
     let Some(preferred) = K::preferred(group, node_state).filter(|_| K::RETURNS) else { return true };
-    let able = peers.is_up(preferred) && !node_state.is_draining(preferred);
+    let able = peers.is_up(preferred) && node_state.may_lead(preferred, group.shard);
     if preferred == node_state.node || !group.core().serves() || !able {
         return true;
     }
@@ -273,7 +274,7 @@ fn balance<K: Kind>(peers: &crate::net::peer::Peers, group: &mut Group<K>, node_
 }
 
 /// Transfers the leadership to the replica that lags least, if one is close enough and not about to stop. Called when
-/// the node stops, or when its disk is full or hangs. If the disk has hung for long and no replica took over, the
+/// the node stops, the replica is damaged, or its disk is full or hangs. If the disk has hung for long and no replica took over, the
 /// leader steps down.
 pub fn give_away(replica: &mut Replica, node_state: &NodeState, now_ms: u64) {
     if node_state.disk.must_not_lead(now_ms) && replica.step_down() {
@@ -284,7 +285,7 @@ pub fn give_away(replica: &mut Replica, node_state: &NodeState, now_ms: u64) {
         return;
     }
     let voters = replica.conf_state().voters;
-    let able = |peer| voters.contains(&peer) && !node_state.is_draining(node_of(peer));
+    let able = |peer| voters.contains(&peer) && node_state.may_lead(node_of(peer), replica.shard());
     let others = replica.progress().into_iter().filter(|p| p.peer != replica.peer() && p.active && able(p.peer));
     if let Some(best) = others.min_by_key(|p| p.lag) {
         let _ = replica.transfer_leader(best.peer);

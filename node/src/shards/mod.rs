@@ -22,6 +22,7 @@ pub mod query;
 pub mod reactor;
 pub mod replicas;
 pub mod salvage;
+pub mod scrub;
 pub mod snapshot;
 pub mod state_writer;
 pub mod ticks;

@@ -55,10 +55,19 @@ impl Opener<'_> {
         initial_members: Option<&ConfState>,
     ) -> Result<(Arc<StateStore>, Group<JobShard>), Error> {
         let (store, replica, applied) = self.replica(shard, peer, initial_members)?;
-        let machine = load_machine(shard, &store)?;
+        self.assemble(store, replica, applied)
+    }
+
+    fn assemble(
+        &self,
+        store: Arc<StateStore>,
+        replica: Replica,
+        applied: Position,
+    ) -> Result<(Arc<StateStore>, Group<JobShard>), Error> {
+        let machine = load_machine(replica.shard(), &store)?;
         let policy = crate::shards::maintenance::policy(&MetaView::default());
         let core = Core::new(replica, Jobs::new(machine, policy), applied, self.election_ms());
-        Ok((store.clone(), Group::new(core, store, JobShard::default())))
+        Ok((store.clone(), Group::new(core, store, JobShard::default(), self.data)?))
     }
 
     /// Creates a replica of a shard that is added to the cluster, whole or not at all: one that a crash left without
@@ -87,7 +96,35 @@ impl Opener<'_> {
         let machine = MetaMachine::load(store.records()?.into_iter())?;
         let bootstrap = (!self.config.join).then(|| bootstrap(self.config));
         let core = Core::new(replica, Objects::new(machine), applied, self.election_ms());
-        Ok(Group::new(core, store, MetaGroup::new(bootstrap)))
+        Group::new(core, store, MetaGroup::new(bootstrap), self.data)
+    }
+
+    /// Opens a replica whose state is lost, with an empty one in `dir`: see [`Replica::open_witness`].
+    pub fn witness(&self, shard: u16, peer: u64, dir: &Path) -> Result<(Arc<StateStore>, Group<JobShard>), Error> {
+        let log = Box::new(ShardLog { shard, log: self.log.clone() });
+        let replica = Replica::open_witness(self.replica_config(shard, peer), self.logged(shard), log)?;
+        let store = Arc::new(StateStore::open(dir, shard, self.shared)?);
+        store.stand_in();
+        self.assemble(store, replica, Position::default())
+    }
+
+    fn logged(&self, shard: u16) -> Durable {
+        let found = self.log.load(shard);
+        Durable {
+            hard_state: found.hard_state,
+            truncated: Position { index: found.truncated.0, term: found.truncated.1 },
+            last_index: found.last_index,
+            ..Durable::default()
+        }
+    }
+
+    fn replica_config(&self, shard: u16, peer: u64) -> ReplicaConfig {
+        ReplicaConfig {
+            cache_bytes_max: CACHE_SHARE_MIN,
+            election_ticks: self.config.election_ticks,
+            heartbeat_ticks: self.config.heartbeat_ticks,
+            ..ReplicaConfig::new(shard, peer)
+        }
     }
 
     fn election_ms(&self) -> u64 {
@@ -104,13 +141,7 @@ impl Opener<'_> {
         if let Some(members) = initial_members {
             bootstrap_replica(shard, &store, self.log, members)?;
         }
-        let found = self.log.load(shard);
-        let logged = Durable {
-            hard_state: found.hard_state,
-            truncated: Position { index: found.truncated.0, term: found.truncated.1 },
-            last_index: found.last_index,
-            ..Durable::default()
-        };
+        let logged = self.logged(shard);
         let (applied, durable) = match store.applied() {
             Some((applied, members)) if applied.index == BOOTSTRAP.index => {
                 (applied, Durable::bootstrap(members, logged))
@@ -123,13 +154,11 @@ impl Opener<'_> {
                 return Err(Error::Damaged { shard, what: STATE_STORE, at: 0, reason });
             }
         };
-        let config = ReplicaConfig {
-            cache_bytes_max: CACHE_SHARE_MIN,
-            election_ticks: self.config.election_ticks,
-            heartbeat_ticks: self.config.heartbeat_ticks,
-            ..ReplicaConfig::new(shard, peer)
-        };
-        let replica = Replica::open(config, durable, Box::new(ShardLog { shard, log: self.log.clone() }))?;
+        let replica = Replica::open(
+            self.replica_config(shard, peer),
+            durable,
+            Box::new(ShardLog { shard, log: self.log.clone() }),
+        )?;
         Ok((store, replica, Position { index: applied.index, term: applied.term }))
     }
 }
@@ -176,11 +205,19 @@ pub fn open_store(
         folders.push(base);
     }
     let cut = log.load(shard).truncated.0;
-    let mut opened = Vec::new();
+    let (mut opened, mut broken) = (Vec::new(), Vec::new());
     for dir in folders {
-        let store = StateStore::open(&dir, shard, shared)?;
-        let applied = store.applied().map_or(0, |(applied, _)| applied.index);
-        opened.push((applied, store));
+        match StateStore::open(&dir, shard, shared) {
+            Ok(store) => opened.push((store.applied().map_or(0, |(applied, _)| applied.index), store)),
+            Err(error) if error.is_damage() => broken.push((dir, error)),
+            Err(error) => return Err(error),
+        }
+    }
+    // A state that was being deleted, or a snapshot that was being checked, does not matter beside one that fits the log.
+    let fits = |at: Applied| at.index >= cut && log.term(shard, at.index).is_ok_and(|term| term == at.term);
+    let is_usable = |store: &StateStore| store.applied().map_or(log.load(shard).last_index == 0, |(at, _)| fits(at));
+    if !broken.is_empty() && !opened.iter().any(|(_, store)| is_usable(store)) {
+        return Err(broken.swap_remove(0).1);
     }
     opened.sort_by_key(|(applied, _)| *applied);
     let most = opened.last().map_or(0, |(applied, _)| *applied);
@@ -191,10 +228,9 @@ pub fn open_store(
         return Err(Error::Damaged { shard, what: STATE_STORE, at: most, reason });
     };
     let (_, store) = opened.swap_remove(position);
-    for (_, other) in opened {
-        let dir = other.dir().to_owned();
-        drop(other);
-        std::fs::remove_dir_all(&dir).map_err(|error| Error::io(format!("removing {}", dir.display()), error))?;
+    let others = opened.into_iter().map(|(_, other)| other.dir().to_owned());
+    for dir in others.chain(broken.into_iter().map(|(dir, _)| dir)) {
+        store::folders::discard_state(&dir).map_err(|error| Error::io(format!("removing {}", dir.display()), error))?;
     }
     Ok(Arc::new(store))
 }

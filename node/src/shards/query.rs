@@ -263,6 +263,10 @@ fn store_of(local: &LocalShards, shard: u16) -> Result<Arc<StateStore>, Fault> {
 }
 
 pub async fn run(local: &LocalShards, shard: u16, query: QueryCall) -> Result<Bytes, Fault> {
+    run_here(local, shard, query).await.map_err(|fault| local.node_state.retry_if_damaged(shard, fault))
+}
+
+async fn run_here(local: &LocalShards, shard: u16, query: QueryCall) -> Result<Bytes, Fault> {
     use QueryCall::{Job, Jobs, Newest, Order, Task, Tasks};
     let shows_names =
         matches!(query, Job { .. } | Task { .. } | Jobs { .. } | Tasks { .. } | Newest { .. } | Order { .. });

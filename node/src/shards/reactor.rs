@@ -185,7 +185,7 @@ impl Reactor {
                 if yields || group.replica().leader().is_none() {
                     self.clock.note_work(now);
                 }
-                if yields {
+                if yields || group.store().is_damaged() {
                     crate::shards::maintenance::give_away(group.replica(), &self.node_state, now);
                 }
                 if !draining {

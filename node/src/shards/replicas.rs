@@ -157,20 +157,14 @@ pub fn destroy(
             store = shared;
             std::thread::sleep(Duration::from_millis(20));
         }
-        if let Err(error) = rename_gone(&dir) {
-            tracing::error!(shard, %error, "cannot remove a retired replica; will retry at the next start");
-            return;
-        }
+        persist(shard, || rename_gone(&dir));
         writer.write(LogTask::Remove { shard });
         let is_there = |held: LogState| held.last_index > 0 || held.hard_state.term > 0;
         while is_there(log.load(shard)) {
             std::thread::sleep(Duration::from_millis(20));
         }
-        if let Err(error) = remove_rest(&data, shard, peer, &gone_path(&dir)) {
-            // That start also removes the shard's log, so no new replica may come here before it.
-            tracing::error!(shard, %error, "cannot remove the replica's folder; will retry at the next start");
-            return;
-        }
+        // A start would remove the shard's log again, so no new replica may come here before this has succeeded.
+        persist(shard, || remove_rest(&data, shard, peer, &gone_path(&dir)));
         tracing::info!(shard, "a retired replica was removed from this node");
         if let Some(slot) = node_state.shard(shard) {
             slot.local.store(0, Ordering::Release);
@@ -181,6 +175,14 @@ pub fn destroy(
     }
 }
 
+/// Repeats a step of a removal until it succeeds, because later replicas on this node wait for that.
+fn persist<E: std::fmt::Display>(shard: u16, step: impl Fn() -> Result<(), E>) {
+    while let Err(error) = step() {
+        tracing::error!(shard, %error, "cannot remove a retired replica; will retry in 10 s");
+        std::thread::sleep(Duration::from_secs(10));
+    }
+}
+
 /// Removes the replica's other folders, such as unused snapshots, before the one that marks it as destroyed.
 fn remove_rest(data: &Path, shard: u16, peer: u64, gone: &Path) -> Result<(), Error> {
     let io = |error| Error::io(format!("removing {}", gone.display()), error);
@@ -188,7 +190,11 @@ fn remove_rest(data: &Path, shard: u16, peer: u64, gone: &Path) -> Result<(), Er
         store::remove_folder(&dir).map_err(io)?;
     }
     store::remove_parts(data, Some(shard)).map_err(io)?;
-    std::fs::remove_dir_all(gone).map_err(io)
+    match store::is_marked_damaged(gone) {
+        // Most of its records are still readable, which matters if the other replicas are lost during the rebuild.
+        true => store::DamagedReplicas::load(data)?.move_one(gone, shard, peer),
+        false => store::folders::discard_state(gone).map_err(io),
+    }
 }
 
 fn gone_path(dir: &Path) -> PathBuf {
@@ -197,10 +203,9 @@ fn gone_path(dir: &Path) -> PathBuf {
 }
 
 fn rename_gone(dir: &Path) -> std::io::Result<()> {
-    std::fs::rename(dir, gone_path(dir))?;
-    match dir.parent() {
-        Some(parent) => std::fs::File::open(parent)?.sync_all(),
-        None => Ok(()),
+    match std::fs::rename(dir, gone_path(dir)) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+        _ => dir.parent().map_or(Ok(()), store::folders::sync_folder),
     }
 }
 

@@ -9,8 +9,10 @@ use crate::shards::group::jobs::JobShard;
 use crate::shards::open::Opener;
 use crate::store::damaged::whole_node;
 use crate::store::folders::replica_dir;
+use crate::store::folders::{discard_state, snapshot_dir};
 use crate::store::{DamagedReplicas, StateStore};
 use moso_shard::ConfState;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The subject of the `Damaged` error if log and state contradict each other.
@@ -29,7 +31,7 @@ impl<'a> Salvage<'a> {
     }
 
     /// Opens a replica. `initial_members`: members of the shard if it is being created. `None`: the replica's state is
-    /// damaged, or was at an earlier start. It has been moved aside, and will never run again under its id.
+    /// damaged, or was at an earlier start. It has been moved aside.
     ///
     /// # Errors
     /// `Folder` if the log lost what the replica promised, and all other errors that prevent the node's start.
@@ -40,6 +42,14 @@ impl<'a> Salvage<'a> {
         initial_members: Option<&ConfState>,
     ) -> Result<Option<(Arc<StateStore>, Group<JobShard>)>> {
         if self.damaged.contains(shard, peer) {
+            let stand_in = self.stand_in(shard, peer);
+            discard_state(&stand_in).map_err(|error| Error::io(format!("removing {}", stand_in.display()), error))?;
+            if self.has_restored_snapshot(shard, peer)? {
+                match self.opener.group(shard, peer, None) {
+                    Err(Error::Damaged { .. }) => {}
+                    opened => return opened.map(Some),
+                }
+            }
             self.damaged.move_aside(shard, peer)?;
             tracing::error!(shard, "the local replica was set aside as damaged: it must be replaced by a new one");
             return Ok(None);
@@ -57,6 +67,24 @@ impl<'a> Salvage<'a> {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Whether a witness has received a new state. Its log then restarts at the index in that directory's name.
+    fn has_restored_snapshot(&self, shard: u16, peer: u64) -> Result<bool> {
+        let dirs = crate::store::replicas_on_disk(self.opener.data)?.remove(&(shard, peer)).unwrap_or_default();
+        let mut indexes = dirs.iter().filter_map(|dir| dir.extension()?.to_str()?.parse::<u64>().ok());
+        Ok(indexes.any(|index| index <= self.opener.log.load(shard).truncated.0))
+    }
+
+    /// Lets a replica whose state was moved aside go on voting until it is rebuilt, if its log allows that.
+    pub fn witness(&self, shard: u16, peer: u64) -> Option<(Arc<StateStore>, Group<JobShard>)> {
+        let opened = self.opener.witness(shard, peer, &self.stand_in(shard, peer));
+        opened.inspect_err(|error| tracing::warn!(shard, %error, "the damaged replica cannot vote")).ok()
+    }
+
+    /// The directory of a witness. No real snapshot has the index 0.
+    fn stand_in(&self, shard: u16, peer: u64) -> PathBuf {
+        snapshot_dir(self.opener.data, shard, peer, 0)
     }
 }
 

@@ -1,13 +1,10 @@
-//! Remembers this node's damaged replicas. They must never run again under their ids, because their votes and
-//! acknowledgements may be lost.
+//! Remembers the replicas whose states could not be opened, so that a start never takes what is left of one for a
+//! whole state.
 
 use super::identity::{FOLDER_FORMAT, read_sealed, write_sealed};
 use crate::model::error::{Error, Result};
 use crate::store::folders::replicas_on_disk;
-use crate::store::rocks::STATE_STORE;
-use moso_proto::shards::node_of;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
@@ -86,9 +83,17 @@ impl DamagedReplicas {
         Ok(())
     }
 
-    fn move_one(&self, from: &Path, shard: u16, peer: u64) -> Result<()> {
+    /// Moves one directory of a replica aside.
+    pub fn move_one(&self, from: &Path, shard: u16, peer: u64) -> Result<()> {
         let parent = from.parent().unwrap_or(&self.folder).to_owned();
         let name = format!("{PREFIX}{shard}-{peer}");
+        // Those of the shard's earlier replicas go, or a failing disk would fill up with them.
+        for entry in fs::read_dir(&parent).into_iter().flatten().flatten() {
+            let other = entry.file_name().to_string_lossy().into_owned();
+            if other.starts_with(&format!("{PREFIX}{shard}-")) && !other.starts_with(&name) {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
         let mut names = std::iter::once(name.clone()).chain((1..).map(|n| format!("{name}.{n}")));
         let to = names
             .find_map(|name| Some(parent.join(name)).filter(|to| !to.exists()))
@@ -106,22 +111,4 @@ pub fn whole_node(data: &Path, error: &Error) -> Error {
          lists the damage), and bring the node back with an empty folder under a new number"
     );
     Error::Folder { path: data.to_owned(), reason }
-}
-
-/// Records a replica whose state was found to be damaged while the node was running. The node ends, and starts without
-/// that replica.
-pub fn write_down(data: &Path, node: u32, error: &Error) {
-    let Error::Damaged { shard, what: STATE_STORE, .. } = error else { return };
-    if *shard == 0 {
-        return;
-    }
-    let here = |key: &&(u16, u64)| key.0 == *shard && node_of(key.1) == node;
-    let peer = |found: BTreeMap<(u16, u64), _>| found.keys().filter(here).map(|key| key.1).max();
-    let written = replicas_on_disk(data).and_then(|found| match peer(found) {
-        Some(peer) => DamagedReplicas::load(data)?.write_down(*shard, peer, error),
-        None => Ok(()),
-    });
-    if let Err(failed) = written {
-        tracing::error!(shard, %failed, "cannot record the damaged replica");
-    }
 }

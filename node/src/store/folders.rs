@@ -41,6 +41,21 @@ pub fn remove_folder(dir: &Path) -> io::Result<()> {
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
+/// Deletes a state in the directory `shards`. It is renamed first, because a start would take a half-deleted state for
+/// a damaged one. A start deletes what is left under the new name.
+pub fn discard_state(dir: &Path) -> io::Result<()> {
+    let trash = dir.with_file_name(format!("trash-{:016x}.part", rand::random::<u64>()));
+    match std::fs::rename(dir, &trash) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        renamed => renamed.and_then(|()| dir.parent().map_or(Ok(()), sync_folder)).and_then(|()| remove_folder(&trash)),
+    }
+}
+
+/// Makes the entries of a directory durable.
+pub fn sync_folder(dir: &Path) -> io::Result<()> {
+    std::fs::File::open(dir)?.sync_all()
+}
+
 /// Removes the incomplete snapshots of one shard, or of all. While the node runs, those of other shards may be arriving.
 pub fn remove_parts(data: &Path, shard: Option<u16>) -> io::Result<()> {
     let prefix = shard.map_or(String::new(), |shard| format!("{shard}-"));

@@ -1,5 +1,6 @@
 //! Identifies a data folder, and remembers those of the other nodes, so that no identity is ever used twice.
 
+use super::folders::sync_folder;
 use super::presence::Present;
 use super::{folders, private};
 use crate::model::error::{Error, Result};
@@ -25,11 +26,29 @@ const LOCK: &str = "LOCK";
 /// Marks a folder into which a backup is being restored.
 const RESTORING: &str = "RESTORING";
 
+/// Part of the reason for refusing a node, by which nodes of all versions recognise it.
+pub const LOST_ITS_DATA: &str = "it lost its data folder";
+
 /// Random id of a data folder. A node that lost its folder gets a new one, so it cannot be mistaken for the node that
 /// made promises before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct StoreId(pub u128);
+
+impl StoreId {
+    /// The first 40 bits of a restored directory's id. The backup's checksum follows, and so reaches other nodes in the
+    /// handshake, whose format is fixed.
+    const RESTORED: u128 = 0xba_c0de_ba5e;
+
+    pub fn restored_from(backup: u32) -> StoreId {
+        StoreId(Self::RESTORED << 88 | u128::from(backup) << 56 | u128::from(rand::random::<u64>() >> 8))
+    }
+
+    /// Whether both directories were restored, but from different backups.
+    pub fn has_other_backup_than(self, other: StoreId) -> bool {
+        [self, other].iter().all(|id| id.0 >> 88 == Self::RESTORED) && self.0 >> 56 != other.0 >> 56
+    }
+}
 
 impl fmt::Display for StoreId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -88,7 +107,7 @@ impl DataFolder {
         let lock = lock(path)?;
         let identity = match DataFolder::examine(path, cluster, node)? {
             Some(identity) => identity,
-            None => assign(path, cluster, node)?,
+            None => assign(path, cluster, node, StoreId(rand::random()))?,
         };
         make_private(path)?;
         Ok(DataFolder { path: path.to_owned(), identity, _lock: lock })
@@ -147,7 +166,13 @@ impl DataFolder {
     ///
     /// # Errors
     /// `Folder` if it is not empty, in use or not writable; `Io`; and the errors of `fill`.
-    pub fn fill(path: &Path, cluster: &str, node: u32, fill: impl FnOnce(&Path) -> Result<()>) -> Result<DataFolder> {
+    pub fn fill(
+        path: &Path,
+        cluster: &str,
+        node: u32,
+        store: StoreId,
+        fill: impl FnOnce(&Path) -> Result<()>,
+    ) -> Result<DataFolder> {
         let lock = lock(path)?;
         if let Some(Identity { cluster, node, .. }) = read_sealed::<Identity>(path, IDENTITY)? {
             let reason = format!("belongs to node {node} of cluster {cluster:?}: choose an empty or new folder");
@@ -160,7 +185,7 @@ impl DataFolder {
         make_private(path)?;
         fill(path)?;
         sync_folder(path).map_err(io)?;
-        let identity = assign(path, cluster, node)?;
+        let identity = assign(path, cluster, node, store)?;
         // Once there is an identity, this file no longer matters.
         let _ = fs::remove_file(path.join(RESTORING));
         Ok(DataFolder { path: path.to_owned(), identity, _lock: lock })
@@ -268,7 +293,7 @@ impl Seen {
             Some(known) if *known == store => Ok(()),
             Some(known) => {
                 let reason = format!(
-                    "node {node} has store {store}, but was first met with {known}: it lost its data folder and must come \
+                    "node {node} has store {store}, but was first met with {known}: {LOST_ITS_DATA} and must come \
                      back under a new number"
                 );
                 Err(refuse(&self.folder, reason))
@@ -289,8 +314,7 @@ fn refuse(path: &Path, reason: String) -> Error {
 }
 
 /// Assigns an empty folder to a node.
-fn assign(path: &Path, cluster: &str, node: u32) -> Result<Identity> {
-    let store = StoreId(rand::random());
+fn assign(path: &Path, cluster: &str, node: u32, store: StoreId) -> Result<Identity> {
     let identity = Identity { format: FOLDER_FORMAT, cluster: cluster.to_owned(), node, store };
     write_sealed(path, IDENTITY, &identity)?;
     Ok(identity)
@@ -422,12 +446,8 @@ pub(super) fn write_sealed(folder: &Path, name: &str, content: &impl Serialize) 
     write().map_err(|error| Error::io(format!("writing {} in {}", name, folder.display()), error))
 }
 
-fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
-}
-
 /// Creates a private folder and its missing parents, so that a crash does not undo it.
-pub(super) fn make_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn make_folder(path: &Path) -> io::Result<()> {
     make_with(path, private::create)
 }
 

@@ -30,6 +30,7 @@ pub mod log;
 pub mod presence;
 pub mod private;
 pub mod rocks;
+pub mod stale;
 pub mod state;
 #[doc(hidden)]
 pub mod value;
@@ -44,4 +45,4 @@ pub use folders::{
 pub use identity::{DataFolder, Identity, Incarnations, Seen, StoreId};
 pub use log::{LogOptions, LogState, SegmentLog, ShardAppend, SpaceReclaimer};
 pub use rocks::{SharedOptions, SharedRocks};
-pub use state::{Applied, Checkpoint, StateBatch, StateStore};
+pub use state::{Applied, Checkpoint, StateBatch, StateStore, is_marked_damaged};

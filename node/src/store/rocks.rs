@@ -238,6 +238,10 @@ fn failed_write(what: &'static str, reason: String) -> Error {
 pub(super) fn read_error(shard: u16, what: &'static str, at: u64, error: rocksdb::Error) -> Error {
     match error.kind() {
         ErrorKind::Corruption => Error::damaged(shard, what, at, error.to_string()),
+        // A bad sector, or a table that has disappeared.
+        _ if ["Input/output error", "No such file"].iter().any(|words| error.as_ref().contains(words)) => {
+            Error::damaged(shard, what, at, error.to_string())
+        }
         _ => Error::Read { what, reason: error.to_string() },
     }
 }

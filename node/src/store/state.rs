@@ -19,6 +19,7 @@ mod archive;
 mod attempts;
 mod batch;
 mod checkpoint;
+mod damage;
 mod offline;
 mod packs;
 mod rows;
@@ -27,6 +28,7 @@ mod scan;
 pub use archive::HistoryRow;
 pub use batch::StateBatch;
 pub use checkpoint::Checkpoint;
+pub use damage::is_marked_damaged;
 
 const HOT: &str = "hot";
 const BODY: &str = "body";
@@ -42,6 +44,17 @@ const FIRST_FORMAT: u32 = 1;
 fn families(shared: &SharedRocks) -> Vec<ColumnFamilyDescriptor> {
     let (hot, unused) = (shared.scanned(HOT), shared.scanned(rocksdb::DEFAULT_COLUMN_FAMILY_NAME));
     vec![hot, unused, shared.looked_up(BODY), shared.filed(HIST), shared.filed(ARCH)]
+}
+
+/// For checks of what is on the disk. A checkpoint shares its blocks in the node's cache with the original, and these
+/// would hide damage.
+fn uncached_families() -> Vec<ColumnFamilyDescriptor> {
+    let mut table = rocksdb::BlockBasedOptions::default();
+    table.set_block_cache(&rocksdb::Cache::new_lru_cache(4 << 20));
+    let mut options = rocksdb::Options::default();
+    options.set_block_based_table_factory(&table);
+    let names = [HOT, rocksdb::DEFAULT_COLUMN_FAMILY_NAME, BODY, HIST, ARCH];
+    names.map(|name| ColumnFamilyDescriptor::new(name, options.clone())).into()
 }
 
 /// Minimum number of neighbouring bodies that are read with an iterator, which takes longer to set up than a lookup.
@@ -68,6 +81,7 @@ pub struct StateStore {
     dir: PathBuf,
     shard: u16,
     known: Mutex<Known>,
+    damage: damage::Damage,
 }
 
 /// Remembered between commits.
@@ -92,8 +106,11 @@ impl StateStore {
         }
         let db = DB::open_cf_descriptors(shared.database(), dir, families(shared))
             .map_err(|error| open_error(dir, shard, error))?;
-        let store = StateStore::load(db, dir, shard)?;
+        let store = StateStore { damage: damage::Damage::kept_in(dir), ..StateStore::load(db, dir, shard)? };
         if store.applied().is_none() {
+            // RocksDB syncs its own directory, but not the entry for it.
+            let synced = dir.parent().map_or(Ok(()), super::folders::sync_folder);
+            synced.map_err(|error| Error::io(format!("syncing the parent of {}", dir.display()), error))?;
             store.check_format(false)?;
         }
         Ok(store)
@@ -104,12 +121,13 @@ impl StateStore {
     /// # Errors
     /// The same as [`StateStore::open`].
     pub fn open_read_only(dir: &Path, shard: u16, shared: &SharedRocks) -> Result<StateStore> {
-        let db = DB::open_cf_descriptors_read_only(shared.database(), dir, families(shared), false);
+        let db = DB::open_cf_descriptors_read_only(shared.database(), dir, uncached_families(), false);
         StateStore::load(db.map_err(|error| open_error(dir, shard, error))?, dir, shard)
     }
 
     fn load(db: DB, dir: &Path, shard: u16) -> Result<StateStore> {
-        let store = StateStore { db, dir: dir.to_owned(), shard, known: Mutex::default() };
+        let store =
+            StateStore { db, dir: dir.to_owned(), shard, known: Mutex::default(), damage: damage::Damage::default() };
         if let Some(applied) = store.read_applied(&ReadOptions::default())? {
             store.check_format(true)?;
             store.known.lock().applied = Some((applied, store.read_conf_state()?));
@@ -234,7 +252,7 @@ impl StateStore {
         let families = [HOT, BODY, HIST, ARCH].map(|name| self.family(name));
         self.db
             .flush_cfs_opt(&families, &FlushOptions::default())
-            .map_err(|error| write_error(self.shard, "flushing a shard's state", error))
+            .map_err(|error| self.noted(write_error(self.shard, "flushing a shard's state", error)))
     }
 
     /// Calls `f` for each live job, by number, until it fails.
@@ -355,10 +373,12 @@ impl StateStore {
 
     fn write_as(&self, writes: WriteBatch, mut options: WriteOptions) -> Result<()> {
         options.disable_wal(true);
-        self.db.write_opt(writes, &options).map_err(|error| write_error(self.shard, "writing a shard's state", error))
+        self.db
+            .write_opt(writes, &options)
+            .map_err(|error| self.noted(write_error(self.shard, "writing a shard's state", error)))
     }
 
     fn read_error(&self, what: &'static str, at: u64, error: rocksdb::Error) -> Error {
-        read_error(self.shard, what, at, error)
+        self.noted(read_error(self.shard, what, at, error))
     }
 }

@@ -4,6 +4,7 @@
 mod attack;
 mod fuzz;
 mod history;
+mod membership;
 mod simulate;
 
 use clap::Parser;
@@ -12,6 +13,7 @@ use std::process::ExitCode;
 #[derive(Parser)]
 enum Command {
     Simulate(simulate::Options),
+    Membership(membership::Options),
     Fuzz(fuzz::Options),
     Attack(attack::Options),
     History(history::Options),
@@ -20,6 +22,7 @@ enum Command {
 fn main() -> ExitCode {
     let passed = match Command::parse() {
         Command::Simulate(options) => Ok(simulate::run(&options)),
+        Command::Membership(options) => Ok(membership::run(&options)),
         Command::Fuzz(options) => fuzz::run(&options),
         Command::Attack(options) => attack::run(&options).map(|()| true),
         Command::History(options) => history::run(&options).map(|()| true),

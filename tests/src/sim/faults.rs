@@ -4,8 +4,8 @@ use super::env::Env;
 use super::log::Key;
 use super::network::CLIENTS;
 use super::node::Node;
+use super::placement::replace_later;
 use super::plan::Span;
-use super::planner::replace_later;
 use super::watch::Check;
 use super::world::World;
 use rand::Rng;
@@ -197,7 +197,7 @@ fn can_lose(world: &World, (shard, peer): Key) -> bool {
     let (meta, members) = (&world.env.meta, world.watch.oracle(shard).members.newest());
     let settled =
         meta.is_whole(shard) && members.outgoing.is_empty() && members.voters == meta.newest(shard).members.voters;
-    !members.names(peer) || (settled && members.voters.len() > 2 && !super::planner::is_being_added(world, shard))
+    !members.names(peer) || (settled && members.voters.len() > 2 && !super::placement::is_being_added(world, shard))
 }
 
 fn lose_disk(world: &mut World) -> Check {

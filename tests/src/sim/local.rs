@@ -1,7 +1,7 @@
 //! The replicas of a node: opens those that it should have, and destroys those that are neither wanted nor needed.
 
 use super::group::{Around, Group};
-use super::planner::replace_later;
+use super::placement::replace_later;
 use super::state::{Folders, Records};
 use super::watch::Check;
 use moso_shard::lifecycle::Decision;

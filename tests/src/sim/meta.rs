@@ -1,8 +1,9 @@
-//! The target members of each shard. The meta group decides them; only its decisions are simulated. Every node learns
+//! The target members of each shard. They follow from a real shard table, which is not replicated here. Every node learns
 //! them late, at its own time, and may see an old view again after a restart.
 
 use super::env::Env;
 use super::{node_of, peer_at};
+use moso_proto::object::{Node, ShardTable};
 use moso_shard::lifecycle::{Decision, Placement, decide};
 use moso_shard::members::Members;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct TargetMembers {
     /// Rises from 1.
     pub version: u64,
-    /// Replica ids. A replica that was removed from the target never returns.
     pub members: Members,
     /// The disk that each replica must live on. A node that lost its disk has a new one.
     pub disks: BTreeMap<u64, u32>,
+    leaving: Vec<u64>,
     /// The last incarnation that had been assigned when this target was set.
     last_incarnation: u32,
 }
@@ -50,8 +51,10 @@ struct Shard {
 /// The target members of all shards.
 pub struct Meta {
     shards: BTreeMap<u16, Shard>,
-    /// The last incarnation assigned on any node.
-    last_incarnation: u32,
+    pub table: ShardTable,
+    pub nodes: BTreeMap<u32, Node>,
+    /// The setting `replicas`.
+    pub replicas: usize,
 }
 
 impl Meta {
@@ -63,14 +66,21 @@ impl Meta {
             let disks = voters.iter().map(|peer| (*peer, 1)).collect();
             let target = TargetMembers {
                 version: 1,
-                members: Members { voters, learners: BTreeSet::new() },
+                members: Members { voters, ..Members::default() },
                 disks,
+                leaving: Vec::new(),
                 last_incarnation: 1,
             };
             let view = View { version: 1, settled: 1 };
             Shard { targets: vec![target], settled: 1, views: vec![view; nodes], hurt: None }
         };
-        Meta { shards: (1..=shards).map(|shard| (shard, found(shard))).collect(), last_incarnation: 1 }
+        let places = |first: usize| (0..replicas).map(|nth| ((first + nth) % nodes) as u32 + 1).collect();
+        Meta {
+            shards: (1..=shards).map(|shard| (shard, found(shard))).collect(),
+            table: ShardTable { replicas: (1..=shards.into()).map(places).collect(), ..ShardTable::default() },
+            nodes: (1..=nodes as u32).map(|node| (node, crate::membership::node(""))).collect(),
+            replicas: 0,
+        }
     }
 
     fn shard(&self, shard: u16) -> &Shard {
@@ -106,12 +116,6 @@ impl Meta {
         self.shard(shard).hurt.is_none()
     }
 
-    /// All replicas wanted since the last target that was reached.
-    pub fn lately_wanted(&self, shard: u16) -> impl Iterator<Item = u64> {
-        let since = self.shard(shard).settled.saturating_sub(1) as usize;
-        self.shard(shard).targets[since..].iter().flat_map(|target| target.members.voters.iter().copied())
-    }
-
     /// The target as a node knows it.
     pub fn view(&self, node: usize, shard: u16) -> (&TargetMembers, View) {
         let view = self.shard(shard).views[node];
@@ -121,11 +125,9 @@ impl Meta {
     /// What a node with this disk does with its replica `local` of a shard.
     pub fn decide(&self, node: usize, disk: u32, shard: u16, local: Option<u64>) -> Decision {
         let (target, view) = self.view(node, shard);
-        let earlier = &self.shard(shard).targets[view.settled as usize - 1..view.version as usize - 1];
-        let earlier = earlier.iter().flat_map(|target| target.members.voters.iter().copied());
-        let leaving: Vec<u64> = earlier.filter(|peer| !target.names(*peer)).collect();
+        let leaving = if view.settled < view.version { &target.leaving[..] } else { &[] };
         let (wanted, last_incarnation) = (target.of(node, disk), target.last_incarnation);
-        decide(local, Placement { wanted, leaving: &leaving, last_incarnation })
+        decide(local, Placement { wanted, leaving, last_incarnation })
     }
 
     /// Updates a node's view, unless it is newer already.
@@ -148,6 +150,7 @@ impl Meta {
 
     /// A leader reports that a target is reached.
     pub fn settle(&mut self, shard: u16, version: u64) {
+        self.table.settle(shard);
         let shard = self.shard_mut(shard);
         shard.settled = shard.settled.max(version);
         if shard.hurt.is_some_and(|hurt| !shard.targets[shard.settled as usize - 1].names(hurt)) {
@@ -160,19 +163,19 @@ impl Meta {
         self.shard_mut(shard).hurt = Some(peer);
     }
 
-    pub fn new_peer(&mut self, node: usize) -> u64 {
-        self.last_incarnation += 1;
-        peer_at(node, self.last_incarnation.into())
-    }
-
-    pub fn set_target(&mut self, shard: u16, disks: BTreeMap<u64, u32>) {
+    /// Makes the table's replicas the shard's next target. New ones are for the disks that their nodes have now.
+    pub fn set_target(&mut self, shard: u16, disk_of: impl Fn(usize) -> u32) {
+        let known = |peer: u64| self.shard(shard).targets.iter().find_map(|target| target.disks.get(&peer).copied());
+        let placed = |peer: u64| (peer, known(peer).unwrap_or_else(|| disk_of(node_of(peer))));
+        let disks: BTreeMap<u64, u32> = self.table.wanted(shard).into_iter().map(placed).collect();
         let version = self.newest(shard).version + 1;
         let voters = disks.keys().copied().collect();
         let target = TargetMembers {
             version,
-            members: Members { voters, learners: BTreeSet::new() },
+            members: Members { voters, ..Members::default() },
             disks,
-            last_incarnation: self.last_incarnation,
+            leaving: self.table.leaving(shard).to_vec(),
+            last_incarnation: self.table.last_incarnation.max(1),
         };
         self.shard_mut(shard).targets.push(target);
     }

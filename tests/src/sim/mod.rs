@@ -10,7 +10,7 @@
 //! env.rs network.rs      virtual time, randomness, scheduled events, links
 //! log.rs state.rs        disks: a crash loses unsynced writes and unflushed batches
 //! node.rs local.rs group.rs group/         the reactor's loop, a node's replicas, a shard's turn, snapshots
-//! meta.rs planner.rs     the target members of the shards, and their changes
+//! meta.rs placement.rs     the target members of the shards, and their changes
 //! calls.rs submitter.rs worker.rs operator.rs history.rs      clients, and what they were told
 //! workflows/             tasks with steps, effects and blobs: their clients and checks
 //! growth/                a run of its own: how a cluster adds shards
@@ -36,8 +36,8 @@ mod network;
 mod node;
 mod operator;
 mod oracle;
+mod placement;
 mod plan;
-mod planner;
 mod rules;
 mod state;
 mod stored;

@@ -12,7 +12,7 @@ use super::state::Key;
 use super::submitter::Submitter;
 use super::watch::{Check, Violation, Watch};
 use super::worker::Worker;
-use super::{clocks, node_of, planner, workflows};
+use super::{clocks, node_of, placement, workflows};
 use crate::ensure_that;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -116,7 +116,7 @@ impl World {
         let delay_ms = self.env.within(span);
         self.env.after(delay_ms, |world| {
             if !world.env.calm {
-                planner::change(world);
+                placement::change(world);
                 world.plan_target_change();
             }
             Ok(())

@@ -1,6 +1,7 @@
 //! Validates the names and contents of objects.
 
 use super::{RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, limits};
+use moso_proto::backup::LastBackup;
 use moso_proto::exclusion::{self, Exclusion};
 use moso_proto::object::account::{Account, fields_of};
 use moso_proto::object::outages::{Downtime, Outages};
@@ -34,6 +35,9 @@ pub(super) fn canonical(object_kind: &str, name: &str, json: &str, level: u32) -
         kind::SETTING => typed(object_kind, json, |value| check_setting(name, value)),
         exclusion::KIND if level >= level::PLACEMENT => typed(object_kind, json, check_exclusion),
         kind::OUTAGES if level >= level::OUTAGES => typed(object_kind, json, check_outages),
+        kind::BACKUP if level >= level::BACKUPS => typed(object_kind, json, |_: &LastBackup| {
+            require(name == LastBackup::NAME, || format!("the only such object is named {}", LastBackup::NAME))
+        }),
         kind::NODE => typed(object_kind, json, check_node),
         kind::SHARDS => typed(object_kind, json, check_shards),
         _ if object_kind == kind::PANDA_QUEUE || kind::PANDA.contains(&object_kind) => {

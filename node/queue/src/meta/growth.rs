@@ -9,7 +9,7 @@
 //! 2. Each node that sees it has a leader *knows* it: it notes that on disk, and includes the shard wherever it asks all.
 //! 3. Once all nodes know it, it is *usable*. So no node, however late it hears of changes, overlooks a job.
 
-use super::placement::Plan;
+use super::placement::{Layout, Plan};
 use super::{MetaCommand, MetaView};
 use moso_proto::id::SHARD_MAX;
 use moso_proto::{level, setting};
@@ -94,7 +94,8 @@ pub fn next(view: &MetaView, reports: &BTreeMap<u32, Report>) -> Option<MetaComm
     }
     let wanted: usize = staying.iter().map(|node| reports[node].reactors.max(NODE_SHARDS_MIN)).sum();
     let missing = wanted.min(SHARD_MAX.into()).saturating_sub(shards).min(ADDED_MAX);
-    let mut plan = Plan::new(view, &staying);
+    let layout = Layout::of(view);
+    let mut plan = Plan::new(&layout, &staying);
     let nodes: Vec<Vec<u32>> = (0..missing).map_while(|_| plan.place_new(replicas)).collect();
     (!nodes.is_empty()).then_some(MetaCommand::AddShards { nodes, version })
 }

@@ -12,6 +12,7 @@ pub mod growth;
 pub mod limits;
 pub mod machine;
 pub mod placement;
+pub mod repair;
 mod site;
 pub mod state;
 #[cfg(test)]

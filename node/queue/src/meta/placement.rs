@@ -1,43 +1,115 @@
 //! Decides which change the shard table needs next. Pure: the leader of the meta group calls this and writes the
 //! result, one shard at a time.
 //!
-//! In this order: draining nodes lose their replicas; every shard gets the right number of replicas; those of a shard
+//! Finished moves are settled first, and moves that cannot finish are redirected or rolled back.
+//!
+//! Then, in this order: draining nodes lose their replicas; every shard gets the right number of replicas; those of a shard
 //! are spread over different zones; the preferred leaders are spread; all replicas are spread evenly over the nodes.
 //! Leaders come before replicas because they move without a copy, so a new node works as soon as it has one replica. Only
 //! numbers are balanced, because all shards have about the same load in the long run.
 
 use super::MetaView;
-use moso_proto::{ShardId, setting};
+use super::repair::Health;
+use moso_proto::object::{Node, ShardTable};
+use moso_proto::setting;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The objects that placement depends on.
+#[derive(Clone, Debug)]
+pub struct Layout<'a> {
+    pub table: &'a ShardTable,
+    pub nodes: &'a BTreeMap<u32, Node>,
+    /// Added shards that are not usable yet.
+    pub new_shards: BTreeSet<u16>,
+    /// The settings with these names.
+    pub replicas: usize,
+    pub rebalance: bool,
+    pub moves_max: usize,
+}
+
+impl<'a> Layout<'a> {
+    pub fn of(view: &'a MetaView) -> Self {
+        Layout {
+            table: view.shards(),
+            nodes: view.nodes(),
+            new_shards: view.growth().first_replicas.keys().copied().collect(),
+            replicas: view.setting(&setting::REPLICAS) as usize,
+            rebalance: view.setting(&setting::REBALANCE) == 1,
+            moves_max: view.setting(&setting::MOVES_MAX) as usize,
+        }
+    }
+}
+
+/// What the meta group's leader has heard. Only nodes that are up get replicas.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    pub health: Health,
+    /// Nodes that have not been up for so long that moves to them are given up.
+    pub absent: BTreeSet<u32>,
+    /// Shard and node of the wanted replicas that do not vote yet.
+    pub joining: BTreeSet<(u16, u32)>,
+    /// Shards whose members are those of the current table.
+    pub settled: BTreeSet<u16>,
+}
+
 /// A change of the shard table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// See [`moso_proto::object::ShardTable::replace`].
-    Replace {
-        shard: u16,
-        /// Node that loses its replica.
-        from: Option<u32>,
-        /// Node that gets a replica.
-        to: Option<u32>,
-    },
-    /// See [`moso_proto::object::ShardTable::prefer`].
+    /// See [`ShardTable::settle`].
+    Settle(Vec<u16>),
+    /// See [`ShardTable::redirect`].
+    Replace { shard: u16, from: Option<u32>, to: Option<u32> },
+    /// See [`ShardTable::prefer`].
     Prefer { shard: u16, node: u32 },
 }
 
-/// The next change, if any is needed. Only nodes in `up` get replicas.
-pub fn next(view: &MetaView, up: &BTreeSet<u32>) -> Option<Change> {
-    let mut plan = Plan::new(view, up);
+impl Change {
+    /// # Errors
+    /// If the change does not fit the table.
+    pub fn apply(&self, table: &mut ShardTable) -> Result<(), String> {
+        match *self {
+            Change::Settle(ref shards) => shards.iter().for_each(|shard| table.settle(*shard)),
+            Change::Replace { shard, from, to } => table.redirect(shard, from, to)?,
+            Change::Prefer { shard, node } => table.prefer(shard, node)?,
+        }
+        Ok(())
+    }
+}
+
+/// The next change, if any is needed.
+pub fn next(layout: &Layout<'_>, facts: &Facts) -> Option<Change> {
+    let (table, Health { up, leaderless, damaged, .. }) = (layout.table, &facts.health);
+    let settled: Vec<u16> = table.changing().filter(|shard| facts.settled.contains(shard)).collect();
+    if !settled.is_empty() {
+        return Some(Change::Settle(settled));
+    }
+    let mut plan = Plan::new(layout, up);
+    if let Some(change) = table.changing().find_map(|shard| plan.redirected(shard, facts)) {
+        return Some(change);
+    }
+    // A move that waits for a node copies nothing, and must not hold up the others.
+    let copies = |&shard: &u16| {
+        let down: Vec<u32> = plan.nodes_of(shard).iter().copied().filter(|node| !up.contains(node)).collect();
+        let waits = down.iter().any(|&node| facts.joining.contains(&(shard, node)));
+        !waits && !leaderless.contains(&shard) && 2 * down.len() < plan.nodes_of(shard).len()
+    };
+    if table.changing().filter(copies).count() >= layout.moves_max {
+        return None;
+    }
+    plan.changing.extend(leaderless.difference(&layout.new_shards));
     let emptied = plan.emptied(up);
     // A first replica that leaves the table before its node has heard of it is never created, and its shard may need it.
-    plan.changing.extend(view.growth().first_replicas.keys());
-    let change = emptied.or_else(|| plan.counted());
+    plan.changing.extend(&layout.new_shards);
+    // With the wrong number of replicas, a shard may lack the majority that a repair needs.
+    let counted = plan.counted(&facts.health);
+    // Any other change would delay the repair, or remove the only sound replica.
+    plan.changing.extend(damaged.iter().map(|(shard, _)| shard));
     let spread = || plan.spread_zones().or_else(|| plan.spread_leaders()).or_else(|| plan.spread());
-    change.or_else(|| if view.setting(&setting::REBALANCE) == 1 { spread() } else { None })
+    emptied.or(counted).or_else(|| if layout.rebalance { spread() } else { None })
 }
 
 pub(super) struct Plan<'a> {
-    view: &'a MetaView,
+    layout: &'a Layout<'a>,
     /// Nodes that may get replicas.
     able: BTreeSet<u32>,
     /// Number of replicas on each node.
@@ -47,22 +119,26 @@ pub(super) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn new(view: &'a MetaView, up: &BTreeSet<u32>) -> Self {
-        let able = view.nodes().iter().filter(|(id, node)| !node.drain && up.contains(id)).map(|(id, _)| *id).collect();
-        let table = view.shards();
-        let mut counts: BTreeMap<u32, usize> = view.nodes().keys().map(|&node| (node, 0)).collect();
+    pub(super) fn new(layout: &'a Layout<'a>, up: &BTreeSet<u32>) -> Self {
+        let able = layout.nodes.iter().filter(|(id, node)| !node.drain && up.contains(id)).map(|(id, _)| *id).collect();
+        let table = layout.table;
+        let mut counts: BTreeMap<u32, usize> = layout.nodes.keys().map(|&node| (node, 0)).collect();
         let mut leaders = counts.clone();
         for nodes in &table.replicas {
             nodes.iter().for_each(|node| *counts.entry(*node).or_default() += 1);
             nodes.iter().take(1).for_each(|node| *leaders.entry(*node).or_default() += 1);
         }
-        Plan { view, able, counts, leaders, changing: table.changing().collect() }
+        Plan { layout, able, counts, leaders, changing: table.changing().collect() }
     }
 
     /// Shards whose replicas are not changing, with their nodes.
     fn shards(&self) -> impl Iterator<Item = (u16, &[u32])> {
-        let all = (1..=self.view.shards().replicas.len() as u16).filter(|shard| !self.changing.contains(shard));
-        all.map(|shard| (shard, self.view.replicas(ShardId(shard))))
+        let all = (1..=self.layout.table.replicas.len() as u16).filter(|shard| !self.changing.contains(shard));
+        all.map(|shard| (shard, self.nodes_of(shard)))
+    }
+
+    fn nodes_of(&self, shard: u16) -> &[u32] {
+        &self.layout.table.replicas[usize::from(shard) - 1]
     }
 
     fn count(&self, node: u32) -> usize {
@@ -74,12 +150,13 @@ impl<'a> Plan<'a> {
     }
 
     fn drains(&self, node: u32) -> bool {
-        self.view.node(node).is_none_or(|node| node.drain)
+        self.layout.nodes.get(&node).is_none_or(|node| node.drain)
     }
 
     /// How many of these replicas are in the node's zone. A node without a zone has one of its own.
     fn neighbours(&self, node: u32, replicas: &[u32]) -> usize {
-        let zone = |node: u32| self.view.node(node).map(|node| node.zone.as_str()).filter(|zone| !zone.is_empty());
+        let zone =
+            |node: u32| self.layout.nodes.get(&node).map(|node| node.zone.as_str()).filter(|zone| !zone.is_empty());
         let own = zone(node);
         replicas.iter().filter(|&&other| other != node && own.is_some() && zone(other) == own).count()
     }
@@ -102,6 +179,26 @@ impl<'a> Plan<'a> {
         Some(nodes)
     }
 
+    /// Takes a node out of a move that would wait for it in vain. The replica goes back to where it came from if it may
+    /// stay there, and otherwise to another node.
+    fn redirected(&self, shard: u16, facts: &Facts) -> Option<Change> {
+        let (nodes, table, up) = (self.nodes_of(shard), self.layout.table, &facts.health.up);
+        nodes.iter().copied().find_map(|from| {
+            let (joins, is_down) = (facts.joining.contains(&(shard, from)), !up.contains(&from));
+            if !(self.drains(from) && (joins || is_down) || joins && facts.absent.contains(&from)) {
+                return None;
+            }
+            let others: Vec<u32> = nodes.iter().copied().filter(|&node| node != from).collect();
+            let better = table.origins(shard).filter(|node| self.able.contains(node)).chain(self.best(&others));
+            let draining = table.origins(shard).filter(|node| is_down && up.contains(node));
+            // With this setting, the replica is added again once there is a node for it.
+            let dropped = (joins && is_down && self.layout.replicas % 2 == 1).then_some(None);
+            let targets = better.chain(draining).filter(|to| *to != from).map(Some).chain(dropped);
+            let mut changes = targets.map(|to| Change::Replace { shard, from: Some(from), to });
+            changes.find(|change| change.apply(&mut table.clone()).is_ok())
+        })
+    }
+
     fn emptied(&self, up: &BTreeSet<u32>) -> Option<Change> {
         let moved = self.shards().find_map(|(shard, nodes)| {
             // There may be room for only one, so a replica that is down is replaced first.
@@ -121,8 +218,8 @@ impl<'a> Plan<'a> {
     }
 
     /// Adds or removes a replica if a shard has too few or too many. Never aims at an even number.
-    fn counted(&self) -> Option<Change> {
-        let wanted = self.view.setting(&setting::REPLICAS) as usize;
+    fn counted(&self, Health { up, damaged, .. }: &Health) -> Option<Change> {
+        let wanted = self.layout.replicas;
         if wanted == 0 || wanted.is_multiple_of(2) {
             return None;
         }
@@ -131,9 +228,12 @@ impl<'a> Plan<'a> {
                 let to = self.best(nodes)?;
                 return Some(Change::Replace { shard, from: None, to: Some(to) });
             }
-            // The preferred leader keeps its replica.
-            let spare = nodes.get(1..)?.iter().copied().filter(|_| nodes.len() > wanted);
-            let from = spare.max_by_key(|&node| (self.neighbours(node, nodes), self.count(node), node))?;
+            // A replica that is down goes first, then a damaged one. Otherwise the preferred leader keeps its own.
+            let rank = |&node: &u32| {
+                let unfit = (!up.contains(&node), damaged.contains(&(shard, node)));
+                (unfit, node != nodes[0], self.neighbours(node, nodes), self.count(node), node)
+            };
+            let from = nodes.iter().copied().filter(|_| nodes.len() > wanted && !up.is_empty()).max_by_key(rank)?;
             Some(Change::Replace { shard, from: Some(from), to: None })
         })
     }
@@ -186,7 +286,14 @@ impl<'a> Plan<'a> {
 mod tests {
     use super::*;
     use crate::meta::{MetaCommand, MetaMachine};
-    use moso_proto::object::{Node, ShardTable, kind};
+    use moso_proto::object::kind;
+
+    fn next(view: &MetaView, up: &BTreeSet<u32>) -> Option<Change> {
+        super::next(
+            &Layout::of(view),
+            &Facts { health: Health { up: up.clone(), ..Health::default() }, ..Facts::default() },
+        )
+    }
 
     /// A cluster with all shards on the first nodes. Zones by node; empty: none.
     struct Cluster {
@@ -239,14 +346,9 @@ mod tests {
             let view = MetaView::new(&self.machine).unwrap();
             let change = next(&view, &self.up)?;
             let mut table = view.shards().clone();
-            match change {
-                Change::Replace { shard, from, to } => {
-                    table.replace(shard, from, to).unwrap();
-                    self.put(kind::SHARDS, "table", serde_json::to_string(&table).unwrap());
-                    table.settle(shard);
-                }
-                Change::Prefer { shard, node } => table.prefer(shard, node).unwrap(),
-            }
+            change.apply(&mut table).unwrap();
+            self.put(kind::SHARDS, "table", serde_json::to_string(&table).unwrap());
+            table.leaving.clear();
             self.put(kind::SHARDS, "table", serde_json::to_string(&table).unwrap());
             Some(change)
         }

@@ -104,6 +104,8 @@ pub struct MetaView {
     readers: Option<Arc<BTreeMap<String, Vec<u32>>>>,
     exclusions: Arc<BTreeMap<String, Exclusion>>,
     outages: Arc<BTreeMap<String, Outages>>,
+    last_backup_ms: Option<u64>,
+    removed_nodes: Vec<u32>,
     shares: Arc<Named<ShareEntry>>,
     users: Arc<Named<UserEntry>>,
     accounts: Arc<BTreeMap<String, Account>>,
@@ -216,7 +218,19 @@ impl MetaView {
         };
         let (version, counters) = (machine.version(), machine.counters());
         let numbered = Numbers { queue: counters.queue, share: counters.share };
-        MetaView { version, cluster, numbered, pools: Some(pools), readers, limits, legacy, growth, ..self }
+        let removed_nodes = counters.gone_nodes.iter().copied().collect();
+        MetaView {
+            version,
+            cluster,
+            numbered,
+            removed_nodes,
+            pools: Some(pools),
+            readers,
+            limits,
+            legacy,
+            growth,
+            ..self
+        }
     }
 
     /// Whether the queue and the share with these numbers were created before this view. Only then does a missing one
@@ -244,6 +258,7 @@ impl MetaView {
             exclusion::KIND => {
                 set(Arc::make_mut(&mut self.exclusions), name.to_owned(), object.map(typed).transpose()?)
             }
+            kind::BACKUP => self.last_backup_ms = object.map(|object| object.time_ms),
             kind::OUTAGES => set(Arc::make_mut(&mut self.outages), name.to_owned(), object.map(typed).transpose()?),
             kind::SHARE => {
                 let entry = object.map(share_entry).transpose()?;
@@ -347,6 +362,14 @@ impl MetaView {
     /// By the name of the queue.
     pub fn outages(&self) -> &BTreeMap<String, Outages> {
         &self.outages
+    }
+
+    pub fn is_removed(&self, node: u32) -> bool {
+        self.removed_nodes.contains(&node)
+    }
+
+    pub fn last_backup_ms(&self) -> Option<u64> {
+        self.last_backup_ms
     }
 
     /// All decisions about queues and machines by name, also those that have ended.

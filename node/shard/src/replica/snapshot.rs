@@ -77,7 +77,7 @@ impl Replica {
         self.raw.mut_store().restore(at);
         self.replacing_number = self.last_number;
         self.handed_out = at.index;
-        self.expected = None;
+        (self.expected, self.is_witness) = (None, false);
         self.restoring = Some(Restoring { number: self.last_number, index: at.index });
         output.restore = Some(at);
     }

@@ -270,7 +270,7 @@ fn a_single_voter_sends_nothing_before_its_own_vote_is_on_disk() {
     let mut cluster = Cluster::new(1);
     cluster.elect(1);
     cluster.nodes.insert(2, open(config(2), Disk::default()).unwrap());
-    cluster.replica(1).reconcile(&Members { voters: [1].into(), learners: [2].into() });
+    cluster.replica(1).reconcile(&Members { voters: [1].into(), learners: [2].into(), ..Members::default() });
     cluster.settle();
     let term = cluster.replica(1).term();
     cluster.restart(1);

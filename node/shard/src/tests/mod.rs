@@ -2,6 +2,7 @@
 
 mod cluster;
 mod core;
+mod damage;
 mod elections;
 mod hostile;
 mod hung_disk;

@@ -16,7 +16,11 @@ fn laggard() -> Cluster {
 }
 
 fn members(voters: &[u64], learners: &[u64]) -> Members {
-    Members { voters: voters.iter().copied().collect(), learners: learners.iter().copied().collect() }
+    Members {
+        voters: voters.iter().copied().collect(),
+        learners: learners.iter().copied().collect(),
+        ..Members::default()
+    }
 }
 
 #[test]

@@ -263,6 +263,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Frame::decode(bytes).map_err(ReadError::Malformed)
     }
 
+    /// The bytes that have arrived of a frame that is not complete yet.
+    pub(super) fn partial_bytes(&self) -> usize {
+        self.frame.len()
+    }
+
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         self.buffer.capacity() + self.frame.capacity()

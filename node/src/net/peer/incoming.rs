@@ -4,7 +4,9 @@ use super::frame::{Frame, FrameReader, ReadError};
 use super::shared::Shared;
 use crate::model::limits::PEER_SILENCE_MAX;
 use crate::net::tls::ReadSide;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 pub(super) struct Incoming<'a> {
@@ -12,6 +14,8 @@ pub(super) struct Incoming<'a> {
     shared: &'a Shared,
     node: u32,
     heard: Instant,
+    /// When the last ping came, if this side answers them.
+    pinged: Option<Instant>,
     /// Moved only when it expires, because that costs more than a small frame.
     silence: Pin<Box<Sleep>>,
 }
@@ -19,15 +23,45 @@ pub(super) struct Incoming<'a> {
 impl<'a> Incoming<'a> {
     pub fn new(reader: FrameReader<ReadSide>, shared: &'a Shared, node: u32) -> Self {
         let heard = Instant::now();
-        Incoming { reader, shared, node, heard, silence: Box::pin(sleep_until(heard + PEER_SILENCE_MAX)) }
+        Incoming { reader, shared, node, heard, pinged: None, silence: Box::pin(sleep_until(heard + PEER_SILENCE_MAX)) }
+    }
+
+    /// Lets arriving data stand for a ping when none comes. On a slow link, pings wait behind that data, and their
+    /// sender would close the connection for lack of an answer.
+    pub fn with_implied_pings(self) -> Self {
+        Incoming { pinged: Some(self.heard), ..self }
     }
 
     /// `None`: the connection must end.
     pub async fn next(&mut self) -> Option<Frame> {
+        loop {
+            if let Some(pinged) = self.pinged.as_mut().filter(|pinged| self.heard > **pinged + PEER_SILENCE_MAX / 2) {
+                *pinged = self.heard;
+                return Some(Frame::Ping);
+            }
+            let read = self.progress().await?;
+            self.heard = Instant::now();
+            self.shared.hear(self.node, self.heard);
+            if let Some(Frame::Ping) = read {
+                self.pinged = self.pinged.and(Some(self.heard));
+            }
+            if read.is_some() {
+                return read;
+            }
+        }
+    }
+
+    /// Waits for a frame, or for more bytes of a large one. `None`: the connection must end.
+    async fn progress(&mut self) -> Option<Option<Frame>> {
         let read = loop {
+            let (before, reader) = (self.reader.partial_bytes(), &mut self.reader);
+            let progress = poll_fn(|context| {
+                let polled = pin!(reader.next()).poll(context).map_ok(Some);
+                if polled.is_pending() && reader.partial_bytes() > before { Poll::Ready(Ok(None)) } else { polled }
+            });
             tokio::select! {
                 biased;
-                read = self.reader.next() => break read,
+                read = progress => break read,
                 () = &mut self.silence => {}
             }
             let until = self.heard + PEER_SILENCE_MAX;
@@ -39,9 +73,6 @@ impl<'a> Incoming<'a> {
         if let Err(ReadError::Malformed(_)) = read {
             self.shared.counts.malformed();
         }
-        let frame = read.ok()?;
-        self.heard = Instant::now();
-        self.shared.hear(self.node, self.heard);
-        Some(frame)
+        read.ok()
     }
 }

@@ -251,7 +251,13 @@ impl Link {
                 Ok((reader, writer))
             }
             Ok(Frame::Ack(handshake)) => Err(Some(format!("{at} is node {}, not {}", handshake.node, self.node))),
-            Ok(Frame::Refused(text)) => Err(Some(format!("{at} {}: {text:?}", super::shared::REFUSES))),
+            Ok(Frame::Refused(text)) => {
+                let reason = format!("{at} {}: {text:?}", super::shared::REFUSES);
+                if text.contains(crate::store::identity::LOST_ITS_DATA) {
+                    self.shared.lost_data.get_or_init(|| reason.clone());
+                }
+                Err(Some(reason))
+            }
             Ok(_) => Err(Some(format!("{at} does not answer as a node"))),
             Err(ReadError::Malformed(reason)) => {
                 self.shared.counts.malformed();

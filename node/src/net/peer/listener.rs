@@ -133,7 +133,7 @@ async fn serve(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>, w
 }
 
 async fn receive(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>, answers: mpsc::Sender<Frame>) {
-    let (mut incoming, mut calls) = (Incoming::new(reader, shared, from), JoinSet::new());
+    let (mut incoming, mut calls) = (Incoming::new(reader, shared, from).with_implied_pings(), JoinSet::new());
     while let Some(frame) = incoming.next().await {
         while !calls.is_empty() && calls.try_join_next().is_some() {}
         match frame {

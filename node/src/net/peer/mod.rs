@@ -212,6 +212,11 @@ impl Peers {
         self.shared.refusal()
     }
 
+    /// The refusal of a member that knows this node with another data directory, if there has been one.
+    pub fn lost_data(&self) -> Option<String> {
+        self.shared.lost_data.get().cloned()
+    }
+
     /// Whether messages to the node can be sent at once.
     pub fn is_connected(&self, node: u32) -> bool {
         self.links.load().get(&node).is_some_and(|link| link.is_connected())

@@ -9,8 +9,8 @@ use arc_swap::ArcSwap;
 use moso_proto::level;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -30,6 +30,8 @@ pub(super) struct Shared {
     /// By node: a sender that ends the node's incoming connection when dropped.
     connections: Mutex<BTreeMap<u32, oneshot::Sender<()>>>,
     logged: Mutex<BTreeSet<String>>,
+    /// The refusal of a member that knows this node with another data directory.
+    pub(super) lost_data: OnceLock<String>,
 }
 
 /// Part of the reasons that come from other nodes.
@@ -48,6 +50,7 @@ impl Shared {
             heard: ArcSwap::default(),
             connections: Mutex::default(),
             logged: Mutex::default(),
+            lost_data: OnceLock::new(),
         }
     }
 
@@ -107,6 +110,12 @@ impl Shared {
         }
         if *cluster != own.cluster {
             return Err(format!("node {node} belongs to cluster {cluster:?}, node {} to {:?}", own.node, own.cluster));
+        }
+        if store.has_other_backup_than(own.store) {
+            return Err(format!(
+                "nodes {node} and {} were restored from different backups: restore the same on all",
+                own.node
+            ));
         }
         if *to != own.node {
             return Err(format!("node {node} wants to reach node {to}, but this is node {}", own.node));

@@ -238,6 +238,8 @@ fn missing_parts_are_found() {
         "the folder of its state is missing",
         Remedy::ReplaceReplica(1),
     );
+    crate::store::SegmentLog::open(&log_dir(&path), &Default::default()).unwrap().remove(1).unwrap();
+    assert!(verified(std::slice::from_ref(&path)).0.is_empty(), "a replica that has moved away is not missing");
     fs::remove_dir_all(log_dir(&path)).unwrap();
     one(&verified(&[path]).0, "log", "missing", Remedy::ReplaceNode);
     let (_dir, path) = node();

@@ -16,6 +16,7 @@ use moso_proto::{Code, level, setting};
 use moso_queue::Fault;
 use moso_queue::meta::limits::{JSON_BYTES_MAX, TABLE_BYTES_MAX};
 use moso_queue::meta::{AuditEvent, MetaCommand, Object};
+use moso_queue::meta::{SHARDS_NAME, repair};
 use moso_queue::rights::Principal;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
@@ -72,6 +73,9 @@ impl AdminApi {
         if !delete && [kind::USER, kind::ACCOUNT].contains(&kind.as_str()) {
             check_fields(&name, &json)?;
         }
+        if kind == kind::SHARDS && !delete {
+            self.check_rebuilds(&json, expected_version).await?;
+        }
         let action = if delete { "delete" } else { "put" };
         let event = self.guard.event(&author, action, format!("{kind} {name}"));
         let command = match (self.router.node_state.meta.load().level() >= level::AUDIT, delete) {
@@ -84,6 +88,17 @@ impl AdminApi {
         Ok(object_view(object))
     }
 
+    /// Refuses a table that destroys a replica which its shard needs. The meta group does not know which nodes are up.
+    async fn check_rebuilds(&self, json: &str, version: Option<u64>) -> Result<(), Fault> {
+        let query = MetaQueryCall::Get { kind: kind::SHARDS.into(), name: SHARDS_NAME.into() };
+        let old = self.router.meta_query(&query).await?.pop().filter(|old| Some(old.version) == version);
+        let parse = |json: &str| serde_json::from_str(json).ok();
+        // The meta group refuses invalid JSON and an outdated version, and says why.
+        let Some((old, new)) = old.and_then(|old| parse(&old.json)).zip(parse(json)) else { return Ok(()) };
+        let health = crate::cluster::outlook::look(&self.router.node_state, &self.router.peers).health;
+        repair::check_change(&old, &new, &health).map_err(|reason| Fault::new(Code::WrongState, reason))
+    }
+
     /// Refuses objects that nodes of an older version cannot read: they must not get into the log.
     fn check_level(&self, kind: &str, name: &str, json: &str) -> Result<(), Fault> {
         let since = match kind {
@@ -94,6 +109,7 @@ impl AdminApi {
             // If the JSON is invalid, the meta group refuses it and says why.
             kind::USER => serde_json::from_str::<User>(json).map_or(level::FIRST, |user| user.since()),
             moso_proto::exclusion::KIND => level::PLACEMENT,
+            kind::BACKUP => level::BACKUPS,
             kind::OUTAGES => level::OUTAGES,
             kind::PANDA_QUEUE => level::PANDA,
             kind::RULES => level::PLANS,

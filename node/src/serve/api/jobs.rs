@@ -10,12 +10,14 @@ mod followers;
 mod inputs;
 mod live;
 mod newest;
+mod partial;
 mod rerun;
 mod submit;
 mod tally;
 pub(super) mod task_files;
 mod workflow;
 
+use self::partial::Missing;
 use super::caller::caller;
 use super::selector::{Of, Scope, read_cursor, scope, write_cursor};
 use super::{check, submissions};
@@ -155,8 +157,9 @@ impl JobsApi {
         who: &Principal,
         request: v1::ListRequest,
         call: Option<Arc<Call>>,
+        missing: &mut Missing,
     ) -> Result<v1::JobList, Fault> {
-        let listed = self.list(request, Of::Jobs).await;
+        let listed = self.list_without(request, Of::Jobs, missing).await;
         made(call, &listed);
         let (items, cursor) = listed?;
         let mut jobs: Vec<v1::JobView> = decode_all(items)?;
@@ -170,7 +173,17 @@ impl JobsApi {
 
     /// Lists jobs or tasks from one shard after the other, until the page is full.
     pub(crate) async fn list(&self, request: v1::ListRequest, of: Of) -> Result<(Vec<Vec<u8>>, String), Fault> {
-        let scope = self.scope(&request.selector.unwrap_or_default(), of).await?;
+        self.list_without(request, of, &mut Missing::default()).await
+    }
+
+    async fn list_without(
+        &self,
+        request: v1::ListRequest,
+        of: Of,
+        missing: &mut Missing,
+    ) -> Result<(Vec<Vec<u8>>, String), Fault> {
+        let mut scope = self.scope(&request.selector.unwrap_or_default(), of).await?;
+        missing.take_from(&mut scope.filters);
         let limit = if request.limit == 0 { PAGE } else { request.limit.min(PAGE_MAX) } as usize;
         // Jobs that are named by their numbers are looked up, however old they are.
         if request.cursor == NEWEST && scope.filters.values().all(|filter| filter.jobs.is_empty()) {
@@ -498,7 +511,9 @@ impl Jobs for JobsApi {
 
     async fn list_jobs(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::JobList>, Status> {
         let (who, call) = (caller(&request)?, request.extensions().get::<Arc<Call>>().cloned());
-        self.answer(self.jobs_for(&who, request.into_inner(), call).await)
+        let mut missing = Missing::allowed_by(&request, &self.router.node_state);
+        self.answer(self.jobs_for(&who, request.into_inner(), call, &mut missing).await)
+            .map(|reply| missing.add_to(reply))
     }
 
     async fn get_task(&self, request: Request<v1::TaskRequest>) -> Result<Response<v1::TaskView>, Status> {
@@ -508,10 +523,11 @@ impl Jobs for JobsApi {
 
     async fn list_tasks(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::TaskList>, Status> {
         let (who, call) = (caller(&request)?, request.extensions().get::<Arc<Call>>().cloned());
-        let result = self.list(request.into_inner(), Of::Tasks).await;
+        let mut missing = Missing::allowed_by(&request, &self.router.node_state);
+        let result = self.list_without(request.into_inner(), Of::Tasks, &mut missing).await;
         made(call, &result);
         let list = result.and_then(|(items, cursor)| Ok(v1::TaskList { tasks: decode_all(items)?, cursor }));
-        self.answer(list.map(|list| task_files::list_for(&who, list)))
+        self.answer(list.map(|list| task_files::list_for(&who, list))).map(|reply| missing.add_to(reply))
     }
 
     type WatchTaskStream = Pin<Box<dyn Stream<Item = Result<v1::TaskView, Status>> + Send>>;

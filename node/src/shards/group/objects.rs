@@ -89,13 +89,16 @@ impl Kind for MetaGroup {
             let term = group.core().replica_ref().term();
             group.raft.table_read(term);
             cx.node_state.set_leader(0, cx.node_state.node);
-            if group.core().state().version() == 0
-                && let Some(Bootstrap { cluster, nodes, shards }) = group.kind.bootstrap.clone()
-            {
-                let command = MetaCommand::Bootstrap { cluster, nodes, shards }.encode();
-                let (nobody, _) = oneshot::channel();
-                group.kind.serves = group.raft.core().command(&command, nobody).is_ok();
-            }
+        }
+        if group.kind.serves
+            && group.core().state().version() == 0
+            && group.core().is_settled()
+            && let Some(Bootstrap { cluster, nodes, shards }) = group.kind.bootstrap.clone()
+            && cx.node_state.check_founding(cx.outbound.peers()).is_ok()
+        {
+            // If this is refused, the next turn tries again.
+            let command = MetaCommand::Bootstrap { cluster, nodes, shards }.encode();
+            let _ = group.raft.core().command(&command, oneshot::channel().0);
         }
         Ok(())
     }
@@ -108,7 +111,7 @@ impl Kind for MetaGroup {
     fn members(group: &Group<Self>, view: &MetaView, peers: &Peers) -> Members {
         let voters = group.membership(view, peers).wanted();
         let learners = view.nodes().keys().copied().filter(|node| !voters.contains(node)).map(peer_of).collect();
-        Members { voters: voters.into_iter().map(peer_of).collect(), learners }
+        Members { voters: voters.into_iter().map(peer_of).collect(), learners, ..Members::default() }
     }
 
     fn preferred(group: &Group<Self>, _node_state: &NodeState) -> Option<u32> {
@@ -188,6 +191,7 @@ impl Group<MetaGroup> {
             node_state.knows_cluster_since.get_or_init(std::time::Instant::now);
         }
         node_state.meta.store(Arc::new(view));
+        node_state.meta_store.store(Some(self.store().clone()));
         node_state.meta_changed.notify_waiters();
         Ok(())
     }

@@ -194,6 +194,8 @@ impl<M: Records> Store<M> for GroupStore {
             Some(Ok(true)) => self.write = None,
             Some(Ok(false)) => self.stall(false),
             Some(Err(error)) if error.is_no_space() => self.stall(true),
+            // The log has everything, so the replica can go on voting until it is rebuilt.
+            Some(Err(_)) if self.current.is_damaged() => self.stall(false),
             Some(Err(error)) => return Err(error),
         }
         Ok(match self.write {
@@ -225,7 +227,7 @@ pub fn remove(store: Arc<StateStore>) {
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        if let Err(error) = std::fs::remove_dir_all(&dir) {
+        if let Err(error) = crate::store::folders::discard_state(&dir) {
             tracing::warn!(dir = %dir.display(), %error, "cannot remove an old state");
         }
     };

@@ -3,10 +3,8 @@ use crate::config::Config;
 use crate::model::error::Error;
 use crate::offline::tests::{ENTRIES, folder, plant};
 use crate::shards::bootstrap::peer_of;
-use crate::store::damaged::write_down;
 use crate::store::folders::{log_dir, replica_dir};
 use crate::store::log::written;
-use crate::store::rocks::STATE_STORE;
 use crate::store::{LogOptions, SegmentLog, SharedOptions, SharedRocks};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -118,6 +116,7 @@ fn a_log_behind_its_state_keeps_the_node_from_starting() {
     let (dir, data) = node();
     let earlier = folder(&dir.path().join("earlier"), 1, 10);
     let mut segments: Vec<_> = fs::read_dir(log_dir(&earlier)).unwrap().map(|e| e.unwrap().path()).collect();
+    segments.retain(|file| file.extension().is_some());
     segments.sort();
     let last = segments.pop().unwrap();
     let bytes = written(&last);
@@ -130,11 +129,12 @@ fn a_log_behind_its_state_keeps_the_node_from_starting() {
 }
 
 #[test]
-fn damage_found_while_it_runs_is_written_down() {
+fn a_replica_that_is_recorded_as_damaged_is_not_opened() {
     let (_dir, data) = node();
-    write_down(&data, 1, &Error::damaged(1, "log entry", 3, "its own"));
-    assert_eq!(start(&data).unwrap().0, Some(ENTRIES));
-    write_down(&data, 1, &Error::damaged(1, STATE_STORE, 0, "a block"));
+    crate::store::DamagedReplicas::load(&data)
+        .unwrap()
+        .write_down(1, crate::shards::bootstrap::peer_of(1), "a block")
+        .unwrap();
     assert_eq!(start(&data).unwrap(), (None, vec![1]));
     assert_eq!(aside(&data), 1);
     let list = data.join("DAMAGED");
@@ -144,4 +144,17 @@ fn damage_found_while_it_runs_is_written_down() {
     fs::write(&list, bytes).unwrap();
     let error = start(&data).unwrap_err().to_string();
     assert!(error.contains("DAMAGED is damaged"), "{error}");
+}
+
+#[test]
+fn a_snapshot_that_a_witness_has_restored_survives_a_restart() {
+    let ((_dir, data), (_other, leader)) = (node(), node());
+    plant(&data, 1, |batch| batch.put_job(3, b"nonsense"));
+    assert_eq!(start(&data).unwrap().0, None);
+    copy(&replica_dir(&leader, 1, peer_of(1)), &crate::store::snapshot_dir(&data, 1, peer_of(1), ENTRIES));
+    let log = SegmentLog::open(&log_dir(&data), &LogOptions::default()).unwrap();
+    let restart = Some((ENTRIES, log.term(1, ENTRIES).unwrap()));
+    log.append(&[crate::store::ShardAppend { shard: 1, restart, ..Default::default() }]).unwrap();
+    drop(log);
+    assert_eq!(start(&data).unwrap().0, Some(ENTRIES));
 }

@@ -25,8 +25,6 @@ use tokio::sync::oneshot;
 
 /// A snapshot that received nothing for this long may be replaced by another.
 const IDLE: Duration = Duration::from_secs(10);
-/// Minimum free bytes that a snapshot must leave on the disk.
-const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// A snapshot being received.
 struct Incoming {
@@ -60,13 +58,15 @@ pub struct Receiver {
     data: PathBuf,
     mailboxes: Vec<Arc<Mailbox>>,
     shared: Arc<SharedRocks>,
+    /// Free bytes that a snapshot must leave on the disk.
+    free_bytes_min: u64,
     incoming: Mutex<BTreeMap<u16, Arc<Mutex<Incoming>>>>,
 }
 
 impl Receiver {
     /// Receives snapshots into `data`.
-    pub fn new(data: PathBuf, mailboxes: Vec<Arc<Mailbox>>, shared: Arc<SharedRocks>) -> Self {
-        Receiver { data, mailboxes, shared, incoming: Mutex::default() }
+    pub fn new(data: PathBuf, mailboxes: Vec<Arc<Mailbox>>, shared: Arc<SharedRocks>, free_bytes_min: u64) -> Self {
+        Receiver { data, mailboxes, shared, free_bytes_min, incoming: Mutex::default() }
     }
 
     /// Accepts an offer for the replica `local` of a shard. Returns how many bytes of each file have been received.
@@ -109,10 +109,11 @@ impl Receiver {
 
     fn check_room(&self, offer: &Offer) -> Result<(), Fault> {
         let free = crate::model::process::disk_free_bytes(&self.data);
-        if free < offer.bytes().saturating_add(FREE_BYTES_MIN) {
-            let reason =
-                format!("the disk has {free} bytes free, but the snapshot needs {}: free some space", offer.bytes());
-            return Err(busy(reason));
+        let needed = offer.bytes().saturating_add(self.free_bytes_min);
+        if free < needed {
+            let reason = format!("the disk has {free} bytes free, but the snapshot needs {needed}: free some space");
+            // Not `Busy`, on which the sender would keep trying, and hold up its snapshots for other nodes.
+            return Err(Fault::new(Code::Unavailable, reason));
         }
         Ok(())
     }
@@ -212,7 +213,7 @@ impl Receiver {
         }
         let opened = put_in_place(&snapshot.part, &whole).and_then(|()| self.open(shard, snapshot, &whole));
         if opened.is_err() {
-            let _ = std::fs::remove_dir_all(&whole);
+            let _ = store::folders::discard_state(&whole);
         }
         self.give(shard, opened?)
     }
@@ -259,7 +260,7 @@ fn put_in_place(part: &Path, whole: &Path) -> Result<(), Error> {
     put().map_err(|error| Error::io(format!("renaming a snapshot to {}", whole.display()), error))
 }
 
-fn checksum(path: &Path) -> Result<u32, Error> {
+pub fn checksum(path: &Path) -> Result<u32, Error> {
     let io = |error| Error::io(format!("reading {}", path.display()), error);
     let mut file = File::open(path).map_err(io)?;
     let mut buffer = vec![0; 1 << 20];

@@ -4,6 +4,7 @@ use super::{CHUNK_BYTES, ChunkHead, Done, Offer, TRANSFERS_MAX};
 use crate::model::calls::{call, pack, unpack};
 use crate::model::error::Error;
 use crate::net::peer::{CallError, Peers};
+use crate::node_state::NodeState;
 use crate::shards::mailbox::{Mailbox, Task, reactor_of};
 use crate::shards::state_writer::StateWrite;
 use crate::store::state::{Checkpoint, StateStore};
@@ -30,9 +31,13 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// A snapshot without progress for this long is given up. Raft requests another one if needed.
 const STUCK: Duration = Duration::from_secs(60);
 
+/// The same for a node without a connection, which must not keep the snapshots for other nodes waiting.
+const DISCONNECTED: Duration = Duration::from_secs(10);
+
 /// Sends snapshots to followers, a few at a time.
 pub struct Sender {
     runtime: tokio::runtime::Handle,
+    node_state: Arc<NodeState>,
     peers: Arc<Peers>,
     mailboxes: Vec<Arc<Mailbox>>,
     data: PathBuf,
@@ -44,6 +49,7 @@ pub struct Sender {
 impl Sender {
     /// Must be called within the runtime that will send the snapshots.
     pub fn new(
+        node_state: Arc<NodeState>,
         peers: Arc<Peers>,
         mailboxes: Vec<Arc<Mailbox>>,
         data: PathBuf,
@@ -52,6 +58,7 @@ impl Sender {
     ) -> Self {
         Sender {
             runtime: tokio::runtime::Handle::current(),
+            node_state,
             peers,
             mailboxes,
             data,
@@ -71,6 +78,9 @@ impl Sender {
             let dir = store::outgoing_dir(&sender.data).join(format!("{shard}-{peer}"));
             let result = sender.run(shard, peer, store, &dir).await;
             let _ = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir)).await;
+            if let Some(slot) = sender.node_state.shard(shard) {
+                slot.change.lock().failed_snapshot = result.as_ref().err().map(|error| (peer, error.to_string()));
+            }
             let progress = match result {
                 Ok((at, members, bytes)) => {
                     metrics::counter!("moso_snapshots_sent_total").increment(1);
@@ -99,7 +109,10 @@ impl Sender {
         store: Arc<StateStore>,
         dir: &Path,
     ) -> Result<(Position, ConfState, u64), Error> {
-        let (target, shared) = (dir.to_owned(), self.shared.clone());
+        if !self.peers.is_connected(node_of(peer)) {
+            return Err(Error::Read { what: "a snapshot's receiver", reason: CallError::Unreachable.to_string() });
+        }
+        let (target, shared, source) = (dir.to_owned(), self.shared.clone(), Arc::downgrade(&store));
         let made = tokio::task::spawn_blocking(move || {
             let _ = std::fs::remove_dir_all(&target);
             store.checkpoint(&target, &shared)
@@ -131,7 +144,16 @@ impl Sender {
             if transfer.sent > best {
                 (best, since) = (transfer.sent, Instant::now());
             }
-            if since.elapsed() > STUCK || !is_passing(&error) {
+            if !is_passing(&error) && transfer.sent == offer.bytes() || error == CallError::TooLarge {
+                // The files could not be read, or the receiver has refused their content, which may be damaged here too.
+                let (dir, shared, source) = (dir.to_owned(), self.shared.clone(), source.clone());
+                let verify = move || StateStore::open_snapshot(&dir, shard, &shared)?.verify();
+                if let (Ok(Err(damage)), Some(source)) = (tokio::task::spawn_blocking(verify).await, source.upgrade()) {
+                    return Err(source.noted(damage));
+                }
+            }
+            let patience = if self.peers.is_connected(node_of(peer)) { STUCK } else { DISCONNECTED };
+            if since.elapsed() > patience || !is_passing(&error) {
                 return Err(Error::Read { what: "a snapshot's receiver", reason: reason(&error) });
             }
             tokio::time::sleep(PAUSE).await;

@@ -19,7 +19,7 @@ fn shared() -> Arc<SharedRocks> {
 }
 
 fn receiver(data: &Path) -> Receiver {
-    Receiver::new(data.to_owned(), Vec::new(), shared())
+    Receiver::new(data.to_owned(), Vec::new(), shared(), 0)
 }
 
 fn offer(id: u128, files: &[(&str, u64)]) -> Offer {

@@ -198,7 +198,7 @@ impl StateStore {
             let family = self.family(name);
             self.db
                 .delete_file_in_range_cf(family, first, end)
-                .map_err(|error| write_error(self.shard, "dropping archived days", error))?;
+                .map_err(|error| self.noted(write_error(self.shard, "dropping archived days", error)))?;
             writes.delete_range_cf(family, first, end);
         }
         if !writes.is_empty() {

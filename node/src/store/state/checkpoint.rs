@@ -1,9 +1,10 @@
 //! Checkpoints: snapshots of a replica's state. They are made with hard links, sent to another node, and verified
 //! there.
 
-use super::{ARCH, Applied, BODY, HIST, HOT, StateStore};
+use super::{Applied, StateStore};
 use crate::model::error::{Error, Result};
 use crate::store::rocks::SharedRocks;
+use crate::store::rocks::write_error;
 use raft::eraftpb::ConfState;
 use rocksdb::checkpoint::Checkpoint as RocksCheckpoint;
 use std::path::{Path, PathBuf};
@@ -32,8 +33,9 @@ impl StateStore {
         }
         RocksCheckpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(dir))
-            .map_err(|error| Error::fatal("copying a shard's state", error))?;
-        let (applied, members) = StateStore::open_snapshot(dir, self.shard, shared)?.applied().unwrap_or_default();
+            .map_err(|error| self.noted(write_error(self.shard, "copying a shard's state", error)))?;
+        let copy = StateStore::open_snapshot(dir, self.shard, shared).map_err(|error| self.noted(error))?;
+        let (applied, members) = copy.applied().unwrap_or_default();
         Ok(Checkpoint { dir: dir.to_owned(), applied, members, files: files(dir)? })
     }
 
@@ -51,10 +53,7 @@ impl StateStore {
 
     /// Reads every record, so that damaged blocks are found now rather than when they are needed.
     pub fn verify(&self) -> Result<()> {
-        for name in [HOT, BODY, HIST, ARCH] {
-            self.read_all(name, None, None).map_err(|error| self.read_error("record", 0, error))?;
-        }
-        Ok(())
+        self.verify_paced(|_| Ok(()))
     }
 
     pub fn dir(&self) -> &Path {

@@ -30,6 +30,12 @@ impl StateStore {
         damaged
     }
 
+    /// Reads every record, and calls `pace` with the size of each. An error of `pace` ends that.
+    pub fn verify_paced(&self, mut pace: impl FnMut(usize) -> Result<()>) -> Result<()> {
+        let mut read = |name| self.walk(name, "record", |key, value| pace(key.len() + value.len()));
+        [HOT, BODY, HIST, ARCH].into_iter().try_for_each(&mut read)
+    }
+
     /// Reads a column family between two keys, inclusive.
     pub(super) fn read_all(
         &self,

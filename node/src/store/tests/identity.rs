@@ -108,7 +108,8 @@ fn an_incarnation_comes_once() {
 fn a_folder_that_is_filled_is_a_nodes_only_when_all_is_there() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
-    let fill = |content: fn(&Path) -> crate::model::error::Result<()>| DataFolder::fill(&path, "grid", 1, content);
+    let fill =
+        |content: fn(&Path) -> crate::model::error::Result<()>| DataFolder::fill(&path, "grid", 1, StoreId(1), content);
     let failed = fill(|path| {
         fs::write(path.join("log/000000.seg"), "").unwrap();
         assert!(refusal(path, "grid", 1).contains("in use"));
@@ -130,7 +131,7 @@ fn a_folder_that_is_filled_is_a_nodes_only_when_all_is_there() {
     assert!(fill(|_| Ok(())).unwrap_err().to_string().contains("belongs to node 1 of cluster \"grid\""));
     let full = dir.path().join("full");
     fs::create_dir_all(full.join("things")).unwrap();
-    assert!(DataFolder::fill(&full, "grid", 1, |_| Ok(())).unwrap_err().to_string().contains("things"));
+    assert!(DataFolder::fill(&full, "grid", 1, StoreId(1), |_| Ok(())).unwrap_err().to_string().contains("things"));
 }
 
 #[test]
@@ -140,4 +141,11 @@ fn states_without_their_log_are_refused() {
     fs::create_dir(dir.path().join("shards/1")).unwrap();
     fs::remove_dir(dir.path().join("log")).unwrap();
     assert!(refusal(dir.path(), "grid", 1).contains("has states but no log"));
+}
+
+#[test]
+fn directories_from_different_backups_are_told_apart() {
+    let [one, same, other] = [7, 7, 8].map(StoreId::restored_from);
+    assert!(one != same && !one.has_other_backup_than(same) && one.has_other_backup_than(other));
+    assert!(!one.has_other_backup_than(StoreId(5)), "a node that joins later was not restored");
 }

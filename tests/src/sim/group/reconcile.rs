@@ -1,7 +1,7 @@
 //! The leader's node reconciles a shard's members with the target.
 
 use super::{Around, Group};
-use crate::sim::{meta, planner};
+use crate::sim::{meta, placement};
 use moso_shard::members::Step;
 
 /// Time between two steps, ms on the node's clock.
@@ -40,7 +40,7 @@ impl Group {
                 around.watch.disturbed_ms = around.env.now_ms;
             }
             Some(Step::Done) if around.env.meta.truth(shard).settled < version => {
-                around.env.after(delay_ms, move |world| planner::settled(world, shard, version));
+                around.env.after(delay_ms, move |world| placement::settled(world, shard, version));
             }
             Some(Step::Done | Step::Wait(_)) | None => {}
         }

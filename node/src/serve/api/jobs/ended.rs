@@ -56,19 +56,21 @@ impl JobsApi {
         let calls = (1..).zip(&positions).map(async |(shard, &(from_ms, skip))| {
             unpack::<Ends>(&self.router.query(shard, &QueryCall::Order { tasks, from_ms, skip, limit }).await?)
         });
-        let (mut items, mut answered) = (Vec::new(), Err(Fault::not_leader(1)));
+        let (mut items, mut answered) = (Vec::new(), Ok(()));
         for (ends, position) in join_all(calls).await.into_iter().zip(&mut positions) {
             match ends {
                 Ok(ends) => {
                     items.extend(ends.items);
-                    (*position, answered) = (ends.next, Ok(()));
+                    *position = ends.next;
                 }
                 // The shard's records follow in a later page, once it has a leader.
-                Err(fault) if answered.is_err() => answered = Err(fault),
-                Err(_) => {}
+                Err(fault) => answered = Err(fault),
             }
         }
-        answered?;
+        // An empty page says that nothing has ended, which needs the answer of every shard.
+        if items.is_empty() {
+            answered?;
+        }
         let cursor = positions.iter().map(|(ms, read)| format!("{ms}.{read}")).collect::<Vec<_>>().join(",");
         let mut list = v1::EndedList { cursor, ..v1::EndedList::default() };
         if tasks {

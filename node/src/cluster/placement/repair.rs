@@ -1,0 +1,61 @@
+//! Has this node's damaged and lost replicas rebuilt.
+//!
+//! The node orders that itself, by compare-and-swap on the table. The meta group's leader could act on an outdated
+//! report, and destroy the new replica.
+
+use super::write::put_table;
+use crate::cluster::router::Router;
+use crate::node_state::outlook::Since;
+use moso_queue::meta::{MetaView, repair};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How long a replica must be damaged before it is rebuilt. If the same fault has hit other nodes, that is known by then.
+const DAMAGED_MIN: Duration = Duration::from_secs(6);
+
+#[derive(Default)]
+pub struct Repair {
+    damaged: Since,
+    /// Why each repair waits, as it was last logged.
+    reasons: BTreeMap<u16, String>,
+}
+
+impl Repair {
+    pub async fn round(&mut self, router: &Router, view: &MetaView) {
+        let state = &router.node_state;
+        let lost = state.lost.load_full();
+        metrics::gauge!("moso_replicas_missing").set(lost.len() as f64);
+        // The others are being replaced already.
+        let is_wanted = |&shard: &u16| {
+            state
+                .shard(shard)
+                .is_some_and(|slot| view.shards().wanted(shard).contains(&slot.local.load(Ordering::Acquire)))
+        };
+        self.damaged =
+            self.damaged.update(state.unreadable().into_iter().filter(is_wanted).chain(lost.iter().copied()));
+        let due: Vec<u16> = self.damaged.at_least(DAMAGED_MIN).collect();
+        self.reasons.retain(|shard, _| due.contains(shard));
+        let Some(version) = view.shards_version().filter(|_| !due.is_empty()) else { return };
+        let (mut table, health) = (view.shards().clone(), state.outlook.load().health.clone());
+        // A handover proves that another replica has the whole log.
+        for shard in due.into_iter().filter(|shard| lost.contains(shard) || state.leader(*shard) != Some(state.node)) {
+            let reason = repair::rebuild(&mut table, shard, state.node, &health).err();
+            let reason = reason.unwrap_or_else(|| "replacing it with a new one".to_owned());
+            if self.reasons.insert(shard, reason.clone()).as_ref() != Some(&reason) {
+                tracing::warn!(shard, "the replica on this node is damaged or lost: {reason}");
+                // A leader of an older version would keep handing over to this node.
+                let is_preferred =
+                    table.replicas.get(usize::from(shard) - 1).and_then(|nodes| nodes.first()) == Some(&state.node);
+                if let Some(leader) =
+                    state.leader(shard).filter(|_| is_preferred && !table.leaving.contains_key(&shard))
+                {
+                    let _ = table.prefer(shard, leader);
+                }
+            }
+        }
+        if table != *view.shards() {
+            put_table(router, &table, version).await;
+        }
+    }
+}
