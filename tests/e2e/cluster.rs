@@ -9,5 +9,7 @@ mod failover;
 mod growth;
 mod machine;
 mod membership;
+mod partial;
 mod released;
+mod repair;
 mod setup;

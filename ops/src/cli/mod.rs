@@ -9,6 +9,7 @@ mod input;
 mod last;
 mod manual;
 mod output;
+mod survey;
 mod user;
 
 use admin::{audit, backup, ca, doctor, members, policy, queue, rules, settings, shares, up, users};

@@ -8,6 +8,10 @@ use serde::Serialize;
 const DAY_MS: u64 = 24 * 3_600_000;
 /// A clock that is further off is named, ms.
 pub const CLOCK_OFF_MS: u64 = 2_000;
+const MOVE_SLOW_S: u64 = 1_800;
+/// A node that has started connects to the others within this time.
+const CONNECT_S: u64 = 5;
+const REPLACE: &str = "Check its disk, and replace the node with `moso cluster replace-host`.";
 pub const RENEW: &str = "Run `moso cluster renew FOLDER --deploy` where the cluster's folder is.";
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -20,6 +24,12 @@ pub struct Problem {
     pub urgent: bool,
 }
 
+impl Problem {
+    pub fn urgent(text: String, advice: &str) -> Problem {
+        Problem { text, advice: advice.to_owned(), urgent: true }
+    }
+}
+
 /// The problems of nodes and shards.
 pub fn problems(status: &Status) -> Vec<Problem> {
     let cluster = &status.cluster;
@@ -27,6 +37,15 @@ pub fn problems(status: &Status) -> Vec<Problem> {
     let mut found: Vec<_> = cluster.nodes.iter().flat_map(|node| of_node(node, &status.of(node.id), now_ms)).collect();
     let authority = status.health.iter().filter_map(|health| health.authority_end_ms).min();
     found.extend(authority.and_then(|end_ms| ending("The authority's certificate", end_ms, now_ms, RENEW)));
+    found.extend(of_links(status));
+    for one in status.moves.iter().filter(|one| one.is_stuck || one.age_s >= MOVE_SLOW_S) {
+        let age = text::span_ms(one.age_s.saturating_mul(1_000));
+        found.push(Problem {
+            text: format!("The move of shard {} began {age} ago, and waits: {}.", one.shard, one.waits_for),
+            advice: format!("Fix that, or run `moso cluster cancel-move {}`.", one.shard),
+            urgent: one.is_stuck,
+        });
+    }
     let lost = cluster.shards.iter().filter(|shard| shard.leader == 0).count();
     if lost > 0 {
         found.push(Problem {
@@ -36,6 +55,20 @@ pub fn problems(status: &Status) -> Vec<Problem> {
         });
     }
     found
+}
+
+fn of_links(status: &Status) -> Vec<Problem> {
+    let nodes = status.cluster.nodes.iter().filter(|node| node.up && node.uptime_s >= CONNECT_S);
+    let up: Vec<u32> = nodes.map(|node| node.id).collect();
+    let of = |&node: &u32| {
+        let NodeHealth { disconnected, unreached, .. } = status.of(node);
+        let broken = up.iter().filter(|other| disconnected.contains(other) || unreached.contains(other));
+        let names: Vec<String> = broken.map(|other| format!("node {other}")).collect();
+        let advice = "Check that firewalls pass the peer port (7401 by default). If one node refuses the other, its log says why.";
+        (!names.is_empty())
+            .then(|| Problem::urgent(format!("Node {node} cannot connect to {}.", names.join(", ")), advice))
+    };
+    up.iter().filter_map(of).collect()
 }
 
 pub fn now_ms(status: &Status) -> u64 {
@@ -48,7 +81,18 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
         (!node.up, "does not answer", "Run `moso doctor` on its machine."),
         (node.disk_low, "has a disk that is nearly full", "Make room on it."),
         (node.disk_stuck, "has a disk that hangs", "See its machine's kernel log."),
-        (!node.damaged_replicas.is_empty(), "has damaged replicas", "They are replaced; check its disk."),
+        (
+            node.damaged_replicas.iter().any(|shard| *shard > 0),
+            "has damaged replicas",
+            "Each is rebuilt once its shard has a sound majority on other nodes. Check the node's disk.",
+        ),
+        (node.damaged_replicas.contains(&0), "has a damaged replica of the meta group", REPLACE),
+        (health.log_damage.is_some(), "has a damaged Raft log, and may not start again", REPLACE),
+        (
+            node.up && !health.stale_replicas.is_empty(),
+            "has lost writes that it had acknowledged",
+            "Its disk may be an older copy. It catches up once the other replicas form a majority.",
+        ),
         (
             node.up && health.history_fails,
             "cannot write the history",

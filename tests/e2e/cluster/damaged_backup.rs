@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Flips a bit in the largest table of a state. That one has the bodies, which a starting node does not read.
-fn damage(state: &Path) -> PathBuf {
+pub fn damage(state: &Path) -> PathBuf {
     let files = fs::read_dir(state).unwrap().map(|entry| entry.unwrap().path());
     let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
     let table = tables.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
@@ -21,14 +21,20 @@ fn damage(state: &Path) -> PathBuf {
     table
 }
 
-#[tokio::test]
-async fn a_damaged_table_is_neither_backed_up_nor_verified() {
-    let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, ..LocalOptions::default() }).await;
+/// Submits 20 jobs to the new queue Q, and returns their bodies.
+pub async fn submit_noise(cluster: &Cluster) -> Vec<u8> {
     cluster.queue("Q").await;
     let mut noise = vec![0; 200_000];
     rand::rngs::StdRng::seed_from_u64(1).fill_bytes(&mut noise);
     let jobs = noise.chunks(10_000).map(|body| JobSpec { body: body.to_vec().into(), ..JobSpec::default() });
     cluster.submit(task("Q"), jobs.collect()).await;
+    noise
+}
+
+#[tokio::test]
+async fn a_damaged_table_is_neither_backed_up_nor_verified() {
+    let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, ..LocalOptions::default() }).await;
+    submit_noise(&cluster).await;
     let (address, folder) = (cluster.nodes.addrs().remove(0), tempfile::tempdir().unwrap());
     let backup = async |verb: &str, dir: &Path| moso(&address, &["backup", verb, dir.to_str().unwrap()]).await;
 
@@ -45,5 +51,5 @@ async fn a_damaged_table_is_neither_backed_up_nor_verified() {
     assert!(cluster.nodes.stop_node(1).await.unwrap());
     damage(&cluster.nodes.data(1).join("shards/1-4294967297"));
     cluster.nodes.restart(1).await.unwrap();
-    backup("create", &folder.path().join("new")).await.refused(&["damaged", "moso cluster move 1 --from 1 --to 1"]);
+    backup("create", &folder.path().join("new")).await.refused(&["damaged", "moso doctor"]);
 }

@@ -201,37 +201,6 @@ async fn the_log_is_whole_however_threads_share_the_work() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_starts_without_a_damaged_replica_and_says_so() {
-    let mut cluster = Cluster::start().await;
-    let load = Load::start(&cluster).await;
-    load.progress(JOBS).await;
-    assert!(cluster.nodes.stop_node(2).await.unwrap());
-    let data = cluster.nodes.folder().join("node-2");
-    let shards = data.join("shards");
-    let names = fs::read_dir(&shards).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let replica = names.into_iter().find(|name| name.starts_with("3-")).unwrap();
-    let manifest = fs::read_dir(shards.join(&replica)).unwrap().map(|entry| entry.unwrap().path());
-    let manifest = manifest.into_iter().find(|path| path.to_string_lossy().contains("MANIFEST")).unwrap();
-    let mut bytes = fs::read(&manifest).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    fs::write(&manifest, bytes).unwrap();
-    let found = run(Command::new(program("moso-node")).arg("verify").arg(&data)).await;
-    assert_eq!(found.code, Some(1), "{found:?}");
-    assert!(found.stdout.contains("replace the replica of shard 3"), "{}", found.stdout);
-    cluster.nodes.restart(2).await.unwrap();
-    assert!(shards.join(format!("damaged-{replica}")).exists() && !shards.join(&replica).exists());
-    assert_eq!(cluster.metric(2, "moso_replicas_damaged").await, 1.0);
-    node_2(&cluster, "all nodes are told", |node| node.damaged_replicas == [3]).await;
-    // The damaged replica stays aside after another restart, and the node's other replicas serve.
-    cluster.kill_and_restart(2).await;
-    assert!(!shards.join(&replica).exists());
-    load.progress(JOBS).await;
-    node_2(&cluster, "node 2 leads what it can", |node| node.leaders >= 1).await;
-    load.finish(&mut cluster).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn folders_of_a_stopped_cluster_are_verified_and_printed() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&cluster).await;

@@ -16,7 +16,7 @@ fn show(status: &Status) -> String {
     // Last, where the many rows of shards do not push them out of sight.
     let problems = health::problems(status).into_iter().map(|problem| format!("\n{} {}", problem.text, problem.advice));
     format!(
-        "cluster {}, feature level {}, as node {} sees it\n\n{}\n{}\n{}{}{}",
+        "cluster {}, feature level {}, as node {} sees it\n\n{}\n{}\n{}{}{}{}",
         cluster.cluster,
         cluster.feature_level,
         cluster.node,
@@ -24,6 +24,7 @@ fn show(status: &Status) -> String {
         shards(cluster),
         queues(cluster),
         rejected(cluster),
+        moves(status),
         problems.collect::<String>()
     )
 }
@@ -91,6 +92,21 @@ fn shards(cluster: &Cluster) -> String {
         ]);
     }
     table.render()
+}
+
+fn moves(status: &Status) -> String {
+    let mut table = Table::new(["MOVING SHARD", "FROM", "TO", "AGE", "WAITS BECAUSE"]);
+    let nodes = |nodes: &[u32]| nodes.iter().map(u32::to_string).collect::<Vec<_>>().join(" ");
+    for one in &status.moves {
+        table.row([
+            &one.shard,
+            &nodes(&one.from),
+            &nodes(&one.to),
+            &text::span_ms(one.age_s.saturating_mul(1_000)),
+            &one.waits_for,
+        ]);
+    }
+    if status.moves.is_empty() { String::new() } else { format!("\n{}", table.render()) }
 }
 
 fn queues(cluster: &Cluster) -> String {

@@ -9,6 +9,7 @@ mod dry_run;
 mod fields;
 mod import;
 pub mod members;
+mod moves;
 pub mod policy;
 pub mod queue;
 pub mod rules;

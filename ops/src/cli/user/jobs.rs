@@ -1,5 +1,6 @@
 //! `moso job`, `moso jobs`, `moso explain`.
 
+use super::partial::Partial;
 use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
@@ -161,10 +162,16 @@ pub struct Jobs {
     /// Count the matching jobs by state instead of listing them.
     #[arg(long, action = ArgAction::SetTrue)]
     count: bool,
+    #[command(flatten)]
+    partial: Partial,
 }
 
 impl Jobs {
-    pub async fn run(mut self, client: &Client, out: &Output) -> Result<()> {
+    pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
+        self.partial.run(client, async |client| self.list(client, out).await).await
+    }
+
+    async fn list(mut self, client: &Client, out: &Output) -> Result<()> {
         if let Some(name) = &self.batch_job {
             self.filter.jobs = client.find_by_batch_job(name.trim()).await?.into_iter().map(|id| id..=id).collect();
             if self.filter.jobs.is_empty() {

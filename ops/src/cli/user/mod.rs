@@ -11,6 +11,7 @@ pub mod login;
 pub mod logs;
 mod many;
 pub mod notify;
+mod partial;
 mod plan;
 pub mod provision;
 pub mod status;

@@ -3,6 +3,7 @@
 use crate::cli::exit::{self, Usage};
 use crate::cli::input;
 use crate::cli::output::{Output, Table};
+use crate::cli::survey::{Survey, survey};
 use crate::format::exclusions::{self, Decision};
 use crate::format::{health, terminal, text};
 use anyhow::Result;
@@ -22,6 +23,8 @@ use std::time::Duration;
 /// Rows of the two tables.
 const QUEUES: usize = 8;
 const TASKS: u32 = 12;
+/// In a troubled cluster, the problems matter more than the lists.
+const TROUBLED_TIMEOUT: Duration = Duration::from_secs(5);
 const BAR: u64 = 10;
 const NAME_WIDTH: usize = 24;
 
@@ -45,6 +48,8 @@ pub struct Top {
 struct Now {
     cluster: String,
     totals: Totals,
+    /// Whether the totals include all shards.
+    is_complete: bool,
     problems: Vec<String>,
     /// Those with jobs, the busiest first.
     queues: Vec<QueueView>,
@@ -66,12 +71,13 @@ impl Status {
     }
 
     async fn ask(&self, client: &Client) -> Result<Now> {
-        let status = client.status().await?;
+        let Survey { status, problems, .. } = survey(client).await?;
+        let is_troubled = problems.iter().any(|problem| problem.urgent);
         let told = |problem: health::Problem| format!("{} {}", problem.text, problem.advice);
-        let mut problems: Vec<String> = health::problems(&status).into_iter().map(told).collect();
+        let mut problems: Vec<String> = problems.into_iter().map(told).collect();
         let (cluster, mut tasks, mut more_tasks) = (status.cluster, Vec::new(), false);
         problems.extend(waits::silent_workers(client).await.map(|text| format!("{text}: see `moso workers`.")));
-        if waits::can_list(&cluster) {
+        let details = async {
             problems.extend(waits::find(client, &cluster).await?.into_iter().map(|wait| wait.text));
             let decided =
                 exclusions::current(client.find_objects(moso_proto::exclusion::KIND).await.unwrap_or_default());
@@ -79,7 +85,20 @@ impl Status {
             let states = TaskState::LIVE.map(|state| state.name().to_owned()).to_vec();
             let selector = Selector { states, owner: self.owner.clone(), ..Selector::default() };
             (tasks, more_tasks) = client.newest_tasks(selector, TASKS).await?;
-        }
+            anyhow::Ok(())
+        };
+        let listed = match (waits::can_list(&cluster), is_troubled) {
+            (true, false) => details.await.map(|()| true)?,
+            (true, true) => matches!(tokio::time::timeout(TROUBLED_TIMEOUT, details).await, Ok(Ok(()))),
+            (false, _) => {
+                drop(details);
+                false
+            }
+        };
+        problems.extend(
+            (!listed).then(|| "The tasks are unknown. `moso tasks --partial` lists those that can be read.".into()),
+        );
+        let is_complete = cluster.shards.iter().all(|shard| shard.shard == 0 || shard.leader > 0);
         let live = async |task| {
             let progress = Progress::ask(client, &task).await.unwrap_or_else(|_| Progress::of(&task));
             Live { task, progress }
@@ -88,7 +107,7 @@ impl Status {
         queues.retain(|queue| queue.ready + queue.leased > 0);
         queues.sort_by_key(|queue| Reverse(queue.ready + queue.leased));
         let tasks = join_all(tasks.into_iter().map(live)).await;
-        Ok(Now { cluster: cluster.cluster, totals, problems, queues, tasks, more_tasks })
+        Ok(Now { cluster: cluster.cluster, totals, is_complete, problems, queues, tasks, more_tasks })
     }
 }
 
@@ -125,8 +144,12 @@ impl Top {
 fn show(now: &Now) -> String {
     let Totals { running, ready, waiting, workers, nodes, nodes_up, .. } = now.totals;
     let [running, ready, waiting] = [running, ready, waiting].map(text::count);
+    let jobs = match now.is_complete {
+        true => format!("{running} running, {ready} ready, {waiting} waiting"),
+        false => "unknown".to_owned(),
+    };
     let mut shown = format!(
-        "cluster {}: {nodes_up} of {nodes} nodes up, {}; jobs: {running} running, {ready} ready, {waiting} waiting\n",
+        "cluster {}: {nodes_up} of {nodes} nodes up, {}; jobs: {jobs}\n",
         now.cluster,
         text::counted(workers, "worker")
     );

@@ -4,6 +4,7 @@ use super::act::Act;
 use super::change;
 use super::extend::Extend;
 use super::jobs;
+use super::partial::Partial;
 use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
 use crate::format::task::{count, counts, has_failed_job, job_ids, step_counts};
@@ -92,10 +93,16 @@ pub struct Tasks {
     /// List at most this many tasks, the newest first.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
+    #[command(flatten)]
+    partial: Partial,
 }
 
 impl Tasks {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
+        self.partial.run(client, async |client| self.list(client, out).await).await
+    }
+
+    async fn list(self, client: &Client, out: &Output) -> Result<()> {
         let states = self.states.iter().map(|state| state.name().to_owned()).collect();
         let selector = Selector {
             states,

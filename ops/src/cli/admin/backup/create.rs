@@ -8,7 +8,9 @@ use anyhow::{Context, Result, bail};
 use moso_client::v1::BackupHead;
 use moso_client::{Client, Error, ShardCopy};
 use moso_local::private;
+use moso_proto::backup::LastBackup;
 use moso_proto::backup::{Backup, BackupFile, BackupShard, FORMAT};
+use moso_proto::object::kind;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -23,7 +25,9 @@ const PAUSE: Duration = Duration::from_secs(3);
 /// Backs up the cluster to `dir`. The list of files comes last: a folder without it is not a backup.
 pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup> {
     make_empty(dir)?;
-    let mut shards = client.cluster().await?.shards.iter().map(|shard| shard.shard).max().unwrap_or(0);
+    let view = client.cluster().await?;
+    let is_recorded = view.feature_level >= moso_proto::level::BACKUPS;
+    let mut shards = view.shards.iter().map(|shard| shard.shard).max().unwrap_or(0);
     let mut cluster: Option<String> = None;
     let mut parts = Vec::new();
     loop {
@@ -52,6 +56,13 @@ pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup>
     let backup = Backup { format: FORMAT, cluster, shards, time_ms: text::now_ms(), parts };
     folder::write(dir, &backup)?;
     folder::warn_if_open(dir);
+    if is_recorded {
+        let mut record = LastBackup::default();
+        record.bytes = backup.parts.iter().map(BackupShard::bytes).sum();
+        if let Err(error) = client.put_object(kind::BACKUP, LastBackup::NAME, &record, None).await {
+            tracing::warn!("the backup is complete, but the cluster could not record its time: {error}");
+        }
+    }
     Ok(backup)
 }
 

@@ -3,6 +3,7 @@
 use super::reach;
 use super::report::Report;
 use crate::cli::exit;
+use crate::cli::survey::{Survey, survey};
 use crate::format::{health, text};
 use base64::Engine as _;
 use moso_client::{Client, ClientOptions, ConnectError, Discovery, Token};
@@ -64,8 +65,8 @@ fn lifetime_ms(token: &str) -> Option<(u64, u64)> {
 
 pub async fn check(client: &Client, report: &mut Report) {
     let asked = Instant::now();
-    let status = match client.status().await {
-        Ok(status) => status,
+    let Survey { status, problems, unheard } = match survey(client).await {
+        Ok(survey) => survey,
         Err(error) => return report.problem(format!("The cluster does not say how it is: {error}."), ""),
     };
     own_clock(&status, asked.elapsed(), report);
@@ -78,12 +79,15 @@ pub async fn check(client: &Client, report: &mut Report) {
     } else if up.len() == cluster.nodes.len() {
         report.ok(format!("{nodes}."));
     }
-    report.extend(health::problems(&status));
-    for node in &up {
-        for other in status.of(node.id).unreached {
-            let text = format!("Node {} hears node {other}, but cannot connect to it.", node.id);
-            report.problem(text, "Unless that has just started, let its firewall pass the peer port (7401).");
-        }
+    report.extend(problems);
+    for node in unheard {
+        report.warning(
+            format!("Node {node} did not answer, so its state is unknown except for what the others report."),
+            "",
+        );
+    }
+    if let Some(at_ms) = status.last_backup_ms {
+        report.ok(format!("The last backup was made at {}.", text::time(at_ms)));
     }
     for (text, advice) in reach::faults(up.iter().map(|node| &node.api)).await {
         report.problem(format!("{text} The cluster says that this node is up, and clients call every node."), advice);

@@ -31,14 +31,25 @@ pub struct AddHost {
     /// Only write the files, and print the command that admits the node.
     #[arg(long)]
     offline: bool,
-    /// With --offline: the host has lost its disk, and its folder is written anew for another number.
-    #[arg(long, requires = "offline")]
+    /// The host has lost its disk, and its files are written anew for another number. `replace-host` does this too.
+    #[arg(long)]
     replace: bool,
 }
 
 impl AddHost {
+    pub fn replacing(folder: PathBuf, host: String, zone: String, days: u32) -> AddHost {
+        AddHost { folder, host, zone, days, offline: false, replace: true }
+    }
+
     pub async fn run(self, given: &Discovery, out: &Output) -> Result<()> {
         let folder = Folder::open(&self.folder)?;
+        let own = self.add(&folder, given).await?;
+        let result = json!({ "node": own.node, "host": self.host, "folder": folder.of_host(&self.host) });
+        out.show(&result, |_| self.advice(&own))
+    }
+
+    /// Admits the node and writes its files.
+    pub async fn add(&self, folder: &Folder, given: &Discovery) -> Result<Member> {
         let nodes = folder.nodes()?;
         let (model, config) = nodes.last().context("the folder hosts is empty: it must have at least one node")?;
         let model = Files::read(&folder.of_host(model))?;
@@ -51,7 +62,7 @@ impl AddHost {
             bail!("the other nodes have zones: name that of {} with --zone", self.host);
         }
         if !self.offline {
-            members = admit(&connect(&folder, &members, given).await?, &mut own, &nodes).await?;
+            members = admit(&connect(folder, &members, given).await?, &mut own, &nodes, self.replace).await?;
         } else if let Some(old) = members.iter().find(|member| member.peer == own.peer).filter(|_| !self.replace) {
             bail!(
                 "{} is node {} already. If it has lost its disk, remove that node and give --replace",
@@ -62,7 +73,7 @@ impl AddHost {
         members.retain(|member| member.peer != own.peer);
         members.push(own.clone());
         let file = node_file::joining(&model.texts[Service::Node.config()], &own, &members)?;
-        folder.write_node(&self.host, own.node, &file, &aliases(&folder, &nodes), self.days)?;
+        folder.write_node(&self.host, own.node, &file, &aliases(folder, &nodes), self.days)?;
         folder.forget_start(&self.host)?;
         // Such as the issuers of tokens, which the configuration names.
         for (name, text) in &model.texts {
@@ -71,8 +82,7 @@ impl AddHost {
                 ca::private(&path, text)?;
             }
         }
-        let result = json!({ "node": own.node, "host": self.host, "folder": folder.of_host(&self.host) });
-        out.show(&result, |_| self.advice(&own))
+        Ok(own)
     }
 
     fn advice(&self, Member { node, api, peer, http, zone }: &Member) -> String {
@@ -88,7 +98,7 @@ impl AddHost {
 }
 
 /// Connects to the folder's own cluster, whatever the user is logged in to.
-async fn connect(folder: &Folder, members: &[Member], given: &Discovery) -> Result<Client> {
+pub async fn connect(folder: &Folder, members: &[Member], given: &Discovery) -> Result<Client> {
     let mut cluster = Discovery::default();
     cluster.addresses = [given.addresses.clone(), members.iter().map(|member| member.api.clone()).collect()].concat();
     (cluster.ca, cluster.token_file) = (Some(folder.authority.ca()), Some(folder.operator_token()));
@@ -96,17 +106,24 @@ async fn connect(folder: &Folder, members: &[Member], given: &Discovery) -> Resu
 }
 
 /// Gives the node a number that the cluster has never had. Returns the other members.
-async fn admit(client: &Client, own: &mut Member, written: &[(String, Config)]) -> Result<Vec<Member>> {
+async fn admit(client: &Client, own: &mut Member, written: &[(String, Config)], replaces: bool) -> Result<Vec<Member>> {
     let mut members = Vec::new();
     for object in client.list_objects(kind::NODE).await? {
         let Node { api, peer, http, zone, .. } = serde_json::from_str(&object.json)?;
         members.push(Member { node: object.id, api, peer, http, zone });
     }
-    if let Some(index) = members.iter().position(|member| member.peer == own.peer) {
+    let same = members.iter().filter(|member| member.peer == own.peer).map(|member| member.node).collect::<Vec<_>>();
+    if replaces && let Some(old) = client.cluster().await?.nodes.iter().find(|view| view.up && same.contains(&view.id))
+    {
+        bail!("node {} is running at {}: stop it and empty its data directory first", old.id, own.peer);
+    }
+    if let Some(index) = members.iter().position(|member| member.peer == own.peer).filter(|_| !replaces) {
         let (node, peer) = (members[index].node, &own.peer);
         let has_run = client.cluster().await?.nodes.iter().any(|view| view.id == node && !view.version.is_empty());
         if has_run || written.iter().any(|(_, config)| config.node == node) {
-            bail!("{peer} is node {node} already: `moso cluster deploy` starts it. To replace it, remove it first");
+            bail!(
+                "{peer} is node {node} already: `moso cluster deploy` starts it. If it has lost its disk, run `moso cluster replace-host`, or give --replace"
+            );
         }
         // An earlier run has admitted it, and could not write the files.
         *own = members.remove(index);

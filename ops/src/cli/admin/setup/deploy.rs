@@ -38,6 +38,9 @@ pub struct Deploy {
     /// Replace files that were changed on the host, newer ones, and those of another cluster; accept any data folder.
     #[arg(long)]
     overwrite: bool,
+    /// Only install the files, for example to restore a backup before the nodes start.
+    #[arg(long)]
+    no_start: bool,
     #[command(flatten)]
     ssh: Ssh,
 }
@@ -53,8 +56,8 @@ pub struct Ssh {
 /// A folder, and the host that gets it.
 #[derive(Debug, Serialize)]
 pub struct Target {
-    host: String,
-    folder: PathBuf,
+    pub host: String,
+    pub folder: PathBuf,
 }
 
 impl Deploy {
@@ -69,8 +72,8 @@ impl Deploy {
                 bail!("the certificate of node {} does not name {name}: run `moso cluster renew` first", config.node);
             }
         }
-        let options: &[&str] = if self.overwrite { &["--start", "--overwrite"] } else { &["--start"] };
-        self.ssh.send_all(&targets, options)?;
+        let options = [(!self.no_start).then_some("--start"), self.overwrite.then_some("--overwrite")];
+        self.ssh.send_all(&targets, &options.into_iter().flatten().collect::<Vec<_>>())?;
         out.show(&targets, |_| "All files are installed. `moso doctor` checks the cluster.".to_owned())
     }
 

@@ -9,6 +9,7 @@ mod init;
 mod install;
 mod node_file;
 mod renew;
+mod replace_host;
 
 pub use files::{ETC, Service};
 pub use install::check_as_node;
@@ -28,6 +29,8 @@ pub enum Setup {
     Install(install::Install),
     /// Write the files of a further node, and admit it to the cluster.
     AddHost(add_host::AddHost),
+    /// Replace the node of a machine that has lost its disk: start a new node there, and remove the old one.
+    ReplaceHost(replace_host::ReplaceHost),
     /// Renew the certificates of all nodes and of the pages, and the tokens in the cluster's folder.
     Renew(renew::Renew),
 }
@@ -39,6 +42,7 @@ impl Setup {
             Setup::Deploy(deploy) => deploy.run(out),
             Setup::Install(install) => install.run(out),
             Setup::AddHost(add) => add.run(cluster, out).await,
+            Setup::ReplaceHost(replace) => replace.run(cluster, out).await,
             Setup::Renew(renew) => renew.run(out),
         }
     }

@@ -21,6 +21,7 @@ pub fn founding(cluster: &str, own: &Member, listen: &str, founding: &Founding<'
     format!(
         "# The reference lists all keys, and `moso doctor` checks this file.\n\
          cluster = \"{cluster}\"\nnode = {}\ndata = \"{}\"\n{history}shards = {shards}\nreplicas = {replicas}\n\
+         bootstrap_needs_all = true\n\
          api = \"{}\"\npeer = \"{}\"\nhttp = \"{}\"\n\
          tls_ca = \"{ETC}/ca.pem\"\ntls_cert = \"{ETC}/node.pem\"\ntls_key = \"{ETC}/node.key\"\n\
          token_keys = \"{ETC}/token-keys.json\"\nsession_keys = \"{ETC}/session-keys.json\"\n{}",

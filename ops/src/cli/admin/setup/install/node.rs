@@ -28,7 +28,7 @@ pub fn check(config: &str, has_run: bool, overwrite: bool) -> Result<()> {
     match before {
         Some(before) if name(&before) != is && has_data(&data) && folder(&before, "data") == data => bail!(
             "this machine is {} already, and these files are for {is}. Do two host names lead to it? Only if that node has \
-             been removed from its cluster, stop it and empty {data}",
+             been removed from its cluster or is being replaced, stop it and empty {data}",
             name(&before)
         ),
         None if has_any && !has_run && !overwrite => bail!(
@@ -37,7 +37,7 @@ pub fn check(config: &str, has_run: bool, overwrite: bool) -> Result<()> {
         ),
         _ if has_run && !has_any && !overwrite => bail!(
             "{is} has run before, but {data} is empty, and the others would refuse it. Mount its disk, or replace it by \
-             `moso cluster remove-node` and `add-host`. If no node has data any more, give --overwrite"
+             `moso cluster replace-host`. If no node has data any more, give --overwrite"
         ),
         _ => Ok(()),
     }

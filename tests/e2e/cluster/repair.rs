@@ -1,0 +1,119 @@
+//! Damaged replicas are found and rebuilt, and empty disks do not become a second cluster.
+
+use super::backup::moso;
+use super::damaged_backup::{damage, submit_noise};
+use crate::common::{Cluster, http, program, run, take, task, until};
+use moso_client::proto::object::{ShardTable, kind};
+use moso_local::LocalOptions;
+use moso_proto::backup::{Backup, LIST};
+use std::fs;
+use std::path::{Path, PathBuf};
+use tokio::process::Command;
+
+/// The id of the first replica of a shard on node 2.
+const REPLICA: u64 = 1 << 32 | 2;
+
+/// A cluster with one shard of waiting jobs, in which node 2 is stopped. Also returns the bodies, and that node's state.
+async fn prepared(key: &str, value: &str) -> (Cluster, Vec<u8>, PathBuf) {
+    let env = vec![(format!("MOSO_NODE_{key}"), value.to_owned())];
+    let mut cluster = Cluster::start_with(LocalOptions { shards: 1, env, ..LocalOptions::default() }).await;
+    let bodies = submit_noise(&cluster).await;
+    until("node 2 has the jobs", async || cluster.metric(2, "moso_shard_live_jobs{shard=\"1\"}").await == 20.0).await;
+    assert!(cluster.nodes.stop_node(2).await.unwrap());
+    let state = cluster.nodes.data(2).join(format!("shards/1-{REPLICA}"));
+    (cluster, bodies, state)
+}
+
+fn make_unreadable(state: &Path) {
+    let manifest = state.join(fs::read_to_string(state.join("CURRENT")).unwrap().trim());
+    let mut bytes = fs::read(&manifest).unwrap();
+    bytes[10] ^= 1;
+    fs::write(&manifest, bytes).unwrap();
+}
+
+async fn is_rebuilt(cluster: &Cluster) -> bool {
+    let (table, _) = cluster.client.require_object::<ShardTable>(kind::SHARDS, "table").await.unwrap();
+    table.leaving.is_empty() && !table.wanted(1).contains(&REPLICA)
+}
+
+async fn leased_bodies(cluster: &Cluster) -> Vec<u8> {
+    let mut leases = take(&mut cluster.session("wn").await, "Q", 20).await;
+    leases.sort_by_key(|lease| lease.job_id);
+    leases.into_iter().flat_map(|lease| lease.body).collect()
+}
+
+#[tokio::test]
+async fn the_scrub_finds_a_flipped_bit_that_nobody_reads() {
+    let (mut cluster, bodies, state) = prepared("SCRUB_S", "4").await;
+    damage(&state);
+    cluster.nodes.restart(2).await.unwrap();
+    until("the replica is rebuilt", async || is_rebuilt(&cluster).await).await;
+    assert!(state.with_file_name(format!("damaged-1-{REPLICA}")).exists(), "the evidence is gone");
+    cluster.nodes.kill(3).unwrap();
+    assert!(leased_bodies(&cluster).await == bodies);
+}
+
+#[tokio::test]
+async fn a_replica_without_a_readable_state_votes_until_it_can_be_rebuilt() {
+    let (mut cluster, bodies, state) = prepared("SCRUB_S", "0").await;
+    make_unreadable(&state);
+    let found = run(Command::new(program("moso-node")).arg("verify").arg(cluster.nodes.data(2))).await;
+    assert!(found.code == Some(1) && found.stdout.contains("replica of shard 1"), "{found:?}");
+
+    cluster.nodes.kill(3).unwrap();
+    cluster.nodes.restart(2).await.unwrap();
+    assert!(leased_bodies(&cluster).await == bodies);
+    let address = cluster.nodes.addrs().remove(0);
+    until("node 1 knows of both faults", async || {
+        cluster.nodes.view(1).await.is_some_and(|view| view.nodes[1].damaged_replicas == [1] && !view.nodes[2].up)
+    })
+    .await;
+    moso(&address, &["cluster", "move", "1", "--from", "2", "--to", "2"]).await.refused(&["it needs 2"]);
+
+    cluster.nodes.restart(3).await.unwrap();
+    until("the replica is rebuilt", async || is_rebuilt(&cluster).await).await;
+}
+
+#[tokio::test]
+async fn two_nodes_with_empty_disks_serve_nobody() {
+    let (mut cluster, bodies, _) = prepared("BOOTSTRAP_NEEDS_ALL", "true").await;
+    cluster.nodes.stop().await.unwrap();
+    let nodes = &mut cluster.nodes;
+    for node in [2, 3] {
+        fs::rename(nodes.data(node), nodes.data(node).with_extension("unmounted")).unwrap();
+        nodes.start_node(node).unwrap();
+    }
+    let http = nodes.http_addrs().remove(1);
+    until("node 2 listens", async || tokio::net::TcpStream::connect(&http).await.is_ok()).await;
+    until("it waits for node 1", async || http::get(&http, "/readyz").await.body.contains("node 1 has answered")).await;
+    nodes.start_node(1).unwrap();
+    for node in [2, 3] {
+        until("the node is refused", async || nodes.data(node).join("REFUSED").exists()).await;
+        assert!(!nodes.is_ready(node).await);
+        nodes.kill(node).unwrap();
+        fs::remove_dir_all(nodes.data(node)).unwrap();
+        fs::rename(nodes.data(node).with_extension("unmounted"), nodes.data(node)).unwrap();
+    }
+    [2, 3].into_iter().for_each(|node| nodes.start_node(node).unwrap());
+    nodes.wait_ready().await.unwrap();
+    assert!(leased_bodies(&cluster).await == bodies);
+}
+
+#[tokio::test]
+async fn a_recovery_takes_the_newest_of_the_logs_and_the_backup() {
+    let (mut cluster, _, state) = prepared("SCRUB_S", "0").await;
+    // Node 3 misses a job, which only the log of node 2 and the backup have.
+    make_unreadable(&state);
+    cluster.nodes.kill(3).unwrap();
+    cluster.nodes.restart(2).await.unwrap();
+    cluster.submit_one(task("Q")).await;
+    let dir = cluster.nodes.folder().to_owned();
+    moso(&cluster.nodes.addrs()[0], &["backup", "create", dir.join("last").to_str().unwrap()]).await.json();
+    cluster.nodes.stop().await.unwrap();
+    for (to, sources) in [("a", "node-2 node-3"), ("b", "node-3 --backup last")] {
+        let mut recover = Command::new(program("moso-node"));
+        let done = run(recover.current_dir(&dir).args(["recover", "--to", to]).args(sources.split(' '))).await;
+        assert!(done.code == Some(0) && done.stdout.contains("What may be lost"), "{done:?}");
+        assert_eq!(Backup::parse(&fs::read(dir.join(to).join(LIST)).unwrap()).unwrap().parts[1].live_jobs, 21);
+    }
+}
