@@ -54,6 +54,41 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A replica of shard {{ $labels.shard }} is far behind."
+      - alert: MosoNodeNotReady
+        expr: moso_ready{job="moso"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready. `moso doctor` says why."
+      - alert: MosoLinkDown
+        expr: moso_peer_connected{job="moso"} == 0 and on (peer) max by (peer) (moso_peer_connected{job="moso"}) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot connect to node {{ $labels.peer }}, although other nodes can."
+      - alert: MosoMoveStuck
+        expr: moso_move_stuck{job="moso"} == 1 or moso_move_age_seconds{job="moso"} > 1800
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The move of shard {{ $labels.shard }} does not finish. `moso cluster` shows what it waits for."
+      - alert: MosoReplicasStale
+        expr: moso_replicas_stale{job="moso"} > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost acknowledged writes, and has not caught up."
+      - alert: MosoLogDamaged
+        expr: moso_log_damaged{job="moso"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The Raft log of {{ $labels.instance }} is damaged: replace the node."
+      - alert: MosoBackupOld
+        expr: min(moso_backup_age_seconds{job="moso"}) > 2 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup is more than two days old."
       - alert: MosoClockOff
         expr: abs(moso_clock_off_ms{job="moso"}) > 1000
         for: 10m

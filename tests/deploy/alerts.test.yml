@@ -273,3 +273,81 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, queue: "CERN*"}
             exp_annotations: {summary: "Jobs wait for the pool CERN*, and none runs at any queue: `moso explain` says why."}
+
+  - name: moso_ready is wrong at a, and right at b
+    interval: 1m
+    input_series:
+      - {series: 'moso_ready{job="moso",instance="a"}', values: 0x10}
+      - {series: 'moso_ready{job="moso",instance="b"}', values: 1x10}
+    alert_rule_test:
+      - {alertname: MosoNodeNotReady, eval_time: 0m, exp_alerts: []}
+      - alertname: MosoNodeNotReady
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a}
+            exp_annotations: {summary: "a is not ready. `moso doctor` says why."}
+
+  - name: moso_peer_connected is wrong at a, and right at b
+    interval: 1m
+    input_series:
+      - {series: 'moso_peer_connected{job="moso",instance="a",peer="2"}', values: 0x10}
+      - {series: 'moso_peer_connected{job="moso",instance="b",peer="2"}', values: 1x10}
+      - {series: 'moso_peer_connected{job="moso",instance="a",peer="3"}', values: 0x10}
+    alert_rule_test:
+      - {alertname: MosoLinkDown, eval_time: 0m, exp_alerts: []}
+      - alertname: MosoLinkDown
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a, peer: "2"}
+            exp_annotations: {summary: "a cannot connect to node 2, although other nodes can."}
+
+  - name: moso_move_stuck is wrong at a, and right at b
+    interval: 1m
+    input_series:
+      - {series: 'moso_move_stuck{job="moso",instance="a",shard="2"}', values: 1x10}
+      - {series: 'moso_move_stuck{job="moso",instance="b",shard="2"}', values: 0x10}
+    alert_rule_test:
+      - {alertname: MosoMoveStuck, eval_time: 0m, exp_alerts: []}
+      - alertname: MosoMoveStuck
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a, shard: "2"}
+            exp_annotations: {summary: "The move of shard 2 does not finish. `moso cluster` shows what it waits for."}
+
+  - name: moso_replicas_stale is wrong at a, and right at b
+    interval: 1m
+    input_series:
+      - {series: 'moso_replicas_stale{job="moso",instance="a"}', values: 3x10}
+      - {series: 'moso_replicas_stale{job="moso",instance="b"}', values: 0x10}
+    alert_rule_test:
+      - {alertname: MosoReplicasStale, eval_time: 0m, exp_alerts: []}
+      - alertname: MosoReplicasStale
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: moso, instance: a}
+            exp_annotations: {summary: "a has lost acknowledged writes, and has not caught up."}
+
+  - name: moso_log_damaged is wrong at a, and right at b
+    interval: 1m
+    input_series:
+      - {series: 'moso_log_damaged{job="moso",instance="a"}', values: 1x10}
+      - {series: 'moso_log_damaged{job="moso",instance="b"}', values: 0x10}
+    alert_rule_test:
+      - {alertname: MosoLogDamaged, eval_time: 0m, exp_alerts: []}
+      - alertname: MosoLogDamaged
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: moso, instance: a}
+            exp_annotations: {summary: "The Raft log of a is damaged: replace the node."}
+
+  - name: the last backup gets old
+    interval: 1m
+    input_series:
+      - {series: 'moso_backup_age_seconds{job="moso",instance="a"}', values: 172500+60x10}
+    alert_rule_test:
+      - {alertname: MosoBackupOld, eval_time: 2m, exp_alerts: []}
+      - alertname: MosoBackupOld
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "The last backup is more than two days old."}

@@ -161,7 +161,8 @@ def check_metrics() -> None:
     expressions = [target["expr"] for panel in panels for target in panel["targets"]]
     expressions = [text.replace("$job", "moso").replace("$__rate_interval", "1m") for text in expressions]
     rules = (REPOSITORY / "ops/alerts.yml").read_text()
-    for expression in [*sorted(set(re.findall(r"moso_\w+\{.*?\}", rules))), *expressions]:
+    # This cluster has had no move and no backup.
+    for expression in [*sorted(set(re.findall(r"moso_(?!move_|backup_)\w+\{.*?\}", rules))), *expressions]:
         until(f"Prometheus has {expression}", partial(query, expression))
     assert {rule["health"] for rule in ask("rules")["groups"][0]["rules"]} == {"ok"}
     # The queue and the pool have no worker, but only the queue can be known to starve while a job runs.
