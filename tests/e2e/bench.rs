@@ -209,3 +209,9 @@ async fn tasks_of_both_apis_leave_the_meta_group_alone() {
     let printed = passes("moso-bench", "tasks --first 100 --tasks 300 --users 7 --samples 5 --settle 0s").await;
     assert!(printed.contains("the meta group has changed 0 times"), "{printed}");
 }
+
+#[tokio::test]
+async fn nothing_is_lost_in_power_losses() {
+    let args = "chaos --kinds power-loss,power-loss-all --faults 2 --calm 1s --hold-max 1s --job-max 1s --min-rate 0";
+    assert!(passes("moso-bench", args).await.contains("power-loss-all"));
+}

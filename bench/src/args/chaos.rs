@@ -16,6 +16,16 @@ pub struct Chaos {
     /// Kinds of faults; by default all that this machine has the tools for
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
     pub kinds: Vec<FaultKind>,
+    /// Also damage disks and replace nodes, check `moso doctor` at each fault, and restore a backup at the end
+    #[arg(long, conflicts_with_all = ["zones", "grow_to", "check"])]
+    pub repairs: bool,
+    /// Instead of random faults, crash a joining node before every Nth of its changes to directories
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000),
+          conflicts_with_all = ["repairs", "kinds", "faults", "minutes", "history", "check", "zones", "grow_to"])]
+    pub sweep: Option<u32>,
+    /// In power losses, ignore the syncs of paths that match this pattern, such as '*/log/*', to see the checks fail
+    #[arg(long, value_name = "PATTERN")]
+    pub ignore_syncs: Option<String>,
     /// Write the history, one event per line as JSON
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,

@@ -43,11 +43,30 @@ pub enum FaultKind {
     ClockJump,
     /// Kill all nodes of a zone, or cut them off, and time until all shards serve again (--zones)
     LoseZone,
+    /// Limit the links of one node to between 2 and 40 Mbit/s
+    NarrowLink,
+    /// Kill one node, and discard or tear what it has not synced (cc)
+    PowerLoss,
+    /// The same for all nodes at once
+    PowerLossAll,
+    /// Flip a bit in a table of one replica
+    Corrupt,
+    /// Start a node from an older copy of its data directory
+    StaleDisk,
+    /// Start a node with an empty data directory, and replace it, with a second fault meanwhile
+    EmptyDisk,
+    /// Replace a healthy node, with a second fault meanwhile
+    RemoveNode,
 }
 
 impl FaultKind {
     pub fn all() -> &'static [FaultKind] {
         Self::value_variants()
+    }
+
+    /// Whether a run has this kind only if it is named, or with `--repairs`.
+    pub fn is_optional(self) -> bool {
+        self > FaultKind::LoseZone
     }
 
     pub fn name(self) -> String {

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `tools`, `faults` | what each kind of fault needs, and how it is made |
 //! | `site`, `disk` | the cluster, and the disk of its nodes |
+//! | `power`, `sweep` | power losses, and crashes at every step of a node's life |
+//! | `health` | whether `moso doctor` is right, and the cluster is whole |
 //! | `load`, `submitter`, `worker` | its clients |
 //! | `chains` | tasks with steps, their workers, and their checks |
 //! | `history`, `checker` | what the clients did and were told, and whether it is consistent |
@@ -16,11 +18,14 @@ mod disk;
 mod faults;
 mod finish;
 mod gaps;
+mod health;
 mod history;
 mod load;
+mod power;
 mod report;
 mod site;
 mod submitter;
+mod sweep;
 mod tools;
 mod usage;
 mod worker;
@@ -69,6 +74,13 @@ const WARM_UP: Duration = Duration::from_secs(2);
 /// `true`: no rule was broken. Dropping the future ends all processes that it started.
 pub async fn run(common: &Common, args: &Chaos) -> Result<bool> {
     let cluster = common.hardened(common.dedicated_cluster("chaos")?);
+    if let Some(stride) = args.sweep {
+        anyhow::ensure!(
+            common.json.is_none() && !cluster.secure,
+            "--sweep starts plain clusters of its own, and writes no report"
+        );
+        return sweep::run(stride, args.ignore_syncs.clone(), args.bound).await;
+    }
     let report = match &args.check {
         Some(path) => check_again(path)?,
         None => make_faults(common, args, cluster).await?,
@@ -268,6 +280,10 @@ async fn conclude(
         let history = moso_history::History::of_cluster(&operator(args, site).await?).await?;
         let usage = report.usage.insert(usage::check(&history, QUEUE, &events, args.bound).await?);
         usage.problem().into_iter().for_each(|problem| site.problem(problem));
+    }
+    if args.repairs {
+        site.await_whole(&operator(args, site).await?).await?;
+        site.check_data().await.unwrap_or_else(|error| site.problem(format!("{error:#}")));
     }
     report.problems = [site.problems(), &load.problems()].concat();
     report.judge(verdict);

@@ -2,6 +2,7 @@
 
 use super::disk::SmallDisk;
 use super::history::{History, What};
+use super::power::Power;
 use super::tools::Tools;
 use crate::args::{Chaos, FaultKind};
 use crate::harness::cluster::clock::Clocks;
@@ -10,6 +11,7 @@ use anyhow::{Context, Result, anyhow};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
 use rand::Rng;
 use rand::rngs::StdRng;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -24,6 +26,8 @@ pub(super) struct Site {
     pub cluster: LocalCluster,
     hooks: Arc<FaultHooks>,
     pub disk: Option<SmallDisk>,
+    pub removed: Vec<u32>,
+    pub checks_repairs: bool,
     history: Arc<History>,
     /// Maximum duration of a fault, and of the recovery from one.
     hold_max: Duration,
@@ -42,6 +46,10 @@ struct FaultHooks {
     links: Links,
     clocks: Option<Clocks>,
     zones: Option<u32>,
+    power: Option<Power>,
+    folder: PathBuf,
+    /// The node on the small disk. Its files cannot be linked into a record, so it never loses unsynced writes.
+    mounted: Option<u32>,
 }
 
 /// Neighbouring numbers share a zone, which is the harder case: a new cluster puts a shard on neighbours.
@@ -51,7 +59,8 @@ fn zone_of(node: u32, nodes: u32, zones: Option<u32>) -> u32 {
 
 impl Hooks for FaultHooks {
     fn peer_address(&self, from: u32, to: u32, real: &str) -> String {
-        self.links.route(from, to, real)
+        // A node that replaces the last one takes over its proxies.
+        self.links.route(from.min(self.links.nodes), to, real)
     }
 
     fn zone(&self, node: u32) -> String {
@@ -59,7 +68,16 @@ impl Hooks for FaultHooks {
     }
 
     fn env(&self, node: u32) -> Vec<(String, String)> {
-        self.clocks.as_ref().map(|clocks| clocks.env(node)).unwrap_or_default()
+        let power = self.power.iter().filter(|_| self.mounted != Some(node));
+        let mut env: Vec<_> = power.flat_map(|power| power.env(&self.folder.join(format!("node-{node}")))).collect();
+        if let Some(clocks) = &self.clocks {
+            // This fails only if the directory is gone, and then the node does too.
+            let _ = (node > self.links.nodes).then(|| clocks.set(node, 0));
+            env.extend(clocks.env(node));
+        }
+        let libraries: Vec<_> = env.extract_if(.., |(name, _)| name == "LD_PRELOAD").map(|(_, path)| path).collect();
+        env.extend((!libraries.is_empty()).then(|| ("LD_PRELOAD".to_owned(), libraries.join(":"))));
+        env
     }
 }
 
@@ -79,7 +97,8 @@ impl Site {
         let folder = folder.canonicalize().with_context(|| folder.display().to_string())?;
         let mut disk = None;
         if kinds.contains(&FaultKind::DiskFull) {
-            let node = rng.random_range(1..=options.nodes);
+            let replaces = kinds.contains(&FaultKind::EmptyDisk) || kinds.contains(&FaultKind::RemoveNode);
+            let node = rng.random_range(1..=options.nodes - u32::from(replaces));
             // On a busy machine, a fault and the recovery from it may take half a minute.
             let minutes = (args.minutes.ceil() as u64).max(u64::from(args.faults.unwrap_or(0)) / 2);
             let mib = DISK_MIB + DISK_MIB_PER_MINUTE * minutes;
@@ -88,20 +107,29 @@ impl Site {
         }
         let clocks = match &tools.faketime {
             Ok(library) if kinds.contains(&FaultKind::ClockJump) => {
-                Some(Clocks::new(library.clone(), &folder, args.grow_to.unwrap_or(0).max(options.nodes))?)
+                Some(Clocks::new(library.clone(), &folder, options.nodes)?)
             }
             _ => None,
         };
         let (nodes, zones) = (options.nodes, args.zones);
         let is_far = |from, to| zone_of(from, nodes, zones) != zone_of(to, nodes, zones);
         let links = Links::open(nodes, |from, to| args.zone_delay / 2 * u32::from(is_far(from, to))).await?;
-        let hooks = Arc::new(FaultHooks { links, clocks, zones });
+        let loses_power = kinds.contains(&FaultKind::PowerLoss) || kinds.contains(&FaultKind::PowerLossAll);
+        anyhow::ensure!(
+            loses_power || args.ignore_syncs.is_none(),
+            "--ignore-syncs needs power losses among the --kinds"
+        );
+        let power = loses_power.then(|| Power::new(temporary.path(), args.ignore_syncs.clone())).transpose()?;
+        let mounted = disk.as_ref().map(|disk| disk.node);
+        let hooks = Arc::new(FaultHooks { links, clocks, zones, power, folder: folder.clone(), mounted });
         (options.data, options.ready_timeout) = (Some(folder), args.bound);
         options.hooks = hooks.clone();
         Ok(Site {
             cluster: LocalCluster::start(options).await.context("local cluster")?,
             hooks,
             disk,
+            removed: Vec::new(),
+            checks_repairs: args.repairs,
             history,
             hold_max: args.hold_max,
             recovery_max: args.bound,
@@ -112,6 +140,10 @@ impl Site {
             title: "before the first fault".to_owned(),
             _folder: temporary,
         })
+    }
+
+    pub fn members(&self) -> Vec<u32> {
+        (1..=self.cluster.nodes()).filter(|node| !self.removed.contains(node)).collect()
     }
 
     pub fn links(&self) -> &Links {
@@ -136,12 +168,14 @@ impl Site {
     }
 
     pub fn draw_node(&self, rng: &mut StdRng) -> u32 {
-        rng.random_range(1..=self.cluster.nodes())
+        let members = self.members();
+        members[rng.random_range(0..members.len() as u32) as usize]
     }
 
     pub fn draw_pair(&self, rng: &mut StdRng) -> (u32, u32) {
-        let a = self.draw_node(rng);
-        let others: Vec<u32> = (1..=self.cluster.nodes()).filter(|other| *other != a).collect();
+        let mut others = self.members();
+        others.retain(|node| *node <= self.links().nodes);
+        let a = others.remove(rng.random_range(0..others.len() as u32) as usize);
         (a, others[rng.random_range(0..others.len())])
     }
 
@@ -162,10 +196,10 @@ impl Site {
 
     /// The node that leads most shards, as seen by the first node that knows; `None` if no shard has a known leader.
     async fn busiest_leader(&self) -> Option<u32> {
-        for node in 1..=self.cluster.nodes() {
+        for node in self.members() {
             let Some(view) = self.cluster.view(node).await else { continue };
             let leads = |node: u32| view.shards.iter().filter(|shard| shard.leader == node).count();
-            let busiest = (1..=self.cluster.nodes()).max_by_key(|&node| leads(node));
+            let busiest = self.members().into_iter().max_by_key(|&node| leads(node));
             if let Some(busiest) = busiest.filter(|&node| leads(node) > 0) {
                 return Some(busiest);
             }
@@ -188,7 +222,7 @@ impl Site {
     /// Ends the fault: starts nodes that are down and mends all links.
     pub fn heal(&mut self) -> Result<()> {
         self.links().mend();
-        for node in 1..=self.cluster.nodes() {
+        for node in self.members() {
             self.note_exit(node)?;
             if self.cluster.pid(node).is_none() {
                 self.cluster.start_node(node)?;
@@ -200,6 +234,13 @@ impl Site {
 
     /// Waits until the cluster has recovered. Taking too long is a problem, but the run continues.
     pub async fn recover(&mut self) -> Result<()> {
+        self.await_live().await?;
+        self.history.add(What::FaultOver { fault: self.fault });
+        self.await_doctor(&[]).await
+    }
+
+    /// Starts the nodes that are down, until all serve.
+    pub async fn await_live(&mut self) -> Result<()> {
         let started = Instant::now();
         while let Err(why) = self.is_live().await {
             if started.elapsed() > self.recovery_max {
@@ -208,19 +249,18 @@ impl Site {
                 break;
             }
             self.pass(POLL).await?;
-            for node in 1..=self.cluster.nodes() {
+            for node in self.members() {
                 if self.cluster.pid(node).is_none() {
                     self.cluster.start_node(node)?;
                 }
             }
         }
-        self.history.add(What::FaultOver { fault: self.fault });
         Ok(())
     }
 
     /// Whether all nodes are ready and see each other and a leader for every shard, or else what is missing.
     pub async fn is_live(&self) -> Result<(), String> {
-        for node in 1..=self.cluster.nodes() {
+        for node in self.members() {
             if !self.cluster.is_ready(node).await {
                 return Err(format!("node {node} is not ready"));
             }
@@ -241,7 +281,7 @@ impl Site {
         loop {
             let now = tokio::time::Instant::now();
             tokio::time::sleep_until(end.min(now + POLL)).await;
-            for node in 1..=self.cluster.nodes() {
+            for node in self.members() {
                 self.note_exit(node)?;
             }
             if tokio::time::Instant::now() >= end {

@@ -21,6 +21,9 @@ pub(super) struct Tools {
     /// Whether all links between nodes can be impaired, and whether a zone can be lost.
     pub links: Result<(), String>,
     pub zones: Result<(), String>,
+    /// Whether a node can lose its data.
+    pub spare: Result<(), String>,
+    pub has_optional: bool,
 }
 
 pub(super) type Skipped = (FaultKind, String);
@@ -37,7 +40,18 @@ impl Tools {
         };
         let has_zones = args.zones.is_some_and(|zones| zones.min(nodes) >= 3);
         let zones = if has_zones { Ok(()) } else { Err("it needs --zones 3 or more, and as many nodes".to_owned()) };
-        let mut tools = Tools { strace: Err(untried()), faketime: Err(untried()), mount: Err(untried()), links, zones };
+        let has_spare = nodes >= 3 && args.zones.is_none() && args.grow_to.is_none();
+        let spare =
+            if has_spare { Ok(()) } else { Err("it needs 3 nodes or more, without --zones or --grow-to".to_owned()) };
+        let mut tools = Tools {
+            spare,
+            has_optional: args.repairs,
+            strace: Err(untried()),
+            faketime: Err(untried()),
+            mount: Err(untried()),
+            links,
+            zones,
+        };
         if asked(FaultKind::SlowSync) || asked(FaultKind::SyncError) {
             tools.strace = strace();
         }
@@ -59,8 +73,12 @@ impl Tools {
             | FaultKind::PartitionOneWay
             | FaultKind::PartitionLink
             | FaultKind::SlowLink
+            | FaultKind::NarrowLink
             | FaultKind::ResetLinks => self.links.clone().err(),
             FaultKind::LoseZone => self.zones.clone().err(),
+            FaultKind::Corrupt | FaultKind::StaleDisk | FaultKind::EmptyDisk | FaultKind::RemoveNode => {
+                self.spare.clone().err()
+            }
             _ => None,
         }
     }
@@ -69,7 +87,7 @@ impl Tools {
     pub fn choose(&self, named: &[FaultKind]) -> Result<(Vec<FaultKind>, Vec<Skipped>)> {
         let asked = if named.is_empty() { FaultKind::all() } else { named };
         let (mut kinds, mut skipped) = (Vec::new(), Vec::new());
-        for &kind in asked {
+        for &kind in asked.iter().filter(|kind| self.has_optional || !kind.is_optional() || named.contains(kind)) {
             match self.lacks(kind) {
                 None if !kinds.contains(&kind) => kinds.push(kind),
                 None => {}
@@ -154,7 +172,15 @@ mod tests {
 
     fn tools() -> Tools {
         let none = || "it is not here".to_owned();
-        Tools { strace: Err(none()), faketime: Err(none()), mount: Ok(()), links: Ok(()), zones: Ok(()) }
+        Tools {
+            strace: Err(none()),
+            faketime: Err(none()),
+            mount: Ok(()),
+            links: Ok(()),
+            zones: Ok(()),
+            spare: Ok(()),
+            has_optional: true,
+        }
     }
 
     #[test]

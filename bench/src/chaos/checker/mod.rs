@@ -165,7 +165,10 @@ impl Checker {
                 self.jobs.entry(*job).or_default().found.push(found);
             }
             What::FaultBegin { fault, kind, .. } => {
-                if [FaultKind::KillMajority, FaultKind::KillAll].map(FaultKind::name).contains(kind) {
+                if [FaultKind::KillMajority, FaultKind::KillAll, FaultKind::PowerLossAll]
+                    .map(FaultKind::name)
+                    .contains(kind)
+                {
                     self.outages.insert(*fault, ns..u64::MAX);
                 }
             }

@@ -15,7 +15,7 @@ const DONE_MAX: Duration = Duration::from_secs(120);
 const DRAINED_S: (f64, f64) = (2.0, 15.0);
 const POLL: Duration = Duration::from_millis(200);
 
-async fn client(site: &Site) -> Result<Client> {
+pub(super) async fn client(site: &Site) -> Result<Client> {
     let options = ClientOptions { retry_budget: DONE_MAX, author: "chaos".into(), ..ClientOptions::default() };
     Ok(Client::connect_with(site.cluster.addrs(), site.cluster.client_options(options)).await?)
 }
@@ -43,6 +43,8 @@ pub(super) async fn replace(site: &mut Site, rng: &mut StdRng) -> Result<()> {
                 Ok(_) => true,
                 // Another change came first, or the reply to this one was lost.
                 Err(Error::Refused { code: Code::VersionMismatch, .. }) => false,
+                // The node has not yet heard that the last fault is over.
+                Err(Error::Refused { code: Code::WrongState, .. }) => false,
                 Err(error) => return Err(error.into()),
             };
         }

@@ -2,6 +2,8 @@
 //! does not undo is undone here. To add a kind, see `args/fault_kind.rs`.
 
 mod members;
+mod replacement;
+mod storage;
 mod sync;
 mod zones;
 
@@ -51,20 +53,26 @@ pub(super) async fn make(kind: FaultKind, site: &mut Site, rng: &mut StdRng) -> 
         FaultKind::ReplaceReplica => members::replace(site, rng).await,
         FaultKind::Drain => members::drain(site, rng).await,
         FaultKind::Stop => stop(site, rng).await,
-        FaultKind::Partition | FaultKind::PartitionOneWay | FaultKind::PartitionLink | FaultKind::SlowLink => {
-            impair(kind, site, rng).await
-        }
+        FaultKind::Partition
+        | FaultKind::PartitionOneWay
+        | FaultKind::PartitionLink
+        | FaultKind::SlowLink
+        | FaultKind::NarrowLink => impair(kind, site, rng).await,
         FaultKind::ResetLinks => reset(site, rng).await,
         FaultKind::SlowSync => sync::slow(site, rng).await,
         FaultKind::SyncError => sync::error(site, rng).await,
         FaultKind::DiskFull => fill_disk(site, rng).await,
         FaultKind::ClockJump => jump(site, rng).await,
+        FaultKind::PowerLoss | FaultKind::PowerLossAll => storage::lose_power(kind, site, rng).await,
+        FaultKind::Corrupt => storage::corrupt(site, rng).await,
+        FaultKind::StaleDisk => storage::go_back(site, rng).await,
+        FaultKind::EmptyDisk | FaultKind::RemoveNode => replacement::replace(kind, site, rng).await,
         FaultKind::LoseZone => zones::lose(site, rng).await,
     }
 }
 
 async fn kill(kind: FaultKind, site: &mut Site, rng: &mut StdRng) -> Result<()> {
-    let mut nodes: Vec<u32> = (1..=site.cluster.nodes()).collect();
+    let mut nodes = site.members();
     match kind {
         FaultKind::KillOne => nodes = vec![site.draw_node(rng)],
         FaultKind::KillLeader => nodes = vec![site.draw_leader(rng, 1.0).await],
@@ -76,20 +84,26 @@ async fn kill(kind: FaultKind, site: &mut Site, rng: &mut StdRng) -> Result<()> 
     }
     let down = site.draw_hold(rng, DOWN_S);
     site.begin_for(kind, format!("nodes {nodes:?}"), down);
-    for node in nodes {
+    for &node in &nodes {
         // `Site::note_exit` reports a node that exited by itself.
         if site.cluster.pid(node).is_some() {
             site.cluster.kill(node)?;
         }
     }
-    site.pass(down).await
+    site.pass(down).await?;
+    let symptom = if nodes.len() == site.members().len() { "cannot use the cluster".into() } else { silent(nodes[0]) };
+    site.await_doctor(&[symptom]).await
+}
+
+fn silent(node: u32) -> String {
+    format!("node {node} does not answer")
 }
 
 /// Each node in turn is stopped (SIGTERM), and restarted once it has exited.
 async fn restart(site: &mut Site) -> Result<()> {
-    let nodes = site.cluster.nodes();
-    site.begin(FaultKind::RollingRestart, format!("nodes 1 to {nodes}"));
-    for node in 1..=nodes {
+    let nodes = site.members();
+    site.begin(FaultKind::RollingRestart, format!("nodes {nodes:?}"));
+    for node in nodes {
         if site.cluster.pid(node).is_some() && !site.cluster.stop_node(node).await? {
             let tail = site.cluster.log_tail(node);
             site.problem(format!("node {node} did not exit cleanly on SIGTERM; the end of its log:\n{tail}"));
@@ -116,7 +130,7 @@ async fn stop(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     if site.cluster.pid(node).is_some() {
         site.cluster.pause(node)?;
     }
-    let passed = site.pass(halt).await;
+    let passed = site.pass(halt).await.and(site.await_doctor(&[silent(node)]).await);
     if site.cluster.pid(node).is_some() {
         site.cluster.resume(node)?;
     }
@@ -125,7 +139,7 @@ async fn stop(site: &mut Site, rng: &mut StdRng) -> Result<()> {
 
 /// Cuts or slows links between nodes. Clients reach all nodes throughout.
 async fn impair(kind: FaultKind, site: &mut Site, rng: &mut StdRng) -> Result<()> {
-    let mut state = LinkState { cut: true, delay: Duration::ZERO };
+    let mut state = LinkState { cut: true, ..LinkState::default() };
     let (a, b) = site.draw_pair(rng);
     let sent = site.links().others(a).map(|other| (a, other));
     let received = site.links().others(a).map(|other| (other, a));
@@ -135,15 +149,22 @@ async fn impair(kind: FaultKind, site: &mut Site, rng: &mut StdRng) -> Result<()
         FaultKind::PartitionOneWay => (format!("node {a} hears nothing"), received.collect()),
         FaultKind::SlowLink => {
             let delay_ms = rng.random_range(DELAY_MS.0..=DELAY_MS.1);
-            state = LinkState { cut: false, delay: Duration::from_millis(delay_ms) };
+            state = LinkState { delay: Duration::from_millis(delay_ms), ..LinkState::default() };
             (format!("node {a} by {delay_ms} ms"), sent.chain(received).collect())
+        }
+        FaultKind::NarrowLink => {
+            let mbit = rng.random_range(2..=40);
+            state = LinkState { bytes_per_s: mbit * 125_000, ..LinkState::default() };
+            (format!("node {a} to {mbit} Mbit/s"), sent.chain(received).collect())
         }
         _ => (format!("node {a} alone"), sent.chain(received).collect()),
     };
     let time = site.draw_hold(rng, BAD_S);
     site.begin_for(kind, what, time);
     ways.into_iter().for_each(|(from, to)| site.links().set(from, to, state));
-    site.pass(time).await
+    site.pass(time).await?;
+    let symptom = [format!("node {a} cannot connect to"), format!("node {b}")];
+    if state.cut { site.await_doctor(&symptom).await } else { Ok(()) }
 }
 
 async fn reset(site: &mut Site, rng: &mut StdRng) -> Result<()> {
@@ -175,7 +196,10 @@ async fn fill_disk(site: &mut Site, rng: &mut StdRng) -> Result<()> {
         ended |= site.cluster.take_ended(node)?.is_some();
         tokio::time::sleep(FILL_EVERY).await;
     }
-    disk.empty().context("the ballast cannot be removed")?;
+    if !ended {
+        site.await_doctor(&[format!("node {node} has a disk that is nearly full")]).await?;
+    }
+    site.disk.as_ref().context("no small disk is mounted")?.empty().context("the ballast cannot be removed")?;
     // A write that failed last may still end the node.
     let end = tokio::time::Instant::now() + DISK_END_AFTER;
     while !ended && tokio::time::Instant::now() < end {

@@ -32,6 +32,8 @@ pub struct LinkState {
     /// connection was given up before.
     pub cut: bool,
     pub delay: Duration,
+    /// Of each connection; 0: unlimited.
+    pub bytes_per_s: u64,
 }
 
 /// The proxies between all nodes. Dropping the value ends them.
@@ -194,6 +196,10 @@ async fn pass(mut read: ReadHalf<'_>, mut write: WriteHalf<'_>, state: watch::Re
             let delay = distance + state.borrow().delay;
             if pieces.send((Instant::now() + delay, buffer[..length].to_vec())).await.is_err() {
                 return;
+            }
+            let micros = (length as u64 * 1_000_000).checked_div(state.borrow().bytes_per_s);
+            if let Some(micros) = micros {
+                tokio::time::sleep(Duration::from_micros(micros)).await;
             }
         }
     };

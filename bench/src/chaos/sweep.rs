@@ -1,0 +1,114 @@
+//! `chaos --sweep`: crashes a node before each of its changes to a directory, while it joins, receives a shard's only
+//! replica, sends that back, and is removed. Each crash is tried as a kill and as a power loss.
+
+use super::power::{self, Power};
+use crate::harness::cluster::access::{operator_command, program, timed};
+use crate::harness::load::task;
+use anyhow::{Context, Result, ensure};
+use futures::{StreamExt as _, stream};
+use moso_client::{Client, Submission};
+use moso_local::{Hooks, LocalCluster, LocalOptions};
+use moso_proto::object::{Queue, Setting, kind};
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::process::Command;
+
+const VICTIM: u32 = 2;
+/// Most of a trial is waiting.
+const TRIALS_AT_ONCE: usize = 8;
+const BODY: &str = "survives";
+
+#[derive(Debug)]
+struct Crash {
+    power: Arc<Power>,
+    data: PathBuf,
+    /// For the victim's first start only.
+    step: AtomicU32,
+}
+
+impl Hooks for Crash {
+    fn env(&self, node: u32) -> Vec<(String, String)> {
+        let kill_at = || vec![("POWER_KILL_AT".to_owned(), self.step.swap(0, Relaxed).to_string())];
+        if node == VICTIM { [self.power.env(&self.data), kill_at()].concat() } else { Vec::new() }
+    }
+}
+
+/// Tries every `stride`-th step, until the victim gets through without a crash. Returns whether all trials passed.
+pub(super) async fn run(stride: u32, ignored: Option<String>, bound: Duration) -> Result<bool> {
+    let scratch = tempfile::tempdir()?;
+    let power = Arc::new(Power::new(scratch.path(), ignored)?);
+    let cases = (1..).flat_map(|nth| [(nth * stride, false), (nth * stride, true)]);
+    let run = async |case| {
+        (case, tokio::time::timeout(bound, trial(power.clone(), case)).await.context("it is stuck").flatten())
+    };
+    let (mut trials, mut count) = (stream::iter(cases).map(run).buffered(TRIALS_AT_ONCE), 0);
+    while let Some(((step, loses_power), crashed)) = trials.next().await {
+        match crashed {
+            Ok(true) => count += 1,
+            Ok(false) => break,
+            Err(error) => {
+                println!(
+                    "NOT OK: after a {} before step {step}: {error:#}",
+                    if loses_power { "power loss" } else { "kill" }
+                );
+                return Ok(false);
+            }
+        }
+    }
+    ensure!(count > 0, "a node makes fewer than {stride} changes to directories: give a smaller number");
+    println!("ok: the cluster has recovered from {count} crashes");
+    Ok(true)
+}
+
+/// Returns whether the victim has reached the step.
+async fn trial(power: Arc<Power>, (step, loses_power): (u32, bool)) -> Result<bool> {
+    let scratch = tempfile::tempdir()?;
+    let dir = scratch.path().canonicalize()?;
+    let hooks = Arc::new(Crash { power, data: dir.join(format!("node-{VICTIM}")), step: step.into() });
+    let options = LocalOptions { nodes: 1, shards: 1, data: Some(dir), hooks, ..LocalOptions::default() };
+    let mut cluster = LocalCluster::start(options).await?;
+    let client = Client::connect(cluster.addrs()).await?;
+    client.put_object(kind::SETTING, moso_proto::setting::REBALANCE.name, &Setting { value: 0 }, None).await?;
+    client.put_object(kind::QUEUE, "Q", &Queue::default(), None).await?;
+    let submit = async || anyhow::Ok(client.submit(Submission::new(task("Q")).job(BODY)).await?.first_job_id);
+    let (mut there, mut back) = (operator_command(&cluster)?, operator_command(&cluster)?);
+    cluster.add_node()?;
+    client.put_object(kind::NODE, &VICTIM.to_string(), &cluster.object(VICTIM)?, None).await?;
+    let steps = async {
+        let before = submit().await?;
+        timed(there.args("cluster move 1 --from 1 --to 2".split(' '))).await?;
+        let between = submit().await?;
+        timed(back.args(["cluster", "remove-node", "2"])).await?;
+        for job in [before, between] {
+            ensure!(client.job_with_body(job).await?.body == BODY, "job {job} has lost its body");
+        }
+        Ok(())
+    };
+    let mut has_crashed = false;
+    let restart = async {
+        while cluster.take_ended(VICTIM)?.is_none() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        has_crashed = true;
+        if loses_power {
+            power::cut(&cluster.data(VICTIM), &mut StdRng::seed_from_u64(step.into()))?;
+        }
+        cluster.start_node(VICTIM)?;
+        loop {
+            cluster.check()?;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let ended: Result<()> = tokio::select! { ended = steps => ended, ended = restart => ended };
+    let log = std::fs::read_to_string(cluster.log(VICTIM))?;
+    ended.with_context(|| cluster.log_tail(VICTIM))?;
+    ensure!(!log.contains("state is damaged"), "a crash has damaged a state:\n{log}");
+    has_crashed |= cluster.take_ended(VICTIM)?.is_some();
+    cluster.stop_node(1).await?;
+    timed(Command::new(program("moso-node")?).arg("verify").arg(cluster.data(1))).await?;
+    Ok(has_crashed)
+}
