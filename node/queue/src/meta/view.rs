@@ -218,7 +218,7 @@ impl MetaView {
         };
         let (version, counters) = (machine.version(), machine.counters());
         let numbered = Numbers { queue: counters.queue, share: counters.share };
-        let removed_nodes = counters.gone_nodes.iter().copied().collect();
+        let removed_nodes = counters.gone_nodes.clone();
         MetaView {
             version,
             cluster,

@@ -52,8 +52,13 @@ fn decode<'a>(head: &Head, block: &'a [u8]) -> Option<(usize, &'a [u8])> {
 
 /// A position up to which the segment was synced: the end of the older copy, since another write has begun after it.
 pub fn synced_end(head: &Head, file: &[u8]) -> u64 {
+    ends(head, file).min().flatten().unwrap_or(0)
+}
+
+/// The ends of the two copies.
+pub fn ends(head: &Head, file: &[u8]) -> impl Iterator<Item = Option<u64>> {
     let end = |at: u64| decode(head, file.get(at as usize..)?.get(..BLOCK)?).map(|(at, last)| (at + last.len()) as u64);
-    PLACES.into_iter().map(end).min().flatten().unwrap_or(0)
+    PLACES.map(end).into_iter()
 }
 
 /// Puts the copies in a file's head back in their places. Returns the places at which that changed something.

@@ -13,6 +13,11 @@ const BLOCK: usize = 512;
 /// Whether the batch at `at` would be valid if one bit were different. For an incomplete batch of n bits, this is true
 /// by chance with probability n / 2³². Then the node refuses to start, which is safe.
 pub fn is_one_bit_off(head: &Head, file: &[u8], at: u64) -> bool {
+    // An acknowledged batch has a copy of its last block. Without one, the wrong bit is left from the file's earlier use,
+    // which is likely if only the batch's last bytes are missing.
+    if super::last_block::ends(head, file).max() == Some(Some(at)) {
+        return false;
+    }
     let from = at as usize;
     let Some(bytes) = file.get(from..).filter(|bytes| bytes.len() >= BATCH_HEAD_BYTES) else { return false };
     let mut batch_head: [u8; BATCH_HEAD_BYTES] =

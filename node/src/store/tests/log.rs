@@ -227,9 +227,11 @@ fn a_crash_at_any_moment_keeps_all_that_was_acknowledged() {
 fn a_segment_that_was_begun_and_not_used_is_nothing() {
     let dir = tempfile::tempdir().unwrap();
     append(&open(dir.path()), 1, &entries(1..4, 1)).unwrap();
+    let recorded = std::fs::read(dir.path().join("NEWEST")).unwrap();
     // A node starts three times, and crashes each time at its first write.
     for _ in 0..3 {
         append(&open(dir.path()), 1, &entries(4..6, 1)).unwrap();
+        std::fs::write(dir.path().join("NEWEST"), &recorded).unwrap();
         // Each time it is the same file, because that is not in use.
         let newest = dir.path().join("000001.seg");
         let bytes = written(&newest);

@@ -243,3 +243,19 @@ fn a_newest_segment_that_is_cut_short_or_gone_is_noticed() {
     fs::remove_file(newest).unwrap();
     assert!(open().is_err_and(|error| error.to_string().contains("segment 2 of the Raft log is missing")));
 }
+
+#[test]
+fn an_interrupted_write_that_is_one_bit_off_is_no_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = try_open(dir.path()).unwrap();
+    write_some(&log);
+    let file = files(dir.path()).into_iter().max().unwrap();
+    let (before, head) = (fs::read(&file).unwrap(), ..HEAD_BYTES as usize);
+    append(&log, 1, &entries(8..9, 1)).unwrap();
+    let mut torn = fs::read(&file).unwrap();
+    torn[head].copy_from_slice(&before[head]);
+    torn[log.location(1, 8).unwrap().1 as usize] ^= 1;
+    drop(log);
+    fs::write(&file, torn).unwrap();
+    assert_eq!(terms(&try_open(dir.path()).unwrap(), 1).len(), 7);
+}
