@@ -305,6 +305,10 @@ impl Site {
     }
 
     pub fn problem(&mut self, problem: String) {
+        // A node that cannot start fails ten times a second.
+        if self.problems.last().is_some_and(|last| last.lines().next() == problem.lines().next()) {
+            return;
+        }
         println!("{:7.1} s  PROBLEM: {problem}", self.history.now_ns() as f64 / 1e9);
         self.problems.push(problem);
     }
