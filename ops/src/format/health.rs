@@ -91,7 +91,7 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
         (
             node.up && !health.stale_replicas.is_empty(),
             "has lost writes that it had acknowledged",
-            "Its disk may be an older copy. It catches up once the other replicas form a majority.",
+            "Its disk may be an older copy. It catches up once the other nodes are running.",
         ),
         (
             node.up && health.history_fails,

@@ -1,7 +1,7 @@
 //! What works while one shard, or the target of a move, is down.
 
 use super::backup::moso;
-use crate::common::{Cluster, task, until};
+use crate::common::{Cluster, DEADLINE, task, until};
 use moso_client::proto::object::{ShardTable, kind};
 use moso_client::v1::ListRequest;
 use moso_client::{Client, ClientOptions, Submission};
@@ -14,8 +14,12 @@ async fn without_node_3() -> Cluster {
     cluster.queue("Q").await;
     cluster.set("rebalance", 0).await;
     cluster.nodes.kill(3).unwrap();
-    for node in [1, 2] {
-        until("it is missed", async || cluster.nodes.view(node).await.is_some_and(|view| !view.nodes[2].up)).await;
+    for address in &cluster.nodes.addrs()[..2] {
+        until("its shard is closed", async || {
+            let open = cluster.client.status_at(address, DEADLINE).await.ok().map(|status| status.open_shards);
+            open.is_some_and(|open| !open.is_empty() && !open.contains(&3))
+        })
+        .await;
     }
     cluster
 }

@@ -11,13 +11,17 @@ use std::path::{Path, PathBuf};
 use tokio::process::Command;
 
 /// The id of the first replica of a shard on node 2.
-const REPLICA: u64 = 1 << 32 | 2;
+const REPLICA: u64 = 2 << 32 | 1;
 
 /// A cluster with one shard of waiting jobs, in which node 2 is stopped. Also returns the bodies, and that node's state.
 async fn prepared(key: &str, value: &str) -> (Cluster, Vec<u8>, PathBuf) {
     let env = vec![(format!("MOSO_NODE_{key}"), value.to_owned())];
     let mut cluster = Cluster::start_with(LocalOptions { shards: 1, env, ..LocalOptions::default() }).await;
     let bodies = submit_noise(&cluster).await;
+    // Only a leader reports what it has applied.
+    let (mut table, version) = cluster.client.require_object::<ShardTable>(kind::SHARDS, "table").await.unwrap();
+    table.prefer(1, 2).unwrap();
+    cluster.client.put_object(kind::SHARDS, "table", &table, Some(version)).await.unwrap();
     until("node 2 has the jobs", async || cluster.metric(2, "moso_shard_live_jobs{shard=\"1\"}").await == 20.0).await;
     assert!(cluster.nodes.stop_node(2).await.unwrap());
     let state = cluster.nodes.data(2).join(format!("shards/1-{REPLICA}"));
@@ -68,6 +72,7 @@ async fn a_replica_without_a_readable_state_votes_until_it_can_be_rebuilt() {
         cluster.nodes.view(1).await.is_some_and(|view| view.nodes[1].damaged_replicas == [1] && !view.nodes[2].up)
     })
     .await;
+    until("the repair waits", async || fs::read_to_string(cluster.nodes.log(2)).unwrap().contains("it needs 2")).await;
     moso(&address, &["cluster", "move", "1", "--from", "2", "--to", "2"]).await.refused(&["it needs 2"]);
 
     cluster.nodes.restart(3).await.unwrap();

@@ -83,6 +83,7 @@ async fn an_expired_certificate_is_announced_and_renewed() {
     })
     .await;
     assert_eq!(status["nodes"].as_array().unwrap().len(), 3);
-    let shown = moso(&folder, &format!("cluster {connect}")).await.stdout;
-    assert!(shown.contains("The certificate of node 2 expires in 9 days"), "{shown}");
+    // Another node may answer, which has not heard of it yet.
+    let shown = async || moso(&folder, &format!("cluster {connect}")).await.stdout;
+    until("it is announced", async || shown().await.contains("The certificate of node 2 expires in 9 days")).await;
 }
