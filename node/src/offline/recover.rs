@@ -107,8 +107,9 @@ impl Recover {
             return Err(refuse(format!("is incomplete, because no directory has the shards {missing:?}: {advice}")));
         }
         let time_ms = parts.iter().map(|part| part.time_ms).max().unwrap_or(0);
+        let now_ms = std::time::UNIX_EPOCH.elapsed().map_or(time_ms, |time| time.as_millis() as u64);
         for shard in missing {
-            parts.push(recovery.empty(shard, time_ms)?);
+            parts.push(recovery.empty(shard, now_ms)?);
         }
         parts.sort_by_key(|part| part.shard);
         let (list, path) = (Backup { format: FORMAT, cluster, shards, time_ms, parts }.seal(), self.to.join(LIST));
@@ -196,7 +197,7 @@ impl<'a> Recovery<'a> {
     }
 
     /// Nobody knows how many numbers a lost shard has used, so it skips a quarter of those that the others have left.
-    /// It gets their time, from which each restore computes how many more to skip.
+    /// It gets the current time, from which each restore computes how many more to skip.
     fn empty(&mut self, shard: u16, now_ms: u64) -> Result<BackupShard> {
         let (store, others) = (StateStore::open(&self.work_dir()?, shard, &self.shared)?, self.next_seq);
         let (mut batch, next_seq) = (store.writer(), others + moso_queue::limits::SEQ_MAX.saturating_sub(others) / 4);
