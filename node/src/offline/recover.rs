@@ -29,7 +29,7 @@ may take effect.
 Never start the old nodes again. Stop their workers, and run `moso-node restore` with this backup on every new node.
 ";
 
-/// Make a backup from the data directories of stopped nodes, after the cluster has lost its majority for good.
+/// Make a backup from the data directories of stopped nodes, after the cluster has lost its majority permanently.
 ///
 /// The directories are not changed. Each shard is taken from the one with its newest log.
 #[derive(Debug, clap::Args)]

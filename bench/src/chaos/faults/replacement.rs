@@ -35,9 +35,9 @@ pub(super) async fn replace(kind: FaultKind, site: &mut Site, rng: &mut StdRng) 
     }
     site.pass(Duration::from_millis(rng.random_range(0..1_500))).await?;
     let mut leaving = vec![old];
-    // With two nodes lost for good, a shard could lose its majority.
+    // With two nodes lost permanently, a shard could lose its majority.
     if second == 0 && kind == FaultKind::RemoveNode {
-        println!("           node {new} is lost for good");
+        println!("           node {new} is lost permanently");
         wipe(site, new)?;
         add_nodes(site, new + 1).await?;
         leaving.insert(0, new);
