@@ -84,7 +84,9 @@ pub fn next(layout: &Layout<'_>, facts: &Facts) -> Option<Change> {
         return Some(Change::Settle(settled));
     }
     let mut plan = Plan::new(layout, up);
-    if let Some(change) = table.changing().find_map(|shard| plan.redirected(shard, facts)) {
+    if let Some(change) =
+        table.changing().find_map(|shard| plan.redirected(shard, facts).or_else(|| plan.rescued(shard, facts)))
+    {
         return Some(change);
     }
     // A move that waits for a node copies nothing, and must not hold up the others.
@@ -197,6 +199,21 @@ impl<'a> Plan<'a> {
             let mut changes = targets.map(|to| Change::Replace { shard, from: Some(from), to });
             changes.find(|change| change.apply(&mut table.clone()).is_ok())
         })
+    }
+
+    /// Takes a leaving replica back, even from a draining node, if the wanted ones lack a majority or a sound copy.
+    fn rescued(&self, shard: u16, facts: &Facts) -> Option<Change> {
+        let (nodes, Health { up, damaged, leaderless, .. }) = (self.nodes_of(shard), &facts.health);
+        let is_damaged = |node: &u32| damaged.contains(&(shard, *node));
+        let absent: Vec<u32> = nodes.iter().copied().filter(|node| facts.absent.contains(node)).collect();
+        let lacks_majority = 2 * absent.len() >= nodes.len();
+        let lacks_copy = nodes.iter().all(|node| absent.contains(node) || is_damaged(node));
+        if leaderless.contains(&shard) || !(lacks_majority || lacks_copy) {
+            return None;
+        }
+        let helps = |node: &u32| up.contains(node) && (lacks_majority || !is_damaged(node));
+        let to = self.layout.table.origins(shard).filter(helps).min_by_key(is_damaged)?;
+        Some(Change::Replace { shard, from: absent.first().or(nodes.last()).copied(), to: Some(to) })
     }
 
     fn emptied(&self, up: &BTreeSet<u32>) -> Option<Change> {
@@ -375,6 +392,22 @@ mod tests {
         cluster.up.remove(&3);
         let change = next(&MetaView::new(&cluster.machine).unwrap(), &cluster.up);
         assert_eq!(change, Some(Change::Replace { shard: 1, from: Some(3), to: Some(4) }));
+    }
+
+    #[test]
+    fn a_leaving_replica_is_taken_back_if_the_others_cannot_do_without_it() {
+        let view = MetaView::new(&Cluster::new(&["", "", ""], 1, 3).machine).unwrap();
+        let mut table = view.shards().clone();
+        table.redirect(1, Some(3), None).unwrap();
+        let next = |up: &[u32], damaged: &[u32]| {
+            let damaged = damaged.iter().map(|node| (1, *node)).collect();
+            let health = Health { up: up.iter().copied().collect(), damaged, ..Health::default() };
+            let absent = (1..=3).filter(|node| !up.contains(node)).collect();
+            super::next(&Layout { table: &table, ..Layout::of(&view) }, &Facts { health, absent, ..Facts::default() })
+        };
+        let back = Some(Change::Replace { shard: 1, from: Some(2), to: Some(3) });
+        assert_eq!([next(&[1, 3], &[]), next(&[1, 2, 3], &[1, 2])], [back.clone(), back]);
+        assert_eq!([next(&[1, 2, 3], &[1]), next(&[1, 2, 3], &[1, 2, 3])], [None, None]);
     }
 
     #[test]
