@@ -143,5 +143,7 @@ fn clusters_add_shards() {
 
 #[test]
 fn every_change_of_members_ends_and_keeps_a_majority() {
-    (0..200).try_for_each(moso_tests::membership::run).unwrap();
+    // These rare seeds need a leaving replica to be kept, taken back, or reported as lost.
+    let rare = [1_343, 1_543, 3_175, 49_693, 67_595];
+    (0..200).chain(rare).try_for_each(moso_tests::membership::run).unwrap();
 }

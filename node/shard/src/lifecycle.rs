@@ -45,6 +45,14 @@ pub fn decide(local: Option<u64>, placement: Placement<'_>) -> Decision {
     if is_known && !stays { Decision::Destroy } else { Decision::Stay }
 }
 
+/// The leaving replica that this node has lost. `was_here` says whether an id counts as used on this node.
+///
+/// The node must report that loss too. The move may be taken back, and until the node has heard of that, others would
+/// count on its vote when they decide to rebuild their own replicas.
+pub fn lost_while_leaving(local: Option<u64>, placement: Placement<'_>, was_here: impl Fn(u64) -> bool) -> Option<u64> {
+    placement.leaving.iter().copied().find(|&id| local.is_none() && placement.wanted.is_none() && was_here(id))
+}
+
 /// Whether a replica may be opened now. `waiting` are new replicas whose predecessors on this node are still being
 /// destroyed. If one of them were overtaken by a greater id, it would count as lost, and its move could never end.
 pub fn may_open(replica: u64, waiting: &[u64]) -> bool {

@@ -18,7 +18,7 @@ use moso_proto::shards::{FOUNDING_INCARNATION, node_of};
 use moso_queue::meta::MetaView;
 use moso_queue::meta::growth::Growth;
 use moso_shard::ConfState;
-use moso_shard::lifecycle::{Decision, Placement, decide, may_open};
+use moso_shard::lifecycle::{Decision, Placement, decide, lost_while_leaving, may_open};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -65,8 +65,10 @@ impl LocalReplicas {
                 last_incarnation: table.last_incarnation.max(FOUNDING_INCARNATION),
             };
             let local = slot.local.load(Ordering::Acquire);
-            match decide(Some(local).filter(|&local| local > 0), placement) {
-                Decision::Stay => {}
+            let opened = Some(local).filter(|&local| local > 0);
+            let was_here = |peer| node_of(peer) == self.config.node && !self.incarnations.is_unused(peer as u32);
+            match decide(opened, placement) {
+                Decision::Stay => wanted_here.extend(lost_while_leaving(opened, placement, was_here).zip(Some(shard))),
                 Decision::Open(peer) => wanted_here.push((peer, shard)),
                 Decision::Destroy => {
                     waiting.extend(placement.wanted.filter(|&peer| self.incarnations.is_unused(peer as u32)));

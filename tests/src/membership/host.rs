@@ -3,7 +3,7 @@
 use super::SHARDS;
 use moso_proto::object::ShardTable;
 use moso_proto::shards::{FOUNDING_INCARNATION, node_of};
-use moso_shard::lifecycle::{Decision, Placement, decide, may_open};
+use moso_shard::lifecycle::{Decision, Placement, decide, lost_while_leaving, may_open};
 use std::rc::Rc;
 
 #[derive(Clone, Copy, Debug)]
@@ -54,8 +54,10 @@ impl Host {
         let (mut missing, mut waiting) = (Vec::new(), Vec::new());
         for shard in 1..=SHARDS {
             let (local, placement) = (&mut self.replicas[usize::from(shard)], placement(&self.view, shard, node));
-            match decide(local.map(|local| local.id), placement) {
-                Decision::Stay => {}
+            let opened = local.map(|local| local.id);
+            let was_here = |id| node_of(id) == node && id as u32 <= self.highest_incarnation;
+            match decide(opened, placement) {
+                Decision::Stay => missing.extend(lost_while_leaving(opened, placement, was_here).zip(Some(shard))),
                 Decision::Open(id) => missing.push((id, shard)),
                 Decision::Destroy => {
                     (*local, self.has_followed) = (None, false);

@@ -79,7 +79,12 @@ impl Change {
 /// The next change, if any is needed.
 pub fn next(layout: &Layout<'_>, facts: &Facts) -> Option<Change> {
     let (table, Health { up, leaderless, damaged, .. }) = (layout.table, &facts.health);
-    let settled: Vec<u16> = table.changing().filter(|shard| facts.settled.contains(shard)).collect();
+    // Settling destroys the leaving replicas, one of which may be the last sound copy.
+    let may_settle = |&shard: &u16| {
+        let (nodes, is_damaged) = (&table.replicas[usize::from(shard) - 1], |node| damaged.contains(&(shard, node)));
+        nodes.iter().any(|&node| up.contains(&node) && !is_damaged(node)) || table.origins(shard).all(is_damaged)
+    };
+    let settled: Vec<u16> = table.changing().filter(|shard| facts.settled.contains(shard)).filter(may_settle).collect();
     if !settled.is_empty() {
         return Some(Change::Settle(settled));
     }

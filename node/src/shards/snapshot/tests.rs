@@ -61,6 +61,13 @@ fn what_was_not_offered_is_not_written() {
 }
 
 #[test]
+fn a_full_disk_refuses_a_snapshot_without_keeping_its_sender_waiting() {
+    let data = tempfile::tempdir().unwrap();
+    let receiver = Receiver::new(data.path().to_owned(), Vec::new(), shared(), u64::MAX);
+    assert_eq!(receiver.offer(SHARD, PEER, offer(1, &[("a", 4)])).unwrap_err().code, Code::Unavailable);
+}
+
+#[test]
 fn few_snapshots_arrive_at_a_time() {
     let data = tempfile::tempdir().unwrap();
     let receiver = receiver(data.path());
