@@ -207,3 +207,22 @@ async fn only_so_many_may_stay_silent() {
     }
     assert!(one.peers.counts().refused as usize >= PEER_UNIDENTIFIED_MAX);
 }
+
+#[tokio::test]
+async fn a_frame_that_arrives_slowly_keeps_its_connection_alive() {
+    let (_one, _three, address) = node().await;
+    let (reader, mut writer) = TcpStream::connect(address).await.unwrap().into_split();
+    writer.write_all(&encoded(&Frame::Hello(hello(2)))).await.unwrap();
+    let mut reader = FrameReader::new(reader);
+    assert!(matches!(reader.next().await, Ok(Frame::Ack(_))));
+    writer.write_all(&100_000u64.to_le_bytes()).await.unwrap();
+    tokio::spawn(async move {
+        while writer.write_all(&[0]).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+    // The third answer comes after the limit of silence, and the frame is still incomplete.
+    for _ in 0..3 {
+        assert!(matches!(reader.next().await, Ok(Frame::Pong)));
+    }
+}
