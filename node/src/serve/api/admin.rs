@@ -73,7 +73,8 @@ impl AdminApi {
         if !delete && [kind::USER, kind::ACCOUNT].contains(&kind.as_str()) {
             check_fields(&name, &json)?;
         }
-        if kind == kind::SHARDS && !delete {
+        let is_table = kind == kind::SHARDS && !delete;
+        if is_table {
             self.check_rebuilds(&json, expected_version).await?;
         }
         let action = if delete { "delete" } else { "put" };
@@ -84,8 +85,23 @@ impl AdminApi {
             (false, false) => MetaCommand::Put { kind, name, json, expected_version, author },
             (false, true) => MetaCommand::Delete { kind, name, expected_version, author },
         };
-        let object = self.router.meta_command(command.encode().into()).await?;
-        Ok(object_view(object))
+        let result = self.router.meta_command(command.encode().into()).await;
+        if let (Err(Fault { code: Code::Invalid, .. }), true, Some(version)) = (&result, is_table, expected_version) {
+            self.check_table_version(version).await?;
+        }
+        result.map(object_view)
+    }
+
+    /// The meta group checks a table's content before its version, so it can call an outdated table invalid. Callers
+    /// only try again after a version mismatch.
+    async fn check_table_version(&self, expected: u64) -> Result<(), Fault> {
+        let query = MetaQueryCall::Get { kind: kind::SHARDS.into(), name: SHARDS_NAME.into() };
+        let found = self.router.meta_query(&query).await?.pop().map_or(expected, |table| table.version);
+        if found != expected {
+            let message = format!("the shard table has version {found}, not version {expected}: read it again");
+            return Err(Fault::new(Code::VersionMismatch, message));
+        }
+        Ok(())
     }
 
     /// Refuses a table that destroys a replica which its shard needs. The meta group does not know which nodes are up.
