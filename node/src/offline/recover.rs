@@ -106,8 +106,8 @@ impl Recover {
             let advice = "delete it, and repeat this with more directories, with --backup, or with --empty-missing";
             return Err(refuse(format!("is incomplete, because no directory has the shards {missing:?}: {advice}")));
         }
-        let time_ms = parts.iter().map(|part| part.time_ms).max().unwrap_or(0);
-        let now_ms = std::time::UNIX_EPOCH.elapsed().map_or(time_ms, |time| time.as_millis() as u64);
+        let now_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
+        let time_ms = parts.iter().map(|part| part.time_ms).filter(|time| *time > 0).max().unwrap_or(now_ms);
         for shard in missing {
             parts.push(recovery.empty(shard, now_ms)?);
         }

@@ -3,11 +3,13 @@
 use crate::config::Config;
 use crate::model::error::{Error, Result};
 use crate::shards::bootstrap;
+use crate::shards::group::META_RECORD;
 use crate::shards::machine::{figures, load_machine};
 use crate::store::{
     self, Applied, DataFolder, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateStore,
 };
 use moso_proto::backup::{Backup, BackupFile, BackupShard, LIST, LIST_BYTES_MAX};
+use moso_queue::machine::MetaRecord;
 use moso_queue::meta::{MetaMachine, MetaView};
 use moso_shard::{ConfState, HardState};
 use std::fs::{self, File, OpenOptions};
@@ -239,6 +241,12 @@ impl RestoredState<'_> {
         } else if level >= moso_proto::level::STEPS.into() {
             // Below that level, some replicas may be of a version that skips no numbers.
             load_machine(shard, &store)?.mark_restored().iter().for_each(|row| batch.change_row(row));
+            // The numbers to skip grow with the logarithm of the state's age. A shard that was never used has no time,
+            // and counted from 1970, two restores would skip nearly the same.
+            let record = store.meta(META_RECORD)?.and_then(|bytes| MetaRecord::decode(bytes).ok()).unwrap_or_default();
+            if record.now_ms == 0 && level >= moso_proto::level::BACKUPS.into() {
+                batch.put_meta(META_RECORD, &MetaRecord { now_ms: backup.time_ms, ..record }.encode());
+            }
         }
         store.commit(batch, applied, Some(members))?;
         store.flush().map(|()| level)

@@ -1,9 +1,10 @@
 //! Damaged replicas are found and rebuilt, and empty disks do not become a second cluster.
 
-use super::backup::moso;
+use super::backup::{moso, restored};
 use super::damaged_backup::{damage, submit_noise};
 use crate::common::{Cluster, http, program, run, take, task, until};
 use moso_client::proto::object::{ShardTable, kind};
+use moso_client::v1::JobSpec;
 use moso_local::LocalOptions;
 use moso_proto::backup::{Backup, LIST};
 use std::fs;
@@ -121,4 +122,28 @@ async fn a_recovery_takes_the_newest_of_the_logs_and_the_backup() {
         assert!(done.code == Some(0) && done.stdout.contains("What may be lost"), "{done:?}");
         assert_eq!(Backup::parse(&fs::read(dir.join(to).join(LIST)).unwrap()).unwrap().parts[1].live_jobs, 21);
     }
+}
+
+#[tokio::test]
+async fn two_restores_of_unused_shards_give_out_ids_that_are_far_apart() {
+    let cluster = Cluster::start_with(LocalOptions { nodes: 1, ..LocalOptions::default() }).await;
+    cluster.queue("Q").await;
+    let backup = cluster.nodes.folder().join("backup");
+    moso(&cluster.nodes.addrs()[0], &["backup", "create", backup.to_str().unwrap()]).await.json();
+    let first_number = async |name| {
+        let submitted = restored(&backup, name, 1).await.submit(task("Q"), vec![JobSpec::default()]).await;
+        moso_proto::JobId(submitted.first_job_id).seq()
+    };
+    let (earlier, later) = (first_number("earlier").await, first_number("later").await);
+    assert!(later > earlier + (1 << 20), "{later} after {earlier}");
+}
+
+#[tokio::test]
+async fn an_outdated_table_is_refused_for_its_version_and_not_for_its_content() {
+    let cluster = Cluster::start_with(LocalOptions { shards: 1, ..LocalOptions::default() }).await;
+    let (old, version) = cluster.client.require_object::<ShardTable>(kind::SHARDS, "table").await.unwrap();
+    let new = ShardTable { last_incarnation: 5, ..old.clone() };
+    cluster.client.put_object(kind::SHARDS, "table", &new, Some(version)).await.unwrap();
+    let error = cluster.client.put_object(kind::SHARDS, "table", &old, Some(version)).await.unwrap_err();
+    assert!(matches!(error, moso_client::Error::Refused { code: moso_proto::Code::VersionMismatch, .. }), "{error}");
 }
