@@ -1,4 +1,4 @@
-//! The options of `prun`, as the table in `node/panda/README.md` promises, with unmodified clients over TLS.
+//! The options of `prun`, as `node/panda/docs/prun-options.md` promises, with unmodified clients over TLS.
 
 use super::client::{Venv, task_id};
 use super::{QUEUE, pilots};
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::process::Command;
 
-const README: &str = include_str!("../../../node/panda/README.md");
+const PAGE: &str = include_str!("../../../node/panda/docs/prun-options.md");
 const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Options that need a value, or others beside them.
@@ -114,11 +114,9 @@ answers = [submit(number, args) for number, args in enumerate(json.load(open("ca
 json.dump({"answers": answers, "options": sorted(options)}, open("out.json", "w"))
 "#;
 
-/// The rows of the table: options, and what becomes of them.
+/// The rows of the tables: options, and what becomes of them.
 fn table() -> BTreeMap<&'static str, &'static str> {
-    let (_, section) = README.split_once("### `prun`").unwrap();
-    let rows =
-        section.split("\n#").next().unwrap().lines().filter_map(|line| line.strip_prefix("| `")?.rsplit_once(" | "));
+    let rows = PAGE.lines().filter_map(|line| line.strip_prefix("| `")?.rsplit_once(" | "));
     let options = |(names, here): (&'static str, &'static str)| {
         names.split(['`', ' ']).filter(|word| word.starts_with('-')).map(move |option| (option, here))
     };

@@ -1,4 +1,4 @@
-//! The commands of PanDA's README, as users type them, on a cluster with certificates.
+//! The commands of `node/panda/docs/start.md`, as users type them, on a cluster with certificates.
 
 use super::pilot::{START_PILOT, Version, configuration, storage};
 use super::programs;
@@ -11,7 +11,7 @@ use std::fs;
 use std::process::Stdio;
 use tokio::process::Command;
 
-/// How the README starts the package's pilot, and what it says to type for a newer one.
+/// How the page starts the package's pilot, and what it says to type for a newer one.
 const PACKAGE: &str = "start_pilot.py panda-pilot-3.7.0.36";
 const NEWER: &str = "pilot3/pilot.py -b -y";
 
@@ -45,9 +45,9 @@ async fn run_a_task(version: Version) {
     std::os::unix::fs::symlink(&tree, at.join(name)).unwrap();
     fs::copy(START_PILOT, at.join("start_pilot.py")).unwrap();
 
-    let (_, text) = include_str!("../../../node/panda/README.md").split_once("## Start\n").unwrap();
-    let text = text.split("\n## ").next().unwrap();
-    let commands: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("    ")).collect();
+    let text = include_str!("../../../node/panda/docs/start.md");
+    let blocks = text.split("```console\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
+    let commands: Vec<&str> = blocks.flat_map(str::lines).map(|line| line.trim_start_matches("$ ")).collect();
     let venv = programs.join("venv");
     let mut commands = commands.join("\n").replace("PREFIX", venv.to_str().unwrap());
     if version == Version::Newer {
