@@ -1,5 +1,5 @@
 //! This program reads what each released version stored and sent, and writes the newest version of each format exactly.
-//! `tests/README.md` says how to add a version.
+//! `tests/docs/formats.md` says how to add a version.
 
 use moso_proto::ShardId;
 use moso_queue::Machine;
@@ -101,7 +101,7 @@ fn what_is_written_is_the_newest_version() {
         assert!(
             same,
             "{name} is written differently than by the newest version: raise the version of its format, and write a new \
-             folder of formats, as tests/README.md says:\n{value:#?}"
+             folder of formats, as tests/docs/formats.md says:\n{value:#?}"
         );
     }
     let (_, record) = samples::submit_to(&mut Machine::new(ShardId(1)));

@@ -70,7 +70,7 @@ pub struct Member {
     pub zone: String,
 }
 
-/// A node's configuration. `ops/reference.md` describes the keys.
+/// A node's configuration. `ops/docs/reference/configuration.md` describes the keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {

@@ -1,5 +1,5 @@
 //! A moso node. It adds sockets, disk and clock to the pure crates `moso-queue` (what happens to jobs) and `moso-shard`
-//! (how replicas agree on it). `README.md` describes the architecture and the path of a job.
+//! (how replicas agree on it). The pages in `docs/` describe the architecture and the path of a job.
 //!
 //! A request goes down these layers, and no layer imports one above it (`tests/layers.rs` checks that):
 //!

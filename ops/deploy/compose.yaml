@@ -1,4 +1,4 @@
-# Three nodes, a worker and the pages on one machine. See "Compose" in ops/README.md.
+# Three nodes, a worker and the web UI on one machine. See ops/docs/containers.md.
 #
 #   docker compose up --detach --wait
 #   docker compose run --rm moso submit --queue default --wait -- echo hello

@@ -1,4 +1,4 @@
-# How Prometheus scrapes a cluster. Files are relative to this one. See "Monitoring" in ops/README.md.
+# How Prometheus scrapes a cluster. Files are relative to this one. See ops/docs/monitoring.md.
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: moso

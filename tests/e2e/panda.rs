@@ -41,8 +41,8 @@ async fn programs() -> PathBuf {
 /// The checkout of one of PanDA's programs that this variable names.
 fn checkout(variable: &str) -> PathBuf {
     let folder = std::env::var_os(variable);
-    let folder =
-        folder.unwrap_or_else(|| panic!("this test needs the checkout that {variable} names: see tests/README.md"));
+    let folder = folder
+        .unwrap_or_else(|| panic!("this test needs the checkout that {variable} names: see tests/suite/README.md"));
     // Tests run in their package's folder, but users type paths at the root of the repository.
     crate::common::checkout().join(folder)
 }

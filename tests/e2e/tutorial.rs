@@ -31,7 +31,7 @@ fn words(output: &str, folder: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn the_tutorial_prints_what_the_guide_shows() {
-    follow(include_str!("../../client/README.md"), 15).await;
+    follow(include_str!("../../client/docs/tutorial.md"), 15).await;
 }
 
 #[tokio::test]

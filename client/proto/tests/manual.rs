@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 
-fn operation() -> String {
-    read_to_string(Path::new(ROOT).join("ops/reference.md")).unwrap()
+fn page(name: &str) -> String {
+    read_to_string(Path::new(ROOT).join("ops/docs").join(name)).unwrap()
 }
 
 /// All files under `folder` but hidden ones and those that Cargo makes.
@@ -29,20 +29,18 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The row that begins with `key`, in the table whose first column is titled `title`.
-fn row(title: &str, key: &str) -> Vec<String> {
-    let manual = operation();
-    let (_, table) = manual.split_once(&format!("\n| {title} |")).unwrap();
-    let mut rows = table.lines().take_while(|line| !line.is_empty());
-    let row = rows.find(|row| row.starts_with(&format!("| `{key}` |")));
-    let row = row.unwrap_or_else(|| panic!("ops/reference.md lacks the {title} {key}"));
+/// The cells of the first table row on a page that begins with `key`.
+fn row(name: &str, key: &str) -> Vec<String> {
+    let text = page(name);
+    let row = text.lines().find(|row| row.starts_with(&format!("| `{key}` |")));
+    let row = row.unwrap_or_else(|| panic!("ops/docs/{name} has no row for {key}"));
     row.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()
 }
 
 #[test]
 fn every_setting_is_listed() {
     for &Schema { name, unit, min, max, default, .. } in setting::all() {
-        let row = row("setting", name);
+        let row = row("reference/settings.md", name);
         assert_eq!(row[1], default.to_string(), "{name}");
         // Only the cluster itself changes its feature level.
         if name != setting::FEATURE_LEVEL.name {
@@ -59,7 +57,7 @@ fn every_field_of_a_queue_is_listed() {
             Value::String(text) if !text.is_empty() => format!("`{text}`"),
             _ => String::new(),
         };
-        assert_eq!(row("field of a queue", field)[1], expected, "{field}");
+        assert_eq!(row("queues.md", field)[1], expected, "{field}");
     }
 }
 
@@ -88,13 +86,13 @@ fn every_field_of_a_user_is_listed() {
             Value::String(_) => "",
             _ => "0",
         };
-        assert_eq!(row("field of a user", field)[1], default, "{field}");
+        assert_eq!(row("users.md", field)[1], default, "{field}");
     }
 }
 
 #[test]
 fn every_metric_is_listed() {
-    let manual = operation();
+    let manual = page("reference/metrics.md");
     let mut count = 0;
     for file in files(&Path::new(ROOT).join("node")) {
         let Ok(text) = read_to_string(&file) else { continue };
@@ -102,7 +100,7 @@ fn every_metric_is_listed() {
             if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_') {
                 count += 1;
                 let listed = manual.contains(&format!("`moso_{name}`")) || manual.contains(&format!("`moso_{name}{{"));
-                assert!(listed, "ops/reference.md lacks the metric moso_{name} of {}", file.display());
+                assert!(listed, "metrics.md lacks the metric moso_{name} of {}", file.display());
             }
         }
     }
@@ -116,16 +114,40 @@ fn anchors(text: &str) -> Vec<String> {
     headings.map(|title| title.to_lowercase().replace(|letter| !kept(letter), "").replace(' ', "-")).collect()
 }
 
+/// The targets of a document's links within the repository.
+fn links(text: &str) -> impl Iterator<Item = &str> {
+    text.split("](").skip(1).filter_map(|rest| rest.split(')').next()).filter(|link| !link.contains("://"))
+}
+
+fn is_page(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == "md")
+}
+
+#[test]
+fn every_page_is_within_two_links_of_the_readme() {
+    let root = Path::new(ROOT).canonicalize().unwrap();
+    let mut reached = vec![root.join("README.md")];
+    for _ in 0..2 {
+        for document in reached.clone() {
+            let text = read_to_string(&document).unwrap();
+            let targets =
+                links(&text).filter_map(|link| document.with_file_name(link.split('#').next()?).canonicalize().ok());
+            reached.extend(targets.filter(|file| is_page(file)));
+        }
+    }
+    let hidden: Vec<_> = files(&root).into_iter().filter(|file| is_page(file) && !reached.contains(file)).collect();
+    assert!(hidden.is_empty(), "add these pages to an index: {hidden:?}");
+}
+
 #[test]
 fn links_and_paths_lead_somewhere() {
     let root = Path::new(ROOT);
     let files = files(root);
     let mut dead = Vec::new();
-    for document in files.iter().filter(|file| file.extension().is_some_and(|extension| extension == "md")) {
+    for document in files.iter().filter(|file| is_page(file)) {
         let text = read_to_string(document).unwrap();
         let folder = document.parent().unwrap();
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-        for link in links.filter(|link| !link.contains("://")) {
+        for link in links(&text) {
             let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
             let target = if path.is_empty() { document.clone() } else { folder.join(path) };
             let found = target.exists()

@@ -20,7 +20,7 @@
 //! archive record. Tasks, uploads and Harvesters' workers are in the data shards. Secrets, debug commands and Harvesters'
 //! statistics are objects of the meta group.
 //!
-//! `README.md` lists the calls and how moso differs from PanDA.
+//! The pages in `docs/` list the calls and how moso differs from PanDA.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

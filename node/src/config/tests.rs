@@ -155,17 +155,17 @@ fn a_missing_file_is_named() {
 
 #[test]
 fn the_manual_lists_every_key_with_its_default() {
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../ops/reference.md")).unwrap();
-    let (_, section) = manual.split_once("\n## Configuration file\n").unwrap();
-    let (section, _) = section.split_once("\n## ").unwrap();
+    let manual =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../ops/docs/reference/configuration.md"))
+            .unwrap();
     let defaults: toml::Table = Config::default().to_toml().parse().unwrap();
     for key in keys::known() {
-        let mut rows = section.lines().filter(|line| line.starts_with('|')).map(|row| row.split('|').map(str::trim));
+        let mut rows = manual.lines().filter(|line| line.starts_with('|')).map(|row| row.split('|').map(str::trim));
         let row = rows.find(|cells| cells.clone().nth(1).unwrap().contains(&format!("`{key}`")));
-        let row: Vec<&str> = row.unwrap_or_else(|| panic!("ops/reference.md lacks the key {key}")).collect();
+        let row: Vec<&str> = row.unwrap_or_else(|| panic!("configuration.md lacks the key {key}")).collect();
         // Other defaults depend on the machine, or the key is required.
         if let (Ok(told), Some(default)) = (row[2].parse::<i64>(), defaults.get(key)) {
-            assert_eq!(Some(told), default.as_integer(), "{key} in ops/reference.md");
+            assert_eq!(Some(told), default.as_integer(), "{key} in configuration.md");
         }
     }
 }

@@ -326,11 +326,9 @@ mod tests {
         let mut exist = BTreeSet::new();
         sources(&node.join("src"), &mut exist);
         sources(&node.join("panda/src"), &mut exist);
-        let manual = read_to_string(ops.join("reference.md")).unwrap();
-        let (_, section) = manual.split_once("\n## Metrics\n").unwrap();
-        let listed = names(section.split_once("\n## ").unwrap().0);
+        let listed = names(&read_to_string(ops.join("docs/reference/metrics.md")).unwrap());
         let missing: Vec<_> = exist.difference(&listed).collect();
-        assert!(missing.is_empty(), "ops/reference.md does not list {missing:?}");
+        assert!(missing.is_empty(), "metrics.md does not list {missing:?}");
         let mut files = vec![ops.join("alerts.yml")];
         files.extend(std::fs::read_dir(ops.join("grafana")).unwrap().map(|entry| entry.unwrap().path()));
         assert_eq!(files.len(), 4);
@@ -340,6 +338,6 @@ mod tests {
             assert!(!used.is_empty() && unknown.is_empty(), "{}: there is no {unknown:?}", file.display());
         }
         let unknown: Vec<_> = listed.difference(&exist).collect();
-        assert!(unknown.is_empty(), "ops/reference.md lists {unknown:?}, which do not exist");
+        assert!(unknown.is_empty(), "metrics.md lists {unknown:?}, which do not exist");
     }
 }

@@ -1,4 +1,4 @@
-# See "Kubernetes" in ops/README.md. The cluster's name, shards and members come from `moso cluster init`, by the Secrets.
+# See ops/docs/kubernetes.md. The cluster's name, shards and members come from `moso cluster init`, by the Secrets.
 
 # Stands for the release's name in those of all objects and hosts, for example within another chart.
 fullnameOverride: ""

@@ -88,11 +88,13 @@ mod tests {
     fn the_commands_and_options_in_the_guides_exist() {
         let mut moso = Args::command();
         moso.build();
-        let guides = [include_str!("../../../README.md"), include_str!("../../../client/README.md")];
-        let code = guides.iter().flat_map(|guide| guide.lines()).flat_map(|line| {
-            let inline = line.split('`').skip(1).step_by(2);
-            inline.chain(line.strip_prefix("    "))
-        });
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let pages = root.join("client/docs").read_dir().unwrap().map(|entry| entry.unwrap().path());
+        let guides: Vec<_> =
+            pages.chain([root.join("README.md")]).map(|page| std::fs::read_to_string(page).unwrap()).collect();
+        // The three backticks around a block also leave its code at an odd position.
+        let code = guides.iter().flat_map(|guide| guide.split('`').skip(1).step_by(2));
+        let code = code.filter(|code| !code.starts_with("text\n")).flat_map(str::lines);
         let lines: Vec<&str> = code.filter_map(|code| code.strip_prefix("moso ")).collect();
         for line in &lines {
             let words: Vec<&str> = line.split_whitespace().take_while(|word| !["--", "#"].contains(word)).collect();

@@ -216,7 +216,7 @@ impl Replay<'_> {
         self.compared += 1;
     }
 
-    /// The replies that differ from the recorded server's on purpose, as documented in `node/panda/README.md`.
+    /// The replies that differ from the recorded server's on purpose, as documented in `node/panda/docs/differences.md`.
     fn own(&self, title: &str) -> Option<String> {
         let job = |recorded: u64| self.jobs[&recorded];
         let done = |data: Value| json!({"success": true, "message": "", "data": data}).to_string();
