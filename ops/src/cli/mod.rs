@@ -5,6 +5,7 @@ mod admin;
 mod connect;
 mod examples;
 pub mod exit;
+mod groups;
 mod input;
 mod last;
 mod manual;
@@ -42,7 +43,7 @@ pub struct Args {
     connect: Vec<String>,
     #[command(flatten)]
     identity: connect::Identity,
-    /// How results are printed: text or json. With `submit`, also the folder for what the jobs write, such as
+    /// Output format: text or json. With `submit`, this option also sets the jobs' output directory, such as
     /// file:/data/out.
     #[arg(long, short, global = true, value_name = "FORMAT|LOCATION", default_value = "text", display_order = 900)]
     output: Vec<Wanted>,
@@ -57,14 +58,17 @@ pub struct Args {
 enum Command {
     /// Start a cluster on this machine; Ctrl-C stops it.
     Up(up::Up),
-    /// Log in to a cluster, and remember it: later commands need no --connect, --ca or --token-file.
+    /// Log in to a cluster and save the connection settings.
     ///
-    /// With --token-file, or --cert and --key, these are copied. Otherwise you log in at the cluster's provider, with a
-    /// browser on any machine. Without --ca or --fingerprint, you are asked whether to trust the cluster's authority.
+    /// Later commands then need no --connect, --ca or --token-file.
     ///
-    /// The login is kept as a context, under the cluster's name or that of --context, in ~/.config/moso.
+    /// If you pass --token-file, or --cert and --key, moso copies those files. Otherwise you log in at the cluster's
+    /// identity provider, with a browser on any machine. Without --ca or --fingerprint, moso asks whether you trust the
+    /// cluster's CA.
+    ///
+    /// The login is saved as a context in ~/.config/moso. It is named after the cluster, unless you pass --context.
     Login(login::Login),
-    /// Forget a login, and end it at its provider.
+    /// Delete a saved login and end its session at the identity provider.
     Logout(login::Logout),
     /// List the clusters that you are logged in to, and switch between them.
     #[command(alias = "contexts")]
@@ -72,17 +76,17 @@ enum Command {
         #[command(subcommand)]
         command: Option<login::Context>,
     },
-    /// Run one node of a cluster, or work on its folder; the same as `moso-node`. `moso node --help` says more.
+    /// Run a node, or maintain its data directory; the same as `moso-node`.
     Node,
     /// Create, show and change queues.
     #[command(subcommand)]
     Queue(queue::Queue),
     /// List queues with the number of jobs in them.
     Queues,
-    /// Divide the resources between shares.
+    /// Configure fair-share scheduling.
     #[command(subcommand)]
     Share(shares::Share),
-    /// List shares with what they use.
+    /// List shares and their usage.
     Shares,
     /// Show, limit or ban users.
     User(users::User),
@@ -92,7 +96,7 @@ enum Command {
     /// Limit how long jobs may stay in a state.
     #[command(subcommand)]
     Timeouts(policy::Timeouts),
-    /// Show and change what follows when attempts fail in certain ways.
+    /// Show and change the rules for retrying failed attempts.
     Rules {
         #[command(subcommand)]
         command: Option<rules::Rules>,
@@ -104,23 +108,23 @@ enum Command {
     Submit(Box<submit::Submit>),
     /// Run jobs of a queue as processes on this machine.
     ///
-    /// Takes jobs for which cores, memory, disk space and GPUs are left. In a batch job of Slurm or HTCondor, it offers
-    /// only what that has, and ends when it is idle.
+    /// The worker takes jobs that fit its free cores, memory, disk space and GPUs. Inside a Slurm or HTCondor job, it
+    /// uses only the allocated resources, and exits when it is idle.
     ///
-    /// Jobs see MOSO_JOB_ID, MOSO_TASK_ID, MOSO_ARRAY_INDEX (the number of the job), MOSO_ATTEMPT (from 1),
-    /// MOSO_QUEUE, MOSO_CORES, MOSO_SCRATCH (a folder of their own) and, if they asked for memory, MOSO_MEMORY_MIB.
+    /// Each job gets the environment variables MOSO_JOB_ID, MOSO_TASK_ID, MOSO_ARRAY_INDEX, MOSO_ATTEMPT (starting at 1),
+    /// MOSO_QUEUE, MOSO_CORES, MOSO_SCRATCH (its scratch directory) and, if it requested memory, MOSO_MEMORY_MIB.
     Worker(Box<worker::WorkerArgs>),
-    /// List the connected workers, and those that fell silent; drain or stop one.
+    /// List connected and unresponsive workers, or drain or stop a worker.
     Workers(workers::Workers),
-    /// Start workers in Slurm or HTCondor while jobs wait for them; Ctrl-C stops that.
+    /// Start workers in Slurm or HTCondor while jobs are waiting, until Ctrl-C.
     ///
-    /// Workers end by themselves when they are idle. Batch jobs that wait in vain are cancelled.
+    /// Workers exit when they are idle. Pending batch jobs are cancelled when they are no longer needed.
     Provision(Box<provision::Provision>),
-    /// Say whether all is well, what runs, and when it will end.
+    /// Show the cluster's health, the running tasks and their estimated completion times.
     Status(status::Status),
-    /// Show the same as `moso status`, and keep it up to date.
+    /// Show `moso status` and refresh it continuously.
     Top(status::Top),
-    /// Wait until a task has ended; exit with 1 unless it has succeeded.
+    /// Wait until a task has ended; exit with status 1 unless it succeeded.
     Wait(wait::Wait),
     /// Show or change a task, or add jobs to it.
     Task(tasks::Task),
@@ -128,44 +132,44 @@ enum Command {
     Tasks(tasks::Tasks),
     /// Show a job, its history and the end of its output.
     Job(jobs::Job),
-    /// Print the whole output of a job, if its queue keeps logs, or else the end.
+    /// Print a job's output (only the last part, unless its queue keeps logs).
     Logs(logs::Logs),
     /// List jobs.
     Jobs(jobs::Jobs),
     /// Explain why a job is not running.
     Explain(jobs::Explain),
-    /// Have a web hook or a mail address told when a task ends or is paused.
+    /// Send an email or call a webhook when a task ends or is paused.
     Notify(notify::Notify),
-    /// Print jobs or tasks as they end, a line of JSON for each, from any point on.
+    /// Print a line of JSON for each job or task that ends.
     Watch(watch::Watch),
     #[command(flatten)]
     Act(act::Act),
-    /// Show nodes, shards and queues; set a cluster up; add, drain and remove nodes.
+    /// Show nodes, shards and queues; set up a cluster; add, drain and remove nodes.
     Cluster {
         #[command(subcommand)]
         command: Option<members::Cluster>,
     },
-    /// Say what is wrong with this machine or the cluster, and what to do.
+    /// Diagnose problems with this machine or the cluster, and suggest fixes.
     Doctor(doctor::Doctor),
     #[command(visible_alias = "usage")]
     History(history::History),
     /// Show and fetch the files of tasks.
     #[command(subcommand)]
     Data(data::Data),
-    /// Show the cluster, its tasks and its jobs in a browser.
+    /// Start the web UI.
     Web(web::Web),
-    /// Back up a cluster; verify and show backups. `moso-node restore` creates a new cluster from one.
+    /// Create, verify and inspect backups; `moso-node restore` restores them.
     #[command(subcommand)]
     Backup(backup::Backup),
-    /// Show who did, or tried to do, what; for operators.
+    /// Show the audit log.
     Audit(audit::Audit),
     /// Create a cluster's certificates.
     #[command(subcommand)]
     Ca(ca::Ca),
-    /// Create tokens, with which users and workers identify themselves.
+    /// Create authentication tokens for users and workers.
     #[command(subcommand)]
     Token(ca::Token),
-    /// Print a completion script for a shell.
+    /// Print a shell completion script.
     Completion {
         /// Shell to generate it for.
         shell: clap_complete::Shell,
@@ -195,7 +199,7 @@ impl Args {
 
 /// An empty environment variable counts as unset, but clap would refuse it.
 fn definition(is_empty: impl Fn(&OsStr) -> bool) -> clap::Command {
-    examples::add_to(Args::command()).mut_args(|arg| match arg.get_env().is_some_and(&is_empty) {
+    groups::add_to(examples::add_to(Args::command())).mut_args(|arg| match arg.get_env().is_some_and(&is_empty) {
         true => arg.env(Resettable::Reset),
         false => arg,
     })
