@@ -65,7 +65,7 @@ impl ShardCopy {
         let Some(file) = self.head.files.get(self.file) else {
             return match part {
                 None => Ok(None),
-                Some(_) => Err(defect(self.shard, "it is longer than announced")),
+                Some(_) => Err(defect(self.shard, "it is longer than its header specifies")),
             };
         };
         let Some(Part::Chunk(chunk)) = part.and_then(|part| part.part) else {
@@ -76,7 +76,7 @@ impl ShardCopy {
             return Err(defect(self.shard, &format!("{} arrived out of order", file.name)));
         }
         if crc32c::crc32c(&chunk.data) != chunk.crc32c {
-            return Err(defect(self.shard, &format!("{} has a wrong checksum at {}", file.name, self.at)));
+            return Err(defect(self.shard, &format!("{} has a wrong checksum at offset {}", file.name, self.at)));
         }
         self.at += bytes;
         Ok(Some((self.file, chunk.data)))
@@ -90,11 +90,11 @@ async fn next(stream: &mut Streaming<BackupPart>, shard: u16, time: Duration) ->
             Failure::Final(error) | Failure::Later(error) | Failure::Moved { error, .. } => return Err(error),
             Failure::Transport(reason) => reason,
         },
-        Err(_) => format!("nothing arrived for {} s", time.as_secs()),
+        Err(_) => format!("no data received for {} s", time.as_secs()),
     };
     Err(Error::Unreachable { addresses: format!("the leader of shard {shard}"), reason })
 }
 
 fn defect(shard: u16, what: &str) -> Error {
-    Error::Defect { node: "the leader".into(), message: format!("the copy of shard {shard}: {what}") }
+    Error::Defect { node: "the leader".into(), message: format!("the backup of shard {shard} is invalid: {what}") }
 }

@@ -137,7 +137,7 @@ impl Client {
 fn parse(reply: &ClusterReply) -> Result<Status> {
     Status::from_json(&reply.json).map_err(|error| Error::Defect {
         node: "any".into(),
-        message: format!("cannot parse its view of the cluster: {error}"),
+        message: format!("cannot parse the cluster status that the node returned: {error}"),
     })
 }
 

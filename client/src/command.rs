@@ -49,7 +49,7 @@ impl Command {
     pub fn decode(body: &[u8]) -> Result<Self, BadCommand> {
         let command: Command = serde_json::from_slice(body).map_err(|error| BadCommand(error.to_string()))?;
         if command.argv.first().is_none_or(String::is_empty) {
-            return Err(BadCommand("argv names no program".into()));
+            return Err(BadCommand("argv does not specify a program".into()));
         }
         Ok(command)
     }

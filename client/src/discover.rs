@@ -130,7 +130,7 @@ impl Discovery {
         };
         let (client, cluster) = Client::open(addresses, options, connector, renewal).await.map_err(ConnectError::of)?;
         if let Err(error) = context.remember(cluster.nodes.into_iter().map(|node| node.api).collect()) {
-            tracing::debug!(%error, "cannot remember the nodes' addresses");
+            tracing::debug!(%error, "cannot save the node addresses");
         }
         Ok(client)
     }

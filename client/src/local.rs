@@ -46,7 +46,7 @@ impl LocalAddress {
     /// [`ConnectError::NoCluster`] if the file is missing or unusable, or if its cluster has stopped.
     pub fn read(path: &Path) -> Result<Self, ConnectError> {
         let none = |why: &str| {
-            let help = "start one with `moso up`, log in to another with `moso login HOST`, or name a node with \
+            let help = "start one with `moso up`, log in to another with `moso login HOST`, or specify a node with \
                         --connect host:port or MOSO_CONNECT";
             ConnectError::NoCluster(format!("{why}; {help}"))
         };
@@ -141,7 +141,7 @@ pub fn read_private(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let Ok(metadata) = std::fs::symlink_metadata(path) else { return Ok(None) };
     // Anyone can create such a file in /tmp, and would then receive this user's submissions.
     if metadata.uid() != geteuid().as_raw() || !metadata.is_file() {
-        let text = format!("{} is not a file of yours: remove it", path.display());
+        let text = format!("{} is not a file owned by you: remove it", path.display());
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
     }
     std::fs::read(path).map(Some).map_err(|error| named(path, &error))

@@ -23,7 +23,7 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Source::Given => f.write_str("--connect or MOSO_CONNECT"),
-            Source::Local => f.write_str("the cluster of `moso up`"),
+            Source::Local => f.write_str("the cluster started by `moso up`"),
             Source::Context(name) => write!(f, "context {name}"),
         }
     }
@@ -83,7 +83,7 @@ impl Defaults {
         match (contexts.current()?, local) {
             (Some(name), _) => contexts.get(&name).map(Defaults::Context),
             (None, Err(_)) if !contexts.names().is_empty() => Err(ConnectError::NoCluster(format!(
-                "no cluster is chosen: run `moso context use NAME` with one of {}",
+                "no cluster is selected: run `moso context use NAME` with one of {}",
                 contexts.names().join(", ")
             ))),
             (None, local) => Ok(Defaults::Local(local?.0)),
@@ -101,7 +101,7 @@ fn local_cluster() -> Result<(Discovery, bool), ConnectError> {
 
 #[cfg(not(unix))]
 fn local_cluster() -> Result<(Discovery, bool), ConnectError> {
-    Err(ConnectError::NoCluster("no cluster is named: set MOSO_CONNECT to host:port of a node".into()))
+    Err(ConnectError::NoCluster("no cluster is specified: set MOSO_CONNECT to the host:port of a node".into()))
 }
 
 impl Discovery {
@@ -157,8 +157,8 @@ impl Discovery {
         let tls = ca.map(|ca| TlsOptions { ca, identity, server_name });
         if let Some(far) = addresses.iter().find(|address| tls.is_none() && !is_loopback(address)) {
             return Err(ConnectError::Invalid(format!(
-                "{far} is not on this machine and needs TLS: give the cluster's CA certificate with --ca or MOSO_CA, \
-                 or name your login with --context"
+                "{far} is not on this machine and needs TLS: specify the cluster's CA certificate with --ca or \
+                 MOSO_CA, or select a saved login with --context"
             )));
         }
         Ok(Settings { source, addresses, tls, token, login })
@@ -169,8 +169,8 @@ impl Discovery {
 fn check_authority(context: &Context, ca: Option<&std::path::Path>) -> Result<(), ConnectError> {
     match ca {
         Some(ca) if !context.trusts_all_of(ca)? => Err(ConnectError::Invalid(format!(
-            "{} is not the authority of context {}, whose credentials are for no other: leave out --ca and MOSO_CA, \
-             or give a token too",
+            "{} is not the CA of context {}, so the context's credentials cannot be used: omit --ca and \
+             MOSO_CA, or also specify a token",
             ca.display(),
             context.name()
         ))),

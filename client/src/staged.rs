@@ -110,11 +110,11 @@ impl StagedCommand {
                     .map_err(|error| BadBody(format!("the body is not a command with files: {error}")))?;
                 let runs_command = staged.closes.is_none() && staged.brings.is_none() && staged.watches.is_none();
                 match runs_command && staged.command.argv.first().is_none_or(String::is_empty) {
-                    true => Err(BadBody("the body names no program".into())),
+                    true => Err(BadBody("the job body does not specify a program".into())),
                     false => Ok(staged),
                 }
             }
-            other => Err(BadBody(format!("this worker runs commands, not bodies of type {other:?}"))),
+            other => Err(BadBody(format!("this worker can only run commands, not job bodies of type {other:?}"))),
         }
     }
 }
@@ -143,9 +143,9 @@ mod tests {
         let command = Command::new(["true"]);
         assert_eq!(StagedCommand::decode(Command::BODY_TYPE, &command.encode()).unwrap(), command.into());
         for (body_type, body, why) in [
-            ("panda", "{}", "not bodies of type \"panda\""),
+            ("panda", "{}", "not job bodies of type \"panda\""),
             (StagedCommand::BODY_TYPE, "[", "not a command with files"),
-            (StagedCommand::BODY_TYPE, r#"{"argv":[],"list":"x"}"#, "names no program"),
+            (StagedCommand::BODY_TYPE, r#"{"argv":[],"list":"x"}"#, "does not specify a program"),
         ] {
             assert!(StagedCommand::decode(body_type, body.as_bytes()).unwrap_err().to_string().contains(why), "{body}");
         }

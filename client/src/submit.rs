@@ -89,13 +89,13 @@ impl Submission {
 
     fn into_request(self) -> Result<SubmitRequest> {
         if self.jobs.is_empty() == (self.array == 0) {
-            return Err(Error::invalid("a submission has either jobs of its own or an array of at least one job"));
+            return Err(Error::invalid("a submission must contain either a list of jobs or a non-empty job array, but not both"));
         }
         let bytes: usize = self.jobs.iter().map(|job| job.body.len()).sum();
         if bytes + self.task.body.len() > MESSAGE_BYTES_MAX {
             return Err(Error::Refused {
                 code: Code::TooLarge,
-                message: format!("the submission has {bytes} bytes, it must have less than {MESSAGE_BYTES_MAX}"),
+                message: format!("the submission is {bytes} bytes, but must be less than {MESSAGE_BYTES_MAX} bytes"),
             });
         }
         Ok(SubmitRequest {

@@ -16,7 +16,7 @@ pub(crate) fn upgraded(status: Status) -> Status {
     if status.code() != tonic::Code::Unimplemented {
         return status;
     }
-    let mut status = Status::failed_precondition("tasks can have steps once all nodes are upgraded");
+    let mut status = Status::failed_precondition("tasks can have steps only once all nodes are upgraded");
     status.metadata_mut().insert(META_CODE, MetadataValue::from_static(Code::WrongState.name()));
     status
 }

@@ -161,10 +161,10 @@ impl Backup {
 
     fn check(&self) -> Result<(), String> {
         if !(1..=CLUSTER_BYTES_MAX).contains(&self.cluster.len()) {
-            return Err(format!("the cluster's name must have 1 to {CLUSTER_BYTES_MAX} bytes"));
+            return Err(format!("the cluster name must be 1 to {CLUSTER_BYTES_MAX} bytes long"));
         }
         if !(1..=SHARD_MAX).contains(&self.shards) {
-            return Err(format!("a cluster has 1 to {SHARD_MAX} shards, not {}", self.shards));
+            return Err(format!("a cluster must have 1 to {SHARD_MAX} shards, not {}", self.shards));
         }
         if !self.parts.iter().map(|part| part.shard).eq(0..=self.shards) {
             return Err(format!("it must contain the meta group and each of the {} shards exactly once", self.shards));
@@ -199,7 +199,7 @@ pub fn check_files<'a>(files: impl Iterator<Item = (&'a str, u64)>) -> Result<()
         if count > FILES_MAX {
             return Err(format!("more than {FILES_MAX} files"));
         }
-        sum = sum.checked_add(bytes).ok_or("the files have too many bytes")?;
+        sum = sum.checked_add(bytes).ok_or("the total size of the files is too large")?;
         last = name;
     }
     Ok(())

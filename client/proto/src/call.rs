@@ -24,6 +24,7 @@ pub fn python_of(tag: &str) -> Option<&str> {
 /// Says that a value is above [`VALUE_BYTES_MAX`], and what to do.
 pub fn too_large(bytes: u64) -> String {
     format!(
-        "the return value has {bytes} bytes, the limit is {VALUE_BYTES_MAX}: write it to a file, and return the file's name"
+        "the return value is {bytes} bytes, but the limit is {VALUE_BYTES_MAX}: write it to a file and return \
+         the file name"
     )
 }

@@ -135,7 +135,7 @@ impl Named {
             }
             let mut parts = uri[SCHEME.len()..].splitn(3, '/');
             let (Some(of), Some(what), Some(name)) = (parts.next(), parts.next(), parts.next()) else {
-                return bad(format!("has the name {uri:?}, which moso does not know"));
+                return bad(format!("contains the unrecognized URI {uri:?}"));
             };
             if *cluster.get_or_insert(of) != of {
                 return bad("names more than one cluster".to_owned());
@@ -145,19 +145,19 @@ impl Named {
                 ("user", _) if is_name(name) => users.push(name),
                 ("group", _) if is_name(name) => grants.groups.push(name.to_owned()),
                 ("role", Ok(role)) => grants.roles.push(role),
-                _ => return bad(format!("has the name {uri:?}, which moso does not know")),
+                _ => return bad(format!("contains the unrecognized URI {uri:?}")),
             }
         }
         let Some(cluster) = cluster.map(str::to_owned) else {
-            return bad(format!("names no user or node: it has no URI that begins with {SCHEME}"));
+            return bad(format!("does not identify a user or node: it has no URI that begins with {SCHEME}"));
         };
         let subject = match (nodes.as_slice(), users.as_slice()) {
             ([node], []) if grants == Grants::default() => match node.parse() {
                 Ok(number) if number > 0 => Subject::Node(number),
-                _ => return bad(format!("names the node {node:?}, which is not a valid number")),
+                _ => return bad(format!("contains the invalid node number {node:?}")),
             },
             ([], [user]) => Subject::User(Grants { user: (*user).to_owned(), ..grants }),
-            _ => return bad("must name one node or one user".to_owned()),
+            _ => return bad("must identify exactly one node or one user".to_owned()),
         };
         Ok(Named { cluster, subject })
     }

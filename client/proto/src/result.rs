@@ -20,17 +20,17 @@ pub fn check(result: &crate::v1::JobResult) -> Result<(), (crate::Code, String)>
     let (output, errors, details) = (result.output.len(), result.errors.len(), result.details.len());
     if output > OUTPUT_BYTES_MAX || errors > ERRORS_MAX {
         let limits = format!("the limits are {OUTPUT_BYTES_MAX} bytes of output and {ERRORS_MAX} errors");
-        return Err((Code::TooLarge, format!("result too large: {limits}, and it has {output} and {errors}")));
+        return Err((Code::TooLarge, format!("result too large: {limits}, but it has {output} bytes and {errors} errors")));
     }
     let is_object = || serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(&result.details).is_ok();
     if details > DETAILS_BYTES_MAX || details > 0 && !is_object() {
         let rule = format!("the details of a result must be a JSON object of at most {DETAILS_BYTES_MAX} bytes");
-        return Err((Code::Invalid, format!("{rule}, which these {details} bytes are not")));
+        return Err((Code::Invalid, format!("{rule} (got {details} bytes)")));
     }
     let value = result.value.as_ref().map_or(0, |value| value.bytes.len() + value.file.len());
     if value > VALUE_INLINE_BYTES_MAX {
-        let rule = format!("a result holds a value of up to {VALUE_INLINE_BYTES_MAX} bytes");
-        return Err((Code::TooLarge, format!("{rule}, and this one has {value}: store it as a file")));
+        let rule = format!("the value in a result is limited to {VALUE_INLINE_BYTES_MAX} bytes");
+        return Err((Code::TooLarge, format!("{rule}, but this one is {value} bytes: store it as a file")));
     }
     Ok(())
 }

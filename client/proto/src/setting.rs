@@ -28,7 +28,7 @@ pub const SLOPPY_DISPATCH_PERCENT: Schema = Schema {
     min: 0,
     max: 100,
     default: 11,
-    doc: "leases that go to the oldest job whatever its share and priority, so that no job starves",
+    doc: "percentage of leases that go to the oldest job regardless of share and priority, so that no job starves",
     since: level::FIRST,
 };
 /// How long a job waits for another place than the one where it failed.
@@ -38,7 +38,7 @@ pub const RETRY_ELSEWHERE_S: Schema = Schema {
     min: 0,
     max: 86_400,
     default: 60,
-    doc: "how long a job that failed waits for another queue or machine that starts none like it; 0: not at all",
+    doc: "how long a retry waits for a different queue or machine, if none is starting similar jobs; 0: no wait",
     since: level::PLACEMENT,
 };
 /// How long a job waits for a queue near its input.
@@ -48,7 +48,7 @@ pub const NEAR_DATA_S: Schema = Schema {
     min: 0,
     max: 2_592_000,
     default: 1_800,
-    doc: "how long a job waits for queues near its input that start none like it; 0: not at all",
+    doc: "how long a job waits for a queue near its input data, if none is starting similar jobs; 0: no wait",
     since: level::PLACEMENT,
 };
 /// Whether the cluster excludes queues and machines.
@@ -58,7 +58,7 @@ pub const EXCLUDE_FAILING: Schema = Schema {
     min: 0,
     max: 1,
     default: 1,
-    doc: "1: queues and machines that fail what others finish get no work; 0: only operators exclude them",
+    doc: "1: exclude queues and machines that fail jobs which succeed elsewhere; 0: only exclude manually",
     since: level::PLACEMENT,
 };
 /// Interval between probes.
@@ -68,7 +68,7 @@ pub const PROBE_EVERY_S: Schema = Schema {
     min: 1,
     max: 86_400,
     default: 60,
-    doc: "how often a queue or machine that the cluster has excluded gets one job",
+    doc: "how often an automatically excluded queue or machine is sent one job as a test",
     since: level::PLACEMENT,
 };
 /// Maximum size of the body of a job.
@@ -78,7 +78,7 @@ pub const BODY_BYTES_MAX: Schema = Schema {
     min: 1024,
     max: 1024 * 1024,
     default: 64 * 1024,
-    doc: "largest body of one job",
+    doc: "maximum size of a job body",
     since: level::FIRST,
 };
 /// How long ended jobs are kept.
@@ -88,7 +88,7 @@ pub const ARCHIVE_DAYS: Schema = Schema {
     min: 1,
     max: 3650,
     default: 3,
-    doc: "how long ended jobs are kept; they are deleted by whole days",
+    doc: "how long ended jobs are kept; they are deleted one day at a time",
     since: level::FIRST,
 };
 /// Part of a shard's leases that may expire at the same time.
@@ -98,7 +98,7 @@ pub const EXPIRY_BREAKER_PERCENT: Schema = Schema {
     min: 1,
     max: 100,
     default: 20,
-    doc: "if more of a shard's worker sessions fall silent within 10 s, expiry waits for one lease time",
+    doc: "delay expiry by one lease period if over this percentage of a shard's workers go silent within 10 s",
     since: level::FIRST,
 };
 /// Delay between the end of a lease and the next attempt.
@@ -118,7 +118,7 @@ pub const SHARD_JOBS_MAX: Schema = Schema {
     min: 1_000,
     max: 100_000_000,
     default: 20_000_000,
-    doc: "largest number of live jobs in a shard; further submissions must be retried later",
+    doc: "maximum number of live jobs in a shard; further submissions must be retried later",
     since: level::FIRST,
 };
 
@@ -139,7 +139,7 @@ pub const REBALANCE: Schema = Schema {
     min: 0,
     max: 1,
     default: 1,
-    doc: "1: replicas and leaderships are spread over the nodes automatically; 0: only on request",
+    doc: "1: replicas and leaders are balanced across nodes automatically; 0: only on request",
     since: level::FIRST,
 };
 /// Maximum number of shards that change their replicas at the same time.
@@ -149,7 +149,7 @@ pub const MOVES_MAX: Schema = Schema {
     min: 1,
     max: 64,
     default: 2,
-    doc: "shards that may change their replicas at the same time; each copies its state to another node",
+    doc: "maximum number of shards moving replicas at once; each move copies the shard's data to another node",
     since: level::FIRST,
 };
 
@@ -172,7 +172,7 @@ pub const PANDA_SCOUTS: Schema = Schema {
     min: 0,
     max: 100,
     default: 10,
-    doc: "jobs that run first in a larger task of PanDA; 0: none",
+    doc: "number of scout jobs that run first in a large PanDA task; 0: none",
     since: level::PLACEMENT,
 };
 /// Default memory of PanDA's tasks.
@@ -182,7 +182,7 @@ pub const PANDA_MEMORY_MIB: Schema = Schema {
     min: 1,
     max: 1_000_000,
     default: 2_000,
-    doc: "memory for each core if a task of PanDA does not say, until its scouts have run",
+    doc: "default memory per core for a PanDA task, used until its scout jobs have run",
     since: level::PLACEMENT,
 };
 /// Default number of attempts in PanDA's tasks.
@@ -192,7 +192,7 @@ pub const PANDA_ATTEMPTS: Schema = Schema {
     min: 1,
     max: 100,
     default: 3,
-    doc: "attempts of each job if a task of PanDA does not say",
+    doc: "default number of attempts per job for a PanDA task",
     since: level::PLACEMENT,
 };
 /// Default limit on the input of a job in PanDA's tasks.
@@ -202,7 +202,7 @@ pub const PANDA_INPUT_MIB: Schema = Schema {
     min: 0,
     max: 100_000_000,
     default: 10_240,
-    doc: "largest input of a job if a task of PanDA names neither files, events nor size for each; 0: no limit",
+    doc: "maximum input per job if a PanDA task does not specify files, events or size per job; 0: no limit",
     since: level::PLACEMENT,
 };
 /// Speed of a core, by which the CPU time of PanDA's tasks becomes a run time.
@@ -212,7 +212,7 @@ pub const PANDA_CORE_POWER: Schema = Schema {
     min: 1,
     max: 1_000,
     default: 10,
-    doc: "speed of a core, by which the cpuTime of a task of PanDA becomes a run time",
+    doc: "speed of one core, used to convert a PanDA task's cpuTime into a run time",
     since: level::PLACEMENT,
 };
 
@@ -223,7 +223,7 @@ pub const AUDIT_ENTRIES_MAX: Schema = Schema {
     min: 100,
     max: 100_000,
     default: 10_000,
-    doc: "largest number of entries in the audit log; the oldest are deleted first",
+    doc: "maximum number of entries in the audit log; the oldest are deleted first",
     since: level::AUDIT,
 };
 /// How long entries of the audit log are kept.
@@ -244,7 +244,7 @@ pub const PAST_USE_HOURS: Schema = Schema {
     min: 0,
     max: 8_760,
     default: 24,
-    doc: "after this time, what users have used counts half as much for their turns; 0: it does not count",
+    doc: "half-life of a user's past usage in fair-share scheduling; 0: ignore past usage",
     since: level::GROWTH,
 };
 
@@ -255,7 +255,7 @@ pub const TASK_DAYS: Schema = Schema {
     min: 1,
     max: 3650,
     default: 30,
-    doc: "how long an ended task with steps or files can be retried, and its files and results are kept",
+    doc: "how long a task with steps or files keeps its files and results, and can be retried, after it ends",
     since: level::STEPS,
 };
 /// Maximum number of one user's tasks with steps or files in a shard.
@@ -265,7 +265,7 @@ pub const USER_TASKS_MAX: Schema = Schema {
     min: 1,
     max: 100_000_000,
     default: 1_000_000,
-    doc: "largest number of one user's tasks with steps or files that a shard keeps, live or ended",
+    doc: "maximum number of tasks with steps or files (live or ended) per user in each shard",
     since: level::STEPS,
 };
 /// Maximum size of one user's stored files in a shard.
@@ -275,7 +275,7 @@ pub const USER_FILES_MIB: Schema = Schema {
     min: 1,
     max: 100_000_000,
     default: 20_480,
-    doc: "largest size of one user's uploads and lists of files in a shard",
+    doc: "maximum total size of uploads and file lists per user in each shard",
     since: level::STEPS,
 };
 
@@ -286,7 +286,7 @@ pub const TASK_WAIT_S: Schema = Schema {
     min: 1,
     max: 31_536_000,
     default: 86_400,
-    doc: "after this time without a running job, a message says why the task waits",
+    doc: "how long a task can have no running jobs before a notification explains why it is waiting",
     since: level::STEPS,
 };
 
@@ -297,7 +297,7 @@ pub const TRANSFER_WAIT_S: Schema = Schema {
     min: 1,
     max: 2_592_000,
     default: 43_200,
-    doc: "if none of the input that is brought for a PanDA task arrives for this long, its jobs read it from afar",
+    doc: "how long a PanDA task's input transfer can stall before its jobs read the input remotely",
     since: level::PLACEMENT,
 };
 
@@ -308,7 +308,7 @@ pub const DELETE_BY_DATE: Schema = Schema {
     min: 0,
     max: 1,
     default: 0,
-    doc: "1: downtime and jumps of the clocks count towards the time for which things are kept",
+    doc: "1: downtime and clock jumps count towards retention periods",
     since: level::CLOCKS,
 };
 

@@ -10,14 +10,14 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 #[non_exhaustive]
 pub enum NotText {
     /// An encoding of one byte for each letter, such as Windows-1252. Which one cannot be known.
-    #[error("the file is not UTF-8 (line {line}): save it with this encoding")]
+    #[error("the file is not UTF-8 (line {line}): save it as UTF-8")]
     #[non_exhaustive]
     NotUtf8 {
         /// The first line with other bytes, from 1.
         line: usize,
     },
     /// UTF-32, or UTF-16 that is cut or has other text appended.
-    #[error("the file begins like UTF-16, but is not: save it as UTF-8")]
+    #[error("the file has a UTF-16 byte order mark but is not valid UTF-16: save it as UTF-8")]
     NotUtf16,
 }
 

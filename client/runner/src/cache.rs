@@ -75,7 +75,7 @@ impl TaskCache {
             let folder = Held::create(&self.parent, WORKER, 0o777);
             let cannot = |error| {
                 Error::io(
-                    format!("cannot create a folder in the worker's working folder {}", self.parent.display()),
+                    format!("cannot create a subdirectory in the worker's working directory {}", self.parent.display()),
                     error,
                 )
             };
@@ -109,7 +109,7 @@ impl TaskCache {
             let archive = self.fetch(&name).await?;
             match self.client.get_file(&name, 0, STAMP_BYTES).await? == stamp {
                 true => Ok(archive),
-                false => Err(Error::Refused(format!("task {task} was built again while its build was fetched"))),
+                false => Err(Error::Refused(format!("task {task} was rebuilt while its build output was being downloaded"))),
             }
         };
         self.bundles.get(&format!("{name} {stamp:x}"), fetch).await

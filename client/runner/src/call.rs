@@ -64,7 +64,7 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
     };
     let line_end = function.iter().position(|&byte| byte == b'\n');
     let setup =
-        function.slice(..line_end.ok_or_else(|| not_run("the job is no call of a Python function").no_retry())?);
+        function.slice(..line_end.ok_or_else(|| not_run("the job is not a Python function call").no_retry())?);
     let gpus = host.gpus.take(counts::get(&job.counts, GPU)).ok_or_else(|| not_run("too few GPUs are free"))?;
     let (owner, queue, counts) = (job.owner.clone(), job.queue.clone(), job.counts.clone());
     let purpose = Purpose { owner, queue, needs: job.needs, counts, gpus: gpus.devices().to_vec(), setup };
@@ -120,7 +120,7 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
 async fn open_log(job: &Job, host: &Host, interpreter: &mut Interpreter) -> Option<Log> {
     let store = host.queues.get(&job.queue).and_then(LogStore::of_queue)?;
     let created = Box::pin(Log::create(&store, job, &host.cache)).await;
-    let (log, file) = created.inspect_err(|error| tracing::warn!("job {} runs without a log: {error}", job.id)).ok()?;
+    let (log, file) = created.inspect_err(|error| tracing::warn!("job {} is running without a log file: {error}", job.id)).ok()?;
     interpreter.printed.take_so_far(Some(file));
     Some(log)
 }
@@ -144,7 +144,7 @@ async fn broken(host: &Host, ended: Ended) -> Attempt {
     let outcome = match outcome(&ended) {
         outcome if outcome.outcome() != Outcome::Finished => outcome,
         _ if ended.cause != Cause::Exited => JobOutcome::cancelled(),
-        _ => with_usage(JobOutcome::failed("worker", NOT_RUN, "Python has exited with 0 during the call"), &ended)
+        _ => with_usage(JobOutcome::failed("worker", NOT_RUN, "Python exited with code 0 during the call"), &ended)
             .output(ended.output),
     };
     if outcome.outcome() == Outcome::Failed { Err(outcome) } else { Ok(outcome) }
@@ -202,7 +202,7 @@ async fn converse(
 #[expect(clippy::result_large_err, reason = "the caller returns it as it is")]
 fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Result<Interpreter, JobOutcome> {
     let Setup { python, env } = serde_json::from_slice(&purpose.setup)
-        .map_err(|error| not_run(format!("the job is no call of a Python function: {error}")))?;
+        .map_err(|error| not_run(format!("the job is not a Python function call: {error}")))?;
     let program = host.pythons.iter().find(|own| own.version == python);
     let program = &program
         .ok_or_else(|| JobOutcome::not_started(format!("this worker has no Python {python} with cloudpickle")))?

@@ -110,7 +110,7 @@ async fn bring(job: &Job, client: &moso_client::Client, dataset: &str, site: &st
         Err(error) if job.attempt >= rucio::ARRIVAL_CHECKS_MAX => Some(error.to_string()),
         Err(error) => return Err(JobOutcome::failed("worker", STAGE_IN, error.to_string())),
     };
-    let output = missing.map(|why| format!("{why}\nthe jobs read the other files from where they are\n"));
+    let output = missing.map(|why| format!("{why}\njobs will read the remaining files from their current location\n"));
     Ok(JobOutcome::finished().output(output.unwrap_or_default()))
 }
 
@@ -168,9 +168,9 @@ impl Host {
         }
         let streams = stage.streams(job).await?;
         // On a machine that has no place for temporary files at all, most jobs still do their work.
-        let lack = scratch.as_ref().err().map(|error| format!("had no scratch folder in {error}"));
+        let lack = scratch.as_ref().err().map(|error| format!("could not create a scratch directory in {error}"));
         let scratch =
-            scratch.inspect_err(|error| tracing::warn!("job {} has no scratch folder in {error}", job.id)).ok();
+            scratch.inspect_err(|error| tracing::warn!("job {}: cannot create a scratch directory in {error}", job.id)).ok();
         let (path, started) = (scratch.as_ref().map(|scratch| &*scratch.path), Instant::now());
         let (mut ended, disk_kib) =
             stage.measure(path, Box::pin(self.run_process(job, stage, path, streams.as_ref()))).await;
@@ -277,7 +277,7 @@ impl Host {
                 ended
             }
             Err(error) => {
-                tracing::warn!("job {} runs without a log: {error}", job.id);
+                tracing::warn!("job {} is running without a log file: {error}", job.id);
                 run_leased(process, job).await
             }
         }

@@ -44,7 +44,7 @@ pub(crate) fn outcome(ended: &Ended) -> JobOutcome {
     let outcome = match ended.cause {
         Cause::Exited | Cause::Stopped(Stop::SoftKilled) if ended.is_cut => {
             let left = ended.left.as_deref().unwrap_or_default();
-            JobOutcome::failed("worker", STAGE_OUT, format!("an output may be cut short: {left}"))
+            JobOutcome::failed("worker", STAGE_OUT, format!("an output may be truncated: {left}"))
         }
         // A job that was asked to end, and did so successfully, has done its work.
         Cause::Exited | Cause::Stopped(Stop::SoftKilled) if ended.exit_code == 0 => JobOutcome::finished(),
@@ -64,7 +64,7 @@ pub(crate) fn outcome(ended: &Ended) -> JobOutcome {
             let text = match excess {
                 Excess::Own(mib) => format!("exceeded its memory of {mib} MiB"),
                 Excess::Workers(mib) => {
-                    format!("asked for no memory, and took the most when the worker's {mib} MiB ran out")
+                    format!("had no memory request and was using the most memory when the worker's {mib} MiB ran out")
                 }
             };
             JobOutcome::failed("worker", OUT_OF_MEMORY, text).error("exe", ended.exit_code, why(ended))

@@ -294,7 +294,7 @@ impl Runner {
             return Err(Error::Invalid("the name of a queue must not be empty".into()));
         }
         if let Some(folder) = self.folder.clone() {
-            Scratches::new(folder).check().map_err(failed("cannot make scratch folders"))?;
+            Scratches::new(folder).check().map_err(failed("cannot create scratch directories"))?;
         }
         let enforced = control_group_limits();
         let allowed = enforced.least(self.allocation.as_ref().map(|found| found.resources).unwrap_or_default());

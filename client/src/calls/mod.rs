@@ -66,5 +66,5 @@ async fn patiently<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Re
 }
 
 fn malformed(error: prost::DecodeError) -> Error {
-    Error::invalid(format!("the job is no call of a function: {error}"))
+    Error::invalid(format!("the job is not a function call: {error}"))
 }

@@ -36,7 +36,7 @@ impl NamedMap {
             Some(task) => {
                 Self::body_of(client, task).await?.filter(|_| task.body_type == spec.body_type).ok_or_else(|| {
                     conflict(format!(
-                        "task {} has the key {:?}, but is no such map: choose another name",
+                        "task {} already uses the name {:?} but is not a compatible map: choose another name",
                         task.task_id, spec.name
                     ))
                 })?
@@ -108,7 +108,7 @@ impl NamedMap {
                 // A repeat of this very submission is answered like one of its key.
                 if reply.repeated && !client.task(reply.task_id).await?.files.contains(&call.list) {
                     return Err(conflict(format!(
-                        "another process has just begun the map {:?}, as task {}",
+                        "another process has just started the map {:?} as task {}",
                         task.key, reply.task_id
                     )));
                 }

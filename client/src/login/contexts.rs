@@ -60,7 +60,7 @@ impl Contexts {
     pub fn of_user() -> Result<Contexts> {
         let config = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|folder| folder.is_absolute());
         let config = config.or_else(|| Some(std::env::home_dir().filter(|home| home.is_absolute())?.join(".config")));
-        let homeless = || ConnectError::Login("there is no folder for logins: set HOME or XDG_CONFIG_HOME".into());
+        let homeless = || ConnectError::Login("cannot determine the directory for saved logins: set HOME or XDG_CONFIG_HOME".into());
         Ok(Contexts::at(config.ok_or_else(homeless)?.join("moso")))
     }
 
@@ -91,7 +91,7 @@ impl Contexts {
         files::check_owner(&self.folder)?;
         let path = self.path(name, "json");
         match files::read_json::<Record>(&path)? {
-            Some(record) if !is_id(&record.id) => Err(files::failed(&path, "its id is corrupt: log out and in again")),
+            Some(record) if !is_id(&record.id) => Err(files::failed(&path, "its ID is corrupt: log out and log in again")),
             record => Ok(record.map(|record| self.context(name, record))),
         }
     }
@@ -99,7 +99,7 @@ impl Contexts {
     fn unknown(&self, name: &str) -> ConnectError {
         let help = match self.names() {
             none if none.is_empty() => "log in with `moso login HOST`".to_owned(),
-            names => format!("choose among {}", names.join(", ")),
+            names => format!("choose one of {}", names.join(", ")),
         };
         ConnectError::Invalid(format!("there is no context {name:?}: {help}"))
     }
@@ -147,7 +147,7 @@ impl Contexts {
         if let Some(login) = login
             && let Err(why) = login.revoke().await
         {
-            tracing::warn!("the login is forgotten here, but the provider has not ended it: {why}");
+            tracing::warn!("the login was removed locally but could not be revoked at the identity provider: {why}");
         }
         Ok(())
     }
@@ -190,11 +190,11 @@ fn is_id(text: &str) -> bool {
 fn check_name(name: &str) -> Result<()> {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     let why = match name.len() {
-        _ if name == LOCAL => "it stands for the cluster of `moso up`".to_owned(),
+        _ if name == LOCAL => "it is reserved for the cluster started by `moso up`".to_owned(),
         1..=NAME_BYTES_MAX if is_plain => return Ok(()),
         _ => format!("use 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' and '.'"),
     };
-    Err(ConnectError::Invalid(format!("{name:?} cannot be the name of a context (--context): {why}")))
+    Err(ConnectError::Invalid(format!("{name:?} is not a valid context name (--context): {why}")))
 }
 
 impl Context {

@@ -95,8 +95,8 @@ impl Contexts {
         }
         let why = match context.cluster() == cluster && is_there {
             true if target.is_vouched_for => return Ok(None),
-            true => "trusts another authority at this address. Somebody may be posing as the cluster: if its operator \
-                     has replaced the authority, give the new one with --ca or --fingerprint"
+            true => "trusts a different CA for this address. Someone may be impersonating the cluster. If its \
+             operator has replaced the CA, specify the new one with --ca or --fingerprint"
                 .to_owned(),
             false => format!(
                 "is for another cluster, at {}: give this one a name with --context NAME, or run `moso logout {name}`",
@@ -177,19 +177,19 @@ async fn by_provider(target: &Target, Grant { offer, oauth, tokens }: Grant) -> 
             Err(error) => return Err(error),
         }
     }
-    let why = if reasons.is_empty() { "none is a JSON Web Token".to_owned() } else { reasons.join("; ") };
+    let why = if reasons.is_empty() { "none of the tokens is a JSON Web Token".to_owned() } else { reasons.join("; ") };
     Err(ConnectError::Login(format!(
-        "the cluster accepts no token of {}, so its operator must check token_issuers: {why}",
+        "the cluster rejected all tokens from {} (ask its operator to check token_issuers): {why}",
         printable(&offer.issuer)
     )))
 }
 
 /// `refused`: why the cluster has refused the provider's other token.
 fn warn_of_no_groups(claim: &str, refused: &[String]) {
-    let other = refused.first().map(|why| format!(" (the cluster refuses the {why})")).unwrap_or_default();
+    let other = refused.first().map(|why| format!(" (the cluster rejected the {why})")).unwrap_or_default();
     tracing::warn!(
-        "the token has no claim {claim:?}, so you have no groups and none of their roles{other}. If you should, the \
-         operator must check the client's scopes at the provider, and groups_claim and audience in token_issuers"
+        "the token has no claim {claim:?}, so you have no groups or group roles{other}. If this is unexpected, \
+         ask the operator to check the client's scopes at the provider, and groups_claim and audience in token_issuers"
     );
 }
 

@@ -23,7 +23,7 @@ pub fn failed(path: &Path, error: impl Display) -> ConnectError {
 pub fn check_owner(folder: &Path) -> Result<()> {
     #[cfg(unix)]
     if folder.metadata().is_ok_and(|found| found.uid() != rustix::process::geteuid().as_raw()) {
-        return Err(failed(folder, "it belongs to another user: set HOME or XDG_CONFIG_HOME to a folder of yours"));
+        return Err(failed(folder, "it belongs to another user: set HOME or XDG_CONFIG_HOME to a directory that you own"));
     }
     Ok(())
 }
@@ -92,7 +92,7 @@ impl Lock {
             Err(TryLockError::WouldBlock) => Ok(None),
             // Some shared file systems have no locks. One command at a time still works there.
             Err(TryLockError::Error(error)) => {
-                tracing::debug!(%error, path = %path.display(), "going on without a lock");
+                tracing::debug!(%error, path = %path.display(), "continuing without a lock");
                 Ok(Some(Lock(file)))
             }
         }
@@ -104,7 +104,7 @@ impl Lock {
             match Lock::try_take(path)? {
                 Some(lock) => return Ok(lock),
                 None if started.elapsed() < wait => tokio::time::sleep(LOCK_POLL).await,
-                None => return Err(failed(path, format!("another process has held it for {wait:?}; is one stopped?"))),
+                None => return Err(failed(path, format!("another process has held this lock for {wait:?}; check for a suspended moso process"))),
             }
         }
     }

@@ -33,7 +33,8 @@ impl FromStr for Fingerprint {
             .filter(|digits| digits.len() == 64)
             .map(|digits| std::array::from_fn(|at| (digits[2 * at] * 16 + digits[2 * at + 1]) as u8));
         bytes.map(Fingerprint).ok_or_else(|| {
-            "expected 64 hexadecimal digits, as from `openssl x509 -in ca.pem -noout -fingerprint -sha256`".to_owned()
+            "expected 64 hexadecimal digits, as printed by `openssl x509 -in ca.pem -noout -fingerprint \
+             -sha256`".to_owned()
         })
     }
 }

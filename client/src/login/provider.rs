@@ -133,7 +133,7 @@ impl Provider {
         };
         let document: Document = parse(send(oauth.request(Method::GET, &url)?).await?)?;
         if document.issuer != oauth.issuer {
-            return Err(Failure::Unavailable(format!("{url} belongs to {}", document.issuer)));
+            return Err(Failure::Unavailable(format!("{url} reports a different issuer: {}", document.issuer)));
         }
         // Dex offers both ways, but knows only this one in the device flow.
         let mut ways = document.token_endpoint_auth_methods_supported.iter().flatten();

@@ -94,7 +94,7 @@ impl Stored {
                     return token;
                 }
                 // It need not give another ID token (OpenID Connect Core, 12.2).
-                ("the provider gave no new token of the kind that the cluster accepts".to_owned(), true)
+                ("the provider did not return a new token of the type that the cluster accepts".to_owned(), true)
             }
             // Some providers quote the token.
             Err(why) => (why.to_string().replace(fields[1].1, "…"), ENDED.iter().any(|word| why.is(word))),
@@ -157,12 +157,12 @@ impl Renewal {
         self.renew(Reason::Refusal).await.map_err(|error| refused(format!("cannot renew the token: {error}")))?;
         match Renewal::stored(&self.context).ok().flatten() {
             Some(Stored { failed: Some((_, why)), refresh_token: None, .. }) => {
-                Err(refused(format!("the login of context {name} has ended: {why}")))
+                Err(refused(format!("the login for context {name} is no longer valid: {why}")))
             }
             Some(Stored { failed: Some((_, why)), .. }) => Err(Error::Unavailable {
                 code: Code::Unavailable,
                 message: format!(
-                    "the token of context {name} cannot be renewed: {why}; if that lasts, run `moso login`"
+                    "the token of context {name} cannot be renewed: {why}; if this persists, run `moso login`"
                 ),
                 retry_after: Some(TICK),
             }),

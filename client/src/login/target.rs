@@ -43,7 +43,7 @@ pub fn node_address(typed: &str) -> std::result::Result<String, String> {
     match (ServerName::try_from(host), port) {
         (Ok(_), Some(port)) if host.contains(':') => Ok(format!("[{host}]:{port}")),
         (Ok(_), Some(port)) => Ok(format!("{host}:{port}")),
-        _ => Err(format!("expected a node's host, such as moso1.example or moso1.example:{PORT}")),
+        _ => Err(format!("expected a node's hostname, such as moso1.example or moso1.example:{PORT}")),
     }
 }
 
@@ -100,7 +100,7 @@ impl Target {
         let found = Target::inspect(addresses).await?;
         if found.fingerprint() != fingerprint {
             return Err(ConnectError::Login(format!(
-                "the authority of {} has the fingerprint {}, not {fingerprint}: check the address, and ask the \
+                "the CA of {} has the fingerprint {}, not {fingerprint}: check the address, and ask the \
                  cluster's operator. No credentials were sent",
                 found.target.addresses.join(", "),
                 found.fingerprint()
@@ -117,7 +117,8 @@ impl Target {
         let config = tls::builder().dangerous().with_custom_certificate_verifier(Arc::new(Anybody));
         let (address, claimed) = ask(&addresses, &Tls::fixed(config.with_no_client_auth())).await?;
         let mut error = ConnectError::Login(format!(
-            "{address} does not show its authority, perhaps because it runs an older version: give it with --ca FILE"
+            "{address} did not send its CA certificate, perhaps because it runs an older version: specify the \
+             certificate with --ca FILE"
         ));
         for authority in claimed.iter().flat_map(authorities_of) {
             let verified = verifying(std::slice::from_ref(&authority))?;
@@ -155,7 +156,7 @@ impl Target {
         let found = match (name, all) {
             (_, []) => {
                 return Err(ConnectError::Invalid(
-                    "the cluster names no provider to log in with: give the token that its operator made for you with \
+                    "the cluster has no identity provider configured: specify a token from its operator with \
                      --token-file FILE, or a certificate with --cert and --key"
                         .into(),
                 ));
@@ -165,7 +166,7 @@ impl Target {
             (Some(name), _) => all.iter().find(|provider| provider.name.eq_ignore_ascii_case(name)),
         };
         let names: Vec<String> = all.iter().map(|provider| printable(&provider.name)).collect();
-        let choose = || ConnectError::Invalid(format!("choose with --provider among {}", names.join(", ")));
+        let choose = || ConnectError::Invalid(format!("use --provider to choose one of {}", names.join(", ")));
         Ok(Provider::new(found.ok_or_else(choose)?.clone()))
     }
 }
@@ -209,7 +210,7 @@ fn verifying(authorities: &[Authority]) -> Result<Tls> {
 async fn ask(addresses: &[String], tls: &Tls) -> Result<(String, Option<LoginOffer>)> {
     let (started, mut backoff) = (Instant::now(), Backoff::new());
     loop {
-        let (mut older, mut refused, mut reason) = (None, None, "no address is given".to_owned());
+        let (mut older, mut refused, mut reason) = (None, None, "no address was specified".to_owned());
         for address in addresses {
             match tokio::time::timeout(ANSWER_TIME, ask_node(address, tls)).await {
                 Ok(Ok(Some(offer))) => return Ok((address.clone(), Some(offer))),
@@ -252,9 +253,9 @@ fn explain(error: &std::io::Error) -> NoOffer {
     use rustls::CertificateError::{BadSignature, UnknownIssuer};
     use rustls::Error::{InvalidCertificate, InvalidMessage};
     let help = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(InvalidCertificate(UnknownIssuer | BadSignature)) => "another authority has signed its certificate",
-        Some(InvalidCertificate(_)) => "use a host that its certificate names, and check this machine's clock",
-        Some(InvalidMessage(_)) => "it speaks no TLS. A cluster without certificates needs no login, only --connect",
+        Some(InvalidCertificate(UnknownIssuer | BadSignature)) => "its certificate was signed by a different CA",
+        Some(InvalidCertificate(_)) => "use a hostname listed in the node's certificate, and check this machine's clock",
+        Some(InvalidMessage(_)) => "the node does not use TLS. For a cluster without certificates, use --connect instead of logging in",
         _ if error.kind() == ErrorKind::InvalidData => "is this the port of a node's API?",
         _ => return NoOffer::Later(error.to_string()),
     };

@@ -100,7 +100,7 @@ pub(crate) struct Connector {
 impl Pool {
     pub fn new(addresses: Vec<String>, discover: bool, lines: Connector) -> Result<Self> {
         if addresses.is_empty() || addresses.len() > NODES_MAX {
-            return Err(Error::invalid(format!("give 1 to {NODES_MAX} node addresses")));
+            return Err(Error::invalid(format!("specify 1 to {NODES_MAX} node addresses")));
         }
         // Workers that start alike make the same calls, so with a fixed start they would all choose the same node.
         let mut state = State { turn: rand::random::<u32>() as usize, ..State::default() };

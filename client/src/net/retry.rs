@@ -240,7 +240,7 @@ impl Client {
                 Ok(Err(status)) => Failure::of(&status, &address),
                 Err(_) => Failure::Transport(format!("no answer within {deadline:?}")),
             };
-            tracing::debug!(node = %address, ?failure, "an attempt of a call failed");
+            tracing::debug!(node = %address, ?failure, "a request attempt failed");
             tries.after(failure, &address).await?;
         }
     }

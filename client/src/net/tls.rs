@@ -93,7 +93,7 @@ impl<T: Clone> Following<T> {
                 match make() {
                     Ok(value) => state.2 = value,
                     Err(error) => {
-                        tracing::warn!(%error, "cannot use a changed file; the previous version stays in use")
+                        tracing::warn!(%error, "cannot reload a changed file; the previous version stays in use")
                     }
                 }
             }
@@ -202,7 +202,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> 
 fn certificates_in(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let list: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let list = list.map_err(|error| wrong(path, error))?;
-    if list.is_empty() { Err(wrong(path, "it contains no certificate in PEM")) } else { Ok(list) }
+    if list.is_empty() { Err(wrong(path, "it contains no certificate in PEM format")) } else { Ok(list) }
 }
 
 pub(crate) fn identity(cert: &Path, key: &Path) -> Result<Identity> {
@@ -211,7 +211,7 @@ pub(crate) fn identity(cert: &Path, key: &Path) -> Result<Identity> {
     // One file with both is read once, because it may be replaced meanwhile.
     let pem = if key == cert { pem } else { read_pem(key)? };
     let private = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
-        pem::Error::NoItemsFound => wrong(key, "it contains no private key in PEM without a password"),
+        pem::Error::NoItemsFound => wrong(key, "it contains no unencrypted private key in PEM format"),
         error => wrong(key, error),
     });
     Ok((chain, private?))

@@ -16,7 +16,7 @@ pub(super) fn shared() -> Result<Handle> {
     let built = Builder::new_multi_thread().worker_threads(1).thread_name("moso-heartbeats").enable_all().build();
     let runtime = built.map_err(|error| Error::Unavailable {
         code: Code::Busy,
-        message: format!("cannot start the worker's thread for heartbeats: {error}"),
+        message: format!("cannot start the worker's heartbeat thread: {error}"),
         retry_after: None,
     })?;
     Ok(known.insert((pid, Box::leak(Box::new(runtime)))).1.handle().clone())

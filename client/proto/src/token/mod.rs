@@ -156,7 +156,7 @@ pub fn claimed_issuer(token: &str) -> Result<String, TokenError> {
     }
     let parts = Parts::of(short(token)?)?;
     let claims: Issuer =
-        serde_json::from_slice(&parts.claims).map_err(|_| TokenError::Malformed("it names no issuer".to_owned()))?;
+        serde_json::from_slice(&parts.claims).map_err(|_| TokenError::Malformed("it does not specify an issuer".to_owned()))?;
     Ok(claims.iss)
 }
 
@@ -217,7 +217,7 @@ pub fn verify<C: serde::de::DeserializeOwned>(token: &str, expected: &Expected<'
     let named = ALGORITHMS.iter().find(|known| known.0 == header.alg).map(|known| known.1);
     let algorithm = named.filter(|algorithm| expected.algorithms.contains(algorithm)).ok_or(TokenError::Algorithm)?;
     if header.crit.is_some() {
-        return Err(TokenError::Malformed("it requires extensions that are unknown here".to_owned()));
+        return Err(TokenError::Malformed("it requires unsupported extensions".to_owned()));
     }
     let unknown = || TokenError::Key(header.kid.chars().take(64).collect());
     let key = expected.keys.find(&header.kid).ok_or_else(unknown)?;

@@ -133,7 +133,7 @@ impl PrivateKey {
             PrivateKey::Ed(pair) => pair.sign(signed.as_bytes()).as_ref().to_vec(),
             PrivateKey::Ec(pair) => {
                 let signature = pair.sign(&SystemRandom::new(), signed.as_bytes());
-                let failed = |_| TokenError::KeyFile("the system provides no random numbers".to_owned());
+                let failed = |_| TokenError::KeyFile("cannot get random numbers from the operating system".to_owned());
                 signature.map_err(failed)?.as_ref().to_vec()
             }
         };

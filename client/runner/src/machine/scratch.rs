@@ -87,10 +87,10 @@ pub fn on_disk(directory: PathBuf) -> PathBuf {
     let mut others = [PathBuf::from("/var/tmp")].into_iter().chain(std::env::current_dir());
     let other = others.find(|other| !is_in_memory(other) && Scratches::new(other.clone()).check().is_ok());
     let consequence = other.as_ref().map_or_else(
-        || "files of jobs count towards the worker's memory limit".to_owned(),
+        || "files written by jobs count towards the worker's memory limit".to_owned(),
         |other| format!("jobs use {} instead", other.display()),
     );
-    tracing::warn!("{} is a tmpfs, so {consequence}; --scratch chooses another directory", directory.display());
+    tracing::warn!("{} is a tmpfs, so {consequence}; use --scratch to choose another directory", directory.display());
     other.unwrap_or(directory)
 }
 

@@ -118,7 +118,7 @@ fn tell(pipe: &Pipe, what: impl Display) {
     if let Some(open) = &mut *pipe
         && let Err(error) = open.write_all(format!("{what}\n").as_bytes())
     {
-        tracing::warn!(%error, "jobs will not end if this worker is killed");
+        tracing::warn!(%error, "jobs will keep running if this worker is killed");
         *pipe = None;
     }
 }

@@ -43,7 +43,8 @@ impl Memory {
     pub fn check_space(&self) -> Result<(), String> {
         match self.cgroups.as_ref().and_then(Cgroups::tmpfs_kib) {
             Some((kib, limit_kib)) if kib > limit_kib * TMPFS_PERCENT_MAX / 100 => Err(format!(
-                "files that jobs wrote to /dev/shm or another tmpfs take {} of the {} MiB for jobs: delete them",
+                "files that jobs wrote to /dev/shm or another tmpfs use {} of the {} MiB available for jobs: \
+                 delete them",
                 kib >> 10,
                 limit_kib >> 10
             )),
@@ -117,7 +118,7 @@ impl Watch<'_> {
         let Some(cgroups) = self.all.cgroups.as_ref().filter(is_needed) else { return };
         let group = match cgroups.create(first, u64::from(self.limit_mib) << 10, self.guard) {
             Ok(group) => self.cgroup.insert(group),
-            Err(error) => return tracing::debug!(%error, "a job runs without a control group"),
+            Err(error) => return tracing::debug!(%error, "a job is running without a cgroup"),
         };
         let mut moved = BTreeSet::new();
         for _ in 0..SEARCHES_MAX {

@@ -106,7 +106,7 @@ impl<'a> Rest<'a> {
         let pause = self.next.map_or(LOOK_FIRST, |(_, pause)| LOOK_MAX.min(pause * 2));
         self.next = Some((now + pause, pause));
         self.measure();
-        (self.on_wait)(Some(&format!("the command has ended, and the job waits for {}", self.names())));
+        (self.on_wait)(Some(&format!("the command has exited, but the job is still waiting for {}", self.names())));
         if self.span.began.elapsed() < self.idle_max {
             return false;
         }
@@ -126,7 +126,7 @@ impl<'a> Rest<'a> {
             if let Some(code) = orphans::exit_code(pid).filter(|code| !HARMLESS.contains(code) && !self.is_cut()) {
                 let is_cut = self.has_written || self.list_files() != self.files;
                 self.trouble =
-                    Some((format!("{name} failed with the code {code} after the command had ended"), is_cut));
+                    Some((format!("{name} failed with exit code {code} after the command had ended"), is_cut));
             }
         }
     }
@@ -169,7 +169,7 @@ impl<'a> Rest<'a> {
     /// Notes that the processes are about to be killed.
     pub fn give_up(&mut self) {
         if !self.others.is_empty() && !self.is_cut() {
-            let advice = "let the command wait for what it starts, or end it";
+            let advice = "make the command wait for its background processes or stop them";
             self.trouble = Some((
                 format!("{} outlived the command, and was killed: {advice}", self.names()),
                 self.writes_output(),

@@ -35,7 +35,7 @@ impl Python {
         for program in if named.is_empty() { usual.collect() } else { named.to_vec() } {
             let is_new = |python: Python| match found.iter().find(|other| other.version == python.version) {
                 Some(other) => Err(format!(
-                    "{program} is Python {}, like {}: name one of each version",
+                    "{program} is Python {}, the same version as {}: specify only one interpreter per version",
                     other.version, other.program
                 )),
                 None => Ok(python),
@@ -57,7 +57,7 @@ impl Python {
         let last = output.lines().next_back().unwrap_or_default();
         let (version, path) = last.split_once(' ').filter(|_| ended.exit_code == 0).ok_or_else(|| {
             format!(
-                "{program} cannot run calls ({}: {last}): they need Python with the package cloudpickle",
+                "{program} cannot run function calls ({}: {last}): Python with the cloudpickle package is required",
                 ended.exit()
             )
         })?;

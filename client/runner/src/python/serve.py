@@ -120,7 +120,7 @@ class Script(types.ModuleType):
                 if isinstance(value, (types.FunctionType, type)) and (value.__module__, value.__qualname__) == ("__main__", name):
                     setattr(self, name, value)
                     return value
-        raise AttributeError(f"only what a call uses travels with it, and {name!r} of the script has not")
+        raise AttributeError(f"{name!r} was not sent to the worker: only the parts of the script that the function uses are sent")
 
 
 def call(function: bytes, arguments: bytes) -> bytes:
@@ -140,8 +140,8 @@ def value_of(run: Callable[..., object], given: Any) -> bytes:
     else:
         value = b"V" + dumps(run(*given[0], **given[1]))
     if len(value) > LIMIT:
-        advice = "write it to a file, and return the file's name"
-        raise ValueError(f"the return value has {len(value)} bytes, the limit is {LIMIT}: {advice}")
+        advice = "write it to a file and return the file name"
+        raise ValueError(f"the return value is {len(value)} bytes, but the limit is {LIMIT}: {advice}")
     return value
 
 

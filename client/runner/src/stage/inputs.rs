@@ -98,7 +98,8 @@ impl Inputs {
         let shared = if self.must_stay && !self.shared.is_empty() { self.shared.clone() } else { return Ok(()) };
         blocking(move || match shared.iter().find(|(path, then)| fs::metadata(path).is_ok_and(|now| version(&now) != *then)) {
             Some((path, _)) => Err(Error::Refused(format!(
-                "the input {path} was changed while the job ran: retry once it is complete, or let the job change a copy"
+                "the input {path} was changed while the job ran: retry once the file is fully written, or have \
+                 the job modify a copy"
             ))),
             None => Ok(()),
         })
@@ -111,10 +112,10 @@ fn check(file: &Input, name: &str, bytes: Option<u64>, since: &str) -> Result<Me
     let now = fs::metadata(&file.path).map_err(|error| Error::io(format!("cannot read the input {name}"), error))?;
     match bytes.filter(|bytes| *bytes != now.len()) {
         Some(bytes) => {
-            Err(Error::Refused(format!("the input {name} had {bytes} bytes {since}, and has {}", now.len())))
+            Err(Error::Refused(format!("the input {name} had {bytes} bytes {since}, but now has {}", now.len())))
         }
         None if file.was_written(&now) => {
-            Err(Error::Refused(format!("the input {name} has another time of modification than it had {since}")))
+            Err(Error::Refused(format!("the input {name} has a different modification time than it had {since}")))
         }
         // A command such as `cat a b | sort` would succeed without it.
         None => fs::File::open(&file.path)

@@ -248,7 +248,7 @@ impl<'a> Stage<'a> {
     /// Call this if the job's process has run, but has not succeeded. Says which folders are kept, and why.
     pub fn rescue(&self) -> Option<String> {
         let (gone, kept) = rescue::keep(&self.folders).pop()?;
-        note(&format!("the input {} is gone, so what the job wrote is kept", gone.display()), kept)
+        note(&format!("the input {} is gone, so the files that the job wrote were kept", gone.display()), kept)
     }
 
     /// Lets the job run in a copy of the files that were sent along, or of what the build has made of them.
@@ -283,8 +283,8 @@ impl<'a> Stage<'a> {
             // Outputs for different servers may have the same name.
             None => create(own.join(format!("out/{}", self.outputs.len()))),
             Some(folder) if !folder.is_dir() => {
-                let text = format!("the folder {} for outputs is not there", target.folder);
-                Err(Error::Refused(text + ": this machine may lack a file system"))
+                let text = format!("the output directory {} does not exist", target.folder);
+                Err(Error::Refused(text + ": its file system may not be mounted on this machine"))
             }
             Some(folder) => {
                 let folder = folder.join(HIDDEN).join(own.file_name().unwrap_or_default());
@@ -327,7 +327,7 @@ impl<'a> Stage<'a> {
             published.notes.extend(note("hidden and special files beside the output were not kept", dropped));
             if let Some((folder, sent)) = self.sent.clone() {
                 let made = blocking(move || Ok(all_in(&folder, &sent, false))).await?;
-                published.notes.extend(note("these files in the job's folder are no outputs, and were not kept", made));
+                published.notes.extend(note("these files in the job's directory are not declared as outputs and were not kept", made));
             }
             Ok(published)
         };
@@ -448,5 +448,5 @@ fn cannot(verb: &str, path: &Path, error: io::Error) -> Error {
 }
 
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Error::io("work on files was cut off", error.into()))?
+    tokio::task::spawn_blocking(work).await.map_err(|error| Error::io("a file operation was interrupted", error.into()))?
 }

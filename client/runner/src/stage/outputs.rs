@@ -75,11 +75,11 @@ pub fn check_written(outputs: &[Output]) -> std::result::Result<(), String> {
     let others = fs::read_dir(written.parent().unwrap_or(written)).into_iter().flatten().flatten();
     let others = others.filter(|entry| outputs.iter().all(|output| entry.file_name() != *output.name));
     let instead = match written.symlink_metadata() {
-        Ok(_) => Some("it is a pipe, a socket, a device or a link to nothing".into()),
+        Ok(_) => Some("it is a pipe, a socket, a device or a broken symlink".into()),
         Err(_) => super::note("it wrote", others.map(|entry| entry.file_name().into())),
     };
     let instead = instead.map(|instead| format!("; {instead}")).unwrap_or_default();
-    Err(format!("the command succeeded, but did not write {{output{label}}}, {}{instead}", written.display()))
+    Err(format!("the command succeeded, but did not write {{output{label}}} ({}){instead}", written.display()))
 }
 
 /// Returns what was published, and the names of what was not. `own`: the folders that are deleted with the job.
@@ -132,7 +132,7 @@ fn with_those_beside(asked: Vec<Output>, inputs: &[Input], own: &[PathBuf]) -> R
     let (mut all, mut dropped, mut seen) = (asked.clone(), Vec::new(), BTreeSet::new());
     for (at, output) in asked.iter().enumerate().filter(|(_, output)| seen.insert(real(output))) {
         let (folder, has_inputs) = (real(output), LazyCell::new(|| has_inputs(output, inputs)));
-        let failed = |error| cannot("publish what is in", &folder, error);
+        let failed = |error| cannot("publish the contents of", &folder, error);
         if output.path().is_some() {
             links::make_movable(&folder, own).map_err(failed)?;
         }
@@ -159,8 +159,8 @@ fn with_those_beside(asked: Vec<Output>, inputs: &[Input], own: &[PathBuf]) -> R
         (all.len() - asked.len(), all.iter().map(|output| output.file().to_string().len()).sum::<usize>());
     if beside > BESIDE_MAX || bytes > PATHS_BYTES_MAX {
         return Err(Error::Refused(format!(
-            "the job wrote {beside} files beside {{output}}, with {bytes} bytes in their paths, and the maximum is \
-             {BESIDE_MAX} with {PATHS_BYTES_MAX}: make {{output}} a folder, and write them there"
+            "the job wrote {beside} files beside {{output}} whose paths total {bytes} bytes, but the limits are \
+             {BESIDE_MAX} files and {PATHS_BYTES_MAX} bytes: create {{output}} as a directory and write them there"
         )));
     }
     Ok((all, dropped))
@@ -179,7 +179,7 @@ fn seal(output: &Output) -> Result<()> {
         Some(_) => sync(&output.written).map_err(|error| cannot("write", &output.written, error)),
         None if output.written.is_file() => Ok(()),
         None => Err(Error::Refused(format!(
-            "{} can only be a file, but the command wrote a folder: pack it, as with tar",
+            "{} must be a file, but the command wrote a directory: archive it, for example with tar",
             output.file()
         ))),
     }

@@ -74,7 +74,7 @@ impl Copy {
         }
         let copied = self.thread.is_finished().then(|| self.thread.join().ok()).flatten();
         let copied =
-            copied.unwrap_or_else(|| Err(io::Error::other("a process that the job has left still writes to it")));
+            copied.unwrap_or_else(|| Err(io::Error::other("a process left behind by the job is still writing to it")));
         let copied = copied.map_err(|error| cannot("write", &self.path, error));
         (end_of(self.to.file()).unwrap_or_default(), copied.and(self.to.close()))
     }

@@ -32,7 +32,7 @@ impl Run {
     /// The worker renews its leases before it moves. The other nodes may be slow to accept it, because all workers of
     /// this node arrive at once, and in a rolling restart it may have to move again.
     pub(super) fn on_dismissal(&mut self, now: Instant) {
-        tracing::info!(node = self.session.node(), "the node asks this worker to move to another");
+        tracing::info!(node = self.session.node(), "the node asked this worker to switch to another node");
         self.heartbeat_at = now;
         self.move_at.get_or_insert(if self.held.is_empty() { now } else { now + LAST_HEARTBEAT_TIMEOUT });
     }
@@ -41,7 +41,7 @@ impl Run {
         if self.move_at.is_some_and(|at| at <= now) {
             self.reconnect(now);
         } else if self.connecting.is_none() && self.doubt.leave_at().is_some_and(|at| at <= now) {
-            tracing::warn!(node = self.session.node(), "the node does not confirm heartbeats; trying another");
+            tracing::warn!(node = self.session.node(), "the node is not acknowledging heartbeats; trying another node");
             self.worker.client.pool().leave(self.session.node(), now);
             self.reconnect(now);
         }
@@ -75,7 +75,7 @@ impl Run {
         self.is_time_up |= why == Leaving::TimeIsUp;
         if why == Leaving::CutOff {
             let addresses = self.session.node().to_owned();
-            let unheard = Error::Unreachable { addresses, reason: "it does not answer, or records no results".into() };
+            let unheard = Error::Unreachable { addresses, reason: "the node is not responding or is not recording results".into() };
             self.failure.get_or_insert(self.unreached.take().unwrap_or(unheard));
             self.has_given_up = true;
         }
