@@ -74,7 +74,7 @@ async fn in_time(request: Request, next: Next) -> Response {
     let path = request.uri().path();
     let is_file = path.contains("/file_server/") || path.starts_with("/cache/");
     let time = if is_file { UPLOAD_TIME } else { CALL_TIME };
-    let late = |_| text(StatusCode::SERVICE_UNAVAILABLE, format!("ERROR : no answer within {time:?}"));
+    let late = |_| text(StatusCode::SERVICE_UNAVAILABLE, format!("ERROR : the request timed out after {time:?}"));
     tokio::time::timeout(time, next.run(request)).await.unwrap_or_else(late)
 }
 
@@ -127,7 +127,7 @@ async fn auth_config(State(service): State<Arc<PandaService>>, Path(file): Path<
 }
 
 async fn missing() -> Response {
-    text(StatusCode::NOT_FOUND, "ERROR : there is nothing at this address")
+    text(StatusCode::NOT_FOUND, "ERROR : URL not found")
 }
 
 /// Deletes what has expired, fetches files that this node lacks, and registers outputs, until `stopping`. Runs on every

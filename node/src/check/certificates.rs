@@ -54,7 +54,7 @@ pub(super) fn read(key: &str, path: &Path) -> Result<Chain, String> {
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     PrivateKeyDer::from_pem_slice(&read_pem("tls_key", path)?)
-        .map_err(|_| about("tls_key", path, "it contains no private key in PEM format without a password"))
+        .map_err(|_| about("tls_key", path, "it contains no private key in unencrypted PEM format"))
 }
 
 fn read_pem(key: &str, path: &Path) -> Result<Vec<u8>, String> {
@@ -83,8 +83,8 @@ fn check_host(config: &Config, own: &CertificateDer<'_>) -> Result<(), String> {
     let host = host.trim_matches(['[', ']']);
     match (EndEntityCert::try_from(own), ServerName::try_from(host)) {
         (Ok(own), Ok(name)) if own.verify_is_valid_for_subject_name(&name).is_err() => Err(format!(
-            "it does not name the host {host} of this node's api address, so clients refuse it there: create one with \
-             `moso ca node --host {host}`"
+            "it is not valid for {host}, the host in this node's api address, so clients will reject it: create a \
+             new certificate with `moso ca node --host {host}`"
         )),
         _ => Ok(()),
     }
@@ -105,9 +105,9 @@ fn check_authority(config: &Config, chain: &Chain, authorities: Chain) -> Result
             Err(format!("it is valid only from {}: check this machine's clock", date(not_before)))
         }
         Err(Error::UnknownIssuer | Error::InvalidSignatureForPublicKey) => {
-            Err(format!("no authority in tls_ca = {} has signed it", config.tls_ca.display()))
+            Err(format!("it is not signed by any CA in tls_ca = {}", config.tls_ca.display()))
         }
-        Err(error) => Err(format!("other nodes and clients refuse it: {error}")),
+        Err(error) => Err(format!("other nodes and clients will reject it: {error}")),
     }
 }
 

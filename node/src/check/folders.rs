@@ -23,11 +23,11 @@ pub(super) fn check(config: &Config, found: &mut Problems) {
     if let Some(history) = given(&config.history) {
         found.take(check_writable("history", history));
         if history.to_string_lossy().contains("://") {
-            let text = "must be a folder: `moso history --copy` brings its jobs to a bucket";
+            let text = "must be a directory: use `moso history --copy` to copy the history to a bucket";
             found.take::<()>(Err(about("history", history, text)));
         }
         if given(&config.data).is_some_and(|data| history.starts_with(data)) {
-            let text = "it is inside the data folder, which only the node's account can enter: move it elsewhere";
+            let text = "it is inside the data directory, which only the node's account can access: move it elsewhere";
             found.warning(about("history", history, text));
         }
     }
@@ -37,7 +37,7 @@ pub(super) fn check(config: &Config, found: &mut Problems) {
 fn check_writable(key: &str, path: &Path) -> Result<(), String> {
     let nearest = path.ancestors().find(|above| above.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
     let why = match access(nearest, AccessFlags::W_OK | AccessFlags::X_OK) {
-        _ if !nearest.is_dir() => "is not a folder".to_owned(),
+        _ if !nearest.is_dir() => "is not a directory".to_owned(),
         Ok(()) => return Ok(()),
         Err(errno) => format!("cannot be written by this account: {}", errno.desc()),
     };
@@ -59,7 +59,7 @@ fn check_data(config: &Config, found: &mut Problems) {
     }
     let is_open = |path: &Path| fs::metadata(path).is_ok_and(|found| found.mode() & NOT_OWNER != 0);
     if is_open(data) && parts.iter().any(|part| is_open(part)) {
-        let text = "other accounts can read jobs in it, until the node starts again: run `chmod 700` on it";
+        let text = "other accounts can read the job data in it until the node is restarted: run `chmod 700` on it";
         found.warning(about("data", data, text));
     }
 }
@@ -87,7 +87,7 @@ pub(super) fn check_secrets(config: &Config, config_file: Option<&Path>, found: 
             ));
         }
         if let Some(owner) = owner.as_ref().filter(|owner| !may_read(owner, &file)) {
-            let text = format!("user {}, who owns the data folder, may not be able to read it", owner.uid());
+            let text = format!("user {}, who owns the data directory, may not be able to read it", owner.uid());
             found.warning(about(key, path, format!("{text}: check its owner, group and mode")));
         }
     }

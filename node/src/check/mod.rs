@@ -60,7 +60,7 @@ fn check_ports(config: &Config, found: &mut Problems) {
         let meets =
             |other: &SocketAddr| one.ip() == other.ip() || is_everywhere(one, other) || is_everywhere(other, one);
         if let Some((first, _)) = given[..at].iter().find(|(_, other)| other.port() == one.port() && meets(other)) {
-            found.mistake(format!("{key} = {one}: {first} has this port already: give each its own"));
+            found.mistake(format!("{key} = {one}: this port is already used by {first}: choose a different port"));
         }
     }
 }

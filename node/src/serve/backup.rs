@@ -84,7 +84,7 @@ impl BackupsApi {
         let shard = self.source.led_here(shard)?;
         let permit = self.permits.clone().try_acquire_owned().map_err(|_| Fault {
             retry_after_ms: 2_000,
-            ..Fault::new(Code::Busy, format!("this node already makes {BACKUPS_MAX} snapshots for backups"))
+            ..Fault::new(Code::Busy, format!("this node is already creating {BACKUPS_MAX} backup snapshots"))
         })?;
         let store = self.source.confirmed(shard).await?;
         let dir = store::outgoing_dir(&self.source.data).join(format!("backup-{shard}-{:016x}", rand::random::<u64>()));
@@ -261,7 +261,7 @@ async fn give(send: &Parts, part: Part) -> Result<(), Fault> {
     let part = v1::BackupPart { part: Some(part) };
     match tokio::time::timeout(TAKEN_WITHIN, send.send(Ok(part))).await {
         Ok(sent) => sent.map_err(|_| went_away()),
-        Err(_) => Err(Fault::new(Code::Timeout, format!("a part was not taken within {} s", TAKEN_WITHIN.as_secs()))),
+        Err(_) => Err(Fault::new(Code::Timeout, format!("the client did not read the next chunk within {} s", TAKEN_WITHIN.as_secs()))),
     }
 }
 
@@ -272,6 +272,6 @@ fn went_away() -> Fault {
 /// Runs work that waits for the disk.
 async fn on_disk<T: Send + 'static>(f: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Fault> {
     let result = tokio::task::spawn_blocking(f).await;
-    let result = result.map_err(|_| Fault::new(Code::Internal, "a thread of the backup ended: see the node's log"))?;
+    let result = result.map_err(|_| Fault::new(Code::Internal, "a backup thread exited unexpectedly: see the node's log"))?;
     result.map_err(Error::into_fault)
 }

@@ -171,11 +171,11 @@ fn render(state: &HttpState) -> String {
     metrics::gauge!("moso_memory_in_flight_bytes").set(state.gate.memory.in_use_bytes() as f64);
     metrics::gauge!("moso_memory_limit_bytes").set(state.memory_limit_bytes as f64);
     let mut page = state.metrics.render();
-    add(&mut page, "moso_cpu_seconds_total", "CPU time since the start", [(String::new(), own.cpu_us as f64 / 1e6)]);
+    add(&mut page, "moso_cpu_seconds_total", "CPU time since the node started", [(String::new(), own.cpu_us as f64 / 1e6)]);
     add(
         &mut page,
         "moso_written_bytes_total",
-        "written to disk since the start",
+        "bytes written to disk since the node started",
         [(String::new(), own.written_bytes as f64)],
     );
     // Only the leader shows a shard, so that sums over all nodes count it once.
@@ -185,10 +185,10 @@ fn render(state: &HttpState) -> String {
         add(&mut page, name, help, rows);
     };
     of_shards("moso_shard_live_jobs", "jobs that have not ended", |status| status.live);
-    of_shards("moso_shard_ready_jobs", "jobs that wait for a worker", |status| status.ready);
-    of_shards("moso_shard_leased_jobs", "jobs that workers have", |status| status.leased);
+    of_shards("moso_shard_ready_jobs", "jobs waiting for a worker", |status| status.ready);
+    of_shards("moso_shard_leased_jobs", "jobs leased to workers", |status| status.leased);
     of_shards("moso_shard_applied_index", "entries applied by the leader", |status| status.applied);
-    of_shards("moso_shard_lag_entries", "entries missing at the slowest replica", |status| status.lag);
+    of_shards("moso_shard_lag_entries", "log entries by which the slowest replica lags", |status| status.lag);
     of_health(&mut page, &state.info);
     of_queues(&mut page, &state.info.node_state);
     state.info.tls.iter().for_each(|tls| of_certificates(&mut page, tls));
@@ -201,7 +201,7 @@ fn of_health(page: &mut String, info: &ClusterInfo) {
     add(
         page,
         "moso_replicas_stale",
-        "replicas that are relearning lost entries",
+        "replicas that are recovering lost log entries",
         one(health.stale_replicas.len() as f64),
     );
     add(
@@ -214,20 +214,20 @@ fn of_health(page: &mut String, info: &ClusterInfo) {
     add(
         page,
         "moso_peer_connected",
-        "1 if this node is connected to that one",
+        "1 if this node is connected to the peer node",
         info.peers.others().into_iter().map(link),
     );
     let moves = || health.moves.iter().map(|one| (format!("{{shard=\"{}\"}}", one.shard), one));
     add(
         page,
         "moso_move_age_seconds",
-        "time since the move began",
+        "time since the replica move began",
         moves().map(|(shard, one)| (shard, one.age_s as f64)),
     );
     add(
         page,
         "moso_move_stuck",
-        "1 if the move cannot continue",
+        "1 if the replica move cannot continue",
         moves().map(|(shard, one)| (shard, one.is_stuck.into())),
     );
     let age = |at_ms: u64| (String::new(), info.clock.wall_ms().saturating_sub(at_ms) as f64 / 1e3);
@@ -243,7 +243,7 @@ fn of_certificates(page: &mut String, tls: &Tls) {
     let (validity, now_ms) = (tls.validity(), validity::now_ms());
     let rows = [("node", validity.end_ms), ("authority", validity.authority_end_ms)]
         .map(|(which, end_ms)| (format!("{{certificate=\"{which}\"}}"), (end_ms as f64 - now_ms as f64) / 1e3));
-    add(page, "moso_certificate_expiry_seconds", "time until the certificate ends", rows);
+    add(page, "moso_certificate_expiry_seconds", "time until the certificate expires", rows);
 }
 
 /// Adds the waiting and running jobs of the shards led here, by queue and share.
@@ -263,9 +263,9 @@ fn of_queues(page: &mut String, node_state: &NodeState) {
     };
     let queue = |id| meta.queue_by_id(id).filter(|queue| queue.id <= QUEUE_LABELS_MAX).map(|queue| queue.name.clone());
     let share = |id| meta.share_by_id(id).map(|share| share.name.clone());
-    rows("moso_queue_ready_jobs", "jobs that wait for a worker", "queue", ready, &queue);
-    rows("moso_queue_leased_jobs", "jobs that workers have", "queue", usage.queue_leased, &queue);
-    rows("moso_share_leased_cores", "cores of jobs that workers have", "share", usage.share_cores, &share);
+    rows("moso_queue_ready_jobs", "jobs waiting for a worker", "queue", ready, &queue);
+    rows("moso_queue_leased_jobs", "jobs leased to workers", "queue", usage.queue_leased, &queue);
+    rows("moso_share_leased_cores", "cores used by jobs leased to workers", "share", usage.share_cores, &share);
     // Only one node shows them, so that sums count them once.
     let (is_shown, now_ms) = (node_state.leader(0) == Some(node_state.node), node_state.clock.wall_ms());
     let (mut whole, mut machines) = (BTreeMap::new(), BTreeMap::new());
@@ -275,8 +275,8 @@ fn of_queues(page: &mut String, node_state: &NodeState) {
         let counts = if machine.is_empty() { &mut whole } else { &mut machines };
         meta.queue(queue).into_iter().for_each(|queue| *counts.entry(queue.id).or_default() += 1);
     }
-    rows("moso_queue_excluded", "1 if the queue fails jobs that others finish", "queue", whole, &queue);
-    rows("moso_queue_excluded_machines", "machines that fail jobs that others finish", "queue", machines, &queue);
+    rows("moso_queue_excluded", "1 if jobs fail in this queue but succeed in others", "queue", whole, &queue);
+    rows("moso_queue_excluded_machines", "machines on which jobs fail although they succeed elsewhere", "queue", machines, &queue);
 }
 
 /// Adds a metric in Prometheus' text format. The exporter would show a shard forever, also once it has moved, and has

@@ -245,7 +245,7 @@ impl Sandboxes {
             let request = ChunkRequest { hash: *hash, at: incoming.bytes };
             let (size, bytes) = cluster.fetch_chunk(node, &request).await?;
             if size > FILE_BYTES_MAX || (bytes.is_empty() && incoming.bytes < size) {
-                return Err(Fault::new(Code::Internal, format!("node {node} sent no part of the file")));
+                return Err(Fault::new(Code::Internal, format!("node {node} sent no data for the file")));
             }
             incoming = on_disk(move || incoming.write(&bytes).map(|()| incoming).map_err(failed)).await?;
             if incoming.bytes >= size {

@@ -167,7 +167,7 @@ impl Uploads {
             return Ok(None);
         }
         let Some(object) = self.host.object(kind::PANDA_FILE, name).await? else { return Ok(None) };
-        let damaged = |error| Fault::new(Code::Internal, format!("the description of {name:?} is not JSON: {error}"));
+        let damaged = |error| Fault::new(Code::Internal, format!("the metadata of {name:?} is not JSON: {error}"));
         Ok(Some((serde_json::from_str(&object.json).map_err(damaged)?, object.version)))
     }
 
@@ -232,7 +232,7 @@ impl Uploads {
             }
             Content::None => json!({"name": note, "expires_ms": expires_ms}),
             Content::Bytes(_) => {
-                return Err(Fault::new(Code::Unavailable, "this is possible once all nodes are upgraded"));
+                return Err(Fault::new(Code::Unavailable, "this content can be stored only once all nodes are upgraded"));
             }
         };
         self.put_legacy(name, object.as_object().expect("it is one"), None, user).await
@@ -244,7 +244,7 @@ impl Uploads {
         let write = move || {
             let mut file = store.begin()?;
             file.write(&bytes)
-                .map_err(|error| Fault::new(Code::Unavailable, format!("cannot keep the file: {error}")))?;
+                .map_err(|error| Fault::new(Code::Unavailable, format!("cannot store the file: {error}")))?;
             Ok(file)
         };
         self.replicate(on_disk(write).await?).await

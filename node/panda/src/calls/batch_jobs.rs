@@ -117,8 +117,8 @@ impl PandaService {
         }
         match tokio::time::timeout(NOTE_TIME, self.link(asker, leases)).await {
             Ok(Ok(())) => {}
-            Ok(Err(fault)) => tracing::warn!(queue, fault = %fault.message, "cannot note a pilot's batch job"),
-            Err(_) => tracing::warn!(queue, "cannot note a pilot's batch job within {NOTE_TIME:?}"),
+            Ok(Err(fault)) => tracing::warn!(queue, fault = %fault.message, "cannot record a pilot's batch job"),
+            Err(_) => tracing::warn!(queue, "cannot record a pilot's batch job within {NOTE_TIME:?}"),
         }
     }
 

@@ -39,7 +39,8 @@ pub async fn set_user_secrets(service: &PandaService, call: &Call) -> Reply {
     let mut kept = service.object(kind::PANDA_SECRETS, &user).await?.unwrap_or_default().map;
     if !set(&mut kept) {
         return Err(Refusal::new(format!(
-            "cannot store the secret: the maximum for a user is {SECRETS_MAX} secrets and {SECRETS_BYTES_MAX} bytes in all"
+            "cannot store the secret: each user is limited to {SECRETS_MAX} secrets and {SECRETS_BYTES_MAX} bytes \
+             in total"
         )));
     }
     service.change(kind::PANDA_SECRETS, &user, &user, set).await?;

@@ -58,7 +58,7 @@ impl PandaService {
             return Err(Refusal::new("production or pilot role required"));
         }
         if view.ended_ms > 0 {
-            return Err(Refusal::new(format!("job {job} has ended: it is {}", view.state)));
+            return Err(Refusal::new(format!("job {job} has already ended (status: {})", view.state)));
         }
         let now_ms = self.now_ms();
         let name = job.to_string();

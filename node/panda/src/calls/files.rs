@@ -50,7 +50,7 @@ pub struct Uploaded {
 }
 
 fn broken(error: impl Display) -> Refusal {
-    Refusal::new(format!("ERROR : the upload broke off: {error}"))
+    Refusal::new(format!("ERROR : the upload was interrupted: {error}"))
 }
 
 fn too_slow() -> Refusal {
@@ -75,7 +75,7 @@ async fn receive(
         if field.name() == Some("file") {
             let name = field.file_name().unwrap_or_default().rsplit('/').next().unwrap_or_default().to_owned();
             if names::is_own(&name) {
-                return Err(Refusal::new(format!("ERROR : moso gives names like {name} itself: choose another one")));
+                return Err(Refusal::new(format!("ERROR : file names like {name} are reserved by moso: choose another name")));
             }
             return receive_file(service, &name, field, began, is_log).await;
         }
@@ -91,7 +91,8 @@ pub async fn receive_file<E: Display>(
 ) -> Result<Uploaded, Refusal> {
     if !good_name(name) {
         return Err(Refusal::new(format!(
-            "ERROR : the name of a file must have 1 to {NAME_BYTES_MAX} letters, digits, '.', '_', '-', '+', '=' and '@'"
+            "ERROR : a file name must consist of 1 to {NAME_BYTES_MAX} letters, digits, '.', '_', '-', '+', '=' \
+             and '@'"
         )));
     }
     let max = bytes_max(name, is_log);
@@ -122,7 +123,7 @@ pub async fn upload(service: &PandaService, call: &Call, body: Body) -> Reply {
     let (hash, sum) = (hex(&file.hash()), sum_name(&user, file.bytes, checksum));
     // Its shard refuses a name that is taken too, but does not know legacy uploads.
     if service.uploads.stored(&name).await?.is_some_and(|old| old.note != hash && old.user != user) {
-        return Err(Refusal::new(format!("ERROR : another user has a different file {name}")));
+        return Err(Refusal::new(format!("ERROR : another user has already uploaded a different file named {name}")));
     }
     service.uploads.store(Naming::new(&name, &user, &hash), Content::File(file)).await?;
     service.uploads.store(Naming::new(&sum, &user, &name), Content::None).await?;
@@ -150,7 +151,7 @@ pub fn admit<'a>(service: &'a PandaService, headers: &HeaderMap) -> Result<Semap
     if length.is_some_and(|length| length > SOURCES_BYTES_MAX + (1 << 20)) {
         return Err(Refusal::new(format!("ERROR : Upload failure. Exceeded size limit {SOURCES_BYTES_MAX}")));
     }
-    let busy = || Refusal { is_retryable: true, ..Refusal::new("too many uploads at this node: try again later") };
+    let busy = || Refusal { is_retryable: true, ..Refusal::new("too many uploads in progress on this node: try again later") };
     service.uploads.admit().ok_or_else(busy)
 }
 

@@ -32,7 +32,7 @@ fn id(args: &Args) -> Result<&str, Refusal> {
     let id = args.text("harvester_id")?;
     let good = |c: char| c.is_ascii_graphic();
     if id.is_empty() || id.len() > 100 || !id.chars().all(good) {
-        return Err(Refusal::new("Argument error: 'harvester_id' has 1 to 100 printable characters"));
+        return Err(Refusal::new("Argument error: 'harvester_id' must have 1 to 100 printable characters"));
     }
     Ok(id)
 }
@@ -76,7 +76,7 @@ pub async fn update_workers(service: &PandaService, call: &Call) -> Reply {
     let workers = call.args.list("workers")?;
     if workers.len() > WORKERS_MAX {
         return Err(Refusal::new(format!(
-            "Argument error: 'workers' has {} items, at most {WORKERS_MAX}",
+            "Argument error: 'workers' has {} items, but the limit is {WORKERS_MAX}",
             workers.len()
         )));
     }
@@ -104,7 +104,7 @@ pub async fn report_worker_statistics(service: &PandaService, call: &Call) -> Re
         )));
     }
     let figures: Map<String, Value> = serde_json::from_str(text)
-        .map_err(|error| Refusal::new(format!("Type error: 'statistics' must be JSON of an object: {error}")))?;
+        .map_err(|error| Refusal::new(format!("Type error: 'statistics' must be a JSON object: {error}")))?;
     // The number of the queue's new workers depends on them.
     if !call.caller.may_work(&queue) {
         return Err(Refusal::new(format!(
@@ -125,7 +125,7 @@ pub async fn report_worker_statistics(service: &PandaService, call: &Call) -> Re
     };
     match service.change(kind::PANDA_HARVESTER, id, id, set).await? {
         true => Ok(Done::says("OK")),
-        false => Err(Refusal::new(format!("{id} has statistics of {QUEUES_MAX} queues, which is the maximum"))),
+        false => Err(Refusal::new(format!("{id} already has statistics for {QUEUES_MAX} queues, which is the maximum"))),
     }
 }
 
@@ -269,7 +269,7 @@ pub async fn add_sweep_command(service: &PandaService, call: &Call) -> Reply {
         count += u32::from(service.change(kind::PANDA_HARVESTER, &id, &call.caller.user, add).await?);
     }
     match count {
-        0 => Err(Refusal::new(format!("no Harvester has reported statistics of {queue}"))),
+        0 => Err(Refusal::new(format!("no Harvester has reported statistics for {queue}"))),
         _ => Ok(Done::says(format!("sent to {count} Harvesters"))),
     }
 }

@@ -101,7 +101,7 @@ fn job((common, spec): (&Common, &Spec)) -> v1::JobSpec {
 fn specs(call: &Call) -> Result<Vec<Spec>, Refusal> {
     let list: Vec<Value> = match call.args.get("jobs") {
         Some(Value::String(text)) => serde_json::from_str(text)
-            .map_err(|error| Refusal::new(format!("Type error: 'jobs' must be JSON of a list: {error}")))?,
+            .map_err(|error| Refusal::new(format!("Type error: 'jobs' must be a JSON list: {error}")))?,
         _ => call.args.list("jobs")?,
     };
     if list.is_empty() || list.len() > SUBMISSION_JOBS_MAX {
@@ -114,7 +114,7 @@ fn specs(call: &Call) -> Result<Vec<Spec>, Refusal> {
             _ => None,
         };
         spec.ok_or_else(|| {
-            Refusal::new(format!("job {at} is not a specification: send a list of its fields and files"))
+            Refusal::new(format!("job {at} is not a valid job specification: send a list of its fields and files"))
         })
     };
     list.iter().enumerate().map(read).collect()
@@ -191,7 +191,7 @@ pub async fn kill(service: &PandaService, call: &Call) -> Reply {
     let ids = call.args.ids("job_ids", BULK_MAX)?;
     let code = call.args.loose("code").and_then(|code| u32::try_from(code).ok()).unwrap_or(ABORTED);
     if code > 255 {
-        return Err(Refusal::new(format!("kill code {code} is above 255")));
+        return Err(Refusal::new(format!("kill code {code} exceeds the maximum of 255")));
     }
     let mut out = Vec::with_capacity(ids.len());
     for id in ids {
@@ -231,7 +231,7 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
     // Jobs end at any moment, so these do not refuse the call.
     let (ended, live): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|job| job.ended_ms > 0);
     if let ([], [job, ..]) = (&live[..], &ended[..]) {
-        return Err(Refusal::new(format!("job {} has ended as {}: retry its task", job.job_id, job.state)));
+        return Err(Refusal::new(format!("job {} has already ended ({}): retry its task instead", job.job_id, job.state)));
     }
     for v1::JobView { owner, group, label, priority, share, .. } in &live {
         let (priority, share) = (Some(*priority), Some(share.as_str()));
@@ -241,7 +241,7 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
         reassign_one(service, call, job).await?;
     }
     Ok(match ended.first() {
-        Some(job) => Done::says(format!("{} of the jobs have ended and stay so, such as {}", ended.len(), job.job_id)),
+        Some(job) => Done::says(format!("{} of the jobs had already ended and were not reassigned (for example, job {})", ended.len(), job.job_id)),
         None => Done::default(),
     })
 }
@@ -266,7 +266,7 @@ async fn reassign_one(service: &PandaService, call: &Call, job: &v1::JobView) ->
         let result = JobResult { then: result.then.filter(|_| service.view().level() >= level::PLACEMENT), ..result };
         if !service.node.result(shard.0, result).await? && service.holds(id, attempt).await? {
             let message =
-                format!("job {} was not reassigned, and runs on at {}: try again, or kill it", id.0, job.worker);
+                format!("job {} was not reassigned and is still running at {}: try again, or kill it", id.0, job.worker);
             return Err(Fault::new(Code::WrongState, message));
         }
     }

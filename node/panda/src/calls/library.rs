@@ -80,7 +80,7 @@ impl PandaService {
         let [job, attempt] = ["job", "attempt"].map(|field| kept.get(field).and_then(Value::as_u64).unwrap_or(0));
         let is_key = kept.get("key").is_some_and(|key| given.is_some_and(|given| *key == sum(given)));
         if !is_key || !self.holds(JobId(job), u32::try_from(attempt).unwrap_or(0)).await? {
-            return Err(Refusal::new("only the running build of a task may upload its library"));
+            return Err(Refusal::new("only the running build job of a task may upload its library"));
         }
         let _permit = files::admit(self, headers)?;
         let file = files::receive_file(self, name, body.into_data_stream(), Instant::now(), false).await?.file;

@@ -11,12 +11,12 @@ const WLCG_GROUPS: &str = "wlcg.groups";
 /// `GET /auth/VO_auth_config.json`.
 pub fn auth_config(providers: &[LoginProvider], file: &str) -> Response {
     let Some(vo) = file.strip_suffix("_auth_config.json") else {
-        return text(StatusCode::NOT_FOUND, "ERROR : there is nothing at this address");
+        return text(StatusCode::NOT_FOUND, "ERROR : URL not found");
     };
     let Some(provider) = of_vo(providers, vo) else {
         let names: Vec<&str> = providers.iter().map(|provider| provider.name.as_str()).collect();
         let why = match names.is_empty() {
-            true => "this cluster has no provider to log in with: put a token into PANDA_AUTH_ID_TOKEN".to_owned(),
+            true => "this cluster has no login provider: set PANDA_AUTH_ID_TOKEN to a token".to_owned(),
             false => format!("set PANDA_AUTH_VO to one of {}", names.join(", ")),
         };
         return text(StatusCode::NOT_FOUND, format!("ERROR : {why}"));

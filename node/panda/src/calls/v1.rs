@@ -274,11 +274,11 @@ pub async fn handle(service: &PandaService, module: &str, name: &str, request: R
     respond(match row.handler {
         Handler::Run(run) => run(service, &call).await,
         Handler::Upload(upload) => upload(service, &call, body).await,
-        Handler::NotServed => Err(Refusal::new(format!("{module}/{name} is not served here"))),
+        Handler::NotServed => Err(Refusal::new(format!("{module}/{name} is not supported by this server"))),
     })
 }
 
-pub const NO_EVENT_SERVICE: &str = "event service is not served here";
+pub const NO_EVENT_SERVICE: &str = "event service is not supported by this server";
 
 /// These calls are refused with a message that makes a pilot shut down cleanly.
 async fn no_events(_: &PandaService, _: &Call) -> Reply {

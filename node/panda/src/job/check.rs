@@ -44,18 +44,18 @@ const IDLE: [(&str, &str); 10] = [
 /// What moso cannot do, and what to do instead.
 const REFUSED: [(&str, &str); 13] = [
     ("scoutSuccessRate", "the other jobs run once half of the scouts have finished"),
-    ("log_merge", "only outputs are merged: leave --mergeLog out"),
+    ("log_merge", "only outputs are merged: remove --mergeLog"),
     ("nGBPerMergeJob", "moso does not know the sizes of files beforehand: each merge job takes the outputs of 50 jobs"),
-    ("preproSpec waitInput", "runs and events are not looked up: list the input files with --pfnList"),
+    ("preproSpec waitInput", "moso cannot look up files by run or event: list the input files with --pfnList"),
     ("tgtNumEventsPerJob maxEventsPerJob", "use nEventsPerJob"),
     (
         "respectLB orderByLB releasePerLB skipEmptyInput",
-        "moso has no metadata of files: list those to use with --pfnList",
+        "moso has no file metadata: list the files to use with --pfnList",
     ),
     ("skipFilesUsedBy", "list the files to use with --pfnList"),
-    ("addNthFieldToLFN useFileAsSourceLFN", "name the outputs with --outputs"),
-    ("tarBallViaDDM", "moso does not fetch datasets: let --noBuild upload the folder"),
-    ("loadXML", "give the options one by one"),
+    ("addNthFieldToLFN useFileAsSourceLFN", "specify the output names with --outputs"),
+    ("tarBallViaDDM", "moso does not fetch datasets: use --noBuild to upload the directory"),
+    ("loadXML", "specify the options on the command line instead"),
     (
         "hpoWorkflow hpoRequestData segmentedWork segmentSpecs maxNumJobs totNumJobs",
         "submit a task for each set of points",
@@ -79,7 +79,7 @@ fn has(names: &str, name: &str) -> bool {
 }
 
 fn refuse(name: &str, instead: &str) -> Refusal {
-    Refusal::new(format!("moso cannot do what the task parameter {name} asks for: {instead}"))
+    Refusal::new(format!("moso cannot accept the task parameter {name}: {instead}"))
 }
 
 /// Refuses parameters that moso does not know or cannot obey.
@@ -95,20 +95,20 @@ pub fn check(params: &Params) -> Result<(), Refusal> {
             return Err(refuse(name, instead));
         }
         if !has(DONE, name) && !IDLE.iter().any(|(names, _)| has(names, name)) {
-            return Err(refuse(name, "it is unknown: leave it out"));
+            return Err(refuse(name, "it is unknown, so remove it"));
         }
     }
     let shared = |item: &Params| SECONDARY.into_iter().find(|key| item.get(*key).is_some_and(is_set));
     if let Some(key) = primary(params).and_then(shared) {
-        return Err(refuse(&format!("{key} of the first input"), "give it to the task, or to secondary inputs"));
+        return Err(refuse(&format!("{key} of the first input"), "set it on the task or on a secondary input"));
     }
     check_units(params)?;
     let anywhere = ["site", "includedSite"].iter().all(|name| !params.get(*name).is_some_and(is_set));
     if anywhere && spec::text(params, "architecture").contains(['#', '&', '{']) {
-        return Err(refuse("architecture", "choose a queue with such processors with --site"));
+        return Err(refuse("architecture", "use --site to choose a queue that has this hardware"));
     }
     if params.get("mergeSpec").is_some_and(|merge| merge.get("transPath").is_some_and(is_set)) {
-        return Err(refuse("mergeSpec", "it names another wrapper than moso's: leave --mergeTransPath out"));
+        return Err(refuse("mergeSpec", "custom merge wrappers are not supported, so remove --mergeTransPath"));
     }
     match params.contains_key("transPath") {
         true if params.get("buildSpec").is_some_and(is_set) => {
@@ -119,7 +119,7 @@ pub fn check(params: &Params) -> Result<(), Refusal> {
     }
     let keys = || items(params).flat_map(|item| item.iter()).filter(|(_, value)| is_set(value));
     match keys().find(|(key, _)| !has(ITEM, key)) {
-        Some((key, _)) => Err(refuse(&format!("{key} in jobParameters"), "leave it out")),
+        Some((key, _)) => Err(refuse(&format!("{key} in jobParameters"), "remove it")),
         None => Ok(()),
     }
 }
@@ -134,7 +134,7 @@ fn check_units(params: &Params) -> Result<(), Refusal> {
     ] {
         let text = spec::text(params, unit);
         if !text.is_empty() && !known.iter().any(|known| text.starts_with(known)) {
-            return Err(refuse(unit, &format!("{text} is not {}", known.join(" or "))));
+            return Err(refuse(unit, &format!("the unit must be {}, not {text}", known.join(" or "))));
         }
     }
     Ok(())
@@ -146,7 +146,7 @@ fn check_wrapper(params: &Params) -> Result<(), Refusal> {
     if ["athena", "cont"].iter().any(|other| kind.split('-').any(|part| part == *other)) {
         return Err(refuse(
             "processingType",
-            "moso has the wrapper of prun only: use prun, or name a wrapper with --transPath",
+            "moso provides only the prun wrapper: use prun, or specify a wrapper with --transPath",
         ));
     }
     let others = ["buildSpec", "mergeSpec"].map(|name| params.get(name).and_then(Value::as_object));
@@ -159,7 +159,7 @@ fn check_wrapper(params: &Params) -> Result<(), Refusal> {
                 return Err(refuse(name, "set the software up in --exec, or run it in a container (--containerImage)"));
             }
             if !is_known {
-                return Err(refuse(name, "moso's wrapper does not have this option: do it in --exec"));
+                return Err(refuse(name, "moso's wrapper does not support this option: do the equivalent in your --exec command"));
             }
         }
     }
@@ -174,7 +174,7 @@ pub fn check_placeholders(body: &TaskBody) -> Result<(), Refusal> {
     let texts = names.chain([spec::text(&job, "jobParameters")]);
     let left = texts.filter_map(|text| Some(text.split_once("${")?.1.split('}').next()?.to_owned())).next();
     match left {
-        Some(name) => Err(Refusal::new(format!("the placeholder ${{{name}}} has no value in this task: leave it out"))),
+        Some(name) => Err(Refusal::new(format!("the placeholder ${{{name}}} has no value in this task: remove it"))),
         None => Ok(()),
     }
 }

@@ -36,10 +36,10 @@ pub fn split_with(params: &Params, keeps_apart: bool, input_bytes: u64) -> Resul
     {
         return Err(Refusal::new(match inputs(params).len() {
             0 => format!(
-                "moso does not know the files of {dataset}: list them in the task (--pfnList, or files of the input), or let \
-                 the nodes ask Rucio (`rucio` in their configuration)"
+                "moso cannot look up the files of {dataset}: list them in the task (--pfnList, or the input's \
+                 `files` key), or set `rucio` in the node configuration"
             ),
-            named => format!("none of the {named} input files is left after include, exclude, offset and nFiles"),
+            named => format!("none of the {named} input files is left after applying include, exclude, offset and nFiles"),
         }));
     }
     let mut split_rule = SplitRule::of(params, &files)?;

@@ -138,12 +138,12 @@ pub fn note(body: &TaskBody, defaults: &Defaults) -> Option<String> {
     let file =
         files.iter().max_by_key(|file| bytes_of(file)).filter(|file| bytes_of(file) > Some(defaults.input_bytes));
     let why = match file {
-        Some(file) => format!("the file {} alone is larger than that", name_of(file)),
-        None => "give each job fewer files if none comes".to_owned(),
+        Some(file) => format!("the file {} alone is larger than this limit", name_of(file)),
+        None => "if no such pilot arrives, use fewer files per job".to_owned(),
     };
     Some(format!(
-        "the largest job needs {largest_mib} MiB of disk for its input, and waits for a pilot that has so much. The usual \
-         limit is {limit_mib} MiB: {why}"
+        "the largest job needs {largest_mib} MiB of disk for its input and will wait for a pilot with that much \
+         space. The usual limit is {limit_mib} MiB: {why}"
     ))
 }
 

@@ -56,12 +56,12 @@ impl<'a> Stream<'a> {
             || params.get("reuseSecOnDemand").is_some_and(is_set);
         match self.all.len() {
             0 => Err(Refusal::new(format!(
-                "moso does not know the files of the secondary dataset {dataset}: list them in the task, or let the nodes ask \
-                 Rucio (`rucio` in their configuration)"
+                "moso cannot look up the files of the secondary dataset {dataset}: list them in the task, or set \
+                 `rucio` in the node configuration"
             ))),
             files if files < count || files < wanted && !again => Err(Refusal::new(format!(
-                "the secondary dataset {dataset} has {files} files, but the jobs need {wanted}: give each job fewer, or let \
-                 them use files again (reusable)"
+                "the secondary dataset {dataset} has {files} files, but the jobs need {wanted}: use fewer files \
+                 per job, or allow files to be reused (reusable)"
             ))),
             _ => Ok(()),
         }
@@ -110,7 +110,7 @@ mod tests {
             (json!({"include": "3", "nFilesPerJob": 1}), json!({"nFilesPerJob": 5}), Ok(&["3"])),
             (json!({"nFilesPerJob": 2}), json!({"reuseSecOnDemand": false}), Err("has 3 files, but the jobs need 6")),
             (json!({"nFilesPerJob": 4}), json!({}), Err("has 3 files")),
-            (json!({"files": []}), json!({}), Err("does not know the files of the secondary dataset db")),
+            (json!({"files": []}), json!({}), Err("cannot look up the files of the secondary dataset db")),
         ] {
             let found = jobs(&task(item.clone(), more));
             match (found, expected) {

@@ -119,14 +119,14 @@ impl SplitRule {
             by_events.filter(|_| in_file.is_none() && files.iter().any(|file| events_of(file).is_none()))
         {
             return Err(Refusal::new(format!(
-                "{name}: moso does not know how many events the input files have: give nEventsPerFile (--nEventsPerFile), \
-                 or write NAME^EVENTS in the list of files"
+                "{name}: moso does not know how many events the input files have: specify nEventsPerFile \
+                 (--nEventsPerFile), or write NAME^EVENTS in the list of files"
             )));
         }
         let max = positive(params, "nMaxFilesPerJob");
         let bytes = positive(params, "nGBPerJob").unwrap_or(0).saturating_mul(1 << 30);
         if bytes > 0 && files.iter().any(|file| bytes_of(file).is_none()) {
-            let text = "nGBPerJob: moso does not know the sizes of files that the task lists: use --nFilesPerJob";
+            let text = "nGBPerJob: moso does not know the sizes of explicitly listed files: use --nFilesPerJob";
             return Err(Refusal::new(text));
         }
         let whole = match per_job.map(|events| Rule::of_events(events, in_file)) {

@@ -70,7 +70,7 @@ impl PandaService {
             // Merging without it would lose its events in silence.
             Err(fault) if fault.code == Code::NotFound => Err(Fault::new(
                 Code::NotFound,
-                format!("the archive has forgotten what job {position} of the task wrote"),
+                format!("the outputs of job {position} of the task are no longer recorded in the archive"),
             )),
             Err(fault) => Err(fault),
         }

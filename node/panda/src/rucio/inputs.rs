@@ -155,17 +155,17 @@ impl Catalogue {
                 }
             }
             if files.is_empty() {
-                return Err(Refusal::new(format!("Rucio knows no files of {names}")));
+                return Err(Refusal::new(format!("Rucio has no files for {names}")));
             }
             item.insert("files".into(), files.into());
         }
-        if let Some(text) = note("no site has", &lost).filter(|_| lost.len() > LOST_MAX) {
+        if let Some(text) = note("input files not available at any site", &lost).filter(|_| lost.len() > LOST_MAX) {
             return Err(Refusal::new(format!("{text}. At most {LOST_MAX} input files may be missing")));
         }
         listed
             .notes
-            .extend(note("these inputs are left out, because later attempts have written them again", &earlier));
-        listed.notes.extend(note("no site has these inputs, so their jobs fail; retry the task once one has", &lost));
+            .extend(note("these inputs are left out, because later attempts have replaced them", &earlier));
+        listed.notes.extend(note("no site has these inputs, so their jobs will fail; retry the task once they are available", &lost));
         Ok(listed)
     }
 }

@@ -173,7 +173,7 @@ impl Catalogue {
                 Err(error) if !error.is_missing() => return Err(error.into()),
                 _ => {
                     return Err(Refusal::new(format!(
-                        "Rucio knows no storage {rse} that takes outputs: see `rucio rse list`"
+                        "Rucio has no writable storage element {rse}: see `rucio rse list`"
                     )));
                 }
             }

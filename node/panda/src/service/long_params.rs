@@ -84,7 +84,7 @@ impl PandaService {
                     .stored(&name)
                     .await?
                     .filter(|_| name.starts_with(FOLDER))
-                    .ok_or_else(|| damaged(Code::NotFound, &"their file is gone"))?;
+                    .ok_or_else(|| damaged(Code::NotFound, &"the parameter file no longer exists"))?;
                 self.uploads.open(file, 0, u64::MAX).await?.try_collect::<Vec<_>>().await?.concat()
             }
         };

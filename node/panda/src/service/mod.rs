@@ -62,7 +62,7 @@ impl Call {
     /// The caller's name. Refuses callers without one.
     pub fn user(&self) -> Result<String, Refusal> {
         if self.caller.user.is_empty() {
-            return Err(Refusal::new("the caller is unknown: send a bearer token"));
+            return Err(Refusal::new("authentication is required: send a bearer token"));
         }
         Ok(self.caller.user.to_string())
     }
@@ -159,7 +159,7 @@ impl PandaService {
             return Ok(());
         }
         let text =
-            format!("PanDA's API needs feature level {}, the cluster is at {now}: upgrade all nodes", level::PANDA);
+            format!("PanDA's API needs feature level {}, but the cluster is at {now}: upgrade all nodes", level::PANDA);
         Err(reply::refuse(&Fault { retry_after_ms: 1_000, ..Fault::new(Code::Unavailable, text) }))
     }
 

@@ -41,7 +41,7 @@ pub fn reads_outputs(params: &Params, parent: &Params) -> Result<bool, Refusal> 
     let unlisted = |item: &&Params| !item.contains_key("files");
     let first = primary(params).filter(unlisted).map(named).unwrap_or_default();
     let refuse =
-        |why: &str| Err(Refusal::new(format!("{why}, since the parent task has not ended: submit this task later")));
+        |why: &str| Err(Refusal::new(format!("the parent task has not ended, so {why}: submit this task later")));
     if Stream::all(params)?
         .iter()
         .map(|stream| stream.item)
@@ -55,16 +55,16 @@ pub fn reads_outputs(params: &Params, parent: &Params) -> Result<bool, Refusal> 
         return Ok(false);
     }
     if !first.iter().all(|set| written.contains(set)) {
-        return refuse("the input must name outputs of the parent in full, and nothing else");
+        return refuse("the input must consist only of the full names of the parent's outputs");
     }
     let is_read = |item: &&Params| named(item).iter().any(|set| first.contains(set));
     if params::outputs(parent).filter(is_read).any(|item| spec::text(item, "value").starts_with("regex|")) {
-        return refuse("outputs that a regular expression names cannot be read yet");
+        return refuse("outputs specified by a regular expression cannot be read yet");
     }
     let has_offset = primary(params).is_some_and(|item| spec::number(item, "offset") > 0);
     let given = NEED_ALL_FILES.into_iter().find(|name| params.get(*name).is_some_and(is_set));
     match given.or(has_offset.then_some("an offset")) {
-        Some(name) => refuse(&format!("{name} cannot be obeyed")),
+        Some(name) => refuse(&format!("{name} cannot be used")),
         None => Ok(true),
     }
 }
@@ -112,11 +112,11 @@ mod tests {
             (json!({"jobParameters": [input("user.a:user.a.p_out")]}), Ok(true)),
             (json!({"jobParameters": [input("user.a.other/")]}), Ok(false)),
             (json!({"jobParameters": []}), Ok(false)),
-            (json!({"jobParameters": [input("user.a.p_*")]}), Err("in full")),
-            (json!({"jobParameters": [input("user.a.p_out.17")]}), Err("in full")),
-            (json!({"jobParameters": [input("user.a.p_out.*")]}), Err("in full")),
+            (json!({"jobParameters": [input("user.a.p_*")]}), Err("full names")),
+            (json!({"jobParameters": [input("user.a.p_out.17")]}), Err("full names")),
+            (json!({"jobParameters": [input("user.a.p_out.*")]}), Err("full names")),
             (json!({"jobParameters": [input("user.a.p_out.v2")]}), Ok(false)),
-            (json!({"jobParameters": [input("user.a.p_out/,user.a.other/")]}), Err("nothing else")),
+            (json!({"jobParameters": [input("user.a.p_out/,user.a.other/")]}), Err("consist only of")),
             (json!({"jobParameters": [input("user.a.other/"), input("user.a.p_out/")]}), Err("secondary")),
             (json!({"jobParameters": [input("user.a.p_out/")], "nGBPerJob": 1}), Err("nGBPerJob")),
         ] {

@@ -56,11 +56,11 @@ impl AdminApi {
             return Err(self.guard.forbid(who, "not an operator", text));
         }
         if !kind::all().contains(&kind.as_str()) {
-            return Err(invalid(format!("there is no kind {kind:?}; the kinds are {}", kind::all().join(", "))));
+            return Err(invalid(format!("unknown object kind {kind:?}; valid kinds are {}", kind::all().join(", "))));
         }
         // The cluster changes the table too, and such a change must not be overwritten unseen.
         if kind == kind::SHARDS && expected_version.is_none() {
-            return Err(invalid("a change of the shard table must name the version that it replaces"));
+            return Err(invalid("a change to the shard table must specify the version that it replaces"));
         }
         self.check_level(&kind, &name, &json)?;
         let author = check::name("author", who.name_or(&author))?.to_owned();
@@ -119,7 +119,7 @@ impl AdminApi {
     fn check_level(&self, kind: &str, name: &str, json: &str) -> Result<(), Fault> {
         let since = match kind {
             kind::SETTING if name == setting::FEATURE_LEVEL.name => {
-                return Err(invalid("the cluster raises the feature level itself, once all nodes know it"));
+                return Err(invalid("the feature level is raised automatically once all nodes support it"));
             }
             kind::SETTING => setting::find(name).map_or(level::FIRST, |schema| schema.since),
             // If the JSON is invalid, the meta group refuses it and says why.
@@ -135,7 +135,7 @@ impl AdminApi {
         let now = self.router.node_state.meta.load().level();
         if since > now {
             let message =
-                format!("{kind} {name} needs feature level {since}, the cluster is at {now}: upgrade all nodes");
+                format!("{kind} {name} needs feature level {since}, but the cluster is at {now}: upgrade all nodes");
             return Err(Fault::new(Code::Unavailable, message));
         }
         Ok(())
@@ -196,7 +196,7 @@ impl AdminApi {
         // These objects belong to single users, and may be secrets.
         if kind::PANDA.contains(&kind.as_str()) {
             return Err(invalid(format!(
-                "objects of kind {kind:?} are private; the kinds are {}",
+                "objects of kind {kind:?} are private; the available kinds are {}",
                 kind::all().join(", ")
             )));
         }
@@ -213,7 +213,7 @@ fn check_fields(name: &str, json: &str) -> Result<(), Fault> {
     let unset = [json!(0), json!(0.0), json!(false), json!(""), json!([])];
     let is_idle = |field: &str| field != "exempt" && !fields_of(name).contains(&field);
     match fields.iter().find(|(field, value)| is_idle(field) && !unset.contains(value)) {
-        Some((field, _)) => Err(invalid(format!("{name} has no field {field:?}, only {}", fields_of(name).join(", ")))),
+        Some((field, _)) => Err(invalid(format!("{name} has no field {field:?}; its fields are {}", fields_of(name).join(", ")))),
         None => Ok(()),
     }
 }

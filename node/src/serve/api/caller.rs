@@ -40,7 +40,7 @@ pub fn identify(guard: &Guard, mut request: Request<()>) -> Result<Request<()>, 
 pub fn caller<T>(request: &Request<T>) -> Result<Arc<Principal>, Status> {
     let unknown = || {
         status(
-            Fault::new(Code::Unauthenticated, "the caller was not identified: this is a bug of the node"),
+            Fault::new(Code::Unauthenticated, "the caller was not identified: this is a bug in moso"),
             &MetaView::default(),
         )
     };

@@ -40,22 +40,22 @@ pub fn priority(value: i32) -> Result<i32, Fault> {
     if (-PRIORITY_MAX..=PRIORITY_MAX).contains(&value) {
         Ok(value)
     } else {
-        Err(invalid(format!("priority {value} is outside -{PRIORITY_MAX}..={PRIORITY_MAX}")))
+        Err(invalid(format!("priority {value} is outside the range -{PRIORITY_MAX} to {PRIORITY_MAX}")))
     }
 }
 
 pub fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
     if needs.cores > CORES_MAX {
-        return Err(invalid(format!("cores {} is above {CORES_MAX}", needs.cores)));
+        return Err(invalid(format!("cores {} exceeds the maximum of {CORES_MAX}", needs.cores)));
     }
     if needs.wall_time_s > WALL_TIME_S_MAX {
-        return Err(invalid(format!("wall_time_s {} is above {WALL_TIME_S_MAX} s", needs.wall_time_s)));
+        return Err(invalid(format!("wall_time_s {} exceeds the maximum of {WALL_TIME_S_MAX} s", needs.wall_time_s)));
     }
     if needs.expected_s > WALL_TIME_S_MAX {
-        return Err(invalid(format!("expected_s {} is above {WALL_TIME_S_MAX} s", needs.expected_s)));
+        return Err(invalid(format!("expected_s {} exceeds the maximum of {WALL_TIME_S_MAX} s", needs.expected_s)));
     }
     if needs.tags.len() > TAGS_MAX {
-        return Err(too_large(format!("{} tags are given, at most {TAGS_MAX} are allowed", needs.tags.len())));
+        return Err(too_large(format!("{} tags were specified, but at most {TAGS_MAX} are allowed", needs.tags.len())));
     }
     let mut tags: Vec<Arc<str>> =
         needs.tags.iter().map(|t| name("a tag", t).map(Arc::from)).collect::<Result<_, _>>()?;
@@ -77,23 +77,23 @@ pub fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
 pub fn near(near: Vec<v1::Near>, jobs: u32) -> Result<Vec<Run>, Fault> {
     let check = |what: &str, count: usize, max: usize| match count <= max {
         true => Ok(()),
-        false => Err(too_large(format!("near has too many {what}: {count}, the maximum is {max}"))),
+        false => Err(too_large(format!("`near` has too many {what}: {count}, the maximum is {max}"))),
     };
     check("ranges", near.len(), NEAR_RANGES_MAX)?;
     let mut runs = Vec::with_capacity(near.len());
     for v1::Near { jobs, mut storages } in near {
         storages.sort_unstable();
         storages.dedup();
-        check("storages for a job", storages.len(), NEAR_STORAGES_MAX)?;
+        check("storage names for one job", storages.len(), NEAR_STORAGES_MAX)?;
         if let Some(odd) = storages.iter().find(|storage| storage.is_empty() || storage.contains(',')) {
-            return Err(invalid(format!("{odd:?} in near is not the name of one storage")));
+            return Err(invalid(format!("{odd:?} in `near` is not a valid storage name")));
         }
         let storages = storages.iter().map(|storage| name("a storage", storage)).collect::<Result<Vec<_>, _>>()?;
         runs.push((jobs, storages.join(",").into_boxed_str()));
     }
     let sets: BTreeSet<&str> = runs.iter().map(|(_, storages)| &**storages).filter(|set| !set.is_empty()).collect();
-    check("sets of storages", sets.len(), NEAR_GROUPS_MAX)?;
-    check("bytes of names", runs.iter().map(|(_, storages)| storages.len()).sum(), NEAR_BYTES_MAX)?;
+    check("distinct storage sets", sets.len(), NEAR_GROUPS_MAX)?;
+    check("bytes of storage names", runs.iter().map(|(_, storages)| storages.len()).sum(), NEAR_BYTES_MAX)?;
     check("jobs", runs.iter().map(|(jobs, _)| *jobs as usize).sum(), jobs as usize)?;
     Ok(runs)
 }
@@ -101,11 +101,11 @@ pub fn near(near: Vec<v1::Near>, jobs: u32) -> Result<Vec<Run>, Fault> {
 fn retry(policy: &v1::RetryPolicy) -> Result<RetryPolicy, Fault> {
     let base = RetryPolicy::default();
     if policy.max_attempts > ATTEMPTS_MAX {
-        return Err(invalid(format!("max_attempts {} is above {ATTEMPTS_MAX}", policy.max_attempts)));
+        return Err(invalid(format!("max_attempts {} exceeds the maximum of {ATTEMPTS_MAX}", policy.max_attempts)));
     }
     let factor = if policy.backoff_factor == 0.0 { 2.0 } else { policy.backoff_factor };
     if !(1.0..=1_000.0).contains(&factor) {
-        return Err(invalid(format!("backoff_factor {factor} is outside 1..=1000")));
+        return Err(invalid(format!("backoff_factor {factor} is outside the range 1 to 1000")));
     }
     Ok(RetryPolicy {
         max_attempts: if policy.max_attempts == 0 { base.max_attempts } else { policy.max_attempts },
@@ -125,7 +125,7 @@ pub fn submission_id(bytes: &[u8]) -> Result<[u8; 16], Fault> {
 }
 
 pub fn sent_id(bytes: &[u8]) -> Result<[u8; 16], Fault> {
-    bytes.try_into().map_err(|_| invalid(format!("submission_id has {} bytes, it must have 16", bytes.len())))
+    bytes.try_into().map_err(|_| invalid(format!("submission_id must be 16 bytes long, not {}", bytes.len())))
 }
 
 /// Makes the command for a submission. `queue` and `share` are numbers.
@@ -170,7 +170,8 @@ pub fn submit(request: v1::SubmitRequest, queue: u32, share: u32, body_bytes_max
     }
     if total > SUBMISSION_BYTES_MAX {
         return Err(too_large(format!(
-            "the bodies have {total} bytes, at most {SUBMISSION_BYTES_MAX} are allowed in one submission: send several"
+            "the job bodies total {total} bytes, but the limit per submission is {SUBMISSION_BYTES_MAX}: split it \
+             into several submissions"
         )));
     }
     Ok(Submit {
@@ -210,7 +211,7 @@ pub fn plan(plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
     }
     for (field, part) in [("goal_permille", goal), ("pause_permille", pause_permille)] {
         if part > 1_000 {
-            return Err(invalid(format!("{field} {part} is above 1000, which means all jobs")));
+            return Err(invalid(format!("{field} {part} exceeds the maximum of 1000 (all jobs)")));
         }
     }
     let rules: Vec<Rule> = rules.into_iter().map(rule).collect::<Result<_, _>>()?;
@@ -228,7 +229,7 @@ pub fn input_sizes(sizes: v1::InputSizes) -> Result<InputSizes, Fault> {
     let (jobs, count, max) = (sizes.jobs.len(), sizes.mib.len(), v1::InputSizes::JOBS_MAX);
     if jobs != count || jobs > max {
         return Err(invalid(format!(
-            "inputs lists {jobs} jobs and {count} sizes: give a size for each of at most {max}"
+            "inputs lists {jobs} jobs and {count} sizes: specify one size per job, for at most {max} jobs"
         )));
     }
     Ok(InputSizes { usual_mib: sizes.usual_mib, larger: sizes.jobs.into_iter().zip(sizes.mib).collect() })
@@ -251,9 +252,9 @@ fn rule(rule: v1::RetryRule) -> Result<Rule, Fault> {
             Then::Memory { percent: memory.percent, most_mib: memory.most_mib }
         }
         Some(Asked::Memory(memory)) => {
-            return Err(invalid(format!("memory {} % of a retry rule is outside 101..=10000", memory.percent)));
+            return Err(invalid(format!("memory in a retry rule must be between 101 % and 10000 %, not {} %", memory.percent)));
         }
-        _ => return Err(invalid("a retry rule says neither stop, free, elsewhere nor memory")),
+        _ => return Err(invalid("a retry rule must specify an action: stop, free, elsewhere or memory")),
     };
     Ok(Rule { code: rule.code, text: name("text of a retry rule", &rule.text)?.into(), then })
 }
@@ -261,9 +262,10 @@ fn rule(rule: v1::RetryRule) -> Result<Rule, Fault> {
 fn counts(jobs: &[v1::JobSpec], array: u32) -> Result<(), Fault> {
     match (jobs.len(), array) {
         (0, 0) => Err(invalid("a submission needs at least one job")),
-        (1.., 1..) => Err(invalid("a submission has either jobs or an array, not both")),
+        (1.., 1..) => Err(invalid("a submission must have either jobs or an array, not both")),
         (n, 0) if n > SUBMISSION_JOBS_MAX => Err(too_large(format!(
-            "a submission of {n} jobs is above the limit of {SUBMISSION_JOBS_MAX}: send several, or an array"
+            "a submission of {n} jobs is above the limit of {SUBMISSION_JOBS_MAX}: split it into several \
+             submissions, or use an array"
         ))),
         (0, n) if n > ARRAY_JOBS_MAX => {
             Err(too_large(format!("an array of {n} jobs is above the limit of {ARRAY_JOBS_MAX}")))

@@ -46,9 +46,9 @@ impl FilesApi {
     ) -> Result<StoredFile, Fault> {
         match made_by {
             Some(attempt) => drop(self.running(who, attempt, is_value).await?),
-            None if is_value => return Err(invalid("a return value needs its job and attempt")),
+            None if is_value => return Err(invalid("uploading a return value requires the job and attempt")),
             None if who.submitter || who.operator => {}
-            None => return Err(Fault::new(Code::Forbidden, "only those who may submit tasks may send files")),
+            None => return Err(Fault::new(Code::Forbidden, "uploading files requires permission to submit tasks")),
         }
         let (content, _permit) =
             self.receive(content, if is_value { VALUE_BYTES_MAX as u64 } else { FILE_BYTES_MAX }).await?;
@@ -80,7 +80,7 @@ impl FilesApi {
         {
             return Ok((Content::Bytes(bytes.clone()), None));
         }
-        let busy = || Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, "too many uploads at this node") };
+        let busy = || Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, "too many uploads in progress on this node") };
         let permit = self.uploads.admit().ok_or_else(busy)?;
         let file = self.uploads.receive(tokio_stream::iter(first).chain(rest), bytes_max, began).await;
         Ok((Content::File(file.map_err(|why| fault(why, bytes_max))?), Some(permit)))
@@ -96,8 +96,8 @@ impl FilesApi {
         match self.jobs.job(id, false).await {
             Ok(job) if is_held(&job) => Ok(job),
             Err(fault) if fault.code != Code::NotFound => Err(fault),
-            _ if is_value => Err(Fault::new(Code::Forbidden, "only the running attempt of a job may store its value")),
-            _ => Err(Fault::new(Code::Forbidden, "only the running build or watch of a task may store a file for it")),
+            _ if is_value => Err(Fault::new(Code::Forbidden, "only the running attempt of a job may store its return value")),
+            _ => Err(Fault::new(Code::Forbidden, "only the running build job or watch job of a task may store a file for it")),
         }
     }
 
@@ -116,7 +116,7 @@ impl FilesApi {
         let file = self.uploads.stored(name).await?;
         let file = file.filter(|file| names::is_own(&file.name) && owns(who, file)).ok_or_else(|| missing(name))?;
         if file.is_submitted() || name == build_file(file.task) {
-            return Err(Fault::new(Code::WrongState, format!("{name} is part of a task, and is deleted with it")));
+            return Err(Fault::new(Code::WrongState, format!("{name} is part of a task and can only be deleted together with that task")));
         }
         self.uploads.remove(file.clone()).await.map(|()| file)
     }
@@ -149,7 +149,7 @@ fn fault(rejected: Rejected, bytes_max: u64) -> Fault {
     match rejected {
         Rejected::TooLarge => invalid(format!("the file is too large: the maximum is {bytes_max} bytes")),
         Rejected::TooSlow => invalid("the upload is too slow"),
-        Rejected::Broken(error) => invalid(format!("the upload broke off: {error}")),
+        Rejected::Broken(error) => invalid(format!("the upload was interrupted: {error}")),
         Rejected::Fault(fault) => fault,
     }
 }
@@ -168,7 +168,7 @@ fn may_read(who: &Principal, file: &StoredFile) -> bool {
 
 /// The error for a missing file and for another user's file alike, so that nobody learns which names others use.
 fn missing(name: &str) -> Fault {
-    Fault::new(Code::NotFound, format!("there is no file {name:?} of yours: it was deleted, or never stored"))
+    Fault::new(Code::NotFound, format!("you have no file named {name:?}: it was deleted or never uploaded"))
 }
 
 fn answer(result: Result<StoredFile, Fault>) -> Result<Response<v1::FileView>, Status> {
@@ -219,7 +219,8 @@ impl Files for FilesApi {
         let (who, task_id) = (caller(&request)?, request.into_inner().task_id);
         if !self.jobs.may_see_files(&who, task_id).await.map_err(status_of)? {
             let text =
-                format!("a provisioned worker may list the files of task {task_id} only while it runs in its queue");
+                format!("a provisioned worker may list the files of task {task_id} only while that task is running in \
+                     the worker's queue");
             return Err(status_of(Fault::new(Code::Forbidden, text)));
         }
         let own = self.of_task(task_id).await.map_err(status_of)?.into_iter().filter(|file| may_read(&who, file));

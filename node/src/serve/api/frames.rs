@@ -65,7 +65,7 @@ pub fn settle(
             Counters::add(&counters.accepted, (ack.accepted.len() - before) as u64);
         }
         Ok(other) => {
-            tracing::error!(shard, ?other, "unexpected answer to results");
+            tracing::error!(shard, ?other, "unexpected response when reporting job results");
             ack.retry.extend(ids.iter().map(|(seq, _)| id(*seq)));
         }
         Err(fault) if fault.code.is_retryable() => ack.retry.extend(ids.iter().map(|(seq, _)| id(*seq))),
@@ -85,7 +85,7 @@ pub type Measured = BTreeMap<u16, (Vec<(u64, u32, Used)>, Vec<(u64, u32, String)
 pub fn measured(measures: Option<v1::Measures>) -> Result<Measured, Fault> {
     let v1::Measures { jobs, attempts, cpu_ms, memory_peak_kib, waits } = measures.unwrap_or_default();
     if [attempts.len(), cpu_ms.len(), memory_peak_kib.len()] != [jobs.len(); 3] {
-        return Err(invalid("the lists of measures differ in length"));
+        return Err(invalid("the lists of measurements differ in length"));
     }
     let mut by_shard = Measured::new();
     for (at, &job) in jobs.iter().enumerate() {

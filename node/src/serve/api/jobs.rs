@@ -128,7 +128,7 @@ impl JobsApi {
     fn job_shard(&self, id: u64) -> Result<(u16, u64), Fault> {
         let shard = JobId(id).shard().filter(|s| s.0 <= self.shards());
         let shard = shard.ok_or_else(|| {
-            Fault::new(Code::NotFound, format!("there is no job or task {id}: the number belongs to no shard"))
+            Fault::new(Code::NotFound, format!("there is no job or task {id}: the ID does not belong to any shard"))
         })?;
         Ok((shard.0, JobId(id).seq()))
     }
@@ -191,7 +191,7 @@ impl JobsApi {
         }
         let (mut shard, mut from) = read_cursor(if request.cursor == NEWEST { "" } else { &request.cursor })?;
         if matches!(from, From::Attempts { .. }) && self.meta().level() < level::PLACEMENT {
-            return Err(invalid("attempts are kept only once all nodes are upgraded"));
+            return Err(invalid("attempt history is available only once all nodes are upgraded"));
         }
         let mut items: Vec<Vec<u8>> = Vec::new();
         let mut bytes = 0;
@@ -238,7 +238,7 @@ impl JobsApi {
         {
             // Until all nodes are upgraded, running jobs are left alone.
             if !selector.states.is_empty() {
-                return Err(Fault::new(Code::Unavailable, "only possible once all nodes are upgraded"));
+                return Err(Fault::new(Code::Unavailable, "jobs to finish can be selected by state only once all nodes are upgraded"));
             }
             let waits = JobState::ALL.into_iter().filter(|state| !state.is_leased() && !state.is_final());
             (action, selector.states) = (Action::Kill(code), waits.map(|state| state.to_string()).collect());
@@ -261,7 +261,7 @@ impl JobsApi {
         self.router.make_pool(&queue).await?;
         let meta = self.router.meta_with(&[(kind::QUEUE, &queue)]).await?;
         if meta.level() < level::PLANS {
-            return Err(Fault::new(Code::Unavailable, "jobs can move only once all nodes are upgraded"));
+            return Err(Fault::new(Code::Unavailable, "jobs can be moved only once all nodes are upgraded"));
         }
         let queue = meta.queue(&queue).ok_or_else(|| unknown(kind::QUEUE, &queue))?;
         check_queue(queue, &meta, self.clock.wall_ms()).map_err(|denied| self.count_denied(who, denied))?;
@@ -367,7 +367,7 @@ fn made(call: Option<Arc<Call>>, page: &Result<(Vec<Vec<u8>>, String), Fault>) {
     }
 }
 
-const EMPTY: &str = "the selector is empty: name jobs, tasks, a queue, an owner, or states";
+const EMPTY: &str = "the selector is empty: specify jobs, tasks, a queue, an owner, or states";
 
 /// An action and its caller.
 #[derive(Clone)]
@@ -454,9 +454,9 @@ fn action(action: Option<v1::act_request::Action>) -> Result<Action, Fault> {
     let code = |code: u32| match u8::try_from(code) {
         Ok(0) => Ok(9),
         Ok(code) => Ok(code),
-        Err(_) => Err(invalid(format!("kill code {code} is above 255"))),
+        Err(_) => Err(invalid(format!("kill code {code} exceeds the maximum of 255"))),
     };
-    Ok(match action.ok_or_else(|| invalid("no action is given"))? {
+    Ok(match action.ok_or_else(|| invalid("no action was specified"))? {
         Asked::Kill(kill) => Action::Kill(code(kill.code)?),
         Asked::Finish(finish) => Action::Finish(code(finish.code)?),
         Asked::Hold(hold) if hold.reason.len() > TEXT_BYTES_MAX => {
@@ -465,11 +465,11 @@ fn action(action: Option<v1::act_request::Action>) -> Result<Action, Fault> {
         Asked::Hold(hold) => Action::Hold(hold.reason.into()),
         Asked::Release(_) => Action::Release,
         Asked::Retry(retry) if retry.attempts > ATTEMPTS_MAX => {
-            return Err(invalid(format!("{} attempts is above {ATTEMPTS_MAX}", retry.attempts)));
+            return Err(invalid(format!("{} attempts exceeds the maximum of {ATTEMPTS_MAX}", retry.attempts)));
         }
         Asked::Retry(retry) => Action::Retry(if retry.attempts == 0 { 3 } else { retry.attempts }),
         Asked::Priority(priority) => Action::Priority(check::priority(priority.priority)?),
-        Asked::Move(_) => return Err(invalid("the queue was not looked up")),
+        Asked::Move(_) => return Err(invalid("internal error: the queue name was not resolved")),
     })
 }
 

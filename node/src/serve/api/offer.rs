@@ -18,12 +18,12 @@ const QUEUES_MAX: usize = 1_000;
 
 pub fn offer(request: &v1::LeaseRequest) -> Result<WorkerOffer, Fault> {
     if request.queues.is_empty() {
-        return Err(invalid("a lease request must name at least one queue"));
+        return Err(invalid("a lease request must specify at least one queue"));
     }
     if request.queues.len() > QUEUES_MAX || request.tags.len().max(request.body_types.len()) > TAGS_MAX {
         return Err(Fault::new(
             Code::TooLarge,
-            format!("at most {QUEUES_MAX} queues, {TAGS_MAX} tags and as many body types in one lease request"),
+            format!("a lease request may have at most {QUEUES_MAX} queues, {TAGS_MAX} tags and {TAGS_MAX} body types"),
         ));
     }
     let sorted = |what, names: &[String]| {
@@ -69,7 +69,7 @@ pub async fn queues_of(
     let ids = names.iter().map(|name| meta.queue(name).map(|queue| queue.id).ok_or_else(|| unknown(kind::QUEUE, name)));
     let ids = ids.collect::<Result<_, _>>()?;
     match names.iter().find(|queue| is_pool(queue)) {
-        Some(pool) => Err(invalid(format!("a worker belongs to queues, each with its own name, not to {pool:?}"))),
+        Some(pool) => Err(invalid(format!("a worker must specify each queue by name, not by a list or pattern such as {pool:?}"))),
         None => Ok(ids),
     }
 }
@@ -87,13 +87,13 @@ fn named(all: &Counts) -> Result<&Counts, Fault> {
     if all.len() > TAGS_MAX {
         return Err(Fault::new(
             Code::TooLarge,
-            format!("a worker has {} counts, at most {TAGS_MAX} are allowed", all.len()),
+            format!("a worker has {} countable resources, but at most {TAGS_MAX} are allowed", all.len()),
         ));
     }
     match all.keys().all(|name| counts::is_name(name)) {
         true => Ok(all),
         false => {
-            Err(invalid(format!("the name of a count has 1 to {} small letters, digits or _", counts::NAME_BYTES_MAX)))
+            Err(invalid(format!("a resource name must consist of 1 to {} lowercase letters, digits or underscores", counts::NAME_BYTES_MAX)))
         }
     }
 }

@@ -42,7 +42,7 @@ impl ProvisioningApi {
         let offer = offer::offer(&worker)?;
         let queues = offer::queues_of(&worker, who, &self.router, &self.guard).await?;
         if request.note.len() > NOTE_BYTES_MAX || request.note.contains(char::is_control) {
-            return Err(invalid(format!("a note has at most {NOTE_BYTES_MAX} bytes, and no control character")));
+            return Err(invalid(format!("a note must be at most {NOTE_BYTES_MAX} bytes long and must not contain control characters")));
         }
         let from = (who.user.to_string(), check::name("provisioner", &request.provisioner)?.to_owned());
         let (meta, node_state) = (placement_meta(&self.router).await?, &self.router.node_state);
@@ -58,7 +58,7 @@ impl ProvisioningApi {
     async fn token(&self, who: &Principal, request: v1::WorkerTokenRequest) -> Result<v1::WorkerToken, Fault> {
         let v1::WorkerTokenRequest { queues, lifetime_s } = request;
         if !(1..=TOKEN_LIFETIME_S_MAX).contains(&lifetime_s) {
-            return Err(invalid(format!("a worker's token can last 1 to {TOKEN_LIFETIME_S_MAX} s, not {lifetime_s}")));
+            return Err(invalid(format!("the lifetime of a worker token must be 1 to {TOKEN_LIFETIME_S_MAX} s, not {lifetime_s}")));
         }
         let worker = v1::LeaseRequest { queues, ..v1::LeaseRequest::default() };
         offer::offer(&worker)?;
@@ -70,7 +70,7 @@ impl ProvisioningApi {
     async fn stop(&self, who: &Principal, request: v1::StopWorkersRequest) -> Result<v1::StoppedWorkers, Fault> {
         let name = check::name("name", &request.name)?.to_owned();
         if name.is_empty() {
-            return Err(invalid("name a worker or a machine"));
+            return Err(invalid("specify a worker or a machine"));
         }
         placement_meta(&self.router).await?;
         let user = (!who.operator).then(|| who.user.to_string());
@@ -80,7 +80,7 @@ impl ProvisioningApi {
             unpack::<Vec<Stopped>>(&tokio::time::timeout(REPLY_TIMEOUT, answer).await.ok()?.ok()?).ok()
         };
         let others = futures::future::join_all(self.router.peers.others().into_iter().map(ask)).await;
-        let unsure = if others.contains(&None) { " to the nodes that answer" } else { "" };
+        let unsure = if others.contains(&None) { " to the nodes that responded" } else { "" };
         let own = self.router.node_state.registry.stop(&stop, &self.sessions);
         let (mut names, mut refusal) = (Vec::new(), None);
         for found in others.into_iter().flatten().flatten().chain(own) {
@@ -88,11 +88,11 @@ impl ProvisioningApi {
                 Stopped::Told(name) => names.push(name),
                 Stopped::Forbidden(name) => {
                     let text =
-                        format!("user {} may not stop the worker {name}: its own user and operators may", who.user);
+                        format!("user {} may not stop the worker {name}: only its owner and operators may", who.user);
                     refusal = Some(self.guard.forbid(who, "worker", text));
                 }
                 Stopped::TooOld(name) => {
-                    let text = format!("the worker {name} is too old to be stopped from here: send it SIGTERM");
+                    let text = format!("the worker {name} runs a version that is too old to be stopped remotely: send it SIGTERM");
                     refusal = Some(Fault::new(Code::WrongState, text));
                 }
             }
@@ -100,7 +100,7 @@ impl ProvisioningApi {
         names.sort_unstable();
         match refusal {
             Some(fault) if names.is_empty() => Err(fault),
-            Some(fault) => Err(Fault::new(fault.code, format!("{}. {} others were told", fault.message, names.len()))),
+            Some(fault) => Err(Fault::new(fault.code, format!("{}. {} other workers were told to stop", fault.message, names.len()))),
             None if names.is_empty() => {
                 Err(Fault::new(Code::NotFound, format!("no worker or machine {:?} is connected{unsure}", stop.name)))
             }

@@ -29,7 +29,7 @@ pub enum Of {
 
 pub fn scope(selector: &v1::Selector, of: Of, meta: &MetaView, shards: u16) -> Result<Scope, Fault> {
     if selector.jobs.len() + selector.tasks.len() > IDS_MAX {
-        return Err(Fault::new(Code::TooLarge, format!("at most {IDS_MAX} ids are allowed in one selector")));
+        return Err(Fault::new(Code::TooLarge, format!("at most {IDS_MAX} IDs are allowed in one selector")));
     }
     if selector.states.len() > STATES_MAX {
         return Err(Fault::new(Code::TooLarge, format!("at most {STATES_MAX} states are allowed in one selector")));
@@ -39,7 +39,7 @@ pub fn scope(selector: &v1::Selector, of: Of, meta: &MetaView, shards: u16) -> R
     let by_id = base.by_id;
     let known = |shard: Option<moso_proto::ShardId>, id: u64, what: &str| match shard.filter(|s| s.0 <= shards) {
         Some(shard) => Ok(shard.0),
-        None => Err(Fault::new(Code::NotFound, format!("there is no {what} {id}: no shard has such a number"))),
+        None => Err(Fault::new(Code::NotFound, format!("there is no {what} {id}: the ID does not belong to any shard"))),
     };
     for &id in &selector.jobs {
         let shard = known(JobId(id).shard(), id, "job")?;
@@ -106,7 +106,7 @@ pub fn read_cursor(text: &str) -> Result<(u16, From), Fault> {
     if text.is_empty() {
         return Ok((1, From::Start));
     }
-    let bad = || invalid(format!("{text:?} is not a cursor of an earlier page"));
+    let bad = || invalid(format!("{text:?} is not a cursor returned by a previous request"));
     if let Some(time_ms) = text.strip_prefix("attempts.") {
         return Ok((1, From::attempts_since(time_ms.parse().map_err(|_| bad())?)));
     }

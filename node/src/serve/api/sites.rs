@@ -33,13 +33,13 @@ impl SitesApi {
         changes: Vec<v1::PutObjectRequest>,
     ) -> Result<v1::DryRunReply, Fault> {
         if !who.operator {
-            let text = format!("user {} may not try changes of objects: only operators may", who.user);
+            let text = format!("user {} may not dry-run configuration changes: only operators may", who.user);
             return Err(self.guard.forbid(who, "not an operator", text));
         }
         for v1::PutObjectRequest { kind, name, json, .. } in &changes {
             check::name("name", name)?;
             if !KINDS.contains(&check::name("kind", kind)?) {
-                return Err(invalid(format!("there is no dry run for {kind:?}, only for {}", KINDS.join(", "))));
+                return Err(invalid(format!("a dry run is not supported for {kind:?}, only for {}", KINDS.join(", "))));
             }
             if json.len() > JSON_BYTES_MAX {
                 let text = format!("{kind} {name} has {} bytes, at most {JSON_BYTES_MAX} are allowed", json.len());
@@ -70,7 +70,7 @@ pub(super) async fn meta_at_level(router: &Router, needed: u32, what: &str) -> R
     match meta.level() {
         now if now >= needed => Ok(meta),
         now => {
-            let text = format!("{what} needs feature level {needed}, the cluster is at {now}: upgrade all nodes");
+            let text = format!("{what} needs feature level {needed}, but the cluster is at {now}: upgrade all nodes");
             Err(Fault::new(Code::WrongState, text))
         }
     }

@@ -58,7 +58,7 @@ pub async fn serve(
             frame = poll_fn(|_| arrived.poll(|context| inbound.poll_next_unpin(context))),
                 if reading && out.answers.len() < ANSWERS_MAX => match frame.transpose() {
                 Ok(Some(frame)) if frame.submissions.len() > FRAME_SUBMISSIONS_MAX => {
-                    let fault = invalid(format!("at most {FRAME_SUBMISSIONS_MAX} submissions in one frame"));
+                    let fault = invalid(format!("at most {FRAME_SUBMISSIONS_MAX} submissions are allowed in one frame"));
                     let _ = send.try_send(Err(status(fault, &api.meta())));
                     return;
                 }

@@ -140,7 +140,7 @@ impl WorkersApi {
         connection: Option<Arc<Connection>>,
     ) -> Result<(), Fault> {
         let Ok(Ok(Some(first))) = tokio::time::timeout(CALL_BEGIN_MAX, inbound.message()).await else { return Ok(()) };
-        let hello = first.hello.clone().ok_or_else(|| invalid("the first frame of a session must say hello"))?;
+        let hello = first.hello.clone().ok_or_else(|| invalid("the first frame of a session must be a hello frame"))?;
         if hello.session == 0 {
             return Err(invalid("the session number must not be zero"));
         }
@@ -347,10 +347,10 @@ impl Session {
     ) -> Result<impl Future<Output = v1::NodeFrame> + use<>, Fault> {
         let v1::Heartbeat { seq, jobs, attempts, phases, settled_request } = heartbeat;
         if jobs.len() != attempts.len() || (!phases.is_empty() && phases.len() != jobs.len()) {
-            return Err(invalid("a heartbeat's jobs, attempts and phases differ in number"));
+            return Err(invalid("the lists of jobs, attempts and phases in a heartbeat must have the same length"));
         }
         if jobs.len() > BEATS_MAX {
-            return Err(Fault::new(Code::TooLarge, format!("at most {BEATS_MAX} jobs in one heartbeat")));
+            return Err(Fault::new(Code::TooLarge, format!("at most {BEATS_MAX} jobs are allowed in one heartbeat")));
         }
         self.seen.holds(jobs.len());
         let mut reply = v1::HeartbeatReply { seq, ..v1::HeartbeatReply::default() };
@@ -415,7 +415,7 @@ impl Session {
 
     fn results(&self, results: Vec<v1::JobResult>) -> Result<impl Future<Output = v1::NodeFrame> + use<>, Fault> {
         if results.len() > RESULTS_MAX {
-            return Err(Fault::new(Code::TooLarge, format!("at most {RESULTS_MAX} results in one frame")));
+            return Err(Fault::new(Code::TooLarge, format!("at most {RESULTS_MAX} results are allowed in one frame")));
         }
         let mut ack = v1::ResultAck::default();
         let mut valid: Vec<(u16, JobResult)> = Vec::with_capacity(results.len());
@@ -425,7 +425,7 @@ impl Session {
             match (id.shard().filter(|s| s.0 <= self.api.router.node_state.shards.known()), read(result, level)) {
                 (Some(shard), Ok(result)) => valid.push((shard.0, result)),
                 (None, _) => {
-                    ack.refused.push(refusal(id.0, attempt, Code::NotFound, "no shard has a job with this number"))
+                    ack.refused.push(refusal(id.0, attempt, Code::NotFound, "no shard has a job with this ID"))
                 }
                 (_, Err(fault)) => ack.refused.push(refusal(id.0, attempt, fault.code, &fault.message)),
             }

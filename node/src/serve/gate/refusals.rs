@@ -54,12 +54,12 @@ impl Reason {
     pub fn text(self) -> &'static str {
         match self {
             Reason::Connections => "too many connections to this node: try again later, or use another node",
-            Reason::Address => "too many connections from your address: make more calls over each connection",
-            Reason::Silent => "the connection began no call in time",
-            Reason::Idle => "the connection made no call for a long time",
+            Reason::Address => "too many connections from your address: reuse existing connections",
+            Reason::Silent => "the connection timed out before its first request",
+            Reason::Idle => "the connection was idle for too long",
             Reason::SlowReader => "the reply was not read in time",
             Reason::SlowRequest => "the request did not arrive in time",
-            Reason::Memory => "this node has no memory left for calls: try again later",
+            Reason::Memory => "this node has no memory left for requests: try again later",
             Reason::Submissions => "too many submissions at this node: try again later",
         }
     }

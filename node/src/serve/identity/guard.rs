@@ -284,7 +284,7 @@ impl Guard {
         }
         let by_token = principal.expires_s > 0;
         if by_token && principal.issued_s < user.tokens_from_s {
-            let text = format!("this token of {} was revoked: get a new one", principal.responsible());
+            let text = format!("this token for user {} was revoked: get a new one", principal.responsible());
             return Err(("revoked", Fault::new(Code::Unauthenticated, text)));
         }
         if by_token && principal.expires_s <= self.clock.wall_ms() / 1_000 {
@@ -364,7 +364,7 @@ impl Guard {
         let Some(security) = &self.security else {
             return Err(Fault::new(
                 Code::WrongState,
-                "this cluster authenticates nobody, so its workers need no token",
+                "this cluster has authentication disabled, so its workers do not need a token",
             ));
         };
         if who.sponsor.is_some() {
@@ -375,7 +375,8 @@ impl Guard {
         if !(who.submitter || who.operator) && (1..now_s + u64::from(lifetime_s)).contains(&who.expires_s) {
             let left_s = who.expires_s.saturating_sub(now_s);
             let text =
-                format!("your token expires in {left_s} s, and only submitters and operators can get a longer one");
+                format!("your token expires in {left_s} s, and only submitters and operators can get a token that \
+                     lasts longer");
             return Err(self.forbid(who, "worker", text));
         }
         self.did(

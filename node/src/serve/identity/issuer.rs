@@ -100,7 +100,7 @@ pub(super) fn read_issuers(path: &Path) -> Result<Vec<Issuer>, String> {
             *file = folder
                 .join(&file)
                 .to_str()
-                .ok_or_else(|| wrong("the name of its folder is not UTF-8".to_owned()))?
+                .ok_or_else(|| wrong("the name of its directory is not UTF-8".to_owned()))?
                 .to_owned();
         }
         issuer.keys_ca = issuer.keys_ca.take().map(|file| folder.join(file));

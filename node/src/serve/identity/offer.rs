@@ -19,7 +19,7 @@ pub(super) fn providers(issuers: &[Issuer]) -> Result<Vec<LoginProvider>, String
         let wrong = |why: String| format!("token_issuers: {}: login: {why}", issuer.issuer);
         let provider = provider(issuer, login).map_err(wrong)?;
         if providers.iter().any(|other| other.name.eq_ignore_ascii_case(&provider.name)) {
-            return Err(wrong(format!("two providers are called {:?}: give each a name of its own", provider.name)));
+            return Err(wrong(format!("two providers are called {:?}: give each a unique name", provider.name)));
         }
         providers.push(provider);
     }
@@ -37,7 +37,8 @@ fn provider(issuer: &Issuer, login: &Login) -> Result<LoginProvider, String> {
     let bytes: usize = authorities.iter().map(|certificate| certificate.len()).sum();
     if bytes > PROVIDER_CA_BYTES_MAX {
         return Err(format!(
-            "ca has {bytes} bytes of certificates, at most {PROVIDER_CA_BYTES_MAX} are allowed: keep only the provider's"
+            "ca has {bytes} bytes of certificates, at most {PROVIDER_CA_BYTES_MAX} are allowed: keep only the \
+             provider's CA certificate"
         ));
     }
     let audience = issuer.audience.first().filter(|_| !issuer.audience.contains(&login.client_id));

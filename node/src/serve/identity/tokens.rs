@@ -196,7 +196,7 @@ impl Foreign {
     fn may_submit(&self) -> Result<bool, TokenError> {
         let text = |claim| self.rest.get(claim).and_then(|value| value.as_str());
         if let Some(version) = text("wlcg.ver").filter(|version| version.split('.').next() != Some("1")) {
-            return Err(TokenError::Claims(format!("wlcg.ver {version:.20?} is unknown, this is version 1")));
+            return Err(TokenError::Claims(format!("wlcg.ver {version:.20?} is not supported: only version 1 is accepted")));
         }
         let words = text("scope").unwrap_or_default().split(' ').filter_map(|word| word.split(':').next());
         let capabilities: Vec<&str> =
@@ -208,7 +208,7 @@ impl Foreign {
         if ["compute.create", "compute.modify", "compute.cancel"].into_iter().any(has) {
             return Ok(has("compute.create"));
         }
-        Err(TokenError::Claims("its scope has capabilities, but none of compute.create, .modify or .cancel".to_owned()))
+        Err(TokenError::Claims("its scope does not include compute.create, compute.modify or compute.cancel".to_owned()))
     }
 }
 
@@ -252,7 +252,7 @@ fn algorithms(issuer: &Issuer) -> Result<Vec<Algorithm>, String> {
     let found: Option<Vec<_>> = issuer.algorithms.iter().map(find).collect();
     found.filter(|list| !list.is_empty()).ok_or_else(|| {
         let known: Vec<_> = ALGORITHMS.iter().map(|known| known.0).collect();
-        format!("token_issuers: {}: algorithms must be some of {}", issuer.issuer, known.join(", "))
+        format!("token_issuers: {}: algorithms must be one or more of {}", issuer.issuer, known.join(", "))
     })
 }
 

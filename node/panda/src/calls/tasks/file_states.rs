@@ -42,7 +42,8 @@ async fn with_states(service: &PandaService, task: &ClientTask, body: &TaskBody)
     if body.follows {
         if jobs.len() > BULK_MAX {
             let text =
-                format!("the task has {} jobs: its parent's files are listed for at most {BULK_MAX}", jobs.len());
+                format!("the task has {} jobs, but input files from a parent task can be listed for at most \
+                     {BULK_MAX} jobs", jobs.len());
             return Err(Refusal::new(text));
         }
         let mut all = Vec::new();
@@ -87,7 +88,7 @@ pub async fn get_datasets_and_files(service: &PandaService, call: &Call) -> Repl
 /// The files of a kind that the finished jobs have written, by dataset. Of a task that merges, the merged outputs.
 async fn written(service: &PandaService, task: &ClientTask, kind: &str) -> Result<Vec<Vec<Value>>, Refusal> {
     if task.body(service).await?.is_none() {
-        return Err(Refusal::new("only Rucio knows the outputs of a task from before the upgrade"));
+        return Err(Refusal::new("cannot list the outputs of a task submitted before the cluster was upgraded: look them up in Rucio"));
     }
     let steps = service.node.task(TaskId(task.id)).await?.steps;
     let finished = |role: step::Role| {
@@ -99,7 +100,7 @@ async fn written(service: &PandaService, task: &ClientTask, kind: &str) -> Resul
     };
     if all as usize > JOBS_MAX {
         return Err(Refusal::new(format!(
-            "{all} jobs have finished, and outputs are listed for at most {JOBS_MAX}: ask Rucio"
+            "{all} jobs have finished, but outputs can be listed for at most {JOBS_MAX} jobs: look them up in Rucio"
         )));
     }
     let (mut sets, mut done) = (BTreeMap::<String, Vec<Value>>::new(), 0);

@@ -77,7 +77,7 @@ async fn live(service: &PandaService, call: &Call) -> Result<ClientTask, Refusal
     if progress.ended_ms == 0 {
         return Ok(task);
     }
-    Err(refused(WRONG_STATE, format!("command rejected: the task has ended and is {}", progress.status)))
+    Err(refused(WRONG_STATE, format!("command rejected: the task has already ended (status: {})", progress.status)))
 }
 
 async fn note(service: &PandaService, call: &Call, task: &ClientTask, command: &str) -> Result<(), Fault> {
@@ -148,12 +148,12 @@ pub async fn resume(service: &PandaService, call: &Call) -> Reply {
 /// `task/reassign`: moves the jobs to another site. Running jobs end where they are.
 pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
     for (name, allowed, instead) in [
-        ("cloud", "", "name a site, or several as SITE1,SITE2*"),
-        ("nucleus", "", "name a site, or several as SITE1,SITE2*"),
-        ("mode", "soft", "jobs that wait move, and jobs that run end where they are, as in mode soft"),
+        ("cloud", "", "specify one or more sites, such as SITE1,SITE2*"),
+        ("nucleus", "", "specify one or more sites, such as SITE1,SITE2*"),
+        ("mode", "soft", "use mode soft, which moves waiting jobs and lets running jobs finish where they are"),
     ] {
         if let Some(given) = call.args.opt_text(name)?.filter(|given| *given != allowed) {
-            return Err(Refusal::new(format!("moso has no {name} {given:?}: {instead}")));
+            return Err(Refusal::new(format!("moso does not support {name} {given:?}: {instead}")));
         }
     }
     let site = call.args.text("site")?.to_owned();
@@ -224,7 +224,7 @@ pub async fn get_details(service: &PandaService, call: &Call) -> Reply {
         let mut ids = job_lists::ids(&task, merges).into_iter().flatten();
         row[key] = ids.by_ref().take(JOBS_MAX).collect();
         if ids.next().is_some() {
-            message = format!("only the first {JOBS_MAX} job IDs are listed: `moso jobs --task {}` has all", task.id);
+            message = format!("only the first {JOBS_MAX} job IDs are listed: run `moso jobs --task {}` to see them all", task.id);
         }
     }
     row["statistics"] = format!("finished:{},failed:{}", row["nFilesFinished"], row["nFilesFailed"]).into();

@@ -54,7 +54,7 @@ pub async fn known(service: &PandaService, call: &Call, task: &ClientTask, asked
     if progress.ended_ms == 0 {
         if old != params {
             let text = format!("{name} is taken by jediTaskID={id}, which is {}", progress.status);
-            return Err(refused(TAKEN, format!("{text}: wait for its end or use another name")));
+            return Err(refused(TAKEN, format!("{text}: wait for it to end or use another name")));
         }
         return match growth::add_files(service, call, task, params, asked.clone()).await? {
             0 => Err(refused(KNOWN, format!("the task has been submitted before: jediTaskID={id}"))),
@@ -63,7 +63,7 @@ pub async fn known(service: &PandaService, call: &Call, task: &ClientTask, asked
     }
     if let Some(key) = split_differs(&old, &params) {
         let text = format!(
-            "jediTaskID={id} with the name {name} has ended, and its {key} was different: use another name, or \
+            "jediTaskID={id} with the name {name} has already run with a different {key}: use another name, or \
              --allowTaskDuplication (--useNewCode if only your code has changed)"
         );
         return Err(refused(TAKEN, text));

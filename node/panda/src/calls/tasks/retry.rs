@@ -40,7 +40,8 @@ pub async fn retry(service: &PandaService, call: &Call) -> Reply {
     let task = steered(service, call).await?;
     if let Some(name) = SPLIT.iter().find(|name| new.contains_key(**name)) {
         let text = format!(
-            "command rejected: {name} cannot change, because it decided how the task was split: submit a new task"
+            "command rejected: {name} cannot be changed, because it determined how the task was split: submit a \
+             new task"
         );
         return Err(refused(WRONG_STATE, text));
     }
@@ -59,7 +60,8 @@ fn check_excluded(mut params: Params) -> Result<(), Refusal> {
         return Ok(());
     }
     let text = format!(
-        "command rejected: the task runs only at {site}, which excludedSite excludes: name other sites with --site, or '*' for any"
+        "command rejected: the task runs only at {site}, which is listed in excludedSite: specify other sites \
+         with --site, or '*' for any"
     );
     Err(refused(WRONG_STATE, text))
 }
@@ -83,7 +85,8 @@ async fn retry_with(service: &PandaService, call: &Call, new: Params) -> Reply {
     }
     if progress.ended_ms == 0 {
         if !new.is_empty() {
-            let text = "command rejected: the task has not ended. New parameters are for a retry of an ended task";
+            let text = "command rejected: the task has not ended. Parameters can be changed only when retrying a task \
+                 that has ended";
             return Err(refused(WRONG_STATE, text));
         }
         let more = Action::Retry(v1::Retry { attempts: 3 });
@@ -115,7 +118,7 @@ pub async fn rerun(
                     let will_run = task.follows() || task.progress(service).await?.status != "done";
                     changes(service, task, &body, TaskBody { params, ..body.clone() }, will_run).await?
                 }
-                None if *old != params => return Err(reject("the task has no parameters of PanDA")),
+                None if *old != params => return Err(reject("the task has no PanDA parameters")),
                 _ => v1::AmendRequest::default(),
             };
             let request = v1::AmendRequest { task_id: task.id, retry: true, actor, ..changed };
@@ -177,7 +180,7 @@ pub async fn changes(
 ) -> Result<v1::AmendRequest, Refusal> {
     let (params, mut request) = (&new.params, v1::AmendRequest::default());
     if !task.has_steps_for(params) {
-        return Err(reject("a retry cannot add a build, leave out one that has failed, or add or remove the merging"));
+        return Err(reject("a retry cannot add a build step, skip a failed build step, or add or remove the merge step"));
     }
     // The task stays where it was moved, unless the retry names other sites.
     let excludes_others = params.get("excludedSite") != old.params.get("excludedSite");

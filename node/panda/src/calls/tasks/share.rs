@@ -14,7 +14,7 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
     let (ids, share) = (call.args.ids("task_id_list", BULK_MAX)?, call.args.text("share")?);
     let with_running = call.args.flag("reassign_running_jobs")?;
     if share.is_empty() || ids.is_empty() {
-        return Err(Refusal::new("name tasks in task_id_list, and a share"));
+        return Err(Refusal::new("specify a share and at least one task in task_id_list"));
     }
     let mut tasks = Vec::new();
     for id in ids {

@@ -31,7 +31,7 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     let params = call.args.json_object("task_parameters")?;
     let name = spec::text(&params, "taskName");
     if name.is_empty() {
-        return Err(Refusal::new("the task parameters lack taskName"));
+        return Err(Refusal::new("the task parameter taskName is missing"));
     }
     check::check(&params)?;
     let user = call.owner(params.get("userName").or_else(|| params.get("prodUserName")))?;
@@ -104,7 +104,8 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
         None => false,
     };
     if follows && parent.as_ref().is_some_and(|parent| parent.legacy().is_some()) {
-        return Err(Refusal::new("the parent task is from before the upgrade: submit this task once that has ended"));
+        return Err(Refusal::new("the parent task was submitted before the cluster was upgraded: submit this task after the parent has \
+             ended"));
     }
     let (site, mut listed, has_steps) = (queue_of(&params), Listed::default(), service.node.has_steps().await);
     if let Some(catalogue) = &service.catalogue {

@@ -28,7 +28,7 @@ async fn every_call_is_reached_with_its_verb_only() {
         let (status, body) = api.call(row, right).await;
         assert_eq!(status, StatusCode::OK, "{}/{}: {body}", row.module, row.name);
         assert!(!body.contains("expecting") && !body.contains("role required"), "{}/{}: {body}", row.module, row.name);
-        let is_refused = body.contains("is not served here");
+        let is_refused = body.contains("is not supported by this server");
         assert_eq!(is_refused, matches!(row.handler, NotServed) || row.module == "event", "{}: {body}", row.name);
         if let Some(wrong) = wrong {
             let (_, body) = api.call(row, wrong).await;

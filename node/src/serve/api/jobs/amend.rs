@@ -40,7 +40,7 @@ impl JobsApi {
         }
         if attempts > ATTEMPTS_MAX || attempts > 0 && !retry {
             return Err(invalid(format!(
-                "attempts are for a retry, and must be at most {ATTEMPTS_MAX}, not {attempts}"
+                "attempts can be set only for a retry, and must be at most {ATTEMPTS_MAX}, not {attempts}"
             )));
         }
         if ends_watch && task.steps.iter().all(|step| step.step != Role::Watch.name()) {
@@ -82,7 +82,7 @@ impl JobsApi {
             return Ok(None);
         }
         if task.steps.is_empty() {
-            return Err(invalid(format!("task {} is a plain one: keep its files with KeepFile", task.task_id)));
+            return Err(invalid(format!("task {} has no steps: use KeepFile to attach files to it", task.task_id)));
         }
         let (mut kept, new): (Vec<String>, _) = files.into_iter().partition(|name| task.files.contains(name));
         let owner = Some(&*who.user).filter(|_| !any_files && !who.operator && !who.is_anyone());
@@ -92,7 +92,7 @@ impl JobsApi {
         if kept.len() > moso_queue::workflow::FILES_MAX {
             return Err(Fault::new(
                 Code::TooLarge,
-                format!("a task keeps at most {} files", moso_queue::workflow::FILES_MAX),
+                format!("a task can have at most {} files", moso_queue::workflow::FILES_MAX),
             ));
         }
         Ok(Some(kept.into_iter().map(Into::into).collect()))
@@ -134,7 +134,7 @@ impl JobsApi {
     fn regroup(&self, who: &Principal, task: &mut v1::TaskView, asked: &mut Vec<v1::StepChange>) -> Result<(), Fault> {
         let groups: BTreeSet<String> = asked.iter_mut().filter_map(|change| change.group.take()).collect();
         if groups.len() > 1 {
-            return Err(invalid("all steps of a task have the same group"));
+            return Err(invalid("all steps of a task must have the same group"));
         }
         let Some(group) = groups.into_iter().find(|group| *group != task.group) else { return Ok(()) };
         let forbid = |text: String| Err(self.guard.forbid(who, "submission", text));
@@ -146,7 +146,8 @@ impl JobsApi {
         if old > new && !who.operator {
             let (id, from) = (task.task_id, &task.group);
             return forbid(format!(
-                "task {id} may have priorities that only the group {from} allows: submit a new task"
+                "cannot change the group of task {id}, because its current group {from} allows higher priorities \
+                 than the new one: submit a new task"
             ));
         }
         let roles = task.steps.iter().filter_map(|step| Role::named(&step.step)).chain([Role::Work]);
@@ -180,10 +181,10 @@ impl JobsApi {
         let role = role.ok_or_else(|| invalid(format!("task {} has no step {step:?}", task.task_id)))?;
         let needs = needs.unwrap_or_default();
         if !needs.tags.is_empty() || again && role != Role::Build {
-            return Err(invalid("the tags of a task cannot change, and only a build can be made again"));
+            return Err(invalid("the tags of a task cannot be changed, and `again` is valid only for the build step"));
         }
         if jobs_per_job > 0 && role != Role::Merge {
-            return Err(invalid("only a merge can read another number of outputs"));
+            return Err(invalid("jobs_per_job can be changed only for the merge step"));
         }
         let checked = check::needs(&ClassKey::default(), &needs)?;
         let body_max = self.meta().setting(&setting::BODY_BYTES_MAX) as usize;

@@ -19,13 +19,14 @@ impl JobsApi {
         let count: u64 = jobs.iter().copied().map(u64::from).sum();
         if first.len() != jobs.len() || jobs.contains(&0) || !(1..=AWAITED_MAX as u64).contains(&count) {
             return Err(invalid(format!(
-                "name 1 to {AWAITED_MAX} jobs, by a first one and a length for each run, not {count}"
+                "specify 1 to {AWAITED_MAX} jobs (got {count}), as ranges with a first ID and a length"
             )));
         }
         let (shard, _) = self.job_shard(first[0])?;
         let run = |(first, jobs): (u64, u32)| match self.job_shard(first)? {
             (own, seq) if own == shard => Ok(seq..seq + u64::from(jobs)),
-            _ => Err(invalid(format!("job {first} is not in shard {shard} like the first: ask each shard by itself"))),
+            _ => Err(invalid(format!("job {first} is not in the same shard as the first job (shard {shard}): send a separate request \
+                 for each shard"))),
         };
         let jobs = first.into_iter().zip(jobs).map(run).collect::<Result<_, _>>()?;
         let owner = (!who.operator && !who.is_anyone()).then(|| who.user.to_string());

@@ -43,7 +43,7 @@ impl JobsApi {
     pub(super) async fn ended(&self, who: &Principal, request: v1::EndedRequest) -> Result<v1::EndedList, Fault> {
         let v1::EndedRequest { tasks, from_ms, cursor, limit } = request;
         if self.meta().level() < level::PLANS {
-            return Err(Fault::new(Code::Unavailable, "only possible once all nodes are upgraded"));
+            return Err(Fault::new(Code::Unavailable, "ended jobs can be listed only once all nodes are upgraded"));
         }
         let shards = usize::from(self.shards());
         let mut positions = match cursor.as_str() {

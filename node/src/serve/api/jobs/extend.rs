@@ -34,7 +34,7 @@ fn check_watched(task: &v1::TaskView, old: &[u8], new: &[u8], files: &[String]) 
     is_right.then_some(()).ok_or_else(|| {
         Fault::new(
             Code::Conflict,
-            format!("a watch may change only the task's `{LIST}`, and must say what it replaces"),
+            format!("a watch job may change only the task's `{LIST}`, and must specify the previous value"),
         )
     })
 }
@@ -57,7 +57,7 @@ impl JobsApi {
         let view = self.task(task_id).await?;
         let meta = self.router.meta_with(&[(kind::QUEUE, &view.queue)]).await?;
         if meta.level() < level::GROWTH {
-            return Err(Fault::new(Code::Unavailable, "tasks can have more jobs once all nodes are upgraded"));
+            return Err(Fault::new(Code::Unavailable, "jobs can be added to a task only once all nodes are upgraded"));
         }
         if !near.is_empty() {
             self.needs_steps().await?;
@@ -69,7 +69,7 @@ impl JobsApi {
         }
         if view.body_type == BODY_TYPE && of_panda.is_none() {
             return Err(invalid(format!(
-                "PanDA's client has cut the input of task {task_id} into jobs: give it the same command again"
+                "task {task_id} was submitted with a PanDA client: to add jobs, run the same client command again"
             )));
         }
         let body_max = meta.setting(&setting::BODY_BYTES_MAX) as usize;
@@ -107,7 +107,7 @@ impl JobsApi {
                 }
                 Ok(v1::SubmitReply { task_id, first_job_id: ShardId(shard).id(before + 1), jobs, repeated })
             }
-            other => Err(Fault::new(Code::Internal, format!("unexpected answer to an extension: {other:?}"))),
+            other => Err(Fault::new(Code::Internal, format!("unexpected response when extending the task: {other:?}"))),
         }
     }
 
@@ -117,7 +117,7 @@ impl JobsApi {
         if watch_job > 0 {
             let job = self.job(watch_job, false).await?;
             if job.task_id != id || job.step != Role::Watch.name() {
-                return Err(invalid(format!("job {watch_job} does not watch for task {id}")));
+                return Err(invalid(format!("job {watch_job} is not the watch job of task {id}")));
             }
             if !who.is_anyone() && who.may_work(&job.queue) {
                 let (user, groups) = (owner.as_str().into(), [task.group.as_str().into()].into());

@@ -71,7 +71,7 @@ fn read_cursor(text: &str) -> Result<Cursor, Fault> {
         _ => None,
     };
     let cursor: Option<Cursor> = text.split_terminator('-').map(part).collect();
-    cursor.ok_or_else(|| invalid(format!("{text:.100} is not a cursor of an earlier page")))
+    cursor.ok_or_else(|| invalid(format!("{text:.100} is not a cursor returned by a previous request")))
 }
 
 #[cfg(test)]

@@ -22,13 +22,13 @@ impl JobsApi {
         let selector = request.selector.unwrap_or_default();
         if !(selector.jobs.is_empty() && selector.tasks.is_empty() && selector.states.is_empty()) {
             return Err(invalid(
-                "live jobs are counted by queue, owner, group, share and label, not by number or state",
+                "live jobs can be counted by queue, owner, group, share and label, not by ID or state",
             ));
         }
         let scope = self.scope(&selector, Of::Jobs).await?;
         let meta = self.meta();
         if meta.level() < level::PLANS {
-            return Err(Fault::new(Code::Unavailable, "live jobs can be counted once all nodes are upgraded"));
+            return Err(Fault::new(Code::Unavailable, "live jobs can be counted only once all nodes are upgraded"));
         }
         let ask = async |(shard, filter)| self.router.query(shard, &QueryCall::Live { filter, by }).await;
         let mut answers = stream::iter(scope.filters).map(ask).buffer_unordered(SHARDS);

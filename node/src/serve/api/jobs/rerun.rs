@@ -20,9 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// States of jobs that ended without success.
 pub(super) const FAILED: [JobState; 3] = [JobState::Failed, JobState::Cancelled, JobState::Closed];
 
-const UNKNOWN: &str = "it does not exist, or ended longer ago than the archive reaches";
+const UNKNOWN: &str = "it does not exist, or is no longer in the archive";
 const FINISHED: &str = "it has finished";
-const BLOCKED: &str = "a job that it depends on has failed: run that one again, and this one follows";
+const BLOCKED: &str = "a job that it depends on has failed: retry that job, and this one will be retried too";
 const GONE: &str = "its command is no longer kept";
 
 /// What a call has done so far.
@@ -60,10 +60,10 @@ impl JobsApi {
             return Err(invalid(EMPTY));
         }
         if attempts > ATTEMPTS_MAX {
-            return Err(invalid(format!("{attempts} attempts is above {ATTEMPTS_MAX}")));
+            return Err(invalid(format!("{attempts} attempts exceeds the maximum of {ATTEMPTS_MAX}")));
         }
         if self.meta().level() < level::AGAIN {
-            return Err(Fault::new(Code::Unavailable, "ended jobs can run again once all nodes are upgraded"));
+            return Err(Fault::new(Code::Unavailable, "ended jobs can be retried only once all nodes are upgraded"));
         }
         let actor: Box<str> = check::name("actor", who.name_or(&actor))?.into();
         let act = Act { who, action: Action::Retry(attempts), actor: actor.clone(), dry_run };
@@ -250,7 +250,7 @@ impl JobsApi {
         }
         let moves = amend.iter().flat_map(|amend| &amend.steps).any(|step| step.queue > 0);
         if task.ended_ms > 0 && !task.steps.is_empty() && !moves && task.queue.starts_with(DELETED_QUEUE) {
-            let text = format!("the queue of task {} no longer exists: retry it with another one (--to)", task.task_id);
+            let text = format!("the queue of task {} no longer exists: retry the task in another queue (--to)", task.task_id);
             return Err(Fault::new(Code::NotFound, text));
         }
         let (shard, seq) = self.job_shard(task.task_id)?;

@@ -67,7 +67,7 @@ impl JobsApi {
         match (1..=Box::pin(self.router.growth()).await?.usable).contains(&shard.0) {
             true => Ok(shard),
             false => Err(invalid(format!(
-                "submission_id names shard {shard}, which the cluster does not have: submit again with a new id"
+                "submission_id refers to shard {shard}, which the cluster does not have: submit again with a new ID"
             ))),
         }
     }
@@ -80,7 +80,7 @@ impl JobsApi {
         mut plan: v1::Plan,
     ) -> Result<(Submit, (OwnedSemaphorePermit, Held)), Fault> {
         if plan.inputs.is_some() && !request.jobs.is_empty() {
-            return Err(invalid("only an array has sizes of inputs: add them to the disk of each job instead"));
+            return Err(invalid("input sizes can be specified only for an array: add them to each job's disk requirement instead"));
         }
         if self.meta().level() < level::PLACEMENT {
             check::without_estimates(&mut request, &mut plan);
@@ -157,7 +157,7 @@ impl JobsApi {
         for limit in limits {
             let missing = |fault: Fault| match fault.code {
                 Code::NotFound => {
-                    Fault::new(Code::NotFound, format!("nobody has set the limit {}", &limit[LIMIT.len()..]))
+                    Fault::new(Code::NotFound, format!("the limit {} is not defined", &limit[LIMIT.len()..]))
                 }
                 _ => fault,
             };
@@ -170,7 +170,8 @@ impl JobsApi {
     async fn plan(&self, plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
         let Some(plan) = check::plan(plan)? else { return Ok(None) };
         if self.meta().level() < level::PLANS {
-            return Err(Fault::new(Code::Unavailable, "a plan is only possible once all nodes are upgraded"));
+            return Err(Fault::new(Code::Unavailable, "task dependencies, scouts, retry rules and other task policies are available only once all nodes \
+                 are upgraded"));
         }
         for &task in &plan.after {
             Box::pin(successors::read(&self.router, self.job_shard(task)?)).await?;

@@ -52,10 +52,11 @@ impl Tally {
                 ActRefusal::Ended => "it has ended",
                 ActRefusal::Leased => "it is leased to a worker",
                 ActRefusal::NotHeld => {
-                    "it is neither held nor waiting for a time, other tasks or its task's first jobs"
+                    "it is neither held nor waiting for a start time, other tasks or scout jobs"
                 }
                 ActRefusal::Same => "nothing would change",
-                ActRefusal::Full => "its shard has no room for another class of jobs (queue, share, owner, needs)",
+                ActRefusal::Full => "its shard has reached the limit on job classes (combinations of queue, share, owner and \
+                     requirements)",
             };
             self.refuse(reason, count, ShardId(shard).id(example));
         }

@@ -24,10 +24,11 @@ const CHAIN_TASKS_MAX: usize = 16;
 fn pause_of(watch: &v1::Watch, plan: &v1::Plan) -> Result<u32, Fault> {
     match watch.every_s {
         _ if plan.goal_permille > 0 || plan.scouts > 0 => {
-            Err(invalid("a task that watches for files gets its jobs one by one: it has no goal or scouts"))
+            Err(invalid("a task that watches for files cannot have a goal or scouts, because its jobs are created as \
+                 files arrive"))
         }
         1..=WATCH_S_MAX => Ok(watch.every_s),
-        other => Err(invalid(format!("a watch looks every 1 to {WATCH_S_MAX} s, not every {other} s"))),
+        other => Err(invalid(format!("the watch interval must be 1 to {WATCH_S_MAX} s, not {other} s"))),
     }
 }
 
@@ -35,7 +36,7 @@ impl JobsApi {
     pub(super) async fn needs_steps(&self) -> Result<(), Fault> {
         match self.router.has_steps().await {
             true => Ok(()),
-            false => Err(Fault::new(Code::WrongState, "tasks can have steps once all nodes are upgraded")),
+            false => Err(Fault::new(Code::WrongState, "tasks can have steps only once all nodes are upgraded")),
         }
     }
 
@@ -50,11 +51,11 @@ impl JobsApi {
         let v1::TaskSubmission { work, plan, build, merge, parent, key, files, notify, watch, close, near, grows_to } =
             task;
         if grows_to > ARRAY_JOBS_MAX {
-            return Err(invalid(format!("a task can grow to {ARRAY_JOBS_MAX} jobs, not to {grows_to}")));
+            return Err(invalid(format!("a task can grow to at most {ARRAY_JOBS_MAX} jobs, not {grows_to}")));
         }
         let (mut request, plan) = (work.unwrap_or_default(), plan.unwrap_or_default());
         if !request.jobs.is_empty() {
-            return Err(invalid("the work of a task with steps must be an array, not a list of jobs"));
+            return Err(invalid("the main step of a multi-step task must be an array, not a list of jobs"));
         }
         let near = check::near(near, request.array)?;
         let input = Input { near, brought_to: extras.brings_to.into(), brought: extras.brought };
@@ -124,7 +125,8 @@ impl JobsApi {
     ) -> Result<(u32, u32), Fault> {
         if request.array > 0 || plan.goal_permille > 0 || plan.scouts > 0 {
             return Err(invalid(
-                "a task that follows another gets its jobs one by one: it has no count, goal or scouts",
+                "a task that follows another task cannot have a count, goal or scouts, because its jobs are \
+                 created as outputs arrive",
             ));
         }
         let (id, view) = (parent.task_id, self.task(parent.task_id).await?);
@@ -184,7 +186,7 @@ impl JobsApi {
 
     fn notify_targets(&self, targets: Vec<String>) -> Result<Vec<Box<str>>, Fault> {
         if targets.len() > TARGETS_MAX {
-            let text = format!("too many targets for messages: {}, the maximum is {TARGETS_MAX}", targets.len());
+            let text = format!("too many notification targets: {}, the maximum is {TARGETS_MAX}", targets.len());
             return Err(Fault::new(Code::TooLarge, text));
         }
         let check = |target: String| self.router.node_state.notifier.check(&target).map(|()| target.into());
@@ -214,7 +216,7 @@ impl JobsApi {
             };
             match self.router.keep_blob(check::name("a file's name", &name)?, keep).await? {
                 Some(blob) => Ok(blob.name),
-                None => Err(Fault::new(Code::NotFound, format!("there is no file {name:?} of yours: store it again"))),
+                None => Err(Fault::new(Code::NotFound, format!("you have no file named {name:?}: upload it again"))),
             }
         };
         futures::future::try_join_all(names.into_iter().map(keep)).await

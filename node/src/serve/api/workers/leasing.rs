@@ -72,7 +72,7 @@ impl Leasing {
     pub fn begin(&mut self, session: Arc<Session>, request: v1::LeaseRequest, serving: Serving) -> Result<(), Fault> {
         self.end();
         if session.requests.permits.available_permits() == 0 {
-            let text = format!("more than {LEASINGS_MAX} lease requests replace each other");
+            let text = format!("too many overlapping lease requests in this session: the limit is {LEASINGS_MAX}");
             return Err(Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, text) });
         }
         let (wanted, replaced) = oneshot::channel();
