@@ -55,7 +55,8 @@ pub async fn task(client: &Client, id: u64) -> Result<TaskView, Error> {
     match client.task(id).await {
         Err(error) if error.code() == Some(Code::NotFound) => Err(client.job(id).await.map_or(error, |job| {
             not_found(format!(
-                "there is no task {id}: that is a job of task {}. `moso job {id}` shows it, and --job {id} selects it",
+                "there is no task {id}: that is a job of task {}. Use `moso job {id}` to show it, or --job {id} \
+                 to select it",
                 job.task_id
             ))
         })),
@@ -70,7 +71,8 @@ pub async fn no_job(client: &Client, id: u64, error: Error) -> Error {
     }
     client.task(id).await.map_or(error, |_| {
         not_found(format!(
-            "there is no job {id}: that is a task. `moso task {id}` shows it, and `moso jobs --task {id}` its jobs"
+            "there is no job {id}: that is a task. Use `moso task {id}` to show it, or `moso jobs --task {id}` to \
+             list its jobs"
         ))
     })
 }

@@ -50,9 +50,9 @@ pub fn count(text: &str) -> Result<(String, u32), String> {
     let name = name.trim().to_lowercase();
     let name = if name == "gpus" { counts::GPU.to_owned() } else { name };
     if !counts::is_name(&name) {
-        return Err(format!("a name has 1 to {} letters, digits or _", counts::NAME_BYTES_MAX));
+        return Err(format!("the name must consist of 1 to {} letters, digits or underscores", counts::NAME_BYTES_MAX));
     } else if ["cpu", "cpus", "core", "cores", "mem", "memory", "disk"].contains(&&*name) {
-        return Err("cores, memory and disk have options of their own".into());
+        return Err("cores, memory and disk are not custom resources: set them with their own options".into());
     }
     Ok((
         name,
@@ -75,7 +75,7 @@ pub fn target(text: &str) -> Result<f64, String> {
     };
     Some(target)
         .filter(|target| target.is_finite() && *target >= 0.0)
-        .ok_or_else(|| format!("{text:?} is not a number from 0 upward"))
+        .ok_or_else(|| format!("{text:?} is not a non-negative number"))
 }
 
 /// Refuses a number that people in different countries read differently.
@@ -94,7 +94,7 @@ fn unambiguous(text: &str) -> Result<(), String> {
         }
         [_, _] if text.contains('.') => Ok(()),
         _ => Err(format!(
-            "{text} could mean two things: write a fraction with a point, and thousands without a separator"
+            "{text} could mean two numbers: use a point for decimals, and no thousands separator"
         )),
     }
 }
@@ -114,7 +114,7 @@ pub fn directory(text: &str) -> Result<String, String> {
         std::path::absolute(path)
     };
     let path = resolve().map_err(|error| format!("cannot resolve the directory {text:?}: {error}"))?;
-    path.into_os_string().into_string().map_err(|path| format!("the directory {path:?} is not UTF-8: rename it"))
+    path.into_os_string().into_string().map_err(|path| format!("the directory name {path:?} is not valid UTF-8: rename it"))
 }
 
 #[cfg(test)]

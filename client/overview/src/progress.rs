@@ -28,7 +28,7 @@ pub struct Progress {
     pub jobs_per_s: Option<f64>,
     /// When the jobs of the work that it has now will have ended, Unix ms. `None`: unknown.
     pub expected_end_ms: Option<u64>,
-    /// What comes after these, such as `and then its merge`.
+    /// What comes after these, such as `plus the merge step`.
     #[serde(skip)]
     pub then: &'static str,
     /// Why no job runs, or why the next ones will not. Empty: it goes on, or has ended.
@@ -56,8 +56,8 @@ impl Progress {
         let (jobs, ended) = (count(counts(task), |_| true), count(counts(task), JobState::is_final));
         let percent = if task.ended_ms > 0 { 100 } else { (ended * 100 / jobs.max(1)).min(99) };
         let then = match task.steps.iter().any(|step| step.step == Role::Merge.name()) {
-            _ if task.parent > 0 || task.watch_every_s > 0 => "for the jobs that it has so far",
-            true => "and then its merge",
+            _ if task.parent > 0 || task.watch_every_s > 0 => "for the jobs created so far",
+            true => "plus the merge step",
             false => "",
         };
         let unsuccessful = ended - count(counts(task), |state| state == JobState::Finished);
@@ -86,7 +86,7 @@ impl Progress {
         let stands_still = progress.jobs_per_s.is_none() && count(counts(task), JobState::is_leased) == 0;
         if held > 0 {
             let (jobs, id) = (text::counted(held, "job"), task.task_id);
-            progress.waits = format!("{jobs} on hold; `moso release {id}` ends that");
+            progress.waits = format!("{jobs} on hold; `moso release {id}` lifts the hold");
         } else if (ready > 0 || stands_still)
             && let Some(job) = list(if ready > 0 { is_ready } else { |state| !state.is_final() }, "", 1).await?.first()
         {
@@ -129,10 +129,10 @@ impl Progress {
         self.expected_end_ms = Some(now_ms + left_ms as u64);
     }
 
-    /// Such as `30 %: 180 of 600 jobs have ended, 2 without success`.
+    /// Such as `30 %: 180 of 600 jobs have ended, 2 unsuccessful`.
     pub fn done(&self) -> String {
         let failed = if self.unsuccessful > 0 {
-            format!(", {} without success", text::count(self.unsuccessful))
+            format!(", {} unsuccessful", text::count(self.unsuccessful))
         } else {
             String::new()
         };
@@ -153,7 +153,7 @@ impl Progress {
         self.expected_end_ms.map(left).unwrap_or_default()
     }
 
-    /// Such as `in about 5m 10s and then its merge`. Empty: unknown.
+    /// Such as `in about 5m 10s plus the merge step`. Empty: unknown.
     pub fn left(&self) -> String {
         let left = |_| format!("in about {} {}", self.time_left(), self.then).trim_end().to_owned();
         self.expected_end_ms.map(left).unwrap_or_default()
@@ -201,7 +201,7 @@ mod tests {
         let counts =
             vec![StateCount { state: "finished".into(), jobs: 3 }, StateCount { state: "failed".into(), jobs: 1 }];
         let task = TaskView { counts, ..TaskView::default() };
-        assert_eq!(Progress::of(&task).done(), "99 %: 4 of 4 jobs ended, 1 without success");
+        assert_eq!(Progress::of(&task).done(), "99 %: 4 of 4 jobs ended, 1 unsuccessful");
         assert_eq!(Progress::of(&TaskView { ended_ms: 1, ..task }).percent, 100);
     }
 }

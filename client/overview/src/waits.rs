@@ -86,7 +86,7 @@ fn told(queues: &[(&QueueView, String)], of_all: &str) -> Vec<Wait> {
 }
 
 pub async fn find(client: &Client, cluster: &Cluster) -> Result<Vec<Wait>, Error> {
-    const IDLE: &str = ", but no worker asks for them";
+    const IDLE: &str = ", but no worker is requesting them";
     let with_jobs: Vec<&QueueView> = cluster.queues.iter().filter(|queue| queue.ready > 0).collect();
     if with_jobs.is_empty() {
         return Ok(Vec::new());
@@ -124,7 +124,7 @@ pub async fn find(client: &Client, cluster: &Cluster) -> Result<Vec<Wait>, Error
 /// A sentence if workers have fallen silent. Older nodes do not know their workers.
 pub async fn silent_workers(client: &Client) -> Option<String> {
     let silent = client.workers(WorkersRequest { limit: 1, ..WorkersRequest::default() }).await.ok()?.silent;
-    (silent > 0).then(|| format!("{} fell silent", text::counted(silent, "worker")))
+    (silent > 0).then(|| format!("{} stopped responding", text::counted(silent, "worker")))
 }
 
 /// Whether lists can be had. They need every shard, and would only wait for one that has no leader.

@@ -1,12 +1,12 @@
-"""The package's exceptions. One that a function raises on a worker comes back as itself."""
+"""The package's exceptions. An exception raised by a function on a worker is re-raised with its original type."""
 
 
 class Error(Exception):
-    """The cluster has refused something, or it cannot be done."""
+    """The cluster rejected a request, or the operation failed."""
 
 
 class NotFound(Error):
-    """There is no such task, job or queue, or the cluster has forgotten it."""
+    """There is no such task, job or queue, or it has expired."""
 
 
 class Unavailable(Error):
@@ -22,8 +22,8 @@ class Incomplete(Error):
 
 
 class RemoteError(Error):
-    """Stands for an exception that cannot be rebuilt here. Its text begins with the name of that exception's type."""
+    """Replaces a remote exception that cannot be unpickled. The message starts with the original type's name."""
 
 
 class RemoteTraceback(Exception):
-    """The `__cause__` of an exception from a worker, with its traceback there."""
+    """The `__cause__` of an exception from a worker, holding the remote traceback."""

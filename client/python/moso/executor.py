@@ -76,7 +76,7 @@ class Executor(concurrent.futures.Executor):
         return self._work
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> concurrent.futures.Future[T]:
-        """Runs `fn(*args, **kwargs)` as a job. Cancelling the future kills it, and the future's `job` is its number."""
+        """Runs `fn(*args, **kwargs)` as a job. Cancelling the future kills it, and the future's `job` is the job ID."""
         work = self._open_work()
         try:
             function, arguments = self._setup.of_function(fn), pickles.of_call(args, kwargs)
@@ -112,7 +112,7 @@ class Executor(concurrent.futures.Executor):
         if name == "":
             raise ValueError("the name of a map must not be empty")
         if name is not None and self._most is not None:
-            raise ValueError("a named map goes on without this process, so max_workers cannot limit it: leave out one of them")
+            raise ValueError("max_workers cannot be used with a named map, which runs independently of this process")
         work, function = self._open_work(), self._setup.of_function(fn)
         lengths = [len(iterable) for iterable in iterables if isinstance(iterable, Sized)]
         ahead = buffersize or (None if lengths else BUFFER_JOBS)
@@ -136,10 +136,10 @@ class Executor(concurrent.futures.Executor):
         from .digests import Digest
 
         fixed: dict[str, object] = {
-            "another function, or other variables or modules that it uses": fn,
-            "another chunksize": chunksize,
-            "another env": sorted(self._setup.env.items()),
-            "another working folder (cwd)": self._setup.folder(),
+            "a different function (or different variables or modules used by it)": fn,
+            "a different chunksize": chunksize,
+            "a different env": sorted(self._setup.env.items()),
+            "a different working directory (cwd)": self._setup.folder(),
         }
         digest = Digest(name, fixed)
         task = _native.NamedMap(self._client, self._options, name, self._setup.of_function(fn, digest.classes), jobs)
@@ -148,7 +148,7 @@ class Executor(concurrent.futures.Executor):
         return feeder
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls, and with `wait` waits for the others. `cancel_futures` cancels those that have not begun."""
+        """Stops accepting calls. `wait` waits for pending calls; `cancel_futures` cancels those not yet started."""
         self._is_closed = True
         self._work.close(cancels=cancel_futures)
         if wait:

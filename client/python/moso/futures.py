@@ -23,7 +23,7 @@ class Future(concurrent.futures.Future[Any]):
     """The result of a call. It is pending until its job has ended, and `cancel` kills the job."""
 
     job: int | None = None
-    """The number of its job, once that is submitted."""
+    """The job ID, once the job has been submitted."""
 
     def __init__(self, owner: Futures, is_chunk: bool) -> None:
         super().__init__()
@@ -148,7 +148,7 @@ class Futures:
             if jobs:
                 self.client.kill(jobs, [], spares_running)
         except Error as error:
-            log.warning("moso: %d cancelled jobs, such as %d, may still run: %s", len(jobs), jobs[0], error)
+            log.warning("moso: %d cancelled jobs, such as %d, may still be running: %s", len(jobs), jobs[0], error)
             if not spares_running:
                 self.forget(jobs)
 

@@ -65,7 +65,7 @@ class Callbacks:
             try:
                 self.due[0]()
             except Exception:
-                log.exception("moso: a callback of joblib has failed")
+                log.exception("moso: a joblib callback failed")
             with self.lock:
                 self.due.popleft()
                 if not self.due:
@@ -90,7 +90,7 @@ class MosoBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc,
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         if n_jobs == 0:
-            raise ValueError("n_jobs == 0 in Parallel has no meaning: give a number of jobs, or -1")
+            raise ValueError("n_jobs == 0 in Parallel has no meaning: specify a number of jobs, or -1")
         n_jobs = self.default_n_jobs if n_jobs is None else n_jobs
         # With 1, joblib would run the calls here.
         return n_jobs if n_jobs > 0 else max(2, ALL_JOBS + 1 + n_jobs)

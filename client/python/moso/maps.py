@@ -75,7 +75,7 @@ class Plain:
             if tasks:
                 self.client.kill([], tasks, not kills)
         except Error as error:
-            log.warning("moso: the rest of a map may still run, as in task %d: %s", tasks[0], error)
+            log.warning("moso: some of a map's jobs may still be running, for example in task %d: %s", tasks[0], error)
             return
         if kills:
             self.used += self.files.values()
@@ -144,7 +144,7 @@ class Feeder:
                     self.feed_batch(most)
             except BaseException:
                 # Calls that were read are lost, and the map must not go on as if they were not.
-                self.is_done, self.error = True, Error("the map was interrupted while it submitted calls")
+                self.is_done, self.error = True, Error("the map was interrupted while submitting calls")
                 raise
 
     def feed_batch(self, most: int | None) -> None:
@@ -198,13 +198,14 @@ def resume(feeder: Feeder, task: _native.NamedMap, digest: Digest, name: str) ->
     taken = sum(feeder.take() is not None for _ in range(end - first))
     if taken < end - first or digest.value() != before:
         raise Error(
-            f"task {number} is the map {name!r}, but with {digest.difference(before)}: choose a new name, or read its results"
+            f"the map {name!r} already exists as task {number}, but with {digest.difference(before)}:"
+            " choose a new name, or read its results"
             f" with moso.task({name!r}).results()"
         )
     feeder.has_jobs(first, end)
     feeder.is_done = feeder.peek() is None
     if feeder.is_done and not was_whole:
-        log.warning("moso: the map %r had more input when it was begun", name)
+        log.warning("moso: the map %r had more input when it was first started", name)
 
 
 class Results:

@@ -45,7 +45,7 @@ def encode(options: Options, **more: str) -> str:
     given: dict[str, Any] = {}
     for name, value in options.items():
         if name not in Options.__annotations__:
-            raise TypeError(f"unexpected keyword {name!r}; jobs can have {', '.join(Options.__annotations__)}")
+            raise TypeError(f"unexpected keyword {name!r}; valid options are {', '.join(Options.__annotations__)}")
         if value is not None:
             given[name] = value
     for name in given.keys() & {*COUNTS, "priority"}:

@@ -68,10 +68,10 @@ class MosoExecutor(ParslExecutor):
     def submit(self, func: Callable[..., Any], resource_specification: dict[str, Any], *args: Any, **kwargs: Any) -> Future[Any]:
         specification = resource_specification or {}
         if unknown := specification.keys() - Options.__annotations__.keys():
-            raise InvalidResourceSpecification(unknown, f"moso takes {', '.join(Options.__annotations__)}")
+            raise InvalidResourceSpecification(unknown, f"moso supports {', '.join(Options.__annotations__)}")
         with self._lock:
             if self._is_closed:
-                raise RuntimeError("cannot run apps after shutdown: load a configuration again")
+                raise RuntimeError("cannot run apps after shutdown: load the Parsl configuration again")
             future = self._pool(cast(Options, {**self._options, **specification})).submit(func, *args, **kwargs)
             self._open.add(future)
         future.add_done_callback(self._open.discard)

@@ -19,7 +19,7 @@ class Setup:
     def __init__(self, env: Mapping[str, str], cwd: str | os.PathLike[str] | None) -> None:
         for name, value in env.items():
             if not isinstance(name, str) or not isinstance(value, str):
-                raise TypeError(f"env must map text to text, not {name!r} to {value!r}")
+                raise TypeError(f"env must map strings to strings, not {name!r} to {value!r}")
         self.env, self.cwd = dict(env), None if cwd is None else os.path.abspath(cwd)
         self.last: tuple[object, bytes] = (None, b"")
         # How many modules there were, and the user's own among them with their specifications, which a reload replaces.

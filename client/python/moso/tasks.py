@@ -1,4 +1,4 @@
-"""Tasks, as the command `moso` and the pages show them."""
+"""Tasks, as shown by the `moso` command and the web UI."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ UNSUCCESSFUL = ["failed", "cancelled", "closed"]
 
 
 class Task:
-    """A task of the cluster. Each attribute but `id` asks the cluster."""
+    """A task of the cluster. Reading any attribute except `id` queries the cluster."""
 
     def __init__(self, client: _native.Client, id: int) -> None:
         self._client = client
@@ -37,13 +37,13 @@ class Task:
         return f"moso.task({self.id})"
 
     def view(self) -> dict[str, Any]:
-        """The task as `moso task --json` has it."""
+        """The task as printed by `moso task --json`."""
         view: dict[str, Any] = json.loads(self._client.task(self.id))
         return view
 
     @property
     def state(self) -> str:
-        """pending, scouting, ready, running or paused; at its end done, finished (in part), failed or aborted."""
+        """pending, scouting, ready, running or paused; once ended: done, finished (partly successful), failed or aborted."""
         return str(self.view()["state"])
 
     @property
@@ -78,7 +78,7 @@ class Task:
             display.end()
 
     def jobs(self, *states: str) -> Iterator[dict[str, Any]]:
-        """Its jobs, or those in these states, as rows for `pandas.DataFrame`. One that ends meanwhile may come twice."""
+        """Its jobs, or those in these states, as rows for `pandas.DataFrame`. A job that ends meanwhile may appear twice."""
         cursor = ""
         while True:
             rows, cursor = self._client.jobs(self.id, list(states), cursor)
@@ -87,21 +87,21 @@ class Task:
                 return
 
     def errors(self) -> list[dict[str, Any]]:
-        """The `jobs` that have ended without success, each with its `error` and the end of its `output`."""
+        """The unsuccessful `jobs`, each with its `error` and the end of its `output`."""
         return list(self.jobs(*UNSUCCESSFUL))
 
     def explain(self) -> str | None:
-        """Why one of its jobs finds no worker or open queue, as `moso explain` says. `None`: it only waits for its turn, if at all."""
+        """Why a job has no suitable worker or open queue, as in `moso explain`. `None` if nothing blocks it."""
         waiting = next(self.jobs(*WAITING), None)
         why, has_no_place = self._client.explain(waiting["id"]) if waiting else ("", False)
         return why if has_no_place else None
 
     def retry(self) -> int:
-        """Runs the jobs again that have ended without success, and returns their number."""
+        """Retries the unsuccessful jobs, and returns how many were retried."""
         return self._client.retry(self.id)
 
     def kill(self) -> int:
-        """Kills its jobs, and returns their number."""
+        """Kills the task's jobs, and returns how many were killed."""
         return self._client.kill([], [self.id], False)
 
     def results(self, *, return_exceptions: bool = False) -> Iterator[Any]:
@@ -137,7 +137,7 @@ class Task:
 
 
 def task(which: int | str, *, client: Client | None = None) -> Task:
-    """The task with this number, or yours with this key or name. Of several with a name, it is the newest."""
+    """Finds a task by ID, or one of your tasks by key or name. If several have that name, returns the newest."""
     cluster = native(client)
     found = Task(cluster, cluster.find(which) if isinstance(which, str) and not which.isdecimal() else int(which))
     found.view()
@@ -189,9 +189,9 @@ def submit(
     """
     inputs = [] if isinstance(input, Task) else _words(input)
     if input is not None and not inputs and not isinstance(input, Task):
-        raise ValueError("input names no files")
+        raise ValueError("input contains no files")
     if input is not None and count is not None:
-        raise ValueError("give count or input, not both: the files decide the number of jobs")
+        raise ValueError("specify count or input, not both: the input files determine the number of jobs")
     if input is None and (files_per_job is not None or size_per_job is not None):
         raise ValueError("files_per_job and size_per_job need an input")
     for what, number in (("count", count), ("files_per_job", files_per_job)):
@@ -228,7 +228,7 @@ def submit_jobs(
 ) -> Task:
     """Submits a job for each of up to 10,000 bodies, for a `worker` that takes this `body_type`. Text is sent as UTF-8."""
     if isinstance(bodies, (bytes, str)):
-        raise TypeError("bodies must be several, such as a list")
+        raise TypeError("bodies must be a list or other iterable, not a single body")
     encoded = [body.encode() if isinstance(body, str) else bytes(memoryview(body)) for body in bodies]
     task_options, cluster = encode(options), native(client)
     return Task(cluster, cluster.submit_bodies(task_options, name, body_type, encoded))

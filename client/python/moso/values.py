@@ -55,7 +55,7 @@ def unpickled(end: Fetched) -> list[Any]:
         raise value
     if value is None:
         if failure is None:
-            raise Error(f"job {job} has returned no value, because it is no call of a function: see its `output` in `jobs()`")
+            raise Error(f"job {job} has no return value because it is not a function call: see its `output` in `jobs()`")
         state, why = failure
         raise JobFailed(f"job {job} {'has' if state == 'failed' else 'is'} {state}: {why}" if state else why)
     kind, pickled = value[:1], memoryview(value)[1:]
@@ -66,7 +66,7 @@ def unpickled(end: Fetched) -> list[Any]:
         return chunk
     if kind == b"E":
         raise exception(job, *loads(pickled))
-    raise Error(f"job {job} has returned bytes that are not from Python")
+    raise Error(f"job {job} returned data that is not a serialized Python value")
 
 
 def is_remote(error: BaseException) -> bool:

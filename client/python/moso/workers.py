@@ -29,23 +29,23 @@ class Job:
 
     @property
     def must_stop(self) -> bool:
-        """It was killed, has exceeded its wall time or may run elsewhere. Nothing can end a thread, so return soon."""
+        """Whether the job was killed, exceeded its wall time or may be running elsewhere. If so, return promptly."""
         return self._leased.must_stop()
 
     @property
     def is_confirmed(self) -> bool:
-        """No other worker can have this job now. With `outage_grace`, check this before what must not happen twice."""
+        """Whether only this worker can hold the job. With `outage_grace`, check it before steps that must run once."""
         return self._leased.is_confirmed()
 
 
 class Worker:
-    """What `@moso.worker` makes of a function. Calling it runs jobs until `stop`, Ctrl-C or SIGTERM."""
+    """A function decorated with `@moso.worker`. Calling it runs jobs until `stop`, Ctrl-C or SIGTERM."""
 
     def __init__(self, function: Callable[[Job], object], connect: Callable[[], _native.Worker], slots: int) -> None:
         import inspect
 
         if inspect.iscoroutinefunction(function):
-            raise TypeError("jobs run in threads, so their function cannot be async: call asyncio.run in a plain one")
+            raise TypeError("jobs run in threads, so their function cannot be async: call asyncio.run in a regular function")
         self.function = function
         self._connect, self._slots = connect, slots
         self._running: _native.Worker | None = None
@@ -80,7 +80,7 @@ class Worker:
         if self._stops:
             raise KeyboardInterrupt
         if self._stops is None:
-            log.warning("moso: waiting for running jobs, taking no more; Ctrl-C again gives them back")
+            log.warning("moso: waiting for running jobs to finish; press Ctrl-C again to requeue them")
         self.stop(at_once=self._stops is not None)
 
     def _pull(self, running: _native.Worker) -> None:

@@ -57,7 +57,7 @@ pub fn wait<T: Send + 'static>(py: Python<'_>, work: impl Future<Output = Result
             Ok(result) => return Ok(result?),
             Err(mpsc::RecvTimeoutError::Timeout) => py.check_signals()?,
             Err(mpsc::RecvTimeoutError::Disconnected) => {
-                return Err(Error::new_err("a defect in moso has ended the call"));
+                return Err(Error::new_err("the call failed because of a bug in moso"));
             }
         }
     }
@@ -85,7 +85,7 @@ impl<T> Local<T> {
 
     pub fn get(&self) -> PyResult<&T> {
         let own = self.value.as_ref().filter(|_| self.pid == process::id());
-        own.ok_or_else(|| Error::new_err("this belongs to the process from which this one was forked: make a new one"))
+        own.ok_or_else(|| Error::new_err("this object cannot be used after a fork: create a new one in this process"))
     }
 }
 

@@ -96,7 +96,7 @@ async fn queue(client: &Client, name: &str) -> Result<String> {
         return Ok(names::queue(client, name).await);
     }
     match &client.find_objects::<Queue>(QUEUE).await?[..] {
-        [] => Err(Failure::Other("the cluster has no queue: make one with `moso queue create NAME`".into())),
+        [] => Err(Failure::Other("the cluster has no queues: create one with `moso queue create NAME`".into())),
         [(only, _)] => Ok(only.clone()),
         _ => Ok("*".into()),
     }

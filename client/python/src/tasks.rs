@@ -83,7 +83,7 @@ pub async fn find(client: &Client, name: &str) -> Result<u64> {
     if tasks.is_empty() {
         tasks = names::named(client, &client.user().unwrap_or_default(), name).await?;
     }
-    let missing = || names::not_found(format!("you have no task named {name:?}, or the cluster has forgotten it"));
+    let missing = || names::not_found(format!("you have no task named {name:?}, or it has expired"));
     Ok(tasks.first().ok_or_else(missing)?.task_id)
 }
 
@@ -129,7 +129,7 @@ pub async fn retry(client: &Client, id: u64) -> Result<u64> {
         false => client.again(AgainRequest { selector, ..AgainRequest::default() }).await?,
     };
     match reply.refused.first().filter(|_| reply.changed == 0) {
-        Some(refusal) => Err(Failure::Other(format!("no job of task {id} can run again: {}", refusal.reason))),
+        Some(refusal) => Err(Failure::Other(format!("no job of task {id} can be retried: {}", refusal.reason))),
         None => Ok(reply.changed),
     }
 }

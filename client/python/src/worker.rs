@@ -126,7 +126,7 @@ impl Worker {
         let ended = self.0.get()?.ended.clone();
         wait(
             py,
-            async move { Ok(ended.lock().await.recv().await.ok_or(Failure::Other("the worker has ended".into()))??) },
+            async move { Ok(ended.lock().await.recv().await.ok_or(Failure::Other("the worker has stopped".into()))??) },
         )
     }
 }

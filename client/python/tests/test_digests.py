@@ -130,9 +130,9 @@ def test_all_processes_of_a_named_map_have_the_same_classes(queue: Queue) -> Non
 
 def test_a_refusal_says_what_differs(queue: Queue, tmp_path: Path) -> None:
     queue.pool().map(abs, [1, 2], name="same")
-    with pytest.raises(moso.Error, match=r"with another working folder \(cwd\):"):
+    with pytest.raises(moso.Error, match=r"with a different working directory \(cwd\):"):
         queue.pool(cwd=tmp_path).map(abs, [1, 2], name="same")
-    with pytest.raises(moso.Error, match="with another chunksize and another env:"):
+    with pytest.raises(moso.Error, match="with a different chunksize and a different env:"):
         queue.pool(env={"A": "1"}).map(abs, [1, 2], name="same", chunksize=2)
     with pytest.raises(moso.Error, match="with other arguments:"):
         queue.pool().map(abs, [1, 3], name="same")

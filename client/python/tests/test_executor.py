@@ -218,7 +218,7 @@ def test_a_named_map_goes_on_without_its_process_and_the_next_submits_the_rest(q
     with pytest.raises(moso.Incomplete):
         found.extend(moso.task("fit-7").results())
     assert found and found == list(range(0, 2 * len(found), 2))
-    assert "another function" in printed(NAMED, queue.name, -1, 3, cwd=tmp_path)
+    assert "a different function" in printed(NAMED, queue.name, -1, 3, cwd=tmp_path)
     # A call that ran twice would fail, because its folder exists.
     for _ in range(2):
         assert printed(NAMED, queue.name, -1, 2, cwd=tmp_path) == f"{499 * 500}\n"

@@ -25,13 +25,13 @@ def test_a_task_over_files_is_followed_mended_and_found_again(
     command = ["sh", "-c", script, "{input}", "{output}"]
     task = moso.submit(command, input=tmp_path / "in", output=tmp_path / "out", queue=queue.name, max_attempts=1, name="copy")
     assert not task.wait(progress=True)
-    assert "2 of 2 jobs ended, 1 without success" in capsys.readouterr().err
+    assert "2 of 2 jobs ended, 1 unsuccessful" in capsys.readouterr().err
     assert [(job["index"], job["error"]) for job in task.errors()] == [(1, "exit code 3: no calibration")]
     (tmp_path / "ok").touch()
     assert task.retry() == 1 and task.wait()
     assert sorted(file.read_text() for file in (tmp_path / "out").iterdir() if file.is_file()) == ["a", "b"]
     assert (moso.task("copy").id, task.state, task.counts) == (task.id, "done", {"finished": 2})
-    with pytest.raises(moso.Error, match="no call of a function"):
+    with pytest.raises(moso.Error, match="not a function call"):
         next(task.results())
     with pytest.raises(moso.NotFound):
         moso.task("other")

@@ -29,7 +29,7 @@ fn day(typed: &str, now_ms: u64) -> Result<String, String> {
             Ok(format!("{year}-{month:02}-{day:02}"))
         }
         // With slashes, countries differ on which comes first.
-        _ => Err(format!("{typed:?} is no day, or could be two: write it as 2030-01-31, or today or yesterday")),
+        _ => Err(format!("{typed:?} is an invalid or ambiguous date: use a date like 2030-01-31, today or yesterday")),
     }
 }
 

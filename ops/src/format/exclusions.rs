@@ -57,8 +57,8 @@ impl Decision {
         let until = if *until_ms == 0 { String::new() } else { format!(" until {}", text::time(*until_ms)) };
         let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
         match state {
-            State::Failing => format!("{place} gets only single jobs as probes since {since}{reason}."),
-            State::Included => format!("{place} gets jobs however they end{until}, by an operator's word{reason}."),
+            State::Failing => format!("{place} has received only single probe jobs since {since}{reason}."),
+            State::Included => format!("{place} was exempted from automatic exclusion by an operator{until}{reason}."),
             _ => format!("{place} is excluded by an operator{until}{reason}."),
         }
     }

@@ -12,7 +12,7 @@ const MOVE_SLOW_S: u64 = 1_800;
 /// A node that has started connects to the others within this time.
 const CONNECT_S: u64 = 5;
 const REPLACE: &str = "Check its disk, and replace the node with `moso cluster replace-host`.";
-pub const RENEW: &str = "Run `moso cluster renew FOLDER --deploy` where the cluster's folder is.";
+pub const RENEW: &str = "Run `moso cluster renew DIR --deploy` on the machine that has the cluster directory.";
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Problem {
@@ -36,12 +36,12 @@ pub fn problems(status: &Status) -> Vec<Problem> {
     let now_ms = now_ms(status);
     let mut found: Vec<_> = cluster.nodes.iter().flat_map(|node| of_node(node, &status.of(node.id), now_ms)).collect();
     let authority = status.health.iter().filter_map(|health| health.authority_end_ms).min();
-    found.extend(authority.and_then(|end_ms| ending("The authority's certificate", end_ms, now_ms, RENEW)));
+    found.extend(authority.and_then(|end_ms| ending("The CA certificate", end_ms, now_ms, RENEW)));
     found.extend(of_links(status));
     for one in status.moves.iter().filter(|one| one.is_stuck || one.age_s >= MOVE_SLOW_S) {
         let age = text::span_ms(one.age_s.saturating_mul(1_000));
         found.push(Problem {
-            text: format!("The move of shard {} began {age} ago, and waits: {}.", one.shard, one.waits_for),
+            text: format!("The move of shard {} began {age} ago and is still waiting: {}.", one.shard, one.waits_for),
             advice: format!("Fix that, or run `moso cluster cancel-move {}`.", one.shard),
             urgent: one.is_stuck,
         });
@@ -49,8 +49,8 @@ pub fn problems(status: &Status) -> Vec<Problem> {
     let lost = cluster.shards.iter().filter(|shard| shard.leader == 0).count();
     if lost > 0 {
         found.push(Problem {
-            text: format!("{lost} of {} shards have no leader: their jobs wait.", cluster.shards.len()),
-            advice: "Start the nodes that are down: a shard needs most of its replicas.".into(),
+            text: format!("{lost} of {} shards have no leader: their jobs are blocked.", cluster.shards.len()),
+            advice: "Start the nodes that are down: a shard needs a majority of its replicas.".into(),
             urgent: true,
         });
     }
@@ -64,7 +64,8 @@ fn of_links(status: &Status) -> Vec<Problem> {
         let NodeHealth { disconnected, unreached, .. } = status.of(node);
         let broken = up.iter().filter(|other| disconnected.contains(other) || unreached.contains(other));
         let names: Vec<String> = broken.map(|other| format!("node {other}")).collect();
-        let advice = "Check that firewalls pass the peer port (7401 by default). If one node refuses the other, its log says why.";
+        let advice = "Check that firewalls allow the peer port (7401 by default). If a node rejects the connection, \
+         its log shows why.";
         (!names.is_empty())
             .then(|| Problem::urgent(format!("Node {node} cannot connect to {}.", names.join(", ")), advice))
     };
@@ -79,24 +80,25 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
     let id = node.id;
     let faults = [
         (!node.up, "does not answer", "Run `moso doctor` on its machine."),
-        (node.disk_low, "has a disk that is nearly full", "Make room on it."),
-        (node.disk_stuck, "has a disk that hangs", "See its machine's kernel log."),
+        (node.disk_low, "has a disk that is nearly full", "Free up disk space."),
+        (node.disk_stuck, "has an unresponsive disk", "Check the kernel log on its machine."),
         (
             node.damaged_replicas.iter().any(|shard| *shard > 0),
             "has damaged replicas",
-            "Each is rebuilt once its shard has a sound majority on other nodes. Check the node's disk.",
+            "Each replica is rebuilt once its shard has a healthy majority on other nodes. Check the node's disk.",
         ),
         (node.damaged_replicas.contains(&0), "has a damaged replica of the meta group", REPLACE),
         (health.log_damage.is_some(), "has a damaged Raft log, and may not start again", REPLACE),
         (
             node.up && !health.stale_replicas.is_empty(),
             "has lost writes that it had acknowledged",
-            "Its disk may be an older copy. It catches up once the other nodes are running.",
+            "Its disk may have been restored from an older copy. The node will catch up once the other nodes \
+             are running.",
         ),
         (
             node.up && health.history_fails,
             "cannot write the history",
-            "Its log says why. Mend that within archive_days.",
+            "See the node's log for the cause, and fix it before archived jobs expire (archive_days).",
         ),
     ];
     let problem = |what: &str, advice: &str, urgent| Problem {
@@ -107,13 +109,13 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
     let mut found: Vec<_> =
         faults.iter().filter(|(is, ..)| *is).map(|(_, what, advice)| problem(what, advice, true)).collect();
     for task in health.failing_tasks.iter().filter(|_| node.up) {
-        let advice = "The node restarts it. Its log has the cause, which is a bug: please report it.";
+        let advice = "The node restarts the task automatically. This is a bug: please report it with the node's log.";
         found.push(problem(&format!("has a failing background task, {task:?}"), advice, true));
     }
     let certificate = format!("The certificate of node {id}");
     found.extend(health.certificate_end_ms.and_then(|end_ms| ending(&certificate, end_ms, now_ms, RENEW)));
     if let Some(off) = clock(health).filter(|_| node.up) {
-        found.push(problem(&format!("has a clock that is {off}"), "Check the time service of its machine.", false));
+        found.push(problem(&format!("has a clock that is {off}"), "Check time synchronization on its machine.", false));
     }
     found
 }

@@ -90,13 +90,14 @@ pub fn error(source: &str, code: impl std::fmt::Display, text: &str) -> String {
 /// What an error's code usually means, if its text does not say that.
 pub fn meaning(error: &ErrorPair) -> Option<&'static str> {
     Some(match (&*error.source, error.code) {
-        ("exe", 126) => "A shell exits with 126 if a program may not be run: it may lack `chmod +x`",
-        ("exe", 127) => "A shell exits with 127 if it does not find a program: the worker may lack it, or `--send`",
+        ("exe", 126) => "A shell exits with 126 if a program is not executable: try `chmod +x`",
+        ("exe", 127) => "A shell exits with 127 if a program is not found: install it on the worker, or upload it \
+         with `--send`",
         ("exe", 132) => "132 is SIGILL: the program may be built for a newer processor",
-        ("exe", 134) => "134 is SIGABRT: the program has stopped itself, as after a failed assertion",
-        ("exe", 135) => "135 is SIGBUS: a mapped file may have been cut short, or its disk is full",
-        ("exe", 137) => "137 is SIGKILL, which is mostly for a lack of memory: `--memory` asks for more",
-        ("exe", 139) => "139 is SIGSEGV: the program has used memory that is not its own",
+        ("exe", 134) => "134 is SIGABRT: the program aborted, for example after a failed assertion",
+        ("exe", 135) => "135 is SIGBUS: a mapped file may have been truncated, or its disk is full",
+        ("exe", 137) => "137 is SIGKILL, which usually means out of memory: request more with `--memory`",
+        ("exe", 139) => "139 is SIGSEGV: the program accessed invalid memory",
         ("worker", error::WALL_TIME) => "`moso retry TASK --wall-time TIME` gives the jobs more time",
         ("worker", error::OUT_OF_MEMORY) => "`moso retry TASK --memory SIZE` gives the jobs more memory",
         _ => return None,
@@ -127,7 +128,7 @@ pub fn files(files: &JobFiles, inputs_max: usize) -> Vec<(&'static str, String)>
 pub fn outcome(attempt: &Attempt) -> String {
     let errors: Vec<_> = attempt.errors.iter().map(|pair| error(&pair.source, pair.code, &pair.text)).collect();
     let why = if errors.is_empty() { attempt.reason.clone() } else { errors.join("; ") };
-    let late = if attempt.late { "(reported after it was taken for lost)" } else { "" };
+    let late = if attempt.late { "(reported after the attempt was considered lost)" } else { "" };
     let parts = [why.as_str(), late, if attempt.counted { "" } else { "(not counted)" }];
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")
 }

@@ -15,23 +15,23 @@ pub fn jobs_of(name: &str) -> Selector {
 /// What keeps the jobs of a user or group from being submitted or run, apart from the lack of workers.
 pub fn obstacles(limits: &Limits, live: &LiveCount) -> Vec<String> {
     let all = live.running + live.ready + live.waiting;
-    let of = |cap: u64, field: &str| format!("of at most {cap} ({field})");
+    let of = |cap: u64, field: &str| format!("and the limit is {cap} ({field})");
     // The next job is probably as wide as those that run.
     let next = live.cores.div_ceil(live.running.max(1)).max(1);
     [
-        (limits.locked, "they are locked and may do nothing".to_owned()),
-        (limits.banned, "they are banned and may not submit".to_owned()),
+        (limits.locked, "the account is locked, so all requests are rejected".to_owned()),
+        (limits.banned, "the account is banned and may not submit jobs".to_owned()),
         (
             limits.max_running > 0 && live.running >= limits.max_running && live.ready > 0,
-            format!("{} jobs run, {}", live.running, of(limits.max_running, "max_running")),
+            format!("{} jobs are running, {}", live.running, of(limits.max_running, "max_running")),
         ),
         (
             limits.max_cores > 0 && live.cores + next > limits.max_cores && live.ready > 0,
-            format!("they use {}, {}", text::cores(live.cores), of(limits.max_cores, "max_cores")),
+            format!("running jobs use {}, {}", text::cores(live.cores), of(limits.max_cores, "max_cores")),
         ),
         (
             limits.max_live > 0 && all >= limits.max_live,
-            format!("they have {all} jobs, {}", of(limits.max_live, "max_live")),
+            format!("{all} jobs are waiting or running, {}", of(limits.max_live, "max_live")),
         ),
     ]
     .into_iter()
@@ -49,8 +49,8 @@ mod tests {
         (limits.user.max_running, limits.user.max_live, limits.max_cores) = (5, 9, 20);
         let live = |running, ready, cores| LiveCount { running, ready, cores, ..LiveCount::default() };
         assert_eq!(obstacles(&limits, &live(4, 1, 4)), Vec::<String>::new());
-        assert_eq!(obstacles(&limits, &live(5, 1, 5)), ["5 jobs run, of at most 5 (max_running)"]);
-        assert_eq!(obstacles(&limits, &live(2, 1, 16)), ["they use 16 cores, of at most 20 (max_cores)"]);
+        assert_eq!(obstacles(&limits, &live(5, 1, 5)), ["5 jobs are running, and the limit is 5 (max_running)"]);
+        assert_eq!(obstacles(&limits, &live(2, 1, 16)), ["running jobs use 16 cores, and the limit is 20 (max_cores)"]);
         assert_eq!(obstacles(&limits, &live(5, 4, 5)).len(), 2);
         limits.user.banned = true;
         assert!(obstacles(&limits, &live(0, 0, 0))[0].contains("banned"));

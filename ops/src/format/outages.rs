@@ -15,12 +15,13 @@ pub fn downtime_text(outages: &Outages) -> Option<String> {
     };
     let lines: String = outages.downtimes.iter().filter(|down| down.until_ms > text::now_ms()).map(line).collect();
     (!lines.is_empty())
-        .then(|| lines + "Meanwhile silent workers keep their leases, but their jobs only for --outage-grace.\n")
+        .then(|| lines + "During a downtime, unreachable workers keep their leases, but stop their jobs after \
+         --outage-grace.\n")
 }
 
 pub fn overlap_text(allow: bool) -> &'static str {
     match allow {
-        true => "Jobs keep running while their worker is cut off, although another attempt may start.\n",
-        false => "Jobs are suspended while their worker is cut off, unless their task allows overlap.\n",
+        true => "Jobs keep running while their worker is disconnected, although another attempt may start.\n",
+        false => "Jobs are suspended while their worker is disconnected, unless their task allows overlap.\n",
     }
 }

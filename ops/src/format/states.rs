@@ -15,7 +15,7 @@ pub fn of_jobs(word: &str) -> Result<Vec<JobState>, String> {
         "killed" | "canceled" => vec![JobState::Cancelled],
         name => vec![name.parse().map_err(|_| {
             format!(
-                "jobs have no state {word:?}: use defined, waiting, held (throttled), ready (activated), leased (sent, \
+                "unknown job state {word:?}: use defined, waiting, held (throttled), ready (activated), leased (sent, \
                  starting, running), finished, failed, cancelled or closed"
             )
         })?],
@@ -29,7 +29,7 @@ pub fn to_select(states: &[JobState]) -> Result<Vec<String>, String> {
         Some(first)
             if states.iter().all(|state| [Pending, Assigned, Holding, Transferring, Merging].contains(state)) =>
         {
-            Err(format!("moso's jobs are never {first}: those that wait are defined, waiting, held or ready"))
+            Err(format!("moso does not use the job state {first}: queued jobs are defined, waiting, held or ready"))
         }
         _ => Ok(states.iter().map(JobState::to_string).collect()),
     }
@@ -39,14 +39,14 @@ pub fn to_select(states: &[JobState]) -> Result<Vec<String>, String> {
 pub fn left_out(selector: &Selector) -> Option<&'static str> {
     let is_unrun = |state: &String| [JobState::Cancelled, JobState::Closed].iter().any(|unrun| unrun.name() == state);
     (selector.tasks.is_empty() && selector.jobs.is_empty() && selector.states.iter().any(is_unrun))
-        .then_some("jobs of arrays that ended before a worker took them are listed only by their task")
+        .then_some("array jobs that ended without ever starting are listed only when you filter by task")
 }
 
 /// The state of tasks with this name, in any letter case.
 pub fn of_tasks(word: &str) -> Result<TaskState, String> {
     let all = TaskState::LIVE.into_iter().chain(ENDED_TASKS);
     all.clone().find(|state| state.name().eq_ignore_ascii_case(word.trim())).ok_or_else(|| {
-        format!("tasks have no state {word:?}: use {}", all.map(TaskState::name).collect::<Vec<_>>().join(", "))
+        format!("unknown task state {word:?}: use {}", all.map(TaskState::name).collect::<Vec<_>>().join(", "))
     })
 }
 

@@ -45,7 +45,7 @@ pub fn job_ids(task: &TaskView) -> String {
 
 /// Why a task has not got all its inputs. `None`: it neither follows another nor watches for files, or has ended.
 pub fn awaited_outputs(task: &TaskView) -> Option<String> {
-    let coming = || format!("it gets jobs as task {} writes outputs", task.parent);
+    let coming = || format!("jobs are created as task {} writes outputs", task.parent);
     let why = Some(task.verdict.clone()).filter(|verdict| !verdict.is_empty()).unwrap_or_else(coming);
     ((task.parent > 0 || task.watch_every_s > 0) && task.ended_ms == 0).then_some(why)
 }

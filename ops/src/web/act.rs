@@ -27,17 +27,17 @@ pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageErro
         let (jobs, has_older) = visit.search(&filter).await?;
         if has_older && !(filter.worker.is_empty() && filter.since.is_empty()) {
             return Err(refuse(
-                "too many jobs must be searched for this worker or time: add a task, a queue or a state",
+                "too many jobs to search by worker or time: add a task, queue or state to the filter",
             ));
         }
         let jobs: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
         if jobs.is_empty() {
-            return Err(refuse("none of the newest jobs matches"));
+            return Err(refuse("none of the newest jobs matches the filter"));
         }
         filter = Selector { jobs, ..Selector::default() }.into();
     }
     if filter.selector == Selector::default() {
-        return Err(refuse("this would change every job: filter them first"));
+        return Err(refuse("this would change every job: specify a filter first"));
     }
     let (name, value) = (ask.field("action"), ask.field("value"));
     let done = ask.field("confirm") == "yes";
@@ -54,7 +54,7 @@ pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageErro
         "release" => Action::Release(Release {}),
         "priority" => {
             let priority = if value.is_empty() { Ok(1_000) } else { value.parse() };
-            let range = "a priority is a whole number from -10000 to 10000";
+            let range = "the priority must be a whole number from -10000 to 10000";
             Action::Priority(SetPriority { priority: priority.map_err(|_| refuse(range))? })
         }
         _ => return Err(refuse("the action must be kill, hold, release, retry or priority")),

@@ -25,7 +25,7 @@ pub struct Filter {
 pub fn conditions(line: &str) -> Result<Vec<(String, String)>, String> {
     let condition = |word: String| match word.split_once(':') {
         Some((key, value)) if !value.is_empty() => Ok((key.to_lowercase(), value.to_owned())),
-        _ => Err(format!("{word:?} is not a condition: write key:value, such as state:failed")),
+        _ => Err(format!("{word:?} is not a valid filter: use key:value, such as state:failed")),
     };
     words(line)?.into_iter().map(condition).collect()
 }
@@ -57,10 +57,10 @@ pub fn parse(line: &str) -> Result<Filter, String> {
             "error" => &mut error,
             "worker" => &mut worker,
             "since" => parse::duration(&value).map(|_| &mut since)?,
-            _ => return Err(format!("there is no condition {key:?}: use {KEYS}")),
+            _ => return Err(format!("unknown filter key {key:?}: use {KEYS}")),
         };
         if !text.is_empty() {
-            return Err(format!("{key} is given twice"));
+            return Err(format!("{key} is specified twice"));
         }
         *text = value;
     }
@@ -100,13 +100,13 @@ pub fn of_tasks(line: &str) -> Result<Filter, String> {
     let filter =
         if line.contains(':') { parse(line)? } else { Filter { name: line.trim().into(), ..Filter::default() } };
     if !filter.error.is_empty() || !filter.worker.is_empty() || !filter.selector.jobs.is_empty() {
-        return Err("this is about jobs: look for it in the list of jobs".into());
+        return Err("the job, worker and error filters apply only to jobs: use them on the Jobs page".into());
     }
     filter.selector.states.iter().try_for_each(|word| states::of_tasks(word).map(drop)).map(|()| filter)
 }
 
 fn ids(value: &str) -> Result<Vec<u64>, String> {
-    let id = |id: &str| id.trim().parse().map_err(|_| format!("{id:?} is not the number of a job or task"));
+    let id = |id: &str| id.trim().parse().map_err(|_| format!("{id:?} is not a valid job or task ID"));
     value.split(',').map(id).collect()
 }
 
@@ -125,7 +125,7 @@ fn words(line: &str) -> Result<Vec<String>, String> {
     words.push(word);
     words.retain(|word| !word.is_empty());
     match quoted {
-        true => Err(format!("a quotation mark is not closed in {line}")),
+        true => Err(format!("missing closing quotation mark in {line}")),
         false => Ok(words),
     }
 }
@@ -219,7 +219,7 @@ mod tests {
             ("failed", "key:value"),
             ("state:", "key:value"),
             ("site:CERN", "queue"),
-            ("job:x", "number"),
+            ("job:x", "job or task ID"),
             ("owner:\"Ann", "quotation"),
             ("queue:A queue:B", "twice"),
         ] {

@@ -24,8 +24,8 @@ const ROWS: usize = 200;
 pub type Figure = (&'static str, &'static str, fn(&Sum) -> f64);
 pub const FIGURES: [Figure; 7] = [
     ("jobs", "Ended jobs", |sum| sum.jobs as f64),
-    ("unsuccessful", "Jobs without success", |sum| (sum.jobs - sum.finished) as f64),
-    ("run_hours", "Hours that jobs ran", |sum| sum.run_ms as f64 / 3_600_000.0),
+    ("unsuccessful", "Unsuccessful jobs", |sum| (sum.jobs - sum.finished) as f64),
+    ("run_hours", "Run time in hours", |sum| sum.run_ms as f64 / 3_600_000.0),
     ("core_hours", "Core hours", |sum| sum.core_ms as f64 / 3_600_000.0),
     ("attempts", "Attempts", |sum| sum.attempts as f64),
     ("failed_attempts", "Failed attempts", |sum| sum.failed_attempts as f64),

@@ -158,7 +158,7 @@ impl Visit<'_> {
     pub async fn history_sums(&self, query: &Query) -> Result<Option<Arc<Groups>>, PageError> {
         let mut columns = query.by.iter().chain(query.only.iter().map(|(column, _)| column));
         if !self.own && columns.any(|column| column == "error" || column == "log_url") {
-            let text = "the texts of errors and the addresses of logs are for their jobs' owners: use error_source and error_code";
+            let text = "only a job's owner can see its error messages and log URLs: use error_source and error_code";
             return Err(PageError::new(StatusCode::FORBIDDEN, text));
         }
         let (wide, wanted) = widened(query);

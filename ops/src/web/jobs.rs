@@ -197,7 +197,7 @@ pub async fn log(visit: &Visit<'_>, ask: &PageRequest, id: u64) -> Result<Respon
     let stores = LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?;
     let attempt = ask.field("attempt").parse().unwrap_or(job.attempt);
     let log = LogStore::open_any(&stores, &job, attempt).await.map_err(|error| missing(error.to_string()))?;
-    let log = log.ok_or_else(|| missing(format!("the queue of job {id} keeps no logs")))?;
+    let log = log.ok_or_else(|| missing(format!("the queue of job {id} does not store logs")))?;
     let parts = futures::stream::try_unfold(File::from_std(log), async |mut log| {
         let mut part = BytesMut::with_capacity(LOG_PART);
         Ok::<_, io::Error>((log.read_buf(&mut part).await? > 0).then(|| (part.freeze(), log)))
@@ -271,7 +271,7 @@ impl JobPage {
             // A short attempt must be visible.
             let length = end.saturating_sub(*sent_ms).max(life_ms / 200).clamp(1, life_ms);
             let from = sent_ms.saturating_sub(self.job.created_ms).min(life_ms - length);
-            Span { from, length, class: state, text: format!("Attempt {number} at {worker}: {state}") }
+            Span { from, length, class: state, text: format!("Attempt {number} on {worker}: {state}") }
         });
         spans.collect()
     }

@@ -225,7 +225,7 @@ impl Visit<'_> {
             let (mut found, _) = self.tasks_named(owner, &name).await?;
             found.retain(|task| task.name.to_lowercase() == name.to_lowercase());
             let [task] = &found[..] else {
-                let text = format!("{} tasks are named {name:?}: give a number from the list of tasks", found.len());
+                let text = format!("{} tasks are named {name:?}: specify an ID from the Tasks page", found.len());
                 return Err(PageError::bad_request(text));
             };
             filter.selector.tasks.push(task.task_id);

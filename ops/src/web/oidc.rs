@@ -189,7 +189,7 @@ impl Provider {
         let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
         let found: Document = self.http.get(&url).send().await?.error_for_status()?.json().await?;
         if found.issuer != self.issuer {
-            bail!("{url} belongs to {}, not to {}", found.issuer, self.issuer);
+            bail!("{url} reports the issuer {}, but {} was expected", found.issuer, self.issuer);
         }
         Ok(found)
     }
@@ -251,7 +251,7 @@ impl Provider {
     }
 
     fn explain(&self, error: RequestTokenError<reqwest::Error, BasicErrorResponse>) -> anyhow::Error {
-        anyhow!("{} gave no token: {:.300}", self.name(), format!("{:#}", anyhow!(error)))
+        anyhow!("{} did not return a token: {:.300}", self.name(), format!("{:#}", anyhow!(error)))
     }
 
     async fn send_as_client(&self, request: HttpRequest) -> reqwest::Result<HttpResponse> {

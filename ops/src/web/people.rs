@@ -82,7 +82,7 @@ pub struct UserPage {
 
 pub async fn user(visit: &Visit<'_>, name: &str) -> Result<UserPage, PageError> {
     if name.is_empty() {
-        return Err(PageError::bad_request("name a user, as in /user?name=ann"));
+        return Err(PageError::bad_request("specify a user, for example /user?name=ann"));
     }
     let selector = jobs_of(name);
     let count =

@@ -189,9 +189,9 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
     };
     Ok(QueuePage {
         verdict: if is_excluded {
-            "It is excluded."
+            "This queue is excluded."
         } else if counts.ready == 0 && shared > 0 {
-            "No job waits for it alone, but some wait for any of several queues."
+            "The only ready jobs are those that can also run in other queues."
         } else {
             verdict(&settings, &counts, example.as_ref().is_some_and(is_stuck))
         },
@@ -227,15 +227,15 @@ pub async fn change(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, Pa
 fn verdict(queue: &Queue, counts: &QueueView, is_stuck: bool) -> &'static str {
     let closed = matches!(state(queue).as_str(), "paused" | "offline");
     match (counts.ready, counts.leased, counts.waiting_workers) {
-        (1.., ..) if closed => "Its jobs wait until it is opened again.",
-        (0, 0, 0) => "Nothing waits or runs here.",
-        (0, 0, _) => "Its workers wait for jobs.",
+        (1.., ..) if closed => "Jobs will wait until the queue is resumed.",
+        (0, 0, 0) => "No jobs are ready or running.",
+        (0, 0, _) => "Workers are waiting for jobs.",
         (0, ..) => "All its jobs are running.",
-        (_, 0, 0) if !is_pool(&counts.queue) => "Its jobs wait, but no worker asks for them.",
-        _ if is_stuck => "Not all its jobs can start: see below why.",
-        _ if is_pool(&counts.queue) => "Its jobs wait for the next of these queues that has room.",
-        (_, _, 0) => "It is fed: its workers are busy, and more jobs wait.",
-        _ => "Jobs wait, although workers ask for some: see below what for.",
+        (_, 0, 0) if !is_pool(&counts.queue) => "Jobs are waiting, but no worker is requesting them.",
+        _ if is_stuck => "Not all jobs can start: see the reason below.",
+        _ if is_pool(&counts.queue) => "Jobs are waiting for free capacity in any of these queues.",
+        (_, _, 0) => "All workers are busy, and more jobs are waiting.",
+        _ => "Jobs are waiting even though workers are available: see the reason below.",
     }
 }
 
@@ -249,9 +249,9 @@ mod tests {
             let counts = QueueView { ready, leased, waiting_workers, ..QueueView::default() };
             verdict(&Queue::default(), &counts, false)
         };
-        assert!(of(5, 0, 0).contains("no worker") && of(5, 3, 0).contains("fed") && of(0, 0, 2).contains("for jobs"));
+        assert!(of(5, 0, 0).contains("no worker") && of(5, 3, 0).contains("busy") && of(0, 0, 2).contains("for jobs"));
         let paused = Queue { state: QueueState::Paused, ..Queue::default() };
-        assert!(verdict(&paused, &QueueView { ready: 1, ..QueueView::default() }, true).contains("opened"));
+        assert!(verdict(&paused, &QueueView { ready: 1, ..QueueView::default() }, true).contains("resumed"));
         let busy = QueueView { ready: 1, leased: 3, ..QueueView::default() };
         assert!(verdict(&Queue::default(), &busy, true).contains("Not all"));
         assert_eq!((state(&paused), state(&Queue { until_ms: 1, ..paused }).as_str()), ("paused".into(), "online"));

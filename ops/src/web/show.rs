@@ -141,7 +141,7 @@ pub fn state(name: &str) -> &str {
 /// The class and the words for a task's state. PanDA's `finished` means that some jobs did not succeed.
 pub fn task_state(task: &TaskView) -> (&str, &str) {
     match task.state.as_str() {
-        "finished" => ("partly", "finished in part"),
+        "finished" => ("partly", "partly finished"),
         state => (state, state),
     }
 }

@@ -76,7 +76,7 @@ impl Authenticator {
         headers: &HeaderMap,
     ) -> Result<(Client, String), Result<Response, PageError>> {
         if ask.method != Method::GET && !is_from_here(headers) {
-            return Err(Err(PageError::new(StatusCode::FORBIDDEN, "another site sent this form")));
+            return Err(Err(PageError::new(StatusCode::FORBIDDEN, "request rejected: the form was submitted from another site")));
         }
         if let Some(provider) = self.provider.as_ref().filter(|_| ask.path == oidc::PATH) {
             return Err(self.by_provider(provider, ask, headers).await);
@@ -119,11 +119,11 @@ impl Authenticator {
         let field = |name| pending.get(name).map_or("", |value| value);
         if field("state").is_empty() || field("state") != ask.field("state") {
             return self
-                .login(&PageRequest::of("/"), "this login took too long, or began in another browser".to_owned());
+                .login(&PageRequest::of("/"), "the login expired or was started in another browser: try again".to_owned());
         }
         let to = on_this_site(field("to"));
         if error == "invalid_scope" && field("added_groups") == "true" {
-            tracing::warn!("the provider does not allow this client the scope wlcg.groups: logging in without it");
+            tracing::warn!("the provider does not allow this client to request the scope wlcg.groups: logging in without it");
             return Ok(self.to_provider(provider.start(false).await?, &to));
         }
         let mut reason = format!("{error} {}", ask.field("error_description"));

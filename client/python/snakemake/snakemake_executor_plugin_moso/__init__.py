@@ -64,7 +64,7 @@ def needs(job: JobExecutorInterface, queue: str | None) -> Options:
     # Snakemake has this text for what depends on files that it cannot see yet.
     given = {name: value for name, value in job.resources.items() if value is not None and value != "<TBD>"}
     if unknown := sorted(name for name in given if name.startswith("moso_") and name != "moso_queue"):
-        raise WorkflowError(f"{job.name}: moso has no resource {unknown[0]}; use moso_queue, mem_mb, disk_mb, runtime or gpu")
+        raise WorkflowError(f"{job.name}: unknown resource {unknown[0]}; use moso_queue, mem_mb, disk_mb, runtime or gpu")
 
     members: list[Any] = list(getattr(job, "jobs", [job]))
     if any(map(has_guessed_disk, members)):
@@ -74,7 +74,7 @@ def needs(job: JobExecutorInterface, queue: str | None) -> Options:
     def number(name: str, factor: float = 1) -> int | None:
         value = given.get(name, 0)
         if not isinstance(value, (int, float)) or value < 0:
-            raise WorkflowError(f"{job.name}: the resource {name} must be a number from 0 on, not {value!r}")
+            raise WorkflowError(f"{job.name}: the resource {name} must be a non-negative number, not {value!r}")
         return math.ceil(value * factor) or None
 
     memory = number("mem_mb", 1e6 / 2**20)
@@ -98,9 +98,9 @@ class Executor(RemoteExecutor):
         self.said: set[str] = set()
         settings = self.workflow.remote_execution_settings
         if settings.jobscript is not None:
-            raise WorkflowError("moso runs no --jobscript: put its commands into --precommand")
+            raise WorkflowError("moso does not support --jobscript: put its commands into --precommand")
         if settings.immediate_submit:
-            raise WorkflowError("moso does not take --immediate-submit: leave it out, and let Snakemake run to the end")
+            raise WorkflowError("moso does not support --immediate-submit: omit it and keep Snakemake running")
         try:
             self.client: moso.Client = moso.Client()
         except moso.Error as error:
@@ -122,9 +122,9 @@ class Executor(RemoteExecutor):
             name, folder = self.get_jobname(job), self.shared_folder()
             task = moso.submit(f'eval "${COMMAND}"', name=name, key=key, env=env, cwd=folder, client=self.client, **options)
         except (moso.Error, ValueError) as error:
-            raise WorkflowError(f"{job.name}: moso has not taken the job: {error}") from None
+            raise WorkflowError(f"{job.name}: cannot submit the job to moso: {error}") from None
         self.tasks[key] = task
-        self.logger.info(f"Job {job.jobid} is moso's task {task.id}.")
+        self.logger.info(f"Job {job.jobid} was submitted as moso task {task.id}.")
         self.report_job_submission(SubmittedJobInfo(job, external_jobid=str(task.id), aux={"key": key, "task": task}))
 
     async def check_active_jobs(self, active_jobs: list[SubmittedJobInfo]) -> AsyncIterator[SubmittedJobInfo]:
@@ -147,7 +147,7 @@ class Executor(RemoteExecutor):
         except moso.NotFound as error:
             failure = str(error)
         except moso.Error as error:
-            self.say_once(f"moso: {error}", f"moso: cannot ask for task {task.id}, and will try again: {error}")
+            self.say_once(f"moso: {error}", f"moso: cannot get the status of task {task.id}; will retry: {error}")
             return False
         # Ctrl-C has killed it, which is no error of the rule.
         if self.tasks.pop(info.aux["key"], None) is None:
@@ -156,7 +156,7 @@ class Executor(RemoteExecutor):
             self.report_job_success(info)
         else:
             # Not as the message of the report, which Snakemake drops for a group.
-            self.logger.error(f"moso's task {task.id} for job {info.job.jobid} has failed: {failure}")
+            self.logger.error(f"moso task {task.id} for job {info.job.jobid} has failed: {failure}")
             self.report_job_error(info)
         return True
 
@@ -177,7 +177,7 @@ class Executor(RemoteExecutor):
                 with contextlib.suppress(moso.NotFound):
                     (task or moso.task(key, client=self.client)).kill()
             except moso.Error as error:
-                self.logger.error(f"moso: jobs may still run, so find them with `moso tasks` and use `moso kill`: {error}")
+                self.logger.error(f"moso: jobs may still be running (see `moso tasks`, then use `moso kill`): {error}")
                 return
 
     def shutdown(self) -> None:
@@ -188,5 +188,5 @@ class Executor(RemoteExecutor):
 
 def described(job: dict[str, Any]) -> str:
     output = job["output"].rstrip()
-    end = f"\nThe end of its output, also in `moso logs {job['id']}`:\n{output}" if output else ""
+    end = f"\nLast lines of output (see also `moso logs {job['id']}`):\n{output}" if output else ""
     return f"{job['error'] or job['reason']}{end}"

@@ -42,9 +42,9 @@ def test_parallel_takes_needs_too():
 
 
 def test_wrong_options_are_refused():
-    with pytest.raises(TypeError, match="jobs can have"):
+    with pytest.raises(TypeError, match="valid options are"):
         parallel_config(backend="moso", memroy="1G")
-    with pytest.raises(TypeError, match="jobs can have"):
+    with pytest.raises(TypeError, match="valid options are"):
         Parallel(backend="moso", memroy="1G")([delayed(abs)(1)])
     with pytest.raises(ValueError, match="memory"):
         Parallel(backend="moso", memory="much")([delayed(abs)(1)])

@@ -38,9 +38,9 @@ def test_needs_of_an_app_override_them(kernel):
 
 
 def test_wrong_needs_are_refused(kernel):
-    with pytest.raises(TypeError, match="jobs can have"):
+    with pytest.raises(TypeError, match="valid options are"):
         MosoExecutor(cpus=2)  # type: ignore[call-arg]
-    with pytest.raises(InvalidResourceSpecification, match=r"cpus.*moso takes"):
+    with pytest.raises(InvalidResourceSpecification, match=r"cpus.*moso supports"):
         look(parsl_resource_specification={"cpus": 2}).result()
     with pytest.raises(ValueError, match="memory"):
         look(parsl_resource_specification={"memory": "much"}).result()

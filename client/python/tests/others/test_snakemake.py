@@ -139,10 +139,10 @@ def test_it_works_without_shared_folders(start, tmp_path):
     ("options", "advice"),
     [
         (["--jobscript", "Snakefile"], "--precommand"),
-        (["--immediate-submit", "--notemp"], "leave it out"),
+        (["--immediate-submit", "--notemp"], "omit it"),
         (["--default-resources", "moso_qeue=first"], "use moso_queue"),
-        (["--default-resources", "gpu=many"], "must be a number"),
-        (["--moso-queue", "nowhere"], "has not taken the job"),
+        (["--default-resources", "gpu=many"], "must be a non-negative number"),
+        (["--moso-queue", "nowhere"], "cannot submit the job"),
     ],
 )
 def test_what_cannot_be_done_is_refused(start, tmp_path, options, advice):
