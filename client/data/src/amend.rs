@@ -177,16 +177,16 @@ impl Amendment {
         }
         if !self.sent.is_empty() {
             let Some(name) = work.bundle.as_ref().filter(|_| !task.steps.is_empty()) else {
-                refuse!("task {id} has no sent files that can be replaced: leave out --send, or submit a new task");
+                refuse!("task {id} has no uploaded files to replace: omit --send, or submit a new task");
             };
             let (old, paths) = (client.get_file(name, 0, bundle::BYTES_MAX as u64).await?, self.sent.clone());
             work.bundle = Some(client.put_file(blocking(move || bundle::repack(&old, &paths)).await?).await?.name);
         }
         if work.manifest.as_ref().is_some_and(|name| !task.files.contains(name)) {
-            refuse!("task {id} was extended meanwhile: try again");
+            refuse!("task {id} was extended in the meantime: try again");
         }
         if let Some(manifest) = manifest {
-            tracing::warn!("input files of task {id} have changed, and are read as they are now");
+            tracing::warn!("input files of task {id} have changed; their current contents will be used");
             work.manifest = Some(client.put_file(manifest).await?.name);
         }
         Ok(work)
@@ -229,7 +229,7 @@ impl Amendment {
                     check::merge(&command, &jobs, target, merged)?;
                     steps::merge_body(work, &command, merged)
                 }
-                (_, None) => refuse!("task {id} does not say where it merges to: submit a new task"),
+                (_, None) => refuse!("task {id} has no recorded merge destination: submit a new task"),
             };
             bodies.insert(role, body.encode());
         }

@@ -18,12 +18,12 @@ pub(crate) const TASK: &str = "task:";
 pub(crate) fn parent(words: &[String], rule: SplitRule) -> Result<Option<u64>> {
     let Some(id) = words.iter().find_map(|word| word.strip_prefix(TASK)) else { return Ok(None) };
     let why = match id.parse() {
-        _ if words.len() > 1 => "a task that follows another has no further inputs",
+        _ if words.len() > 1 => "a task that reads another task's outputs cannot have other inputs",
         _ if rule.bytes != u64::MAX || rule.events > 0 => {
-            "outputs are taken as they come, so give a number of files per job, not a size or events"
+            "another task's outputs cannot be split by size or events: specify a number of files per job"
         }
         Ok(id) if id > 0 => return Ok(Some(id)),
-        _ => "expected the id of a task, as in task:17",
+        _ => "expected a task ID, as in task:17",
     };
     Err(Error::Invalid(format!("{TASK}{id}: {why}")))
 }
@@ -46,7 +46,7 @@ impl Written {
             Some((manifest, Targets { output: Some(target), .. })) if !is_merged => {
                 Written::by_work(&task, manifest, target).await
             }
-            _ => refuse!("task {id} has no outputs to follow: it must be submitted with a location for them"),
+            _ => refuse!("task {id} has no outputs to read: it was submitted without an output location"),
         }
     }
 
@@ -71,11 +71,12 @@ impl Written {
         for target in targets.of_work() {
             if is_same_folder(&target.folder, &self.folder) {
                 let folder = &self.folder;
-                refuse!("outputs in {folder} could replace inputs that are still to come: choose another folder");
+                refuse!("outputs in {folder} could replace inputs that arrive later: choose another directory");
             }
             if target.local_folder().is_none() && !target.tells_inputs_apart() {
                 let file = target.folder.join(&target.name);
-                refuse!("inputs that are still to come could share the output {file}: use {{name}} or {{index}}");
+                refuse!("jobs for inputs that arrive later could share the output {file}: put {{name}} or \
+                     {{index}} in its name");
             }
             // Any file can be the first of a job, and give its output the name.
             target.check_names(&split(SplitRule::files(1))?)?;
@@ -116,8 +117,8 @@ pub(crate) async fn check_awaited(client: &Client, plan: &Plan, words: &[String]
         };
         if let Some(location) = locations.iter().find(|location| written.iter().any(|to| to.is_named_by(location))) {
             refuse!(
-                "task {id} has not written all of {location} yet, and only the files that are there now would be \
-                 read: give {TASK}{id} as the input, to read its outputs as they come"
+                "task {id} is still writing to {location}, so only the files that exist now would be read: use \
+                 {TASK}{id} as the input to read its outputs as they are written"
             );
         }
     }
@@ -178,7 +179,7 @@ mod tests {
         let targets = |output| Targets { output: Target::parse(output, true).ok(), ..Targets::default() };
         let jobs = |output| written().jobs(SplitRule::files(2), &targets(output));
         assert_eq!(jobs("/data/next").unwrap().count, 1);
-        assert!(jobs("/data/out/{index}").unwrap_err().to_string().contains("another folder"));
+        assert!(jobs("/data/out/{index}").unwrap_err().to_string().contains("another directory"));
         assert!(jobs("/data/next/{stem}").unwrap_err().to_string().contains("would both write"));
     }
 }

@@ -50,7 +50,7 @@ pub(crate) async fn warn_of_others(jobs: &Arc<Jobs>, targets: &Targets) -> Resul
         let merged = targets.merged.iter().flat_map(|merged| merged.names(jobs.count));
         let own = targets.of_work().flat_map(|target| target.names(&jobs, 0)).chain(merged);
         if let Some(other) = overwrite::other_output(&folder, own) {
-            tracing::warn!("outputs of earlier tasks, such as {}, will stay beside those of this one", other.display());
+            tracing::warn!("outputs of earlier tasks, such as {}, will remain alongside this task's outputs", other.display());
         }
         Ok(())
     })
@@ -69,7 +69,7 @@ fn check_apart(
     if overwrite::is_same_folder(folder, &target.folder) || folder.join("x") == target.folder.join("x") {
         let names: HashSet<String> = names.collect();
         if let Some(name) = target.names(jobs, 0).find(|name| names.contains(name)) {
-            refuse!("{who} would both write {}: give one of them another name or folder", folder.join(&name));
+            refuse!("{who} would both write {}: give one of them another name or directory", folder.join(&name));
         }
     }
     Ok(())

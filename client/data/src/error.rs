@@ -109,5 +109,5 @@ pub(crate) use refuse;
 
 /// Runs work that blocks, such as a walk over a shared file system, without holding up other futures.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other).context(|| "work on files was cut off")?
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other).context(|| "a file operation was interrupted")?
 }

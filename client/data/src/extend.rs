@@ -75,16 +75,16 @@ impl Extension {
         let (task, staged, manifest) = self.open().await?;
         if manifest.as_ref().is_some_and(Manifest::has_inputs) {
             let id = self.task;
-            return Err(Error::Invalid(format!("the jobs of task {id} read files: add files, not a count of jobs")));
+            return Err(Error::Invalid(format!("the jobs of task {id} read input files: add files instead of a job count")));
         }
         if manifest.as_ref().is_some_and(|manifest| !manifest.columns().is_empty()) {
             let id = self.task;
             return Err(Error::Invalid(format!(
-                "further jobs of task {id} would have no parameters: submit a new task"
+                "additional jobs of task {id} would have no parameters: submit a new task"
             )));
         }
         if staged.events.is_some() {
-            return Err(Error::Invalid(format!("the jobs of task {} share its events: submit a new task", self.task)));
+            return Err(Error::Invalid(format!("cannot extend task {}, which splits a fixed number of events among its jobs: submit a new task", self.task)));
         }
         manifest.iter().try_for_each(|manifest| check_writable(&task, manifest))?;
         let reply = self.client.extend(ExtendRequest { task_id: self.task, jobs, ..ExtendRequest::default() }).await?;
@@ -114,7 +114,7 @@ impl Extension {
     /// If the task has no watch, or has ended.
     pub async fn unwatch(&self) -> Result<()> {
         if self.client.task(self.task).await?.ended_ms > 0 {
-            refuse!("task {} has ended, and looks for no files: `moso task {0}` says why", self.task);
+            refuse!("task {} has ended and is no longer watching for files: see `moso task {0}` for the reason", self.task);
         }
         self.client.amend(AmendRequest { task_id: self.task, ends_watch: true, ..AmendRequest::default() }).await?;
         Ok(())
@@ -150,10 +150,10 @@ impl Extension {
     async fn add_files(&mut self, only_settled: bool, files_max: usize) -> Result<Option<Extended>> {
         let (task, staged, manifest) = self.open().await?;
         let Some(manifest) = manifest.filter(Manifest::has_inputs) else {
-            return Err(Error::Invalid(format!("task {} reads no files: give a count of jobs to add", self.task)));
+            return Err(Error::Invalid(format!("task {} reads no files: specify the number of jobs to add", self.task)));
         };
         let Some(source) = manifest.source() else {
-            refuse!("task {} does not say where it found its files: submit a new task for the new files", self.task);
+            refuse!("task {} has no recorded input location: submit a new task for the new files", self.task);
         };
         if self.watch.is_some() {
             watch::check_lists(&source.words).await?;
@@ -197,11 +197,12 @@ impl Extension {
         let (id, (new, changed)) = (self.task, watch::new_among(found, known));
         match changed {
             Some(path) if self.watch.is_some() => refuse!(
-                "{path} has changed since the task took it, or is a new file with its name. If its job has finished, \
-                 move the file away, or rename it to have it read too. Then `moso retry {id}` goes on"
+                "{path} has changed or was replaced since it was added to the task. If its job has finished, move \
+                 the file away, or rename it to process it as a new input. Then run `moso retry {id}` to continue"
             ),
             Some(path) => {
-                tracing::warn!("{path} has changed since task {id} took it: only a retry of its job reads it anew")
+                tracing::warn!("{path} has changed since it was added to task {id}: it is read again only if its \
+                     job is retried")
             }
             None => {}
         }
@@ -249,7 +250,7 @@ impl Extension {
         let task = self.client.task(self.task).await?;
         if task.parent > 0 {
             let (id, parent) = (self.task, task.parent);
-            return Err(Error::Invalid(format!("task {id} reads the outputs of task {parent}: extend that one")));
+            return Err(Error::Invalid(format!("task {id} reads the outputs of task {parent}: extend that task instead")));
         }
         if !StagedCommand::is_body_type(&task.body_type) {
             return Ok((task, StagedCommand::default(), None));
@@ -279,7 +280,7 @@ impl Extension {
         let needs = self.client.job(job).await?.needs.unwrap_or_default().tags;
         let tags = locality::tags(queues, new, manifest.targets().of_work())?;
         match tags.iter().find(|tag| !needs.contains(tag)) {
-            Some(tag) => refuse!("workers of this task may not see {tag}: submit a new task for these files"),
+            Some(tag) => refuse!("this task's workers might not have access to {tag}: submit a new task for these files"),
             None => Ok(()),
         }
     }
@@ -289,12 +290,12 @@ impl Extension {
 fn check_writable(task: &TaskView, manifest: &Manifest) -> Result<()> {
     let targets = manifest.targets();
     if let Some(dataset) = targets.folders().find(|folder| task.ended_ms > 0 && storage::must_be_closed(folder)) {
-        refuse!("{dataset} was closed when the task had ended: submit a new task with another output");
+        refuse!("{dataset} was closed when the task ended: submit a new task with a different output");
     }
     let merged = targets.merged.as_ref().filter(|merged| storage::must_be_closed(&merged.target.folder));
     let has_merged = task.steps.iter().any(|step| step.step == Role::Merge.name() && step.jobs > 0);
     if let Some(merged) = merged.filter(|merged| merged.jobs_per_job == 0 && has_merged) {
-        refuse!("Rucio cannot replace {} by a larger merge: submit a new task", merged.target.file(0, &[]));
+        refuse!("the merged file {} cannot be replaced in Rucio: submit a new task", merged.target.file(0, &[]));
     }
     Ok(())
 }

@@ -49,7 +49,7 @@ fn mend(link: &Path, folder: &Path, temporary: &[PathBuf]) -> io::Result<()> {
         }
         Err(_) if is_lost(&target) => {
             let text = format!(
-                "{} is a link to {}, which is deleted with the job: copy that instead",
+                "{} is a link to {}, which is deleted when the job ends: copy the file instead of linking to it",
                 link.display(),
                 old.display()
             );

@@ -75,12 +75,12 @@ impl FromStr for Location {
         let path = match text.split_once(':') {
             Some(("file", path)) => path.strip_prefix("//").unwrap_or(path),
             Some((scheme, _)) if scheme.len() > 1 && scheme.chars().all(|c| c.is_ascii_alphanumeric()) => {
-                refuse!("{text}: files can be in file:/FOLDER, s3://BUCKET/KEY or rucio:SCOPE:NAME, not in {scheme}:")
+                refuse!("{text}: unsupported scheme {scheme}; use file:/DIR, s3://BUCKET/KEY or rucio:SCOPE:NAME")
             }
             _ => text,
         };
         if text.is_empty() {
-            refuse!("the path of an input or output is empty: is a variable not set?");
+            refuse!("an input or output path is empty: check for an unset shell variable");
         }
         if text.starts_with("file:") && !path.starts_with('/') {
             refuse!("{text}: expected an absolute path, such as file:/data/run7");

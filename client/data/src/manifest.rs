@@ -251,7 +251,7 @@ impl Manifest {
         };
         let rows = self.rows(number).await?;
         let values = rows.get((index - self.head.rows[number].0) as usize);
-        let values = values.ok_or_else(|| Error::Damaged(format!("the parameters end before job {index}")))?;
+        let values = values.ok_or_else(|| Error::Damaged(format!("the parameter table has no row for job {index}")))?;
         Ok(self.head.columns.iter().cloned().zip(values.iter().cloned()).collect())
     }
 
@@ -267,7 +267,7 @@ impl Manifest {
 
     /// The part with a job, and the job's position there.
     async fn part_of(&self, index: u32) -> Result<(Part, usize)> {
-        let missing = || Error::Damaged(format!("the list of files ends before job {index}"));
+        let missing = || Error::Damaged(format!("the list of files has no entry for job {index}"));
         let number =
             self.head.parts.partition_point(|&(first, ..)| first <= index).checked_sub(1).ok_or_else(missing)?;
         let (part, at) = (self.part(number).await?, (index - self.head.parts[number].0) as usize);

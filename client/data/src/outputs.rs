@@ -152,7 +152,7 @@ async fn derive(
 ) -> Result<Outputs> {
     let unknown = || {
         let (job, task) = (job.job_id, inputs.task_id);
-        Error::Refused(format!("job {job} of task {task} has finished, but does not say what it has written"))
+        Error::Refused(format!("job {job} of task {task} finished but did not report its output files"))
     };
     let name = body.manifest.as_ref().filter(|_| !body.reads_outputs).ok_or_else(unknown)?;
     let manifest = match manifest {
@@ -177,15 +177,16 @@ fn join(mut written: Vec<(u64, Outputs)>) -> Result<Outputs> {
     for (job, path) in written.iter().flat_map(|(job, of)| of.files.iter().map(move |file| (job, &file.path))) {
         if let Some(other) = writers.insert(path, job) {
             refuse!(
-                "jobs {other} and {job} have both written {path}, so one output is lost: name outputs by {{index}}"
+                "jobs {other} and {job} have both written {path}, so one output is lost: put {{index}} in the \
+                 output name"
             );
         }
         if path.contains('\n') {
-            refuse!("job {job} has written {path:?}, and a list of files cannot have a name with a line break");
+            refuse!("job {job} wrote {path:?}, but names in a file list cannot contain line breaks");
         }
     }
     let Some(source) = written.first().map(|(_, outputs)| outputs.source) else {
-        refuse!("the cluster names no job whose output is to be read");
+        refuse!("the cluster returned no jobs to read outputs from");
     };
     Ok(Outputs::new(written.into_iter().flat_map(|(_, outputs)| outputs.files).collect(), source))
 }

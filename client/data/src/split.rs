@@ -98,9 +98,10 @@ impl SplitRule {
     fn check_events(self, inputs: &[Input]) -> Result<()> {
         let is_unread = |input: &&Input| self.events > 0 && input.events.unwrap_or(self.events_per_file) == 0;
         match inputs.iter().find(is_unread) {
-            Some(Input { path, events: Some(_), .. }) => refuse!("{path} has 0 events: leave it out"),
+            Some(Input { path, events: Some(_), .. }) => refuse!("{path} has 0 events: remove it from the inputs"),
             Some(Input { path, .. }) => refuse!(
-                "moso does not know how many events {path} has: give the events per file, or a list with FILE^EVENTS"
+                "moso does not know how many events {path} has: specify the events per file, or use a list of \
+                 FILE^EVENTS entries"
             ),
             None => Ok(()),
         }
@@ -109,7 +110,7 @@ impl SplitRule {
     pub(crate) fn check(self) -> Result<()> {
         match self.files {
             1..=JOB_FILES_MAX => Ok(()),
-            files => Err(Error::Invalid(format!("{files} files per job: choose from 1 to {JOB_FILES_MAX}"))),
+            files => Err(Error::Invalid(format!("cannot use {files} files per job: choose from 1 to {JOB_FILES_MAX}"))),
         }
     }
 }

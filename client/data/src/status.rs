@@ -74,7 +74,7 @@ impl FromStr for FileState {
     fn from_str(text: &str) -> Result<Self> {
         match Self::ALL.into_iter().find(|state| state.name().eq_ignore_ascii_case(text)) {
             Some(state) => Ok(state),
-            None => refuse!("files have no state {text:?}; the states are {}", Self::ALL.map(Self::name).join(", ")),
+            None => refuse!("{text:?} is not a file state; the states are {}", Self::ALL.map(Self::name).join(", ")),
         }
     }
 }
@@ -232,7 +232,7 @@ impl TaskFiles {
         // Read before its jobs, so that each job that it counts as finished must be among them.
         let task = client.task(id).await?;
         let Some(manifest) = Manifest::of(client, &task).await? else {
-            refuse!("task {id} has no files, or the cluster has deleted their list");
+            refuse!("task {id} has no files, or the cluster has deleted its file list");
         };
         let (mut records, mut merges) = (HashMap::new(), BTreeMap::new());
         let may_wait = |state: &FileState| matches!(state, FileState::Waiting | FileState::Missing);
@@ -254,7 +254,8 @@ impl TaskFiles {
         let known = records.values().filter(|job| job.state == finished).count() + merges.len();
         if known < counted {
             refuse!(
-                "{counted} jobs of task {id} have finished, but the cluster remembers only {known}: see its outputs"
+                "{counted} jobs of task {id} have finished, but the cluster has records of only {known}: check the \
+                 task's output location"
             );
         }
         Ok(TaskFiles { client: client.clone(), task, manifest, records, merges, overwrites: false })
@@ -349,7 +350,7 @@ impl TaskFiles {
         }
         if bytes == 0 {
             let id = self.task.task_id;
-            refuse!("no job of task {id} has finished with input files, so it does not show how long they take");
+            refuse!("cannot estimate the run time from task {id}: none of its jobs with input files has finished");
         }
         Ok(u64::try_from(u128::from(bytes) * time.as_millis() / u128::from(ms)).unwrap_or(u64::MAX).max(1))
     }
@@ -420,7 +421,7 @@ impl TaskFiles {
         let (id, count) = (self.task.task_id, self.task.jobs);
         let mut jobs = self.manifest.jobs().await?;
         if self.manifest.has_inputs() && jobs.count < count {
-            refuse!("task {id} has {count} jobs, but the cluster has the list of files for only {}", jobs.count);
+            refuse!("task {id} has {count} jobs, but its file list covers only {} of them", jobs.count);
         }
         if self.task.parent > 0 {
             let mut read =

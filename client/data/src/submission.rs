@@ -57,13 +57,13 @@ async fn send_plain(client: &Client, task: TaskSubmission) -> Result<SubmitReply
     }
     for name in &task.files {
         if let Err(error) = client.keep_file(name, task_id).await {
-            tracing::warn!("task {task_id} has its files for a few days only: {error}");
+            tracing::warn!("the uploaded files of task {task_id} will expire in a few days: {error}");
         }
     }
     if let Some(notify) = notify
         && let Err(error) = client.notify(NotifyRequest { task_id, ..notify }).await
     {
-        tracing::warn!("task {task_id} was submitted, but nobody will be told of its end: {error}");
+        tracing::warn!("task {task_id} was submitted, but no notification will be sent when it ends: {error}");
     }
     Ok(reply)
 }

@@ -34,7 +34,7 @@ impl Target {
             |path: &str| Some(path.trim_end_matches('/')).filter(|path| !path.is_empty()).unwrap_or("/").parse();
         match (whole.rsplit_once('/'), location) {
             (Some((path, _)), _) if ["{name}", "{stem}", "{index}"].iter().any(|word| path.contains(word)) => {
-                refuse!("{text}: only the name of the file can differ between jobs, not its folder")
+                refuse!("{text}: only the name of the file can differ between jobs, not its directory")
             }
             (Some((path, name)), _) if name.contains('{') => Ok(Target { folder: folder(path)?, name: name.into() }),
             // Names are unique in a scope, so an output cannot have that of its input.
@@ -101,7 +101,7 @@ impl Target {
     pub(crate) fn check_words(&self, has_inputs: bool, row: &[(String, String)]) -> Result<()> {
         let (file, folder) = (self.folder.join(&self.name), self.folder.to_string());
         if expand(&folder, |word, _| parameters::value(row, word).map(|_| String::new())) != folder {
-            refuse!("{file}: only the name of the file can differ between jobs, not its folder");
+            refuse!("{file}: only the name of the file can differ between jobs, not its directory");
         }
         let mut unknown = None;
         expand(&self.name, |word, _| {
@@ -118,7 +118,7 @@ impl Target {
             [] => "{index}, as there are no input files".into(),
             _ => parameters::listed(row),
         };
-        Err(Error::Invalid(format!("{{{word}}} has no value in {file}: name the outputs by {known}")))
+        Err(Error::Invalid(format!("{{{word}}} has no value in {file}: name the outputs using {known}")))
     }
 
     /// Warns if a new folder has a name such as `all.txt`, by which its owner may mean a file.
@@ -128,7 +128,7 @@ impl Target {
         };
         if let Some(folder) = self.local_folder().filter(has_ending).filter(|folder| !folder.exists()) {
             let file = self.folder.join(&self.name);
-            tracing::warn!("{} is a folder, in which each job writes {file}; a merge makes one file", folder.display());
+            tracing::warn!("{} is treated as a directory, and each job writes {file}; add a merge to get a single file", folder.display());
         }
     }
 
@@ -140,12 +140,13 @@ impl Target {
         for (index, name) in self.names(jobs, 0).take(compared).enumerate() {
             if matches!(&*name, "" | "." | "..") || name.contains('/') {
                 let example = if jobs.inputs.is_empty() { "{index}" } else { "{name}" };
-                refuse!("the output of job {index} would be named {name:?}: name the outputs, such as {example}.out");
+                refuse!("the output of job {index} would be named {name:?}: specify an output name, such as \
+                     {example}.out");
             }
             if let Some(other) = taken.get(&name) {
                 let (file, example) =
                     (self.folder.join(&name), if jobs.inputs.is_empty() { "{index}" } else { "{stem}.{index}" });
-                refuse!("jobs {other} and {index} would both write {file}: name the outputs, such as {example}");
+                refuse!("jobs {other} and {index} would both write {file}: use a unique output name, such as {example}");
             }
             taken.insert(name, index);
         }
@@ -219,7 +220,7 @@ impl Merged {
             (_, None) => ("", String::new()),
         };
         if matches!(&*name, "" | "." | "..") {
-            return invalid("name the file, such as file:/data/out/all.root");
+            return invalid("specify a file name, such as file:/data/out/all.root");
         }
         let folder = Some(folder.trim_end_matches('/')).filter(|folder| !folder.is_empty()).unwrap_or("/").parse()?;
         Ok(Merged { target: Target { folder, name }, jobs_per_job })
@@ -280,8 +281,8 @@ mod tests {
             assert_eq!(files(text, every).unwrap(), named);
         }
         for (text, every, why) in [
-            ("/out/", 0, "name the file"),
-            ("s3://b", 0, "name the file"),
+            ("/out/", 0, "specify a file name"),
+            ("s3://b", 0, "specify a file name"),
             ("/out/{index}", 0, "one file"),
             ("/out/{stem}", 2, "not named after inputs"),
             ("/out/{x}", 2, "several files"),

@@ -62,7 +62,7 @@ pub(crate) async fn check_lists(words: &[String]) -> Result<()> {
         let lines = lines(list).await.map_err(|error| error.during(format!("cannot read the list {list}")))?;
         let is_whole = |line: &String| ["/", "file:", "s3:", "rucio:"].iter().any(|start| line.starts_with(start));
         if let Some(line) = lines.iter().find(|line| !is_whole(line)) {
-            refuse!("workers read the list {list} in folders of their own: give the whole path of {line}");
+            refuse!("workers read the list {list} from a different working directory: use an absolute path for {line}");
         }
     }
     Ok(())
@@ -86,7 +86,8 @@ pub(crate) fn check_apart(words: &[String], targets: &Targets) -> Result<()> {
         };
         let streams = targets.of_streams();
         if let Some(folder) = targets.folders().chain(streams.iter().map(|to| &to.folder)).find(is_watched) {
-            refuse!("outputs in {folder} could be taken for new files of {word}: choose another folder");
+            refuse!("outputs in {folder} could be mistaken for new input files matching {word}: choose another \
+                 directory");
         }
     }
     Ok(())

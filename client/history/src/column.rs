@@ -59,7 +59,7 @@ impl Column {
             return Ok(if name == column::ERROR { column.by_kind(kind) } else { column });
         }
         if schema.column(at).physical_type() != Type::INT64 {
-            return Err(Error::damaged(format!("the column {name} has neither texts nor integers")));
+            return Err(Error::damaged(format!("column {name} is not a text or integer column")));
         }
         let mut rows = numbers(group, at)?;
         if let Some(span) = span {
@@ -71,11 +71,11 @@ impl Column {
     /// A column of times, with 0 for those that are missing.
     pub fn times(group: &dyn RowGroupReader, schema: &SchemaDescriptor, name: &str) -> Result<Vec<i64>> {
         let at = schema.columns().iter().position(|found| found.name() == name && found.physical_type() == Type::INT64);
-        let at = at.ok_or_else(|| Error::damaged(format!("there is no column {name} with times")))?;
+        let at = at.ok_or_else(|| Error::damaged(format!("there is no timestamp column named {name}")))?;
         let mut reader = get_typed_column_reader::<Int64Type>(group.get_column_reader(at).map_err(Error::damaged)?);
         let (rows, mut values, mut levels) = (group.metadata().num_rows() as usize, Vec::new(), Vec::new());
         if reader.read_records(rows, Some(&mut levels), None, &mut values).map_err(Error::damaged)?.0 != rows {
-            return Err(Error::damaged(format!("the column {name} is cut short")));
+            return Err(Error::damaged(format!("column {name} is truncated")));
         }
         if values.len() == rows {
             return Ok(values);
@@ -115,7 +115,7 @@ impl Column {
         };
         number
             .map(Some)
-            .ok_or_else(|| Error::Invalid(format!("{value:?} cannot be in this column: expected {expected}")))
+            .ok_or_else(|| Error::Invalid(format!("invalid value {value:?} for this column: expected {expected}")))
     }
 
     pub fn text(&self, number: i64) -> String {
@@ -153,7 +153,7 @@ fn numbers(group: &dyn RowGroupReader, at: usize) -> Result<Vec<i64>> {
         let (read, ..) =
             reader.read_records(rows - values.len(), Some(&mut levels), None, &mut values).map_err(Error::damaged)?;
         if read == 0 || levels.contains(&0) {
-            let help = "a column with missing values can't be used: times are grouped by day or hour";
+            let help = "cannot use a column with missing values: to group by time, use day or hour";
             return Err(Error::Invalid(help.into()));
         }
         levels.clear();
@@ -163,7 +163,7 @@ fn numbers(group: &dyn RowGroupReader, at: usize) -> Result<Vec<i64>> {
 
 /// The texts of a column, and for each row the position of its text.
 fn texts(group: &dyn RowGroupReader, at: usize) -> Result<(Vec<i64>, Vec<String>)> {
-    let damaged = || Error::damaged("a column of texts is damaged, or written by another program");
+    let damaged = || Error::damaged("a text column is damaged or was written by another program");
     let (mut rows, mut texts) = (Vec::with_capacity(group.metadata().num_rows() as usize), Vec::new());
     let mut pages = group.get_column_page_reader(at).map_err(Error::damaged)?;
     // The position of each text, once the file's dictionary is full.
@@ -188,7 +188,7 @@ fn texts(group: &dyn RowGroupReader, at: usize) -> Result<(Vec<i64>, Vec<String>
                 }
             }
             (_, encoding) => {
-                let why = format!("a column of texts has the encoding {encoding}, which moso does not write");
+                let why = format!("a text column uses the unsupported encoding {encoding}");
                 return Err(Error::Damaged(why));
             }
         }

@@ -127,7 +127,7 @@ async fn copy_day(folder: &Path, name: &str, remote: &Remote) -> Result<usize> {
         }
         return Ok(changed.len() + foreign.len());
     }
-    let why = format!("it has changed during each of {ATTEMPTS} attempts: copy less often from each folder");
+    let why = format!("another writer changed it during each of {ATTEMPTS} attempts: copy to this bucket less often");
     Err(Error::Io { what: format!("{name} in the bucket"), error: io::Error::other(why) })
 }
 

@@ -28,10 +28,10 @@ pub fn folders(folder: &Path, from_ms: u64) -> Result<Vec<String>> {
 fn unreadable(folder: &Path) -> impl Fn(io::Error) -> Error {
     move |error| {
         let advice = match error.kind() {
-            io::ErrorKind::PermissionDenied => "only the nodes' account and the folder's group may read it",
-            _ => "if it is on another machine, run this there",
+            io::ErrorKind::PermissionDenied => "only the nodes' account and the directory's group may read it",
+            _ => "if it is on another machine, run this command there",
         };
-        Error::Io { what: format!("the history folder {} ({advice})", folder.display()), error }
+        Error::Io { what: format!("the history directory {} ({advice})", folder.display()), error }
     }
 }
 
@@ -54,7 +54,7 @@ pub fn read_counted<T>(day: &Path, mut read: impl FnMut(&[Entry]) -> Result<T>) 
             return read(files);
         }
         for file in stray {
-            tracing::warn!("{} is left out, because no node has written it", day.join(file.name).display());
+            tracing::warn!("skipping {}: it was not written by a node", day.join(file.name).display());
         }
         read(&own)
     })
@@ -63,12 +63,12 @@ pub fn read_counted<T>(day: &Path, mut read: impl FnMut(&[Entry]) -> Result<T>) 
 /// A folder that other accounts cannot read.
 pub fn temporary() -> Result<TempDir> {
     let folder = tempfile::Builder::new().prefix("moso-history-").permissions(Permissions::from_mode(0o700)).tempdir();
-    folder.map_err(Error::io("cannot create a temporary folder"))
+    folder.map_err(Error::io("cannot create a temporary directory"))
 }
 
 /// Runs work on files outside the runtime's threads.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other).map_err(Error::io("the work was cut off"))?
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other).map_err(Error::io("the operation was interrupted"))?
 }
 
 /// A temporary folder in which `*/*.parquet` and `*/_attempts/*.parquet` have each row of a history once,
@@ -103,7 +103,7 @@ impl Snapshot {
             })?;
         }
         if files == 0 {
-            return Err(Error::Invalid("the history has no files: no job has ended yet, or it is elsewhere".into()));
+            return Err(Error::Invalid("the history has no files: no job has ended yet, or the history is stored elsewhere".into()));
         }
         Ok(Snapshot(snapshot))
     }

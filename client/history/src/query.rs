@@ -76,12 +76,12 @@ impl Query {
         let states: Vec<_> = JobState::ALL.iter().filter(|state| state.is_final()).map(|state| state.name()).collect();
         for (at, (name, value)) in self.only.iter().enumerate() {
             if name == column::STATE && !states.contains(&value.as_str()) {
-                return Err(Error::Invalid(format!("no job ends as {value:?}: use one of {}", states.join(", "))));
+                return Err(Error::Invalid(format!("{value:?} is not a final job state: use one of {}", states.join(", "))));
             }
             if let Some((_, other)) = self.only[..at].iter().find(|other| other.0 == *name && other.1 != *value) {
                 return Err(Error::Invalid(format!(
-                    "a job must meet all conditions, and none has both {name}={other} and {name}={value}: leave them \
-                     out and use `--by {name}`, which gives a row for each value"
+                    "no job can match both {name}={other} and {name}={value}: remove these conditions and use \
+                     `--by {name}` to get a row for each value"
                 )));
             }
         }
@@ -190,7 +190,7 @@ fn each_group(folder: &Path, files: &[Entry], mut f: impl FnMut(&Part<'_>) -> Re
     files.iter().map(|file| folder.join(&file.name)).try_for_each(|path| {
         read(&path).map_err(|error| match error {
             Error::Damaged(why) => Error::Damaged(format!(
-                "{}: {why}. Delete it, and the nodes write again what they still have",
+                "{}: {why}. Delete it; the nodes will rewrite the records they still have",
                 path.display()
             )),
             error => error,

@@ -163,7 +163,7 @@ impl Reader {
     /// If the file cannot be read, is damaged, or has other columns, which a copy would lose.
     pub fn rows(&self, group: usize, pace: Pace) -> io::Result<Vec<Row>> {
         if self.file.metadata().file_metadata().schema().get_fields() != schema(self.table()).get_fields() {
-            let why = "its columns are not those that this version of moso writes";
+            let why = "its columns do not match those written by this version of moso";
             return Err(at(&self.path)(io::Error::new(io::ErrorKind::InvalidData, why)));
         }
         let (mut numbers, mut texts) = (Vec::new(), Vec::new());
@@ -213,7 +213,7 @@ impl Reader {
             let mut reader = get_typed_column_reader::<T>(group.get_column_reader(column)?);
             let (mut values, mut levels) = (Vec::new(), Vec::new());
             if reader.read_records(rows, Some(&mut levels), None, &mut values)?.0 != rows {
-                return Err(ParquetError::General(format!("the column {name} is cut short")));
+                return Err(ParquetError::General(format!("column {name} is truncated")));
             }
             if values.len() == rows {
                 return Ok(values);
@@ -227,6 +227,6 @@ impl Reader {
 
 /// The decoders of `parquet` panic on some damaged pages.
 fn decoded<T>(decode: impl FnOnce() -> Result<T, ParquetError>) -> io::Result<T> {
-    let panicked = |_| Err(ParquetError::General("a page is damaged".into()));
+    let panicked = |_| Err(ParquetError::General("a Parquet page is damaged".into()));
     catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(panicked).map_err(of_parquet)
 }

@@ -19,7 +19,7 @@ const FINAL_CLASSES: &str = "Invalid NotFound AlreadyExists Duplicate Unsupporte
 pub enum Error {
     #[error("{0}")]
     Settings(String),
-    #[error("Rucio answers {call} with status {status}: {text}")]
+    #[error("Rucio responded to {call} with status {status}: {text}")]
     Refused {
         call: String,
         status: StatusCode,
@@ -27,9 +27,9 @@ pub enum Error {
         class: String,
         text: String,
     },
-    #[error("Rucio does not answer: {0}")]
+    #[error("Rucio is not responding: {0}")]
     Silent(#[from] reqwest::Error),
-    #[error("Rucio's answer to {0} is not as expected: {1}")]
+    #[error("unexpected response from Rucio to {0}: {1}")]
     Odd(String, String),
 }
 

@@ -60,7 +60,7 @@ impl Rucio {
     /// The address of a call. Names are encoded, because users choose them.
     fn address(&self, path: &[&str], query: &[(&str, &str)]) -> Result<Url> {
         let host = self.settings.get("host")?;
-        let wrong = || Error::Settings(format!("Rucio's host {host} is not the address of a server"));
+        let wrong = || Error::Settings(format!("the Rucio host {host} is not a valid server URL"));
         let mut url = Url::parse(host).map_err(|_| wrong())?;
         url.path_segments_mut().map_err(|()| wrong())?.pop_if_empty().extend(path);
         if !query.is_empty() {

@@ -27,16 +27,16 @@ impl Rucio {
         if let Some(token) = settings.find("auth_token") {
             return Ok(token.to_owned());
         }
-        let lacks = |why: &str| Error::Settings(format!("cannot log in to Rucio by {kind}: {why}"));
+        let lacks = |why: &str| Error::Settings(format!("cannot log in to Rucio with {kind}: {why}"));
         match (kind, identity) {
             (_, Some(Err(why))) => Err(lacks(&why)),
             ("userpass", _) => settings.get("username").and(settings.get("password")).map(str::to_owned),
-            ("x509", _) => Err(lacks("name the certificate in RUCIO_CLIENT_CERT, and its key in RUCIO_CLIENT_KEY")),
-            ("x509_proxy", _) => Err(lacks("there is no proxy: create one, or name it in X509_USER_PROXY")),
+            ("x509", _) => Err(lacks("set RUCIO_CLIENT_CERT to the certificate and RUCIO_CLIENT_KEY to its key")),
+            ("x509_proxy", _) => Err(lacks("no proxy certificate found: create one, or set X509_USER_PROXY")),
             // The other methods need a person or another program, such as a browser or Kerberos.
             _ => {
                 let found = credentials::bearer_token().filter(|_| kind == "oidc");
-                let advice = "there is no token: log in with `rucio whoami`, or name one in BEARER_TOKEN_FILE for oidc";
+                let advice = "no token found: log in with `rucio whoami`, or set BEARER_TOKEN_FILE for oidc";
                 found.or_else(|| credentials::kept_token(settings)).ok_or_else(|| lacks(advice))
             }
         }
@@ -51,7 +51,7 @@ impl Rucio {
         let answer = checked(LOGIN, request.send().await?).await?;
         let token = answer.headers().get(TOKEN).and_then(|token| token.to_str().ok());
         // Rucio answers so if a certificate belongs to several accounts.
-        let none = || Error::Odd(LOGIN.into(), "it has no token: name the account in RUCIO_ACCOUNT".into());
+        let none = || Error::Odd(LOGIN.into(), "it contains no token: specify the account in RUCIO_ACCOUNT".into());
         token.map(str::to_owned).ok_or_else(none)
     }
 }

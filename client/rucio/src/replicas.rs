@@ -128,11 +128,11 @@ impl Rucio {
         let query = [("lfn", &*format!("{scope}:{name}")), ("operation", "write"), ("scheme", scheme)];
         let url = self.address(&["rses", rse, "lfns2pfns"], &query)?;
         let places: BTreeMap<String, String> = read(self.call(Method::GET, url, None).await?.text().await?)?;
-        let none = || Error::Odd("lfns2pfns".into(), format!("{rse} has no place for {scope}:{name}"));
+        let none = || Error::Odd("lfns2pfns".into(), format!("{rse} returned no URL for {scope}:{name}"));
         places.into_values().next().ok_or_else(none)
     }
 }
 
 fn read<T: serde::de::DeserializeOwned>(text: String) -> Result<T> {
-    serde_json::from_str(&text).map_err(|error| Error::Odd("a question about a storage".into(), error.to_string()))
+    serde_json::from_str(&text).map_err(|error| Error::Odd("a storage element query".into(), error.to_string()))
 }

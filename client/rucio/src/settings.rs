@@ -52,7 +52,7 @@ impl Settings {
     pub fn get(&self, name: &str) -> Result<&str> {
         let missing = || {
             Error::Settings(format!(
-                "Rucio's {name} is missing: set RUCIO_{}, or RUCIO_CONFIG to a file with it",
+                "the Rucio setting {name} is missing: set RUCIO_{}, or point RUCIO_CONFIG to a file that contains it",
                 name.to_uppercase()
             ))
         };

@@ -76,9 +76,9 @@ pub(crate) fn load((certificate, key): &Identity) -> std::result::Result<Certifi
     let key = std::fs::read(key)
         .map_err(rustls::pki_types::pem::Error::Io)
         .and_then(|bytes| PrivateKeyDer::from_pem_slice(&pem(&bytes)))
-        .map_err(|error| format!("cannot read a key without a password from {key_file}: {error}"))?;
+        .map_err(|error| format!("cannot read an unencrypted private key from {key_file}: {error}"))?;
     let key = ring::sign::any_supported_type(&key)
-        .map_err(|_| format!("the key in {key_file} is neither RSA with 2,048 bits or more, nor ECDSA, nor Ed25519"))?;
+        .map_err(|_| format!("the key in {key_file} must be RSA (at least 2,048 bits), ECDSA or Ed25519"))?;
     // rustls's own check of the pair refuses the extension that makes a certificate a proxy.
     Ok(CertifiedKey::new(chain, key))
 }

@@ -42,7 +42,7 @@ impl Arrival {
             text += &format!(", {files} on their way");
         }
         if let files @ 1.. = count(Arrival::Queued) {
-            text += &format!(", {files} wait because it takes {max} at a time");
+            text += &format!(", {files} queued (the transfer limit is {max} at a time)");
         }
         let mut stuck =
             all.iter().filter_map(|arrival| if let Arrival::Stuck(why) = arrival { Some(why) } else { None });
@@ -77,7 +77,7 @@ impl Rucio {
                 (_, Some(why)) => Arrival::Stuck(why.clone()),
                 (Some("COPYING"), _) => Arrival::OnItsWay,
                 _ if coming.contains_key(file) => Arrival::OnItsWay,
-                _ if max == 0 => Arrival::Stuck(format!("{storage} takes no copies")),
+                _ if max == 0 => Arrival::Stuck(format!("transfers to {storage} are disabled")),
                 _ if asked.len() >= room => Arrival::Queued,
                 _ => {
                     asked.push(file.clone());
@@ -106,7 +106,7 @@ impl Rucio {
     async fn input_rules(&self, storage: &str, state: &str) -> Result<BTreeMap<FileName, String>> {
         let query = [("rse_expression", storage), ("state", state), ("comments", FOR_INPUT)];
         let rules: Vec<FileRule> = self.get(&["rules", ""], &query).await?;
-        let why = |error: Option<String>| error.unwrap_or_else(|| "its rule is stuck".into());
+        let why = |error: Option<String>| error.unwrap_or_else(|| "its Rucio rule is stuck".into());
         Ok(rules.into_iter().map(|rule| ((rule.scope, rule.name), why(rule.error))).collect())
     }
 

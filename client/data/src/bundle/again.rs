@@ -46,7 +46,7 @@ impl Sent {
 
 /// An archive in which these files and folders replace those of an older one, or are added to them.
 pub(crate) fn repack(old: &[u8], paths: &[PathBuf]) -> Result<Bytes> {
-    let failed = || "cannot read the files that were sent before";
+    let failed = || "cannot read the previously sent files";
     let (sent, given, mut new) = (Sent::of(old).context(failed)?, layout(paths)?, BTreeMap::new());
     for (place, entry) in &given {
         let real = entry.path.canonicalize().context(|| format!("cannot send {}", entry.path.display()))?;
@@ -70,12 +70,12 @@ pub(crate) fn repack(old: &[u8], paths: &[PathBuf]) -> Result<Bytes> {
                     .filter(|_| sent.copies(&real).count() == 0)
                 {
                     refuse!(
-                        "the task has {0}, which {1} would not replace: send it under the path {0}",
+                        "{1} would not replace the task's file {0}: send it under the path {0}",
                         other.display(),
                         entry.path.display()
                     );
                 }
-                tracing::warn!("{} was not sent before, and is added", entry.path.display());
+                tracing::warn!("adding {}, which was not sent before", entry.path.display());
                 new.insert(place.clone(), Entry { path: real, is_link: false });
             }
         }

@@ -59,7 +59,7 @@ fn finish(mut archive: Archive, entries: BTreeMap<PathBuf, Entry>) -> Result<Byt
     let packed = archive.into_inner().and_then(GzEncoder::finish).context(|| "cannot pack the files to send")?;
     if packed.len() > BYTES_MAX {
         let most = BYTES_MAX >> 20;
-        refuse!("the files to send take more than {most} MiB: send scripts, and put data where the workers see it");
+        refuse!("the files to send exceed {most} MiB: send only scripts, and put data where the workers can read it");
     }
     Ok(packed.into())
 }
@@ -107,7 +107,7 @@ fn layout(paths: &[PathBuf]) -> Result<BTreeMap<PathBuf, Entry>> {
             }
         }
         if !has_name && given.is_none() {
-            refuse!("{} has the same name as another file that is sent: send their folders instead", path.display());
+            refuse!("{} has the same name as another file being sent: send their directories instead", path.display());
         }
     }
     Ok(places)
@@ -138,7 +138,7 @@ fn content(folder: &Path) -> io::Result<Vec<PathBuf>> {
         .filter(|name| !name.starts_with(".git") && !name.starts_with(".moso"))
         .collect();
     if !hidden.is_empty() {
-        tracing::warn!("hidden files are sent only if they are named: {}", hidden.join(", "));
+        tracing::warn!("hidden files are sent only if specified explicitly: {}", hidden.join(", "));
     }
     Ok(names)
 }
@@ -155,7 +155,7 @@ fn add(archive: &mut Archive, place: &Path, Entry { path, is_link }: &Entry) -> 
     match fs::metadata(path)?.is_dir() {
         true => archive.append_dir_all(place, path).map_err(|error| match error.raw_os_error() {
             Some(code) if code == rustix::io::Errno::LOOP.raw_os_error() => {
-                io::Error::other("a link in it leads to a folder above itself: delete the link")
+                io::Error::other("it contains a symlink to a parent directory: delete the link")
             }
             _ => error,
         }),
@@ -179,9 +179,10 @@ pub fn pack_build(folder: &Path, attempt: u32) -> Result<Bytes> {
     {
         Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
             let most = BYTES_MAX >> 20;
-            refuse!("the build has left more than {most} MiB, packed: let it delete what the jobs do not need")
+            refuse!("the build output is more than {most} MiB when packed: make the build delete files that the \
+                 jobs do not need")
         }
-        packed => Ok(packed.context(|| "cannot pack what the build has left")?.0.into()),
+        packed => Ok(packed.context(|| "cannot pack the build output")?.0.into()),
     }
 }
 

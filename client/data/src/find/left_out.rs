@@ -13,36 +13,36 @@ pub(crate) struct LeftOut(Mutex<BTreeMap<&'static str, (usize, Vec<String>)>>);
 
 impl LeftOut {
     pub fn folder(&self, name: impl Display) {
-        self.add("subfolders are left out, unless the input is DIR/**/*", name);
+        self.add("subdirectories are skipped unless the input is DIR/**/*", name);
     }
 
     pub fn hidden(&self, name: impl Display) {
-        self.add("hidden names are left out, unless a pattern has their dot", name);
+        self.add("hidden files are skipped unless the pattern includes the leading dot", name);
     }
 
     pub fn special(&self, name: impl Display) {
-        self.add("pipes, sockets and devices are left out", name);
+        self.add("pipes, sockets and devices are skipped", name);
     }
 
     pub fn dead(&self, name: impl Display) {
-        self.add("links that lead to no file are left out for now", name);
+        self.add("links with a missing target are skipped for now", name);
     }
 
     pub fn circle(&self, name: impl Display) {
-        self.add("links to a folder above them are not followed", name);
+        self.add("links to a parent directory are not followed", name);
     }
 
     pub fn unreadable(&self, name: impl Display) {
-        self.add("you may not read these inputs, so their jobs fail unless the workers may", name);
+        self.add("you do not have permission to read these inputs, so their jobs will fail unless the workers do", name);
     }
 
     pub fn lost(&self, name: impl Display) {
-        self.add("no site has these inputs, so each gets a job of its own, which fails until one has", name);
+        self.add("no site has these inputs, so each gets a separate job that will fail until the file is available", name);
     }
 
     pub fn again(&self, name: &str, kept: &str) {
         let shown = if name == kept { name.to_owned() } else { format!("{name} is the same file as {kept}") };
-        self.add("a file that is named several times is read once, and later files move up", shown);
+        self.add("a file listed more than once is read only once, which shifts the positions of later files", shown);
     }
 
     fn add(&self, kind: &'static str, name: impl Display) {

@@ -63,8 +63,8 @@ pub(crate) async fn search(words: &[impl AsRef<str>], rule: SplitRule, may_be_em
     drop_other_names(&mut found, &left)?;
     left.warn();
     match found.len() {
-        0 if !may_be_empty => refuse!("no input files are named"),
-        files if files > INPUTS_MAX => refuse!("{files} input files are too many: the maximum is {INPUTS_MAX}"),
+        0 if !may_be_empty => refuse!("no input files were specified"),
+        files if files > INPUTS_MAX => refuse!("too many input files ({files}): the maximum is {INPUTS_MAX}"),
         _ => Ok(found),
     }
 }
@@ -147,7 +147,7 @@ fn drop_other_names(found: &mut Vec<Input>, left: &LeftOut) -> Result<()> {
     }
     for (other, kept) in (0..found.len()).filter_map(|at| Some((&found[at], &found[*others.get(&at)?]))) {
         if other.events != kept.events {
-            refuse!("{} is named twice, with different numbers of events", kept.path);
+            refuse!("{} is listed twice with different numbers of events", kept.path);
         }
         left.again(&other.path, &kept.path);
     }

@@ -14,9 +14,9 @@ pub(crate) fn is_pattern(text: &str) -> bool {
 
 pub(crate) fn pattern(text: &str) -> Result<Pattern> {
     let parse = |one: String| {
-        let advice = "write [[] for a bracket, and [*] for a star";
+        let advice = "write [[] for a literal bracket and [*] for a literal asterisk";
         glob::Pattern::new(&one)
-            .map_err(|error| Error::Refused(format!("{text} is not a pattern: {}; {advice}", error.msg)))
+            .map_err(|error| Error::Refused(format!("{text} is not a valid pattern: {}; {advice}", error.msg)))
     };
     choices(text)?.into_iter().chain([text.to_owned()]).map(parse).collect::<Result<_>>().map(Pattern)
 }
@@ -47,7 +47,7 @@ pub(super) fn choices(text: &str) -> Result<Vec<String>> {
         }
         if done.len() > CHOICES_MAX {
             return Err(Error::Refused(format!(
-                "{text} stands for more than {CHOICES_MAX} names: use a list, as @FILE"
+                "{text} expands to more than {CHOICES_MAX} names: list them in a file and pass it as @FILE"
             )));
         }
     }

@@ -18,13 +18,13 @@ pub fn find(path: &Path, may_be_empty: bool, left: &LeftOut) -> Result<Found> {
     let (walk, name) = (Walk { may_be_empty, left }, text(path)?);
     let files = match fs::metadata(path) {
         Ok(found) if found.is_file() && name.contains('*') => {
-            tracing::warn!("{name} is the name of a file, so it is not taken for a pattern");
+            tracing::warn!("{name} is an existing file, so it is not treated as a pattern");
             return walk.input(path, &found).map(Found::File);
         }
         Ok(found) if found.is_file() => return walk.input(path, &found).map(Found::File),
         Ok(found) if found.is_dir() => match walk.files(walk.matching(path, "*")?, true)? {
             files if files.is_empty() && !may_be_empty => {
-                refuse!("{name} has no files; `DIR/**/*` also finds those in subfolders")
+                refuse!("{name} has no files; use `DIR/**/*` to include subdirectories")
             }
             files => files,
         },
@@ -158,7 +158,7 @@ impl Walk<'_> {
         match path.read_link() {
             Ok(_) if self.may_be_empty => self.left.dead(shown),
             Ok(to) => {
-                refuse!("{shown} is a link to {}, which cannot be read: {error}. Mend or delete the link", to.display())
+                refuse!("{shown} is a link to {}, which cannot be read: {error}. Fix or delete the link", to.display())
             }
             Err(_) if error.kind() == ErrorKind::NotFound => {}
             Err(_) => return Err(Error::io(format!("cannot read {shown}"), error)),

@@ -165,8 +165,8 @@ fn check_own(path: &Path, writer: Writer) -> Result<bool> {
     match mark::read(path).map(|(author, _)| author) {
         _ if is_empty => Ok(true),
         None if path.is_dir() => refuse!(
-            "the output {} would replace a folder with files that moso cannot tell to be its own: move the folder \
-             away, or choose another name for outputs",
+            "the output {} would replace a directory containing files that moso may not have written: move the \
+             directory away, or choose another output name",
             path.display()
         ),
         author => writer.check(author, &path.display()).map(|()| true),
@@ -195,7 +195,7 @@ fn check_inputs(outputs: &[PathBuf], inputs: &[Input]) -> Result<()> {
         let steps = steps(Path::new(&input.path), has_folders);
         match steps.iter().flat_map(|step| step.ancestors().take(depth)).find_map(output_at) {
             Some(output) => refuse!(
-                "{} would write over the input {}: choose another folder for outputs",
+                "{} would overwrite the input {}: choose another output directory",
                 output.display(),
                 input.path
             ),
@@ -247,7 +247,7 @@ pub(crate) async fn check_names(
     // A worker writes each output to a folder first.
     if let Some(name) = names.iter().find(|name| name.len() > NAME_BYTES_MAX) {
         refuse!(
-            "the name of the output {name} has {} bytes, and the maximum is {NAME_BYTES_MAX}: shorten it",
+            "the output name {name} is {} bytes long, but the maximum is {NAME_BYTES_MAX}: shorten it",
             name.len()
         );
     }
@@ -269,7 +269,7 @@ pub(crate) async fn check_names(
             if let Some(output) =
                 names.iter().map(|name| folder.join(name).to_string()).find(|file| inputs.contains(&**file))
             {
-                refuse!("a job would write over the input {output}: choose another folder for outputs");
+                refuse!("a job would overwrite the input {output}: choose another output directory");
             }
             check_objects(folder, &names[first..], writer).await
         }
@@ -312,7 +312,7 @@ async fn check_objects(folder: &Location, names: &[String], writer: Writer) -> R
             refuse!("cannot write to {folder}: {text}")
         }
         Err(error @ Error::Storage { .. }) => {
-            tracing::warn!("whether the names in {folder} are free is left to the workers: {error}");
+            tracing::warn!("cannot check {folder} for existing files, so the workers will check instead: {error}");
             Ok(())
         }
         checked => checked,

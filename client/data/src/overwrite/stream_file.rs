@@ -63,7 +63,7 @@ impl StreamFile {
         let failed = || format!("cannot write {}", self.path.display());
         let own = self.file.sync_all().and_then(|()| self.file.metadata()).context(failed)?;
         if !self.path.symlink_metadata().is_ok_and(|found| identity(&found) == identity(&own)) {
-            refuse!("{} was deleted or replaced while the job wrote it", self.path.display());
+            refuse!("{} was deleted or replaced while the job was writing it", self.path.display());
         }
         let open = mark::open_apart(&self.path, self.job);
         mark::write(&self.path, &self.path, self.writer, &[]).context(failed)?;
@@ -75,7 +75,7 @@ impl StreamFile {
 pub(super) fn check_streams(paths: &[PathBuf], inputs: &[Input], writer: Writer) -> Result<()> {
     let taken = in_parallel(paths, |path| match path.symlink_metadata() {
         Ok(found) if found.is_file() => Ok(Some(path.clone())),
-        Ok(_) => refuse!("{} is a folder, a link or a device: name a file for what jobs print", path.display()),
+        Ok(_) => refuse!("{} is a directory, a link or a device: specify a regular file for stdout and stderr", path.display()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).context(|| format!("cannot write {}", path.display())),
     })?;
@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), "second");
         check_streams(std::slice::from_ref(&path), &[], writer).unwrap();
         fs::write(&path, "my notes").unwrap();
-        assert!(create(7, true).unwrap_err().to_string().contains("changed since"));
+        assert!(create(7, true).unwrap_err().to_string().contains("modified outside moso"));
         assert!(StreamFile::create(folder.path(), &[], Writer::ANYBODY, 7, || true).is_err());
     }
 }

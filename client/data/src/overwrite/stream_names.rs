@@ -29,7 +29,7 @@ pub(crate) fn check_stream_names(targets: &Targets, jobs: &Jobs, first: u32, wri
         for path in outputs.map(|output| output.to_string()).map(PathBuf::from).chain(streams.iter().cloned()) {
             match taken.insert(taken.hasher().hash_one(&path), index) {
                 Some(other) if other == index => {
-                    refuse!("{} would be both an output and what a job prints: rename one", path.display())
+                    refuse!("{} would be both an output file and a job's stdout or stderr: rename one of them", path.display())
                 }
                 Some(_) => refuse!(
                     "two jobs would both write {}: put {{index}} into the name",
@@ -44,7 +44,7 @@ pub(crate) fn check_stream_names(targets: &Targets, jobs: &Jobs, first: u32, wri
     if let Some(input) =
         jobs.inputs.iter().find(|input| taken.contains_key(&taken.hasher().hash_one(Path::new(&input.path))))
     {
-        refuse!("a job would write over the input {}: choose another folder for what jobs print", input.path);
+        refuse!("a job would overwrite the input {}: choose another directory for stdout and stderr", input.path);
     }
     check_streams(&new, &[&jobs.inputs[..], &jobs.sources].concat(), writer)
 }
@@ -75,9 +75,9 @@ mod tests {
         for (stdout, why) in [
             ("/none/all.{attempt}", "two jobs would both write /none/all.1"),
             ("/none/out/{index}", "both an output"),
-            ("/none/{odd}/x", "names no file"),
+            ("/none/{odd}/x", "not a valid file name"),
             ("/none/%{TASK_ID}", "use {task}, {odd}, {index}"),
-            ("s3://bucket/{index}", "not in a folder"),
+            ("s3://bucket/{index}", "not a file system path"),
         ] {
             let refusal = checked(stdout, "/dev/null").unwrap_err();
             assert!(refusal.contains(why), "{stdout}: {refusal}");

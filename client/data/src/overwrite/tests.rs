@@ -45,7 +45,7 @@ async fn no_spelling_of_a_path_hides_an_input() {
         ("links/a.txt", "data"),
         ("links/a.txt", "links"),
     ] {
-        assert!(tree.refusal(input, output).await.contains("write over the input"), "{input} to {output}");
+        assert!(tree.refusal(input, output).await.contains("overwrite the input"), "{input} to {output}");
     }
     for output in ["data/{stem}.out", "new", "old"] {
         assert_eq!(tree.refusal("data/a.txt", output).await, "", "{output}");
@@ -58,7 +58,7 @@ async fn an_output_that_links_to_its_input_can_be_written_again() {
     symlink(tree.at("data/a.txt"), tree.at("soft/a.txt")).unwrap();
     fs::hard_link(tree.at("data/a.txt"), tree.at("hard/a.txt")).unwrap();
     assert_eq!(tree.refusal("data/a.txt", "soft").await + &tree.refusal("data/a.txt", "hard").await, "");
-    assert!(tree.refusal("soft/a.txt", "data").await.contains("write over the input"));
+    assert!(tree.refusal("soft/a.txt", "data").await.contains("overwrite the input"));
 }
 
 #[tokio::test]
@@ -95,7 +95,7 @@ fn an_output_replaces_only_what_the_same_job_has_left() {
         };
         assert_eq!(put(first, writer(7, "a", false)) + &put(second, writer(7, "a", false)), "");
         assert!(put(first, writer(7, "b", true)).contains("another job of this task"));
-        assert!(put(first, writer(8, "a", false)).contains("another command"));
+        assert!(put(first, writer(8, "a", false)).contains("a different command"));
         assert_eq!(put(first, writer(8, "a", true)), "");
         assert!(fs::read_dir(tree.at(".moso-marks")).map_or(0, Iterator::count) <= 1);
     }
@@ -115,9 +115,9 @@ fn what_somebody_has_changed_is_theirs() {
     fs::write(tree.at("file"), "edited").unwrap();
     fs::write(tree.at("folder/notes"), "precious").unwrap();
     for name in ["file", "own"] {
-        assert!(refusal(name, false).contains("moso has not written") && refusal(name, true).is_empty());
+        assert!(refusal(name, false).contains("was created or modified outside moso") && refusal(name, true).is_empty());
     }
-    assert!(["folder", "data/s1"].iter().all(|name| refusal(name, true).contains("would replace a folder")));
+    assert!(["folder", "data/s1"].iter().all(|name| refusal(name, true).contains("would replace a directory")));
     assert_eq!(refusal("new", false), "", "it is empty");
 }
 
@@ -127,7 +127,7 @@ async fn an_object_is_not_replaced_under_another_spelling_of_its_key() {
     jobs.add(vec![Input::new("s3://b/in/a", 1)], SplitRule::default()).unwrap();
     let checked =
         check_outputs(&Target::parse("s3://b//in/", true).unwrap(), &Arc::new(jobs), 0, Writer::ANYBODY).await;
-    assert!(checked.unwrap_err().to_string().contains("write over the input"));
+    assert!(checked.unwrap_err().to_string().contains("overwrite the input"));
 }
 
 #[test]

@@ -52,19 +52,19 @@ impl Writer {
 
     /// Refuses to replace a file of this author. `None`: it is not known to be moso's.
     pub(crate) fn check(self, author: Option<Writer>, file: &dyn fmt::Display) -> Result<()> {
-        let advice = "move it away, choose another name, or allow that with --overwrite";
+        let advice = "move it away, choose another name, or use --overwrite";
         match author {
             Some(other) if other.task == self.task && (self.job == 0 || other.job == self.job) => Ok(()),
             Some(other) if other.task == self.task && (self.task != 0 || !self.overwrites) => refuse!(
-                "another job of this task has written {file}: give each job's files names of their own, as with \
-                 {{name}} or {{index}}, or let each write a folder"
+                "another job of this task has written {file}: make the names unique with {{name}} or {{index}}, or \
+                 have each job write a directory"
             ),
             _ if self.overwrites => Ok(()),
             Some(_) => refuse!(
-                "this would replace {file}, which stems from a task with another command or other inputs: {advice}"
+                "this would replace {file}, which was written by a task with a different command or inputs: {advice}"
             ),
             None => {
-                refuse!("this would replace {file}, which moso has not written, or which was changed since: {advice}")
+                refuse!("this would replace {file}, which was created or modified outside moso: {advice}")
             }
         }
     }

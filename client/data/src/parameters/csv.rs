@@ -33,11 +33,12 @@ impl Record<'_> {
         let mut spanning = self.cells.iter().filter(|cell| cell.contains('\n'));
         let is_open = self.raw.matches('"').count() % 2 == 1 && !self.cells.iter().any(|cell| cell.contains('"'));
         if self.is_split {
-            return Err(in_line(self.line, &"a blank stands before a value in quotes: delete it"));
+            return Err(in_line(self.line, &"there is a space before a quoted value: remove the space"));
         }
         match is_open || !spanning.all(is_quoted) {
             true => {
-                Err(in_line(self.line, &"a quotation mark is not closed: close it, and write \"\" for one in a value"))
+                Err(in_line(self.line, &"a quotation mark is not closed: close it, or write \"\" for a literal \
+                     quotation mark inside a value"))
             }
             false => Ok(()),
         }
@@ -128,10 +129,10 @@ pub fn read(text: &str) -> Result<Parameters> {
         if title.cells.len() > 1 && !title.cells[0].contains(' ') {
             return Err(in_line(
                 title.line,
-                &"only its first cell has a name: name the other columns, or delete the line if it is a title",
+                &"only the first column has a name: name the other columns, or delete the line if it is a title",
             ));
         }
-        tracing::warn!("line {} is taken for a title, and left out: {:?}", title.line, title.cells[0]);
+        tracing::warn!("skipping line {}, which looks like a title: {:?}", title.line, title.cells[0]);
     }
     let head = rows.next().ok_or_else(|| Error::Invalid("the file is empty".into()))?;
     head.check_quotes()?;
@@ -143,8 +144,8 @@ pub fn read(text: &str) -> Result<Parameters> {
         if row.cells.len() != head.cells.len() && (row.width() > head.width() || row.cells.len() < head.width()) {
             let (own, all, mark) = (row.cells.len(), head.width(), char::from(separator));
             let why = format!(
-                "it has {own} cells, but line {} names {all} columns: separate them by {mark:?}, and put a value that \
-                 has one in quotes",
+                "it has {own} cells, but line {} has {all} columns: separate cells with {mark:?}, and quote values \
+                 that contain the separator",
                 head.line
             );
             return Err(in_line(row.line, &why));
@@ -154,17 +155,17 @@ pub fn read(text: &str) -> Result<Parameters> {
             continue;
         }
         if named.len() > 1 && named.iter().all(|&at| row.cells[at] == head.cells[at]) {
-            tracing::warn!("line {} repeats the names of the columns, and is left out", row.line);
+            tracing::warn!("skipping line {}, which repeats the column names", row.line);
             continue;
         }
         if ["total", "grand total", "sum"]
             .iter()
             .any(|word| row.cells[0].trim_end_matches(':').eq_ignore_ascii_case(word))
         {
-            tracing::warn!("line {} looks like a total, and gets a job too", row.line);
+            tracing::warn!("line {} looks like a totals row, but still gets a job", row.line);
         }
         if let Some(value) = values.iter().find(|value| !has_commas && is_number_with_comma(value)) {
-            tracing::warn!("line {}: jobs get {value} as it is, with its comma", row.line);
+            tracing::warn!("line {}: {value} is passed to jobs unchanged, including the comma", row.line);
             has_commas = true;
         }
         table.push(&values).map_err(|error| in_line(row.line, &error))?;

@@ -31,7 +31,7 @@ impl<'de> Visitor<'de> for Object<'de> {
 }
 
 pub fn read(text: &str) -> Result<Parameters> {
-    let not_json = |error| Error::Invalid(format!("this is not JSON: {error}"));
+    let not_json = |error| Error::Invalid(format!("invalid JSON: {error}"));
     let entries = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
     let entries = match entries.collect::<std::result::Result<Vec<_>, _>>().map_err(not_json)? {
         one if one.len() == 1 && one[0].get().starts_with('[') => {
@@ -61,7 +61,7 @@ pub fn read(text: &str) -> Result<Parameters> {
         if values.len() != keys.len() || given.len() != keys.len() {
             let own: Vec<&String> = given.iter().map(|(key, _)| key).collect();
             return Err(failed(&format!(
-                "its keys are {own:?}, but those of the first are {keys:?}: give all the same"
+                "its keys are {own:?}, but the first object has {keys:?}: all objects must have the same keys"
             )));
         }
         table.push(&values).map_err(|error| failed(&error))?;

@@ -53,18 +53,18 @@ impl Parameters {
         for given in names {
             let (given, name) = (given.as_ref(), as_name(given.as_ref()));
             let why = if !name.starts_with(char::is_alphabetic) {
-                "it does not begin with a letter. The first row must have the names of the columns".into()
+                "it does not begin with a letter. The first row must contain the column names".into()
             } else if name.chars().count() > NAME_CHARS_MAX {
                 format!("the maximum is {NAME_CHARS_MAX} characters")
             } else if table.names.contains(&name) {
-                format!("another one is {{{name}}} too")
+                format!("another column already uses the placeholder {{{name}}}")
             } else if table.names.len() == COLUMNS_MAX {
                 format!("the maximum is {COLUMNS_MAX} columns")
             } else {
                 table.names.push(name);
                 continue;
             };
-            return Err(Error::Invalid(format!("{given:?} cannot name a column: {why}")));
+            return Err(Error::Invalid(format!("cannot use {given:?} as a column name: {why}")));
         }
         if table.names.is_empty() { Err(Error::Invalid("there are no columns".into())) } else { Ok(table) }
     }
@@ -76,13 +76,14 @@ impl Parameters {
     pub fn push(&mut self, values: &[impl AsRef<str>]) -> Result<()> {
         let bytes: usize = values.iter().map(|value| value.as_ref().len()).sum();
         let why = if values.len() != self.names.len() {
-            format!("{} values for the {} columns {}", values.len(), self.names.len(), self.names.join(", "))
+            format!("found {} values for the {} columns {}", values.len(), self.names.len(), self.names.join(", "))
         } else if values.iter().any(|value| value.as_ref().contains('\0')) {
-            "a value has a NUL character, which no command can be given".into()
+            "a value contains a NUL character, which cannot be passed to a command".into()
         } else if bytes > ROW_BYTES_MAX {
-            format!("a job has {bytes} bytes of values, and the maximum is {ROW_BYTES_MAX}: give it an input file")
+            format!("a job has {bytes} bytes of parameters, but the maximum is {ROW_BYTES_MAX}: use an input file \
+                 instead")
         } else if self.text.len() + bytes > BYTES_MAX || self.len() == JOBS_MAX {
-            format!("a task can have {JOBS_MAX} jobs and {} MiB of values: submit several", BYTES_MAX >> 20)
+            format!("a task can have at most {JOBS_MAX} jobs and {} MiB of parameters: submit several tasks", BYTES_MAX >> 20)
         } else {
             for value in values {
                 self.text += value.as_ref();
@@ -128,7 +129,7 @@ impl Parameters {
     /// # Errors
     /// [`Error::Invalid`] if the text is something else, or has a number twice.
     pub fn from_range(text: &str) -> Result<Self> {
-        range::read(text).map_err(|why| Error::Invalid(format!("cannot read the range {text:?}: {why}")))
+        range::read(text).map_err(|why| Error::Invalid(format!("invalid range {text:?}: {why}")))
     }
 
     /// Like [`from_lines`](Self::from_lines), for a file in UTF-8 or UTF-16. `-` is the standard input.
@@ -162,7 +163,8 @@ impl Parameters {
         let mut values = (0..self.len()).filter_map(|index| self.values(index).nth(at));
         match values.find(|value| !value.parse::<u64>().is_ok_and(|number| seen.insert(number))) {
             Some(value) => Err(Error::Invalid(format!(
-                "seeds are counted by the column index, in which {value:?} is no whole number or comes twice: rename the column"
+                "seeds are derived from the column `index`, but its value {value:?} is a duplicate or not a whole \
+                 number: rename the column"
             ))),
             None => Ok(()),
         }
@@ -201,7 +203,7 @@ impl Parameters {
 
     fn with_rows(self) -> Result<Self> {
         if self.is_empty() {
-            Err(Error::Invalid("there are no values, so there would be no job".into()))
+            Err(Error::Invalid("there are no values, so the task would have no jobs".into()))
         } else {
             Ok(self)
         }
@@ -256,7 +258,7 @@ fn text_of(path: &Path) -> Result<String> {
     let text = moso_proto::text::decode(&bytes).map_err(|why| in_file(path, &why))?;
     // Single letters with a NUL after each look like UTF-16.
     if bytes.contains(&0) && bytes[0] < 0xfe && !text.contains('\n') {
-        return Err(in_file(path, &"it has NUL characters: separate the values by line ends"));
+        return Err(in_file(path, &"it contains NUL characters: separate the values with newlines"));
     }
     Ok(text)
 }

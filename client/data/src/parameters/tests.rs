@@ -52,10 +52,10 @@ fn a_table_that_cannot_be_trusted_is_refused_with_its_line() {
         ("a,b\n1,\"2\n3,4\n", "line 2: a quotation mark"),
         ("a,b\n1,\"2\n3,\"4\"\n", "line 2: a quotation mark"),
         ("a,b\n1,\"2", "line 2: a quotation mark"),
-        ("a, b, c\n1, \"x, y\"\n", "line 2: a blank"),
-        ("sample,,\nA,x,y\nB,u,v\n", "line 1: only its first cell"),
-        ("1,2\n3,4\n", "names of the columns"),
-        ("a b,a-b\n1,2\n", "{a_b} too"),
+        ("a, b, c\n1, \"x, y\"\n", "line 2: there is a space"),
+        ("sample,,\nA,x,y\nB,u,v\n", "line 1: only the first column"),
+        ("1,2\n3,4\n", "must contain the column names"),
+        ("a b,a-b\n1,2\n", "already uses the placeholder {a_b}"),
         ("a,b\n", "no job"),
         ("\n", "empty"),
     ] {
@@ -97,12 +97,12 @@ fn a_range_includes_its_end() {
     assert_eq!(of("1-11:5,0, 20-21"), "index / 1 / 6 / 11 / 0 / 20 / 21");
     assert_eq!((of("08-10"), of("1-2:9")), ("index / 08 / 09 / 10".into(), "index / 1".into()));
     for (text, why) in [
-        ("5-1", "the first number"),
+        ("5-1", "ascending order"),
         ("1-5:0", "above 0"),
-        ("1:5", "the last"),
+        ("1:5", "FIRST-LAST"),
         ("1-5,5", "5 twice"),
         ("1-5%2", "moso limit"),
-        ("1-", "whole number"),
+        ("1-", "non-negative integer"),
         ("0-18446744073709551615", "10000000 jobs"),
     ] {
         assert!(of(text).contains(why), "{text}: {}", of(text));

@@ -32,38 +32,40 @@ impl Hazard {
     pub fn refusal(self, word: &str, name: &str, is_value: bool) -> Error {
         let (why, advice) = match self {
             Hazard::Character(character) => (
-                format!("has the character {character:?}, and {{{word}}} is where a program may interpret that"),
+                format!("contains the character {character:?}, which a program might interpret as code where \
+                     {{{word}}} is used"),
                 format!(
-                    "make {{{word}}} an argument of its own, as in \
-                     `python3 -c 'import sys; open(sys.argv[1])' {{{word}}}`"
+                    "pass {{{word}}} as a separate argument, as in `python3 -c 'import sys; open(sys.argv[1])' \
+                     {{{word}}}`"
                 ),
             ),
             Hazard::Split(character) => (
-                format!("has the character {character:?}, by which the script would turn {{{word}}} into other names"),
-                "write \"$x\" and \"$(…)\" with their quotes, and use `xargs -0`".to_owned(),
+                format!("contains the character {character:?}, so the script would split or expand {{{word}}} into \
+                     other names"),
+                "quote \"$x\" and \"$(…)\" and use `xargs -0`".to_owned(),
             ),
             Hazard::Comma => (
-                format!("has a comma, and commas separate the names of {{{word}}} here"),
-                format!("make {{{word}}} an argument of its own, read the list in the file $MOSO_INPUTS"),
+                format!("contains a comma, but {{{word}}} is a comma-separated list here"),
+                format!("pass {{{word}}} as a separate argument, read the list from the file $MOSO_INPUTS"),
             ),
             Hazard::Command => (
-                "holds a command, which a shell runs if it takes the name for a number or a variable".to_owned(),
+                "contains a command that a shell would run when evaluating it as a number or variable".to_owned(),
                 format!(
-                    "make {{{word}}} an argument of its own to a program that is no shell, use a script with only \
-                     plain commands, pipes and redirections, as in `sh -c 'wc < {{input}} > {{output}}'`"
+                    "pass {{{word}}} as a separate argument to a program other than a shell, use a script with \
+                     only plain commands, pipes and redirections, as in `sh -c 'wc < {{input}} > {{output}}'`"
                 ),
             ),
             Hazard::Empty => (
-                format!("is empty, so {{{word}}} would vanish where the text is split into words again"),
-                format!("put {{{word}}} in quotes there, give each job a value"),
+                format!("is empty, so {{{word}}} would be dropped when the command is split into words"),
+                format!("put {{{word}}} in quotes, give each job a value"),
             ),
             Hazard::Option => (
-                format!("begins with '-', so {{{word}}} would be taken for an option"),
+                format!("begins with '-', so {{{word}}} would be treated as an option"),
                 format!("write ./{{{word}}} or --option={{{word}}}, put `--` before it"),
             ),
         };
         let (what, other) =
-            if is_value { ("value", "let the program read its variable") } else { ("name", "rename the file") };
+            if is_value { ("value", "read the value from its environment variable") } else { ("name", "rename the file") };
         Error::Refused(format!("the {what} {name:?} {why}: {advice}, or {other}"))
     }
 }

@@ -23,8 +23,9 @@ pub(crate) fn check_length(argv: &[String]) -> Result<()> {
     {
         if bytes > most {
             refuse!(
-                "with the names in {{inputs}}, {what} has {bytes} bytes or more, and the maximum is {most}: read them \
-                 from the file $MOSO_INPUTS, as in `xargs -d '\\n' cat < \"$MOSO_INPUTS\"`, or give each job fewer files"
+                "after expanding {{inputs}}, {what} is at least {bytes} bytes long, but the maximum is {most}: \
+                 read the names from the file $MOSO_INPUTS, as in `xargs -d '\\n' cat < \"$MOSO_INPUTS\"`, or give \
+                 each job fewer files"
             );
         }
     }

@@ -106,8 +106,8 @@ pub(crate) fn check_words(
                 (Owner::Moso, true) if !parameters.is_empty() && !word.starts_with("output") => {
                     let known = parameters::listed(parameters);
                     return Err(Error::Invalid(format!(
-                        "the command has {{{word}}}, but its parameters are {known}: use one of these, or write \
-                         {{{{{word}}}}} for the text itself"
+                        "the command uses {{{word}}}, but its parameters are {known}: use one of these, or write \
+                         {{{{{word}}}}} for the literal text"
                     )));
                 }
                 (Owner::Moso, true) => return Err(without_value(word)),
@@ -128,7 +128,7 @@ fn check_spelling(text: &str, row: &[(String, String)]) -> Result<()> {
             && is_known(&name)
             && !is_known(heading)
         {
-            return Err(Error::Invalid(format!("the command has {{{heading}}}: write {{{name}}} for that column")));
+            return Err(Error::Invalid(format!("the command uses {{{heading}}}: write {{{name}}} to refer to that column")));
         }
     }
     Ok(())
@@ -150,7 +150,8 @@ fn without_value(word: &str) -> Error {
         _ => "--input",
     };
     Error::Invalid(format!(
-        "the command has {{{word}}}, which has no value without {option}: add that, or write {{{{{word}}}}} for the text itself"
+        "the command uses {{{word}}}, which has no value without {option}: add that option, or write \
+         {{{{{word}}}}} for the literal text"
     ))
 }
 

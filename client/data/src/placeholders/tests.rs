@@ -100,7 +100,7 @@ fn a_name_that_another_program_could_run_is_refused() {
         &["bash", "-c", "echo $(( {stem} + 1 ))"],
     ] {
         let error = filled(argv, &["/d/a$(touch RAN).txt"]).expect_err(argv[argv.len() - 1]).to_string();
-        assert!(error.contains("an argument of its own"), "{error}");
+        assert!(error.contains("a separate argument"), "{error}");
         assert!(filled(argv, &["/d/a.txt"]).is_ok(), "{argv:?}");
     }
     for name in ["/d/a;id", "/d/a b", "/d/run[1]"] {
@@ -153,7 +153,7 @@ fn a_name_that_holds_a_command_is_refused_unless_the_script_is_simple() {
         "sh -c 'let n={name}'",
     ] {
         for path in ["/d/a[$(touch RAN)]", "/d/a[`touch RAN`]"] {
-            assert_refused(&[&["nice", "bash", "-c", script]], path, "an argument of its own");
+            assert_refused(&[&["nice", "bash", "-c", script]], path, "a separate argument");
         }
         assert!(filled(&["bash", "-c", script], &["/d/a+b"]).is_ok(), "{script}");
     }
@@ -164,7 +164,7 @@ fn a_name_that_holds_a_command_is_refused_unless_the_script_is_simple() {
         &["bash", "count.sh", "{name}"],
         &["python3", "-c", "import os, sys; os.system('cat ' + sys.argv[1])", "{input}"],
     ];
-    assert_refused(&handed_on, path, "an argument of its own");
+    assert_refused(&handed_on, path, "a separate argument");
     let simple: [&[&str]; 4] = [
         &["bash", "-euo", "pipefail", "-c", "cd /tmp && grep -v x < {input} 2>&1 | sort > \"${HOME}/{name}\""],
         &["sh", "-c", "cat \"$1\"", "-", "{input}"],
@@ -315,7 +315,7 @@ fn the_braces_of_other_languages_stay_and_there_is_an_escape() {
     ] {
         assert_eq!(filled(argv, &["/d/a.x"]).unwrap().last().unwrap(), last);
     }
-    assert!(filled(&["x", "--in={inputs}"], &["/a,b", "/c"]).unwrap_err().to_string().contains("has a comma"));
+    assert!(filled(&["x", "--in={inputs}"], &["/a,b", "/c"]).unwrap_err().to_string().contains("contains a comma"));
 }
 
 #[test]
@@ -357,7 +357,7 @@ fn a_parameter_is_one_word_unless_it_is_the_whole_script() {
     {
         let argv: Vec<String> = argv.iter().map(|word| (*word).to_owned()).collect();
         let filled = Values { parameters: &[("a".into(), String::new())], ..Values::default() }.fill(&argv);
-        assert!(filled.unwrap_err().to_string().contains("would vanish"), "{argv:?}");
+        assert!(filled.unwrap_err().to_string().contains("would be dropped"), "{argv:?}");
     }
     assert_eq!(printed("echo $((1 + 2))", &["sh", "-c", "{line}"]), "3\n");
 }

@@ -59,7 +59,7 @@ impl Download {
         match reply.status() == StatusCode::PARTIAL_CONTENT {
             true if range.starts_with(&format!("bytes {}-", self.bytes())) => self.is_resumed = self.bytes() > 0,
             true => {
-                let text = format!("{server} sends the range {range:?}, which was not asked for");
+                let text = format!("{server} returned the range {range:?}, which was not requested");
                 self.restart();
                 return Err(Error::Storage { text, is_temporary: true });
             }

@@ -128,7 +128,7 @@ impl Patience {
             }
             let bytes = motion.bytes.load(Relaxed);
             still = if std::mem::replace(&mut seen, bytes) == bytes { still + LOOK } else { Duration::ZERO };
-            let text = format!("{server} has been silent for {} s", still.as_secs());
+            let text = format!("{server} has not responded for {} s", still.as_secs());
             if still >= if motion.is_sent.load(Relaxed) { STALL_AT_END } else { STALL } {
                 return Err(Error::Storage { text, is_temporary: true });
             }
@@ -143,7 +143,7 @@ impl Patience {
         let new = || Outage { began: Instant::now(), shown: SystemTime::now(), wait: WAIT_FIRST };
         let outage = *self.outage().get_or_insert_with(new);
         let since = format_rfc3339_seconds(outage.shown);
-        (self.listener)(Some(&format!("waits out an outage since {since}: {}{why}", self.subject)));
+        (self.listener)(Some(&format!("waiting for storage, unavailable since {since}: {}{why}", self.subject)));
         outage
     }
 

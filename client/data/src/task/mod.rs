@@ -258,7 +258,7 @@ impl FileTask {
         self.check_settings()?;
         if let Some(total) = self.events {
             let jobs = total.div_ceil(self.rule.events);
-            let too_many = |_| Error::Invalid(format!("{jobs} jobs are too many for a task: give each more events"));
+            let too_many = |_| Error::Invalid(format!("too many jobs for one task ({jobs}): increase the events per job"));
             self.array = Some(u32::try_from(jobs).map_err(too_many)?);
         }
         let parent = chain::parent(&self.inputs, self.rule)?;
@@ -317,7 +317,7 @@ impl FileTask {
         let row = self.example_row();
         for (word, is_given) in [("output", self.output.is_some()), ("seed", self.seed.is_some())] {
             if is_given && crate::parameters::value(&row, word).is_some() {
-                return Err(Error::Invalid(format!("both a column and --{word} give {{{word}}}: rename the column")));
+                return Err(Error::Invalid(format!("both a column and --{word} define {{{word}}}: rename the column")));
             }
         }
         self.parameters.iter().filter(|_| self.seed.is_some()).try_for_each(Parameters::check_numbers)?;
@@ -325,27 +325,27 @@ impl FileTask {
             steps::checked(command.clone())?;
         }
         let why = if self.array.is_some() && !self.inputs.is_empty() {
-            "input files decide the number of jobs: leave out the array's size"
+            "input files determine the number of jobs: omit the array size"
         } else if self.parameters.is_some()
             && (self.array.is_some() || self.events.is_some() || !self.inputs.is_empty())
         {
-            "parameters decide the number of jobs: leave out input files, events and the array's size"
+            "parameters determine the number of jobs: omit input files, events and the array size"
         } else if self.parameters.as_ref().is_some_and(Parameters::is_empty) {
-            "the parameters have no rows, so there would be no job"
+            "the parameters have no rows, so the task would have no jobs"
         } else if self.events.is_some() && (self.array.is_some() || !self.inputs.is_empty()) {
-            "a number of events is for a task without input files, and decides the number of its jobs"
+            "a total number of events cannot be combined with input files or an array size"
         } else if self.events == Some(0) || self.events.is_some() && self.rule.events == 0 {
             "a task and each of its jobs need at least one event"
         } else if self.rule.events > 0 && self.events.is_none() && self.inputs.is_empty() {
-            "events per job need input files, or the number of all events"
+            "events per job requires input files or a total number of events"
         } else if self.watch.is_some() && self.inputs.iter().all(|word| word.starts_with(chain::TASK)) {
-            "only files can be watched: the outputs of a task are taken as they come in any case"
+            "only files can be watched: another task's outputs are already picked up as they are written"
         } else if self.merge.is_some() && self.output.is_none() {
-            "a merge reads the outputs of the jobs: say where they write"
+            "a merge reads the outputs of the jobs: specify an output location"
         } else if !self.extra_outputs.is_empty() && self.output.is_none() {
-            "extra outputs come with a first one: say where the jobs write that"
+            "extra outputs require a main output: specify its location"
         } else if self.key.as_ref().is_some_and(String::is_empty) {
-            "the key is empty: give one, or leave it out"
+            "the key is empty: specify a value or omit the key"
         } else {
             return Ok(());
         };

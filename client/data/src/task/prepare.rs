@@ -69,7 +69,8 @@ impl FileTask {
         match std::path::absolute(path).ok().filter(|whole| whole.exists()) {
             Some(whole) => Ok(whole.to_string_lossy().into_owned()),
             None => Err(Error::Invalid(format!(
-                "there is no image {image:?} here: give a file, its whole path on the workers, or docker://NAME"
+                "there is no image {image:?} here: specify a local file, an absolute path on the workers, or \
+                 docker://NAME"
             ))),
         }
     }
@@ -109,7 +110,7 @@ impl FileTask {
             let source =
                 Source { words: words.collect::<Result<_>>()?, rule: self.rule, is_watched: self.watch.is_some() };
             if self.watch.is_some() && !source.fits() {
-                return Err(Error::Invalid("too many places to watch: name them in a list, as @FILE".into()));
+                return Err(Error::Invalid("too many locations to watch: list them in a file and pass it as @FILE".into()));
             }
             files = self.prepare(client, body, parent, &source.words).await?;
             let source = Some(source).filter(|source| !source.words.is_empty());
@@ -217,11 +218,11 @@ impl FileTask {
         for (label, location) in &self.extra_outputs {
             let is_word = label.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
             let why = if !is_word || !(1..=LABEL_CHARS_MAX).contains(&label.len()) {
-                format!("a label has 1 to {LABEL_CHARS_MAX} small letters, digits or _")
+                format!("a label must have 1 to {LABEL_CHARS_MAX} lowercase letters, digits or underscores")
             } else if targets.extra.insert(label.clone(), parse(location)?).is_some() {
-                "another one has this label".to_owned()
+                "another output already has this label".to_owned()
             } else if targets.extra.len() > EXTRA_OUTPUTS_MAX {
-                format!("the maximum is {EXTRA_OUTPUTS_MAX}, so let a job write a folder instead")
+                format!("the maximum is {EXTRA_OUTPUTS_MAX}; have each job write a directory instead")
             } else {
                 continue;
             };

@@ -111,7 +111,7 @@ impl Fetch<'_> {
             state => state == "TEMPORARY_UNAVAILABLE",
         };
         if let Some((rse, _)) = all.states.iter().find(will_come) {
-            let text = format!("Rucio says that the copy at {rse} cannot be read for now");
+            let text = format!("Rucio reports that the copy at {rse} is temporarily unavailable");
             return Ok(Error::Storage { text, is_temporary: true });
         }
         if !self.refused.is_empty() {
@@ -119,12 +119,12 @@ impl Fetch<'_> {
             return Ok(Error::Storage { text, is_temporary: false });
         }
         if !all.states.values().any(|state| state == "AVAILABLE") {
-            refuse!("Rucio knows no site that has the file");
+            refuse!("Rucio lists no site that has the file");
         }
         let named: Vec<&str> = all.addresses.keys().filter_map(|address| address.split('?').next()).collect();
         refuse!(
-            "the file is nowhere that this machine can read: it reads folders that it sees, WebDAV, and root:// if it \
-             has xrdcp, and Rucio names {}",
+            "this machine cannot read any copy of the file: it supports mounted directories, WebDAV and root:// \
+             (with xrdcp), but Rucio lists {}",
             named.join(", ")
         )
     }

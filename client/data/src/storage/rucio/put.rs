@@ -84,8 +84,8 @@ impl<'a> Outgoing<'a> {
             match self.try_once(is_left && self.attempt.number > 1, patience).await {
                 Ok(Some(is_registered)) => return Ok(is_registered),
                 Ok(None) if is_left => refuse!(
-                    "{} has a file of this name that Rucio does not know, and that this job has not written: choose \
-                     another name, or replace that file with `moso retry`",
+                    "{} already has a file with this name that is not registered in Rucio and was not written by \
+                     this job: choose another name, or replace the file with `moso retry`",
                     self.rse
                 ),
                 Ok(None) => {
@@ -154,7 +154,7 @@ impl<'a> Outgoing<'a> {
         if !doors.put(from, sums.bytes.unwrap_or(0), &address, patience).await? {
             self.has_begun.store(replace, Relaxed);
             return if replace {
-                refuse!("the server has another file there, and does not delete it")
+                refuse!("a different file already exists at this path, and the server did not delete it")
             } else {
                 Ok(false)
             };
@@ -220,7 +220,7 @@ async fn prepare(server: &Rucio, scope: &str, dataset: &str, rse: &str) -> Resul
     let protocols = server.protocols_for_writing(rse).await.map_err(failure)?;
     usable(&protocols, rse)?;
     let kept = server.keep(scope, dataset, rse).await;
-    kept.map_err(|error| failure(error).during(format!("no rule could keep the outputs at {rse}")))?;
+    kept.map_err(|error| failure(error).during(format!("cannot create a Rucio rule to keep the outputs at {rse}")))?;
     known.insert(key, (Instant::now(), protocols.clone()));
     Ok(protocols)
 }
@@ -238,8 +238,8 @@ fn usable<'a>(protocols: &'a [Protocol], rse: &str) -> Result<Vec<&'a Protocol>>
     usable.sort_by_key(|protocol| xroot::reaches(&start(protocol)));
     if usable.is_empty() {
         let text = format!(
-            "this machine cannot write to {rse}: it writes to folders that it sees, by WebDAV, and by root:// if it has \
-             xrdcp, and the storage offers {}",
+            "this machine cannot write to {rse}: it supports mounted directories, WebDAV and root:// (with xrdcp), \
+             but the storage offers {}",
             protocols.iter().map(start).collect::<Vec<_>>().join(", ")
         );
         return Err(Error::Storage { text, is_temporary: false });

@@ -81,7 +81,7 @@ impl Bucket {
             objects.extend(found.filter(|object| !object.key.ends_with('/')));
             token = next_continuation_token.filter(|token| !token.is_empty());
             match (is_truncated, &token) {
-                (true, None) => refuse!("the S3 server cuts its list short, and does not say how to go on"),
+                (true, None) => refuse!("the S3 server returned a truncated listing without a continuation token"),
                 (true, Some(_)) if objects.len() < most => {}
                 _ => return Ok((objects, folders)),
             }
@@ -157,7 +157,7 @@ fn checked(files: Vec<Input>) -> Result<Vec<Input>> {
         |file: &&Input| file.path.contains(['\n', '\0']) || file.path.split('/').any(|part| matches!(part, "." | ".."));
     match files.iter().find(is_unusable) {
         Some(file) => {
-            Err(Error::Refused(format!("the key of {:?} has a line break, or a part . or ..: rename it", file.path)))
+            Err(Error::Refused(format!("the key of {:?} contains a line break or a `.` or `..` segment: rename it", file.path)))
         }
         None => Ok(files),
     }

@@ -130,7 +130,7 @@ impl Bucket {
         }
         let file = self.read(key, version, &mut copy, patience).await?;
         let advice =
-            if file.needs_md5() { "; if this server's ETags are no MD5, set MOSO_AWS_ETAG_IS_MD5=false" } else { "" };
+            if file.needs_md5() { "; if this server's ETags are not MD5 checksums, set MOSO_AWS_ETAG_IS_MD5=false" } else { "" };
         file.check(&copy.sums(), "the copy").map_err(|error| Error::Corrupt(format!("{error}{advice}")))
     }
 
@@ -167,13 +167,14 @@ impl Bucket {
         now.sums.md5 = now.sums.md5.filter(|_| self.0.has_md5_tags());
         if stamp::are_other_versions(version, now.version()) {
             refuse!(
-                "the object was replaced after it had been listed or written: `moso retry` reads an input as it is"
+                "the object was replaced after it was listed or written: if it is an input, run `moso retry` to \
+                 use the current version"
             );
         }
         let head = match first {
             Some(head) if !is_whole && head.e_tag != now.e_tag => {
                 copy.restart();
-                return Err(Error::Storage { text: "the object was replaced meanwhile".into(), is_temporary: true });
+                return Err(Error::Storage { text: "the object was replaced in the meantime".into(), is_temporary: true });
             }
             Some(head) if !is_whole => head,
             first => first.insert(now),

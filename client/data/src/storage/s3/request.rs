@@ -67,7 +67,7 @@ impl From<Failure> for Error {
         let is_temporary = is_outage(status) || PASSING.contains(&&*code) || status.is_success();
         let said: String =
             [&code, &message].iter().filter(|said| !said.is_empty()).map(|said| format!(": {said}")).collect();
-        let text = format!("the S3 server answers with status {status}{said}");
+        let text = format!("the S3 server responded with status {status}{said}");
         if code == "BadDigest" { Error::Corrupt(text) } else { Error::Storage { text, is_temporary } }
     }
 }
@@ -80,7 +80,7 @@ impl Server {
         // `reqwest` needs a default. If the program has chosen one, this changes nothing.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let settings = Settings::of_environment()?;
-        let wrong = |error: reqwest::Error| Error::storage(&error, false).during("the settings for S3 are wrong");
+        let wrong = |error: reqwest::Error| Error::storage(&error, false).during("invalid S3 settings");
         let mut http = Client::builder().redirect(reqwest::redirect::Policy::none()).http1_only();
         http = http.tls_danger_accept_invalid_certs(settings.is_on("allow_invalid_certificates"));
         if let Some(file) = settings.find("ca_bundle") {
@@ -129,7 +129,7 @@ impl Server {
     fn address(&self, request: &Request<'_>, region: &str) -> Result<String> {
         let (settings, bucket, key) = (&self.settings, &self.bucket, request.key);
         if key.split('/').any(|part| matches!(part, "." | "..")) {
-            refuse!("the key {key:?} has a part . or .., which HTTP takes for another key: rename the object");
+            refuse!("the key {key:?} contains a `.` or `..` segment, which cannot be used in a URL: rename the object");
         }
         let is_hosted = settings.is_on("virtual_hosted_style_request");
         let zone = bucket
@@ -137,7 +137,7 @@ impl Server {
             .and_then(|rest| rest.rsplit_once("--"))
             .filter(|_| settings.is_on("s3_express"));
         let start = match (settings.find("endpoint_url_s3").or(settings.find("endpoint_url")), zone) {
-            (Some(server), _) if !server.contains("://") => refuse!("the S3 server {server} needs https:// before it"),
+            (Some(server), _) if !server.contains("://") => refuse!("the S3 server address {server} must start with https://"),
             (Some(server), _) if is_hosted => server.trim_end_matches('/').to_owned(),
             (Some(server), _) if settings.find("addressing_style") == Some("virtual") => {
                 server.trim_end_matches('/').replacen("://", &format!("://{bucket}."), 1)
@@ -232,6 +232,6 @@ pub async fn read<T: DeserializeOwned>(
         return Ok(Err(Failure { status, ..quick_xml::de::from_str(&text).unwrap_or_default() }));
     }
     quick_xml::de::from_str(&text).map(Ok).map_err(|error| {
-        Error::storage(&error, text.starts_with("<?xml")).during("the answer is cut short, or not that of an S3 server")
+        Error::storage(&error, text.starts_with("<?xml")).during("the response is truncated or not from an S3 server")
     })
 }

@@ -117,8 +117,9 @@ impl Settings {
             return Ok(Source::Anonymous);
         } else if BORROWED.iter().any(|name| self.has(name)) {
             refuse!(
-                "the AWS profile gets its key from another profile or a login, which moso cannot follow: use a profile \
-                 with `credential_process = aws configure export-credentials --profile NAME --format process`"
+                "the AWS profile gets its key from another profile or a login, which moso does not support: use a \
+                 profile with `credential_process = aws configure export-credentials --profile NAME --format \
+                 process`"
             );
         } else if self.has("access_key_id") || self.has("credential_process") {
             return Ok(Source::Own(tokio::sync::Mutex::default()));
@@ -140,14 +141,14 @@ impl Settings {
         let own = |name| self.find(name).map(str::to_owned);
         let (key_id, secret_key, token, end) = match (own("access_key_id"), own("secret_access_key")) {
             (Some(id), Some(secret)) => (id, secret, own("session_token"), None),
-            (Some(_), None) => refuse!("the key for S3 lacks its secret: set AWS_SECRET_ACCESS_KEY"),
+            (Some(_), None) => refuse!("the S3 secret key is missing: set AWS_SECRET_ACCESS_KEY"),
             _ => {
                 let Printed { access_key_id, secret_access_key, session_token, expiration } = self.run_program()?;
                 (access_key_id, secret_access_key, session_token, expiration)
             }
         };
         if token.iter().chain([&key_id]).any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
-            refuse!("the key or the session token for S3 has spaces or other characters that none has");
+            refuse!("the S3 access key or session token contains spaces or other invalid characters");
         }
         let end = end.and_then(|end| humantime::parse_rfc3339_weak(end.trim_end_matches("+00:00")).ok());
         Ok((
@@ -209,7 +210,7 @@ impl Source {
                 let key = cloud.get_credential().await.inspect(|_| has_worked.store(true, Relaxed));
                 let failed = |error| Error::storage(&error, has_worked.load(Relaxed));
                 key.map(Some)
-                    .map_err(|error| failed(error).during("the cloud gives this machine no credentials for S3"))
+                    .map_err(|error| failed(error).during("the cloud provider returned no credentials for S3 on this machine"))
             }
             Source::Own(last) => {
                 let mut last = last.lock().await;
@@ -217,7 +218,7 @@ impl Source {
                     let renewed =
                         tokio::time::timeout(PROGRAM_TIME, blocking(|| Settings::of_environment()?.key())).await;
                     let late = || Error::Storage {
-                        text: "the credential_process of the AWS profile does not end".into(),
+                        text: "the credential_process of the AWS profile timed out".into(),
                         is_temporary: true,
                     };
                     match renewed.unwrap_or_else(|_| Err(late())) {

@@ -123,7 +123,7 @@ impl Upload<'_> {
             None => stamp::are_other_versions(head.version(), e_tag.map_or(0, stamp::of_tag)),
         };
         if head.is_some_and(is_other) {
-            refuse!("somebody else has written an object of this name in the same moment: choose other names");
+            refuse!("another client wrote an object with this name at the same time: choose different names");
         }
         let size = Sums { bytes: head.and_then(|head| head.sums.bytes), ..Sums::default() };
         self.sums.check(&size, "the object")?;
@@ -132,7 +132,7 @@ impl Upload<'_> {
         }
         let mut copy = Download::new(None);
         let read = self.bucket.read(self.key, 0, &mut copy, self.patience).await;
-        read.map_err(|error| error.during("the server names another MD5, and the object cannot be read back"))?;
+        read.map_err(|error| error.during("the server reported a different MD5 checksum, and the object cannot be read back"))?;
         self.sums.check(&copy.sums(), "the object")
     }
 
@@ -264,6 +264,6 @@ impl Drop for Unfinished {
 async fn abort((bucket, key, id): (Bucket, String, String)) {
     let request = Request { method: Method::DELETE, key: &key, query: vec![("uploadId", id)], ..Request::default() };
     if let Err(error) = bucket.0.send(&request, &Patience::brief()).await {
-        tracing::warn!("the parts of an upload to {} stay at the server: {error}", bucket.location(&key));
+        tracing::warn!("cannot remove the parts of an incomplete upload to {} from the server: {error}", bucket.location(&key));
     }
 }

@@ -82,7 +82,7 @@ impl Doors {
             match reply.status().as_u16() {
                 412 if hold == HOLDS[0] => return Ok(false),
                 412 => {
-                    let text = format!("{} has kept what is left of an upload that broke off", shown(reply.url()));
+                    let text = format!("an interrupted upload left a partial file at {}", shown(reply.url()));
                     return Err(Error::Storage { text, is_temporary: true });
                 }
                 417 if headers.remove(EXPECT).is_some() => {}
@@ -134,7 +134,7 @@ impl Doors {
         let reply = self.send(Method::HEAD, address, wanted, None, patience).await?;
         match reply.status().as_u16() {
             400 | 401 | 403 | 405 | 501 => {}
-            404 => return Err(Error::Corrupt("the server accepted the file, but does not have it".into())),
+            404 => return Err(Error::Corrupt("the server accepted the file, but now reports it as missing".into())),
             _ => {
                 let reply = self.successful(reply)?;
                 let digests = header(&reply, "digest").unwrap_or_default().to_ascii_lowercase();
@@ -148,7 +148,7 @@ impl Doors {
         }
         let mut copy = Download::new(None);
         let read = self.fetch(address, file, &mut copy, patience).await;
-        read.map_err(|error| error.during("an upload counts only if it can be read back"))?;
+        read.map_err(|error| error.during("cannot read back the upload to verify it"))?;
         file.check(&copy.sums(), address.split('?').next().unwrap_or_default())
     }
 
@@ -162,7 +162,7 @@ impl Doors {
         patience: &Patience,
     ) -> Result<Response> {
         let mut url =
-            Url::parse(address).map_err(|error| Error::Refused(format!("{address} is no address: {error}")))?;
+            Url::parse(address).map_err(|error| Error::Refused(format!("{address} is not a valid URL: {error}")))?;
         for _ in 0..=REDIRECTS_MAX {
             let (server, motion) = (shown(&url), Arc::new(Motion::default()));
             let mut request = self.request(method.clone(), &url).headers(headers.clone());
@@ -194,16 +194,16 @@ impl Doors {
     /// Only 2xx is success: a redirect that was not followed has stored or brought nothing.
     fn successful(&self, reply: Response) -> Result<Response> {
         let (status, server) = (reply.status(), shown(reply.url()));
-        let mut text = format!("{server} answers with status {status}");
+        let mut text = format!("{server} responded with status {status}");
         match status.as_u16() {
             200..300 => return Ok(reply),
             401 | 403 => {
                 let token = match (self.token)() {
                     None => "no token (BEARER_TOKEN_FILE)",
-                    Some(_) if is_private(reply.url()) => "a token, which may have expired or lack this right,",
+                    Some(_) if is_private(reply.url()) => "a token, which may have expired or lack this permission,",
                     Some(_) => "no token, because the connection is not encrypted,",
                 };
-                text += &format!(": it was shown {token} and {}", (self.certificate)());
+                text += &format!(": the request was sent with {token} and {}", (self.certificate)());
             }
             _ => {}
         }
@@ -230,8 +230,8 @@ fn redirected(from: &Url, location: &str) -> Result<Url> {
     let location = if is_raw { location.replacen(&name.replace(' ', "%20"), escaped, 1) } else { location.to_owned() };
     let wrong = |why: &str| Error::Storage { text: format!("{} redirects {why}", shown(from)), is_temporary: false };
     match from.join(&location) {
-        Ok(_) if is_raw && name.contains('?') => Err(wrong("in a way that cuts a name with '?' short")),
-        next => next.map_err(|_| wrong("to something that is no address")),
+        Ok(_) if is_raw && name.contains('?') => Err(wrong("to a URL that truncates the file name at '?'")),
+        next => next.map_err(|_| wrong("to an invalid URL")),
     }
 }
 

@@ -91,12 +91,12 @@ async fn an_upload_that_is_not_stored_whole_fails() {
         ("/303", "status 303"),
         ("/nowhere", "status 307"),
         ("/loop", "more than 10 times"),
-        ("/lost", "does not have it"),
+        ("/lost", "reports it as missing"),
         ("/cut", "4 of the file's 9 bytes"),
         ("/damaged", "checksum 00000001"),
         ("/portal", "/portal has 0 of the file's 9 bytes"),
         ("/page", "/page has the checksum"),
-        ("/secret", "only if it can be read back"),
+        ("/secret", "cannot read back the upload"),
     ] {
         let error = upload(path).await.0.unwrap_err();
         assert!(error.to_string().contains(why) && !error.is_temporary(), "{path}: {error}");
