@@ -42,7 +42,7 @@ fn main() -> ExitCode {
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(cli.common.threads.max(1)).enable_all().build();
-    match runtime.context("tokio").and_then(|runtime| runtime.block_on(run(&cli))) {
+    match runtime.context("cannot start the async runtime").and_then(|runtime| runtime.block_on(run(&cli))) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {

@@ -114,14 +114,14 @@ impl Builder {
         let jobs = self.records.len() as u64;
         if self.broken.lines * 100 > jobs + self.broken.lines {
             bail!(
-                "{} of {} job lines are broken ({})",
+                "{} of {} job lines are invalid ({})",
                 self.broken.lines,
                 jobs + self.broken.lines,
                 self.broken.first.join("; ")
             );
         }
         if jobs == 0 {
-            bail!("the trace contains no job");
+            bail!("the trace contains no jobs");
         }
         self.records.sort_by_key(|(_, record)| record.submit_s);
         let first = self.records[0].1.submit_s;
@@ -179,7 +179,7 @@ fn parse_job(line: &str) -> std::result::Result<Option<(u32, Record)>, String> {
     }
     let submit = fields[1];
     if !(0.0..f64::from(u32::MAX)).contains(&submit) {
-        return Err(format!("submitted at {submit}"));
+        return Err(format!("submit time {submit} is out of range"));
     }
     // -1 means unknown everywhere, and becomes 0.
     let number = |field: usize| fields[field].clamp(0.0, f64::from(u32::MAX)) as u32;
@@ -269,7 +269,7 @@ mod tests {
         let broken = JOB.replace("83", "x");
         let text = format!("{}{}", JOB.repeat(98), broken.repeat(2));
         let error = read("t", text.as_bytes()).expect_err("2 %").to_string();
-        assert!(error.starts_with("2 of 100 job lines are broken"), "{error}");
+        assert!(error.starts_with("2 of 100 job lines are invalid"), "{error}");
         assert!(error.contains("line 99: \"x\" is not a number"), "{error}");
     }
 

@@ -7,23 +7,24 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
 pub struct Chaos {
-    /// How long faults are injected, min; a fault under way is brought to its end
+    /// How long to inject faults, in minutes; a fault in progress is allowed to finish
     #[arg(long, default_value_t = 10.0, value_parser = positive)]
     pub minutes: f64,
     /// Number of faults to inject, however long that takes; replaces --minutes
     #[arg(long)]
     pub faults: Option<u32>,
-    /// Kinds of faults; by default all that this machine has the tools for
+    /// Kinds of faults to inject; by default all that the installed tools support
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
     pub kinds: Vec<FaultKind>,
     /// Also damage disks and replace nodes, check `moso doctor` at each fault, and restore a backup at the end
     #[arg(long, conflicts_with_all = ["zones", "grow_to", "check"])]
     pub repairs: bool,
-    /// Instead of random faults, crash a joining node before every Nth of its changes to directories
+    /// Instead of injecting random faults, crash a joining node before every Nth directory operation
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000),
           conflicts_with_all = ["repairs", "kinds", "faults", "minutes", "history", "check", "zones", "grow_to"])]
     pub sweep: Option<u32>,
-    /// In power losses, ignore the syncs of paths that match this pattern, such as '*/log/*', to see the checks fail
+    /// When simulating a power loss, ignore syncs of paths that match this pattern (such as '*/log/*'), to verify that
+    /// the checks fail
     #[arg(long, value_name = "PATTERN")]
     pub ignore_syncs: Option<String>,
     /// Write the history, one event per line as JSON
@@ -38,13 +39,13 @@ pub struct Chaos {
     /// Maximum duration of a fault
     #[arg(long, default_value = "60s", value_parser = duration)]
     pub hold_max: Duration,
-    /// Minimum number of operations answered per second, averaged over the times between faults
+    /// Minimum average number of operations per second between faults
     #[arg(long, default_value_t = 50.0, value_parser = not_negative)]
     pub min_rate: f64,
-    /// Time within which the cluster must recover from a fault, and all jobs must end after the last one
+    /// Timeout for recovery from each fault, and for all jobs to end after the last fault
     #[arg(long, default_value = "120s", value_parser = duration)]
     pub bound: Duration,
-    /// Submissions in flight
+    /// Number of concurrent submissions
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     pub submitters: u32,
     /// Worker sessions
@@ -56,16 +57,16 @@ pub struct Chaos {
     /// Maximum run time of a job
     #[arg(long, default_value = "30s", value_parser = duration)]
     pub job_max: Duration,
-    /// Zones over which the nodes are spread; by default each has its own
+    /// Number of zones to spread the nodes over; by default one zone per node
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub zones: Option<u32>,
-    /// Time of a round trip between zones
+    /// Round-trip time between zones
     #[arg(long, default_value = "0s", value_parser = humantime::parse_duration, requires = "zones")]
     pub zone_delay: Duration,
-    /// Time of a round trip between workers and nodes
+    /// Round-trip time between workers and nodes
     #[arg(long, default_value = "0s", value_parser = humantime::parse_duration)]
     pub worker_delay: Duration,
-    /// Time within which all shards must serve again after the loss of a zone
+    /// Maximum time for all shards to become available after the loss of a zone
     #[arg(long, default_value = "5s", value_parser = duration)]
     pub failover_max: Duration,
     /// Add up to three nodes before each fault, until there are this many

@@ -15,9 +15,9 @@ pub enum FaultKind {
     KillMajority,
     /// Kill all nodes at once
     KillAll,
-    /// Stop one node after the other (SIGTERM), each restarted once it has exited
+    /// Stop (SIGTERM) and restart the nodes one at a time
     RollingRestart,
-    /// Destroy a shard's replica; a new one is built by snapshot, learner and joint consensus
+    /// Destroy a shard's replica, so that it is rebuilt from a snapshot
     ReplaceReplica,
     /// Drain a node, and later end the drain
     Drain,
@@ -37,25 +37,25 @@ pub enum FaultKind {
     SlowSync,
     /// Make the disk syncs of one node fail with EIO (strace): it must exit
     SyncError,
-    /// Fill the disk of one node (a mounted tmpfs; root)
+    /// Fill the disk of one node (mounts a tmpfs; needs root)
     DiskFull,
     /// Move the wall clock of one node by an hour, and later back (libfaketime)
     ClockJump,
-    /// Kill all nodes of a zone, or cut them off, and time until all shards serve again (--zones)
+    /// Kill or disconnect all nodes in a zone, and measure how long the shards take to recover (needs --zones)
     LoseZone,
     /// Limit the links of one node to between 2 and 40 Mbit/s
     NarrowLink,
-    /// Kill one node, and discard or tear what it has not synced (cc)
+    /// Simulate a power loss: kill one node, and discard all or part of its unsynced writes (needs cc)
     PowerLoss,
-    /// The same for all nodes at once
+    /// Simulate a power loss on all nodes at once
     PowerLossAll,
     /// Flip a bit in a table of one replica
     Corrupt,
     /// Start a node from an older copy of its data directory
     StaleDisk,
-    /// Start a node with an empty data directory, and replace it, with a second fault meanwhile
+    /// Start a node with an empty data directory, then replace it while injecting a second fault
     EmptyDisk,
-    /// Replace a healthy node, with a second fault meanwhile
+    /// Replace a healthy node while injecting a second fault
     RemoveNode,
 }
 

@@ -7,31 +7,31 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
 pub struct Lifecycle {
-    /// Jobs in all
+    /// Total number of jobs
     #[arg(long, default_value_t = 500_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub jobs: u32,
     /// Jobs per submission (one task) and per lease request
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub batch: u32,
-    /// Bytes of a job's body
+    /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
     pub body: usize,
-    /// Queues the jobs are spread over
+    /// Number of queues to spread the jobs over
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub queues: u32,
-    /// Submissions in flight; chosen by the batch size by default
+    /// Number of concurrent submissions; the default depends on the batch size
     #[arg(long)]
     pub submitters: Option<u32>,
-    /// Worker sessions; chosen by the batch size by default, at least one for ten queues
+    /// Number of worker sessions; the default depends on the batch size, with at least one per ten queues
     #[arg(long)]
     pub workers: Option<u32>,
     /// Submit all jobs before the first is leased
     #[arg(long)]
     pub phases: bool,
-    /// Jobs run first and not measured; by default a tenth, at most 20,000
+    /// Number of warm-up jobs, which are not measured; by default a tenth of --jobs, at most 20,000
     #[arg(long)]
     pub warmup: Option<u32>,
-    /// Submissions a second; by default as many as are acknowledged
+    /// Submissions per second; by default as fast as the cluster accepts them
     #[arg(long, value_parser = positive)]
     pub rate: Option<f64>,
 }
@@ -70,45 +70,44 @@ impl Lifecycle {
 
 #[derive(Clone, Debug, Args)]
 pub struct Overload {
-    /// Connections that make the load
+    /// Number of connections that generate the load
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(50..=200_000))]
     pub connections: u32,
-    /// Length of the load, s
+    /// Duration of the load, in seconds
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
     pub seconds: u64,
-    /// Offered load, as a multiple of what the cluster carries
+    /// Load to generate, as a multiple of the cluster's capacity
     #[arg(long, default_value_t = 10.0, value_parser = positive)]
     pub factor: f64,
-    /// How long the carried load is measured first
+    /// How long to measure the cluster's capacity before overloading it
     #[arg(long, default_value = "5s", value_parser = duration)]
     pub calibrate: Duration,
-    /// Jobs held by workers throughout
+    /// Number of jobs kept running throughout the test
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub held: u32,
-    /// Workers that hold these jobs
+    /// Number of workers for the running jobs
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     pub workers: u32,
-    /// Lease time of the held jobs; workers send a heartbeat every tenth of it
+    /// Lease duration of the running jobs; workers send ten heartbeats in this time
     #[arg(long, default_value = "15s", value_parser = duration)]
     pub lease: Duration,
     /// Jobs per submission
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub batch: u32,
-    /// Bytes of a job's body
+    /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 256, value_parser = body_bytes)]
     pub body: usize,
-    /// Time after the load within which the cluster must be back to normal
+    /// Maximum time for the cluster to recover after the load ends
     #[arg(long, default_value = "10s", value_parser = duration)]
     pub recover: Duration,
-    /// Count the cluster as back to normal once all nodes accept submissions, at any speed: for a machine with other
-    /// load
+    /// Consider the cluster recovered once all nodes accept submissions, however slowly (useful on a busy machine)
     #[arg(long)]
     pub any_speed: bool,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Running {
-    /// Jobs held
+    /// Number of jobs to keep running
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub jobs: u32,
     /// Heartbeat interval of each job
@@ -117,45 +116,45 @@ pub struct Running {
     /// Send heartbeats as fast as they are answered
     #[arg(long)]
     pub flood: bool,
-    /// How long the jobs are held
+    /// How long to keep the jobs running, in seconds
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     pub seconds: u64,
-    /// Bytes of a job's body
+    /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
     pub body: usize,
-    /// Queues the jobs are spread over
+    /// Number of queues to spread the jobs over
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub queues: u32,
-    /// Workers, each with a client of its own; at least one for every 100,000 jobs
+    /// Number of workers, each with its own client; at least one per 100,000 jobs
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
     pub workers: u32,
-    /// Jobs that pass through another queue while the others are held
+    /// Number of additional jobs to process in another queue during the test
     #[arg(long, default_value_t = 50_000)]
     pub through: u32,
-    /// Afterwards, kill the node that leads most shards, and later all nodes at once, and time until all leases are
-    /// confirmed
+    /// Afterwards, kill the node that leads the most shards, then all nodes at once, and measure how long it takes to
+    /// confirm all leases
     #[arg(long)]
     pub failover: bool,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Latency {
-    /// Submissions a second
+    /// Submissions per second
     #[arg(long, default_value_t = 200.0, value_parser = positive)]
     pub rate: f64,
-    /// Length of the measurement, s
+    /// Duration of the measurement, in seconds
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
     pub seconds: u64,
-    /// Time before the measurement that is not counted, s
+    /// Warm-up time before the measurement, in seconds
     #[arg(long, default_value_t = 3)]
     pub warmup: u64,
     /// Jobs per submission
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub batch: u32,
-    /// Bytes of a job's body
+    /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
     pub body: usize,
-    /// Queues the jobs are spread over
+    /// Number of queues to spread the jobs over
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub queues: u32,
     /// Maximum number of submissions in flight; later ones start late, but are timed from when they were due
@@ -171,29 +170,29 @@ pub struct Replay {
     /// Trace in the Standard Workload Format, plain or gzip; a built-in workload by default
     #[arg(long, value_name = "FILE.swf[.gz]")]
     pub trace: Option<PathBuf>,
-    /// Jobs of the built-in workload, or the number of jobs read from the trace
+    /// Number of jobs to generate, or to read from the trace
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub jobs: Option<u32>,
-    /// How many times faster than recorded
+    /// Replay the trace this many times faster than real time
     #[arg(long, default_value_t = 10_000.0, value_parser = positive)]
     pub speedup: f64,
     /// Submit each job of the trace this many times
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub amplify: u32,
-    /// Kill a random node this often while the trace lasts, and restart it 2 s later (only with a started cluster)
+    /// Kill a random node at this interval during the replay, and restart it 2 s later (not with --connect)
     #[arg(long, value_parser = duration)]
     pub kill_every: Option<Duration>,
-    /// Compare how long jobs wait if each is bound to one site, and if each may run at any site. Replays the trace
-    /// twice with shuffled sites that have little spare room, half of them closed for the first day
+    /// Compare wait times when each job is bound to one site and when it may run at any site. Replays the trace twice,
+    /// with shuffled sites that have little spare capacity; half of them are closed for the first day
     #[arg(long, conflicts_with_all = ["kill_every", "workers"])]
     pub choice: bool,
-    /// Bytes of a job's body
+    /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 256, value_parser = body_bytes)]
     pub body: usize,
     /// Maximum number of submissions in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub submitters: u32,
-    /// Worker sessions; each serves some sites
+    /// Number of worker sessions; each serves a subset of the sites
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..))]
     pub workers: u32,
 }

@@ -42,53 +42,53 @@ pub struct Cli {
 /// Options of every command.
 #[derive(Clone, Debug, Args)]
 pub struct Common {
-    /// Addresses of a running cluster (host:port,…); without it a cluster is started on this machine
+    /// Addresses of a running cluster (host:port,…); by default, a local cluster is started
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT")]
     pub connect: Vec<String>,
-    /// Nodes of the started cluster (3); for `scale`, the sizes to compute
+    /// Number of nodes in the local cluster (default: 3); for `scale`, the cluster sizes to model
     #[arg(long, global = true, value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub nodes: Vec<u32>,
-    /// Shards of the started cluster (6); for `scale`, the shard counts to compute
+    /// Number of shards in the local cluster (default: 6); for `scale`, the shard counts to model
     #[arg(long, global = true, value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4_095))]
     pub shards: Vec<u16>,
-    /// Folder of the started cluster; a temporary one by default
+    /// Data directory of the local cluster; a temporary directory by default
     #[arg(long, global = true, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Start the cluster with TLS and tokens
     #[arg(long, global = true)]
     pub tls: bool,
-    /// Start the cluster as on real servers: TLS and tokens, 64 shards, 4 reactors and 4 API threads (for chaos, running,
-    /// survive and upkeep)
+    /// Start the cluster with production settings: TLS and tokens, 64 shards, 4 reactors and 4 API threads (for chaos,
+    /// running, survive and upkeep)
     #[arg(long, global = true, conflicts_with = "connect")]
     pub production: bool,
-    /// Certificate of the authority (PEM) of the cluster named with --connect
+    /// CA certificate (PEM) of the cluster specified with --connect
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// File with a token for the cluster named with --connect
+    /// Token file for the cluster specified with --connect
     #[arg(long, global = true, value_name = "FILE", requires = "ca")]
     pub token_file: Option<PathBuf>,
-    /// Leave the started cluster running at the end, until Ctrl-C
+    /// Leave the local cluster running at the end, until Ctrl-C
     #[arg(long, global = true)]
     pub keep: bool,
     /// Write the report as JSON
     #[arg(long, global = true, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Draw the jobs queued, running and ended over time
+    /// Write an SVG chart of queued, running and ended jobs over time
     #[arg(long, global = true, value_name = "FILE")]
     pub svg: Option<PathBuf>,
     /// Write all latency percentiles (text, HdrHistogram's format)
     #[arg(long, global = true, value_name = "FILE")]
     pub hdr: Option<PathBuf>,
-    /// Seed of everything that is drawn at random
+    /// Random seed
     #[arg(long, global = true, default_value_t = 1)]
     pub seed: u64,
-    /// Threads of the load generator
+    /// Number of load generator threads
     #[arg(long, global = true, default_value_t = 2)]
     pub threads: usize,
     /// Timeout: give up when no job has made progress for this long
     #[arg(long = "patience", value_name = "PATIENCE", global = true, default_value = "180s", value_parser = duration)]
     pub timeout: Duration,
-    /// Wait before the nodes' counters are read: nodes report them to each other with a delay
+    /// How long to wait before reading the nodes' counters, which are updated with a delay
     #[arg(long, global = true, default_value = "1500ms", value_parser = duration)]
     pub settle: Duration,
 }
@@ -107,7 +107,7 @@ impl Common {
         let found = self.data.as_deref().map(LocalCluster::name_in).transpose()?.flatten();
         if let Some(other) = found.filter(|found| found != name) {
             anyhow::bail!(
-                "--data holds the cluster {other:?}, whose work this command could harm: use an empty directory"
+                "--data contains the cluster {other:?}, which this command could damage: use an empty directory"
             );
         }
         self.own_cluster(name)
@@ -139,58 +139,58 @@ impl Common {
 pub enum Command {
     /// Measure throughput: pass jobs through submit, lease and finish as fast as possible
     Lifecycle(Lifecycle),
-    /// Hold leased jobs with heartbeats and measure what they cost
+    /// Keep jobs running with heartbeats, and measure the load on the nodes
     Running(Running),
     /// Kill or disrupt nodes while 200,000 jobs are running, and check that each of them runs once and finishes
     Survive(Survive),
-    /// A process with workers, which `survive` starts
+    /// Run workers in a separate process (used by `survive`)
     #[command(hide = true)]
     WorkerHost,
     /// Submit at a fixed rate and measure how long each step takes
     Latency(Latency),
     /// Replay a trace of a real grid, or a workload that resembles one
     Replay(Replay),
-    /// Inject faults into a cluster under load, and check everything its clients were told
+    /// Inject faults into a cluster under load, and check all replies to clients for consistency
     Chaos(Chaos),
-    /// Repeat the life cycle while shards, queues, sessions, bodies or the backlog grow
+    /// Repeat `lifecycle` with more and more shards, queues, sessions or queued jobs, or with larger job bodies
     Growth(Growth),
-    /// Compare the CPU time of a job with that of another version, on two clusters that get short runs in turns
-    #[command(mut_arg("jobs", |jobs| jobs.default_value("4000").help("Jobs of each run")))]
+    /// Compare CPU time per job with another version, by alternating short runs on two clusters
+    #[command(mut_arg("jobs", |jobs| jobs.default_value("4000").help("Number of jobs per run")))]
     Against(Against),
-    /// Count the instructions, system calls, allocations, messages and bytes that a job costs the nodes (needs valgrind)
+    /// Count the nodes' instructions, system calls, allocations, messages and bytes per job (needs valgrind)
     Counts(Counts),
-    /// Measure the CPU time of a node while nothing happens, in clusters of several sizes
+    /// Measure the CPU usage of idle nodes in clusters of several sizes
     Rest(Rest),
-    /// Time maintenance (restarts, replacing a node, backup, restore) of a cluster with many jobs, and what its users
-    /// notice
+    /// Measure how long maintenance (restarts, node replacement, backup, restore) takes on a cluster with many jobs,
+    /// and how it affects users
     #[command(name = "upkeep")]
     Maintenance(Maintenance),
-    /// Keep up the same load for an hour: memory, disk use and latency must not grow
+    /// Run a constant load for an hour, and check that memory, disk usage and latency do not grow
     Soak(Soak),
-    /// Offer many times the load a cluster can carry while workers hold jobs: no lease may be lost
+    /// Overload a cluster while jobs are running, and check that no lease is lost
     Overload(Overload),
-    /// Compute how far a cluster can grow and what bounds it, from the costs of single steps
+    /// Estimate how far a cluster can scale and what limits it, from the costs of individual operations
     Scale(Box<Scale>),
-    /// Run the same life cycle on another server, for comparison
+    /// Run the `lifecycle` benchmark on a server other than moso, for comparison
     Peer(Peer),
-    /// Compare moso with other servers, which it starts itself and loads in turns
+    /// Start moso and other servers, and benchmark each in turn
     Compare(Compare),
-    /// A node of the bare replicated log that `compare` starts
+    /// Run a node of a minimal replicated log (used by `compare`)
     #[command(hide = true)]
     BareNode(BareNode),
     /// Measure the cost of tasks that depend on each other, and how soon jobs leave a queue that closes
     Plans(Plans),
-    /// Replay a trace whose jobs may run anywhere while some sites fail every job, and measure what that wastes
+    /// Replay a trace while some sites fail every job, and measure the wasted attempts (jobs may run at any site)
     BrokenSites(BrokenSites),
-    /// Measure how many cores are used, and how long jobs wait, if some need many cores and the others one
+    /// Measure core utilization and wait times with a mix of multi-core and single-core jobs
     WideJobs(WideJobs),
     /// Measure fair share: whether each share of a full grid gets its target, and how soon a new target takes effect
     Shares(Shares),
-    /// Play PanDA's pilots: get a job, report it running, report it finished, one HTTP request each
+    /// Simulate PanDA pilots: get a job, report it running, report it finished, with one HTTP request each
     Panda(Panda),
-    /// Time the calls about tasks while the cluster knows few of them, and again when it knows many
+    /// Compare the latency of task API calls on clusters with few and with many tasks
     Tasks(Tasks),
-    /// Time the pages of a running `moso web`, and find out what their readers cost the nodes
+    /// Measure the page load times of a running `moso web`, and the load that its users put on the nodes
     Pages(Pages),
 }
 
@@ -199,7 +199,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     let zero = if text.starts_with('.') { "0" } else { "" };
     let unit = if text.ends_with(|c: char| c.is_ascii_digit()) { "s" } else { "" };
     let read = humantime::parse_duration(&format!("{zero}{text}{unit}"));
-    read.map_err(|error| format!("not a duration such as 250ms, 20s, 5m or 2h: {error}"))
+    read.map_err(|error| format!("expected a duration such as 250ms, 20s, 5m or 2h: {error}"))
 }
 
 fn positive(text: &str) -> Result<f64, String> {

@@ -9,13 +9,13 @@ use std::path::PathBuf;
 pub enum Kind {
     /// PostgreSQL: a table, FOR UPDATE SKIP LOCKED
     Postgres,
-    /// NATS JetStream: work-queue streams on file, pull consumers
+    /// NATS JetStream: file-backed work-queue streams, pull consumers
     Nats,
     /// RabbitMQ: quorum queues, publisher confirms
     Rabbitmq,
     /// Redis: streams with consumer groups
     Redis,
-    /// A replicated log that knows no jobs, as `compare` starts it
+    /// The minimal replicated log that `compare` starts, with no job logic
     Bare,
 }
 
@@ -25,13 +25,13 @@ pub struct Compare {
     /// Number of rounds; each server is measured once per round
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub rounds: u32,
-    /// Jobs of a run with one job per call; runs in batches have eight times as many, runs of commands a fifth
+    /// Number of jobs per unbatched run; batched runs use eight times as many, and command runs a fifth as many
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u32).range(1_000..=100_000_000))]
     pub jobs: u32,
-    /// Only servers with these texts in their names, such as redis or 'one node'
+    /// Only measure servers whose name contains one of these strings, such as redis or 'one node'
     #[arg(long, value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Only these tables
+    /// Only produce these result tables
     #[arg(long, value_enum, value_delimiter = ',')]
     pub tables: Vec<Part>,
 }
@@ -47,11 +47,11 @@ impl Compare {
 pub enum Part {
     /// One job per call
     Single,
-    /// Batches of 100, and the latency at half of that load
+    /// Throughput with batches of 100, and latency at half of the peak rate
     Batches,
     /// 100 jobs a second, and an idle cluster
     Quiet,
-    /// A wake-up, a message and a sync, each alone
+    /// The time of a single thread wake-up, message and disk sync
     Limits,
     /// Commands that do nothing, run by a worker
     Commands,
@@ -64,13 +64,13 @@ pub enum Part {
 pub struct BareNode {
     #[arg(long)]
     pub listen: String,
-    /// Folder of the node's log
+    /// Directory for the node's log
     #[arg(long)]
     pub file: PathBuf,
     /// Addresses of the followers; without them, this node is a follower
     #[arg(long, value_delimiter = ',')]
     pub followers: Vec<String>,
-    /// Lead without followers
+    /// Run as a leader with no followers
     #[arg(long, conflicts_with = "followers")]
     pub alone: bool,
 }

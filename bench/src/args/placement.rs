@@ -10,13 +10,13 @@ pub struct BrokenSites {
     /// Trace in the Standard Workload Format, plain or gzip; a built-in workload by default
     #[arg(long, value_name = "FILE.swf[.gz]")]
     pub trace: Option<PathBuf>,
-    /// Jobs of the built-in workload, or the number of jobs read from the trace
+    /// Number of jobs to generate, or to read from the trace
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub jobs: Option<u32>,
-    /// How many times faster than recorded
+    /// Replay the trace this many times faster than real time
     #[arg(long, default_value_t = 5_000.0, value_parser = positive)]
     pub speedup: f64,
-    /// One of this many sites fails every job at once, until two thirds of the trace have passed
+    /// Make one in this many sites fail every job immediately, for the first two thirds of the trace
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..))]
     pub one_in: u32,
     /// Seconds between two probes of an excluded site
@@ -26,25 +26,25 @@ pub struct BrokenSites {
 
 #[derive(Clone, Debug, Args)]
 pub struct WideJobs {
-    /// Workers, each a machine of its own
+    /// Number of workers, each simulating one machine
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub workers: u32,
-    /// Cores of a worker
+    /// Cores per worker
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(2..=1_024))]
     pub cores: u32,
-    /// Cores of a wide job; the others have one
+    /// Cores per wide job; all other jobs use one core
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(2..=1_024))]
     pub wide: u32,
-    /// The part of the work that wide jobs ask for, in percent of core time
+    /// Percentage of the total core time requested by wide jobs
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..100))]
     pub wide_percent: u32,
-    /// Mean run time of a job; each runs between half and one and a half times as long
+    /// Mean run time of a job; run times vary from 50 % to 150 % of this value
     #[arg(long, default_value = "2s", value_parser = duration)]
     pub run: Duration,
-    /// Jobs that wait at any time, for each worker
+    /// Number of jobs kept queued per worker
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub waiting: u32,
-    /// How long to measure, after a quarter of that time to settle
+    /// How long to measure, in seconds; the warm-up adds a quarter of this time
     #[arg(long, default_value_t = 120.0, value_parser = positive)]
     pub seconds: f64,
 }

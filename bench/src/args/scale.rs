@@ -8,10 +8,10 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Args, Serialize)]
 pub struct Scale {
-    /// Jobs held by workers
+    /// Number of running jobs
     #[arg(long, default_value_t = 10_000_000.0, value_parser = not_negative)]
     pub running: f64,
-    /// Jobs that wait, spread over shards and queues
+    /// Number of queued jobs, spread over shards and queues
     #[arg(long, default_value_t = 1_000_000.0, value_parser = not_negative)]
     pub queued: f64,
     /// Jobs per day
@@ -23,7 +23,7 @@ pub struct Scale {
     /// Jobs per submission, lease request and report
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub batch: u32,
-    /// Bytes of a job's body
+    /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
     pub body: usize,
     /// Interval of each worker's heartbeats
@@ -32,22 +32,22 @@ pub struct Scale {
     /// Worker sessions; the running jobs are spread over them
     #[arg(long, default_value_t = 10_000.0, value_parser = positive)]
     pub workers: f64,
-    /// Workers that wait for work
+    /// Number of idle workers
     #[arg(long, default_value_t = 0.0, value_parser = not_negative)]
     pub idle_workers: f64,
-    /// Queues
+    /// Number of queues
     #[arg(long, default_value_t = 170.0, value_parser = positive)]
     pub queues: f64,
     /// Users with running jobs
     #[arg(long, default_value_t = 1_400.0, value_parser = not_negative)]
     pub users: f64,
-    /// Replicas of a shard
+    /// Replicas per shard
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=5))]
     pub replicas: u32,
-    /// Cores of a node
+    /// Cores per node
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=512))]
     pub cores: u32,
-    /// Memory of a node, GB
+    /// Memory per node, in GB
     #[arg(long, default_value_t = 64.0, value_parser = positive)]
     pub memory_gb: f64,
     /// Bandwidth of a node's disk, MB/s
@@ -62,22 +62,22 @@ pub struct Scale {
     /// All nodes and the load generator share the cores of one machine
     #[arg(long)]
     pub one_machine: bool,
-    /// Batches under way at the highest rate; by default as many as the shards need
+    /// Number of batches in flight at the peak rate; by default as many as the shards need
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub in_flight: Option<u32>,
-    /// Maximum number of nodes that each node sends its hints to, to model a change of design
+    /// Model a design in which each node sends its scheduling hints to at most this many nodes
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub hint_receivers: u32,
-    /// Minimum time between two hints of a node, to model a change of design
+    /// Model a design in which each node waits at least this long between scheduling hints
     #[arg(long, default_value = "2ms", value_parser = duration)]
     pub hint_spacing: Duration,
-    /// Spread the shards that a node leads evenly over its reactors, to model a change of design
+    /// Model a design in which each node spreads the shards it leads evenly over its reactor threads
     #[arg(long)]
     pub spread_reactors: bool,
-    /// Costs of single steps as JSON; those that the file does not name keep their defaults
+    /// JSON file with the costs of individual operations; omitted costs keep their defaults
     #[arg(long, value_name = "FILE")]
     pub costs: Option<PathBuf>,
-    /// Measure the costs with a small cluster on this machine, print them as a costs file, and end
+    /// Measure the costs on a small local cluster, print them in the format of --costs, and exit
     #[arg(long)]
     pub calibrate: bool,
     /// Has no effect: nothing is simulated

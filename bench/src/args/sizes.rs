@@ -7,15 +7,15 @@ use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Axis {
-    /// Shards of the cluster
+    /// Number of shards
     Shards,
     /// Jobs submitted before the first is leased
     Queued,
     /// Queues that the jobs are spread over
     Queues,
-    /// Idle worker sessions, each with connections of its own
+    /// Number of idle worker sessions, each with its own connections
     Sessions,
-    /// Bytes of a job's body
+    /// Size of each job's body, in bytes
     Body,
 }
 
@@ -42,29 +42,29 @@ impl Axis {
 
 #[derive(Clone, Debug, Args)]
 pub struct Tasks {
-    /// Tasks of the small cluster
+    /// Number of tasks in the small cluster
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(100..))]
     pub first: u64,
-    /// Tasks of the large cluster
+    /// Number of tasks in the large cluster
     #[arg(long, default_value_t = 1_000_000)]
     pub tasks: u64,
-    /// Owners of the tasks
+    /// Number of users who own the tasks
     #[arg(long, default_value_t = 1_400, value_parser = clap::value_parser!(u64).range(1..))]
     pub users: u64,
-    /// Callers that submit at the same time, before the measurement
+    /// Number of concurrent clients that submit the tasks before the measurement
     #[arg(long, default_value_t = 48, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub callers: u32,
-    /// Calls of each kind to each cluster
+    /// Number of calls of each kind to measure on each cluster
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
     pub samples: u32,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Growth {
-    /// What grows
+    /// Parameter to increase
     #[arg(long, value_enum)]
     pub axis: Axis,
-    /// Sizes, ascending
+    /// Parameter values to test, in ascending order
     #[arg(long, value_delimiter = ',', value_name = "N")]
     pub sizes: Vec<u64>,
     #[command(flatten)]
@@ -73,52 +73,52 @@ pub struct Growth {
 
 #[derive(Clone, Debug, Args)]
 pub struct Shares {
-    /// Shares with random targets
+    /// Number of shares; each gets a random target
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub shares: u32,
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub users: u32,
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub queues: u32,
-    /// Jobs that run at once
+    /// Number of jobs that run at once
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(10..))]
     pub slots: u32,
-    /// Mean run time of a job, s
+    /// Mean run time of a job, in seconds
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=3_600))]
     pub run_s: u32,
-    /// Take the run times from a trace (Standard Workload Format, plain or gzip), scaled to this mean
+    /// Take the run times from a trace (Standard Workload Format, plain or gzip), scaled to the specified mean run time
     #[arg(long, value_name = "FILE.swf[.gz]")]
     pub trace: Option<PathBuf>,
-    /// Length of the measurement before a target changes, s
+    /// How long to measure before changing a target, in seconds
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..))]
     pub seconds: u32,
-    /// Draw the shares' cores and targets as SVG
+    /// Write an SVG chart of each share's core usage and target
     #[arg(long, value_name = "FILE")]
     pub picture: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Maintenance {
-    /// Jobs that the cluster holds
+    /// Number of jobs in the cluster
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub jobs: u32,
-    /// Bytes of a job's body
+    /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 256, value_parser = body_bytes)]
     pub body: usize,
-    /// Requests that users make per second throughout
+    /// User requests per second throughout the test
     #[arg(long, default_value_t = 200.0, value_parser = positive)]
     pub rate: f64,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Plans {
-    /// Tasks of ten jobs, each of which waits for another one
+    /// Number of tasks; each has ten jobs and depends on another task
     #[arg(long, default_value_t = 100_000)]
     pub tasks: u32,
-    /// Jobs of one large task
+    /// Number of jobs in the large task
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     pub large: u32,
-    /// Jobs that wait when their queue closes
+    /// Number of jobs that are waiting when their queue is closed
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     pub waiting: u32,
     /// How long CPU time is measured
@@ -131,28 +131,29 @@ pub struct Soak {
     /// How long the load lasts
     #[arg(long, default_value_t = 60.0, value_parser = positive)]
     pub minutes: f64,
-    /// Jobs a second
+    /// Jobs per second
     #[arg(long, default_value_t = 20_000.0, value_parser = positive)]
     pub rate: f64,
     /// Jobs per submission (one task) and per lease request
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub batch: u32,
-    /// Bytes of a job's body
+    /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
     pub body: usize,
-    /// Queues the jobs are spread over
+    /// Number of queues to spread the jobs over
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub queues: u32,
     /// Maximum number of submissions in flight; later ones start late, but are timed from when they were due
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub submitters: u32,
-    /// Worker sessions; with fewer than --submitters, the backlog of a stall is never worked off
+    /// Number of worker sessions; with fewer than --submitters, workers never catch up after a stall
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub workers: u32,
     /// Time between two lines of the report
     #[arg(long, default_value = "1m", value_parser = duration)]
     pub every: Duration,
-    /// Real time in which a day passes on the nodes' clocks (needs libfaketime); ended jobs are kept for one such day
+    /// Speed up the nodes' clocks so that a day takes this long (needs libfaketime); ended jobs are kept for one
+    /// simulated day
     #[arg(long, value_name = "T", value_parser = duration)]
     pub day: Option<Duration>,
 }
@@ -172,10 +173,10 @@ pub struct Against {
     /// The other version's moso-node
     #[arg(value_name = "PROGRAM")]
     pub node: std::path::PathBuf,
-    /// Shards of the other cluster; by default as many as of this one
+    /// Number of shards in the other version's cluster; by default the same as --shards
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4_095))]
     pub other_shards: Option<u16>,
-    /// Rounds, in each of which both clusters get two runs
+    /// Number of rounds; each round runs the load twice on each cluster
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(2..))]
     pub rounds: u32,
     #[command(flatten)]
@@ -187,19 +188,19 @@ pub struct Counts {
     /// Jobs per submission and per lease request
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub batch: u32,
-    /// Bytes of a job's body
+    /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 1024, value_parser = super::body_bytes)]
     pub body: usize,
-    /// Submissions a second in the busy period; by default 23, or 13 with batches of 10 or more
+    /// Submissions per second in the busy period; by default 23, or 13 with batches of 10 or more
     #[arg(long, value_parser = super::positive)]
     pub rate: Option<f64>,
-    /// Length of each of the two periods that are counted
+    /// Duration of each of the two measurement periods (quiet and busy)
     #[arg(long, default_value = "20s", value_parser = super::duration)]
     pub period: std::time::Duration,
     /// In the busy period, submit this many jobs before the first is leased, however long that takes
     #[arg(long, value_name = "JOBS", value_parser = clap::value_parser!(u32).range(10_000..))]
     pub waiting: Option<u32>,
-    /// Fail if a count for a job is above that in this file
+    /// Fail if a per-job count exceeds its limit in this file
     #[arg(long, value_name = "FILE")]
     pub budget: Option<std::path::PathBuf>,
     /// Keep callgrind's files: node-N.2 is the quiet period, node-N.3 the busy one
@@ -209,10 +210,10 @@ pub struct Counts {
 
 #[derive(Clone, Debug, Args)]
 pub struct Rest {
-    /// Nodes of each cluster
+    /// Cluster sizes to measure, in nodes
     #[arg(long, value_delimiter = ',', default_value = "3,27")]
     pub sizes: Vec<u32>,
-    /// How long each cluster is measured, once its replicas stay where they are
+    /// How long to measure each cluster, once its replicas have stopped moving
     #[arg(long, default_value = "15s", value_parser = super::duration)]
     pub period: std::time::Duration,
 }

@@ -7,25 +7,25 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
 pub struct Survive {
-    /// Workers, each with a client of its own
+    /// Number of workers, each with its own client
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub workers: u32,
     /// Jobs that each worker runs at once
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub slots: u32,
-    /// How long each fault of a node or link lasts, and how long costs are measured; a lease lasts 60 s
+    /// Duration of each node or link fault, and of the resource usage measurement (a lease lasts 60 s)
     #[arg(long, default_value = "15s", value_parser = duration)]
     pub hold: Duration,
-    /// What happens while the jobs run, in the order of the list below
+    /// Faults to inject while the jobs run; they are applied in the order listed below
     #[arg(long, value_enum, value_delimiter = ',', default_value = "kill", value_name = "FAULT")]
     pub faults: Vec<Disruption>,
-    /// How long all nodes are down in the fault `outage`
+    /// How long all nodes stay down during the `outage` fault
     #[arg(long, default_value = "5m", value_parser = duration)]
     pub outage: Duration,
     /// Start the cluster with this moso-node, and first upgrade it node by node under a full load of jobs
     #[arg(long, value_name = "PROGRAM")]
     pub upgrade_from: Option<PathBuf>,
-    /// Run commands under `PROGRAM worker`, such as an older moso, instead of using the client crate's Worker
+    /// Run jobs with `PROGRAM worker` (for example, an older moso) instead of the built-in worker
     #[arg(long, value_name = "PROGRAM")]
     pub worker_program: Option<PathBuf>,
 }
@@ -34,16 +34,16 @@ pub struct Survive {
 pub enum Disruption {
     /// Kill the node with the most workers
     Kill,
-    /// Halt it with SIGSTOP
+    /// Suspend the node with the most workers (SIGSTOP)
     Hang,
-    /// Cut it off from the other nodes
+    /// Disconnect the node with the most workers from all other nodes
     Partition,
-    /// Cut only its link to one other node
+    /// Disconnect the node with the most workers from one other node
     Link,
-    /// Add a node, and remove that one with `moso cluster remove-node`
+    /// Add a node, then remove the node with the most workers using `moso cluster remove-node`
     RemoveNode,
     /// Kill all nodes
     Outage,
-    /// Restart one node after the other, wait until the workers have spread again, and measure what the jobs cost
+    /// Restart the nodes one at a time, wait for the workers to rebalance, and measure resource usage
     Restart,
 }

@@ -97,12 +97,12 @@ async fn patiently<T, F: Future<Output = moso_client::Result<T>>>(
 impl Chains {
     pub async fn open(operator: &Client, load: Arc<Load>, hook: Hook, wait: Duration) -> Result<Chains> {
         let has_steps =
-            await_steps(operator, wait).await.inspect_err(|error| println!("chains are skipped: {error:#}")).is_ok();
+            await_steps(operator, wait).await.inspect_err(|error| println!("skipping task chains: {error:#}")).is_ok();
         let (lease_ttl_ms, heartbeat_ms) = (super::LEASE_MS, super::HEARTBEAT_MS);
         let queue = Queue { lease_ttl_ms, heartbeat_ms, max_running: QUEUE_MAX as u64, ..Queue::default() };
         let limit = User { max_running: LIMIT_MAX as u64, ..User::default() };
-        operator.put_object(kind::USER, LIMIT, &limit, None).await.context("limit")?;
-        operator.put_object(kind::QUEUE, QUEUE, &queue, None).await.context("queue")?;
+        operator.put_object(kind::USER, LIMIT, &limit, None).await.context("cannot set the limit")?;
+        operator.put_object(kind::QUEUE, QUEUE, &queue, None).await.context("cannot configure the queue")?;
         Ok(Chains { load, hook, has_steps, built: Mutex::default(), spans: Mutex::default(), checked: 0.into() })
     }
 
@@ -112,7 +112,7 @@ impl Chains {
         while self.has_steps && self.load.phase() == Phase::Load {
             match self.chain(rng.random(), rng.random_range(1..=20)).await {
                 Ok(()) => _ = self.checked.fetch_add(1, Relaxed),
-                Err(error) => self.load.problem(format!("a chain of tasks: {error:#}")),
+                Err(error) => self.load.problem(format!("a task chain failed: {error:#}")),
             }
             sleep(PAUSE).await;
         }
@@ -135,7 +135,7 @@ impl Chains {
 
     async fn chain(&self, seed: u64, jobs: u32) -> Result<()> {
         let client = &self.load.client;
-        let file = patiently(|| client.put_file(content(seed))).await.context("file")?.name;
+        let file = patiently(|| client.put_file(content(seed))).await.context("cannot upload the file")?.name;
         let step = |step: Step| {
             let (needs, retry) = (Some(v1::Needs::default()), Some(super::load::endless()));
             Some(StepSpec { body: json(&step), needs, retry, ..StepSpec::default() })
@@ -148,22 +148,22 @@ impl Chains {
         };
         // Each call has another submission id, so only the key keeps a repeat from making a second task.
         let submit = |task: &TaskSubmission| client.submit_task(task.clone());
-        let parent = patiently(|| submit(&first)).await.context("submission")?.task_id;
+        let parent = patiently(|| submit(&first)).await.context("submission failed")?.task_id;
         let follows = Some(v1::Parent { task_id: parent, jobs_per_job: 2, any_end: false });
         let second = TaskSubmission { parent: follows, ..self.task(format!("second-{seed}"), &Step::Join, 0) };
-        let follower = patiently(|| submit(&second)).await.context("submission of the follower")?.task_id;
-        let again = patiently(|| submit(&first)).await.context("repeat")?.task_id;
-        ensure!(again == parent, "the key of task {parent} has made task {again} too");
+        let follower = patiently(|| submit(&second)).await.context("cannot submit the downstream task")?.task_id;
+        let again = patiently(|| submit(&first)).await.context("cannot repeat the submission")?.task_id;
+        ensure!(again == parent, "resubmitting task {parent} with the same key created a second task, {again}");
         let (last, mut inputs) = (self.done(follower).await?, Vec::new());
         self.done(parent).await?;
         for job in (last.first_job_id..).take(last.jobs as usize) {
-            let details = patiently(|| client.job(job)).await.context("job of the follower")?.details;
-            inputs.extend(serde_json::from_slice::<Output>(&details).context("its output")?.inputs);
+            let details = patiently(|| client.job(job)).await.context("cannot read a job of the downstream task")?.details;
+            inputs.extend(serde_json::from_slice::<Output>(&details).context("invalid job output")?.inputs);
         }
         inputs.sort_unstable();
         ensure!(
             inputs.iter().copied().eq(0..jobs),
-            "task {follower} has read {inputs:?} of the {jobs} inputs of {parent}"
+            "task {follower} should have read each of the {jobs} inputs of task {parent} once, but read {inputs:?}"
         );
         Ok(())
     }
@@ -172,7 +172,7 @@ impl Chains {
     async fn done(&self, id: u64) -> Result<TaskView> {
         loop {
             let task = patiently(|| self.load.client.task(id)).await.with_context(|| format!("task {id}"))?;
-            ensure!(task.ended_ms == 0 || task.state == "done", "task {id} has ended as {}", task.state);
+            ensure!(task.ended_ms == 0 || task.state == "done", "task {id} ended in state {}", task.state);
             if task.ended_ms > 0 && self.hook.knows_done(id) {
                 return Ok(task);
             }
@@ -219,15 +219,15 @@ impl Chains {
         match step {
             Step::Build { seed } => _ = self.built.lock().insert(*seed),
             Step::Work { seed, file } => {
-                check(self.built.lock().contains(seed), "runs before its build");
+                check(self.built.lock().contains(seed), "started before its build step");
                 let expected = content(*seed);
-                check(client.get_file(file, 0, expected.len() as u64).await? == expected, "has read a wrong file");
+                check(client.get_file(file, 0, expected.len() as u64).await? == expected, "read a file with the wrong content");
                 inputs.push(lease.index);
             }
             Step::Join => {
                 for read in client.inputs(job).await?.jobs {
                     let output: Output = serde_json::from_slice(&read.details)?;
-                    check(output.attempt == read.attempt, "has read the output of an attempt that did not count");
+                    check(output.attempt == read.attempt, "read the output of a discarded attempt");
                     inputs.extend(output.inputs);
                 }
             }

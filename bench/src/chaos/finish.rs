@@ -51,7 +51,7 @@ pub(super) async fn read(client: &Client, load: &Load) -> Result<()> {
         let (task, first_job, jobs) = (task.task_id, task.first_job_id, task.jobs);
         history.add(What::FoundTask { task, submission, first_job, jobs, finished });
     };
-    list(queue, tasks, found).await.context("tasks")?;
+    list(queue, tasks, found).await.context("cannot list tasks")?;
     let jobs = async |request| client.list_jobs(request).await.map(|page| (page.jobs, page.cursor));
     let found = |job: JobView| {
         let JobView { job_id: job, task_id: task, state, attempt, session, worker, .. } = job;
@@ -62,5 +62,5 @@ pub(super) async fn read(client: &Client, load: &Load) -> Result<()> {
         let session = if is_unknown { 0 } else { known.unwrap_or(session) };
         history.add(What::FoundJob { job, task, state, attempt, session });
     };
-    list(queue, jobs, found).await.context("jobs")
+    list(queue, jobs, found).await.context("cannot list jobs")
 }

@@ -22,7 +22,7 @@ impl Site {
                 break;
             } else if started.elapsed() > self.recovery_max {
                 let wanted = if words.is_empty() { "pass".to_owned() } else { format!("report {words:?}") };
-                self.problem(format!("`moso doctor` does not {wanted}:\n{said}"));
+                self.problem(format!("expected `moso doctor` to {wanted}, but it printed:\n{said}"));
                 break;
             }
             tokio::time::sleep(POLL).await;
@@ -43,7 +43,8 @@ impl Site {
                 return Ok(());
             } else if started.elapsed() > self.recovery_max {
                 let (moves, node) = (client.status().await?.moves, wrong.map(|node| node.id));
-                self.problem(format!("the cluster is not whole: moves {moves:?}; node with wrong replicas: {node:?}"));
+                self.problem(format!("the cluster has not fully recovered: pending moves: {moves:?}; node with missing, extra or \
+                     damaged replicas: {node:?}"));
                 return Ok(());
             }
             self.pass(POLL).await?;

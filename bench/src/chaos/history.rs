@@ -31,7 +31,7 @@ impl TryFrom<String> for SubmissionId {
     fn try_from(text: String) -> Result<Self, String> {
         match u128::from_str_radix(&text, 16) {
             Ok(number) if text.len() == 32 && !text.starts_with('+') => Ok(SubmissionId(number.to_be_bytes())),
-            _ => Err(format!("{text:?} is not a submission id of 32 hex digits")),
+            _ => Err(format!("invalid submission ID {text:?}: expected 32 hex digits")),
         }
     }
 }

@@ -77,7 +77,7 @@ pub async fn run(common: &Common, args: &Chaos) -> Result<bool> {
     if let Some(stride) = args.sweep {
         anyhow::ensure!(
             common.json.is_none() && !cluster.secure,
-            "--sweep starts plain clusters of its own, and writes no report"
+            "--sweep cannot be used with --json, --tls or --production"
         );
         return sweep::run(stride, args.ignore_syncs.clone(), args.bound).await;
     }
@@ -101,7 +101,7 @@ fn check_again(path: &Path) -> Result<Report> {
 
 async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -> Result<Report> {
     let LocalOptions { nodes, shards, .. } = cluster;
-    let scratch = tempfile::tempdir().context("temporary folder")?;
+    let scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
     let tools = Tools::find(args, scratch.path(), nodes).await;
     let (kinds, skipped) = tools.choose(&args.kinds)?;
     for (kind, reason) in &skipped {
@@ -146,7 +146,7 @@ async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -
     }
     drop(bystanders);
     conclude(args, &mut site, &load, &mut crowd, &mut report).await?;
-    site.cluster.stop().await.context("local cluster")?;
+    site.cluster.stop().await.context("cannot stop the local cluster")?;
     Ok(report)
 }
 
@@ -158,13 +158,13 @@ fn client_options(retry_budget: Duration) -> ClientOptions {
 async fn operator(args: &Chaos, site: &Site) -> Result<Client> {
     Client::connect_with(site.cluster.addrs(), site.cluster.client_options(client_options(args.bound)))
         .await
-        .context("cluster")
+        .context("cannot reach the cluster")
 }
 
 /// Also returns the proxies that delay the workers.
 async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<(Load, Vec<Proxy>)> {
     let queue = Queue { lease_ttl_ms: LEASE_MS, heartbeat_ms: HEARTBEAT_MS, ..Queue::default() };
-    operator(args, site).await?.put_object(object_kind::QUEUE, QUEUE, &queue, None).await.context("queue")?;
+    operator(args, site).await?.put_object(object_kind::QUEUE, QUEUE, &queue, None).await.context("cannot configure the queue")?;
     let options = ClientOptions { call_deadline: CALL_DEADLINE, ..client_options(RETRY_BUDGET) };
     let client = Access::new(&site.cluster, "chaos", Role::Submitter)?.client_with(options.clone()).await?;
     let (mut access, mut proxies) = (Access::worker(&site.cluster)?, Vec::new());
@@ -234,7 +234,7 @@ async fn disturb(
             bag = kinds.to_vec();
             bag.shuffle(rng);
         }
-        let Some(kind) = bag.pop() else { anyhow::bail!("there is no kind of fault to inject") };
+        let Some(kind) = bag.pop() else { anyhow::bail!("no fault kinds are available to inject") };
         faults::make(kind, site, rng).await.with_context(|| format!("the fault {kind} failed"))?;
         site.heal()?;
         site.recover().await?;
@@ -252,13 +252,13 @@ async fn conclude(
     load.enter(Phase::Drain);
     let ended = async { while crowd.submitters.join_next().await.is_some() {} };
     if tokio::time::timeout(args.bound, ended).await.is_err() {
-        site.problem(format!("a submission or a chain of tasks was still open {:?} after the last fault", args.bound));
+        site.problem(format!("a submission or task chain was still incomplete {:?} after the last fault", args.bound));
         crowd.submitters.shutdown().await;
     }
     let drained = finish::drain(site, args.bound).await?;
     match &drained {
         Ok(time) => report.drain_seconds = time.as_secs_f64(),
-        Err(left) => site.problem(format!("not drained {:?} after the last fault: {left}", args.bound)),
+        Err(left) => site.problem(format!("work is still pending {:?} after the last fault: {left}", args.bound)),
     }
     load.enter(Phase::Over);
     if tokio::time::timeout(args.bound, async { while crowd.workers.join_next().await.is_some() {} }).await.is_err() {

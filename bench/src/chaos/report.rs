@@ -101,7 +101,7 @@ impl Report {
         self.stale_accepted = verdict.broken(Rule::StaleAccepted);
         if self.calm.per_s < self.calm.least_per_s {
             let Calm { per_s, least_per_s, .. } = self.calm;
-            let text = format!("{per_s:.1} operations/s in the calm times, less than the {least_per_s} of --min-rate");
+            let text = format!("only {per_s:.1} operations/s between faults, below --min-rate {least_per_s}");
             self.problems.push(text);
         }
         self.ok = verdict.violations.is_empty() && self.problems.is_empty();

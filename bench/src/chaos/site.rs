@@ -91,7 +91,7 @@ impl Site {
         history: Arc<History>,
         rng: &mut StdRng,
     ) -> Result<Site> {
-        let temporary = tempfile::Builder::new().prefix("moso-chaos-").tempdir().context("temporary folder")?;
+        let temporary = tempfile::Builder::new().prefix("moso-chaos-").tempdir().context("cannot create a temporary directory")?;
         let folder = options.data.as_deref().unwrap_or(temporary.path());
         std::fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
         let folder = folder.canonicalize().with_context(|| folder.display().to_string())?;
@@ -117,7 +117,7 @@ impl Site {
         let loses_power = kinds.contains(&FaultKind::PowerLoss) || kinds.contains(&FaultKind::PowerLossAll);
         anyhow::ensure!(
             loses_power || args.ignore_syncs.is_none(),
-            "--ignore-syncs needs power losses among the --kinds"
+            "--ignore-syncs requires a power loss fault in --kinds"
         );
         let power = loses_power.then(|| Power::new(temporary.path(), args.ignore_syncs.clone())).transpose()?;
         let mounted = disk.as_ref().map(|disk| disk.node);
@@ -125,7 +125,7 @@ impl Site {
         (options.data, options.ready_timeout) = (Some(folder), args.bound);
         options.hooks = hooks.clone();
         Ok(Site {
-            cluster: LocalCluster::start(options).await.context("local cluster")?,
+            cluster: LocalCluster::start(options).await.context("cannot start the local cluster")?,
             hooks,
             disk,
             removed: Vec::new(),
@@ -159,7 +159,7 @@ impl Site {
         println!("           all shards serve again after {:.1} s", time.as_secs_f64());
         self.failovers_ms.push(time.as_millis() as u64);
         if time > self.failover_max {
-            self.problem(format!("that is more than the {:?} of --failover-max, in {}", self.failover_max, self.title));
+            self.problem(format!("failover took longer than --failover-max ({:?}) during {}", self.failover_max, self.title));
         }
     }
 
@@ -244,7 +244,7 @@ impl Site {
         let started = Instant::now();
         while let Err(why) = self.is_live().await {
             if started.elapsed() > self.recovery_max {
-                let problem = format!("not recovered {:?} after the end of {}: {why}", self.recovery_max, self.title);
+                let problem = format!("the cluster has not recovered {:?} after the end of {}: {why}", self.recovery_max, self.title);
                 self.problem(problem);
                 break;
             }
@@ -266,7 +266,7 @@ impl Site {
             }
             let view = self.cluster.view(node).await.ok_or_else(|| format!("node {node} does not answer"))?;
             if let Some(shard) = view.shards.iter().find(|shard| shard.leader == 0) {
-                return Err(format!("node {node} knows no leader of shard {}", shard.shard));
+                return Err(format!("node {node} does not know the leader of shard {}", shard.shard));
             }
             if let Some(down) = view.nodes.iter().find(|node| !node.up) {
                 return Err(format!("node {node} does not see node {}", down.id));

@@ -83,7 +83,7 @@ fn take(load: &Load, id: SubmissionId, reply: moso_client::Result<moso_client::v
         }
         Err(error) => {
             if let Error::Defect { message, .. } = &error {
-                load.problem(format!("a submission was answered with a defect: {message}"));
+                load.problem(format!("a submission failed with an internal error: {message}"));
             }
             unknown(load, id, error.to_string())
         }

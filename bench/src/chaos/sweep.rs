@@ -43,7 +43,7 @@ pub(super) async fn run(stride: u32, ignored: Option<String>, bound: Duration) -
     let power = Arc::new(Power::new(scratch.path(), ignored)?);
     let cases = (1..).flat_map(|nth| [(nth * stride, false), (nth * stride, true)]);
     let run = async |case| {
-        (case, tokio::time::timeout(bound, trial(power.clone(), case)).await.context("it is stuck").flatten())
+        (case, tokio::time::timeout(bound, trial(power.clone(), case)).await.context("timed out").flatten())
     };
     let (mut trials, mut count) = (stream::iter(cases).map(run).buffered(TRIALS_AT_ONCE), 0);
     while let Some(((step, loses_power), crashed)) = trials.next().await {
@@ -59,7 +59,7 @@ pub(super) async fn run(stride: u32, ignored: Option<String>, bound: Duration) -
             }
         }
     }
-    ensure!(count > 0, "a node makes fewer than {stride} changes to directories: give a smaller number");
+    ensure!(count > 0, "the node performs fewer than {stride} directory operations: specify a smaller value for --sweep");
     println!("ok: the cluster has recovered from {count} crashes");
     Ok(true)
 }
@@ -106,7 +106,7 @@ async fn trial(power: Arc<Power>, (step, loses_power): (u32, bool)) -> Result<bo
     let ended: Result<()> = tokio::select! { ended = steps => ended, ended = restart => ended };
     let log = std::fs::read_to_string(cluster.log(VICTIM))?;
     ended.with_context(|| cluster.log_tail(VICTIM))?;
-    ensure!(!log.contains("state is damaged"), "a crash has damaged a state:\n{log}");
+    ensure!(!log.contains("state is damaged"), "a crash damaged the node's state:\n{log}");
     has_crashed |= cluster.take_ended(VICTIM)?.is_some();
     cluster.stop_node(1).await?;
     timed(Command::new(program("moso-node")?).arg("verify").arg(cluster.data(1))).await?;

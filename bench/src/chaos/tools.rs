@@ -32,17 +32,17 @@ impl Tools {
     /// Tries the tools that the kinds of `args` need. `scratch`: a folder for a trial mount.
     pub async fn find(args: &Chaos, scratch: &Path, nodes: u32) -> Tools {
         let asked = |kind| args.kinds.is_empty() || args.kinds.contains(&kind);
-        let untried = || "it was not asked for".to_owned();
+        let untried = || "not selected with --kinds".to_owned();
         let links = match args.grow_to {
-            Some(_) => Err("nodes that join are reached without proxies".to_owned()),
+            Some(_) => Err("network faults cannot be combined with --grow-to".to_owned()),
             None if nodes < 2 => Err("a single node has no links to others".to_owned()),
             None => Ok(()),
         };
         let has_zones = args.zones.is_some_and(|zones| zones.min(nodes) >= 3);
-        let zones = if has_zones { Ok(()) } else { Err("it needs --zones 3 or more, and as many nodes".to_owned()) };
+        let zones = if has_zones { Ok(()) } else { Err("it requires --zones 3 or more and at least 3 nodes".to_owned()) };
         let has_spare = nodes >= 3 && args.zones.is_none() && args.grow_to.is_none();
         let spare =
-            if has_spare { Ok(()) } else { Err("it needs 3 nodes or more, without --zones or --grow-to".to_owned()) };
+            if has_spare { Ok(()) } else { Err("it requires at least 3 nodes and cannot be combined with --zones or --grow-to".to_owned()) };
         let mut tools = Tools {
             spare,
             has_optional: args.repairs,
@@ -92,7 +92,7 @@ impl Tools {
                 None if !kinds.contains(&kind) => kinds.push(kind),
                 None => {}
                 Some(reason) if named.is_empty() => skipped.push((kind, reason)),
-                Some(reason) => bail!("--kinds {kind} is impossible on this machine: {reason}"),
+                Some(reason) => bail!("--kinds {kind} is not available: {reason}"),
             }
         }
         Ok((kinds, skipped))
@@ -107,7 +107,7 @@ fn strace() -> Result<(), String> {
     match scope.unwrap_or(0) {
         0 => Ok(()),
         1 if may_trace() => Ok(()),
-        scope => Err(format!("strace may not attach: {PTRACE_SCOPE} is {scope}; set it to 0, or run as root")),
+        scope => Err(format!("strace is not permitted to attach: {PTRACE_SCOPE} is {scope}; set it to 0, or run as root")),
     }
 }
 
@@ -127,7 +127,7 @@ fn may_mount(scratch: &Path) -> Result<(), String> {
     };
     let result = tried();
     let _ = std::fs::remove_dir(&folder);
-    result.map_err(|why| format!("mounting a tmpfs failed, which needs root: {why}"))
+    result.map_err(|why| format!("cannot mount a tmpfs (requires root): {why}"))
 }
 
 pub(super) fn mount(folder: &Path, mib: u64) -> Result<(), String> {

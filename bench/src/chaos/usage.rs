@@ -33,7 +33,7 @@ pub(super) struct Usage {
 pub(super) async fn check(history: &History, queue: &str, events: &[Event], bound: Duration) -> Result<Usage> {
     let started = Instant::now();
     loop {
-        let usage = compare(events, recorded(history, queue).await.context("the cluster's history")?);
+        let usage = compare(events, recorded(history, queue).await.context("cannot read the cluster's history")?);
         if usage.wrong.is_empty() || started.elapsed() > bound {
             return Ok(usage);
         }
@@ -80,8 +80,8 @@ impl Usage {
     pub fn problem(&self) -> Option<String> {
         let &((job, attempt), recorded_ms) = self.wrong.first()?;
         Some(format!(
-            "the history has a wrong CPU time for {} attempts, such as {recorded_ms} ms for attempt {attempt} of job \
-             {job}, whose worker reported {} ms or nothing",
+            "the history has the wrong CPU time for {} attempts; for example, {recorded_ms} ms for attempt {attempt} \
+             of job {job}, whose worker reported {} ms (if it reported at all)",
             self.wrong.len(),
             cpu_ms((job, attempt))
         ))

@@ -223,7 +223,7 @@ impl Work for Worker {
 
     fn on_error(&mut self, error: Error) -> Result<()> {
         if let Error::Defect { message, .. } = &error {
-            self.load.problem(format!("a session was answered with a defect: {message}"));
+            self.load.problem(format!("a session failed with an internal error: {message}"));
         }
         Ok(())
     }

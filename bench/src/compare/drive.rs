@@ -134,7 +134,7 @@ async fn measure(common: &Common, args: &Lifecycle, peer: &impl Peer, title: &st
         Err(interrupted) => run.fail(interrupted),
     }
     let seen = end(&run, monitor, &mut report).await?;
-    let left = within(common.timeout, peer.left()).await.context("jobs left on the server")?;
+    let left = within(common.timeout, peer.left()).await.context("cannot count the jobs left on the server")?;
     report.checked_peer(&run.ledger.balance(), left);
     Ok(Outcome { report, seen, run })
 }
@@ -166,7 +166,7 @@ async fn submit_all(run: Arc<Run<NoCounters>>, load: Arc<Load>, mut submitter: i
         let bodies = load.make(run.number, batch, intended_us);
         let queue = load.queue_of(batch) as u32;
         let Some(submitted) = unless_stopped(&run, GRACE, submitter.submit(queue, &bodies)).await else { break };
-        submitted.context("submission")?;
+        submitted.context("submission failed")?;
         run.latencies.record(Step::Submit, intended_us, run.now_us());
         run.ledger.submit(number(load.batch, batch, 0), bodies.len() as u32);
     }
@@ -176,7 +176,7 @@ async fn submit_all(run: Arc<Run<NoCounters>>, load: Arc<Load>, mut submitter: i
 /// Leases a batch, reports it finished, and so on until the run stops.
 async fn finish_all(run: Arc<Run<NoCounters>>, batch: u32, mut worker: impl Worker) -> Result<()> {
     while let Some(leased) = unless_stopped(&run, Duration::ZERO, worker.lease(batch)).await {
-        let leased = leased.context("lease")?;
+        let leased = leased.context("cannot lease jobs")?;
         if leased.is_empty() {
             continue;
         }
@@ -195,8 +195,8 @@ async fn finish_all(run: Arc<Run<NoCounters>>, batch: u32, mut worker: impl Work
         run.hold(count);
         let finished = unless_stopped(&run, GRACE, worker.finish(receipts)).await;
         run.release(count);
-        let Some(finished) = finished.transpose().context("finish")? else { break };
-        ensure!(finished.len() == jobs.len(), "{} jobs were finished, {} answered", jobs.len(), finished.len());
+        let Some(finished) = finished.transpose().context("cannot finish jobs")? else { break };
+        ensure!(finished.len() == jobs.len(), "{} jobs were reported as finished, but the server replied for {}", jobs.len(), finished.len());
         for ((mark, position), finished) in jobs.into_iter().zip(finished).filter(|((mark, _), _)| ours(mark)) {
             let job = number(batch, mark.record, position);
             match finished {

@@ -28,8 +28,8 @@ use anyhow::Result;
 #[cfg(not(feature = "peers"))]
 fn not_built<T>(what: impl std::fmt::Debug) -> Result<T> {
     anyhow::bail!(
-        "the clients of other servers ({what:?} is asked for) are not part of this build; make one that has them:\n  \
-         cargo build --release -p moso-bench --features peers"
+        "this build does not include the clients for other servers (needed for {what:?}); rebuild with:\n  cargo \
+         build --release -p moso-bench --features peers"
     )
 }
 

@@ -76,7 +76,7 @@ impl Nats {
             max_ack_pending: PENDING_MAX,
             ..pull::Config::default()
         };
-        made.create_consumer(config).await.with_context(|| format!("consumer of stream {name}"))?;
+        made.create_consumer(config).await.with_context(|| format!("cannot create a consumer for stream {name}"))?;
         Ok(())
     }
 }
@@ -94,13 +94,13 @@ async fn connect(url: &str) -> Result<Client> {
 fn advice(kind: ConnectErrorKind) -> &'static str {
     match kind {
         ConnectErrorKind::Authentication | ConnectErrorKind::AuthorizationViolation => {
-            "the server refuses the user or password of --url: nats://USER:PASSWORD@HOST:PORT"
+            "the server rejected the user or password in --url: nats://USER:PASSWORD@HOST:PORT"
         }
         ConnectErrorKind::ServerParse => "--url: nats://[USER:PASSWORD@]HOST:PORT",
         ConnectErrorKind::Dns | ConnectErrorKind::TimedOut | ConnectErrorKind::Io => {
-            "the server was not reached: is it running at the host and port of --url?"
+            "cannot reach the server: is it running at the host and port in --url?"
         }
-        _ => "the server refuses the connection",
+        _ => "the server refused the connection",
     }
 }
 
@@ -139,7 +139,7 @@ impl Peer for Nats {
             match self.context.delete_stream(&name).await {
                 Ok(_) => {}
                 Err(error) if is_missing(&error) => {}
-                Err(error) => return Err(error).with_context(|| format!("delete stream {name}")),
+                Err(error) => return Err(error).with_context(|| format!("cannot delete stream {name}")),
             }
         }
         Ok(())
@@ -160,11 +160,11 @@ impl Submitter for Submissions {
         let (stream, subject) = (stream(queue), subject(queue));
         let mut acks = Vec::with_capacity(bodies.len());
         for body in bodies {
-            acks.push(self.context.publish(subject.clone(), body.clone()).await.context("publish")?);
+            acks.push(self.context.publish(subject.clone(), body.clone()).await.context("cannot publish")?);
         }
         for ack in acks {
-            let ack = ack.await.context("acknowledgement of a publish")?;
-            ensure!(ack.stream == stream && !ack.duplicate, "a job went to stream {}", ack.stream);
+            let ack = ack.await.context("a published message was not acknowledged")?;
+            ensure!(ack.stream == stream && !ack.duplicate, "a job was published to the wrong stream, {}", ack.stream);
         }
         Ok(())
     }
@@ -190,10 +190,10 @@ impl Worker for Jobs {
         } else {
             self.consumer.fetch().max_messages(max).messages().await
         };
-        let mut messages = request.context("pull")?;
+        let mut messages = request.context("cannot pull messages")?;
         let mut jobs = Vec::with_capacity(max);
         while let Some(message) = messages.next().await {
-            let message = message.map_err(|error| anyhow!(error)).context("delivery")?.message;
+            let message = message.map_err(|error| anyhow!(error)).context("delivery failed")?.message;
             let receipt = message.reply.context("a delivery cannot be acknowledged")?;
             jobs.push(Leased { body: message.payload, receipt });
         }
@@ -204,7 +204,7 @@ impl Worker for Jobs {
     async fn finish(&mut self, jobs: Vec<async_nats::Subject>) -> Result<Vec<bool>> {
         let ack = |receipt| self.client.request::<async_nats::Subject>(receipt, Bytes::from_static(b"+ACK"));
         let count = jobs.len();
-        try_join_all(jobs.into_iter().map(ack)).await.context("acknowledgement")?;
+        try_join_all(jobs.into_iter().map(ack)).await.context("acknowledgement failed")?;
         Ok(vec![true; count])
     }
 }

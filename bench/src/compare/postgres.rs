@@ -48,15 +48,15 @@ pub struct Postgres {
 
 impl Postgres {
     pub async fn open(args: &PeerArgs) -> Result<(Postgres, PeerServer)> {
-        let mut config: Config = args.url.parse().context("--url: postgres://USER:PASSWORD@HOST:PORT/DATABASE")?;
+        let mut config: Config = args.url.parse().context("invalid --url: expected postgres://USER:PASSWORD@HOST:PORT/DATABASE")?;
         config.application_name("moso-bench");
         if config.get_connect_timeout().is_none() {
             config.connect_timeout(CONNECT_TIMEOUT);
         }
         let client = connect(&config).await?;
-        let about = about(&client).await.context("settings of the server")?;
+        let about = about(&client).await.context("cannot read the server's settings")?;
         if args.replace {
-            client.batch_execute("drop schema if exists moso_bench cascade").await.context("drop schema")?;
+            client.batch_execute("drop schema if exists moso_bench cascade").await.context("cannot drop the schema")?;
         }
         match client.batch_execute(MAKE).await {
             Ok(()) => Ok((Postgres { config, client }, about)),
@@ -66,7 +66,7 @@ impl Postgres {
             Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 Err(anyhow!(error).context("the user must be allowed to create schemas in the database"))
             }
-            Err(error) => Err(anyhow!(error).context("table of jobs")),
+            Err(error) => Err(anyhow!(error).context("cannot create the jobs table")),
         }
     }
 
@@ -97,18 +97,18 @@ async fn connect(config: &Config) -> Result<Client> {
 
 fn advice(code: Option<&SqlState>) -> &'static str {
     match code {
-        None => "the server was not reached: is it running at the host and port of --url?",
+        None => "cannot reach the server: is it running at the host and port in --url?",
         Some(code) if *code == SqlState::INVALID_PASSWORD || *code == SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
-            "the server refuses the user or password of --url"
+            "the server rejected the user or password in --url"
         }
         Some(code) if *code == SqlState::INVALID_CATALOG_NAME => {
-            "the database of --url does not exist: create it with createdb"
+            "the database in --url does not exist: create it with createdb"
         }
         Some(code) if *code == SqlState::TOO_MANY_CONNECTIONS => {
-            "each submitter and worker has a connection: raise max_connections, or ask for fewer with --submitters and \
+            "too many connections (one per submitter and worker): raise max_connections, or lower --submitters and \
              --workers"
         }
-        Some(_) => "the server refuses the connection",
+        Some(_) => "the server refused the connection",
     }
 }
 
@@ -132,14 +132,14 @@ impl Peer for Postgres {
 
     async fn submitter(&self) -> Result<Submissions> {
         let client = self.new_client().await?;
-        let submit = client.prepare(SUBMIT).await.context("prepare")?;
+        let submit = client.prepare(SUBMIT).await.context("cannot prepare a statement")?;
         Ok(Submissions { client, submit })
     }
 
     async fn worker(&self, _: u32, queue: u32) -> Result<Jobs> {
         let client = self.new_client().await?;
-        let lease = client.prepare(LEASE_JOBS).await.context("prepare")?;
-        let finish = client.prepare(FINISH).await.context("prepare")?;
+        let lease = client.prepare(LEASE_JOBS).await.context("cannot prepare a statement")?;
+        let finish = client.prepare(FINISH).await.context("cannot prepare a statement")?;
         Ok(Jobs { client, lease, finish, queue: queue as i32, idle: 0 })
     }
 
@@ -150,7 +150,7 @@ impl Peer for Postgres {
     }
 
     async fn remove(&self) -> Result<()> {
-        self.client.batch_execute("drop schema if exists moso_bench cascade").await.context("drop schema")
+        self.client.batch_execute("drop schema if exists moso_bench cascade").await.context("cannot drop the schema")
     }
 }
 

@@ -74,7 +74,7 @@ impl Rabbitmq {
     }
 
     async fn channel(&self) -> Result<Channel> {
-        self.connection.create_channel().await.context("channel")
+        self.connection.create_channel().await.context("cannot open a channel")
     }
 }
 
@@ -91,13 +91,13 @@ async fn connect(url: &str) -> Result<Connection> {
 fn advice(kind: &ErrorKind) -> &'static str {
     match kind {
         ErrorKind::ProtocolError(error) if *error.kind() == AMQPErrorKind::Soft(AMQPSoftError::ACCESSREFUSED) => {
-            "the server refuses the user or password of --url (guest may only connect over loopback)"
+            "the server rejected the user or password in --url (guest may only connect over loopback)"
         }
         ErrorKind::ProtocolError(error) if *error.kind() == AMQPErrorKind::Hard(AMQPHardError::NOTALLOWED) => {
-            "the virtual host of --url does not exist, or this user has no access"
+            "the virtual host in --url does not exist, or this user has no access"
         }
-        ErrorKind::IOError(_) => "the server was not reached: is it running at the host and port of --url?",
-        _ => "the server refuses the connection; --url: amqp://USER:PASSWORD@HOST:PORT[/VHOST]",
+        ErrorKind::IOError(_) => "cannot reach the server: is it running at the host and port in --url?",
+        _ => "the server refused the connection; --url: amqp://USER:PASSWORD@HOST:PORT[/VHOST]",
     }
 }
 
@@ -107,19 +107,19 @@ impl Peer for Rabbitmq {
 
     async fn submitter(&self) -> Result<Submissions> {
         let connection = connect(&self.url).await?;
-        let channel = connection.create_channel().await.context("channel")?;
-        channel.confirm_select(ConfirmSelectOptions::default()).await.context("publisher confirms")?;
+        let channel = connection.create_channel().await.context("cannot open a channel")?;
+        channel.confirm_select(ConfirmSelectOptions::default()).await.context("cannot enable publisher confirms")?;
         Ok(Submissions { _connection: connection, channel })
     }
 
     async fn worker(&self, index: u32, queue: u32) -> Result<Jobs> {
         let connection = connect(&self.url).await?;
-        let channel = connection.create_channel().await.context("channel")?;
-        channel.basic_qos(self.prefetch, BasicQosOptions::default()).await.context("prefetch")?;
+        let channel = connection.create_channel().await.context("cannot open a channel")?;
+        channel.basic_qos(self.prefetch, BasicQosOptions::default()).await.context("cannot set the prefetch count")?;
         let tag = format!("bench-{index}").into();
         let consumer =
             channel.basic_consume(name(queue), tag, BasicConsumeOptions::default(), FieldTable::default()).await;
-        Ok(Jobs { connection, channel, consumer: consumer.context("consumer")? })
+        Ok(Jobs { connection, channel, consumer: consumer.context("cannot create a consumer")? })
     }
 
     async fn left(&self) -> Result<u64> {
@@ -140,7 +140,7 @@ impl Peer for Rabbitmq {
         let channel = self.channel().await?;
         for queue in 0..self.queues {
             // Deleting a missing queue is no error.
-            channel.queue_delete(name(queue), QueueDeleteOptions::default()).await.context("delete queue")?;
+            channel.queue_delete(name(queue), QueueDeleteOptions::default()).await.context("cannot delete the queue")?;
         }
         Ok(())
     }
@@ -160,10 +160,10 @@ impl Submitter for Submissions {
             self.channel.basic_publish("".into(), name.clone(), options, body, properties)
         };
         // All at once, so that they leave in few writes.
-        let confirms = try_join_all(bodies.iter().map(|body| publish(body))).await.context("publish")?;
+        let confirms = try_join_all(bodies.iter().map(|body| publish(body))).await.context("cannot publish")?;
         for confirm in confirms {
-            let confirmation = confirm.await.context("publisher confirm")?;
-            ensure!(confirmation.is_ack(), "the server refuses a message");
+            let confirmation = confirm.await.context("a published message was not confirmed")?;
+            ensure!(confirmation.is_ack(), "the server rejected a message");
             ensure!(confirmation.take_message().is_none(), "queue {name} is gone");
         }
         Ok(())
@@ -181,12 +181,12 @@ impl Worker for Jobs {
 
     async fn lease(&mut self, max: u32) -> Result<Vec<Leased<u64>>> {
         let mut jobs = Vec::with_capacity(max as usize);
-        let first = self.consumer.next().await.context("the server ended the consumer")?;
+        let first = self.consumer.next().await.context("the server cancelled the consumer")?;
         let mut push = |delivery: lapin::message::Delivery| {
             jobs.push(Leased { body: delivery.data.into(), receipt: delivery.delivery_tag });
             jobs.len() >= max as usize
         };
-        let mut full = push(first.context("delivery")?);
+        let mut full = push(first.context("delivery failed")?);
         let mut linger = std::pin::pin!(tokio::time::sleep(LINGER));
         while !full {
             let delivery = match self.consumer.next().now_or_never() {
@@ -196,7 +196,7 @@ impl Worker for Jobs {
                     () = &mut linger => break,
                 },
             };
-            full = push(delivery.context("the server ended the consumer")?.context("delivery")?);
+            full = push(delivery.context("the server cancelled the consumer")?.context("delivery failed")?);
         }
         Ok(jobs)
     }
@@ -205,12 +205,12 @@ impl Worker for Jobs {
         // Delivery tags rise, so the last one acknowledges all jobs of the lease.
         let last = jobs.iter().copied().max().context("nothing to finish")?;
         let options = BasicAckOptions { multiple: jobs.len() > 1 };
-        self.channel.basic_ack(last, options).await.context("acknowledgement")?;
+        self.channel.basic_ack(last, options).await.context("acknowledgement failed")?;
         Ok(vec![true; jobs.len()])
     }
 
     async fn close(self) -> Result<()> {
-        self.connection.close(200, "done".into()).await.context("close")
+        self.connection.close(200, "done".into()).await.context("cannot close the connection")
     }
 }
 

@@ -31,7 +31,7 @@ fn key(queue: u32) -> String {
 
 impl Redis {
     pub async fn open(args: &PeerArgs) -> Result<(Redis, PeerServer)> {
-        let client = Client::open(args.url.as_str()).context("--url: redis://[USER:PASSWORD@]HOST:PORT[/DB]")?;
+        let client = Client::open(args.url.as_str()).context("invalid --url: expected redis://[USER:PASSWORD@]HOST:PORT[/DB]")?;
         let mut connection = connect(&client).await?;
         let about = about(&mut connection).await?;
         let redis = Redis { client, connection: connection.clone(), queues: args.load.queues };
@@ -67,18 +67,18 @@ async fn connect(client: &Client) -> Result<MultiplexedConnection> {
 
 fn advice(error: &RedisError) -> &'static str {
     match error.kind() {
-        ErrorKind::AuthenticationFailed => "the server refuses the user or password of --url",
+        ErrorKind::AuthenticationFailed => "the server rejected the user or password in --url",
         _ if error.is_io_error() || error.is_timeout() => {
-            "the server was not reached: is it running at the host and port of --url?"
+            "cannot reach the server: is it running at the host and port in --url?"
         }
-        _ => "the server refuses the connection (a password goes into --url: redis://:PASSWORD@HOST:PORT)",
+        _ => "the server refused the connection (specify a password in --url: redis://:PASSWORD@HOST:PORT)",
     }
 }
 
 async fn about(connection: &mut MultiplexedConnection) -> Result<PeerServer> {
     let mut about = PeerServer::new("redis", String::new(), []);
     let info: String = redis::cmd("INFO").arg("server").query_async(connection).await.map_err(|error| {
-        anyhow!(error).context("INFO: the server may want a password (--url redis://:PASSWORD@HOST:PORT)")
+        anyhow!(error).context("INFO failed: the server may require a password (--url redis://:PASSWORD@HOST:PORT)")
     })?;
     let version = info.lines().find_map(|line| line.strip_prefix("redis_version:"));
     about.version = version.unwrap_or_default().to_owned();
@@ -183,7 +183,7 @@ impl Worker for Jobs {
         if acked != jobs.len() {
             // The reply is only a number, so the lost jobs cannot be identified.
             bail!(
-                "only {acked} of {} jobs still belonged to this worker: the leases of {LEASE:?} had run out",
+                "only {acked} of {} jobs still belonged to this worker: the other leases expired after {LEASE:?}",
                 jobs.len()
             );
         }

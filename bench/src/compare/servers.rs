@@ -85,7 +85,7 @@ pub fn postgres(folder: &Path) -> Result<Servers> {
     // PostgreSQL listens before it accepts clients.
     let until = Instant::now() + READY;
     while !program("pg_isready", &["-q", "-d", &started.url]).status().context("pg_isready")?.success() {
-        ensure!(Instant::now() < until, "PostgreSQL accepts no connections on port {port} after {READY:?}");
+        ensure!(Instant::now() < until, "PostgreSQL is not accepting connections on port {port} after {READY:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
     Ok(started)
@@ -130,7 +130,7 @@ fn is_root() -> bool {
 
 fn give(folder: &Path, user: &str) -> Result<()> {
     let given = Command::new("chown").arg(user).arg(folder).status()?;
-    ensure!(given.success(), "{} cannot be given to the user {user}", folder.display());
+    ensure!(given.success(), "cannot change the owner of {} to {user}", folder.display());
     Ok(())
 }
 

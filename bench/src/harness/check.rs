@@ -59,13 +59,13 @@ pub async fn count(run: &Run, queues: &[String]) -> Result<Count> {
                 count.add(&task);
             }
         };
-        list(queue, page, known).await.context("tasks")?;
+        list(queue, page, known).await.context("cannot list tasks")?;
     }
     for (task, jobs) in open {
         match run.client.task(task).await {
             Ok(view) => count.add(&view),
             Err(error) if error.code() == Some(moso_client::Code::NotFound) => {
-                tracing::error!(task, "the cluster does not know a task it acknowledged");
+                tracing::error!(task, "a task that the cluster acknowledged is missing");
                 count.missing += u64::from(jobs);
             }
             Err(error) => return Err(error).context(format!("task {task}")),

@@ -18,7 +18,7 @@ pub struct Hook {
 
 impl Hook {
     pub async fn start() -> Result<Hook> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.context("web hook")?;
+        let listener = TcpListener::bind("127.0.0.1:0").await.context("cannot start the webhook listener")?;
         let (server, ids) = (format!("http://{}", listener.local_addr()?), Ids::default());
         let (mut serving, seen) = (JoinSet::new(), ids.clone());
         serving.spawn(async move {

@@ -21,9 +21,9 @@ pub struct Connection {
 
 impl Connection {
     pub async fn open(address: &str) -> Result<Connection> {
-        let stream = TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
-        stream.set_nodelay(true).context("socket")?;
-        let (send, connection) = handshake(TokioIo::new(stream)).await.context("connection")?;
+        let stream = TcpStream::connect(address).await.with_context(|| format!("cannot connect to {address}"))?;
+        stream.set_nodelay(true).context("cannot configure the socket")?;
+        let (send, connection) = handshake(TokioIo::new(stream)).await.context("HTTP handshake failed")?;
         // The connection's errors show up in the calls.
         tokio::spawn(async move { drop(connection.await) });
         Ok(Connection { address: address.to_owned(), bearer: None, gzip: false, send })
@@ -38,12 +38,12 @@ impl Connection {
         if self.gzip {
             request.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
-        self.send.ready().await.with_context(|| format!("{} hung up", self.address))?;
-        let response = self.send.send_request(request).await.with_context(|| format!("call to {}", self.address))?;
+        self.send.ready().await.with_context(|| format!("{} closed the connection", self.address))?;
+        let response = self.send.send_request(request).await.with_context(|| format!("request to {} failed", self.address))?;
         let status = response.status();
         let body = Limited::new(response.into_body(), REPLY_BYTES_MAX).collect().await;
         let body = body.map_err(|error| anyhow!("{path}: {error}"))?.to_bytes();
-        ensure!(status == StatusCode::OK, "{path} was answered with {status}: {}", String::from_utf8_lossy(&body));
+        ensure!(status == StatusCode::OK, "{path} returned {status}: {}", String::from_utf8_lossy(&body));
         Ok(body)
     }
 }

@@ -66,7 +66,7 @@ impl Balance {
         let counts = [
             (self.lost, "jobs lost"),
             (self.doubled, "jobs ended twice"),
-            (self.unasked, "jobs ended that nobody submitted"),
+            (self.unasked, "jobs ended but were never submitted"),
             (self.refused, "results refused"),
         ];
         counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"))

@@ -164,7 +164,7 @@ pub async fn finish_all(run: Arc<Run>, index: usize, mut queues: Vec<String>, ma
     let shift = index % queues.len();
     queues.rotate_left(shift);
     let options = SessionOptions { worker: format!("bench-{index}"), node: Some(NodeRef::Index(index)) };
-    let mut session = run.client.session(options).await.context("session")?;
+    let mut session = run.client.session(options).await.context("cannot open a session")?;
     let (account, results) = (Account::new(run.clone()), Vec::new());
     let mut finisher = Finisher { run: run.clone(), account, queues, max_jobs, results };
     drive(&mut session, &mut finisher, run.stopped()).await?;

@@ -35,7 +35,7 @@ pub fn write(path: &Path, title: &str, label: impl Fn(f64) -> String, panels: &[
     let mut svg = String::new();
     let height = PANEL_HEIGHT * panels.len().max(1) as u32;
     let area = SVGBackend::with_string(&mut svg, (WIDTH, height)).into_drawing_area();
-    plot(&area, title, &label, panels).map_err(|error| anyhow!("the picture cannot be drawn: {error}"))?;
+    plot(&area, title, &label, panels).map_err(|error| anyhow!("cannot draw the chart: {error}"))?;
     drop(area);
     std::fs::write(path, svg).with_context(|| format!("{} cannot be written", path.display()))
 }

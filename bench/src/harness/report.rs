@@ -196,13 +196,13 @@ impl Report {
         let mut problem = |wrong: bool, text: String| self.problem(wrong, text);
         problem(interrupted > 0, format!("{interrupted} running jobs were interrupted"));
         problem(count.missing > 0, format!("{} jobs unknown to the cluster", count.missing));
-        problem(count.ended() != asked, format!("{} of {asked} jobs ended by the cluster's count", count.ended()));
+        problem(count.ended() != asked, format!("the cluster reports that {} of {asked} jobs ended", count.ended()));
         let unseen = asked.saturating_sub(balance.finished + balance.failed);
         let finished = count.of(JobState::Finished);
         // Ends whose acknowledgement never arrived may be of either kind.
         problem(
             finished < balance.finished || finished > balance.finished + unseen,
-            format!("{finished} jobs finished by the cluster's count, {} by the ledger", balance.finished),
+            format!("the cluster reports {finished} finished jobs, but moso-bench counted {}", balance.finished),
         );
         self.ok = self.problems.is_empty();
     }

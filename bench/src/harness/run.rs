@@ -242,7 +242,7 @@ impl Run {
 
     /// Submits jobs that were due at `intended_us`, and enters them in the ledger.
     pub async fn submit(&self, (submission, jobs): Jobs, intended_us: u64) -> Result<()> {
-        let reply = self.client.submit(submission).await.context("submission")?;
+        let reply = self.client.submit(submission).await.context("submission failed")?;
         let now_us = self.now_us();
         if reply.jobs != jobs {
             bail!("{jobs} jobs were submitted, {} acknowledged", reply.jobs);

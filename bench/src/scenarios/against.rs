@@ -40,8 +40,8 @@ struct Round {
 
 /// `true`: every job of every run ended exactly once.
 pub async fn run(common: &Common, args: &Against) -> Result<bool> {
-    ensure!(common.data.is_none(), "against starts two clusters, and cannot be used with --data");
-    ensure!(args.load.warmup.is_none(), "against warms up with a round of its own: leave out --warmup");
+    ensure!(common.data.is_none(), "`against` starts two clusters, and cannot be used with --data");
+    ensure!(args.load.warmup.is_none(), "`against` runs its own warm-up round: remove --warmup");
     let options = LocalOptions { secure: common.tls, ..common.own_cluster("against")? };
     let shards = args.other_shards.unwrap_or(options.shards);
     let other = LocalOptions { binary: Some(args.node.clone()), shards, ..options.clone() };
@@ -80,10 +80,10 @@ async fn measure(common: &Common, args: &Against, targets: &[Target; 2]) -> Resu
             let (balance, ended) = (run.ledger.balance(), run.ledger.ended.get());
             ensure!(
                 ended == u64::from(load.jobs) && balance.problems().count() == 0,
-                "not every job ended once: {balance:?}"
+                "not every job ended exactly once: {balance:?}"
             );
         }
-        let now = [targets[0].cpu_time().await?, targets[1].cpu_time().await.context("the other version")?];
+        let now = [targets[0].cpu_time().await?, targets[1].cpu_time().await.context("cannot read the CPU time of the other version")?];
         rounds.extend(before.replace(now).map(|before| Round { cpu: [now[0] - before[0], now[1] - before[1]], wall }));
     }
     Ok(rounds)

@@ -87,7 +87,7 @@ async fn measure(common: &Common, args: &BrokenSites, target: &Target, workload:
         ensure!(Instant::now() < deadline, "not all jobs have ended");
         sleep(POLL * 5).await;
     }
-    ensure!(workers.try_join_next().is_none(), "a worker has ended before its time");
+    ensure!(workers.try_join_next().is_none(), "a worker exited early");
     let (finished, failed) = (grid.finished.load(Relaxed), grid.failed.load(Relaxed));
     (report.failed_for_good, report.failed_attempts) = (jobs.saturating_sub(finished), failed);
     report.wasted_percent = 100.0 * failed.saturating_sub(report.failed_probes) as f64 / (finished + failed) as f64;

@@ -46,7 +46,7 @@ impl FailoverTest<'_> {
             run.spawn(finish_all(run.clone(), index, queues.clone(), 10));
         }
         let load = Load::new(queues, u32::MAX, 1, Bodies::new(report.seed, BODY));
-        let Status { cluster: view, open_shards: mut shards, .. } = run.client.status().await.context("cluster")?;
+        let Status { cluster: view, open_shards: mut shards, .. } = run.client.status().await.context("cannot reach the cluster")?;
         // Other shards open while leaders move, but the probes must go on to those that are watched.
         load.set_shards(shards.clone());
         let (stop, sent) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));
@@ -66,7 +66,7 @@ impl FailoverTest<'_> {
         let counted = || view.shards.iter().filter(|shard| shard.shard == 0 || shards.contains(&shard.shard));
         let leads = |node: u32| counted().filter(|shard| shard.leader == node).count();
         let all: Vec<u32> = view.nodes.iter().map(|node| node.id).collect();
-        let leader = all.iter().copied().max_by_key(|&node| leads(node)).context("no node")?;
+        let leader = all.iter().copied().max_by_key(|&node| leads(node)).context("the cluster has no nodes")?;
         let first = format!("leader of {} killed", leads(leader));
         for (killed, nodes) in [(first, vec![leader]), ("all nodes killed".to_owned(), all)] {
             say(format!("{killed}: nodes {nodes:?}"));
@@ -91,12 +91,12 @@ impl FailoverTest<'_> {
         let mut leases_live_s = None;
         while leases_live_s.is_none() || !run.flow.all_came(shards, began_us) {
             leases_live_s = leases_live_s.or_else(|| are_confirmed().then(|| began.elapsed().as_secs_f64()));
-            ensure!(!run.is_stopped(), "the load ended");
+            ensure!(!run.is_stopped(), "the load stopped before the cluster recovered");
             if began.elapsed() > self.timeout {
                 let silent_s = run.flow.silence_s(shards, run.now_us()).1;
                 bail!(
-                    "{killed}: not recovered within {:?}: {} leases are confirmed, a shard gave no \
-                     lease for {silent_s:.1} s",
+                    "{killed}: the cluster did not recover within {:?}: {} leases are confirmed, and one shard \
+                     granted no leases for {silent_s:.1} s",
                     self.timeout,
                     if leases_live_s.is_some() { "all" } else { "not all" }
                 );

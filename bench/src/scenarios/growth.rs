@@ -96,7 +96,7 @@ async fn idle_sessions(target: &Target, count: u32) -> Result<JoinSet<()>> {
     };
     let mut opened = futures::stream::iter(0..count).map(open).buffer_unordered(OPENING);
     let mut waiting = JoinSet::new();
-    while let Some((client, mut session)) = opened.try_next().await.context("idle session")? {
+    while let Some((client, mut session)) = opened.try_next().await.context("cannot open an idle session")? {
         waiting.spawn(async move {
             // The session lives as long as its client.
             let _client = client;

@@ -60,7 +60,7 @@ pub fn job_count(jobs: f64) -> Result<u32> {
     let max = u32::MAX;
     ensure!(
         jobs < f64::from(max),
-        "too many jobs for one run: {jobs}, the maximum is {max}; lower the rate or the time"
+        "too many jobs for one run: {jobs}, the maximum is {max}; lower --rate or --seconds"
     );
     Ok(jobs.ceil() as u32)
 }

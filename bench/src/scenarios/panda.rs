@@ -59,7 +59,7 @@ impl Bench {
         let mut bytes = body.to_string().into_bytes();
         if !self.old {
             let reply = connection.call(Method::POST, &format!("/api/v1/pilot/{call}"), bytes).await?;
-            return serde_json::from_slice(&reply).context("a reply that is not JSON");
+            return serde_json::from_slice(&reply).context("the reply is not valid JSON");
         }
         let mut gzip = GzEncoder::new(Vec::with_capacity(bytes.len()), Compression::fast());
         gzip.write_all(&bytes).context("gzip")?;
@@ -175,7 +175,7 @@ async fn submit(client: &Client, queue: &str, jobs: u32) -> Result<()> {
             body: body.clone().into(),
             ..TaskSpec::default()
         };
-        client.submit(Submission::new(task).array(TASK_JOBS.min(jobs - start))).await.context("submission")?;
+        client.submit(Submission::new(task).array(TASK_JOBS.min(jobs - start))).await.context("submission failed")?;
     }
     Ok(())
 }
@@ -188,7 +188,7 @@ async fn cpu_us(common: &Common, client: &Client) -> Result<u64> {
 /// Waits for all tasks; the first error ends the run.
 async fn all(tasks: &mut JoinSet<Result<()>>) -> Result<()> {
     while let Some(task) = tasks.join_next().await {
-        task.context("a pilot")??;
+        task.context("a pilot failed")??;
     }
     Ok(())
 }
@@ -204,13 +204,13 @@ async fn cycles_on(common: &Common, args: &Panda, target: &Target) -> Result<boo
     let addresses = if args.panda_addresses.is_empty() { own } else { args.panda_addresses.clone() };
     ensure!(
         addresses.iter().all(|f| !f.is_empty()) && !addresses.is_empty(),
-        "--fronts must name the PanDA ports of the cluster"
+        "--fronts must specify the PanDA ports of the cluster"
     );
     let queue = Queue { lease_ttl_ms: 3 * 3_600_000, heartbeat_ms: 30 * 60_000, ..Queue::default() };
     let [cycles, running, empty] =
         ["panda-cycles", "panda-running", "panda-empty"].map(|name| target.namespace.name(name));
     for name in [&cycles, &running, &empty] {
-        client.put_object(kind::QUEUE, name, &queue, None).await.context("queue")?;
+        client.put_object(kind::QUEUE, name, &queue, None).await.context("cannot configure the queue")?;
     }
     let bench = Arc::new(Bench {
         addresses,

@@ -51,7 +51,7 @@ pub fn workload(common: &Common, trace: Option<&Path>, jobs: Option<u32>) -> Res
     };
     let swf::Trace { mut workload, broken } = swf::read_file(path)?;
     if broken.lines > 0 {
-        eprintln!("{} broken lines were skipped:", broken.lines);
+        eprintln!("{} invalid lines were skipped:", broken.lines);
         broken.first.iter().for_each(|line| eprintln!("  {line}"));
     }
     if let Some(jobs) = jobs {

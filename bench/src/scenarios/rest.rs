@@ -49,5 +49,5 @@ async fn cores(target: &Target, args: &Rest) -> Result<f64> {
             return Ok(cores);
         }
     }
-    bail!("replicas still move after {PERIODS_MAX} periods: choose a longer --period")
+    bail!("replicas are still moving after {PERIODS_MAX} periods: choose a longer --period")
 }

@@ -116,14 +116,14 @@ impl JobRecord {
     fn check_identity(&self, job: u64, owner: Option<&Owner>, verdict: &mut Verdict) {
         let Some(&Owner { submission, task, index, .. }) = owner else {
             let ns = self.leases.first().map(|lease| lease.answered_ns).or(self.found.first().map(|found| found.ns));
-            verdict.broke(Rule::Phantom, ns.unwrap_or(0), format!("nobody submitted job {job}"));
+            verdict.broke(Rule::Phantom, ns.unwrap_or(0), format!("job {job} exists but was never submitted"));
             return;
         };
         for Lease { given, answered_ns, .. } in &self.leases {
             if (given.submission, given.task, given.index) != (submission, task, index) {
                 let text = format!(
-                    "job {job} is number {index} of task {task}, submission {submission}; its lease says number {} of task \
-                     {}, submission {}",
+                    "job {job} has index {index} in task {task} (submission {submission}), but its lease has index {} \
+                     in task {} (submission {})",
                     given.index, given.task, given.submission
                 );
                 verdict.broke(Rule::WrongJob, *answered_ns, text);
@@ -144,7 +144,7 @@ impl JobRecord {
                     verdict.broke(Rule::AttemptReused, lease.answered_ns, text);
                 } else if earlier.attempt.number > lease.attempt.number && earlier.answered_ns < lease.asked_ns {
                     // Replies may overtake each other, but a request sent after a reply was read is later for sure.
-                    let text = format!("the attempts of job {job} fell: {earlier}; {lease}");
+                    let text = format!("the attempt number of job {job} decreased: {earlier}; {lease}");
                     verdict.broke(Rule::AttemptFell, lease.answered_ns, text);
                 }
             }
@@ -162,7 +162,8 @@ impl JobRecord {
                 if !reports.any(|report| report.ns < lease.answered_ns) {
                     let sent_s = seconds(*sent_ns);
                     let text =
-                        format!("job {job}: a heartbeat sent at {sent_s:.3} s kept {kept}, yet it became {lease}");
+                        format!("job {job}: a heartbeat sent at {sent_s:.3} s renewed {kept}, but the job was leased \
+                             again: {lease}");
                     verdict.broke(Rule::LeaseBroken, lease.answered_ns, text);
                 }
             }
@@ -192,14 +193,15 @@ impl JobRecord {
         if let Some(first) = successes.next() {
             verdict.successes += 1;
             for second in successes {
-                let text = format!("job {job} succeeded as {} and as {}", first.attempt, second.attempt);
+                let text = format!("job {job} succeeded twice: in {} and in {}", first.attempt, second.attempt);
                 verdict.broke(Rule::Doubled, second.ns, text);
             }
         }
         for Report { attempt, outcome, ns } in &self.accepted {
             let sent_ns = self.reports.iter().find(|report| report.attempt == *attempt).map(|report| report.ns);
             for lease in self.leases.iter().filter(|lease| lease.attempt.number > attempt.number) {
-                let text = format!("job {job}: {outcome:?} of {attempt} was accepted, yet the job became {lease}");
+                let text = format!("job {job}: the result {outcome:?} of {attempt} was accepted, but the job was leased again: \
+                     {lease}");
                 if sent_ns.is_some_and(|sent_ns| lease.answered_ns < sent_ns) {
                     verdict.broke(Rule::StaleAccepted, *ns, text);
                 } else if *outcome == Outcome::Finished {
@@ -218,14 +220,14 @@ impl JobRecord {
             verdict.broke(Rule::Doubled, *ns, format!("job {job} is listed {} times", self.found.len()));
         }
         if state != "finished" {
-            verdict.broke(Rule::NotEnded, *ns, format!("job {job} is {state}, {end}"));
+            verdict.broke(Rule::NotEnded, *ns, format!("job {job} is {state} instead of finished ({end})"));
             return;
         }
         let success = |report: &&Report| report.outcome == Outcome::Finished;
         let is_end = |attempt: &Attempt| attempt == end || end.session == 0 && attempt.number == end.number;
         match self.accepted.iter().find(success) {
             Some(Report { attempt, .. }) if !is_end(attempt) => {
-                let text = format!("job {job} ended by {end}, but {attempt} was acknowledged");
+                let text = format!("job {job} was finished by {end}, but the acknowledged result came from {attempt}");
                 verdict.broke(Rule::ForeignEnd, *ns, text);
             }
             Some(_) => {}
@@ -233,12 +235,12 @@ impl JobRecord {
                 verdict.successes_unseen += 1;
             }
             None => {
-                let text = format!("job {job} ended by {end}, which reported no success");
+                let text = format!("job {job} was finished by {end}, which never reported success");
                 verdict.broke(Rule::ForeignEnd, *ns, text);
             }
         }
         if let Some(later) = self.leases.iter().find(|lease| lease.attempt.number > end.number) {
-            verdict.broke(Rule::StaleAccepted, *ns, format!("job {job} ended by {end}, yet it became {later}"));
+            verdict.broke(Rule::StaleAccepted, *ns, format!("job {job} was finished by {end}, but was leased again: {later}"));
         }
     }
 }

@@ -58,7 +58,7 @@ impl SubmissionRecord {
             verdict.broke(
                 Rule::SubmissionDoubled,
                 self.found[1].ns,
-                format!("submission {id} created tasks {tasks:?}"),
+                format!("submission {id} created more than one task: {tasks:?}"),
             );
         }
         if let Some(found) = self.found.first() {
@@ -69,10 +69,10 @@ impl SubmissionRecord {
             }
             if found.jobs != self.jobs {
                 let text =
-                    format!("submission {id} asked for {} jobs, task {} has {}", self.jobs, found.task, found.jobs);
+                    format!("submission {id} requested {} jobs, but task {} has {}", self.jobs, found.task, found.jobs);
                 verdict.broke(Rule::WrongJob, found.ns, text);
             } else if found.finished != found.jobs {
-                let text = format!("task {} counts {} of {} jobs as finished", found.task, found.finished, found.jobs);
+                let text = format!("task {} reports {} of {} jobs as finished", found.task, found.finished, found.jobs);
                 verdict.broke(Rule::NotEnded, found.ns, text);
             }
         }
@@ -81,23 +81,23 @@ impl SubmissionRecord {
     fn check_replies(&self, id: SubmissionId, verdict: &mut Verdict) {
         let Some(first) = self.replies.first() else { return };
         if first.jobs != self.jobs {
-            let text = format!("submission {id} asked for {} jobs, {} were acknowledged", self.jobs, first.jobs);
+            let text = format!("submission {id} requested {} jobs, but {} were acknowledged", self.jobs, first.jobs);
             verdict.broke(Rule::WrongJob, first.ns, text);
         }
         for reply in &self.replies[1..] {
             if (reply.task, reply.first, reply.jobs) != (first.task, first.first, first.jobs) {
-                let text = format!("submission {id} was answered with task {} and task {}", first.task, reply.task);
+                let text = format!("submission {id} got conflicting replies: task {} and task {}", first.task, reply.task);
                 verdict.broke(Rule::SubmissionDoubled, reply.ns, text);
             }
         }
         let mut new = self.replies.iter().filter(|reply| reply.new).skip(1);
         if let Some(second) = new.next() {
-            let text = format!("submission {id} was answered twice as new");
+            let text = format!("submission {id} was acknowledged as a new submission twice");
             verdict.broke(Rule::SubmissionDoubled, second.ns, text);
         }
         match self.found.first() {
             Some(found) if (found.task, found.first) != (first.task, first.first) => {
-                let text = format!("submission {id} was answered with task {}, found as {}", first.task, found.task);
+                let text = format!("submission {id} was acknowledged as task {}, but is listed as task {}", first.task, found.task);
                 verdict.broke(Rule::SubmissionDoubled, found.ns, text);
             }
             Some(_) => {}

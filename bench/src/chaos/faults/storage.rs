@@ -80,7 +80,7 @@ fn tables(data: &Path) -> Result<Vec<PathBuf>> {
 pub(super) async fn go_back(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     let unmounted: Vec<u32> =
         site.members().into_iter().filter(|node| site.disk.as_ref().is_none_or(|disk| disk.node != *node)).collect();
-    let node = *unmounted.choose(rng).context("there is no node")?;
+    let node = *unmounted.choose(rng).context("the cluster has no nodes")?;
     let (data, copy) = (site.cluster.data(node), site.cluster.folder().join("older"));
     site.begin(FaultKind::StaleDisk, format!("node {node}"));
     site.cluster.stop_node(node).await?;

@@ -60,7 +60,7 @@ pub(super) async fn error(site: &mut Site, rng: &mut StdRng) -> Result<()> {
             println!("           node {node} did not sync within {END_MAX:?}, so nothing was tested")
         }
         None => site.problem(format!(
-            "node {node} still runs {END_MAX:?} after its disk began to fail ({failed} failed syncs)"
+            "node {node} is still running {END_MAX:?} after its disk began to fail ({failed} failed syncs)"
         )),
     }
     site.pass(down).await

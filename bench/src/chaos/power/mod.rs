@@ -31,7 +31,7 @@ impl Power {
         fs::write(&source, include_str!("record.c"))?;
         let compiled =
             std::process::Command::new("cc").args(["-shared", "-fPIC", "-O", "-o"]).args([&library, &source]).output();
-        let compiled = compiled.context("power losses need a C compiler, cc")?;
+        let compiled = compiled.context("simulating a power loss requires a C compiler (cc)")?;
         ensure!(compiled.status.success(), "cc failed: {}", String::from_utf8_lossy(&compiled.stderr));
         Ok(Power { library, ignored })
     }

@@ -38,7 +38,7 @@ pub fn measure(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
 
 /// `None`: the module is not installed.
 async fn figures(module: &str, folder: &Path, shards: u16, calls: u32) -> Result<Option<[f64; 4]>> {
-    if !has_module(module, &format!("`python3` lacks the package {module}")).await {
+    if !has_module(module, &format!("the Python package {module} is not installed")).await {
         return Ok(None);
     }
     let site =
@@ -50,5 +50,5 @@ async fn figures(module: &str, folder: &Path, shards: u16, calls: u32) -> Result
         site.stop().await?;
     }
     let last = printed.lines().last().unwrap_or_default();
-    serde_json::from_str(last).map(Some).with_context(|| format!("no figures in {printed:?}"))
+    serde_json::from_str(last).map(Some).with_context(|| format!("cannot find the measurements in the output {printed:?}"))
 }

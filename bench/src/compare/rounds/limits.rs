@@ -144,7 +144,7 @@ impl Log {
             .truncate(true)
             .custom_flags(nix::libc::O_DIRECT)
             .open(path)
-            .context("a file for direct writes")?;
+            .context("cannot open a file for direct I/O")?;
         let mut log = Log { file, buffer: vec![1; bytes.next_multiple_of(BLOCK) + BLOCK], at: 0 };
         (0..u64::from(STEPS).min(FILE_BYTES_MAX.div_ceil(bytes as u64))).try_for_each(|_| log.append())?;
         Ok(Log { at: 0, ..log })

@@ -74,7 +74,7 @@ pub fn operator_command(cluster: &LocalCluster) -> Result<Command> {
 
 /// A program in the same folder as this one.
 pub fn program(name: &str) -> Result<PathBuf> {
-    let path = std::env::current_exe().context("own path")?.with_file_name(name);
+    let path = std::env::current_exe().context("cannot find the path of moso-bench")?.with_file_name(name);
     ensure!(path.exists(), "{} is missing: build it first", path.display());
     Ok(path)
 }
@@ -82,7 +82,7 @@ pub fn program(name: &str) -> Result<PathBuf> {
 /// Runs a command, which must succeed, and returns its run time in seconds.
 pub async fn timed(command: &mut Command) -> Result<f64> {
     let started = Instant::now();
-    let done = command.kill_on_drop(true).output().await.context("program")?;
+    let done = command.kill_on_drop(true).output().await.context("cannot run the program")?;
     let said = String::from_utf8_lossy(&done.stderr);
     ensure!(done.status.success(), "{:?}: {}: {said}", command.as_std().get_program(), done.status);
     Ok(started.elapsed().as_secs_f64())

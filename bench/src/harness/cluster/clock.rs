@@ -83,7 +83,7 @@ impl Drop for Clocks {
 pub async fn working_faketime(timeout: Duration) -> Result<PathBuf, String> {
     let library = faketime()?;
     let start = async {
-        let folder = tempfile::tempdir().context("temporary folder")?;
+        let folder = tempfile::tempdir().context("cannot create a temporary directory")?;
         let clocks = Arc::new(Clocks::new(library.clone(), folder.path(), 1)?);
         let options = LocalOptions {
             nodes: 1,
@@ -103,7 +103,7 @@ pub async fn working_faketime(timeout: Duration) -> Result<PathBuf, String> {
 
 fn faketime() -> Result<PathBuf, String> {
     if let Some(named) = std::env::var_os(FAKETIME_ENV).map(PathBuf::from) {
-        let missing = || format!("{FAKETIME_ENV} names {}, which is not a file", named.display());
+        let missing = || format!("{FAKETIME_ENV} is set to {}, which is not a file", named.display());
         return if named.is_file() { Ok(named) } else { Err(missing()) };
     }
     let found = FAKETIME_FOLDERS.iter().flat_map(|folder| expand(folder)).map(|folder| folder.join(FAKETIME_LIBRARY));

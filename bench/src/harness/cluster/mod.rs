@@ -30,7 +30,7 @@ const CLEANUP_RETRIES: Duration = Duration::from_secs(15);
 
 /// Ctrl-C and SIGTERM end the command with an error.
 pub async fn until_interrupted<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
-    let mut terminate = signal(SignalKind::terminate()).context("signal")?;
+    let mut terminate = signal(SignalKind::terminate()).context("cannot install a signal handler")?;
     tokio::select! {
         done = command => done,
         signal = tokio::signal::ctrl_c() => Err(signal.map_or_else(Into::into, |()| anyhow!("interrupted"))),
@@ -100,7 +100,7 @@ impl Target {
     }
 
     pub async fn start(common: &Common, options: LocalOptions) -> Result<Target> {
-        let cluster = LocalCluster::start(options).await.context("local cluster")?;
+        let cluster = LocalCluster::start(options).await.context("cannot start the local cluster")?;
         let (addresses, options) = (cluster.addrs(), cluster.client_options(client_options(common)));
         // `--data` may name the directory of a cluster that has real work.
         let namespace = if cluster.is_new() { Namespace::default() } else { Namespace::random() };
@@ -108,7 +108,7 @@ impl Target {
     }
 
     pub async fn local(&self) -> Result<MutexGuard<'_, LocalCluster>> {
-        Ok(self.own.as_ref().context("the cluster was not started here")?.lock().await)
+        Ok(self.own.as_ref().context("the cluster was not started by moso-bench")?.lock().await)
     }
 
     /// A new client. If the cluster was started here, it has only the rights of `access`.
@@ -146,7 +146,7 @@ impl Target {
     pub async fn client(&self) -> Result<Client> {
         let addresses = self.addresses.iter().cloned();
         let client = Client::connect_with(addresses, self.options.clone()).await;
-        client.context("cluster")
+        client.context("cannot reach the cluster")
     }
 
     pub fn addresses(&self) -> &[String] {
@@ -193,7 +193,7 @@ impl Target {
             .as_ref()
             .context("nodes can only be killed in a cluster started by moso-bench, not with --connect")?;
         let mut cluster = own.lock().await;
-        nodes.iter().try_for_each(|&node| cluster.kill(node)).context("local cluster")?;
+        nodes.iter().try_for_each(|&node| cluster.kill(node)).context("cannot kill a node")?;
         self.kills.add(nodes.len() as u64);
         Ok(())
     }
@@ -209,7 +209,7 @@ impl Target {
                 cluster.start_node(node)?;
             }
         }
-        cluster.wait_ready().await.context("local cluster")
+        cluster.wait_ready().await.context("the local cluster did not become ready")
     }
 
     /// Removes what the run has added to a cluster that existed before.
@@ -229,14 +229,14 @@ impl Target {
         };
         if keep {
             println!("the cluster keeps running at {}; press Ctrl-C to stop it", self.addresses.join(","));
-            tokio::signal::ctrl_c().await.context("signal")?;
+            tokio::signal::ctrl_c().await.context("cannot install a signal handler")?;
         }
-        own.into_inner().stop().await.context("local cluster")
+        own.into_inner().stop().await.context("cannot stop the local cluster")
     }
 }
 
 pub async fn shard_table(client: &Client) -> Result<(ShardTable, u64)> {
-    let object = client.get_object(kind::SHARDS, "table").await.context("shard table")?;
+    let object = client.get_object(kind::SHARDS, "table").await.context("cannot read the shard table")?;
     Ok((serde_json::from_str(&object.json)?, object.version))
 }
 
@@ -276,7 +276,7 @@ pub async fn await_steps(client: &Client, wait: Duration) -> Result<()> {
             {
                 sleep(Duration::from_millis(100)).await
             }
-            found => return found.map(drop).context("tasks with steps"),
+            found => return found.map(drop).context("tasks with steps are not available"),
         }
     }
 }

@@ -121,7 +121,7 @@ struct Holder {
 /// Leases and holds jobs until the run stops.
 pub async fn hold(run: Arc<Run>, index: usize, plan: Plan) -> Result<()> {
     let options = SessionOptions { worker: format!("bench-{index}"), node: Some(NodeRef::Index(index)) };
-    let mut session = run.client.session(options).await.context("session")?;
+    let mut session = run.client.session(options).await.context("cannot open a session")?;
     let mut holder = Holder {
         beat_interval_us: plan.heartbeat_us.max(1),
         account: Account::new(run.clone()),

@@ -46,7 +46,7 @@ pub trait Work: Send {
 
     /// An error that a new stream is unlikely to fix. `Ok` tries one anyway.
     fn on_error(&mut self, error: Error) -> Result<()> {
-        Err(error).context("worker session")
+        Err(error).context("worker session failed")
     }
 
     /// Ends a wait early. The future must be cancel-safe.
@@ -172,7 +172,7 @@ async fn reconnect<W: Work>(
                 work.on_reconnected();
                 return Ok(true);
             }
-            Err(error) if error.is_retryable() => tracing::debug!(%error, "no new stream"),
+            Err(error) if error.is_retryable() => tracing::debug!(%error, "cannot reconnect"),
             Err(error) => work.on_error(error)?,
         }
         tokio::select! {

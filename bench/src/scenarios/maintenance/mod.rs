@@ -42,9 +42,9 @@ const LOST: u32 = 3;
 /// `true`: no request failed, no running job was interrupted, and the restored cluster holds every job.
 pub async fn run(common: &Common, args: &Maintenance) -> Result<bool> {
     let options = common.hardened(common.own_cluster("upkeep")?);
-    ensure!(options.nodes >= 3, "upkeep replaces a node, which takes --nodes 3 or more");
+    ensure!(options.nodes >= 3, "`upkeep` replaces a node, so it requires --nodes 3 or more");
     // Removed when this call ends or is dropped.
-    let temporary = tempfile::Builder::new().prefix("moso-upkeep-").tempdir().context("temporary folder")?;
+    let temporary = tempfile::Builder::new().prefix("moso-upkeep-").tempdir().context("cannot create a temporary directory")?;
     let folder = common.data.as_deref().unwrap_or(temporary.path());
     let report = measure(common, args, folder, options).await?;
     print!("{}", report.text());
@@ -61,13 +61,13 @@ async fn measure(common: &Common, args: &Maintenance, folder: &Path, options: Lo
         ready_timeout: STEP_MAX,
         ..options.clone()
     };
-    let mut cluster = LocalCluster::start(options("upkeep")).await.context("local cluster")?;
+    let mut cluster = LocalCluster::start(options("upkeep")).await.context("cannot start the local cluster")?;
     println!("upkeep: {} jobs of {} bytes on {nodes} local nodes, {shards} shards", args.jobs, args.body);
     let mut report = Report { jobs: args.jobs, body_bytes: args.body, nodes, shards, ..Report::default() };
     let client = Access::submitter(&cluster)?.client().await?;
     let operator = operator(&cluster).await?;
     let paused = Queue { state: QueueState::Paused, ..Queue::default() };
-    operator.put_object(kind::QUEUE, QUEUE, &paused, None).await.context("queue")?;
+    operator.put_object(kind::QUEUE, QUEUE, &paused, None).await.context("cannot configure the queue")?;
     fill(&client, args, common.seed, &mut report).await?;
 
     let mut bystanders = Bystanders::start(&cluster, &operator, true).await?;
@@ -89,14 +89,14 @@ async fn measure(common: &Common, args: &Maintenance, folder: &Path, options: Lo
     report.interrupted = bystanders.interruptions().len() as u64;
     report.backup_bytes = bytes_in(&backup);
     drop((client, bystanders));
-    cluster.stop().await.context("local cluster")?;
+    cluster.stop().await.context("cannot stop the local cluster")?;
     restore(options("restored"), &backup, common, &mut report).await?;
     Ok(report)
 }
 
 async fn operator(cluster: &LocalCluster) -> Result<Client> {
     let options = ClientOptions { retry_budget: STEP_MAX, author: "upkeep".into(), ..ClientOptions::default() };
-    Client::connect_with(cluster.addrs(), cluster.client_options(options)).await.context("cluster")
+    Client::connect_with(cluster.addrs(), cluster.client_options(options)).await.context("cannot reach the cluster")
 }
 
 /// Submits jobs that wait in a paused queue.
@@ -165,9 +165,9 @@ async fn restore(options: LocalOptions, backup: &Path, common: &Common, report: 
         report.restore_s.push(timed(&mut command).await?);
     }
     let started = Instant::now();
-    cluster.start_nodes().await.context("restored cluster")?;
+    cluster.start_nodes().await.context("cannot start the restored cluster")?;
     report.start_s = started.elapsed().as_secs_f64();
-    let client = operator(&cluster).await.context("restored cluster")?;
+    let client = operator(&cluster).await.context("cannot connect to the restored cluster")?;
     let waited = Instant::now();
     loop {
         let queues = client.cluster().await?.queues;
@@ -177,5 +177,5 @@ async fn restore(options: LocalOptions, backup: &Path, common: &Common, report: 
         }
         tokio::time::sleep(POLL).await;
     }
-    cluster.stop().await.context("restored cluster")
+    cluster.stop().await.context("cannot stop the restored cluster")
 }

@@ -70,7 +70,7 @@ impl Traffic {
     /// `rate`: requests per second.
     pub async fn start(cluster: &LocalCluster, operator: &Client, rate: f64, phase: &str) -> Result<Traffic> {
         let (client, site) = (Access::submitter(cluster)?.client().await?, Access::worker(cluster)?);
-        operator.put_object(kind::QUEUE, QUEUE, &Queue::default(), None).await.context("queue")?;
+        operator.put_object(kind::QUEUE, QUEUE, &Queue::default(), None).await.context("cannot configure the queue")?;
         let mut traffic = Traffic {
             phase: Arc::new(Mutex::new(Phase::new(phase))),
             stop: Arc::default(),
@@ -107,11 +107,11 @@ impl Traffic {
     pub async fn stop(self) -> Result<()> {
         self.stop.store(true, Relaxed);
         for user in self.users {
-            user.await.context("a user")?;
+            user.await.context("a simulated user failed")?;
         }
         for (handle, worker) in self.workers {
             handle.drain();
-            worker.await.context("a worker")?.context("a worker")?;
+            worker.await.context("a worker failed")?.context("a worker failed")?;
         }
         Ok(())
     }

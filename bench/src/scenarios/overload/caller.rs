@@ -83,9 +83,9 @@ impl Drop for Caller {
 impl Caller {
     /// `from`: an address of this machine. `window`: bytes of a reply that the connection accepts.
     pub async fn open(node: SocketAddr, from: IpAddr, window: u32) -> Result<Caller> {
-        let socket = TcpSocket::new_v4().context("socket")?;
-        socket.bind(SocketAddr::new(from, 0)).context("source address")?;
-        let stream = tokio::time::timeout(CONNECT, socket.connect(node)).await.context("connecting")??;
+        let socket = TcpSocket::new_v4().context("cannot create a socket")?;
+        socket.bind(SocketAddr::new(from, 0)).context("cannot bind the source address")?;
+        let stream = tokio::time::timeout(CONNECT, socket.connect(node)).await.context("connection timed out")??;
         stream.set_nodelay(true)?;
         let mut client = h2::client::Builder::new();
         client.initial_window_size(window).max_send_buffer_size(64 << 10);

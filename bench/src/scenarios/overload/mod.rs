@@ -70,14 +70,14 @@ pub async fn run(common: &Common, args: &Overload) -> Result<bool> {
 
 /// Each connection needs a file descriptor.
 fn descriptors(connections: usize) -> Result<()> {
-    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("limit of open files")?;
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("cannot read the limit on open files")?;
     let need = connections as u64 + 1_000;
     ensure!(
         hard >= need,
         "{connections} connections need {need} open files, but the limit is {hard}: raise it with ulimit -n"
     );
     if soft < need {
-        setrlimit(Resource::RLIMIT_NOFILE, hard, hard).context("limit of open files")?;
+        setrlimit(Resource::RLIMIT_NOFILE, hard, hard).context("cannot raise the limit on open files")?;
     }
     Ok(())
 }
@@ -123,7 +123,7 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
     while began.elapsed() < Duration::from_secs(args.seconds) {
         tokio::time::sleep(POLL).await;
         report.open_peak = report.open_peak.max(Arc::strong_count(&tally.open) as u64 - 1);
-        stage.cluster.check().context("a node ended under the load")?;
+        stage.cluster.check().context("a node exited under load")?;
         run.check()?;
     }
     report.seconds = began.elapsed().as_secs_f64();
@@ -142,25 +142,25 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
     report.streams_broken = run.reconnects.get();
     report.memory = nodes::memory(&stage.cluster).await?;
     report.refused = nodes::refused(&stage.cluster).await?;
-    stage.cluster.check().context("a node ended after the load")?;
+    stage.cluster.check().context("a node exited after the load stopped")?;
     report.judge(args.recover.as_secs_f64());
-    stage.cluster.stop().await.context("local cluster")?;
+    stage.cluster.stop().await.context("cannot stop the local cluster")?;
     Ok(report)
 }
 
 impl Stage {
     async fn open(common: &Common, args: &Overload) -> Result<Stage> {
-        let cluster = LocalCluster::start(common.dedicated_cluster("overload")?).await.context("local cluster")?;
-        let client = Client::connect_with(cluster.addrs(), client_options(common)).await.context("cluster")?;
+        let cluster = LocalCluster::start(common.dedicated_cluster("overload")?).await.context("cannot start the local cluster")?;
+        let client = Client::connect_with(cluster.addrs(), client_options(common)).await.context("cannot reach the cluster")?;
         let lease_ms = args.lease.as_millis() as u32;
         let held = Queue { lease_ttl_ms: lease_ms, heartbeat_ms: lease_ms / 4, ..Queue::default() };
-        client.put_object(kind::QUEUE, HELD_QUEUE, &held, None).await.context("queue")?;
-        client.put_object(kind::QUEUE, FLOOD_QUEUE, &Queue::default(), None).await.context("queue")?;
+        client.put_object(kind::QUEUE, HELD_QUEUE, &held, None).await.context("cannot configure the queue")?;
+        client.put_object(kind::QUEUE, FLOOD_QUEUE, &Queue::default(), None).await.context("cannot configure the queue")?;
         let nodes = cluster.addrs().iter().map(|address| address.parse()).collect::<Result<_, _>>()?;
         let threads = Builder::new_multi_thread().worker_threads(common.threads.max(1)).enable_all().build();
-        let open_shards = client.status().await.context("cluster")?.open_shards;
+        let open_shards = client.status().await.context("cannot reach the cluster")?.open_shards;
         let requests = Requests::new(FLOOD_QUEUE, args.batch, args.body, open_shards);
-        Ok(Stage { cluster, client, nodes, requests, crowd: Some(threads.context("tokio")?) })
+        Ok(Stage { cluster, client, nodes, requests, crowd: Some(threads.context("cannot start the async runtime")?) })
     }
 
     /// Starts workers that hold the jobs until `release`. Each reports one with every heartbeat.
@@ -173,7 +173,7 @@ impl Stage {
     ) -> Result<()> {
         let bodies = Bodies::new(common.seed, MARK_BYTES);
         let load = Load::new(vec![HELD_QUEUE.to_owned()], args.held, HELD_BATCH, bodies);
-        submit_all(run.clone(), load).await.context("jobs to hold")?;
+        submit_all(run.clone(), load).await.context("cannot submit the long-running jobs")?;
         let heartbeat_us = (args.lease / 10).as_micros() as u64;
         let each = args.held.div_ceil(args.workers);
         let wanted = Arc::new(AtomicI64::new(args.held.into()));
@@ -220,8 +220,8 @@ impl Stage {
     }
 
     async fn stop(&self, crowd: Crowd) -> Result<()> {
-        let runtime = self.crowd.as_ref().context("the crowd's threads have ended")?;
-        runtime.spawn(crowd.stop()).await.context("the crowd")
+        let runtime = self.crowd.as_ref().context("the load generator's threads have exited")?;
+        runtime.spawn(crowd.stop()).await.context("the load generator failed")
     }
 
     /// Submissions carried per second when submitters wait for their replies.

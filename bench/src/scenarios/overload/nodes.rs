@@ -26,7 +26,7 @@ pub async fn memory(cluster: &LocalCluster) -> Result<Vec<Memory>> {
     let mut all = Vec::new();
     for (address, node) in cluster.http_addrs().iter().zip(1..) {
         let metrics = Metrics::read(address).await?;
-        let pid = cluster.pid(node).with_context(|| format!("node {node} has ended"))?;
+        let pid = cluster.pid(node).with_context(|| format!("node {node} has exited"))?;
         let limit = metrics.get("moso_memory_limit_bytes") + metrics.get("moso_job_bytes");
         let mib = |bytes: f64| (bytes / f64::from(1 << 20)) as u64;
         all.push(Memory { node, peak_mib: status_kib(pid, "VmHWM:") >> 10, limit_mib: mib(limit) });

@@ -82,20 +82,20 @@ impl Costs {
     /// The costs in a file; those that it does not name keep their defaults.
     pub fn read(path: &Path) -> Result<Costs> {
         let text = std::fs::read_to_string(path).with_context(|| format!("{} cannot be read", path.display()))?;
-        Costs::parse(&text).with_context(|| format!("costs in {}", path.display()))
+        Costs::parse(&text).with_context(|| format!("invalid costs file {}", path.display()))
     }
 
     fn parse(text: &str) -> Result<Costs> {
-        const FORM: &str = "a costs file is a JSON object of numbers, named as the `costs` in a report that \
-                            `moso-bench scale --json FILE` writes";
+        const FORM: &str = "a costs file must be a JSON object of numbers, with the same keys as `costs` in the report from \
+             `moso-bench scale --json FILE`";
         let value: serde_json::Value = serde_json::from_str(text).context(FORM)?;
         // Serde would take an array as well, in the order of the fields.
         ensure!(value.is_object(), FORM);
         let costs: Costs = serde_json::from_value(value).context(FORM)?;
         for (name, cost) in costs.list() {
-            ensure!(cost >= 0.0 && cost.is_finite(), "{name} = {cost}: a cost is at least 0; its unit is in its name");
+            ensure!(cost >= 0.0 && cost.is_finite(), "{name} = {cost}: a cost must be at least 0");
         }
-        ensure!(costs.sync_us > 0.0, "sync_us = 0: a sync takes time; 1 is as good as none");
+        ensure!(costs.sync_us > 0.0, "sync_us must be greater than 0; use 1 for a negligible sync time");
         Ok(costs)
     }
 }

@@ -47,7 +47,7 @@ pub async fn run(common: &Common, args: &Scale) -> Result<bool> {
         println!("{}", serde_json::to_string_pretty(&measure::costs(common, args).await?)?);
         return Ok(true);
     }
-    ensure!(args.workers >= 1.0, "--workers {}: at least one worker must hold the jobs", args.workers);
+    ensure!(args.workers >= 1.0, "--workers {}: at least one worker is required", args.workers);
     let costs = args.costs.as_deref().map_or_else(|| Ok(Costs::default()), Costs::read)?;
     let report = compute(common, args, costs);
     print!("{}", text(&report));

@@ -37,11 +37,11 @@ pub async fn run(common: &Common, args: &Soak) -> Result<bool> {
     ensure!(args.day.is_none_or(|day| day >= DAY_MIN), "--day must be at least {DAY_MIN:?}");
     ensure!(
         args.minutes * 60.0 >= 3.0 * args.every.as_secs_f64(),
-        "a soak needs at least three intervals to tell whether anything grows: raise --minutes or lower --every"
+        "`soak` needs at least three intervals to detect growth: raise --minutes or lower --every"
     );
     let mut options = common.dedicated_cluster("soak")?;
     let LocalOptions { nodes, shards, .. } = options;
-    let temporary = tempfile::Builder::new().prefix("moso-soak-").tempdir().context("temporary folder")?;
+    let temporary = tempfile::Builder::new().prefix("moso-soak-").tempdir().context("cannot create a temporary directory")?;
     let folder = common.data.as_deref().unwrap_or(temporary.path());
     std::fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
     let folder = folder.canonicalize().with_context(|| folder.display().to_string())?;
@@ -53,10 +53,10 @@ pub async fn run(common: &Common, args: &Soak) -> Result<bool> {
         clocks = Some(made);
     }
     options.data = Some(folder);
-    let mut cluster = LocalCluster::start(options).await.context("local cluster")?;
+    let mut cluster = LocalCluster::start(options).await.context("cannot start the local cluster")?;
     println!("soak: {} on {nodes} local nodes, {shards} shards", args.describe());
     let done = SoakRun::new(common, args, &cluster).await?.run(&mut cluster, clocks.as_deref()).await;
-    let stopped = cluster.stop().await.context("local cluster");
+    let stopped = cluster.stop().await.context("cannot stop the local cluster");
     let report = done?;
     stopped?;
     print!("{}", report.text());
@@ -85,13 +85,13 @@ struct SoakRun<'a> {
 
 impl<'a> SoakRun<'a> {
     async fn new(common: &'a Common, args: &'a Soak, cluster: &LocalCluster) -> Result<Self> {
-        let client = Client::connect_with(cluster.addrs(), client_options(common)).await.context("cluster")?;
+        let client = Client::connect_with(cluster.addrs(), client_options(common)).await.context("cannot reach the cluster")?;
         let queues = queue_names("bench", args.queues);
         let run = Run::new(client, None);
         make_queues(&run, &queues, &Queue::default()).await?;
         if args.day.is_some() {
             let kept = Setting { value: ARCHIVE_DAYS.min };
-            run.client.put_object(kind::SETTING, ARCHIVE_DAYS.name, &kept, None).await.context("archive_days")?;
+            run.client.put_object(kind::SETTING, ARCHIVE_DAYS.name, &kept, None).await.context("cannot set archive_days")?;
         }
         let jobs = job_count(args.rate * args.minutes * 60.0)?;
         let load = Load::new(queues.clone(), jobs, args.batch, Bodies::new(common.seed, args.body));
@@ -119,7 +119,7 @@ impl<'a> SoakRun<'a> {
             let now = Instant::now();
             if let (Some(clocks), Some(day), true) = (clocks, self.args.day, now >= clock) {
                 // Ids with another time are not the client's, and each day opens other shards.
-                self.load.set_shards(run.client.status().await.context("cluster")?.open_shards);
+                self.load.set_shards(run.client.status().await.context("cannot reach the cluster")?.open_shards);
                 self.advance_clocks(clocks, day, started.elapsed())?;
                 clock += CLOCK_STEP;
             }
@@ -134,7 +134,7 @@ impl<'a> SoakRun<'a> {
         report.seconds = started.elapsed().as_secs_f64();
         run.end().await?;
         if !all_ended {
-            report.problems.push(format!("nothing happened for {:?}", self.common.timeout));
+            report.problems.push(format!("no progress for {:?}", self.common.timeout));
         }
         report.balanced(&run.ledger.balance(), self.left().await?);
         Ok(report)
@@ -151,7 +151,7 @@ impl<'a> SoakRun<'a> {
     async fn row(&mut self, seconds: f64, before: &mut Before, folder: &Path) -> Result<Row> {
         let run = &self.run;
         let first = self.meter.nodes() == 0;
-        self.meter.observe(&run.client.cluster().await.context("the nodes' counters")?);
+        self.meter.observe(&run.client.cluster().await.context("cannot read the nodes' counters")?);
         let now = Before { seconds, ended: run.ledger.ended.get(), used: self.meter.used() };
         let jobs = (now.ended - before.ended) as f64;
         let since = now.used.since(before.used);
@@ -182,7 +182,7 @@ impl<'a> SoakRun<'a> {
     async fn left(&self) -> Result<u64> {
         // Nodes report their counts to each other with a delay.
         tokio::time::sleep(self.common.settle).await;
-        let queues = self.run.client.cluster().await.context("the queues")?.queues;
+        let queues = self.run.client.cluster().await.context("cannot list the queues")?.queues;
         Ok(queues.iter().filter(|q| self.queues.contains(&q.queue)).map(|q| q.ready + q.leased).sum())
     }
 }

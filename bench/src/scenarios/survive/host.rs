@@ -42,7 +42,7 @@ impl Host {
     }
 
     pub async fn ask(&mut self, request: Request) -> Result<Counts> {
-        let ended = "a process with workers has ended";
+        let ended = "a worker process has exited";
         self.requests.write_all((serde_json::to_string(&request)? + "\n").as_bytes()).await.context(ended)?;
         Ok(serde_json::from_str(&self.replies.next_line().await?.context(ended)?)?)
     }

@@ -63,7 +63,7 @@ pub async fn run(common: &Common, args: &Survive) -> Result<bool> {
     let mut options = common.hardened(common.own_cluster("bench")?);
     let nodes = options.nodes;
     ensure!(nodes >= 3, "a cluster needs at least 3 nodes to survive the loss of one, but --nodes is {nodes}");
-    ensure!(common.svg.is_none() && common.hdr.is_none(), "survive has no data for --svg or --hdr: use --json");
+    ensure!(common.svg.is_none() && common.hdr.is_none(), "`survive` does not support --svg or --hdr: use --json");
     let cuts = args.faults.iter().any(|fault| matches!(fault, Disruption::Partition | Disruption::Link));
     let links = Arc::new(Links::open(if cuts { nodes } else { 0 }, |_, _| Duration::ZERO).await?);
     (options.hooks, options.binary, options.ready_timeout) = (links.clone(), args.upgrade_from.clone(), common.timeout);
@@ -73,7 +73,7 @@ pub async fn run(common: &Common, args: &Survive) -> Result<bool> {
         let is_harmless = args.faults == [Disruption::Kill] && args.upgrade_from.is_none();
         ensure!(
             cluster.is_new() || is_harmless,
-            "--data holds a cluster that these faults could harm: use an empty directory"
+            "--data contains a cluster that these faults could damage: use an empty directory"
         );
         operator.put_object(kind::QUEUE, &queue, &Queue::default(), None).await?;
         let workers = Workers::start(args, Access::worker(&cluster)?, &queue).await?;

@@ -66,7 +66,7 @@ impl Caller {
 
     async fn call(&mut self, method: Method, path: &str, body: Vec<u8>) -> Result<Value> {
         let reply = self.panda.call(method, &format!("/api/v1/task/{path}"), body).await?;
-        let mut reply: Value = serde_json::from_slice(&reply).context("a reply that is not JSON")?;
+        let mut reply: Value = serde_json::from_slice(&reply).context("the reply is not valid JSON")?;
         ensure!(reply["success"] == true, "{path}: {}", reply["message"]);
         Ok(reply["data"].take())
     }
@@ -78,12 +78,12 @@ impl Caller {
         let task = json!({"taskName": format!("{name}/"), "uniqueTaskName": true, "userName": user, "site": QUEUE,
             "pfnList": files(n), "nFilesPerJob": 2, "jobParameters": [{"type": "constant", "value": "-i ${IN}"}, output]});
         let id = self.call(Method::POST, "submit", json!({ "task_parameters": task }).to_string().into()).await?;
-        id.as_u64().context("a task without id")
+        id.as_u64().context("the reply has no task ID")
     }
 
     /// A task as `moso submit --input --notify` submits it.
     pub async fn submit_own(&mut self, user: &str, n: u64) -> Result<u64> {
-        let list = self.client.put_file(files(n).join("\n").into()).await.context("list of files")?;
+        let list = self.client.put_file(files(n).join("\n").into()).await.context("cannot upload the file list")?;
         let (body_type, body) = (Command::BODY_TYPE.into(), Command::new(["true"]).encode());
         let spec = TaskSpec { queue: QUEUE.into(), owner: user.into(), body_type, body, ..TaskSpec::default() };
         let work = SubmitRequest { task: Some(spec), array: FILES / 2, ..SubmitRequest::default() };
@@ -93,14 +93,14 @@ impl Caller {
             notify: vec![self.hook.clone()],
             ..TaskSubmission::default()
         };
-        Ok(self.client.submit_task(task).await.context("submission")?.task_id)
+        Ok(self.client.submit_task(task).await.context("submission failed")?.task_id)
     }
 
     pub async fn kill(&mut self, tasks: Vec<u64>) -> Result<()> {
         for tasks in tasks.chunks(1_000) {
             let selector = Some(Selector { tasks: tasks.to_vec(), ..Selector::default() });
             let kill = ActRequest { selector, action: Some(Action::Kill(Kill::default())), ..ActRequest::default() };
-            self.client.act(kill).await.context("kill")?;
+            self.client.act(kill).await.context("cannot kill the task")?;
         }
         Ok(())
     }
@@ -118,7 +118,7 @@ impl Caller {
             }
             _ => (json!(self.client.newest_tasks(Selector::default(), PAGE).await?.0.len()), json!(PAGE)),
         };
-        ensure!(found == expected, "{} gave {found} instead of {expected}", call.name());
+        ensure!(found == expected, "{} returned {found} instead of {expected}", call.name());
         Ok(())
     }
 }

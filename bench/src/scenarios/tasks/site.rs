@@ -39,7 +39,7 @@ pub struct Site<'a> {
 
 async fn put_queue(client: &Client, reason: &str) -> Result<u64> {
     let queue = Queue { reason: reason.to_owned(), ..Queue::default() };
-    Ok(client.put_object(kind::QUEUE, QUEUE, &queue, None).await.context("queue")?.version)
+    Ok(client.put_object(kind::QUEUE, QUEUE, &queue, None).await.context("cannot configure the queue")?.version)
 }
 
 impl<'a> Site<'a> {
@@ -128,7 +128,7 @@ impl<'a> Site<'a> {
     pub async fn await_hook(&self) -> Result<()> {
         let (mut told, mut since) = (self.told(), Instant::now());
         while told < self.hooked() {
-            ensure!(since.elapsed() < self.timeout, "only {told} ends were reported");
+            ensure!(since.elapsed() < self.timeout, "only {told} notifications of ended tasks were received");
             tokio::time::sleep(Duration::from_millis(100)).await;
             if self.told() > told {
                 (told, since) = (self.told(), Instant::now());
