@@ -152,7 +152,7 @@ impl LocalCluster {
                 let temporary = tempfile::Builder::new()
                     .prefix("moso-")
                     .tempdir()
-                    .map_err(LocalError::io("cannot create a temporary folder"))?;
+                    .map_err(LocalError::io("cannot create a temporary directory"))?;
                 (temporary.path().to_owned(), Some(temporary))
             }
         };
@@ -434,16 +434,16 @@ impl LocalCluster {
 fn new_record(options: &LocalOptions, ports: &mut Ports) -> Result<Record, LocalError> {
     let replicas = options.replicas.unwrap_or(if options.nodes < 3 { 1 } else { 3 });
     if options.nodes == 0 || options.nodes > 99 {
-        return Err(LocalError::Options("a local cluster has 1 to 99 nodes".into()));
+        return Err(LocalError::Options("a local cluster must have 1 to 99 nodes".into()));
     }
     if replicas == 0 || replicas > options.nodes {
         return Err(LocalError::Options(format!(
-            "{replicas} replicas of a shard need as many nodes, not {}",
+            "{replicas} replicas per shard require at least that many nodes, but the cluster has {}",
             options.nodes
         )));
     }
     if !(1..=moso_proto::id::SHARD_MAX).contains(&options.shards) {
-        return Err(LocalError::Options(format!("a cluster has 1 to {} shards", moso_proto::id::SHARD_MAX)));
+        return Err(LocalError::Options(format!("a cluster must have 1 to {} shards", moso_proto::id::SHARD_MAX)));
     }
     let mut record = Record::new(&options.cluster, options.nodes, options.shards, replicas, options.secure, ports)?;
     record.members.iter_mut().for_each(|member| member.zone = options.hooks.zone(member.node));
@@ -458,7 +458,8 @@ fn matching(record: Record, options: &LocalOptions, folder: &Path) -> Result<Rec
     let nodes = record.members.len() as u32;
     if (nodes, record.shards) != (options.nodes, options.shards) {
         return Err(LocalError::Options(format!(
-            "{} holds a cluster with {nodes} nodes that began with {} shards, not {} and {}: choose another folder, or use the same numbers",
+            "{} holds a cluster with {nodes} nodes and {} initial shards, but {} nodes and {} shards were \
+             requested: use the same numbers, or choose another directory",
             folder.display(),
             record.shards,
             options.nodes,
@@ -468,7 +469,7 @@ fn matching(record: Record, options: &LocalOptions, folder: &Path) -> Result<Rec
     if record.secure != options.secure {
         let (with, how) = if record.secure { ("with", "without") } else { ("without", "with") };
         return Err(LocalError::Options(format!(
-            "{} holds a cluster {with} certificates: choose another folder, or start it {how} --insecure",
+            "{} holds a cluster {with} certificates: choose another directory, or start it {how} --insecure",
             folder.display()
         )));
     }
@@ -476,7 +477,7 @@ fn matching(record: Record, options: &LocalOptions, folder: &Path) -> Result<Rec
         && record.clone().at_ports(first)? != record
     {
         return Err(LocalError::Options(format!(
-            "{} holds a cluster whose first node is at {}: choose another folder, or leave out --port",
+            "{} holds a cluster whose first node is at {}: choose another directory, or leave out --port",
             folder.display(),
             record.members[0].api
         )));
@@ -491,7 +492,7 @@ fn find_binary(named: Option<&Path>) -> Result<PathBuf, LocalError> {
     let path = match named.or_else(|| std::env::var_os(BINARY_ENV).map(PathBuf::from)) {
         Some(path) => path,
         None => {
-            let program = std::env::current_exe().map_err(LocalError::io("cannot find the running program"))?;
+            let program = std::env::current_exe().map_err(LocalError::io("cannot find the path of the current executable"))?;
             let mut folder = program.parent().unwrap_or(Path::new("."));
             if folder.ends_with("deps") || folder.ends_with("examples") {
                 folder = folder.parent().unwrap_or(folder);
@@ -509,7 +510,8 @@ fn find_binary(named: Option<&Path>) -> Result<PathBuf, LocalError> {
 fn check_free(address: &str) -> Result<(), LocalError> {
     match std::net::TcpListener::bind(address) {
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => Err(LocalError::Options(format!(
-            "another program listens at {address} (`ss -ltnp` names it): stop it, or use other ports and a new folder"
+            "another program is listening on {address} (see `ss -ltnp`): stop it, or use different ports and a \
+             new directory"
         ))),
         _ => Ok(()),
     }

@@ -26,7 +26,8 @@ use std::process::ExitStatus;
 pub enum LocalError {
     /// The caller must build the program, or name it with `MOSO_NODE`.
     #[error(
-        "no program moso-node at {}: build it with `cargo build --release --bin moso-node`, or give its path in MOSO_NODE",
+        "cannot find moso-node at {}: build it with `cargo build --release --bin moso-node`, or set MOSO_NODE \
+         to its path",
         .0.display()
     )]
     NoBinary(PathBuf),
@@ -35,7 +36,8 @@ pub enum LocalError {
     Options(String),
     /// The caller must end the processes with these ids, or choose another folder.
     #[error(
-        "the cluster in {} is running already, as process {pids}: stop it with `kill {pids}`, or choose another folder",
+        "the cluster in {} is already running as process {pids}: stop it with `kill {pids}`, or choose another \
+         directory",
         .folder.display()
     )]
     InUse { folder: PathBuf, pids: String },
@@ -43,10 +45,10 @@ pub enum LocalError {
     #[error("{what}: {error}")]
     Io { what: String, error: std::io::Error },
     /// A node exited. The operator finds the reason in its log.
-    #[error("node {node} ended unexpectedly ({status}); the end of its log {}:\n{tail}", .log.display())]
+    #[error("node {node} exited unexpectedly ({status}); last lines of its log {}:\n{tail}", .log.display())]
     Died { node: u32, status: ExitStatus, log: PathBuf, tail: String },
     /// The operator must act: the machine is too slow, or a node hangs.
-    #[error("node {node} is not ready after {seconds} s; the end of its log {}:\n{tail}", .log.display())]
+    #[error("node {node} is not ready after {seconds} s; last lines of its log {}:\n{tail}", .log.display())]
     NotReady { node: u32, seconds: u64, log: PathBuf, tail: String },
     /// The caller named a node that does not exist or is not running.
     #[error("there is no node {0}")]

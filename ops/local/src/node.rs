@@ -58,7 +58,7 @@ impl Process {
             .map_err(LocalError::io(format!("cannot start {}", program.display())))?;
         let mut process = Process { node, log, child, watchdog: None };
         let watchdog = Watchdog::start(process.pid());
-        process.watchdog = Some(watchdog.map_err(LocalError::io("cannot start /bin/sh, which watches a node"))?);
+        process.watchdog = Some(watchdog.map_err(LocalError::io("cannot start /bin/sh to run the node's watchdog"))?);
         Ok(process)
     }
 

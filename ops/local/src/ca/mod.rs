@@ -75,7 +75,7 @@ impl Authority {
         }
         files::folder(folder)?;
         if folder.join("ca.key").exists() {
-            return Err(CaError::new(format!("{} already holds a certificate authority", folder.display())));
+            return Err(CaError::new(format!("{} already contains a certificate authority", folder.display())));
         }
         let authority = Authority { folder: folder.to_owned(), cluster: cluster.to_owned() };
         let key = KeyPair::generate().map_err(failed)?;
@@ -96,7 +96,7 @@ impl Authority {
     pub fn open(folder: &Path) -> Result<Authority> {
         if !folder.join("ca.key").exists() {
             let text = format!(
-                "{} holds no certificate authority: create one with `moso ca init DIR --cluster NAME`",
+                "{} does not contain a certificate authority: create one with `moso ca init DIR --cluster NAME`",
                 folder.display()
             );
             return Err(CaError::new(text));
@@ -113,7 +113,7 @@ impl Authority {
         match Authority::open(folder) {
             Ok(authority) if authority.cluster == cluster => Ok(authority),
             Ok(other) => Err(CaError::new(format!(
-                "{} holds the certificate authority of cluster {:?}, not of {cluster:?}",
+                "{} contains the certificate authority of cluster {:?}, not of {cluster:?}",
                 folder.display(),
                 other.cluster
             ))),
@@ -148,7 +148,7 @@ impl Authority {
     /// Creates a node's certificate, valid for connections to `hosts` (names or IP addresses).
     pub fn node(&self, node: u32, hosts: &[String], days: u32) -> Result<Pair> {
         if node == 0 || hosts.is_empty() {
-            return Err(CaError::new("a node needs a number from 1 and at least one host name or IP address"));
+            return Err(CaError::new("a node certificate requires a node number of 1 or higher and at least one host name or IP address"));
         }
         let mut params = server_params(hosts)?;
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);

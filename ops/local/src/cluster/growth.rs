@@ -41,14 +41,15 @@ impl LocalCluster {
         let other = known.iter().find(|node| node.name.parse().is_ok_and(|node: u32| node > nodes));
         if let Some(other) = other.filter(|_| before < wanted) {
             return refuse(format!(
-                "a node {} that `moso up` did not start: leave out --nodes, and add further ones with `moso cluster add-node`",
+                "a node (number {}) that `moso up` did not start: omit --nodes, and add nodes with `moso \
+                 cluster add-node`",
                 other.name
             ));
         }
         while self.processes_running() < wanted {
             if self.nodes() >= NUMBERS_MAX {
                 return refuse(format!(
-                    "{NUMBERS_MAX} present and former nodes, which is the limit: choose another folder"
+                    "the maximum of {NUMBERS_MAX} nodes, including removed ones: choose another directory"
                 ));
             }
             self.add_node_at(port)?;

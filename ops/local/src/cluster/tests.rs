@@ -125,5 +125,5 @@ fn ports_at_which_another_program_listens_are_refused() {
     let address = other.local_addr().unwrap();
     let options = LocalOptions { nodes: 1, port: Some(address.port()), ..options(folder.path(), "exit 1") };
     let error = LocalCluster::prepare(options).err().unwrap().to_string();
-    assert!(error.contains(&format!("listens at {address}")), "{error}");
+    assert!(error.contains(&format!("listening on {address}")), "{error}");
 }

@@ -17,7 +17,7 @@ pub struct Audit {
     /// Only entries from the last TIME, such as 2h.
     #[arg(long, value_parser = input::duration, value_name = "TIME")]
     since: Option<Duration>,
-    /// Only what this user did or tried to do.
+    /// Show only this user's actions, including failed attempts.
     #[arg(long, default_value = "")]
     user: String,
     /// List at most this many entries.
@@ -41,7 +41,7 @@ impl Audit {
             }
         }
         out.show(&entries, |entries| show(entries))?;
-        out.cut(format!("… and perhaps more: raise --limit, now {}", self.limit))
+        out.cut(format!("… there may be more entries: raise --limit (currently {})", self.limit))
     }
 }
 

@@ -15,20 +15,20 @@ use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub enum Backup {
-    /// Back up the running cluster. Each shard is copied at its own moment, the cluster's objects last: a task and its
-    /// jobs are consistent, and every queue, share and user that they refer to is included.
+    /// Back up the running cluster. Shards are copied at different times, and the cluster's configuration last. Each
+    /// task is consistent with its jobs, and every queue, share and user that they refer to is included.
     Create {
-        /// New or empty folder.
+        /// New or empty directory.
         dir: PathBuf,
     },
     /// Check that a backup can be restored. Reads every file and record; needs no cluster.
     Verify {
-        /// Folder of the backup.
+        /// Directory of the backup.
         dir: PathBuf,
     },
     /// Show what a backup contains; needs no cluster.
     Show {
-        /// Folder of the backup.
+        /// Directory of the backup.
         dir: PathBuf,
     },
 }

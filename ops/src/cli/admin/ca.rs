@@ -12,8 +12,8 @@ use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub enum Ca {
-    /// Create a cluster's certificate authority in a new folder. It signs certificates and tokens: keep the folder
-    /// safe.
+    /// Create a cluster's certificate authority in a new directory. It signs certificates and tokens: keep the
+    /// directory safe.
     Init {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
@@ -21,7 +21,7 @@ pub enum Ca {
         #[arg(long)]
         cluster: String,
     },
-    /// Create or renew a node's certificate. A running node loads a renewed one by itself.
+    /// Create or renew a node's certificate. A running node loads the renewed certificate automatically.
     Node {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
@@ -31,18 +31,18 @@ pub enum Ca {
         /// Host name or IP address at which clients reach the node; may be repeated.
         #[arg(long = "host", required = true)]
         hosts: Vec<String>,
-        /// Days until it expires.
+        /// Days until the certificate expires.
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3_650))]
         days: u32,
     },
-    /// Create or renew a certificate for the pages of `moso web`.
+    /// Create or renew the certificate for the web UI (`moso web`).
     Web {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
-        /// Host name or IP address at which browsers reach them; may be repeated.
+        /// Host name or IP address at which browsers reach the web UI; may be repeated.
         #[arg(long = "host", required = true)]
         hosts: Vec<String>,
-        /// Days until it expires.
+        /// Days until the certificate expires.
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3_650))]
         days: u32,
     },
@@ -50,15 +50,16 @@ pub enum Ca {
     User {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
-        /// The user's name; they own what is submitted with it.
+        /// User name. Jobs submitted with this certificate belong to this user.
         name: String,
         #[command(flatten)]
         grants: GrantArgs,
-        /// Days until it expires.
+        /// Days until the certificate expires.
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3_650))]
         days: u32,
     },
-    /// Add a key for workers' sessions and keep only the previous one. Copy the file to all nodes afterwards.
+    /// Rotate the key for worker sessions. Only the new and the previous key are kept. Copy the file to all nodes
+    /// afterwards.
     SessionKey {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
@@ -70,7 +71,8 @@ pub struct GrantArgs {
     /// Group for which the user may submit; may be repeated.
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
-    /// submitter, worker:QUEUE,… (or worker:*), production:GROUP or operator; may be repeated. Default: submitter.
+    /// Role to grant: submitter, worker:QUEUE,… (or worker:*), production:GROUP or operator; may be repeated. Default:
+    /// submitter.
     #[arg(long = "role", value_name = "ROLE", value_parser = str::parse::<Role>)]
     roles: Vec<Role>,
 }
@@ -89,7 +91,9 @@ impl Ca {
                 let authority = Authority::init(folder, cluster)?;
                 out.show(&json!({ "folder": folder, "cluster": authority.cluster(), "ca": authority.ca() }), |_| {
                     format!(
-                        "created the certificate authority of {cluster} in {dir}\nnext: run `moso ca node {dir} 1 --host HOST`, and put into the node's configuration\n\
+                        "created the certificate authority of {cluster} in {dir}\n\
+                         next: run `moso ca node {dir} 1 --host HOST`, and add these settings to \
+                         the node's configuration:\n\
                          tls_ca = \"ca.pem\"  tls_cert = \"node-1.pem\"  tls_key = \"node-1.key\"\n\
                          token_keys = \"token-keys.json\"  session_keys = \"session-keys.json\"",
                         dir = folder.display()
@@ -128,18 +132,18 @@ pub enum Token {
     /// Create a token, and print it or write it to a file. Anyone who has the token can use its rights until it
     /// expires.
     Create {
-        /// Folder created by `moso ca init`.
+        /// Directory created by `moso ca init`.
         #[arg(long = "ca-dir", value_name = "DIR")]
         folder: PathBuf,
-        /// The user's name; they own what is submitted with it.
+        /// User name. Jobs submitted with this token belong to this user.
         #[arg(long)]
         user: String,
         #[command(flatten)]
         grants: GrantArgs,
-        /// Days until it expires.
+        /// Days until the token expires.
         #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=3_650), conflicts_with = "lifetime")]
         days: u32,
-        /// Time until it expires, such as 12h.
+        /// Time until the token expires, such as 12h.
         #[arg(long = "for", value_parser = input::duration, value_name = "TIME")]
         lifetime: Option<Duration>,
         /// Write the token to this file, readable only by you.

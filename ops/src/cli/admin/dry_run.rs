@@ -28,8 +28,8 @@ impl Consequences {
 
     pub fn render(&self) -> String {
         let said = match self.0.as_deref() {
-            None => "What would happen to jobs is known once all nodes are upgraded.\n".to_owned(),
-            Some([]) => "No job that exists now would be affected.\n".to_owned(),
+            None => "The effect on jobs cannot be shown until all nodes are upgraded.\n".to_owned(),
+            Some([]) => "No existing jobs would be affected.\n".to_owned(),
             Some(all) => {
                 let mut table = Table::new(["QUEUE", "JOBS", "WHICH"]);
                 all.iter().for_each(|one| table.row([&one.queue, &one.jobs, &one.text]));

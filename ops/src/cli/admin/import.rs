@@ -36,7 +36,7 @@ const DEPTH_MAX: usize = 10;
 
 #[derive(Debug, Args)]
 pub struct Import {
-    /// CSV file with the columns NAME, VALUE, PARENT and those of PanDA's rules.
+    /// CSV file with the columns NAME, VALUE and PARENT, and optionally PanDA's rule columns.
     file: PathBuf,
     /// Only show what would be set.
     #[arg(long)]
@@ -111,7 +111,7 @@ fn header(text: &str) -> Option<(usize, u8)> {
 }
 
 fn read(text: &str) -> Result<Vec<Row>> {
-    let (at, separator) = header(text).context("no line has the columns NAME, VALUE and PARENT")?;
+    let (at, separator) = header(text).context("cannot find a header line with the columns NAME, VALUE and PARENT")?;
     let mut lines = csv::ReaderBuilder::new();
     let mut lines = lines.delimiter(separator).flexible(true).trim(csv::Trim::All).from_reader(&text.as_bytes()[at..]);
     let columns: Vec<String> = lines.headers()?.iter().map(str::to_lowercase).collect();
@@ -142,7 +142,8 @@ fn read(text: &str) -> Result<Vec<Row>> {
         if !known.contains_key(&parent.to_lowercase()) && !root.get_or_insert(parent).eq_ignore_ascii_case(parent) {
             let other = root.unwrap_or_default();
             bail!(
-                "{}: no line has its parent {parent:?}, and none has {other:?}: only one can be the root",
+                "{}: its parent {parent:?} is not defined, and neither is {other:?}; only the root share may be \
+                 left undefined",
                 row["name"]
             );
         }
@@ -169,7 +170,7 @@ fn share(row: &HashMap<&str, String>, known: &HashMap<String, &HashMap<&str, Str
     let above = std::iter::successors(Some(row), |row| known.get(&row.get("parent")?.to_lowercase()).copied());
     let mut path: Vec<String> = above.take(DEPTH_MAX + 1).map(|row| row["name"].replace('/', "-")).collect();
     if path.len() > DEPTH_MAX {
-        bail!("{name}: its parents form a circle, or are more than {DEPTH_MAX}");
+        bail!("{name}: its parent shares form a cycle, or are nested more than {DEPTH_MAX} levels deep");
     }
     path.reverse();
     let set = |column: &str| row.get(column).filter(|text| !text.is_empty());
@@ -250,8 +251,8 @@ mod tests {
             ("name,value,parent\nx,\"1,5\",\n", "could mean two"),
             ("name,value,parent\nx,1,5,\n", "more cells"),
             ("name,parent,value\nx,,1,000\n", "more cells"),
-            ("name,value,parent\nx,1,y\ny,1,x\n", "circle"),
-            ("name,value,parent\nx,1,root\ny,1,X\nz,1,x.\n", "z: no line has its parent \"x.\""),
+            ("name,value,parent\nx,1,y\ny,1,x\n", "cycle"),
+            ("name,value,parent\nx,1,root\ny,1,X\nz,1,x.\n", "z: its parent \"x.\" is not defined"),
             ("name,value,parent\n\n", "no shares"),
         ] {
             assert!(format!("{:#}", read(text).unwrap_err()).contains(why), "{text}");

@@ -14,8 +14,8 @@ pub enum Cluster {
     Show,
     #[command(flatten)]
     Setup(setup::Setup),
-    /// Admit a new node whose files you write yourself; `add-host` does both. Its configuration must have `join = true`
-    /// and list some nodes of the cluster. Replicas move to it automatically.
+    /// Add a node that you configure by hand (`add-host` also generates the files). Its configuration must have `join =
+    /// true` and list some nodes of the cluster. Replicas move to it automatically.
     AddNode {
         /// Number of the node; must never have been used before.
         node: u32,
@@ -25,7 +25,7 @@ pub enum Cluster {
         /// host:port for the other nodes.
         #[arg(long)]
         peer: String,
-        /// host:port for pages and metrics.
+        /// host:port for status pages and metrics.
         #[arg(long)]
         http: String,
         /// Failure zone: machines that fail together, such as a rack or a room.
@@ -35,7 +35,7 @@ pub enum Cluster {
     /// Move all replicas and leaderships off a node, whether it is running or lost.
     Drain {
         node: u32,
-        /// Let the node have replicas again.
+        /// Stop draining, so that the node can hold replicas again.
         #[arg(long)]
         undo: bool,
         #[command(flatten)]
@@ -47,8 +47,8 @@ pub enum Cluster {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Move a shard's replica from one node to another. Name the same node twice to rebuild a damaged replica in place.
-    /// To redirect a move in progress, give its target as --from.
+    /// Move a shard's replica from one node to another. Specify the same node twice to rebuild a damaged replica in
+    /// place. To redirect a move in progress, give its target as --from.
     Move {
         shard: u16,
         #[arg(long)]
@@ -85,8 +85,8 @@ impl Cluster {
                     emptied(client, node, &wait).await?;
                 }
                 out.show(&node, |node| match (undo, wait.no_wait) {
-                    (true, _) => format!("node {node} may have replicas again\n"),
-                    (false, true) => format!("node {node} is being emptied\n"),
+                    (true, _) => format!("node {node} can hold replicas again\n"),
+                    (false, true) => format!("node {node} is being drained\n"),
                     (false, false) => format!("node {node} is empty\n"),
                 })
             }
@@ -98,8 +98,8 @@ impl Cluster {
                 moves::move_replica(client, shard, (from, to), &wait).await?;
                 out.show(&shard, |shard| match wait.no_wait {
                     true => format!("shard {shard} is moving from node {from} to node {to}\n"),
-                    false if from == to => format!("the replica of shard {shard} on node {to} is rebuilt\n"),
-                    false => format!("shard {shard} is on node {to} instead of node {from}\n"),
+                    false if from == to => format!("the replica of shard {shard} on node {to} has been rebuilt\n"),
+                    false => format!("shard {shard} has moved from node {from} to node {to}\n"),
                 })
             }
             Cluster::CancelMove { shard, wait } => {
@@ -116,7 +116,7 @@ async fn add_node(client: &Client, node: u32, new: &Node, out: &Output) -> Resul
     match client.put_object(kind::NODE, &node.to_string(), new, Some(0)).await {
         Err(Error::Refused { code: Code::VersionMismatch, .. }) => {
             bail!(
-                "the cluster has a node {node} already: to change its addresses, remove it and add it under a new number"
+                "node {node} already exists: to change its addresses, remove it and add it under a new number"
             )
         }
         added => drop(added?),

@@ -16,10 +16,10 @@ const TRIES: u32 = 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Wait {
-    /// Return at once; the change continues.
+    /// Return immediately; the change continues in the background.
     #[arg(long)]
     pub no_wait: bool,
-    /// Stop waiting after this time; the change continues.
+    /// Stop waiting after this time; the change continues in the background.
     #[arg(long, default_value = "1h", value_parser = input::duration, value_name = "TIME")]
     timeout: Duration,
 }
@@ -46,9 +46,10 @@ pub async fn move_replica(client: &Client, shard: u16, (from, to): (u32, u32), w
     settled(client, wait, |table| !table.leaving.contains_key(&shard) || !is_wanted(table)).await?;
     if !is_wanted(&table(client).await?.0) {
         if !able(client).await?.contains(&to) {
-            bail!("the move of shard {shard} was given up, because node {to} is down or draining");
+            bail!("the move of shard {shard} was abandoned because node {to} is down or draining");
         }
-        say(format!("shard {shard} is leaving node {to} again, for rebalancing or because the move was cancelled"));
+        say(format!("shard {shard} is already moving off node {to} again, because of rebalancing or because the move was \
+         cancelled"));
     }
     Ok(())
 }
@@ -65,7 +66,8 @@ pub async fn cancel(client: &Client, shard: u16, wait: &Wait) -> Result<u32> {
         }
         tokio::time::sleep(POLL).await;
     }
-    bail!("no leader of shard {shard} reports the move's target: move it back with `moso cluster move`")
+    bail!("cannot get the move's target from the leader of shard {shard}: move the replica back with `moso cluster \
+     move`")
 }
 
 pub async fn drain(client: &Client, node: u32, drain: bool) -> Result<()> {
@@ -106,8 +108,9 @@ pub async fn emptied(client: &Client, node: u32, wait: &Wait) -> Result<()> {
     let stuck = nowhere_to_go(&table, node, &able(client).await?);
     if stuck > 0 {
         eprintln!(
-            "moso: {stuck} shards keep their replica on node {node}, because no other node can take it: add one with \
-             `moso cluster add-node`, or cancel with `moso cluster drain {node} --undo`. Leaderships move away already"
+            "moso: {stuck} shards still have a replica on node {node} because no other node can take it: add a \
+             node with `moso cluster add-node`, or cancel with `moso cluster drain {node} --undo`. Shard \
+             leadership is already being transferred"
         );
     }
     settled(client, wait, |table| is_empty(table, node)).await
@@ -151,11 +154,12 @@ async fn settled(client: &Client, wait: &Wait, done: impl Fn(&ShardTable) -> boo
         }
         let stuck = client.status().await.into_iter().flat_map(|status| status.moves).filter(|one| one.is_stuck);
         for one in stuck.filter(|one| said.insert(one.waits_for.clone())) {
-            say(format!("the move of shard {} waits: {}", one.shard, one.waits_for));
+            say(format!("the move of shard {} is waiting: {}", one.shard, one.waits_for));
         }
         if start.elapsed() > wait.timeout {
             bail!(
-                "not complete after {:?}; the change continues, and `moso cluster` shows what it waits for",
+                "timed out after {:?}; the change continues in the background: run `moso cluster` to see what \
+                 it is waiting for",
                 wait.timeout
             );
         }

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub enum Limit {
-    /// Let at most N jobs use something at once, such as the seats of a licence. Jobs use it with
-    /// `moso submit --uses NAME`.
+    /// Limit how many jobs can use a resource at once, such as licence seats. Jobs request the resource with `moso
+    /// submit --uses NAME`.
     Set {
         name: String,
         #[arg(value_parser = clap::value_parser!(u64).range(1..), value_name = "N", required_unless_present = "per_minute")]
         max_running: Option<u64>,
-        /// Let at most this many of them start in a minute.
+        /// Maximum number of these jobs that can start per minute.
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
         per_minute: Option<u64>,
     },
@@ -88,13 +88,14 @@ pub enum Action {
 
 #[derive(Debug, Subcommand)]
 pub enum Timeouts {
-    /// Show the table. The first matching row applies: a queue's own rows come first, then those of a label.
+    /// Show the timeout table. The first matching row applies: queue-specific rows come first, then label-specific
+    /// rows.
     Show,
-    /// Change the row for a state, label and queue, or add one.
+    /// Add or change the timeout for a state, label and queue.
     Set {
         #[command(flatten)]
         row: RowKey,
-        /// Maximum time, such as 12h; 0s: no limit.
+        /// Maximum time, such as 12h, or 0s for no limit.
         #[arg(value_parser = limit)]
         limit: Duration,
         /// Close the job, or fail its attempt. Default: unchanged; close for a new row.
@@ -104,7 +105,7 @@ pub enum Timeouts {
         #[arg(long)]
         code: Option<u8>,
     },
-    /// Remove the row for a state, label and queue.
+    /// Remove the timeout for a state, label and queue.
     Remove(RowKey),
 }
 
@@ -122,7 +123,7 @@ pub struct RowKey {
     /// Count the time from the last change of state, or from when the job became ready or started (creation).
     #[arg(long, value_enum, default_value_t = Since::Change)]
     since: Since,
-    /// Only show the table as it would be, and the jobs that would time out at once.
+    /// Only show the resulting table and the jobs that would time out immediately.
     #[arg(long)]
     dry_run: bool,
 }
@@ -173,7 +174,8 @@ impl Timeouts {
         let is_new = matches!(self, Timeouts::Set { action: None, limit, .. } if !limit.is_zero())
             && row.position(&table).is_none();
         if is_new && table.rows.iter().any(fails) {
-            out.cut("warning: this new row closes jobs, while others for this state retry them: `--action fail` does that too")?;
+            out.cut("warning: this new timeout closes jobs, but other timeouts for this state retry them: use `--action \
+             fail` to retry them here too")?;
         }
         if !row.dry_run {
             let changed = client.change_or_create_object(kind::TIMEOUTS, TIMEOUTS, |table| self.apply(table)).await?;
@@ -192,7 +194,7 @@ impl Timeouts {
             Timeouts::Show => {}
             Timeouts::Remove(row) => {
                 let message =
-                    "no time-out has this state, --label, --queue and --since: see `moso timeouts show`".into();
+                    "no timeout matches this state, --label, --queue and --since: see `moso timeouts show`".into();
                 table.rows.remove(row.position(table).ok_or(Error::Refused { code: Code::NotFound, message })?);
             }
             Timeouts::Set { row, limit, action, code } => {

@@ -37,16 +37,16 @@ pub enum Queue {
         /// Fields, as for `set`.
         #[arg(value_parser = input::assignment, value_name = "KEY=VALUE")]
         fields: Vec<(String, String)>,
-        /// Allow fields for pilots that moso does not know.
+        /// Allow unknown fields and pass them on to pilots.
         #[arg(long)]
         new_field: bool,
     },
     /// List queues with the number of jobs in them.
     List,
-    /// Show a queue's fields, and those that are set in the data that PanDA's pilots read.
+    /// Show a queue's fields, including those set for PanDA pilots.
     Show {
         name: String,
-        /// Show all that pilots read, with the defaults.
+        /// Show all fields that pilots read, including defaults.
         #[arg(long)]
         all: bool,
     },
@@ -58,18 +58,18 @@ pub enum Queue {
         target: Target,
         #[arg(required = true, value_parser = input::assignment, value_name = "KEY=VALUE")]
         fields: Vec<(String, String)>,
-        /// Allow fields for pilots that moso does not know.
+        /// Allow unknown fields and pass them on to pilots.
         #[arg(long)]
         new_field: bool,
     },
-    /// Return fields to their defaults, or to their imported values.
+    /// Reset fields to their defaults, or to their imported values.
     Unset {
         #[command(flatten)]
         target: Target,
         #[arg(required = true, value_name = "KEY")]
         fields: Vec<String>,
     },
-    /// Create and update queues from CRIC's JSON. What operators have set stays.
+    /// Create and update queues from CRIC's JSON. Values set by operators are kept.
     Import(import::Import),
     /// Stop giving jobs to workers. Submissions are still accepted, and running jobs continue.
     Pause {
@@ -78,7 +78,7 @@ pub enum Queue {
         /// Resume automatically after this time.
         #[arg(long = "for", value_parser = input::duration, value_name = "TIME")]
         time: Option<Duration>,
-        /// Reason, shown to people.
+        /// Reason to show to users.
         #[arg(long, default_value = "")]
         reason: String,
     },
@@ -88,22 +88,22 @@ pub enum Queue {
     Drain {
         #[command(flatten)]
         target: Target,
-        /// Reason, shown to people.
+        /// Reason to show to users.
         #[arg(long, default_value = "")]
         reason: String,
     },
-    /// Declare a period in which the queue's workers may be silent without losing their jobs. Workers that still reach the
-    /// cluster go on getting jobs, unless the queue is paused too.
+    /// Schedule a downtime, during which the queue's workers can be unreachable without losing their jobs. Workers that
+    /// can still reach the cluster keep getting jobs, unless the queue is also paused.
     Downtime(outages::DowntimeArgs),
-    /// Let jobs keep running while their worker is cut off, although another attempt may start elsewhere.
+    /// Let jobs keep running while their worker is disconnected, even though another attempt may start elsewhere.
     Overlap(outages::OverlapArgs),
-    /// List the queues and machines that get no work because jobs fail there, and what operators have decided.
+    /// List the queues and machines that are excluded because jobs fail there, and any overrides set by operators.
     Exclusions { name: Option<String> },
-    /// Give a queue, or one of its machines, no more jobs. Running jobs continue.
+    /// Stop sending jobs to a queue or to one of its machines. Running jobs continue.
     Exclude(exclusions::Place),
-    /// End an exclusion. With --for, the queue or machine gets jobs for that long however they end.
+    /// Lift an exclusion. With --for, the queue or machine keeps getting jobs for that long, even if they fail.
     Include(exclusions::Place),
-    /// Remove a queue, or a list of queues to which somebody submitted, that has no jobs left.
+    /// Remove a queue, or a pool (a list of queues that jobs were submitted to). It must have no jobs left.
     Remove(Target),
 }
 
@@ -144,7 +144,7 @@ impl Queue {
             Queue::Create { target, fields, new_field } => {
                 let create = |site: &Site| match &site.name {
                     name if site.exists() => {
-                        bail!("queue {name} exists already; `moso queue set {name} KEY=VALUE` changes it")
+                        bail!("queue {name} already exists; use `moso queue set {name} KEY=VALUE` to change it")
                     }
                     _ => edit::set(site, &fields, new_field),
                 };
@@ -208,7 +208,7 @@ async fn remove(client: &Client, name: &str, dry_run: bool, out: &Output) -> Res
     let selector = Selector { queue: name.to_owned(), states: live.collect(), ..Selector::default() };
     let request = ListRequest { selector: Some(selector), limit: 1, ..ListRequest::default() };
     if let Some(job) = client.list_jobs(request).await?.jobs.first() {
-        bail!("{name} still has jobs, such as {}: end them, or move them to another queue", job.job_id);
+        bail!("{name} still has jobs, such as {}: cancel them, or move them to another queue", job.job_id);
     }
     let site = Site::read(client, name).await?;
     if dry_run {

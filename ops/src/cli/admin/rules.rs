@@ -23,18 +23,19 @@ const NAME: &str = "default";
 
 #[derive(Debug, Subcommand)]
 pub enum Rules {
-    /// Show the rules. The first that matches a failure decides. With `--output json`, as `set` reads them.
+    /// Show the retry rules. The first rule that matches a failure applies. `--output json` prints them in the format
+    /// that `set` reads.
     Show,
     /// Replace the rules with those in a file.
     Set {
         /// JSON as printed by `moso rules --output json`.
         file: PathBuf,
     },
-    /// Return to the rules that a new cluster has.
+    /// Restore the default rules.
     Reset,
     /// Show how many failed attempts each rule would have matched. Changes nothing.
     Test {
-        /// Rules to try out. Default: those of the cluster.
+        /// Rules to try out. Default: the cluster's current rules.
         file: Option<PathBuf>,
         /// Only attempts that ended within this time.
         #[arg(long, default_value = "1d", value_parser = input::duration)]
@@ -93,7 +94,7 @@ async fn test(client: &Client, out: &Output, rules: types::Rules, since: Duratio
         for (rule, (jobs, example)) in rules.rows.iter().zip(&matches) {
             table.row([&rule.name, jobs, &text::some(*example), &then(rule)]);
         }
-        format!("{}\nA rule decides for {decided} of {failed} failed attempts.\n", table.render())
+        format!("{}\nThe rules apply to {decided} of {failed} failed attempts.\n", table.render())
     })
 }
 
@@ -116,9 +117,9 @@ fn then(rule: &FaultRule) -> String {
     let then = match rule.then {
         FaultThen::Stop => "not tried again".to_owned(),
         FaultThen::Free => "attempt does not count".to_owned(),
-        FaultThen::Elsewhere => "next at another queue".to_owned(),
-        FaultThen::Memory { percent, most_mib: 0 } => format!("{percent} % of the memory"),
-        FaultThen::Memory { percent, most_mib } => format!("{percent} % of the memory, at most {most_mib} MiB"),
+        FaultThen::Elsewhere => "retry in another queue".to_owned(),
+        FaultThen::Memory { percent, most_mib: 0 } => format!("retry with {percent} % of the memory"),
+        FaultThen::Memory { percent, most_mib } => format!("retry with {percent} % of the memory, at most {most_mib} MiB"),
     };
     if rule.dry_run { format!("only counted: {then}") } else { then }
 }

@@ -23,7 +23,7 @@ pub enum Settings {
     Set {
         name: String,
         value: u64,
-        /// Only show what would change, and what that would mean for what exists now.
+        /// Only show what would change, and how existing jobs and data would be affected.
         #[arg(long)]
         dry_run: bool,
     },
@@ -69,7 +69,8 @@ fn check(schema: &Schema, value: u64) -> Result<()> {
 async fn try_out(client: &Client, out: &Output, schema: &Schema, value: u64) -> Result<()> {
     let Schema { name, unit, .. } = *schema;
     if name == setting::FEATURE_LEVEL.name {
-        bail!("the cluster raises the feature level itself, once all nodes know it");
+        bail!("the feature level cannot be set: the cluster raises it automatically once all nodes support the new \
+         level");
     }
     let now = client.find_object::<Setting>(SETTING, name).await?.map_or(schema.default, |(setting, _)| setting.value);
     let effect = if now == value { None } else { effect(&client.cluster().await?, name, (now, value)) };
@@ -86,7 +87,7 @@ async fn try_out(client: &Client, out: &Output, schema: &Schema, value: u64) -> 
 fn effect(cluster: &Cluster, name: &str, (now, value): (u64, u64)) -> Option<String> {
     let deleted = |what: &str| {
         let time = text::time(text::now_ms().saturating_sub(value * 86_400_000));
-        (value < now).then(|| format!("{what} before about {time} would be deleted for good"))
+        (value < now).then(|| format!("{what} before about {time} would be deleted permanently"))
     };
     let shards = |is: &dyn Fn(&ShardView) -> bool| {
         format!("{} of {} shards", cluster.shards.iter().filter(|shard| is(shard)).count(), cluster.shards.len())
@@ -94,21 +95,21 @@ fn effect(cluster: &Cluster, name: &str, (now, value): (u64, u64)) -> Option<Str
     match name {
         "archive_days" => deleted("jobs that ended"),
         "task_days" => deleted("tasks with steps or files that ended"),
-        "audit_days" => deleted("entries of the audit log from"),
+        "audit_days" => deleted("audit log entries written"),
         "audit_entries_max" => {
-            (value < now).then(|| format!("all but the newest {value} entries would be deleted for good"))
+            (value < now).then(|| format!("all but the newest {value} entries would be deleted permanently"))
         }
         "shard_jobs_max" => {
-            Some(format!("{} would refuse submissions; no job ends", shards(&|shard| shard.live >= value)))
+            Some(format!("{} would refuse submissions; existing jobs are not affected", shards(&|shard| shard.live >= value)))
         }
         "replicas" if value > cluster.nodes.len() as u64 => {
             Some(format!("the cluster has only {} nodes", cluster.nodes.len()))
         }
         "replicas" if value > 0 => {
-            Some(format!("{} would change their replicas", shards(&|shard| shard.replicas.len() as u64 != value)))
+            Some(format!("{} would change their number of replicas", shards(&|shard| shard.replicas.len() as u64 != value)))
         }
         "body_bytes_max" | "user_tasks_max" | "user_files_mib" => {
-            Some("only on new submissions and uploads".to_owned())
+            Some("applies only to new submissions and uploads".to_owned())
         }
         _ => None,
     }

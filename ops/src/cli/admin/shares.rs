@@ -18,24 +18,25 @@ use std::path::Path;
 
 #[derive(Debug, Subcommand)]
 pub enum Share {
-    /// Set a share's target, relative to those of the shares beside it. `Production/MC` is a part of `Production`.
+    /// Set a share's target, relative to its sibling shares. `Production/MC` is a subshare of `Production`.
     Set {
         name: String,
         #[arg(value_parser = crate::format::parse::target)]
         target: f64,
-        /// Change nothing, but show how many cores each share would get, as long as the same jobs run and wait.
+        /// Only show how many cores each share would get with the jobs that are currently running and waiting.
         #[arg(long)]
         dry_run: bool,
     },
-    /// List shares with what they use.
+    /// List shares and their usage.
     List,
-    /// Set shares as in PanDA, from its table GLOBAL_SHARES.
+    /// Import shares from PanDA's GLOBAL_SHARES table.
     Import(Import),
-    /// Let only those use a share and its parts who have a right to it, such as by `moso user set ann shares=NAME`.
+    /// Restrict a share and its subshares to users who have been granted access, for example with `moso user set ann
+    /// shares=NAME`.
     Restrict { name: String },
-    /// Let everybody use a share again who is not assigned to another.
+    /// Lift a share's restriction, so that anyone who is not assigned to another share can use it.
     Open { name: String },
-    /// Choose the share of tasks by their owner, group, label, name, campaign or processing type.
+    /// Assign tasks to shares by owner, group, label, name, campaign or processing type.
     #[command(subcommand)]
     Rule(rules::Rule),
     /// Remove a share; its jobs then count as jobs of an unknown share.

@@ -22,16 +22,19 @@ const QUIET_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub struct Up {
-    /// Number of nodes. The cluster in `--data` gets more if it has fewer, also while it runs; removed ones do not count. Default: as many as that has, or 3.
+    /// Number of nodes, not counting removed ones. If the cluster in `--data` has fewer, nodes are added, even while it
+    /// is running. Default: the existing cluster's size, or 3.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=99))]
     nodes: Option<u32>,
-    /// Number of shards to begin with. Default: as many as the cluster in `--data` began with, or 6.
+    /// Initial number of shards. Default: the number that the cluster in `--data` was created with, or 6.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=4095))]
     shards: Option<u16>,
-    /// Folder for data and logs, from which a later `moso up` continues. Default: a temporary one, deleted at the end.
+    /// Directory for data and logs; a later `moso up` can resume from it. Default: a temporary directory, deleted on
+    /// exit.
     #[arg(long, value_name = "FOLDER")]
     data: Option<PathBuf>,
-    /// First of the ports: four for each node, for gRPC, other nodes, HTTP and PanDA. Default: free ones.
+    /// First port to use. Each node uses four consecutive ports: for gRPC, traffic between nodes, HTTP and PanDA.
+    /// Default: any free ports.
     #[arg(long)]
     port: Option<u16>,
     /// Use plain text without certificates, and trust every caller.
@@ -107,14 +110,15 @@ impl Up {
             Ok(added) => added,
             Err(_) => {
                 out.note(
-                    "waiting for the `moso up` that runs in this folder; if it is suspended, resume it with `fg`",
+                    "waiting for the `moso up` that runs in this directory; if it is suspended, resume it with \
+                     `fg`",
                 )?;
                 asked.await
             }
         };
         let added = added?.filter(|added| *added > 0).ok_or(in_use)?;
         out.show(&json!({ "nodes": nodes, "added": added }), |_| {
-            format!("the running cluster has {nodes} nodes now; `moso cluster` shows how the new ones take over their part\n")
+            format!("the running cluster has {nodes} nodes now; run `moso cluster` to follow the rebalancing\n")
         })
     }
 }
@@ -123,7 +127,7 @@ impl Up {
 fn node_program() -> Result<PathBuf> {
     match std::env::var_os("MOSO_NODE").filter(|path| !path.is_empty()) {
         Some(path) => Ok(path.into()),
-        None => std::env::current_exe().context("cannot find the running program"),
+        None => std::env::current_exe().context("cannot find the path of the current executable"),
     }
 }
 
@@ -191,7 +195,8 @@ async fn grow(cluster: &mut LocalCluster, request: &Request) -> Result<u32> {
         && request.insecure == cluster.credentials().is_none();
     ensure!(
         fits,
-        "the cluster in {folder} is running already, with other --shards or --insecure: give the same, or choose another folder"
+        "the cluster in {folder} is already running with other --shards or --insecure options: use the same \
+         options, or choose another directory"
     );
     Ok(cluster.grow_to(request.nodes, request.port).await?)
 }
@@ -233,7 +238,7 @@ fn announce(cluster: &LocalCluster, pages: &str, out: &Output) -> Result<()> {
             let ca = ca.display();
             text += &format!("certificates: {ca}; `moso token create --ca-dir {ca} --user NAME` creates tokens\n");
         }
-        text += &format!("pages for a browser: {pages}\n");
+        text += &format!("web UI: {pages}\n");
         text + "\nIn another terminal: `moso queue create Q`, `moso worker --queue Q`, `moso submit --queue Q --wait -- echo hello`.\nCtrl-C stops the cluster.\n"
     })
 }

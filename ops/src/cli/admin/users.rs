@@ -21,7 +21,7 @@ use std::path::Path;
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct User {
-    /// Show the jobs of this user or group:NAME, what they have used, and what holds them up.
+    /// Show the jobs and usage of this user or group:NAME, and what is blocking the jobs.
     #[arg(required = true)]
     name: Option<String>,
     #[command(subcommand)]
@@ -30,16 +30,16 @@ pub struct User {
 
 #[derive(Debug, Subcommand)]
 enum Change {
-    /// Change the fields of a user, or of all jobs of `group:NAME` together.
+    /// Change the settings of a user, or of a group as a whole (`group:NAME`).
     ///
-    /// Limits, where 0 means none: max_running (jobs with workers), max_cores (their cores), max_live (jobs that have not
-    /// ended), calls_per_s and jobs_per_s (at each node), max_priority (0: 1000). Access: banned=true (may start no
-    /// job), locked=true (may do nothing), tokens_from_s (Unix time in s; tokens created earlier are revoked). share:
-    /// the one that they get and must use; shares: further ones that they may use; usage_factor: how many times their
-    /// usage counts when users take turns.
+    /// Limits (0 means unlimited): max_running (jobs assigned to workers), max_cores (cores used by those jobs),
+    /// max_live (jobs that have not ended), calls_per_s and jobs_per_s (per node), max_priority (0 means 1000). Access:
+    /// banned=true (cannot start jobs), locked=true (no access at all), tokens_from_s (Unix time in seconds; tokens
+    /// created earlier are revoked). Fair share: share (the assigned share), shares (additional shares that they may
+    /// use), usage_factor (multiplier applied to their usage when scheduling between users).
     ///
-    /// A field that is not set, or is given as KEY=, is that of the user `*` or the group `group:*`. `label:NAME` has
-    /// the share of jobs with a label.
+    /// A field that is not set, or is cleared with KEY=, is inherited from the user `*` or the group `group:*`. Use
+    /// `label:NAME` to set the share for jobs with that label.
     Set {
         name: String,
         #[arg(required = true, value_parser = input::assignment, value_name = "KEY=VALUE")]
@@ -172,7 +172,7 @@ async fn show(client: &Client, name: &str, out: &Output) -> Result<()> {
         let priority = if limits.max_priority == 0 { 1_000 } else { limits.max_priority };
         let [running, live] = [limits.max_running, limits.max_live].map(most);
         let cores = if limits.max_cores > 0 { format!(" on {}", text::cores(limits.max_cores)) } else { String::new() };
-        lines.push(format!("  may have  {running} running{cores}, {live} in all, priority up to {priority}"));
+        lines.push(format!("  may have  {running} running{cores}, {live} in total, priority up to {priority}"));
         let factor = if limits.usage_factor > 0.0 { format!("{} times", limits.usage_factor) } else { String::new() };
         let more = [("shares  ", shares(limits)), ("counts  ", factor), ("inherits", limits.inherited.join(", "))];
         lines.extend(more.iter().filter(|(_, text)| !text.is_empty()).map(|(what, text)| format!("  {what}  {text}")));

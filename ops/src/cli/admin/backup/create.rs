@@ -36,7 +36,7 @@ pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup>
         let (head, part) = take(client, dir, shard).await?;
         let name = head.cluster;
         if cluster.get_or_insert_with(|| name.clone()) != &name {
-            bail!("shard {shard} belongs to cluster {name:?}, the others to {:?}", cluster.unwrap_or_default());
+            bail!("shard {shard} belongs to cluster {name:?}, but the other shards belong to {:?}", cluster.unwrap_or_default());
         }
         shards = shards.max(head.shards.try_into()?);
         if shard == 0 && parts.len() < shards.into() {
@@ -71,7 +71,7 @@ fn make_empty(dir: &Path) -> Result<()> {
     private::create(dir).with_context(what)?;
     if std::fs::read_dir(dir).with_context(what)?.next().is_some() {
         let reason =
-            format!("{} is not empty: choose another folder, or delete the remains of an interrupted backup", what());
+            format!("{} is not empty: choose another directory, or delete the remains of an interrupted backup", what());
         return Err(Usage(reason).into());
     }
     // If the folder is somebody else's, the modes of what is put into it have to do.
@@ -92,7 +92,7 @@ async fn take(client: &Client, dir: &Path, shard: u16) -> Result<(BackupHead, Ba
         if !passing || tries == TRIES {
             return Err(error.context(format!("cannot back up shard {shard}")));
         }
-        tracing::warn!(shard, error = %format!("{error:#}"), "copying a shard failed and is retried");
+        tracing::warn!(shard, error = %format!("{error:#}"), "failed to copy a shard; retrying");
         if folder.exists() {
             std::fs::remove_dir_all(&folder).with_context(|| folder.display().to_string())?;
         }

@@ -45,12 +45,12 @@ pub fn credentials(whose: &str, client: &Client, report: &mut Report) {
     let long =
         token.as_deref().and_then(lifetime_ms).filter(|(start, end)| end.saturating_sub(*start) >= 2 * 86_400_000);
     if let Some((_, end_ms)) = long.filter(|(start, end)| now_ms > end - (end - start) / 4) {
-        let advice = "`moso cluster renew` or `moso token create` makes a new one.";
+        let advice = "Create a new token with `moso cluster renew` or `moso token create`.";
         report.extend(health::ending(&format!("{whose} token"), end_ms, now_ms, advice));
     }
     let pem = options.tls.as_ref().and_then(|tls| moso_proto::text::read(&tls.identity.as_ref()?.0).ok());
     if let Some(own) = pem.and_then(|pem| moso_local::ca::certificates_in(&pem).ok()?.into_iter().next()) {
-        let advice = "`moso ca user` makes a new one.";
+        let advice = "Create a new certificate with `moso ca user`.";
         report.extend(health::ending(&format!("{whose} certificate"), own.end_ms, now_ms, advice));
     }
 }
@@ -67,14 +67,14 @@ pub async fn check(client: &Client, report: &mut Report) {
     let asked = Instant::now();
     let Survey { status, problems, unheard } = match survey(client).await {
         Ok(survey) => survey,
-        Err(error) => return report.problem(format!("The cluster does not say how it is: {error}."), ""),
+        Err(error) => return report.problem(format!("Cannot get the cluster's status: {error}."), ""),
     };
     own_clock(&status, asked.elapsed(), report);
     let cluster = &status.cluster;
     let up: Vec<_> = cluster.nodes.iter().filter(|node| node.up).collect();
     let nodes = format!("{} of {} nodes of the cluster {} are up", up.len(), cluster.nodes.len(), cluster.cluster);
     if 2 * up.len() <= cluster.nodes.len() {
-        let text = format!("{nodes}, as node {} sees it. It may be the one that is cut off.", cluster.node);
+        let text = format!("{nodes}, according to node {}. That node may itself be cut off from the others.", cluster.node);
         report.problem(text, "Run `moso doctor` on its machine.");
     } else if up.len() == cluster.nodes.len() {
         report.ok(format!("{nodes}."));
@@ -82,7 +82,7 @@ pub async fn check(client: &Client, report: &mut Report) {
     report.extend(problems);
     for node in unheard {
         report.warning(
-            format!("Node {node} did not answer, so its state is unknown except for what the others report."),
+            format!("Node {node} did not answer, so only the other nodes' reports about it are available."),
             "",
         );
     }
@@ -90,12 +90,12 @@ pub async fn check(client: &Client, report: &mut Report) {
         report.ok(format!("The last backup was made at {}.", text::time(at_ms)));
     }
     for (text, advice) in reach::faults(up.iter().map(|node| &node.api)).await {
-        report.problem(format!("{text} The cluster says that this node is up, and clients call every node."), advice);
+        report.problem(format!("{text} The cluster reports this node as up, and clients must be able to reach every node."), advice);
     }
     let versions: BTreeSet<_> = up.iter().map(|node| node.version.as_str()).filter(|name| !name.is_empty()).collect();
     if versions.len() > 1 {
         let versions = versions.into_iter().collect::<Vec<_>>().join(", ");
-        report.warning(format!("The nodes run the versions {versions}."), "New features come once all are upgraded.");
+        report.warning(format!("The nodes are running different versions: {versions}."), "New features become available once all nodes are upgraded.");
     }
     let single = cluster.shards.iter().filter(|shard| shard.shard != 0 && shard.replicas.len() == 1).count();
     if single > 0 && cluster.nodes.len() >= 3 {
@@ -103,8 +103,8 @@ pub async fn check(client: &Client, report: &mut Report) {
     }
     let queues = cluster.queues.iter().filter(|queue| !is_pool(&queue.queue));
     for queue in queues.filter(|queue| queue.ready > 0 && queue.leased + queue.waiting_workers == 0).take(QUEUES_MAX) {
-        let text = format!("{} jobs wait in the queue {}, and none runs.", queue.ready, queue.queue);
-        report.warning(text, "`moso explain JOB` says why.");
+        let text = format!("{} jobs are waiting in queue {}, but none are running.", queue.ready, queue.queue);
+        report.warning(text, "Run `moso explain JOB` to see why.");
     }
 }
 
@@ -113,6 +113,6 @@ fn own_clock(status: &Status, took: Duration, report: &mut Report) {
     let off_ms = text::now_ms() as i64 - time_ms as i64;
     if off_ms.unsigned_abs() > health::CLOCK_OFF_MS + took.as_millis() as u64 {
         let text = format!("This machine's clock is {}, compared with the cluster's.", health::offset(off_ms));
-        report.warning(text, "Check the time services here and on the nodes.");
+        report.warning(text, "Check time synchronization (NTP) on this machine and on the nodes.");
     }
 }

@@ -38,7 +38,7 @@ pub async fn ready(config: &Config) -> Result<()> {
 pub async fn node(file: &Path, report: &mut Report) {
     let path = file.display();
     if std::fs::File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
-        return report.warning(format!("The node was not checked: you may not read {path}."), "Run this with sudo.");
+        return report.warning(format!("The node was not checked: you do not have permission to read {path}."), "Run this with sudo.");
     }
     files(file, report);
     let Ok(config) = read(file) else { return };
@@ -46,8 +46,8 @@ pub async fn node(file: &Path, report: &mut Report) {
     match ready(&config).await {
         Ok(()) => report.ok(format!("Node {node} on this machine is ready.")),
         Err(_) if let Some(address) = taken(&config) => report.problem(
-            format!("Node {node} on this machine does not answer, and something listens at {address}."),
-            "If the node is not just starting, stop that program (`ss -ltp` names it), or choose another port.",
+            format!("Node {node} on this machine does not answer, but a process is listening on {address}."),
+            "Unless the node is still starting, stop that process (see `ss -ltp`) or choose another port.",
         ),
         Err(why) => report.problem(
             format!("Node {node} on this machine is not ready: {why}."),
@@ -56,7 +56,7 @@ pub async fn node(file: &Path, report: &mut Report) {
     }
     let others = config.members.iter().filter(|member| member.node != node);
     for (text, advice) in reach::faults(others.map(|member| &member.peer)).await {
-        report.warning(format!("{text} {path} has it as another node's."), advice);
+        report.warning(format!("{text} This address is listed for another node in {path}."), advice);
     }
     if let Some(own) = config.own_member().filter(|_| config.members.len() > 1) {
         own_name(&own.peer, &config.peer, report);
@@ -89,7 +89,7 @@ fn files(file: &Path, report: &mut Report) {
                 report.add(Verdict::Warning, line.split_once("warning: ").map_or(line, |(_, text)| text), "");
             }
             match checked.status.success() {
-                true => report.ok(format!("{} and the files that it names are valid.", file.display())),
+                true => report.ok(format!("{} and the files that it refers to are valid.", file.display())),
                 false => report.problem(mistakes.join("\n").trim_start_matches("moso-node: "), ""),
             }
         }
@@ -101,8 +101,8 @@ fn own_name(member: &str, listens: &str, report: &mut Report) {
     let on_loopback = listens.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
     if on_loopback && !moso_client::is_loopback(member) {
         let port = host::split(listens).map_or(0, |(_, port)| port);
-        let advice = format!("Set peer = \"0.0.0.0:{port}\", and likewise api and http.");
-        report.warning(format!("Other nodes call {member}, but this one listens only at {listens}."), advice);
+        let advice = format!("Set peer = \"0.0.0.0:{port}\", and do the same for api and http.");
+        report.warning(format!("Other nodes connect to {member}, but this node listens only at {listens}."), advice);
     }
 }
 

@@ -19,7 +19,7 @@ pub struct Doctor {
     /// Configuration file of the node on this machine. Default: /etc/moso/node.toml, if it exists.
     #[arg(long, env = "MOSO_NODE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Only ask whether that node is ready; for health checks.
+    /// Only check whether the local node is ready. Useful for health checks.
     #[arg(long)]
     ready: bool,
 }

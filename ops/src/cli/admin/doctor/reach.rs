@@ -14,11 +14,11 @@ pub async fn connect(address: &str) -> Result<(), Fault> {
     let found: Vec<_> = match timeout(PATIENCE, lookup_host(address)).await {
         Ok(Ok(found)) => found.collect(),
         Ok(Err(error)) if error.kind() == ErrorKind::InvalidInput => {
-            return Err((format!("{address} is not an address."), "Write it as HOST:PORT."));
+            return Err((format!("{address} is not a valid address."), "Write it as HOST:PORT."));
         }
         _ => {
             return Err((
-                format!("The name in {address} does not resolve."),
+                format!("The host name in {address} does not resolve."),
                 "Check its spelling, DNS and /etc/hosts.",
             ));
         }
@@ -27,11 +27,11 @@ pub async fn connect(address: &str) -> Result<(), Fault> {
     match timeout(PATIENCE, TcpStream::connect(&found[..])).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Err((
-            format!("Nothing listens at {address}."),
+            format!("Nothing is listening on {address}."),
             "Start the node there, or run `moso doctor` on its machine.",
         )),
         Ok(Err(error)) => Err((format!("{address} cannot be reached: {error}."), firewall)),
-        Err(_) => Err((format!("{address} does not answer within {} s.", PATIENCE.as_secs()), firewall)),
+        Err(_) => Err((format!("{address} did not answer within {} s.", PATIENCE.as_secs()), firewall)),
     }
 }
 

@@ -14,12 +14,12 @@ pub async fn check(report: &mut Report) {
     for unit in units {
         let Ok(answer) = Command::new("systemctl").args(["is-active", &unit]).output().await else { return };
         match String::from_utf8_lossy(&answer.stdout).trim() {
-            "active" => report.ok(format!("{unit} runs.")),
+            "active" => report.ok(format!("{unit} is running.")),
             // Systemd itself does not run, as in a container.
             "" => {}
             state => report.problem(
-                format!("{unit} is enabled, but does not run: it is {state}."),
-                format!("`journalctl -u {unit}` says why, and `systemctl restart` starts it."),
+                format!("{unit} is enabled but not running (state: {state})."),
+                format!("Check `journalctl -u {unit}` for the cause, then start it with `systemctl restart`."),
             ),
         }
     }

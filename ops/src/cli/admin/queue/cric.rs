@@ -39,7 +39,7 @@ pub async fn load(source: &str) -> Result<Entries> {
         _ => bounded(std::fs::File::open(source)?)?,
     };
     if bytes.len() > BYTES_MAX {
-        bail!("it has more than {BYTES_MAX} bytes");
+        bail!("the input is larger than the limit of {BYTES_MAX} bytes");
     }
     read(&moso_proto::text::decode(&bytes)?)
 }
@@ -63,10 +63,10 @@ async fn download(address: &str) -> Result<Vec<u8>> {
 /// Reads queues by name, as CRIC lists them, a list of queues, or a single one, as pilots get it.
 fn read(text: &str) -> Result<Entries> {
     if text.trim_start().starts_with('<') {
-        bail!("it is a web page, not JSON: CRIC's addresses need `?json`, and some a login");
+        bail!("the input is a web page, not JSON: CRIC URLs need `?json`, and some require a login");
     }
     let name_of = |entry: &Value| NAMES.iter().find_map(|field| entry.get(field)?.as_str()).map(str::to_owned);
-    let all: Value = serde_json::from_str(text).context("it is not JSON")?;
+    let all: Value = serde_json::from_str(text).context("the input is not JSON")?;
     let named: Vec<(String, Value)> = match (name_of(&all), all) {
         (Some(name), one) => vec![(name, one)],
         (None, Value::Object(all)) if all.values().any(Value::is_object) => all.into_iter().collect(),
@@ -77,7 +77,7 @@ fn read(text: &str) -> Result<Entries> {
             };
             all.into_iter().zip(1..).map(named).collect::<Result<_>>()?
         }
-        (None, other) => bail!("it has no queues, only {:.200}", other.to_string()),
+        (None, other) => bail!("the input contains no queues, only {:.200}", other.to_string()),
     };
     let mut entries = Entries::new();
     for (name, value) in named.into_iter().filter(|(_, value)| !is_virtual(value)) {
@@ -98,12 +98,12 @@ fn is_virtual(entry: &Value) -> bool {
 fn entry(name: &str, value: Value) -> Result<Entry, String> {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._:-".contains(&byte);
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(good) {
-        return Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits and . _ : -"));
+        return Err(format!("a queue name must consist of 1 to {NAME_BYTES_MAX} letters, digits, '.', '_', ':' or '-'"));
     }
     let Value::Object(mut fields) = value else { return Err("it is not a JSON object".into()) };
     // CRIC's other lists, such as that of storages, have the same form.
     if !fields.keys().any(|field| field == "status" || type_of(&field.to_lowercase()).is_some()) {
-        return Err("it has no field of a queue".into());
+        return Err("the entry contains no queue fields".into());
     }
     // Pilots are told the state that the queue has here, so these two are not part of its data.
     let mut word = |field: &str| {
@@ -131,10 +131,10 @@ fn entry(name: &str, value: Value) -> Result<Entry, String> {
     }
     for field in entry.data.keys().filter(|field| type_of(field).is_none()) {
         let near = nearest(field, PLACEMENT.into_iter()).filter(|near| !entry.data.contains_key(*near));
-        entry.doubts.extend(near.map(|near| format!("{field:?} has no effect: is it {near}?")));
+        entry.doubts.extend(near.map(|near| format!("{field:?} has no effect: did you mean {near}?")));
     }
     let resource = entry.data.get("panda_resource").and_then(Value::as_str).filter(|other| *other != name);
-    entry.doubts.extend(resource.map(|other| format!("Harvester calls it {other:?}, so it needs that name here")));
+    entry.doubts.extend(resource.map(|other| format!("Harvester calls this queue {other:?}, so it must have the same name in moso")));
     Ok(entry)
 }
 
@@ -161,7 +161,7 @@ mod tests {
             let mut entries = read(&form.to_string()).unwrap();
             let entry = entries.remove("Q").unwrap().unwrap();
             assert_eq!((entry.state, Value::from(entry.data)), (Some(QueueState::Test), data.clone()));
-            assert_eq!(entry.doubts, ["\"maxtim\" has no effect: is it maxtime?"]);
+            assert_eq!(entry.doubts, ["\"maxtim\" has no effect: did you mean maxtime?"]);
             assert!(entries.is_empty());
         }
     }

@@ -51,7 +51,7 @@ pub fn unset(site: &Site, keys: &[String]) -> Result<Site> {
                 if default.is_number() { default.to_string() } else { default.as_str().unwrap_or_default().into() };
             site = set(&site, &[(key.clone(), default)], false)?;
         } else if site.is_imported(&field) {
-            return Err(Usage(format!("{field} was imported: set another value, or change it at the source")).into());
+            return Err(Usage(format!("{field} was imported and cannot be unset: set another value, or change it at the source")).into());
         } else if site.data.remove(&field).is_some() {
             let source = site.imported.as_mut().and_then(|imported| imported.own.remove(&field));
             site.data.extend(source.filter(|value| !value.is_null()).map(|value| (field, value)));
@@ -71,7 +71,7 @@ fn readable(key: &str, text: &str) -> Result<(String, String)> {
         "until_ms" => match text.parse().or_else(|_| input::moment(text)).map_err(bad)? {
             past if (1..=text::now_ms()).contains(&past) => {
                 return Err(
-                    bad(format!("{} has passed: give a wait such as 2h, or 0 for never", text::time(past))).into()
+                    bad(format!("{} has passed: specify a duration such as 2h, or 0 for never", text::time(past))).into()
                 );
             }
             time_ms => time_ms.to_string(),
@@ -89,7 +89,7 @@ fn data_value(site: &Site, key: &str, text: &str, any: bool) -> Result<(String, 
     let bad = |why: String| format!("{key}={text}: {why}");
     match field.as_str() {
         _ if is_pool(&site.name) => return Err("a pool has no fields of its own: change those of its queues".into()),
-        "status" => return Err(bad("pilots are told the queue's state: set state instead".into())),
+        "status" => return Err(bad("this field is derived from the queue's state: set state instead".into())),
         IMPORT | "" => return Err(bad("this field cannot be set".into())),
         _ if type_of(&field).is_none() && now.is_none() && !any => return Err(unknown(site, key)),
         _ => {}
@@ -116,10 +116,10 @@ fn data_value(site: &Site, key: &str, text: &str, any: bool) -> Result<(String, 
             *part(&mut whole, &path).map_err(bad)? = values::guess(text);
             whole
         }
-        _ => return Err(bad(format!("{field} has no such part"))),
+        _ => return Err(bad(format!("{field} has no such subfield"))),
     };
     if field == "maxwdir" && value == 0 {
-        return Err(bad("pilots would take that for no space at all; `moso queue unset` restores the default".into()));
+        return Err(bad("pilots would treat 0 as no space available; use `moso queue unset` to restore the default".into()));
     }
     Ok((field, value))
 }
@@ -128,7 +128,7 @@ fn data_value(site: &Site, key: &str, text: &str, any: bool) -> Result<(String, 
 fn part<'a>(mut value: &'a mut Value, path: &[&str]) -> Result<&'a mut Value, String> {
     for name in path {
         if name.is_empty() || !(value.is_object() || value.is_null()) {
-            return Err(format!("{value} cannot have a part {name:?}"));
+            return Err(format!("cannot set subfield {name:?} on the value {value}"));
         }
         value = &mut value[*name];
     }
@@ -143,7 +143,7 @@ fn unknown(site: &Site, key: &str) -> String {
         Some(near) => format!("did you mean {near}?"),
         None => format!("the fields are {}, and those that `moso queue show NAME --all` lists.", own.join(", ")),
     };
-    format!("there is no field {key:?}; {hint} With --new-field, pilots get a field that moso does not know")
+    format!("there is no field {key:?}; {hint} Use --new-field to pass an unknown field on to pilots")
 }
 
 #[cfg(test)]
@@ -173,7 +173,7 @@ mod tests {
             ("max_runing=8", "did you mean max_running?"),
             ("colour=red", "lease_ttl_ms"),
             ("corecount=eight", "whole number"),
-            ("maxrss.x=1", "no such part"),
+            ("maxrss.x=1", "no such subfield"),
             ("astorages.read_lna=A", "read_lan"),
             ("astorages={\"pr\":7}", "list of names"),
             ("status=offline", "set state"),

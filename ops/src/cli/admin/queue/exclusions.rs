@@ -24,16 +24,16 @@ const WORKERS_MAX: u32 = 1_000;
 #[derive(Debug, Args)]
 pub struct Place {
     name: String,
-    /// Only this machine of the queue: its host name, or the name of one of its workers.
+    /// Apply only to this machine, specified by its host name or the name of one of its workers.
     #[arg(long, value_name = "HOST")]
     machine: Option<String>,
-    /// How long the decision holds.
+    /// How long the exclusion or inclusion lasts.
     #[arg(long = "for", value_parser = input::duration, value_name = "TIME")]
     time: Option<Duration>,
-    /// Reason, shown to people.
+    /// Reason to show to users.
     #[arg(long, default_value = "")]
     reason: String,
-    /// Only show what would hold for the queue.
+    /// Only show the exclusions that the queue would have.
     #[arg(long)]
     dry_run: bool,
 }
@@ -79,7 +79,7 @@ impl Place {
 
     pub async fn include(self, client: &Client, out: &Output) -> Result<()> {
         if self.time.is_none() && !self.reason.is_empty() {
-            return Err(Usage("--reason needs --for: without it, no decision is kept".into()).into());
+            return Err(Usage("--reason needs --for: without it, the exclusion is just removed and no reason is stored".into()).into());
         }
         self.decide(client, self.time.map(|_| State::Included), out).await
     }
@@ -95,7 +95,7 @@ impl Place {
         };
         let (ended, mut kept): (Vec<_>, Vec<_>) = all.into_iter().partition(is_ended);
         if state.is_none() && ended.is_empty() && !kept.is_empty() {
-            bail!("there is no exclusion of exactly that, but:\n{}", told(&kept).trim_end());
+            bail!("no exclusion matches exactly; the queue has these exclusions:\n{}", told(&kept).trim_end());
         }
         let now_ms = text::now_ms();
         let new = state.map(|state| {
@@ -112,7 +112,8 @@ impl Place {
             let place = Decision { queue: self.name.clone(), machine, exclusion: Exclusion::default() }.place();
             let place = text::plain(&place);
             said += &format!(
-                "{place} gets jobs. If they keep failing there, it is excluded; `--for TIME` prevents that.\n"
+                "{place} gets jobs now. It will be excluded if they keep failing there; use `--for TIME` to \
+                 prevent that.\n"
             );
         }
         let all = json!({"dry_run": self.dry_run, "queue": self.name, "exclusions": kept});
@@ -122,7 +123,7 @@ impl Place {
     /// Checks the place. Returns its machine as exclusions name it.
     async fn machine(&self, client: &Client, out: &Output) -> Result<String> {
         if is_pool(&self.name) {
-            return Err(Usage(format!("{:?} stands for several queues: name one", self.name)).into());
+            return Err(Usage(format!("{:?} refers to several queues: specify only one", self.name)).into());
         }
         client.require_object::<Queue>(kind::QUEUE, &self.name).await?;
         let given = match self.machine.as_deref().map(|given| machine_of(given.trim())) {
@@ -142,7 +143,7 @@ impl Place {
             _ if known.contains(&given) => {}
             [whole] => return Ok(whole.clone()),
             _ => out.note(format!(
-                "no worker of {} is known on {given:?}: this holds only for exactly that name",
+                "no worker of {} is known on {given:?}: this will apply only to a machine with exactly that name",
                 self.name
             ))?,
         }

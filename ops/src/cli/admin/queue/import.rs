@@ -25,7 +25,7 @@ const SHOWN_MAX: usize = 4;
 
 #[derive(Debug, Args)]
 pub struct Import {
-    /// CRIC's JSON of PanDA's queues: a file, an http(s) address, or - for standard input.
+    /// PanDA queue definitions in CRIC's JSON format: a file, an http(s) URL, or - for standard input.
     source: String,
     /// Only these queues, such as 'CERN*,BNL'.
     #[arg(long, value_name = "QUEUES")]
@@ -56,12 +56,12 @@ impl Import {
         let only = self.only.as_deref().unwrap_or("*");
         let patterns = Patterns::new(&only.to_ascii_uppercase().replace(' ', ""));
         if !entries.keys().any(|name| patterns.have(name)) {
-            bail!("none of the {} queues of {} is among {only:?}", entries.len(), self.source);
+            bail!("none of the {} queues in {} matches {only:?}", entries.len(), self.source);
         }
         // Such as a server's error. All queues would count as missing.
         if let Some((name, Err(why))) = entries.first_key_value().filter(|_| entries.values().all(Result::is_err)) {
             bail!(
-                "nothing was changed, because {} has no valid queue: {name:?} is not one: {}",
+                "nothing was changed, because {} has no valid queue: for example, {name:?} is invalid: {}",
                 self.source,
                 plain(why)
             );
@@ -111,7 +111,7 @@ impl Import {
         }
         if !self.dry_run {
             let changed = before.clone().change(client, |site| Ok(import(site))).await;
-            after = changed.with_context(|| format!("cannot import {name}; the import can be repeated"))?;
+            after = changed.with_context(|| format!("cannot import {name}; it is safe to run the import again"))?;
         }
         let changes = after.changes(&before);
         let outcome = match entry {
@@ -170,9 +170,9 @@ fn drained(site: &Site) -> Site {
 fn notes(site: &Site, entry: &Entry) -> Vec<String> {
     let own = site.imported.iter().flat_map(|imported| &imported.own);
     let differs = own.filter(|(field, source)| !source.is_null() && site.data.get(*field) != Some(*source));
-    let fields = differs.map(|(field, source)| format!("keeps its own {field}, not {:.40}", source.to_string()));
+    let fields = differs.map(|(field, source)| format!("keeps its own {field} (the source has {:.40})", source.to_string()));
     let state = entry.state.filter(|state| *state != site.queue.state);
-    let state = state.map(|state| format!("stays {}, not {}", super::state(site.queue.state), super::state(state)));
+    let state = state.map(|state| format!("stays {} (the source has {})", super::state(site.queue.state), super::state(state)));
     state.into_iter().chain(fields).chain(entry.doubts.iter().cloned()).collect()
 }
 

@@ -24,13 +24,13 @@ const DAYS_MAX: u64 = 30;
 #[command(group = ArgGroup::new("length").required(true))]
 pub struct DowntimeArgs {
     name: String,
-    /// When it begins: a wait (10m) or a UTC time (2030-01-31T12:00:00Z). Default: now.
+    /// Start of the downtime: a duration from now (10m) or a UTC time (2030-01-31T12:00:00Z). Default: now.
     #[arg(long, value_parser = input::moment, value_name = "TIME")]
     from: Option<u64>,
-    /// How long it lasts.
+    /// Length of the downtime.
     #[arg(long = "for", group = "length", value_parser = input::duration, value_name = "TIME")]
     time: Option<Duration>,
-    /// When it ends: a wait or a UTC time.
+    /// End of the downtime: a duration from now or a UTC time.
     #[arg(long, group = "length", value_parser = input::moment, value_name = "TIME")]
     until: Option<u64>,
     /// End the current downtime now.
@@ -39,7 +39,7 @@ pub struct DowntimeArgs {
     /// Cancel all downtimes that have not begun.
     #[arg(long, group = "length", conflicts_with_all = ["from", "reason"])]
     cancel: bool,
-    /// Reason, shown to people.
+    /// Reason to show to users.
     #[arg(long)]
     reason: Option<String>,
 }
@@ -47,7 +47,7 @@ pub struct DowntimeArgs {
 #[derive(Debug, Args)]
 pub struct OverlapArgs {
     name: String,
-    /// on or off. It applies to the jobs that are leased from now on.
+    /// Whether attempts may overlap: on or off. Applies to jobs leased from now on.
     #[arg(action = ArgAction::Set, value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     allow: bool,
 }
@@ -71,7 +71,7 @@ impl DowntimeArgs {
             return Ok(());
         };
         if until_ms <= from_ms.max(now_ms) {
-            return Err(format!("the downtime would end at {}: give a later end", text::time(until_ms)));
+            return Err(format!("the downtime would end at {}: the end must be in the future and after the start", text::time(until_ms)));
         }
         let days = (until_ms - from_ms).div_ceil(86_400_000);
         if days > DAYS_MAX {
@@ -98,7 +98,7 @@ impl OverlapArgs {
 
 async fn update(client: &Client, name: &str, change: impl Fn(&mut Outages) -> Result<()>) -> Result<Outages> {
     if is_pool(name) {
-        return Err(Usage(format!("{name:?} stands for several queues: name one")).into());
+        return Err(Usage(format!("{name:?} refers to several queues: specify only one")).into());
     }
     client.require_object::<Queue>(QUEUE, name).await?;
     loop {

@@ -19,7 +19,7 @@ pub fn spelled(field: &str) -> String {
 pub fn check_size(data: &Map<String, Value>) -> Result<(), String> {
     match Value::from(data.clone()).to_string().len() {
         ..=OBJECT_BYTES_MAX => Ok(()),
-        bytes => Err(format!("the queue's data have {bytes} bytes, at most {OBJECT_BYTES_MAX} are allowed")),
+        bytes => Err(format!("the queue's data is {bytes} bytes, but at most {OBJECT_BYTES_MAX} are allowed")),
     }
 }
 

@@ -17,21 +17,21 @@ use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 pub struct AddHost {
-    /// Folder that `moso cluster init` has written.
+    /// Directory created by `moso cluster init`.
     folder: PathBuf,
     /// Name or IP address of the new node's machine.
     #[arg(value_parser = host::parse)]
     host: String,
-    /// Its zone: machines that fail together.
+    /// Failure zone of the new node, such as its rack or room.
     #[arg(long, default_value = "", value_parser = node_file::plain)]
     zone: String,
     /// Days until its certificate expires.
     #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=3_650))]
     days: u32,
-    /// Only write the files, and print the command that admits the node.
+    /// Only write the files, and print the command that adds the node to the cluster.
     #[arg(long)]
     offline: bool,
-    /// The host has lost its disk, and its files are written anew for another number. `replace-host` does this too.
+    /// Regenerate the files of a host that has lost its disk, with a new node number. `replace-host` also does this.
     #[arg(long)]
     replace: bool,
 }
@@ -51,7 +51,7 @@ impl AddHost {
     /// Admits the node and writes its files.
     pub async fn add(&self, folder: &Folder, given: &Discovery) -> Result<Member> {
         let nodes = folder.nodes()?;
-        let (model, config) = nodes.last().context("the folder hosts is empty: it must have at least one node")?;
+        let (model, config) = nodes.last().context("the `hosts` directory is empty: it must contain at least one node")?;
         let model = Files::read(&folder.of_host(model))?;
         let mut members: Vec<_> = nodes.iter().filter_map(|(_, config)| config.own_member().cloned()).collect();
         let port = |address: &str| host::split(address).map_or(0, |(_, port)| port);
@@ -59,13 +59,13 @@ impl AddHost {
         let used = folder.authority.nodes()?.into_iter().chain([config.node]).max().unwrap_or(0);
         let mut own = init::member(used + 1, &self.host, ports.unwrap_or_default(), &self.zone);
         if self.zone.is_empty() && members.iter().any(|member| !member.zone.is_empty()) {
-            bail!("the other nodes have zones: name that of {} with --zone", self.host);
+            bail!("the other nodes have zones: specify the zone of {} with --zone", self.host);
         }
         if !self.offline {
             members = admit(&connect(folder, &members, given).await?, &mut own, &nodes, self.replace).await?;
         } else if let Some(old) = members.iter().find(|member| member.peer == own.peer).filter(|_| !self.replace) {
             bail!(
-                "{} is node {} already. If it has lost its disk, remove that node and give --replace",
+                "{} is already node {}. If it has lost its disk, remove that node and use --replace",
                 self.host,
                 old.node
             );
@@ -102,7 +102,7 @@ pub async fn connect(folder: &Folder, members: &[Member], given: &Discovery) -> 
     let mut cluster = Discovery::default();
     cluster.addresses = [given.addresses.clone(), members.iter().map(|member| member.api.clone()).collect()].concat();
     (cluster.ca, cluster.token_file) = (Some(folder.authority.ca()), Some(folder.operator_token()));
-    connect::client(&cluster).await.context("cannot ask the cluster, so nothing was written (see --offline)")
+    connect::client(&cluster).await.context("cannot reach the cluster, so nothing was written (see --offline)")
 }
 
 /// Gives the node a number that the cluster has never had. Returns the other members.
@@ -122,7 +122,8 @@ async fn admit(client: &Client, own: &mut Member, written: &[(String, Config)], 
         let has_run = client.cluster().await?.nodes.iter().any(|view| view.id == node && !view.version.is_empty());
         if has_run || written.iter().any(|(_, config)| config.node == node) {
             bail!(
-                "{peer} is node {node} already: `moso cluster deploy` starts it. If it has lost its disk, run `moso cluster replace-host`, or give --replace"
+                "{peer} is already node {node}: start it with `moso cluster deploy`. If it has lost its disk, \
+                 run `moso cluster replace-host` or use --replace"
             );
         }
         // An earlier run has admitted it, and could not write the files.

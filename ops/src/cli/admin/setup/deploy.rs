@@ -24,18 +24,19 @@ const PATIENCE: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
 pub struct Deploy {
-    /// Folder that `moso cluster init` has written.
+    /// Directory created by `moso cluster init`.
     folder: PathBuf,
-    /// The hosts of nodes. If no host is named: all, and those that got the files of workers or pages before.
+    /// Node hosts to deploy to. Default: all of them, plus the worker and web UI hosts of earlier deployments.
     #[arg(value_delimiter = ',', value_parser = host::parse, value_name = "HOST")]
     hosts: Vec<String>,
-    /// Machines that get the files of workers. Start them there with `systemctl enable --now moso-worker@QUEUE`.
+    /// Machines to install the worker files on. Start workers there with `systemctl enable --now moso-worker@QUEUE`.
     #[arg(long, value_delimiter = ',', value_parser = host::parse, value_name = "HOST,…")]
     workers: Vec<String>,
-    /// Machine on which the pages are started.
+    /// Machine to run the web UI on.
     #[arg(long, value_parser = host::parse, value_name = "HOST")]
     web: Option<String>,
-    /// Replace files that were changed on the host, newer ones, and those of another cluster; accept any data folder.
+    /// Overwrite files even if they were edited on the host, are newer or belong to another cluster, and accept an
+    /// unexpectedly empty or non-empty data directory.
     #[arg(long)]
     overwrite: bool,
     /// Only install the files, for example to restore a backup before the nodes start.
@@ -47,8 +48,7 @@ pub struct Deploy {
 
 #[derive(Debug, Args)]
 pub struct Ssh {
-    /// Command that runs a command on a host, such as 'ssh -l root -p 2222'. That account must be root, or may use sudo
-    /// without a password.
+    /// Remote shell command, such as 'ssh -l root -p 2222'. The remote account must be root or have passwordless sudo.
     #[arg(long, default_value = "ssh", value_name = "COMMAND")]
     ssh: String,
 }
@@ -69,12 +69,12 @@ impl Deploy {
             let own = moso_local::ca::certificates_in(&pem).unwrap_or_default().into_iter().next();
             let missing = config.own_member().zip(own).map(|(member, own)| folder::missing_hosts(member, &own.hosts));
             if let Some(name) = missing.unwrap_or_default().first() {
-                bail!("the certificate of node {} does not name {name}: run `moso cluster renew` first", config.node);
+                bail!("the certificate of node {} is not valid for {name}: run `moso cluster renew` first", config.node);
             }
         }
         let options = [(!self.no_start).then_some("--start"), self.overwrite.then_some("--overwrite")];
         self.ssh.send_all(&targets, &options.into_iter().flatten().collect::<Vec<_>>())?;
-        out.show(&targets, |_| "All files are installed. `moso doctor` checks the cluster.".to_owned())
+        out.show(&targets, |_| "All files are installed. Run `moso doctor` to check the cluster.".to_owned())
     }
 
     fn targets(&self, folder: &Folder) -> Result<Vec<Target>> {
@@ -84,7 +84,7 @@ impl Deploy {
         let nodes = folder.nodes()?;
         if let Some(host) = self.hosts.iter().find(|host| nodes.iter().all(|(known, _)| known != *host)) {
             bail!(
-                "{host} has no folder in {}: `moso cluster add-host` writes one",
+                "{host} has no directory in {}: create one with `moso cluster add-host`",
                 folder.path.join("hosts").display()
             );
         }
@@ -94,7 +94,7 @@ impl Deploy {
             let names: Vec<_> = names.collect();
             if !names.contains(host) {
                 eprintln!(
-                    "moso: browsers must reach {host} as {}, which the pages' certificate names",
+                    "moso: browsers must reach {host} as {} to match the web UI's certificate",
                     names.join(" or ")
                 );
             }
@@ -114,7 +114,7 @@ pub fn everywhere(folder: &Folder) -> Result<Vec<Target>> {
         targets.extend(deployed(&folder).into_iter().map(|host| Target { host, folder: folder.clone() }));
     }
     match targets.iter().find_map(|target| Some((target, host::parse(&target.host).err()?))) {
-        Some((Target { host, folder }, why)) => bail!("{host:?} of {}: {why}", folder.display()),
+        Some((Target { host, folder }, why)) => bail!("invalid host {host:?} in {}: {why}", folder.display()),
         None => Ok(targets),
     }
 }
@@ -137,7 +137,7 @@ impl Ssh {
         match failed[..] {
             [] => Ok(()),
             _ => bail!(
-                "not done on {}: mend that, and run `moso cluster deploy`; a repeat does no harm",
+                "deployment failed on {}: fix the problem and run `moso cluster deploy`, which is safe to repeat",
                 failed.join(", ")
             ),
         }
@@ -168,9 +168,9 @@ impl Ssh {
         std::thread::spawn(move || stdin.map(|mut stdin| stdin.write_all(json.as_bytes())));
         match wait(&mut child)? {
             Some(0) => {}
-            Some(SSH_FAILED) => bail!("`{} {host}` does not work; see --ssh", self.ssh),
-            Some(NOT_FOUND) => bail!("moso is not installed there, or `{}` is not installed here", self.ssh),
-            _ => bail!("the installation failed, as it says above"),
+            Some(SSH_FAILED) => bail!("`{} {host}` failed; see --ssh", self.ssh),
+            Some(NOT_FOUND) => bail!("moso is not installed on the remote host, or `{}` is not installed on this machine", self.ssh),
+            _ => bail!("the installation failed; see the output above"),
         }
         if files.service == Service::Node && options.contains(&"--start") {
             moso_local::ca::private(&folder.join(STARTED), "")?;
@@ -195,5 +195,5 @@ fn wait(child: &mut Child) -> Result<Option<i32>> {
     }
     child.kill()?;
     child.wait()?;
-    bail!("it has not finished within {} s", PATIENCE.as_secs())
+    bail!("the installation timed out after {} s", PATIENCE.as_secs())
 }

@@ -71,7 +71,7 @@ impl Files {
             }
             let size = path.metadata().with_context(|| format!("cannot read {}", path.display()))?.len();
             if !path.is_file() || size > FILE_BYTES_MAX {
-                bail!("{} is not a file of at most {FILE_BYTES_MAX} bytes: {NAME_ONE}", path.display());
+                bail!("{} is not a regular file, or is larger than {FILE_BYTES_MAX} bytes: {NAME_ONE}", path.display());
             }
             let text = moso_proto::text::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
             texts.insert(name, text);
@@ -81,17 +81,17 @@ impl Files {
 
     pub fn new(texts: BTreeMap<String, String>) -> Result<Files> {
         if let Some(name) = texts.keys().find(|name| name.is_empty() || name.contains('/') || name.starts_with('.')) {
-            bail!("{name:?} is not the name of a file");
+            bail!("{name:?} is not a valid file name");
         }
         if let Some(key) = ["ca.key", "token.key"].iter().find(|key| texts.contains_key(**key)) {
-            bail!("it has the authority's {key}, which must not reach other machines: {NAME_ONE}");
+            bail!("the directory contains the CA's {key}, which must not be copied to other machines: {NAME_ONE}");
         }
         let all = [Service::Node, Service::Worker, Service::Web];
         match all.into_iter().filter(|service| texts.contains_key(service.config())).collect::<Vec<_>>()[..] {
             [service] => Ok(Files { service, texts }),
-            _ => bail!("it must have exactly one of node.toml, worker.env and web.env: {NAME_ONE}"),
+            _ => bail!("the directory must contain exactly one of node.toml, worker.env and web.env: {NAME_ONE}"),
         }
     }
 }
 
-const NAME_ONE: &str = "name one of the folders hosts/HOST, worker and web that `moso cluster init` has written";
+const NAME_ONE: &str = "specify the `hosts/HOST`, `worker` or `web` directory created by `moso cluster init`";

@@ -36,8 +36,8 @@ impl Folder {
     pub fn create(path: &Path, cluster: &str) -> Result<Folder> {
         if std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()) {
             bail!(
-                "{} is not empty: choose another with --folder. `moso cluster add-host` and `moso cluster renew` change a \
-                 cluster that exists",
+                "{} is not empty: choose another directory with --folder. To change an existing cluster, use \
+                 `moso cluster add-host` or `moso cluster renew`",
                 path.display()
             );
         }
@@ -48,7 +48,7 @@ impl Folder {
 
     pub fn open(path: &Path) -> Result<Folder> {
         if !path.join("hosts").is_dir() {
-            bail!("{} has no folder hosts: name the folder that `moso cluster init` has written", path.display());
+            bail!("{} has no `hosts` directory: specify the directory created by `moso cluster init`", path.display());
         }
         Ok(Folder { path: path.to_owned(), authority: Authority::open(&path.join("ca"))? })
     }
@@ -84,7 +84,7 @@ impl Folder {
         nodes.sort_by_key(|(_, config)| config.node);
         if let Some(twins) = nodes.windows(2).find(|pair| pair[0].1.node == pair[1].1.node) {
             let (node, one, other) = (twins[0].1.node, &twins[0].0, &twins[1].0);
-            bail!("the folders of {one} and {other} are both for node {node}: move one out of hosts");
+            bail!("the directories of {one} and {other} are both for node {node}: move one out of the `hosts` directory");
         }
         Ok(nodes)
     }
@@ -133,7 +133,8 @@ impl Folder {
         let mut copies = hosts.chain([self.of_workers(), self.of_web()]).map(|folder| folder.join("ca.pem"));
         match copies.find(|copy| copied.exists() && keys(copy).iter().any(|key| !known.contains(key))) {
             Some(copy) => {
-                bail!("{} has an authority that {} lacks: add it there, or remove it", copy.display(), own.display())
+                bail!("{} contains a CA certificate that is missing from {}: add it to the second file, or remove it \
+                 from the first", copy.display(), own.display())
             }
             None => Ok(()),
         }

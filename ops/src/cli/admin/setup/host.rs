@@ -7,7 +7,7 @@ pub fn parse(text: &str) -> Result<String, String> {
     let text = text.trim();
     if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
         return match address.is_unspecified() {
-            true => Err("others cannot reach a machine at this address: give its name, or one of its own".into()),
+            true => Err("other machines cannot connect to a wildcard address: specify the machine's host name or IP address".into()),
             false => Ok(address.to_string()),
         };
     }
@@ -23,11 +23,11 @@ pub fn parse(text: &str) -> Result<String, String> {
     if name.len() <= 253 && name.split('.').all(is_label) && !ends_in_digits {
         Ok(name)
     } else if name.contains('@') {
-        Err("name only the host; `moso cluster deploy --ssh 'ssh -l USER'` names the user".into())
+        Err("specify only the host; set the user with `moso cluster deploy --ssh 'ssh -l USER'`".into())
     } else if name.contains(':') {
-        Err("name only the host, without a scheme or port; --port chooses the ports".into())
+        Err("specify only the host, without a scheme or port; set the port with --port".into())
     } else {
-        Err("expected a host name such as moso1.example, or an IP address; separate several by commas".into())
+        Err("expected a host name such as moso1.example, or an IP address; separate multiple hosts with commas".into())
     }
 }
 

@@ -18,38 +18,40 @@ use std::path::PathBuf;
 pub struct Init {
     /// Name of the cluster.
     name: String,
-    /// Names or IP addresses of the nodes' machines, at which users, workers and the other nodes reach them. Three
-    /// survive the loss of one.
+    /// Host names or IP addresses at which users, workers and other nodes reach the nodes. A cluster of three hosts
+    /// survives the loss of one.
     #[arg(long, required = true, value_delimiter = ',', value_parser = host::parse, value_name = "HOST,…")]
     hosts: Vec<String>,
-    /// A zone for each host. Machines of one zone fail together, so replicas go to different ones.
+    /// Failure zone of each host, such as its rack or room. Replicas are placed in different zones.
     #[arg(long, value_delimiter = ',', value_parser = node_file::plain, value_name = "ZONE,…")]
     zones: Vec<String>,
-    /// A node's number for each host, to replace the lost folder of a running cluster. Default: 1, 2, 3 and so on.
+    /// Node number of each host. Use this to recreate the lost directory of a running cluster. Default: 1, 2, 3 and so
+    /// on.
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..=65_535), value_name = "N,…")]
     numbers: Vec<u32>,
     /// Number of shards to begin with. The cluster adds more as nodes join.
     #[arg(long, default_value_t = Config::default().shards, value_parser = value_parser!(u16).range(1..=4_095))]
     shards: u16,
-    /// Folder for the history of ended jobs, which all hosts share. Without it none is kept.
+    /// Directory for the history of ended jobs, shared by all hosts. Without it, no history is kept.
     #[arg(long, value_parser = shared_folder, value_name = "DIR")]
     history: Option<String>,
-    /// Port for users and workers. The next two are for other nodes and for monitoring.
+    /// Port for users and workers. The next two ports are used for traffic between nodes and for monitoring.
     #[arg(long, default_value_t = 7400, value_parser = value_parser!(u16).range(1..=65_533))]
     port: u16,
-    /// Address at which the nodes listen, such as :: for IPv6 too. Default: all IPv4 addresses, for hosts with names.
+    /// Address that the nodes listen on, such as :: to include IPv6. Default for hosts specified by name: all IPv4
+    /// addresses.
     #[arg(long, value_name = "IP")]
     listen: Option<IpAddr>,
-    /// A further name of all nodes, such as that of a load balancer; may be repeated.
+    /// Additional host name for all nodes, such as a load balancer's; may be repeated.
     #[arg(long, value_delimiter = ',', value_parser = host::parse, value_name = "HOST")]
     alias: Vec<String>,
-    /// Host that will serve the pages for browsers. Default: the first.
+    /// Host that will serve the web UI. Default: the first host.
     #[arg(long, value_parser = host::parse, value_name = "HOST")]
     web: Option<String>,
     /// Days until certificates and tokens expire.
     #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=3_650))]
     days: u32,
-    /// Folder to write. Default: the cluster's name.
+    /// Output directory. Default: the cluster's name.
     #[arg(long, value_name = "DIR")]
     folder: Option<PathBuf>,
 }
@@ -93,10 +95,10 @@ impl Init {
     fn members(&self) -> Result<Vec<Member>> {
         let (hosts, zones) = (&self.hosts, &self.zones);
         if let Some((_, host)) = hosts.iter().enumerate().find(|(index, host)| hosts[..*index].contains(host)) {
-            return Err(Usage(format!("--hosts names {host} twice: each node needs a machine of its own")).into());
+            return Err(Usage(format!("--hosts lists {host} twice: each node needs a machine of its own")).into());
         }
         if !zones.is_empty() && zones.len() != hosts.len() {
-            let counts = format!("--zones has {} entries and --hosts {}", zones.len(), hosts.len());
+            let counts = format!("--zones has {} entries, but --hosts has {}", zones.len(), hosts.len());
             return Err(Usage(format!("{counts}: give a zone for each host, in the same order")).into());
         }
         let numbers = if self.numbers.is_empty() { (1..=hosts.len() as u32).collect() } else { self.numbers.clone() };
@@ -129,12 +131,13 @@ impl Init {
             _ => "",
         };
         format!(
-            "created the cluster {} in {path}. Keep this folder safe: whoever has it controls the cluster.\n{alone}\n\
+            "created the cluster {} in {path}. Keep this directory safe: whoever has it \
+             controls the cluster.\n{alone}\n\
              Install moso on each host, then start the nodes and log in:\n\n    moso cluster deploy {path}\n    \
              moso login {} --ca {ca} --token-file {token}\n\n\
              Without ssh, copy {path}/hosts/HOST to each host, and run `moso cluster install FOLDER --start` there as root.\n\
-             Likewise {path}/worker is for the machines of workers, and {path}/web for that of the pages.\n\n\
-             Users who log in compare the fingerprint of the authority with this one:\n{fingerprint}",
+             Do the same with {path}/worker on worker machines, and with {path}/web on the web UI's machine.\n\n\
+             When logging in, users should check that the CA fingerprint matches this one:\n{fingerprint}",
             self.name,
             text::shell_word(&members[0].api)
         )

@@ -25,13 +25,13 @@ pub enum Setup {
     Init(init::Init),
     /// Copy a cluster's files to its hosts by ssh, and start its nodes.
     Deploy(deploy::Deploy),
-    /// Install the files of a node, a worker or the pages on this machine, as root. `deploy` does this on each host.
+    /// Install the files of a node, a worker or the web UI on this machine, as root. `deploy` does this on each host.
     Install(install::Install),
-    /// Write the files of a further node, and admit it to the cluster.
+    /// Generate the files for a new node and add it to the cluster.
     AddHost(add_host::AddHost),
     /// Replace the node of a machine that has lost its disk: start a new node there, and remove the old one.
     ReplaceHost(replace_host::ReplaceHost),
-    /// Renew the certificates of all nodes and of the pages, and the tokens in the cluster's folder.
+    /// Renew the certificates of all nodes and of the web UI, and the tokens in the cluster's directory.
     Renew(renew::Renew),
 }
 

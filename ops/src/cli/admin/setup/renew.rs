@@ -10,9 +10,10 @@ use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 pub struct Renew {
-    /// Folder that `moso cluster init` or `moso ca init` has written.
+    /// Directory created by `moso cluster init` or `moso ca init`.
     folder: PathBuf,
-    /// Days until they expire. From 90 on, the nodes' certificates end a week apart, up to four weeks earlier.
+    /// Days until the certificates and tokens expire. With 90 or more, node certificates expire a week apart, up to
+    /// four weeks early.
     #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=3_650))]
     days: u32,
     /// Also copy the files to the hosts, as `moso cluster deploy` does, but start nothing.
@@ -29,7 +30,7 @@ impl Renew {
         let folder = if only_authority { None } else { Some(Folder::open(&self.folder)?) };
         let (renewed, next) = match &folder {
             None => {
-                let next = "Copy each node-N.pem and node-N.key to its node, which loads them by itself.";
+                let next = "Copy each node-N.pem and node-N.key to its node, which loads them automatically.";
                 (Authority::open(&self.folder)?.renew(self.days)?, next.to_owned())
             }
             Some(folder) => {
@@ -38,10 +39,10 @@ impl Renew {
                 let renewed = folder.authority.renew(self.days)?;
                 folder.distribute(self.days)?;
                 let copy =
-                    format!(" `moso cluster deploy {path}` copies all to the hosts, where nothing needs a restart.");
+                    format!(" Run `moso cluster deploy {path}` to copy the new files to the hosts; no restart is needed.");
                 let token = folder.operator_token();
                 let copy = if self.deploy { "" } else { &copy };
-                (renewed, format!("The tokens are renewed too: log in again with {}.{copy}", token.display()))
+                (renewed, format!("The tokens were also renewed: log in again with {}.{copy}", token.display()))
             }
         };
         out.show(&renewed, |renewed| {

@@ -19,9 +19,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub struct ReplaceHost {
-    /// Directory that `moso cluster init` has written.
+    /// Directory created by `moso cluster init`.
     folder: PathBuf,
-    /// The machine. Its node must be stopped, and its data directory empty.
+    /// Host whose node is to be replaced. Its node must be stopped, and its data directory empty.
     #[arg(value_parser = host::parse)]
     host: String,
     /// Days until the new node's certificate expires.
@@ -67,11 +67,12 @@ impl ReplaceHost {
             }
         };
         tokio::time::timeout(START_TIMEOUT, started).await.ok().with_context(|| {
-            format!("node {new} has not joined within {START_TIMEOUT:?}: run `moso doctor` on {host}, then repeat this")
+            format!("node {new} has not joined within {START_TIMEOUT:?}: run `moso doctor` on {host}, then repeat this \
+             command")
         })?;
         old.retain(|node| *node != new);
         for &node in &old {
-            out.note(format!("node {new} takes over the replicas of node {node}"))?;
+            out.note(format!("node {new} is taking over the replicas of node {node}"))?;
             remove_node(&client, node, &self.wait).await?;
         }
         out.show(&json!({ "node": new, "host": host, "removed": old }), |_| format!("{host} is node {new} now.\n"))

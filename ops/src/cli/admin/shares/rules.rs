@@ -11,13 +11,14 @@ use moso_proto::object::{Share, kind};
 
 #[derive(Debug, Subcommand)]
 pub enum Rule {
-    /// Give a share to new tasks that name none and match all the patterns. The first matching rule applies.
+    /// Assign a share to new tasks that match all the patterns and do not specify a share. The first matching rule
+    /// applies.
     Add {
         share: String,
-        /// owner, group, label, name, campaign or processing_type, with patterns such as 'mc23*,!mc23x'.
+        /// Conditions on owner, group, label, name, campaign or processing_type, with patterns such as 'mc23*,!mc23x'.
         #[arg(required = true, value_parser = input::assignment, value_name = "KEY=PATTERNS")]
         patterns: Vec<(String, String)>,
-        /// The rule's number, from 1. Default: it comes last.
+        /// Position of the rule, starting at 1. Default: last.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
         at: Option<u32>,
     },
@@ -53,7 +54,7 @@ impl Rule {
             Rule::Remove { number } => {
                 let remove = |rules: &mut ShareRules| {
                     if !(1..=rules.rows.len()).contains(&number) {
-                        bail!("there is no rule {number}: `moso share rule list` shows all {}", rules.rows.len());
+                        bail!("there is no rule {number}: `moso share rule list` shows all {} rules", rules.rows.len());
                     }
                     rules.rows.remove(number - 1);
                     Ok(())
@@ -70,7 +71,7 @@ pub fn rule(share: &str, patterns: &[(String, String)]) -> Result<ShareRule> {
     let keys = rule.patterns().map(|(key, _)| key);
     if let Some((key, _)) = patterns.iter().find(|(key, list)| !keys.contains(&key.as_str()) || list.trim().is_empty())
     {
-        return Err(Usage(format!("{key}: expected one of {} with a pattern", keys.join(", "))).into());
+        return Err(Usage(format!("{key}: expected KEY=PATTERN, where KEY is one of {}", keys.join(", "))).into());
     }
     rule.share = share.to_owned();
     super::super::fields::assign(&rule, patterns)
@@ -96,8 +97,8 @@ pub async fn restrict(client: &Client, share: &str, is_restricted: bool) -> Resu
         rules.restricted.retain(|other| other != share);
         match rules.restriction(share) {
             _ if is_restricted => rules.restricted.push(share.to_owned()),
-            Some(TEST) => bail!("{TEST} always needs a right; `moso user set '*' shares={share}` gives it to all"),
-            Some(whole) => bail!("{share} is a part of {whole}, which is restricted: open that one"),
+            Some(TEST) => bail!("{TEST} is always restricted; to give everyone access, run `moso user set '*' shares={share}`"),
+            Some(whole) => bail!("{share} is a part of {whole}, which is restricted: open {whole} instead"),
             None => {}
         }
         Ok(())

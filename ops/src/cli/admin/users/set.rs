@@ -82,7 +82,7 @@ async fn changed(client: &Client, all: &Accounts, name: &str, fields: &[(String,
         client.require_object::<Value>(kind::SHARE, share).await?;
     }
     if all.level < level::PLACEMENT && fields.iter().any(|(field, _)| OF_ACCOUNT.contains(&field.as_str())) {
-        bail!("{} can be set once all nodes are upgraded", OF_ACCOUNT.join(", "));
+        bail!("{} can only be set once all nodes are upgraded", OF_ACCOUNT.join(", "));
     }
     then.users.insert(name.to_owned(), user);
     then.accounts.insert(name.to_owned(), account);
@@ -145,7 +145,7 @@ pub async fn preview(client: &Client, name: &str, fields: &[(String, String)], o
         for Effect { name, live, changes, stopped_by } in effects {
             table.row([name, &live.running, &live.cores, &live.ready, &changes.join(", "), &stopped_by.join("; ")]);
         }
-        format!("{}\nNothing was changed. A lower cap ends no job that is running.", table.render().trim_end())
+        format!("{}\nNothing was changed. Lowering a limit does not stop running jobs.", table.render().trim_end())
     })
 }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// Has the files as they were installed last, to tell who has changed one since.
 const INSTALLED: &str = ".installed";
 const CA: &str = "ca.pem";
-const OVERWRITE: &str = "Nothing was changed; --overwrite replaces it";
+const OVERWRITE: &str = "Nothing was changed; use --overwrite to replace the file";
 
 pub struct Plan {
     folder: PathBuf,
@@ -48,7 +48,7 @@ impl Plan {
                     let path = path.display();
                     bail!(
                         "{path} was changed on this machine, and differs from the new one: merge the two in the \
-                         cluster's folder. {OVERWRITE}"
+                         cluster's directory. {OVERWRITE}"
                     );
                 };
                 text = merged;
@@ -95,7 +95,7 @@ impl Plan {
                     None => drop(std::fs::remove_file(self.folder.join(name))),
                 }
             }
-            return Err(error.context(format!("{} stays as it was", self.folder.display())));
+            return Err(error.context(format!("{} was left unchanged", self.folder.display())));
         }
         let mut settings = self.changes.iter().filter(|change| !is_credential(&change.name));
         settings.try_for_each(|change| write(&installed.join(&change.name), &change.given, 0o600, None))
@@ -136,7 +136,7 @@ fn same_authority(path: &Path, before: &str, text: &str) -> Result<()> {
     if before.is_empty() || before.iter().any(|old| new.iter().any(|new| new.key == old.key)) {
         return Ok(());
     }
-    bail!("{} is of another cluster, or of another `moso cluster init`. {OVERWRITE}", path.display())
+    bail!("{} belongs to another cluster, or comes from another run of `moso cluster init`. {OVERWRITE}", path.display())
 }
 
 /// Otherwise an old copy of the cluster's folder would bring back certificates that are about to end.
@@ -144,7 +144,7 @@ fn not_older(path: &Path, before: &str, text: &str) -> Result<()> {
     let issued = |pem| Some(moso_local::ca::certificates_in(pem).ok()?.first()?.start_ms);
     match issued(before).zip(issued(text)) {
         Some((before, new)) if new < before => {
-            bail!("{} is newer than this one: is this an old copy of the folder? {OVERWRITE}", path.display())
+            bail!("{} is newer than the file being installed: are you using an old copy of the directory? {OVERWRITE}", path.display())
         }
         _ => Ok(()),
     }

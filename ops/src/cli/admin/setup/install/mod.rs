@@ -15,15 +15,16 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
 pub struct Install {
-    /// One of the folders hosts/HOST, worker and web that `moso cluster init` has written. Delete it afterwards.
+    /// The `hosts/HOST`, `worker` or `web` directory created by `moso cluster init`. Delete this copy afterwards.
     folder: PathBuf,
-    /// Also start the node or the pages, now and at each boot.
+    /// Also start the node or the web UI, now and at each boot.
     #[arg(long)]
     start: bool,
-    /// Replace files that were changed on the host, newer ones, and those of another cluster; accept any data folder.
+    /// Overwrite files even if they were edited on the host, are newer or belong to another cluster, and accept an
+    /// unexpectedly empty or non-empty data directory.
     #[arg(long)]
     overwrite: bool,
-    /// This node has been started before, so its data must be there.
+    /// Require existing data, because this node has been started before.
     #[arg(long, hide = true)]
     has_run: bool,
 }
@@ -32,7 +33,7 @@ impl Install {
     pub fn run(self, out: &Output) -> Result<()> {
         let files = match self.folder.to_str() {
             // From `moso cluster deploy`.
-            Some("-") => Files::new(serde_json::from_reader(std::io::stdin()).context("expected files in JSON")?)?,
+            Some("-") => Files::new(serde_json::from_reader(std::io::stdin()).context("expected the files as JSON on standard input")?)?,
             _ => Files::read(&self.folder)?,
         };
         if !nix::unistd::geteuid().is_root() {
@@ -66,7 +67,7 @@ impl Install {
                 _ if plan.replaces(service.config()) || new_unit && plan.is_update() => {
                     format!("its settings have changed: restart {name} if it was running, one machine at a time")
                 }
-                _ if start => format!("{name} runs"),
+                _ if start => format!("{name} is running"),
                 _ if plan.is_update() => return done,
                 Service::Worker => format!("start a worker with `systemctl enable --now {name}QUEUE`"),
                 _ => format!("start it with `systemctl enable --now {name}`"),

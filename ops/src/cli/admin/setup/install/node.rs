@@ -27,17 +27,19 @@ pub fn check(config: &str, has_run: bool, overwrite: bool) -> Result<()> {
     let has_any = has_data(&data) || before.as_ref().is_some_and(|before| has_data(&folder(before, "data")));
     match before {
         Some(before) if name(&before) != is && has_data(&data) && folder(&before, "data") == data => bail!(
-            "this machine is {} already, and these files are for {is}. Do two host names lead to it? Only if that node has \
-             been removed from its cluster or is being replaced, stop it and empty {data}",
+            "this machine is already {}, but these files are for {is}. Check whether two host names point to \
+             this machine. Stop the existing node and empty {data} only if that node has been removed from its \
+             cluster or is being replaced",
             name(&before)
         ),
         None if has_any && !has_run && !overwrite => bail!(
-            "{data} has the data of an earlier node: empty it. If they are those of {is}, such as after a restore, give \
-             --overwrite"
+            "{data} contains the data of an earlier node: empty it. If the data belongs to {is}, for example \
+             after a restore, use --overwrite"
         ),
         _ if has_run && !has_any && !overwrite => bail!(
-            "{is} has run before, but {data} is empty, and the others would refuse it. Mount its disk, or replace it by \
-             `moso cluster replace-host`. If no node has data any more, give --overwrite"
+            "{is} has run before, but {data} is empty, so the other nodes would reject it. Mount its disk, or \
+             replace the node with `moso cluster replace-host`. If all nodes have lost their data, use \
+             --overwrite"
         ),
         _ => Ok(()),
     }

@@ -89,7 +89,7 @@ pub fn start(unit: &str) -> Result<()> {
     if !is_active() {
         let log = Command::new("journalctl").args(["--no-pager", "--output=cat", "--lines=8", "--unit", unit]).output();
         let log = log.map(|log| String::from_utf8_lossy(&log.stdout).into_owned()).unwrap_or_default();
-        bail!("{unit} has ended right after its start; `journalctl -u {unit}` says why\n{log}");
+        bail!("{unit} exited right after starting; see `journalctl -u {unit}`\n{log}");
     }
     Ok(())
 }
