@@ -16,11 +16,10 @@ const RETRY_BUDGET: Duration = Duration::from_secs(10);
 /// How the nodes and the user prove who they are.
 #[derive(Debug, Default, Args)]
 pub struct Identity {
-    /// The login to use instead of the current one; `moso context` lists them.
+    /// Context (saved login) to use instead of the current one; see `moso context`.
     #[arg(long, global = true, env = "MOSO_CONTEXT", value_name = "NAME", help_heading = "Connection")]
     context: Option<String>,
-    /// CA certificate of the cluster (PEM). Connections are then encrypted, and nodes must prove that they belong to
-    /// it.
+    /// CA certificate of the cluster (PEM). Enables TLS and is used to verify the nodes' certificates.
     #[arg(long, global = true, env = "MOSO_CA", value_name = "FILE", help_heading = "Connection")]
     ca: Option<PathBuf>,
     /// File with the token that identifies you. MOSO_TOKEN may hold the token itself.
@@ -83,7 +82,8 @@ fn current_context() -> Option<String> {
 pub fn take_over_from_context() -> Result<Option<Starting>> {
     let Some(name) = current_context() else { return Ok(None) };
     let starting = Starting::announce()?;
-    eprintln!("moso: while this runs, commands use it instead of context {name}; `moso context use {name}` returns");
+    eprintln!("moso: while this local cluster is running, commands use it instead of context {name}; run `moso \
+     context use {name}` to switch back");
     Ok(Some(starting))
 }
 
@@ -94,7 +94,7 @@ pub fn note_local_cluster(cluster: &Discovery) {
         && let Some(name) = current_context()
         && cluster.settings().is_ok_and(|settings| settings.source == Source::Local)
     {
-        eprintln!("moso: using the cluster of `moso up`; `moso context use {name}` returns to {name}");
+        eprintln!("moso: using the local `moso up` cluster; run `moso context use {name}` to switch back");
     }
 }
 

@@ -33,7 +33,8 @@ pub fn explain(error: &anyhow::Error) -> String {
     let is_stranger = |reason: &str| ["BadSignature", "UnknownIssuer"].iter().any(|word| reason.contains(word));
     let hint = match cluster_error(error) {
         Some(Error::Unreachable { reason, .. }) if is_stranger(reason) => {
-            "; the cluster has another authority than this login or --ca: run `moso login` with its ca.pem or fingerprint"
+            "; the cluster's CA does not match the one from your login or --ca: run `moso login` with the cluster's \
+             ca.pem or fingerprint"
         }
         Some(Error::Unreachable { .. }) => {
             "; is the cluster running, and does it require TLS (--ca)? `moso up` starts a local one; --connect or MOSO_CONNECT selects another"

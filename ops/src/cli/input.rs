@@ -20,7 +20,7 @@ pub fn moment(text: &str) -> Result<u64, String> {
         return Ok(now_ms().saturating_add(wait.as_millis() as u64));
     }
     let time = humantime::parse_rfc3339_weak(text)
-        .map_err(|_| "expected a wait (10m, 2h) or a UTC time (2030-01-31T12:00:00Z)".to_owned())?;
+        .map_err(|_| "expected a delay (10m, 2h) or a UTC time (2030-01-31T12:00:00Z)".to_owned())?;
     time.duration_since(std::time::UNIX_EPOCH)
         .map(|time| time.as_millis() as u64)
         .map_err(|_| "must not be before 1970".to_owned())
@@ -28,7 +28,7 @@ pub fn moment(text: &str) -> Result<u64, String> {
 
 /// An id, or `last`.
 pub fn id(text: &str) -> Result<u64, String> {
-    if text == "last" { Ok(LAST) } else { text.parse().map_err(|_| "invalid: expected an id, or last".to_owned()) }
+    if text == "last" { Ok(LAST) } else { text.parse().map_err(|_| "invalid ID: expected a number or `last`".to_owned()) }
 }
 
 /// An id, `last`, or a range of ids such as `5-9`.
@@ -39,8 +39,8 @@ pub fn ids(text: &str) -> Result<RangeInclusive<u64>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.parse::<u64>(), last.parse::<u64>()) {
         (Ok(first), Ok(last)) if first <= last && last - first < IDS_MAX => Ok(first..=last),
-        (Ok(first), Ok(last)) if first <= last => Err(format!("a range may have at most {IDS_MAX} ids")),
-        _ => Err("expected an id, a range such as 5-9, or last".into()),
+        (Ok(first), Ok(last)) if first <= last => Err(format!("a range may have at most {IDS_MAX} IDs")),
+        _ => Err("expected an ID, a range such as 5-9, or `last`".into()),
     }
 }
 

@@ -40,7 +40,7 @@ impl Named {
         }
         let newest = found.first().ok_or_else(|| unknown(name))?;
         if found.len() > 1 {
-            say(format!("{} tasks are named {name:?}; this is the newest, {}", found.len(), newest.task_id));
+            say(format!("{} tasks are named {name:?}; using the newest, {}", found.len(), newest.task_id));
         }
         Ok(newest.task_id)
     }
@@ -53,15 +53,15 @@ impl Named {
         };
         let (why, found) = match own(client, name).await? {
             found if found.len() == 1 => return Ok(vec![found[0].task_id]),
-            found if found.is_empty() => ("no task of yours is".to_owned(), names::named(client, "", name).await?),
+            found if found.is_empty() => ("none of your tasks is".to_owned(), names::named(client, "", name).await?),
             found => (format!("{} of your tasks are", found.len()), found),
         };
         if found.is_empty() {
             return Err(unknown(name).into());
         }
-        let one = |task: &TaskView| format!("{} of {} ({})", task.task_id, task.owner, task.state);
+        let one = |task: &TaskView| format!("{} (owner {}, {})", task.task_id, task.owner, task.state);
         let listed: Vec<String> = found.iter().take(LISTED).map(one).collect();
-        Err(Usage(format!("{why} named {name:?}: give the number, such as {}", listed.join(", "))).into())
+        Err(Usage(format!("{why} named {name:?}: specify a task ID, such as {}", listed.join(", "))).into())
     }
 
     /// Like [`to_change`](Self::to_change), for what was parsed as a single task.
@@ -96,7 +96,7 @@ fn find(client: &Client) -> Result<Last> {
     let known = client.addresses();
     let found = read_private(&private_file("last"))?.and_then(|text| serde_json::from_slice::<Last>(&text).ok());
     let found = found.filter(|last| last.addresses.iter().any(|address| known.contains(address)));
-    found.ok_or_else(|| Usage("you have submitted nothing to this cluster from here: give an id".into()).into())
+    found.ok_or_else(|| Usage("you have not submitted a task to this cluster from this machine: specify an ID".into()).into())
 }
 
 /// The job with this id; the last one of the task if that has several.

@@ -35,7 +35,7 @@ impl FromStr for Wanted {
             "text" => Ok(Wanted::Format(Format::Text)),
             "json" => Ok(Wanted::Format(Format::Json)),
             location if location.contains(['/', ':']) => Ok(Wanted::Location(location.to_owned())),
-            _ => Err("expected text or json, or for `submit` a folder such as ./out or file:/data/out".into()),
+            _ => Err("expected text or json, or (for `submit`) a directory such as ./out or file:/data/out".into()),
         }
     }
 }

@@ -78,7 +78,7 @@ impl Request {
     /// Refuses to leave out what is not among these names.
     pub fn check_omitted(&self, names: &[&str]) -> Result<(), String> {
         match self.omit.iter().find(|name| !names.contains(&name.as_str())) {
-            Some(name) => Err(format!("--omit {name}: only these can be left out: {}", names.join(", "))),
+            Some(name) => Err(format!("--omit {name}: only these options can be omitted: {}", names.join(", "))),
             None => Ok(()),
         }
     }
@@ -142,7 +142,7 @@ impl Call {
         // A command that refuses its options does not read its input, and says why itself.
         let both = async { tokio::join!(futures::future::OptionFuture::from(input), child.wait_with_output()).1 };
         let output = tokio::time::timeout(TIMEOUT, both).await;
-        let output = output.map_err(|_| format!("{program} has not ended within {} s", TIMEOUT.as_secs()))?;
+        let output = output.map_err(|_| format!("{program} timed out after {} s", TIMEOUT.as_secs()))?;
         let output = output.map_err(|error| format!("cannot read from {program}: {error}"))?;
         let [printed, errors] =
             [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
@@ -150,7 +150,7 @@ impl Call {
             return Ok(printed);
         }
         let text = [errors, printed].iter().map(|text| words(text)).find(|text| !text.is_empty());
-        Err(text.unwrap_or_else(|| format!("{program} has ended with {}", output.status)))
+        Err(text.unwrap_or_else(|| format!("{program} failed with {}", output.status)))
     }
 }
 
@@ -167,6 +167,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_command_that_hangs_is_ended() {
         let answer = Call::new(["sleep", "600"]).run(&Slurm::new(Request::default()).unwrap()).await;
-        assert_eq!(answer.unwrap_err(), "sleep has not ended within 60 s");
+        assert_eq!(answer.unwrap_err(), "sleep timed out after 60 s");
     }
 }

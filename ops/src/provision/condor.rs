@@ -44,13 +44,14 @@ impl Condor {
                 return Err(format!("{key} cannot be passed to condor_submit: the provisioner sets it"));
             } else if !line.contains('=') || line.starts_with('-') || line.contains(['\n', '\r']) {
                 return Err(format!(
-                    "{line:?} is no line of a submit file: give each as one word, such as 'requirements = Arch == \"X86_64\"'"
+                    "{line:?} is not a valid submit file line: pass each line as one quoted argument, such as \
+                     'requirements = Arch == \"X86_64\"'"
                 ));
             }
         }
         let paths = [&request.folder, &request.own_program];
         if let Some(path) = paths.iter().find(|path| path.to_string_lossy().contains([',', '$'])) {
-            return Err(format!("HTCondor cannot copy from {}: its path has a comma or a $", path.display()));
+            return Err(format!("HTCondor cannot copy from {}: the path contains a comma or a $", path.display()));
         }
         Ok(Condor(request))
     }

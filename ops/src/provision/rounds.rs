@@ -93,7 +93,7 @@ impl Provisioner<'_> {
 
     pub async fn list(&self) -> Result<Vec<BatchJob>, String> {
         let printed = self.system.list().run(self.system).await?;
-        self.system.read_list(&printed).ok_or_else(|| format!("its list cannot be read: {}", words(&printed)))
+        self.system.read_list(&printed).ok_or_else(|| format!("cannot parse the list of batch jobs: {}", words(&printed)))
     }
 
     pub async fn refresh_credentials(&mut self) -> anyhow::Result<()> {
@@ -125,7 +125,7 @@ impl Provisioner<'_> {
             self.tell(
                 "cancel",
                 format!(
-                    "cancelled, as no job needs it or it is held: {}{}",
+                    "cancelling batch jobs that are held or no longer needed: {}{}",
                     cancel.join(" "),
                     failure.unwrap_or_default()
                 ),
@@ -133,7 +133,7 @@ impl Provisioner<'_> {
         }
         for name in stop {
             let failure = self.client.stop_workers(&name).await.err().map(|error| format!(", but {error}"));
-            self.tell("stop", format!("stopping worker {name}, on which all jobs fail{}", failure.unwrap_or_default()));
+            self.tell("stop", format!("stopping worker {name} because all its jobs are failing{}", failure.unwrap_or_default()));
         }
         submit > 0
     }
@@ -145,7 +145,7 @@ impl Provisioner<'_> {
         }
         let printed = self.system.submit().run(self.system).await?;
         // If it was submitted nevertheless, the next list has it.
-        let id = self.system.read_id(&printed).ok_or_else(|| format!("its answer has no id: {}", words(&printed)))?;
+        let id = self.system.read_id(&printed).ok_or_else(|| format!("the submit command printed no job ID: {}", words(&printed)))?;
         (self.say)(&format!("submitted {} job {id}", self.system.name()));
         Ok(id)
     }
@@ -176,5 +176,5 @@ pub fn too_large(job: &Room, worker: &Room) -> String {
         }
         None => (format!("{} of memory", size(needs.memory_mib)), size(has.memory_mib), "memory"),
     };
-    format!("no worker is started for jobs that need {need}: each has {most}. Raise --{option}")
+    format!("not starting workers for jobs that need {need}: each worker has only {most}. Raise --{option}")
 }

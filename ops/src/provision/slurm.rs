@@ -18,12 +18,12 @@ const OWN: [(&str, &[&str]); 8] = [
 ];
 /// The user's options that would break the count of workers, and what to do instead.
 const REFUSED: [(&[&str], &str); 5] = [
-    (&["--job-name", "-J"], "give --name before --, since the batch jobs are found by it"),
-    (&["--time", "-t"], "give --time before --"),
-    (&["--cpus-per-task", "-c"], "give --cores before --"),
+    (&["--job-name", "-J"], "use --name before `--` instead, because moso finds its batch jobs by name"),
+    (&["--time", "-t"], "use --time before `--` instead"),
+    (&["--cpus-per-task", "-c"], "use --cores before `--` instead"),
     (
         &["--array", "-a", "--nodes", "-N", "--ntasks", "-n"],
-        "each batch job is one worker; --max-workers says how many",
+        "each batch job runs one worker; use --max-workers to set the number of workers",
     ),
     (&["--wait", "-W", "--wrap", "--test-only"], "the provisioner submits its own script, and does not wait for it"),
 ];
@@ -67,7 +67,7 @@ impl Slurm {
             }
         }
         if let Some(word) = request.extra.first().filter(|word| !word.starts_with('-')) {
-            return Err(format!("{word:?} is no option of sbatch: lines for the script are given with --setup"));
+            return Err(format!("{word:?} is not an sbatch option: use --setup to add lines to the batch script"));
         }
         let clusters = ["--clusters", "--cluster", "-M"].into_iter().find_map(given).map(str::to_owned);
         let of_environment =

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub struct Target {
-    /// Tasks: ids, names, ranges such as 5-9, or `last`. The same as --task.
+    /// Tasks: IDs, names, ranges such as 5-9, or `last`. The same as --task.
     #[arg(value_delimiter = ',', value_parser = input::tasks, value_name = "TASK")]
     named: Vec<Named>,
     #[command(flatten)]
@@ -40,41 +40,49 @@ pub enum Act {
         /// Kill code recorded with the jobs.
         #[arg(long, default_value_t = 9)]
         code: u32,
-        /// Let running jobs end. They are not started again.
+        /// Let running jobs finish their current attempt, but do not retry them.
         #[arg(long)]
         soft: bool,
-        /// Also kill the tasks that wait for these or read their outputs, and so on. Only for whole tasks.
+        /// Also kill all downstream tasks: those that wait for these tasks or read their outputs, directly or
+        /// indirectly. Applies only to whole tasks.
         #[arg(long)]
         followers: bool,
     },
-    /// Hold jobs. Running ones go on, but are not started again until they are released.
+    /// Hold jobs so that they do not start.
+    ///
+    /// Running jobs continue, but are not retried until they are released.
     Hold {
         #[command(flatten)]
         target: Target,
-        /// Reason, shown to people.
+        /// Reason for the hold, shown to users.
         #[arg(long, default_value = "", hide_default_value = true)]
         reason: String,
     },
-    /// Release held jobs, and those that wait for a time, for other tasks or for the first jobs of their task.
+    /// Release held or waiting jobs.
+    ///
+    /// This includes jobs that are waiting for a start time, for other tasks or for their task's scout jobs.
     Release {
         #[command(flatten)]
         target: Target,
     },
-    /// Move jobs to another queue. Running ones move only if their attempt fails.
+    /// Move jobs to another queue.
+    ///
+    /// Running jobs are moved only if their current attempt fails.
     Move {
         #[command(flatten)]
         target: Target,
-        /// Queue whose workers run them from now on.
+        /// Queue to move the jobs to.
         #[arg(long, value_name = "QUEUE")]
         to: String,
     },
-    /// Run jobs again that did not succeed, and those that were closed because of them.
+    /// Retry jobs that did not succeed.
     ///
-    /// Whole tasks can get other needs, another queue or another command first.
+    /// Jobs that were closed because of them are retried too. When you retry a whole task, you can also change its
+    /// resource requirements, queue or command.
     Retry(Box<Retry>),
     /// Change the priority of jobs.
     Priority {
-        /// -10000 to 10000; higher runs first.
+        /// New priority, from -10000 to 10000; higher runs first.
         #[arg(allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-10_000..=10_000))]
         priority: i32,
         #[command(flatten)]
@@ -95,10 +103,11 @@ pub struct Retry {
     /// Only jobs that ended longer ago than this.
     #[arg(long, value_parser = input::duration, value_name = "TIME")]
     before: Option<Duration>,
-    /// Number of further attempts, also for jobs that have not ended. Default: ended jobs get as many as at first.
+    /// Number of additional attempts; also applies to jobs that have not ended. Default: ended jobs get their original
+    /// number of attempts again.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     attempts: Option<u32>,
-    /// Share that the jobs count towards from now on.
+    /// Share to move the jobs to.
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "SHARE", help_heading = "Changes")]
     to_share: Option<String>,
     #[command(flatten)]
@@ -157,7 +166,7 @@ impl Retry {
             && Amendment::has_sent_files(client, *task).await.unwrap_or(false)
         {
             say(format!(
-                "the jobs keep the files that were sent before: `moso retry {task} --send FILE` sends a mended one"
+                "the jobs will reuse the files uploaded earlier; to replace one, run `moso retry {task} --send FILE`"
             ));
         }
         let jobs = if reply.jobs.is_empty() { String::new() } else { format!(": {}", text::ids(&reply.jobs)) };
@@ -189,7 +198,8 @@ async fn has_changed_inputs(client: &Client, request: &AgainRequest) -> bool {
 /// Changes whole tasks and retries them.
 async fn retry_changed(client: &Client, amendment: &Amendment, request: AgainRequest) -> Result<AgainReply> {
     let Some(mut tasks) = whole_tasks(&request) else {
-        let text = "a change is for whole tasks: name them without other filters or --dry-run; --to gives a new queue";
+        let text = "changes apply only to whole tasks: specify the tasks without other filters or --dry-run (to \
+         change the queue, use --to)";
         return Err(Usage(text.into()).into());
     };
     tasks.sort_unstable();
@@ -242,7 +252,8 @@ impl Target {
         let tasks = [&self.named[..], &self.filter.tasks].concat();
         let selector = Filter { tasks, ..self.filter.clone() }.selector(client, true).await?;
         if selector == Selector::default() {
-            let help = "name a task, or select jobs with --job, --task, --queue, --state, --owner, --group, --share or --label";
+            let help = "specify a task, or select jobs with --job, --task, --queue, --state, --owner, --group, \
+             --share or --label";
             return Err(Usage(help.into()).into());
         }
         Ok(selector)
@@ -253,7 +264,7 @@ impl Target {
         let selector = self.selector(client).await?;
         let mut found = selector.tasks.clone();
         if found.is_empty() || selector != (Selector { tasks: found.clone(), ..Selector::default() }) {
-            return Err(Usage("--followers needs --task or a task, and no other filter".into()).into());
+            return Err(Usage("--followers needs --task or a TASK argument, and cannot be combined with other filters".into()).into());
         }
         let mut followers: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         let pending = Selector { states: vec![TaskState::Pending.name().to_owned()], ..Selector::default() };

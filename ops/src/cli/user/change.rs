@@ -15,38 +15,38 @@ use std::path::PathBuf;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Changes")]
 pub struct Changes {
-    /// Cores of each job.
+    /// Cores per job.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     cores: Option<u32>,
-    /// Memory of each job, such as 2G or 500M.
+    /// Memory per job, such as 2G or 500M.
     #[arg(long, value_parser = size, value_name = "SIZE")]
     memory: Option<u32>,
-    /// Scratch space of each job, such as 20G.
+    /// Scratch space per job, such as 20G.
     #[arg(long, value_parser = size, value_name = "SIZE")]
     disk: Option<u32>,
     /// Maximum run time of each job, such as 2h.
     #[arg(long, value_parser = input::seconds, value_name = "TIME")]
     wall_time: Option<u32>,
-    /// Queue whose workers run the jobs from now on, or several as with `moso submit --queue`.
+    /// Queue to move the jobs to, or several queues as with `moso submit --queue`.
     #[arg(long, value_name = "QUEUE", value_parser = NonEmptyStringValueParser::new())]
     to: Option<String>,
-    /// Priority of the jobs from now on: -10000 to 10000; higher runs first.
+    /// New priority, from -10000 to 10000; higher runs first.
     #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-10_000..=10_000))]
     priority: Option<i32>,
-    /// Change needs, queue and share of this step only: build, work or merge. Default: of all steps.
+    /// Apply resource, queue and share changes only to this step: build, work or merge. Default: all steps.
     #[arg(long, value_parser = step)]
     step: Option<Role>,
-    /// File or folder that the jobs get anew, such as a script that you have mended; may be repeated. The others that were
-    /// sent stay, and a build runs again.
+    /// File or directory to upload again, such as a script that you have fixed; may be repeated. Other uploaded files
+    /// are kept, and the build step, if any, runs again.
     #[arg(long, value_name = "PATH")]
     send: Vec<PathBuf>,
-    /// New shell command of the build, which then runs again.
+    /// New shell command for the build step, which then runs again.
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     build: Option<String>,
-    /// New shell command of the merge.
+    /// New shell command for the merge step.
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     merge: Option<String>,
-    /// New command and arguments of the work jobs. Their files and variables stay.
+    /// New command and arguments for the work step. Its files and environment variables are kept.
     #[arg(last = true, value_name = "COMMAND")]
     argv: Vec<String>,
 }
@@ -69,8 +69,8 @@ impl Changes {
             Amendment::default().needs(needs).queue(self.to.unwrap_or_default()).share(share.unwrap_or_default());
         amendment = self.priority.into_iter().fold(amendment, Amendment::priority);
         if self.step.is_some() && amendment == Amendment::default() {
-            let text = "--step says whose needs, queue or share change, but none does; --build and --merge give these \
-                        steps new commands";
+            let text = "--step requires a change of resources, queue or share; to change the build or merge command, \
+                        use --build or --merge without --step";
             return Err(Usage(text.into()).into());
         }
         let shell = |script: Option<String>| script.map_or_else(Vec::new, |script| Command::shell(script).argv);
@@ -97,10 +97,10 @@ fn step(text: &str) -> Result<Role, String> {
 
 #[derive(Debug, Args)]
 pub struct Change {
-    /// Task id or name, or `last`.
+    /// Task ID or name, or `last`.
     #[arg(value_parser = input::task)]
     task: last::Named,
-    /// Share that the jobs count towards from now on.
+    /// Share to move the jobs to.
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), help_heading = "Changes")]
     share: Option<String>,
     #[command(flatten)]
@@ -110,13 +110,14 @@ pub struct Change {
 impl Change {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let Some(amendment) = self.changes.amendment(self.share)? else {
-            let text = "say what changes: --memory, --wall-time, --cores, --disk, --share, --priority, --to, --send, or a command after --";
+            let text = "specify what to change: --memory, --wall-time, --cores, --disk, --share, --priority, --to, \
+             --send, or a command after --";
             return Err(Usage(text.into()).into());
         };
         let id = self.task.one(client).await?;
         let reply = amendment.apply(client, id).await?;
         out.show(&reply, |_| {
-            format!("task {id} is changed; jobs that are running keep what they have for this attempt")
+            format!("task {id} updated; running jobs keep their old settings for the current attempt")
         })
     }
 }

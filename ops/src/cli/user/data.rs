@@ -19,36 +19,36 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
 pub enum Data {
-    /// List the input files or the parameters of a task with their states, or the files of a folder.
+    /// List a task's input files or parameters with their states, or the files in a directory.
     Ls {
-        /// Task id or name, `last`, or a location such as file:/data/run7.
+        /// Task ID or name, `last`, or a location such as file:/data/run7.
         what: String,
         /// Only files in these states, separated by commas: waiting, running, done, failed, missing.
         #[arg(long = "state", value_delimiter = ',', value_name = "STATE")]
         states: Vec<String>,
     },
-    /// Copy what the jobs of a task have written to a folder: the merged files, if it has a merge.
+    /// Copy a task's output files to a directory. If the task has a merge step, copies the merged files.
     Get {
-        /// Task id or name, or `last`.
+        /// Task ID or name, or `last`.
         #[arg(value_parser = input::task)]
         task: last::Named,
         #[arg(default_value = ".")]
         folder: PathBuf,
-        /// Copy the outputs that the merge reads instead.
+        /// Copy the individual job outputs instead of the merged files.
         #[arg(long)]
         unmerged: bool,
-        /// Replace files of the folder that are not earlier copies.
+        /// Overwrite existing files in the directory, even if they were not created by an earlier `moso data get`.
         #[arg(long)]
         overwrite: bool,
     },
-    /// Show which queues see a folder.
+    /// Show which queues can access a directory.
     Where {
         /// A location such as file:/data/run7.
         location: String,
     },
-    /// Show why files of a task have no result yet.
+    /// Show why some of a task's input files have not been processed yet.
     Stuck {
-        /// Task id or name, or `last`.
+        /// Task ID or name, or `last`.
         #[arg(value_parser = input::task)]
         task: last::Named,
     },
@@ -75,7 +75,7 @@ impl Data {
                 let named = input::task(&what).ok().filter(|task| !is_location || matches!(task, last::Named::Ids(_)));
                 let Some(task) = named else {
                     if !states.is_empty() {
-                        return Err(Usage("only the files of a task have states: leave out --state".into()).into());
+                        return Err(Usage("--state can only be used when listing the files of a task".into()).into());
                     }
                     return list(find(&[what]).await?.into_iter().map(|file| Row::new(file, "", None)), out);
                 };
@@ -96,7 +96,7 @@ impl Data {
                 let (fetched, view) = (fetched?, client.task(id).await?);
                 if !view.succeeded && view.state != TaskState::Done.name() {
                     say(format!(
-                        "task {id} is {}, so outputs are missing: `moso data stuck {id}` says why",
+                        "task {id} is {}, so outputs are missing: run `moso data stuck {id}` to see why",
                         view.state
                     ));
                 }
@@ -173,7 +173,7 @@ async fn queues(client: &Client, folder: &Location, out: &Output) -> Result<()> 
     out.show(&serde_json::json!({ "seen_by": seen, "unknown": silent }), |_| {
         let mut table = Table::new(["QUEUE", "SEES IT"]);
         seen.iter().for_each(|queue| table.row([queue, &"yes"]));
-        silent.iter().for_each(|queue| table.row([queue, &"no tag says"]));
+        silent.iter().for_each(|queue| table.row([queue, &"unknown (no tag)"]));
         table.render()
     })
 }

@@ -16,21 +16,21 @@ const EVERY_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct Extend {
-    /// Task id or name, or `last`.
+    /// Task ID or name, or `last`.
     #[arg(value_parser = input::task)]
     task: last::Named,
     /// Run the command N more times.
     #[arg(long, visible_alias = "array", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     count: Option<u32>,
-    /// Files that further jobs read, as with `moso submit`, without those that the task has already. Default: what is
-    /// new where the task has found its files. May be repeated.
+    /// Input files to add, as with `moso submit`; may be repeated. Files already in the task are skipped. Default: new
+    /// files in the task's original input locations.
     #[arg(long, value_name = "FILES", conflicts_with = "count")]
     input: Vec<String>,
-    /// Go on, and look for new files this often, such as 5m, until this command is stopped. A file is taken once it has
-    /// stopped growing.
+    /// Keep checking for new files at this interval, such as 5m, until interrupted. A file is added once it has stopped
+    /// growing.
     #[arg(long, value_name = "TIME", conflicts_with = "count", value_parser = input::duration)]
     every: Option<Duration>,
-    /// Go on until this task has ended, whose jobs write the files.
+    /// Keep checking for new files until TASK, the task that writes them, has ended.
     #[arg(long, value_parser = input::task, value_name = "TASK", conflicts_with = "count")]
     until: Option<last::Named>,
 }

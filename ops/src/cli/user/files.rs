@@ -14,58 +14,60 @@ use std::time::Duration;
 
 #[derive(Debug, Default, Args)]
 pub struct FileArgs {
-    /// Files that the jobs read, of which each gets its part: a folder such as file:/data/run7 or s3://BUCKET/run7, a
-    /// dataset such as rucio:SCOPE:NAME, a pattern, a file, or @FILE for a list. Workers must see folders under the same path. `{inputs}` in the command
-    /// stands for the files of a job. May be repeated. Or task:17, also task:last or task:NAME, for the outputs of that task as they
-    /// come.
+    /// Input files to divide among the jobs: a directory such as file:/data/run7 or s3://BUCKET/run7, a dataset such as
+    /// rucio:SCOPE:NAME, a pattern, a file, or @FILE for a list; may be repeated. Directories must have the same path
+    /// on the workers. `{inputs}` in the command expands to the job's files. To process another task's outputs as they
+    /// are produced, use task:17, task:last or task:NAME.
     #[arg(long, value_name = "FILES", conflicts_with_all = ["array", "body_file"])]
     input: Vec<String>,
-    /// Look for new input files this often, such as 5m, until `moso task unwatch`. A job does that, so this command need
-    /// not stay. A file is taken once it has not changed for this long.
+    /// Check for new input files at this interval, such as 5m, until you run `moso task unwatch`. The check runs as a
+    /// job, so this command does not need to keep running. A file is added once it has been unchanged for one interval.
     #[arg(long, value_name = "TIME", requires = "input", value_parser = input::seconds)]
     watch: Option<u32>,
-    /// Input files of each job. Default: 1, or as many as --size-per-job allows.
+    /// Number of input files per job. Default: 1, or as many as --size-per-job allows.
     #[arg(long, value_name = "N", requires = "input", value_parser = clap::value_parser!(u32).range(1..=JOB_FILES_MAX.into()))]
     files_per_job: Option<u32>,
-    /// Size of each job's input files together, such as 10G. A larger file has a job of its own.
+    /// Maximum total input size per job, such as 10G. A larger file gets its own job.
     #[arg(long, value_name = "SIZE", requires = "input", value_parser = input::mebibytes)]
     size_per_job: Option<u32>,
-    /// Run time of each job, such as 2h, as the size of its input files and an earlier task let expect (--like).
+    /// Target run time per job, such as 2h. Estimated from the input size and the speed of an earlier task (--like).
     #[arg(long, value_name = "TIME", requires_all = ["input", "like"], conflicts_with = "size_per_job", value_parser = input::duration)]
     time_per_job: Option<Duration>,
-    /// Task whose jobs have run the same command, or `last`.
+    /// Earlier task that ran the same command, or `last`. Used to estimate run times for --time-per-job.
     #[arg(long, value_name = "TASK", requires = "time_per_job", value_parser = input::task)]
     like: Option<last::Named>,
-    /// Events of each job. In the command, `{events}` stands for their number, `{skip}` for those to skip in the job's
-    /// file, and `{first}` for the number of the first one in the task, from 1.
+    /// Number of events per job. In the command, `{events}` expands to the job's event count, `{skip}` to the number of
+    /// events to skip in its file, and `{first}` to the position of its first event in the task, starting at 1.
     #[arg(long, value_name = "N", conflicts_with_all = ["array", "body_file", "files_per_job", "size_per_job", "time_per_job"], value_parser = clap::value_parser!(u64).range(1..))]
     events_per_job: Option<u64>,
-    /// Events in each input file. A list can give each file its own number, as FILE^EVENTS.
+    /// Number of events per input file. In a file list, use FILE^EVENTS to set it for individual files.
     #[arg(long, value_name = "N", requires_all = ["input", "events_per_job"], value_parser = clap::value_parser!(u64).range(1..))]
     events_per_file: Option<u64>,
-    /// All events of a task without input files, such as a simulation.
+    /// Total number of events, for a task without input files, such as a simulation.
     #[arg(long, value_name = "N", requires = "events_per_job", conflicts_with_all = ["input", "events_per_file"], value_parser = clap::value_parser!(u64).range(1..))]
     events: Option<u64>,
-    /// Seed of the first job; each further one gets the next number. `{seed}` in the command stands for it.
+    /// Random seed for the first job, incremented for each later job. `{seed}` in the command expands to the job's
+    /// seed.
     #[arg(long, value_name = "N", conflicts_with = "body_file", value_parser = clap::value_parser!(u64).range(..=i64::MAX as u64))]
     seed: Option<u64>,
-    /// File or folder that each job gets in a folder of its own, where it then runs; `.` for all files of this folder.
-    /// May be repeated.
+    /// File or directory to upload and copy into each job's own working directory; `.` sends all files in the current
+    /// directory. May be repeated.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["cwd", "body_file"])]
     send: Vec<PathBuf>,
-    /// A further output of each job beside --output, such as log=file:/data/logs: `{output.log}` in the command then
-    /// stands for a file there. May be repeated.
+    /// Additional output for each job, such as log=file:/data/logs. `{output.log}` in the command then expands to a
+    /// file in that location. May be repeated.
     #[arg(long, value_name = "LABEL=LOCATION", value_parser = input::assignment)]
     extra_output: Vec<(String, String)>,
-    /// File to which each job writes its standard output as it runs, such as 'logs/{index}.out', or a folder that ends
-    /// with /. It may also have {name}, {stem}, parameters, {task}, {job} and {attempt}. Workers must see it under the same path.
+    /// File to which each job writes its standard output while running, such as 'logs/{index}.out', or a directory
+    /// ending in /. The path may also contain {name}, {stem}, {task}, {job}, {attempt} and parameter placeholders. It
+    /// must be accessible at the same path on the workers.
     #[arg(long, value_name = "FILE", conflicts_with = "body_file")]
     stdout: Option<String>,
-    /// The same for the standard error. It may be the file of --stdout.
+    /// Like --stdout, but for standard error. Both may use the same file.
     #[arg(long, value_name = "FILE", conflicts_with = "body_file")]
     stderr: Option<String>,
-    /// Let outputs replace any file but an input. Otherwise they replace only those of a task with the same command and
-    /// inputs.
+    /// Allow outputs to overwrite any existing file except an input. By default, they overwrite only the outputs of a
+    /// task with the same command and inputs.
     #[arg(long)]
     overwrite: bool,
     /// Where the jobs write: `{output}` in the command stands for a file in this folder, or for its name if that has
@@ -111,7 +113,7 @@ impl FileArgs {
             (parts, "{skip}", "MOSO_SKIP_EVENTS"),
         ] {
             if given.is_some() && !argv.iter().any(|argument| argument.contains(word) || argument.contains(variable)) {
-                say(format!("the command has no {word}, so it must read ${variable}"));
+                say(format!("the command has no {word} placeholder; make sure that it reads ${variable} instead"));
             }
         }
     }
@@ -122,7 +124,7 @@ impl FileArgs {
             (None, Some((time, like))) => {
                 let like = like.to_read(client).await?;
                 let bytes = TaskFiles::open(client, like).await?.bytes_per(time).await?;
-                say(format!("jobs of task {like} read {} in this time", text::bytes(bytes)));
+                say(format!("jobs of task {like} read {} in the time specified by --time-per-job", text::bytes(bytes)));
                 SplitRule::bytes(bytes)
             }
             (None, None) => self.events_per_job.map_or_else(SplitRule::default, |per_job| {

@@ -17,37 +17,38 @@ use tokio::process::Command;
 /// Groups that are shown by default: about a screen.
 const GROUPS: usize = 30;
 
-/// Sum up the jobs and attempts that ended, also those that the cluster has forgotten.
+/// Summarize ended jobs and attempts.
 ///
-/// The files can also be read by DuckDB (`read_parquet('FOLDER/*/*.parquet')`) and pandas (`read_parquet('FOLDER')`).
+/// Includes jobs that are no longer stored in the cluster. The history files can also be read with DuckDB
+/// (`read_parquet('DIR/*/*.parquet')`) and pandas (`read_parquet('DIR')`).
 #[derive(Debug, Args)]
 pub struct History {
-    /// Columns by which to group, such as `day,queue` or `error`. Besides the files' columns there are `day`, `hour`,
-    /// `minute` and `group`.
+    /// Columns to group by, such as `day,queue` or `error`. Accepts any column of the history files, plus `day`,
+    /// `hour`, `minute` and `group`.
     #[arg(long, value_delimiter = ',', default_value = "queue", value_name = "COLUMN,…")]
     by: Vec<String>,
     /// Only jobs with this value in a column; may be repeated for other columns.
     #[arg(long = "where", value_parser = condition, value_name = "COLUMN=VALUE")]
     only: Vec<(String, String)>,
-    /// How far to look back, such as 24h or 30d. Default: 7d, or as far as the day that --where names.
+    /// How far to look back, such as 24h or 30d. Default: 7d, or back to the day specified in --where.
     #[arg(long, value_parser = input::duration, value_name = "TIME")]
     since: Option<Duration>,
-    /// Show this many groups, those with the most jobs. Default: 30, or all with --csv or --json.
+    /// Maximum number of groups to show; those with the most jobs are kept. Default: 30, or all with --csv or --json.
     #[arg(long)]
     limit: Option<usize>,
     /// Print comma-separated values.
     #[arg(long)]
     csv: bool,
-    /// Folder of the history, or s3://BUCKET/KEY. Default: that of the cluster, if it is on this machine.
+    /// History directory, or s3://BUCKET/KEY. Default: the cluster's history directory, if it is on this machine.
     #[arg(long, env = "MOSO_HISTORY")]
     folder: Option<PathBuf>,
-    /// Answer this query in SQL about the tables `jobs` and `attempts` instead. Needs DuckDB's program `duckdb`.
+    /// Run this SQL query on the tables `jobs` and `attempts`. Requires the `duckdb` program.
     #[arg(long = "query", value_name = "SQL", conflicts_with_all = ["by", "only", "since", "limit"])]
     sql: Option<String>,
-    /// Add the jobs that a bucket lacks to it instead, such as s3://BUCKET/history.
+    /// Copy the history to a bucket, such as s3://BUCKET/history, skipping jobs that are already there.
     #[arg(long, value_name = "LOCATION", conflicts_with_all = ["by", "only", "since", "limit", "csv", "sql"])]
     copy: Option<String>,
-    /// With --copy: do so again and again, with this pause.
+    /// Repeat --copy at this interval.
     #[arg(long, value_parser = input::duration, value_name = "TIME", requires = "copy")]
     every: Option<Duration>,
 }
@@ -83,11 +84,12 @@ impl History {
             check_spelling(history, &query).await?;
         }
         if let Some(day) = history.future_days()?.first() {
-            say(format!("jobs from {day:?} on are left out: a clock was ahead then, or this one is behind"));
+            say(format!("ignoring jobs dated {day:?} or later, which is in the future: either the clock was ahead \
+             when they were recorded, or this machine's clock is behind"));
         }
         let limit = self.limit.unwrap_or(if self.csv || out.is_json() { usize::MAX } else { GROUPS });
         let cut =
-            (groups.len() > limit).then(|| format!("… and {} more: raise --limit, now {limit}", groups.len() - limit));
+            (groups.len() > limit).then(|| format!("… and {} more: raise --limit (currently {limit})", groups.len() - limit));
         groups.truncate(limit);
         if self.csv {
             cut.into_iter().for_each(say);
@@ -128,10 +130,10 @@ impl History {
         let mut program = Command::new("duckdb");
         program.args([format, "-cmd", &view, "-c", sql]).stdout(stdout).kill_on_drop(true);
         let ended = async { program.spawn()?.wait_with_output().await }.await.map_err(|error| {
-            Usage(format!("cannot start duckdb, which answers SQL ({error}): install it, or use --by and --where"))
+            Usage(format!("cannot start duckdb, which --query requires ({error}): install it, or use --by and --where"))
         })?;
         out.raw(&ended.stdout)?;
-        if ended.status.success() { Ok(()) } else { bail!("duckdb cannot answer this") }
+        if ended.status.success() { Ok(()) } else { bail!("duckdb failed to run the query") }
     }
 }
 

@@ -30,10 +30,10 @@ const SPELLINGS: u32 = 200;
 
 #[derive(Debug, Args)]
 pub struct Job {
-    /// Job id, or `last`: the last job of the task that you submitted last from here.
+    /// Job ID, or `last` for the last job that you submitted from this machine.
     #[arg(value_parser = input::id)]
     id: u64,
-    /// Also print the body.
+    /// Also print the job's body (its command or other payload).
     #[arg(long)]
     body: bool,
 }
@@ -92,18 +92,18 @@ pub async fn warn_of_case(client: &Client, selector: &Selector) {
         names.into_iter().find(|(given, known)| given != known && given.to_lowercase() == known.to_lowercase())
     {
         say(format!(
-            "nothing matches {given:?}, but there is {known:?}: letter case tells users, groups and labels apart"
+            "nothing matches {given:?}, but there is {known:?}: user, group and label names are case-sensitive"
         ));
     }
 }
 
-/// Selects jobs; a job must match all that is given.
+/// Selects jobs; a job must match all specified filters.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Filter {
-    /// Job ids, separated by commas, or ranges such as 5-9, or `last`.
+    /// Job IDs, separated by commas, or ranges such as 5-9, or `last`.
     #[arg(long = "job", value_delimiter = ',', value_parser = input::ids, value_name = "ID")]
     pub jobs: Vec<RangeInclusive<u64>>,
-    /// Task ids or names, separated by commas, or ranges, or `last`: the task that you submitted last from here.
+    /// Comma-separated task IDs, names or ID ranges, or `last` for the last task that you submitted from this machine.
     #[arg(long = "task", value_delimiter = ',', value_parser = input::tasks, value_name = "TASK")]
     pub tasks: Vec<last::Named>,
     /// Job states, separated by commas, such as ready, held, running, finished or failed.
@@ -153,10 +153,11 @@ impl Filter {
 pub struct Jobs {
     #[command(flatten)]
     filter: Filter,
-    /// Only jobs that PanDA's pilots ran in this batch job: its batch id, or Harvester's worker, such as CERN_central_A/812.
+    /// Only jobs that PanDA pilots ran in this batch job. Specify a batch ID, or a Harvester worker such as
+    /// CERN_central_A/812.
     #[arg(long, value_name = "ID", conflicts_with_all = ["jobs", "tasks"])]
     batch_job: Option<String>,
-    /// List at most this many jobs. Default: 100, or all if they are only counted.
+    /// List at most this many jobs. Default: 100, or no limit with --count.
     #[arg(long)]
     limit: Option<u32>,
     /// Count the matching jobs by state instead of listing them.
@@ -215,7 +216,7 @@ impl Jobs {
             table.without_empty("STEP").render()
         })?;
         match more {
-            true => out.cut(format!("… and more: raise --limit, now {limit}")),
+            true => out.cut(format!("… and more: raise --limit (currently {limit})")),
             false => Ok(()),
         }
     }
@@ -246,7 +247,7 @@ impl Jobs {
 
 #[derive(Debug, Args)]
 pub struct Explain {
-    /// Job id, `last`, or the id or name of a task, for its first job that waits.
+    /// Job ID or `last`. With a task ID or name, explains the task's first waiting job.
     #[arg(value_parser = input::task)]
     id: last::Named,
 }

@@ -17,13 +17,14 @@ pub struct Login {
     /// the current context.
     #[arg(value_name = "HOST[:PORT]", value_delimiter = ',', value_parser = node_address)]
     hosts: Vec<String>,
-    /// Trust the cluster's authority if it has this SHA-256 fingerprint, without asking.
+    /// Trust the cluster's CA without prompting if it has this SHA-256 fingerprint.
     #[arg(long, value_name = "SHA256")]
     fingerprint: Option<Fingerprint>,
     /// The provider to log in with, if the cluster has several.
     #[arg(long, value_name = "NAME")]
     provider: Option<String>,
-    /// Scopes to request from the provider, separated by spaces. Default: those for your name, your groups and renewal.
+    /// Space-separated scopes to request from the provider. Default: the scopes needed for your name, your groups and
+    /// token renewal.
     #[arg(long, value_name = "SCOPES")]
     scope: Option<String>,
 }
@@ -41,7 +42,7 @@ impl Login {
         let certificate = given.cert.clone().zip(given.key.clone());
         let own = token.map(Credentials::Token).or(certificate.map(|(cert, key)| Credentials::Certificate(cert, key)));
         if own.is_some() && (self.provider.is_some() || self.scope.is_some()) {
-            bail!(Usage("--provider and --scope are for logins without a token or certificate".into()));
+            bail!(Usage("--provider and --scope cannot be used with a token or certificate".into()));
         }
         let (target, name) = self.target(given, &contexts).await?;
         contexts.check(&target, name.as_deref())?;
@@ -53,7 +54,7 @@ impl Login {
         out.show(&Row::of(&context, true), |row| {
             let Row { name, cluster, user, token_expires, .. } = row;
             let end = match token_expires {
-                _ if row.renews => " The token is renewed by itself.".to_owned(),
+                _ if row.renews => " The token is renewed automatically.".to_owned(),
                 Some(time) => format!(" The token expires at {time}; log in again then."),
                 None => String::new(),
             };
@@ -70,10 +71,10 @@ impl Login {
             let named = given.addresses.iter().filter(|address| !address.trim().is_empty());
             hosts = named.map(|address| node_address(address)).collect::<Result<_, _>>().map_err(Usage)?;
         } else if !given.addresses.is_empty() && self.is_elsewhere(&given.addresses) == Some(true) {
-            bail!(Usage("give the cluster's host or --connect, not both".into()));
+            bail!(Usage("specify the cluster's host or --connect, not both".into()));
         }
         if hosts.is_empty() {
-            let no_host = || Usage("name a node of the cluster: `moso login HOST`".into());
+            let no_host = || Usage("specify a node of the cluster: `moso login HOST`".into());
             let context = contexts.get(&name.or(contexts.current()?).ok_or_else(no_host)?)?;
             (hosts, name) = (context.addresses(), Some(context.name().to_owned()));
             if given.ca.is_none() && self.fingerprint.is_none() {
@@ -84,7 +85,7 @@ impl Login {
             (Some(ca), fingerprint) => {
                 let target = Target::with_ca(hosts, ca).await?;
                 if let Some(wanted) = fingerprint.filter(|wanted| !target.fingerprints().contains(wanted)) {
-                    bail!("{} has no authority with the fingerprint {wanted}", ca.display());
+                    bail!("{} contains no CA certificate with the fingerprint {wanted}", ca.display());
                 }
                 target
             }
@@ -116,14 +117,16 @@ impl Login {
 fn confirm(found: &Unconfirmed) -> Result<()> {
     let (cluster, fingerprint) = (found.cluster(), found.fingerprint());
     eprintln!(
-        "The authority of cluster {cluster} is not known here. Its SHA-256 fingerprint is\n\n    {fingerprint}\n"
+        "The CA of cluster {cluster} is not yet trusted on this machine. Its SHA-256 fingerprint is\n\n    \
+         {fingerprint}\n"
     );
     if !std::io::stdin().is_terminal() {
         bail!(
-            "there is no terminal to ask: compare it with the operator's, and give it with --fingerprint, or use --ca"
+            "cannot ask for confirmation without a terminal: verify the fingerprint with the cluster's operator and \
+             pass it with --fingerprint, or use --ca"
         );
     }
-    eprint!("Is this the one that the cluster's operator gave you? Type yes, or paste theirs: ");
+    eprint!("Is this the fingerprint that the cluster's operator gave you? Type yes, or paste their fingerprint: ");
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     let answer = answer.trim().to_lowercase();
@@ -131,7 +134,7 @@ fn confirm(found: &Unconfirmed) -> Result<()> {
         Ok(pasted) if pasted == fingerprint => Ok(()),
         Ok(_) => bail!("the fingerprints differ: check the address, and tell the operator. No credentials were sent"),
         Err(_) if answer == "yes" || answer == "y" => Ok(()),
-        Err(_) => bail!("the authority is not trusted. No credentials were sent"),
+        Err(_) => bail!("the CA is not trusted. No credentials were sent"),
     }
 }
 
@@ -142,13 +145,13 @@ fn warn_of_variables(chosen: &str) {
     let mut set: Vec<&str> = names.into_iter().filter(|name| value(name).is_some()).collect();
     set.extend(value("MOSO_CONTEXT").filter(|name| name != chosen).map(|_| "MOSO_CONTEXT"));
     if !set.is_empty() {
-        eprintln!("moso: variables of this shell count before the context; to use it: unset {}", set.join(" "));
+        eprintln!("moso: environment variables override the context; to use it, run: unset {}", set.join(" "));
     }
 }
 
 #[derive(Debug, Args)]
 pub struct Logout {
-    /// The context to forget. Default: the current one.
+    /// The context to log out of. Default: the current one.
     name: Option<String>,
 }
 
@@ -158,7 +161,7 @@ impl Logout {
         let name = match self.name.or(given.context.clone()) {
             Some(name) => name,
             None => {
-                contexts.current()?.ok_or_else(|| Usage("no context is chosen: `moso context` lists them".into()))?
+                contexts.current()?.ok_or_else(|| Usage("no context is selected: run `moso context` to list your contexts".into()))?
             }
         };
         contexts.log_out(&name).await?;
@@ -170,9 +173,9 @@ impl Logout {
 pub enum Context {
     /// List the clusters that you are logged in to; * marks the one that commands use.
     List,
-    /// Let commands use this context from now on.
+    /// Switch to a different context.
     Use {
-        /// Name of the context; `up` for the cluster of `moso up`.
+        /// Name of the context, or `up` for the local cluster started by `moso up`.
         name: String,
     },
 }
@@ -233,14 +236,14 @@ fn list(contexts: &Contexts, given: &Discovery, out: &Output) -> Result<()> {
     out.show(&rows, |rows| {
         let mut table = Table::new(["", "NAME", "CLUSTER", "USER", "TOKEN EXPIRES", "NODES"]);
         for row in rows {
-            let end = if row.renews { "is renewed" } else { row.token_expires.as_deref().unwrap_or_default() };
+            let end = if row.renews { "auto-renewed" } else { row.token_expires.as_deref().unwrap_or_default() };
             let mark = if row.current { "*" } else { "" };
             table.row([&mark, &row.name, &row.cluster, &row.user, &end, &row.addresses.join(",")]);
         }
-        if rows.is_empty() { "You are logged in to no cluster: `moso login HOST`.".to_owned() } else { table.render() }
+        if rows.is_empty() { "You are not logged in to any cluster. Run `moso login HOST`.".to_owned() } else { table.render() }
     })?;
     match used {
-        Some(Source::Given) => out.note("Commands use none of these while MOSO_CONNECT is set."),
+        Some(Source::Given) => out.note("These contexts are ignored while MOSO_CONNECT is set."),
         _ => Ok(()),
     }
 }

@@ -12,7 +12,7 @@ use std::io;
 
 #[derive(Debug, Args)]
 pub struct Logs {
-    /// Job id, or `last`: the last job of the task that you submitted last from here.
+    /// Job ID, or `last` for the last job that you submitted from this machine.
     #[arg(value_parser = input::id)]
     job: u64,
     /// Number of the attempt. Default: the last one.
@@ -26,7 +26,7 @@ impl Logs {
         let attempt = self.attempt.unwrap_or(job.attempt);
         if attempt > job.attempt || self.attempt == Some(0) {
             return Err(
-                Usage(format!("job {} has no attempt {attempt}: it has had {}", job.job_id, job.attempt)).into()
+                Usage(format!("job {} has no attempt {attempt} (attempts so far: {})", job.job_id, job.attempt)).into()
             );
         }
         let kept = job.attempts.iter().find(|kept| kept.number == attempt);
@@ -48,9 +48,9 @@ impl Logs {
             Err(error) if !output.is_empty() => say(format!("this is only the end of the output: {error}")),
             Err(error) => return Err(error.into()),
             Ok(None) if attempt == job.attempt || kept.is_some() => say(
-                "at most the last 4 KiB of an output are kept, unless the queue has a tag such as logs:file:/data/logs",
+                "only the last 4 KiB of output are kept, unless the queue has a tag such as logs:file:/data/logs",
             ),
-            Ok(None) => return Err(Usage(format!("nothing is kept of attempt {attempt} of job {}", job.job_id)).into()),
+            Ok(None) => return Err(Usage(format!("no output is stored for attempt {attempt} of job {}", job.job_id)).into()),
         }
         if output.is_empty() {
             say(format!(

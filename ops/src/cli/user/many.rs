@@ -17,18 +17,18 @@ fn array(text: &str) -> Result<Array, String> {
     match text.parse() {
         Ok(count @ 1..) => Ok(Array::Count(count)),
         _ if text.contains(['-', ',', ':']) => Ok(Array::Range(text.into())),
-        _ => Err("expected a number of jobs from 1 on, or their numbers, such as 1-100:5,200".into()),
+        _ => Err("expected a job count of at least 1, or index ranges such as 1-100:5,200".into()),
     }
 }
 
 #[derive(Debug, Default, Args)]
 pub struct ManyArgs {
-    /// Run the command N times, or once for each number of a range such as 1-100:5,200. `{index}` in the command stands
-    /// for the job's number, which is 0 to N-1 unless the range gives it.
+    /// Run the command N times, or once for each index in a range such as 1-100:5,200. `{index}` in the command expands
+    /// to the job's index: 0 to N-1, or a value from the range.
     #[arg(long, visible_alias = "count", value_name = "N|RANGE", value_parser = array)]
     array: Option<Array>,
-    /// Run the command once for each line of a file that is not blank; `-` reads the standard input. `{line}` stands for
-    /// the line as one argument, and `sh -c {line}` runs it.
+    /// Run the command once for each non-blank line of a file; `-` reads standard input. `{line}` expands to the line
+    /// as a single argument; use `sh -c {line}` to run it as a command.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["array", "input", "events_per_job", "body_file"])]
     each_line: Option<PathBuf>,
     /// Run the command once for each row of a CSV file, or each object of a JSON file. `{NAME}` stands for the value in
@@ -54,7 +54,7 @@ impl ManyArgs {
             && !argv.iter().any(|word| word.contains("MOSO_PARAM_") || word.starts_with('{'))
         {
             say(format!(
-                "the command has no such placeholder, so it must read variables such as ${}",
+                "the command has no parameter placeholder; make sure that it reads environment variables such as ${}",
                 parameters::variable(&row, 0)
             ));
         }

@@ -9,10 +9,10 @@ use moso_proto::v1::NotifyRequest;
 
 #[derive(Debug, Args)]
 pub struct Notify {
-    /// Task id or name, or `last`: the task that you submitted last from here.
+    /// Task ID or name, or `last` for the last task that you submitted from this machine.
     #[arg(value_parser = input::task)]
     task: last::Named,
-    /// Web hooks (https://…) and mail addresses to add.
+    /// Webhooks (https://…) and email addresses to add as recipients.
     #[arg(value_name = "WHERE")]
     targets: Vec<String>,
     /// Remove all of the task's recipients.

@@ -6,7 +6,8 @@ use moso_client::Client;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Partial {
-    /// If some shards have no leader, list the others instead of failing, and say which are missing.
+    /// If some shards have no leader, show results from the other shards instead of failing, and report which are
+    /// missing.
     #[arg(long)]
     partial: bool,
 }

@@ -9,30 +9,30 @@ use moso_proto::v1::{MoreMemory, Plan, RetryRule};
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct PlanArgs {
-    /// Start after all jobs of these tasks have finished: ids or names, separated by commas, or `last`.
+    /// Start after all jobs of these tasks have finished: IDs or names, separated by commas, or `last`.
     #[arg(long, value_delimiter = ',', value_parser = input::task, value_name = "TASK")]
     after: Vec<last::Named>,
-    /// Start after these tasks have ended, however they end.
+    /// Start after these tasks have ended, whether or not they succeeded.
     #[arg(long, value_delimiter = ',', value_parser = input::task, value_name = "TASK", conflicts_with = "after")]
     after_any: Vec<last::Named>,
-    /// Run the first N jobs before the others. If most of them fail, the others are closed; if not, the others ask for
-    /// as much memory as these needed, unless --memory says how much.
+    /// Run the first N jobs as scouts before the rest. If most scouts fail, the remaining jobs are closed. Otherwise,
+    /// the remaining jobs request as much memory as the scouts needed, unless --memory is specified.
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N", value_parser = clap::value_parser!(u32).range(..=100))]
     scouts: u32,
-    /// What follows when an attempt fails: CODE:THEN for an exit code or error code, text:PART:THEN for a part of the
-    /// error. THEN is `stop`: the job is not tried again; `free`: the attempt does not count; `elsewhere`: the next
-    /// attempt runs at another of the job's queues; or `memory*2`: the next attempt gets twice the memory, with
-    /// `memory*2..16G` at most 16 GiB. May be repeated; the first that matches decides.
+    /// What to do when an attempt fails. CODE:THEN matches an exit code or error code; text:PART:THEN matches part of
+    /// the error message. THEN is `stop` (do not retry), `free` (do not count the attempt), `elsewhere` (retry in
+    /// another of the job's queues), `memory*2` (retry with twice the memory) or `memory*2..16G` (the same, up to 16
+    /// GiB). May be repeated; the first matching rule applies.
     #[arg(long, value_parser = rule, value_name = "RULE")]
     retry_on: Vec<RetryRule>,
-    /// Once this part of the ended jobs has failed, hold those that have not started: `moso release --task` goes on and
-    /// counts anew. Jobs that run may end.
+    /// Pause the task once this percentage of its ended jobs have failed. Running jobs continue; the rest are held.
+    /// `moso release --task` resumes the task and resets the count.
     #[arg(long, value_parser = permille, value_name = "PERCENT")]
     pause_on: Option<u32>,
     /// Minimum number of ended jobs before --pause-on applies. Default: 20.
     #[arg(long, value_name = "N", requires = "pause_on", value_parser = clap::value_parser!(u32).range(1..))]
     pause_after: Option<u32>,
-    /// Once this part of the jobs has finished, close the others, even those that run. The task then counts as
+    /// Once this percentage of the jobs have finished, close the rest, including running jobs. The task then counts as
     /// successful.
     #[arg(long, value_parser = permille, value_name = "PERCENT")]
     goal: Option<u32>,
@@ -59,7 +59,7 @@ fn permille(text: &str) -> Result<u32, String> {
     let percent = text.strip_suffix('%').unwrap_or(text).parse::<f64>().ok();
     let permille =
         percent.map(|percent| (percent * 10.0).round()).filter(|permille| (1.0..=1_000.0).contains(permille));
-    permille.map(|permille| permille as u32).ok_or_else(|| format!("{text:?} is no percentage from 0.1% to 100%"))
+    permille.map(|permille| permille as u32).ok_or_else(|| format!("{text:?} is not a percentage from 0.1% to 100%"))
 }
 
 fn rule(text: &str) -> Result<RetryRule, String> {
@@ -67,10 +67,10 @@ fn rule(text: &str) -> Result<RetryRule, String> {
     let (on, then) = text.rsplit_once(':').ok_or(EXPECTED)?;
     let then = Some(self::then(then)?);
     match on.strip_prefix("text:") {
-        Some("") => Err("the text after text: is empty".into()),
+        Some("") => Err("PART in text:PART:THEN is empty".into()),
         Some(part) => Ok(RetryRule { code: None, text: part.into(), then }),
         None => {
-            let code = on.parse().map_err(|_| format!("{on:?} is no exit code; {EXPECTED}"))?;
+            let code = on.parse().map_err(|_| format!("{on:?} is not an exit code; {EXPECTED}"))?;
             Ok(RetryRule { code: Some(code), text: String::new(), then })
         }
     }
@@ -78,7 +78,7 @@ fn rule(text: &str) -> Result<RetryRule, String> {
 
 fn then(text: &str) -> Result<Then, String> {
     let unknown =
-        || format!("{text:?} is unknown: expected stop, free, elsewhere, memory*2 or memory*2..16G (at most 16 GiB)");
+        || format!("unknown action {text:?}: expected stop, free, elsewhere, memory*2 or memory*2..16G (at most 16 GiB)");
     match text {
         "stop" => Ok(Then::Stop(true)),
         "free" => Ok(Then::Free(true)),
@@ -88,7 +88,7 @@ fn then(text: &str) -> Result<Then, String> {
             let (factor, most) = factor.split_once("..").unwrap_or((factor, "0"));
             let factor: f64 = factor.parse().map_err(|_| unknown())?;
             if !(1.01..=100.0).contains(&factor) {
-                return Err(format!("memory*{factor} is outside memory*1.01 to memory*100"));
+                return Err(format!("memory*{factor} is outside the range memory*1.01 to memory*100"));
             }
             Ok(Then::Memory(MoreMemory { percent: (factor * 100.0).round() as u32, most_mib: input::mebibytes(most)? }))
         }
@@ -126,10 +126,10 @@ mod tests {
     fn a_wrong_rule_is_told_what_was_expected() {
         for (typed, told) in [
             ("137", "expected CODE:THEN"),
-            ("oops:stop", "\"oops\" is no exit code"),
+            ("oops:stop", "\"oops\" is not an exit code"),
             ("text::stop", "is empty"),
             ("2:again", "expected stop, free, elsewhere, memory*2"),
-            ("2:memory*0.5", "outside memory*1.01"),
+            ("2:memory*0.5", "outside the range memory*1.01"),
             ("2:memory*2..x", "expected a size"),
         ] {
             assert!(rule(typed).unwrap_err().contains(told), "{typed}");

@@ -48,69 +48,71 @@ pub struct Provision {
     /// Queue from which the workers take jobs; may be repeated, in order of preference.
     #[arg(long = "queue", short, required = true)]
     queues: Vec<String>,
-    /// Most batch jobs at a time, waiting or running. Each is one worker.
+    /// Maximum number of batch jobs, waiting or running. Each batch job runs one worker.
     #[arg(long, default_value_t = 10, value_name = "N", value_parser = value_parser!(u32).range(1..=i64::from(WORKERS_MAX)))]
     max_workers: u32,
-    /// Most batch jobs that wait at a time.
+    /// Maximum number of waiting batch jobs.
     #[arg(long, default_value_t = 10, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     max_waiting: u32,
-    /// Most submissions in an hour.
+    /// Maximum number of batch jobs to submit per hour.
     #[arg(long, default_value_t = 200, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     max_per_hour: u32,
     /// Time limit of each batch job, such as 4h.
     #[arg(long, value_parser = time_limit, value_name = "TIME")]
     time: u32,
-    /// Cores of each worker.
+    /// Cores per worker.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=100_000))]
     cores: u32,
-    /// Memory of each worker, such as 64G. Default: what Slurm gives; in HTCondor 2000M for each core.
+    /// Memory per worker, such as 64G. Default: Slurm's own default, or 2000M per core in HTCondor.
     #[arg(long, value_parser = input::mebibytes, value_name = "SIZE")]
     memory: Option<u32>,
-    /// Scratch space of each worker, such as 100G. Default: what is free there; in HTCondor 2000M for each core.
+    /// Scratch space per worker, such as 100G. Default: the free space on the worker's machine, or 2000M per core in
+    /// HTCondor.
     #[arg(long, value_parser = input::mebibytes, value_name = "SIZE")]
     disk: Option<u32>,
-    /// GPUs of each worker.
+    /// GPUs per worker.
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
     gpus: u32,
-    /// Something else that each worker has a number of, such as fpga=2; may be repeated.
+    /// Custom resource that each worker offers, such as fpga=2; may be repeated.
     #[arg(long = "resource", value_parser = input::count, value_name = "NAME=N")]
     resources: Vec<(String, u32)>,
     /// Tag that the workers offer; may be repeated.
     #[arg(long = "tag")]
     tags: Vec<String>,
-    /// The workers have Apptainer, for example by --setup, although this machine has not.
+    /// Assume that the workers have Apptainer (for example, loaded by --setup), even if this machine does not.
     #[arg(long)]
     containers: bool,
-    /// As for `moso worker`. It must be on this machine too.
+    /// Python interpreter for the workers, as with `moso worker --python`. It must also exist on this machine.
     #[arg(long = "python", value_name = "PROGRAM")]
     pythons: Vec<String>,
-    /// A worker ends once it has had no job for this long.
+    /// Stop a worker after it has been idle for this long.
     #[arg(long, default_value = "30s", value_parser = input::seconds, value_name = "TIME")]
     idle_timeout: u32,
-    /// Line of shell that runs before the worker, such as 'module load cuda'; may be repeated.
+    /// Shell command to run before the worker starts, such as 'module load cuda'; may be repeated.
     #[arg(long, value_name = "LINE")]
     setup: Vec<String>,
-    /// Leave out one of the provisioner's own options for the batch system, such as mem; may be repeated.
+    /// Omit an option that is normally passed to the batch system, such as mem; may be repeated.
     #[arg(long, value_name = "OPTION")]
     omit: Vec<String>,
-    /// Name of the batch jobs, by which they are found again. Default: made from the queues and the workers' kind.
+    /// Name of the batch jobs, used to find them after a restart. Default: derived from the queues and worker settings.
     #[arg(long, value_parser = job_name)]
     name: Option<String>,
-    /// Where a folder is made for the workers' credentials and logs; Slurm's nodes must see it. Default:
+    /// Parent directory for the workers' credentials and logs; must be accessible from the Slurm nodes. Default:
     /// ~/.local/state/moso.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     folder: Option<PathBuf>,
     /// Path of `moso` on the workers' machines. Default: this program, which HTCondor copies there.
     #[arg(long, value_name = "PATH")]
     program: Option<String>,
-    /// Token for the workers, which their jobs can read. Default: one from the cluster, which outlasts the batch jobs
-    /// and only allows working for these queues.
+    /// File containing the workers' token. Their jobs can read it. Default: the cluster issues a token that outlasts
+    /// the batch jobs and only allows running jobs from these queues.
     #[arg(long, value_name = "FILE")]
     worker_token_file: Option<PathBuf>,
-    /// The only address that the workers can reach, such as a tunnel on the login node; their --via.
+    /// Address through which the workers reach the cluster, such as a tunnel on the login node. Passed to them as
+    /// --via.
     #[arg(long, value_name = "HOST:PORT")]
     worker_via: Option<String>,
-    /// How often the batch system is asked while nothing is to be submitted.
+    /// How often to poll the batch system when there is nothing to submit.
     #[arg(long, default_value = "30s", value_parser = input::seconds, value_name = "TIME")]
     interval: u32,
     /// Show the script, and how many batch jobs would be submitted now. Nothing is changed.
@@ -269,7 +271,7 @@ impl Provision {
             gpus: self.gpus,
             time_s: self.time,
             folder: folder.path.clone(),
-            own_program: std::env::current_exe().context("cannot find this program: give --program")?,
+            own_program: std::env::current_exe().context("cannot determine the path of the moso executable: specify --program")?,
             program: self.program.clone(),
             arguments,
             files: options,
@@ -289,8 +291,8 @@ impl Provision {
         match client.worker_token(self.queues.clone(), token.lifetime).await {
             Err(moso_client::Error::Refused { message, .. }) => {
                 say(format!(
-                    "the workers get your credentials, because the cluster issues no token for them ({message}). Their jobs \
-                     can read these, and may be lost when they expire: --worker-token-file gives others"
+                    "the cluster did not issue a worker token ({message}), so the workers get your credentials. Jobs \
+                     can read them, and may be lost when the credentials expire; use --worker-token-file to avoid this"
                 ));
                 Ok(None)
             }
@@ -303,12 +305,13 @@ impl Provision {
         let state = state.or_else(|| Some(std::env::home_dir()?.join(".local/state"))).map(|state| state.join("moso"));
         // Each has a subfolder, so that no file of the user's or of another provisioner is replaced.
         let parent =
-            self.folder.clone().or(state).ok_or_else(|| Usage("there is no home folder: give --folder".into()))?;
+            self.folder.clone().or(state).ok_or_else(|| Usage("cannot determine your home directory: specify --folder".into()))?;
         let folder = std::path::absolute(parent.join(name))?;
         match folder.to_str().is_some_and(|text| !text.contains(|c: char| c.is_control() || "\"\\".contains(c))) {
             true => Ok(folder),
             false => Err(Usage(format!(
-                "a batch system cannot be given the folder {folder:?}: choose another with --folder"
+                "the directory path {folder:?} contains characters that cannot be passed to a batch system: choose \
+                 another with --folder"
             ))
             .into()),
         }
@@ -342,7 +345,8 @@ async fn until_stopped(provisioner: &mut Provisioner<'_>) -> Result<()> {
     }
     if provisioner.planner.alive() > 0 {
         log(&format!(
-            "the batch jobs stay until they are idle, and this command finds them again; `{}` ends them",
+            "the batch jobs keep running until they are idle; rerun this command to resume managing them, or cancel \
+             them with `{}`",
             system.cancel_all()
         ));
     }
@@ -354,7 +358,7 @@ async fn dry_run(provisioner: &mut Provisioner<'_>, out: &Output) -> Result<()> 
     let request = moso_proto::v1::WorkersRequest { queue: provisioner.worker.queues[0].clone(), limit: WORKERS_MAX };
     let workers = provisioner.client.workers(request).await?.workers;
     let listed = listed.or_else(|words| {
-        say(format!("{} does not answer, and is taken to have no workers: {words}", provisioner.system.name()));
+        say(format!("{} is not responding; assuming that it has no workers: {words}", provisioner.system.name()));
         Ok(Vec::new())
     });
     let plan = provisioner.planner.decide(Seen { now_s: 0, demand: &demand, workers: &workers, listed });

@@ -39,7 +39,7 @@ pub struct Status {
 pub struct Top {
     #[command(flatten)]
     status: Status,
-    /// Time between two updates. With --json, each is a line.
+    /// Refresh interval. With --json, each update is printed as one line.
     #[arg(long, default_value = "2s", value_parser = input::seconds, value_name = "TIME")]
     every: u32,
 }
@@ -96,7 +96,7 @@ impl Status {
             }
         };
         problems.extend(
-            (!listed).then(|| "The tasks are unknown. `moso tasks --partial` lists those that can be read.".into()),
+            (!listed).then(|| "Cannot list all tasks. Run `moso tasks --partial` to list the available ones.".into()),
         );
         let is_complete = cluster.shards.iter().all(|shard| shard.shard == 0 || shard.leader > 0);
         let live = async |task| {
@@ -120,7 +120,7 @@ impl Top {
             tokio::time::sleep(pause).await;
         }
         if !screen.is_term() {
-            return Err(Usage("`moso top` draws in a terminal: `moso status` prints the same once".into()).into());
+            return Err(Usage("`moso top` requires a terminal: use `moso status` instead".into()).into());
         }
         screen.clear_screen()?;
         loop {
@@ -128,7 +128,7 @@ impl Top {
                 Ok(now) => show(&now),
                 Err(error) => format!("trying again: {}", exit::explain(&error)),
             };
-            let text = terminal::lines(&format!("{}; Ctrl-C ends this\n{text}", text::time(text::now_ms())));
+            let text = terminal::lines(&format!("{}; press Ctrl-C to quit\n{text}", text::time(text::now_ms())));
             let (rows, columns) = screen.size();
             let lines = text.lines().take(usize::from(rows).saturating_sub(1));
             // Each line replaces the old one, because clearing the screen first would flicker.

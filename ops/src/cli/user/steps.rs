@@ -7,18 +7,19 @@ use moso_data::{FileTask, Merge};
 
 #[derive(Debug, Default, Args)]
 pub struct StepArgs {
-    /// Shell command that runs once before the jobs, in the folder with the files of --send. The jobs get that folder
-    /// as the command has left it.
+    /// Shell command to run once before the jobs, in a directory containing the --send files. Each job gets a copy of
+    /// the resulting directory.
     #[arg(long, value_name = "COMMAND", requires = "send", value_parser = NonEmptyStringValueParser::new())]
     build: Option<String>,
-    /// Shell command that merges what the jobs have written to --output, once they have succeeded. `{inputs}` stands
-    /// for their outputs in the order of the input files, and `{output}` for the file to write.
+    /// Shell command that merges the jobs' --output files once the jobs have succeeded. `{inputs}` expands to those
+    /// files, in input order, and `{output}` to the file to write.
     #[arg(long, value_name = "COMMAND", requires = "merged", value_parser = NonEmptyStringValueParser::new())]
     merge: Option<String>,
-    /// File that --merge writes, such as file:/data/all.root. With --merge-every, a folder or a name with `{index}`.
+    /// File that --merge writes, such as file:/data/all.root. With --merge-every, specify a directory or a file name
+    /// containing `{index}`.
     #[arg(long, value_name = "LOCATION", requires = "merge")]
     merged: Option<String>,
-    /// Merge the outputs of every N jobs into a file of their own. Default: all into one.
+    /// Create one merged file for every N jobs. Default: merge all outputs into a single file.
     #[arg(long, value_name = "N", requires = "merge", value_parser = clap::value_parser!(u32).range(1..))]
     merge_every: Option<u32>,
 }

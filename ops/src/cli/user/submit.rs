@@ -28,24 +28,24 @@ const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub struct Submit {
-    /// Queue whose workers run the jobs, or several: each job runs where there is room for it first. `CERN*,BNL` names
-    /// all queues that match, `!RAL*` all but those, and `*` all.
+    /// Queue to submit to. With several queues, each job runs in the first one to have free capacity. `CERN*,BNL`
+    /// selects all matching queues, `!RAL*` all except the matching ones, and `*` all queues.
     #[arg(long, short)]
     queue: String,
     #[command(flatten)]
     many: ManyArgs,
-    /// -10000 to 10000; higher runs first.
+    /// Priority, from -10000 to 10000; higher runs first.
     #[arg(long, short, default_value_t = 1000, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-10_000..=10_000))]
     priority: i32,
-    /// Name of the task, for people. Default: the program or script.
+    /// Name of the task. Default: the name of the program or script.
     #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
-    /// Makes a repeat harmless: if you have submitted a task with this key, and the cluster still remembers it, that
+    /// Key that prevents duplicate submissions. If the cluster still has a task that you submitted with this key, that
     /// task is shown and nothing is submitted.
     // `--key` names the key of a certificate in every command.
     #[arg(long, value_name = "KEY")]
     task_key: Option<String>,
-    /// Owner of the task. Default: you, as your token or certificate says, or else $USER.
+    /// Owner of the task. Default: the user in your token or certificate, or else $USER.
     #[arg(long)]
     owner: Option<String>,
     /// Group for which the task is submitted.
@@ -54,31 +54,32 @@ pub struct Submit {
     /// Share that the jobs count towards.
     #[arg(long, default_value = "", hide_default_value = true)]
     share: String,
-    /// Campaign that the task is part of. The cluster's rules may choose the share by it.
+    /// Campaign that the task is part of. The cluster's rules may use it to choose the share.
     #[arg(long, default_value = "", hide_default_value = true)]
     campaign: String,
-    /// Kind of work, such as simul. The cluster's rules may choose the share by it.
+    /// Kind of work, such as simul. The cluster's rules may use it to choose the share.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TYPE")]
     processing_type: String,
     /// Label (PanDA's prodSourceLabel): managed, user, test, …
     #[arg(long, default_value = "", hide_default_value = true)]
     label: String,
-    /// Cores of each job.
+    /// Cores per job.
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     cores: u32,
-    /// Memory of each job, such as 2G or 500M. A job that takes more fails.
+    /// Memory per job, such as 2G or 500M. A job that uses more fails.
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
     memory: u32,
-    /// Scratch space of each job, such as 20G. Default: the size of the input that is copied for it.
+    /// Scratch space per job, such as 20G. Default: the size of the input files copied for the job.
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
     disk: u32,
-    /// GPUs of each job. It sees these, and no others.
+    /// GPUs per job. Each job sees only the GPUs assigned to it.
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "N")]
     gpus: u32,
-    /// Something else that workers have a number of, and how many each job takes, such as fpga=1; may be repeated.
+    /// Custom resource that each job requires, such as fpga=1; may be repeated.
     #[arg(long = "resource", value_parser = input::count, value_name = "NAME=N")]
     resources: Vec<(String, u32)>,
-    /// Run the command in this container, under Apptainer: a file that the workers see or that is sent, or docker://NAME.
+    /// Run the command in this Apptainer image: docker://NAME, or a file that is accessible to the workers or uploaded
+    /// with --send.
     #[arg(long, conflicts_with = "body_file")]
     image: Option<String>,
     /// Maximum run time of each job, such as 2h.
@@ -90,10 +91,10 @@ pub struct Submit {
     /// Tag that the worker must offer; may be repeated.
     #[arg(long = "tag")]
     tags: Vec<String>,
-    /// Limit that each job uses while it runs, such as `licence:geant4` (see `moso limit`); may be repeated.
+    /// Named limit that each running job counts towards, such as `licence:geant4` (see `moso limit`); may be repeated.
     #[arg(long, value_name = "LIMIT")]
     uses: Vec<String>,
-    /// Earliest start: a wait (10m) or a UTC time (2030-01-31T12:00:00Z).
+    /// Earliest start: a delay (10m) or a UTC time (2030-01-31T12:00:00Z).
     #[arg(long, value_parser = input::moment, value_name = "TIME")]
     not_before: Option<u64>,
     /// Close jobs that are not running by this deadline: a duration (2h) or a UTC time.
@@ -103,8 +104,8 @@ pub struct Submit {
     /// times.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     max_attempts: Option<u32>,
-    /// Wait before the second attempt. It doubles with each further attempt, but not beyond an hour or, if that is
-    /// longer, the given time.
+    /// Delay before the first retry. It doubles with each retry, up to one hour. A delay longer than one hour stays
+    /// constant.
     #[arg(long, value_parser = input::duration, value_name = "TIME")]
     retry_wait: Option<Duration>,
     /// Keep jobs running while their worker is cut off from the cluster, although another attempt may start elsewhere.
@@ -123,20 +124,21 @@ pub struct Submit {
     /// Environment variable for the command; may be repeated.
     #[arg(long = "env", value_parser = input::assignment, value_name = "NAME=VALUE")]
     env: Vec<(String, String)>,
-    /// Directory to run the command in, which the workers must have. A relative path starts at your current directory.
-    #[arg(long, value_name = "FOLDER", value_parser = moso_overview::parse::directory)]
+    /// Directory to run the command in; must exist on the workers. A relative path is resolved against your current
+    /// directory.
+    #[arg(long, value_name = "DIR", value_parser = moso_overview::parse::directory)]
     cwd: Option<String>,
-    /// File with the jobs' body, instead of a command.
+    /// File containing the job body (payload) to submit instead of a command.
     #[arg(long, value_name = "FILE", requires = "body_type", conflicts_with_all = ["argv", "env", "cwd"])]
     body_file: Option<PathBuf>,
     /// Type of the body, which tells workers how to read it.
     #[arg(long, value_name = "TYPE", requires = "body_file")]
     body_type: Option<String>,
-    /// Web hook (https://…) or mail address to tell when the task ends or is paused; may be repeated. See
-    /// `moso notify`.
+    /// Webhook (https://…) or email address to notify when the task ends or is paused; may be repeated. See `moso
+    /// notify`.
     #[arg(long, value_name = "WHERE")]
     notify: Vec<String>,
-    /// Wait until the task has ended; exit with 1 unless all jobs have finished, or as many as --goal says.
+    /// Wait until the task has ended. Exits with status 1 unless all jobs succeeded or --goal was reached.
     #[arg(long)]
     wait: bool,
     /// Command and arguments, run without a shell and without standard input.
@@ -150,7 +152,7 @@ impl Submit {
         let (wait, argv) = (self.wait, self.argv.clone());
         files.warn_unused(&self.argv);
         if matches!(input::task(&self.name), Ok(last::Named::Ids(_))) {
-            say(format!("commands take {} for a task's number, so they will not find this one by its name", self.name));
+            say(format!("the name {} looks like a task ID, so commands will not find this task by name", self.name));
         }
         self.queue = names::queue(client, &self.queue).await;
         let plan = self.plan.plan(client).await?;
@@ -161,7 +163,7 @@ impl Submit {
         let task = key.iter().fold(steps.add_to(image.into_iter().fold(task, FileTask::image)), FileTask::key);
         let submitted = files.add_to(client, many.add_to(task, &argv)?).await?.submit(client).await?;
         match key.filter(|_| submitted.reply.repeated) {
-            Some(key) => say(format!("task {} has the key {key:?} already: nothing new was submitted", submitted.id())),
+            Some(key) => say(format!("task {} already has the key {key:?}: nothing new was submitted", submitted.id())),
             None => files::report(&submitted),
         }
         let reply = submitted.reply;
@@ -231,7 +233,7 @@ impl Submit {
             return Ok((body_type.clone(), body.into()));
         }
         if self.argv.is_empty() {
-            return Err(Usage("give a command after --, or --body-file and --body-type".into()).into());
+            return Err(Usage("specify a command after --, or --body-file and --body-type".into()).into());
         }
         names::check_script(&self.argv).map_err(Usage)?;
         let command =

@@ -21,7 +21,7 @@ use moso_proto::{JobState, TaskState};
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Task {
-    /// Task id or name, or `last`: the task that you submitted last from here.
+    /// Task ID or name, or `last` for the last task that you submitted from this machine.
     #[arg(value_parser = input::task, required = true, value_name = "TASK")]
     id: Option<last::Named>,
     #[command(subcommand)]
@@ -30,11 +30,13 @@ pub struct Task {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Add jobs to a task, also after its end. They run its command, and MOSO_ARRAY_INDEX goes on.
+    /// Add jobs to a task, even if it has ended. They run the same command, and MOSO_ARRAY_INDEX continues where it
+    /// left off.
     Extend(Extend),
-    /// End what `moso submit --watch` has begun: the task takes the files that are there now, and then ends.
+    /// Stop watching for new input files (see `moso submit --watch`). The task processes the existing files and then
+    /// ends.
     Unwatch {
-        /// Task id or name, or `last`.
+        /// Task ID or name, or `last`.
         #[arg(value_parser = input::task)]
         task: last::Named,
     },
@@ -42,10 +44,10 @@ enum Action {
     Change(Box<change::Change>),
     /// Move the jobs of a task to another queue, like `moso move --task`.
     Move {
-        /// Task id or name, or `last`.
+        /// Task ID or name, or `last`.
         #[arg(value_parser = input::task)]
         task: last::Named,
-        /// Queue whose workers run them from now on.
+        /// Queue to move the jobs to.
         #[arg(long, value_name = "QUEUE")]
         to: String,
     },
@@ -60,7 +62,7 @@ impl Task {
             Some(Action::Unwatch { task }) => {
                 let id = task.one(client).await?;
                 moso_data::Extension::new(client, id).unwatch().await?;
-                return out.show(&client.task(id).await?, |_| format!("task {id} looks for new files a last time"));
+                return out.show(&client.task(id).await?, |_| format!("task {id} will check for new files one last time"));
             }
             None => {}
         }
@@ -81,7 +83,7 @@ pub struct Tasks {
     /// Task states, separated by commas: pending, scouting, ready, running, paused, done, finished, failed, aborted.
     #[arg(long = "state", value_delimiter = ',', value_parser = states::of_tasks, value_name = "STATE")]
     states: Vec<TaskState>,
-    /// Only tasks with this text in their name, in any letter case.
+    /// Only tasks whose name contains this text (case-insensitive).
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
     /// Only tasks of this queue.
@@ -123,7 +125,7 @@ impl Tasks {
         tasks.truncate(self.limit as usize);
         out.show(&tasks, |tasks| list(tasks))?;
         match more {
-            true => out.cut(format!("… and older ones: raise --limit, now {}", self.limit)),
+            true => out.cut(format!("… and older ones: raise --limit (currently {})", self.limit)),
             false => Ok(()),
         }
     }

@@ -22,7 +22,7 @@ const ESTIMATE_EVERY: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 pub struct Wait {
-    /// Task id or name, or `last`: the task that you submitted last from here.
+    /// Task ID or name, or `last` for the last task that you submitted from this machine.
     #[arg(value_parser = input::task)]
     task: last::Named,
 }
@@ -52,7 +52,7 @@ pub async fn until_ended(client: &Client, id: u64, out: &Output) -> Result<()> {
     }
     let plan = if task.verdict.is_empty() { String::new() } else { format!(" ({})", task.verdict) };
     let failure = jobs::failure(client, id).await;
-    bail!("{}", format!("not all jobs finished{plan}: `moso jobs --task {id}` says why\n{failure}").trim_end())
+    bail!("{}", format!("not all jobs finished{plan}: run `moso jobs --task {id}` to see why\n{failure}").trim_end())
 }
 
 async fn follow(
@@ -75,7 +75,7 @@ async fn follow(
         bar.set_prefix(progress.done());
         latest.send_replace(Some(view));
     }
-    latest.send_replace(None).context("the cluster sent no update of the task")
+    latest.send_replace(None).context("the cluster sent no status update for the task")
 }
 
 /// Keeps the rate and the expected end beside the bar. Without a terminal, it only warns of jobs that fit no worker.

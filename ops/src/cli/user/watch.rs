@@ -20,13 +20,13 @@ pub struct Watch {
     /// Print tasks instead of jobs.
     #[arg(long)]
     tasks: bool,
-    /// Begin with what ended this long ago, such as 2h. Default: now.
+    /// Start this far in the past, such as 2h. Default: now.
     #[arg(long, value_parser = input::duration, value_name = "TIME")]
     since: Option<Duration>,
     /// File that stores the position, so that a later call continues from there.
     #[arg(long, value_name = "FILE")]
     cursor: Option<PathBuf>,
-    /// Stop once all that has ended is printed.
+    /// Exit after printing everything that has ended so far.
     #[arg(long)]
     once: bool,
 }
@@ -69,7 +69,7 @@ fn read(file: &Path, of: &str) -> Result<String> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
         text => match text.with_context(|| file.display().to_string())?.trim().strip_prefix(of) {
             Some(cursor) => Ok(cursor.to_owned()),
-            None => Err(Usage(format!("{} does not store a position among {of}", file.display())).into()),
+            None => Err(Usage(format!("{} is not a cursor file for {of}", file.display())).into()),
         },
     }
 }

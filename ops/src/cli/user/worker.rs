@@ -25,63 +25,67 @@ pub struct WorkerArgs {
     /// Queue to take jobs from; may be repeated, in order of preference.
     #[arg(long = "queue", short, required = true)]
     queues: Vec<String>,
-    /// Number of jobs to run at once, whatever cores they ask for. Default: as many as the cores allow.
+    /// Number of jobs to run at once, regardless of how many cores they request. Default: as many as fit on the
+    /// available cores.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     slots: Option<u32>,
-    /// While jobs take less than a quarter of a second, lease up to this many ahead, so that no slot waits for the
-    /// cluster. They count as running for caps, and go back to their queue if they cannot start within a second.
-    /// Default: up to 64, and only while jobs succeed within 50 ms and have an attempt to spare.
+    /// Maximum number of jobs to prefetch to keep slots busy when jobs take less than 250 ms. Prefetched jobs count
+    /// towards limits on running jobs, and are requeued if they cannot start within a second. Default: up to 64, but
+    /// only while jobs succeed within 50 ms and have a retry left.
     #[arg(long, value_name = "JOBS", value_parser = clap::value_parser!(u32).range(0..=1_000))]
     prefetch: Option<u32>,
-    /// Name of this machine, for people. Default: the host name.
+    /// Display name of this machine. Default: the host name.
     #[arg(long, value_name = "NAME")]
     node_name: Option<String>,
-    /// Cores for all jobs together, or for each job if --slots is given; 0: do not count them. Default: those of this
+    /// Total cores available to jobs, or cores per job with --slots; 0 disables the limit. Default: all cores of this
     /// machine.
     #[arg(long)]
     cores: Option<u32>,
-    /// Memory, such as 2G, as for --cores. Default: that of this machine, for all jobs together.
+    /// Total memory available to jobs, such as 2G, or memory per job with --slots; 0 disables the limit. Default: all
+    /// jobs share this machine's memory.
     #[arg(long, value_parser = input::mebibytes, value_name = "SIZE")]
     memory: Option<u32>,
-    /// Scratch space, such as 20G, as for --cores. Default: what is free in this folder, for all jobs together.
+    /// Total scratch space available to jobs, such as 20G, or space per job with --slots; 0 disables the limit.
+    /// Default: all jobs share the free space in the scratch directory.
     #[arg(long, value_parser = input::mebibytes, value_name = "SIZE")]
     disk: Option<u32>,
-    /// GPUs for all jobs together, of which each job sees only its own; 0: do not count them, and let jobs see all.
-    /// Default: those of this machine.
+    /// Total GPUs available to jobs. Each job sees only the GPUs assigned to it. With 0, GPUs are not tracked and every
+    /// job sees all of them. Default: all GPUs of this machine.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1_000))]
     gpus: Option<u32>,
-    /// Something else that this machine has a number of, such as fpga=2; may be repeated.
+    /// Custom resource that this machine offers, such as fpga=2; may be repeated.
     #[arg(long = "resource", value_parser = input::count, value_name = "NAME=N")]
     resources: Vec<(String, u32)>,
-    /// Where jobs get their folders. Default: the batch job's folder for temporary files, or else this folder.
-    #[arg(long, value_name = "FOLDER")]
+    /// Where to create the jobs' working directories. Default: the batch job's temporary directory, or else the current
+    /// directory.
+    #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
-    /// Have ended after this time: take only jobs that end earlier, and give back those that do not. Default: the end of
-    /// the batch job, if Slurm says it.
+    /// Exit within this time. The worker takes only jobs that can finish in time, and requeues any that do not.
+    /// Default: the batch job's remaining time, if Slurm reports it.
     #[arg(long, value_parser = time_limit, value_name = "TIME")]
     time_limit: Option<Duration>,
-    /// End after this time without a job; 0: never. Default: 5m in a batch job, else never.
+    /// Exit after being idle for this long; 0 disables the timeout. Default: 5m in a batch job, otherwise no timeout.
     #[arg(long, value_parser = input::timeout, value_name = "TIME")]
     idle_timeout: Option<Duration>,
-    /// Fail after this time without the cluster; 0: never. Default: in a batch job 5m, but not while jobs or results
-    /// are within --outage-grace; else never.
+    /// Exit with an error if the cluster is unreachable for this long; 0 disables the timeout. Default: 5m in a batch
+    /// job (extended up to --outage-grace while there are jobs or unreported results), otherwise no timeout.
     #[arg(long, value_parser = input::timeout, value_name = "TIME")]
     cut_off_timeout: Option<Duration>,
-    /// How long jobs stay suspended while the cluster does not answer, before they are killed; 0: kill them at once.
+    /// How long to keep jobs suspended while the cluster is unreachable before killing them; 0 kills them immediately.
     #[arg(long, value_parser = outage_grace, value_name = "TIME", default_value = "1h")]
     outage_grace: Duration,
-    /// How long running jobs may go on after SIGTERM, before they are given back. Default: not at all in a batch job, else
-    /// as long as they take.
+    /// How long running jobs may continue after SIGTERM before they are requeued. Default: 0 in a batch job, otherwise
+    /// no limit.
     #[arg(long, value_parser = input::timeout, value_name = "TIME")]
     drain_timeout: Option<Duration>,
-    /// Take only jobs with this label: user, managed, test, unified or another.
+    /// Take only jobs with this label, such as user, managed, test or unified.
     #[arg(long, default_value = "", hide_default_value = true)]
     label: String,
     /// Tag that this machine offers; may be repeated.
     #[arg(long = "tag")]
     tags: Vec<String>,
-    /// Python for the calls of `moso.Executor`, with the package cloudpickle; may be repeated for several versions. Default:
-    /// python3 beside this program, and on the PATH.
+    /// Python interpreter for `moso.Executor` calls, which must have cloudpickle installed; may be repeated for several
+    /// versions. Default: the python3 next to this executable and the one on the PATH.
     #[arg(long = "python", value_name = "PROGRAM")]
     pythons: Vec<String>,
     #[arg(skip)]
@@ -89,7 +93,7 @@ pub struct WorkerArgs {
 }
 
 fn time_limit(text: &str) -> Result<Duration, String> {
-    let too_short = format!("must be more than {} s, which a worker keeps for giving jobs back", END_MARGIN.as_secs());
+    let too_short = format!("must be more than {} s, the time that a worker reserves for requeuing its jobs", END_MARGIN.as_secs());
     Some(input::duration(text)?).filter(|time| *time > END_MARGIN).ok_or(too_short)
 }
 
@@ -188,18 +192,18 @@ impl Ending {
                     _ = terminate.recv() => true,
                     _ = interrupt.recv() => false,
                     _ = warning.recv() => {
-                        say("moso: SIGUSR1: waiting for running jobs, taking no more\n");
+                        say("moso: SIGUSR1: waiting for running jobs, not taking new ones\n");
                         handle.drain();
                         continue;
                     }
                     _ = hangup.recv() => {
                         // The client compares the files with what it has read before it uses them.
-                        say("moso: SIGHUP: jobs continue; changed token and certificate files are read again\n");
+                        say("moso: SIGHUP: jobs continue; changed token and certificate files will be reloaded\n");
                         continue;
                     }
                     () = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now).into()), if deadline.is_some() => {
                         deadline = None;
-                        say("moso: giving the running jobs back\n");
+                        say("moso: requeuing the running jobs\n");
                         give_back(&handle);
                         continue;
                     }
@@ -207,9 +211,9 @@ impl Ending {
                 let is_closed = moso_node::hangup::was_terminal_closed();
                 if is_sigterm && !is_closed && timeout == Some(Duration::ZERO) {
                     give_back(&handle);
-                    say("moso: SIGTERM: giving the running jobs back\n");
+                    say("moso: SIGTERM: requeuing the running jobs\n");
                 } else if !std::mem::replace(&mut is_draining, true) {
-                    say("moso: waiting for running jobs, taking no more; Ctrl-C again kills them\n");
+                    say("moso: waiting for running jobs, not taking new ones; press Ctrl-C again to kill them\n");
                     handle.drain();
                     deadline = timeout.filter(|_| is_sigterm).map(|time| Instant::now() + time);
                 } else if !is_closed {
@@ -222,11 +226,11 @@ impl Ending {
 
 fn leaving(why: Leaving) -> &'static str {
     match why {
-        Leaving::Idle => "no job has come within --idle-timeout",
-        Leaving::TimeIsUp => "its time is up, and running jobs go back to their queues",
-        Leaving::CutOff => "the cluster has not answered within --cut-off-timeout",
-        Leaving::Drained => "somebody has drained it; running jobs end first",
-        _ => "somebody has stopped it, and running jobs go back to their queues",
+        Leaving::Idle => "no job arrived within --idle-timeout",
+        Leaving::TimeIsUp => "time limit reached; running jobs will be requeued",
+        Leaving::CutOff => "the cluster did not respond within --cut-off-timeout",
+        Leaving::Drained => "it was drained; running jobs will finish first",
+        _ => "it was asked to stop; running jobs will be requeued",
     }
 }
 
@@ -235,7 +239,7 @@ fn print(event: Event<'_>) {
         Event::Ended { job, ended, .. } => (job, summary(ended)),
         Event::Failed { job, reason, .. } => (job, reason.to_owned()),
         Event::NotStarted { job, reason, .. } => (job, format!("not started, and returned to its queue: {reason}")),
-        Event::Leaving(why) => return say(&format!("moso: the worker ends: {}\n", leaving(why))),
+        Event::Leaving(why) => return say(&format!("moso: the worker is exiting: {}\n", leaving(why))),
         _ => return,
     };
     say(&format!("job {} attempt {}: {text}\n", job.id, job.attempt));

@@ -16,21 +16,21 @@ pub struct Workers {
     /// Only workers that take jobs from this queue.
     #[arg(long, default_value = "", hide_default_value = true)]
     queue: String,
-    /// List at most this many workers: first those that fell silent, then the busiest.
+    /// List at most this many workers: unresponsive ones first, then the busiest.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Have a worker take no more jobs, and end after those that it runs.
+    /// Tell a worker to stop taking jobs and to exit once its running jobs have ended.
     Drain {
-        /// The worker's name, or a machine's for all of its workers.
+        /// Worker name, or a machine name to select all workers on that machine.
         name: String,
     },
-    /// Have a worker end now. Its jobs go back to their queues, and lose no attempt.
+    /// Stop a worker now. Its jobs are requeued without using up an attempt.
     Stop {
-        /// The worker's name, or a machine's for all of its workers.
+        /// Worker name, or a machine name to select all workers on that machine.
         name: String,
     },
 }
@@ -38,8 +38,8 @@ enum Command {
 impl Command {
     async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let (names, what) = match self {
-            Command::Drain { name } => (client.drain_workers(&name).await?, "ends after its running jobs"),
-            Command::Stop { name } => (client.stop_workers(&name).await?, "gives its jobs back and ends"),
+            Command::Drain { name } => (client.drain_workers(&name).await?, "will exit once its running jobs have ended"),
+            Command::Stop { name } => (client.stop_workers(&name).await?, "will requeue its jobs and exit"),
         };
         out.show(&serde_json::json!({ "workers": names }), |_| {
             names.iter().map(|name| format!("{name} {what}")).collect::<Vec<_>>().join("\n")
@@ -51,7 +51,7 @@ impl Workers {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         match self.command {
             Some(_) if !self.queue.is_empty() => {
-                return Err(Usage("--queue only chooses the workers that are listed".into()).into());
+                return Err(Usage("--queue only applies when listing workers".into()).into());
             }
             Some(command) => return command.run(client, out).await,
             None => {}
@@ -62,14 +62,14 @@ impl Workers {
         out.show(&list, show)?;
         match (list.present + list.silent).saturating_sub(list.workers.len() as u64) {
             0 => Ok(()),
-            more => out.cut(format!("… and {more} more: raise --limit, now {}", self.limit)),
+            more => out.cut(format!("… and {more} more: raise --limit (currently {})", self.limit)),
         }
     }
 }
 
 fn show(list: &WorkerList) -> String {
     if list.workers.is_empty() {
-        return "no worker is connected: `moso worker --queue NAME` starts one. PanDA's pilots are not listed".into();
+        return "no worker is connected (PanDA pilots are not listed); start one with `moso worker --queue NAME`".into();
     }
     let mut table =
         Table::new(["WORKER", "STATE", "JOBS", "OFFERS", "FREE", "TIME LEFT", "BATCH JOB", "QUEUES", "LAST HEARD"]);

@@ -174,7 +174,7 @@ impl Planner {
                 let job = BatchJob { id: id.clone(), state: State::Waiting, reason: String::new() };
                 self.known.insert(id, Known::new(job, now_s));
             }
-            Err(words) => self.fail(format!("{} refuses workers: {words}", self.policy.system), now_s),
+            Err(words) => self.fail(format!("{} rejected the submission: {words}", self.policy.system), now_s),
         }
     }
 

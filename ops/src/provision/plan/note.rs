@@ -14,8 +14,8 @@ pub(super) fn wasted(known: &Known, system: &str) -> String {
     let what = match known {
         Known { is_stopped: true, .. } => "was stopped, because all its jobs failed",
         Known { is_silent: true, .. } => "has ended, and its worker was killed without warning",
-        Known { has_connected: true, .. } => "has ended, and its worker got no job",
-        _ => "has ended before its worker connected",
+        Known { has_connected: true, .. } => "ended without its worker receiving a job",
+        _ => "ended before its worker connected",
     };
     let reason = if known.job.reason.is_empty() { String::new() } else { format!(" ({})", known.job.reason) };
     format!("{system} job {} {what}{reason}", known.job.id)
@@ -37,12 +37,12 @@ impl Planner {
         };
         let runs = |known: &Known| matches!(known.job.state, State::Running | State::Unknown);
         let pause = || match self.is_limited {
-            true => format!("{}; the next is tried after {}", self.trouble, text::span_ms(self.pause_s() * 1_000)),
+            true => format!("{}; retrying after {}", self.trouble, text::span_ms(self.pause_s() * 1_000)),
             false => self.trouble.clone(),
         };
         let limit = self.limit(now_s).filter(|_| self.is_limited);
         let parts = [
-            self.silence.as_ref().map(|words| format!("{system} does not answer: {words}")),
+            self.silence.as_ref().map(|words| format!("{system} is not responding: {words}")),
             those("waiting", &|known| known.job.state == State::Waiting),
             those("held", &|known| known.job.state == State::Held)
                 .map(|held| format!("{held} (cancelled unless released within {})", text::span_ms(HELD_S * 1_000))),
@@ -65,6 +65,6 @@ impl Planner {
         limits
             .into_iter()
             .find(|(_, used, most)| used >= most)
-            .map(|(name, _, most)| format!("--{name} {most} allows no more"))
+            .map(|(name, _, most)| format!("limit reached (--{name} {most})"))
     }
 }

@@ -119,7 +119,7 @@ fn a_failed_query_changes_nothing() {
     round(&mut planner, 0, &small(100), all.clone(), &[]);
     let blind = planner.decide(Seen { now_s: 500, demand: &small(100), workers: &[], listed: Err("timed out".into()) });
     assert_eq!(blind, Plan::default());
-    assert!(planner.note(500).starts_with("Slurm does not answer: timed out; 5 workers are waiting in Slurm"));
+    assert!(planner.note(500).starts_with("Slurm is not responding: timed out; 5 workers are waiting in Slurm"));
     assert_eq!(round(&mut planner, 600, &small(100), all, &[]), Plan::default());
 }
 
@@ -134,7 +134,7 @@ fn submissions_per_hour_are_capped_even_if_every_worker_is_of_use() {
         }
     }
     assert_eq!(submitted, 100);
-    assert_eq!(planner.note(3_599), "--max-per-hour 100 allows no more");
+    assert_eq!(planner.note(3_599), "limit reached (--max-per-hour 100)");
     assert_eq!(round(&mut planner, 3_600, &small(100), Vec::new(), &[]).submit, 5);
 }
 
@@ -178,7 +178,7 @@ fn refusals_make_it_slower_but_never_end_it() {
         }
     }
     assert_eq!(tries, [0, 10, 30, 70, 150, 310, 630, 1_270, 2_170, 3_070, 3_970]);
-    assert_eq!(planner.note(4_000), "Slurm refuses workers: Invalid account; the next is tried after 15m");
+    assert_eq!(planner.note(4_000), "Slurm rejected the submission: Invalid account; retrying after 15m");
     assert_eq!(round(&mut planner, 5_000, &small(100), Vec::new(), &[]).submit, 1);
     let works = [worker(1, |status| status.finished = 1)];
     assert_eq!(round(&mut planner, 5_010, &small(100), listed(&[State::Running]), &works).submit, 4);
@@ -195,7 +195,7 @@ fn reaching_the_time_limit_is_no_failure_but_dying_unused_is() {
     assert_eq!(after(&[worker(1, |status| status.finished = 1)]).0, 5);
     assert_eq!(
         after(&[]),
-        (0, "Slurm job 1 has ended before its worker connected; the next is tried after 10s".into())
+        (0, "Slurm job 1 ended before its worker connected; retrying after 10s".into())
     );
 }
 
@@ -235,7 +235,7 @@ fn a_held_batch_job_that_blocks_the_only_place_promises_no_other() {
     planner.policy.max_workers = 1;
     round(&mut planner, 0, &small(4), listed(&[State::Waiting]), &[]);
     round(&mut planner, 30, &small(4), listed(&[State::Held]), &[]);
-    let note = "1 worker is held in Slurm (cancelled unless released within 10m); --max-workers 1 allows no more";
+    let note = "1 worker is held in Slurm (cancelled unless released within 10m); limit reached (--max-workers 1)";
     assert_eq!(planner.note(30), note);
 }
 
