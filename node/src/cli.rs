@@ -25,14 +25,14 @@ pub enum Command {
     Offline(Offline),
 }
 
-/// Create this node's data folder from a backup.
+/// Create this node's data directory from a backup.
 ///
-/// Run this on every node of a new cluster, with the same backup, before you start any of them. The cluster may have
-/// other nodes, addresses, replicas and another name than the original, but must have the `shards` with which that began. A node
-/// that was left out would create shards of its own.
+/// Run this on every node of a new cluster, with the same backup, before you start any of them. The new cluster
+/// may differ from the original in its name, nodes, addresses and replicas, but `shards` must have the value that the
+/// original was created with. Do not skip a node: it would create its own empty shards.
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// Folder of the backup, as created by `moso backup create`.
+    /// Backup directory, as created by `moso backup create`.
     #[arg(long, value_name = "DIR")]
     pub backup: PathBuf,
     #[command(flatten)]
@@ -45,7 +45,8 @@ impl Restore {
         let config = Config::read(&self.node, std::env::vars())?;
         let restored = restore::restore(&config, &self.backup)?;
         println!(
-            "node {} of cluster {:?}: {} shards of backup {} (cluster {:?}) restored into {}; {} live jobs, {} ended ones",
+            "node {} of cluster {:?}: {} shards of backup {} (cluster {:?}) restored into {}; {} live jobs, {} \
+             ended jobs",
             config.node,
             config.cluster,
             restored.shards,

@@ -24,10 +24,10 @@ pub struct Cli {
     /// The configuration file.
     #[arg(long, env = "MOSO_NODE_CONFIG", value_name = "FILE", required = true)]
     pub config: Option<PathBuf>,
-    /// Number of this node.
+    /// This node's number.
     #[arg(long, value_name = "N")]
     pub node: Option<u32>,
-    /// Data folder.
+    /// Data directory.
     #[arg(long, value_name = "DIR")]
     pub data: Option<String>,
     /// Address for clients and workers (gRPC).
@@ -39,13 +39,13 @@ pub struct Cli {
     /// Address for health checks, metrics and the cluster view (HTTP).
     #[arg(long, value_name = "IP:PORT")]
     pub http: Option<String>,
-    /// Use plain text without authentication, on loopback only.
+    /// Disable TLS and authentication. Only loopback addresses are allowed.
     #[arg(long)]
     pub insecure: bool,
     /// Address for PanDA's pilots, clients and Harvester (HTTP).
     #[arg(long, value_name = "IP:PORT")]
     pub panda: Option<String>,
-    /// Check the configuration and all files and folders that it names, report all mistakes, and exit.
+    /// Check the configuration and all files and directories it refers to, report all errors, and exit.
     #[arg(long)]
     pub check_config: bool,
     /// Print the effective configuration and exit.

@@ -92,7 +92,7 @@ pub async fn run(
     let sessions = Arc::new(Sessions::default());
     let local = Arc::new(LocalShards::new(node_state.clone()));
     let uploads = store::sandboxes_dir(&config.data);
-    let unusable = |source| Error::Io { what: format!("the folder of uploaded files {}", uploads.display()), source };
+    let unusable = |source| Error::Io { what: format!("the upload directory {}", uploads.display()), source };
     let disk = node_state.clone();
     let sandboxes = Sandboxes::open(uploads.clone()).map_err(unusable)?;
     let sandboxes = Arc::new(sandboxes.unless(move || disk.disk.refusal()));

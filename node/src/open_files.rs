@@ -13,7 +13,7 @@ const OF_EMPTY_REPLICA: u64 = 11;
 const SPARE: u64 = 256;
 /// How often open files are counted.
 const COUNT_EVERY: Duration = Duration::from_secs(2);
-const ADVICE: &str = "raise it with LimitNOFILE= in the node's unit, `ulimit -Hn`, or a container's --ulimit nofile=";
+const ADVICE: &str = "raise it with LimitNOFILE= in the node's systemd unit, `ulimit -Hn`, or a container's --ulimit nofile=";
 
 /// How many open files a node needs.
 pub struct Need {
@@ -38,7 +38,7 @@ impl Need {
         let Need { replicas, least, most } = self;
         (limit < *least).then(|| {
             format!(
-                "the limit of open files is {limit}, but {replicas} replicas need {least} to start, and up to {most} \
+                "the limit on open files is {limit}, but {replicas} replicas need {least} to start, and up to {most} \
                  under load: {ADVICE}"
             )
         })
@@ -49,8 +49,8 @@ impl Need {
         let Need { replicas, most, .. } = self;
         (limit < *most).then(|| {
             format!(
-                "the limit of open files is {limit}, but {replicas} replicas and api_connections may need {most}, and a \
-                 node that runs out ends: {ADVICE}"
+                "the limit on open files is {limit}, but {replicas} replicas and api_connections may need {most}, and \
+                 the node exits if it reaches the limit: {ADVICE}"
             )
         })
     }
@@ -84,7 +84,7 @@ pub fn raise_limit() -> u64 {
     if limit() < hard
         && let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, hard, hard)
     {
-        tracing::warn!(%error, hard, "cannot raise the limit of open files");
+        tracing::warn!(%error, hard, "cannot raise the limit on open files");
     }
     limit()
 }
@@ -114,8 +114,8 @@ pub async fn watch() {
             let was_short = is_short;
             is_short = open >= limit - limit / if was_short { 5 } else { 10 };
             match (was_short, is_short) {
-                (false, true) => tracing::error!(open, limit, "the limit of open files is nearly reached: {ADVICE}"),
-                (true, false) => tracing::info!(open, limit, "enough files can be opened again"),
+                (false, true) => tracing::error!(open, limit, "the limit on open files is nearly reached: {ADVICE}"),
+                (true, false) => tracing::info!(open, limit, "the number of open files is safely below the limit again"),
                 _ => {}
             }
         }

@@ -51,7 +51,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if node.print_config || node.check_config {
         return ExitCode::SUCCESS;
     }
-    ended(start(config, node).inspect_err(|error| tracing::error!(%error, "the node ends")))
+    ended(start(config, node).inspect_err(|error| tracing::error!(%error, "the node is exiting")))
 }
 
 /// Prints all problems. Returns whether they are only warnings.
@@ -83,7 +83,8 @@ fn check_open_files(config: &Config) -> Result<(), Error> {
 /// Without a thread of its own, jemalloc keeps what a thread has freed before it went to sleep.
 fn return_freed_memory() {
     if let Err(error) = max_background_threads::write(1).and_then(|()| background_thread::write(true)) {
-        tracing::warn!(%error, "the allocator has no thread, so the node may keep memory that it has freed");
+        tracing::warn!(%error, "the memory allocator has no background thread, so freed memory may not be returned \
+             to the system");
     }
 }
 

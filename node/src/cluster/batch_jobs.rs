@@ -74,7 +74,8 @@ impl Router {
         }
         if jobs.len() > BATCH_JOB_ATTEMPTS_MAX {
             let text =
-                format!("more than {BATCH_JOB_ATTEMPTS_MAX} jobs have run in {name:?}: list those of a task or queue");
+                format!("more than {BATCH_JOB_ATTEMPTS_MAX} jobs have run in {name:?}: list the jobs of one task or \
+                     queue instead");
             return Err(Fault::new(Code::TooLarge, text));
         }
         Ok(jobs)

@@ -53,12 +53,12 @@ fn placement(classes: &LiveClasses, (before, after): (&MetaView, &MetaView), now
         *running.entry(class.queue).or_default() += leased(states);
         let (old, new) = (queues_for(class, before, now_ms), queues_for(class, after, now_ms));
         let text = match (old.is_empty(), new.is_empty()) {
-            (false, true) => "wait, and no queue could start them any more",
-            (true, false) => "wait, and could start again",
+            (false, true) => "are waiting, and no queue could start them any more",
+            (true, false) => "are waiting, and would be able to start again",
             _ if old.iter().any(|queue| !new.contains(queue)) => {
-                "wait, and would be left to other queues of their pool"
+                "are waiting, and would be left to other queues in their pool"
             }
-            _ if old != new => "wait, and could start at more queues",
+            _ if old != new => "are waiting, and could start at more queues",
             _ => continue,
         };
         *tally.entry((class.queue, text.to_owned())).or_default() += states.values().sum::<u64>() - leased(states);
@@ -67,9 +67,10 @@ fn placement(classes: &LiveClasses, (before, after): (&MetaView, &MetaView), now
         let Some((old, new)) = before.queue_by_id(queue).zip(after.queue_by_id(queue)) else { continue };
         let most = new.queue.max_running;
         if old.gives_leases(now_ms) && !new.gives_leases(now_ms) {
-            tally.insert((queue, "run, and would go on".to_owned()), jobs);
+            tally.insert((queue, "are running, and would keep running".to_owned()), jobs);
         } else if most != old.queue.max_running && (1..=jobs).contains(&most) {
-            tally.insert((queue, format!("run, and would go on: no other starts until fewer than {most} run")), jobs);
+            tally.insert((queue, format!("are running, and would keep running; no new job would start \
+                 until fewer than {most} are running")), jobs);
         }
     }
 }

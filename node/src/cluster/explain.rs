@@ -48,7 +48,7 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
         _ if is_leased(job) => format!("it is leased to worker {}, attempt {}", job.worker, job.attempt),
         Some(gate) => gate.detail.clone(),
         None if is_pool(&job.queue) && places::returns(job, node_state) => {
-            format!("it failed at {}, and runs there again: no other queue can take it now", job.avoids)
+            format!("it failed at {}, and will run there again because no other queue can take it now", job.avoids)
         }
         None => {
             let note = of_queue.iter().find(|gate| gate.name == PROVISIONER).map(|gate| format!("; {}", gate.detail));
@@ -118,7 +118,7 @@ async fn queue_gates(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher)
     gates.extend(caps.into_iter().map(|cap| match cap {
         (Capped::Starts(name), cap) => {
             let limit = name.trim_start_matches(LIMIT);
-            gate("starts", taken, format!("at most {cap} jobs that use {limit} start in a minute"))
+            gate("starts", taken, format!("at most {cap} jobs that use {limit} may start per minute"))
         }
         cap => caps::cap_gate(cap, &class, is_leased(job), node_state, queue),
     }));
@@ -184,8 +184,8 @@ fn job_gates(job: &JobView, now_ms: u64) -> [Gate; 4] {
     let next = if job.attempt > 0 { "its next attempt" } else { "it" };
     [
         open("not ended", job.ended_ms == 0, format!("it has ended as {state}{}", because(&job.reason))),
-        open("dependencies", state != "waiting" || planned, format!("it waits for the jobs {}", ids(&job.depends_on))),
-        open("hold", state != "throttled", format!("it is {held}; `moso release --job {}` ends that", job.job_id)),
+        open("dependencies", state != "waiting" || planned, format!("it waits for jobs {}", ids(&job.depends_on))),
+        open("hold", state != "throttled", format!("it is {held}; run `moso release --job {}` to release it", job.job_id)),
         open("time", state != "defined" || wait_s == 0, format!("{next} starts in {wait_s} s")),
     ]
 }
@@ -198,9 +198,9 @@ fn queue_gate(queue: &QueueEntry, class: &ClassKey, fitting: &Fitting, in_pool: 
     let state = match queue.state_at(now_ms) {
         QueueState::Online => "online",
         QueueState::Offline => "offline",
-        QueueState::Brokeroff => "brokeroff: it takes no more jobs, but runs those that it has",
+        QueueState::Brokeroff => "brokeroff: it accepts no new jobs, but still runs the jobs it has",
         QueueState::Paused => "paused",
-        QueueState::Test => "in test and leases test jobs only",
+        QueueState::Test => "in test mode and runs only test jobs",
         QueueState::Standby => "in standby",
     };
     gate("queue", gives, format!("{} is {state}{}", queue.name, because(&queue.queue.reason)))
@@ -213,10 +213,10 @@ fn turn(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher) -> String {
     let first = shards.iter().map(|shard| shard.rank).max().map_or(job.priority, priority_at);
     let (node_state, priority) = (dispatcher.node_state(), job.priority);
     let meta = node_state.meta.load();
-    let mut text = format!("jobs ready at {}: {ready}. The next has priority {first}, this one {priority}", queue.name);
+    let mut text = format!("jobs ready at {}: {ready}. The next job has priority {first}; this job has {priority}", queue.name);
     if let Some(share) = meta.share(&job.share).filter(|_| meta.shares().len() > 1) {
         let rank = node_state.order.load().rank(share.id).saturating_add(1);
-        text += &format!(". Its share {} comes as number {rank} of {}", share.name, meta.shares().len());
+        text += &format!(". Its share {} is number {rank} of {} in line", share.name, meta.shares().len());
     }
     text
 }

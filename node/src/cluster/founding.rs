@@ -21,7 +21,7 @@ pub fn check(level: u32, nodes: &[(u32, Option<u32>)], waited: Duration) -> Resu
     match nodes.iter().find(|(_, supported)| supported.is_none()) {
         None => Err("the new cluster is setting its feature level".into()),
         Some(_) if waited >= ABSENT_FOUNDER_WAIT => Ok(()),
-        Some((node, _)) => Err(format!("the new cluster waits for node {node}, in order to set its feature level")),
+        Some((node, _)) => Err(format!("the new cluster is waiting for node {node} before it sets its feature level")),
     }
 }
 

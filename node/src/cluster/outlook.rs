@@ -89,8 +89,8 @@ pub fn moves_led_here(state: &NodeState, peers: &Peers) -> Vec<Move> {
             (_, Some((peer, error)), _) => (true, format!("the copy to node {} has failed: {error}", node_of(peer))),
             (.., Some(Step::Wait(reason))) => (!has_majority, reason.to_owned()),
             (.., Some(Step::GiveAway(peer))) => (false, format!("the leadership is moving to node {}", node_of(peer))),
-            (.., Some(Step::Change(_))) => (false, "the members are being changed".to_owned()),
-            (.., Some(Step::Done) | None) => (false, "the meta group has yet to answer".to_owned()),
+            (.., Some(Step::Change(_))) => (false, "the shard's membership is being changed".to_owned()),
+            (.., Some(Step::Done) | None) => (false, "the meta group has not answered yet".to_owned()),
         };
         one
     });

@@ -42,8 +42,8 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
         if !router.peers.use_level(view.level()) {
             let (level, known) = (view.level(), router.peers.own_level());
             let reason = format!(
-                "the cluster uses features that this version does not support (level {level}, and it knows {known}): \
-                 start a newer version"
+                "the cluster uses features that this version does not support (feature level {level}; this version \
+                 supports up to {known}): start a newer version"
             );
             return Error::Config(vec![reason]);
         }

@@ -29,7 +29,7 @@ pub async fn run(info: Arc<ClusterInfo>) {
             .sessions
             .dismiss(sessions as usize, Duration::from_millis(stay_ms), |session| episode.may_ask(session));
         if episode.is_new() && !asked.is_empty() {
-            tracing::info!(?cause, sessions = own.sessions, "sending workers to other nodes");
+            tracing::info!(?cause, sessions = own.sessions, "redirecting workers to other nodes");
         }
         episode.asked(&asked);
     }

@@ -54,7 +54,7 @@ impl Router {
             Err(CallError::Unreachable | CallError::Timeout) => Err(Fault::not_leader(shard)),
             Err(CallError::TooLarge) => Err(Fault::new(
                 Code::TooLarge,
-                "the request is too large to be forwarded to the shard's leader: send less at once",
+                "the request is too large to be forwarded to the shard's leader: split it into smaller requests",
             )),
         }
     }
@@ -74,7 +74,8 @@ impl Router {
             if let Some(age) = self.node_state.outlook.load().unreached.age(shard).filter(|age| *age >= time) {
                 let (node, seconds) = (self.node_state.node, age.as_secs());
                 let message =
-                    format!("node {node} has reached no leader of shard {shard} for {seconds} s: see `moso status`");
+                    format!("node {node} has been unable to reach the leader of shard {shard} for {seconds} s: see \
+                         `moso status`");
                 return Err(Fault { message, ..fault });
             }
             tokio::time::sleep(PAUSE).await;
@@ -235,7 +236,7 @@ impl Router {
                 }
                 if tokio::time::timeout_at(deadline, changed).await.is_err() {
                     let message =
-                        format!("node {} has not learned of the {kind} {name:?} yet: try again", self.node_state.node);
+                        format!("node {} does not know about the {kind} {name:?} yet: try again", self.node_state.node);
                     return Err(Fault { retry_after_ms: 100, ..Fault::new(Code::Unavailable, message) });
                 }
             }

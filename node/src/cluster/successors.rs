@@ -149,7 +149,7 @@ fn waits_for(task: &v1::TaskView, others: &[(u64, Result<v1::TaskView, Fault>)])
                 again += &format!(" {id}");
             }
             Err(fault) if fault.code == Code::NotFound && !task.after_any => {
-                ended.push(format!("task {id} ended longer ago than the archive reaches"));
+                ended.push(format!("task {id} has expired from the archive"));
             }
             Err(_) => live.push(format!("task {id}")),
         }
@@ -157,8 +157,8 @@ fn waits_for(task: &v1::TaskView, others: &[(u64, Result<v1::TaskView, Fault>)])
     if ended.is_empty() {
         return format!("it waits for {}", named(&live));
     }
-    let retry = if again.is_empty() { again } else { format!("`moso retry{again}` runs what is missing, ") };
-    format!("{}: {retry}`moso release --task {}` starts this one anyway", named(&ended), task.task_id)
+    let retry = if again.is_empty() { again } else { format!("`moso retry{again}` reruns the unfinished jobs, or ") };
+    format!("{}: {retry}`moso release --task {}` starts this task anyway", named(&ended), task.task_id)
 }
 
 fn named(tasks: &[String]) -> String {
@@ -207,15 +207,15 @@ mod tests {
         let forgotten = || (6, Err(Fault::new(Code::NotFound, "")));
         let task = view(18, TaskState::Pending);
         let any = v1::TaskView { after_any: true, ..task.clone() };
-        let release = "`moso release --task 18` starts this one anyway";
+        let release = "`moso release --task 18` starts this task anyway";
         for (task, others, text) in [
             (&task, vec![other(17, TaskState::Running)], "it waits for task 17 (running)".to_owned()),
             (
                 &task,
                 vec![other(17, TaskState::Failed), other(3, TaskState::Done)],
-                format!("task 17 ended as failed: `moso retry 17` runs what is missing, {release}"),
+                format!("task 17 ended as failed: `moso retry 17` reruns the unfinished jobs, or {release}"),
             ),
-            (&task, vec![forgotten()], format!("task 6 ended longer ago than the archive reaches: {release}")),
+            (&task, vec![forgotten()], format!("task 6 has expired from the archive: {release}")),
             (&any, vec![other(17, TaskState::Failed), forgotten()], "it waits for task 17 (failed), task 6".to_owned()),
             (
                 &task,

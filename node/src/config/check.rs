@@ -18,7 +18,7 @@ pub(super) fn check(config: &Config) -> Result<(), Vec<String>> {
     }
     let Config { replicas, election_ticks, heartbeat_ticks, .. } = config;
     if ![1, 3, 5].contains(replicas) {
-        errors.push(format!("replicas = {replicas}: must be 1, 3 or 5 (replicas)"));
+        errors.push(format!("replicas = {replicas}: must be 1, 3 or 5"));
     } else if !config.join && *replicas as usize > config.members.len() {
         let members = config.members.len();
         errors.push(format!("replicas = {replicas}: must be at most the number of members, {members}"));
@@ -65,7 +65,7 @@ fn check_members(config: &Config, errors: &mut Vec<String>) {
     if config.members.is_empty() || config.members.len() > MEMBERS_MAX {
         errors.push(format!("members: must have 1 to {MEMBERS_MAX} entries, not {}", config.members.len()));
     } else if config.node != 0 && config.own_member().is_none() {
-        errors.push(format!("node = {}: is not among the members", config.node));
+        errors.push(format!("node = {}: is not listed in members", config.node));
     }
     let mut nodes = BTreeMap::new();
     let mut addresses = BTreeMap::new();
@@ -97,7 +97,8 @@ fn check_listen(key: &str, address: &str, insecure: bool, errors: &mut Vec<Strin
         // If this node is missing from `members`, only that is reported. And PanDA's port is optional.
         Err(_) if address.is_empty() => {}
         Err(_) => errors.push(format!(
-            "{key} = {address:?}: must be an IP address and a port. If the node's address in members is a name, set both"
+            "{key} = {address:?}: must be an IP address and a port. If the node's address in members is a host \
+             name, set this key separately"
         )),
         Ok(address) if !address.ip().is_loopback() && insecure => errors.push(format!(
             "{key} = {address}: with insecure = true, callers are not authenticated, so only loopback addresses are allowed; \

@@ -119,21 +119,21 @@ fn check_member(position: usize, member: &Value, errors: &mut Vec<String>) {
     };
     for key in ["node", "api", "peer", "http"] {
         if !member.contains_key(key) {
-            errors.push(format!("members, number {position}: {key} is missing"));
+            errors.push(format!("members, entry {position}: {key} is missing"));
         }
     }
     for (key, value) in member {
         match key.as_str() {
             "node" if value.as_integer().is_some_and(|node| (1..=i64::from(NODE_MAX)).contains(&node)) => {}
             "node" => errors.push(format!(
-                "members, number {position}: node = {value}: must be a whole number from 1 to {NODE_MAX} (node number)"
+                "members, entry {position}: node = {value}: must be a whole number from 1 to {NODE_MAX} (node number)"
             )),
             "api" | "peer" | "http" | "zone" if value.is_str() => {}
             "api" | "peer" | "http" | "zone" => {
-                errors.push(format!("members, number {position}: {key} = {value}: must be a string in quotes"));
+                errors.push(format!("members, entry {position}: {key} = {value}: must be a string in quotes"));
             }
             _ => errors
-                .push(format!("members, number {position}: {key}: unknown key; known are node, api, peer, http, zone")),
+                .push(format!("members, entry {position}: {key}: unknown key; valid keys are node, api, peer, http, zone")),
         }
     }
 }
@@ -148,10 +148,10 @@ pub(super) fn unknown(key: &str) -> String {
     let stem = |key: &str| key.rsplit_once('_').map_or_else(|| key.to_owned(), |(stem, _)| stem.to_owned());
     let same = |number: &&Number| stem(number.key) == stem(key) || stem(number.key) == key;
     match NUMBERS.iter().find(same) {
-        Some(number) => format!("{key}: unknown key; {} is given in {}", number.key, number.unit),
+        Some(number) => format!("{key}: unknown key; {} is specified in {}", number.key, number.unit),
         None => {
             let known: Vec<_> = known().collect();
-            format!("{key}: unknown key; known are {}", known.join(", "))
+            format!("{key}: unknown key; valid keys are {}", known.join(", "))
         }
     }
 }

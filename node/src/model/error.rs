@@ -13,7 +13,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub enum Error {
     /// A write or a sync failed, so it is unknown what is on disk. The process must end at once without answering
     /// anybody, and the operator must check the disk.
-    #[error("{what} failed, the node must end: {reason}")]
+    #[error("{what} failed, so the node must stop: {reason}")]
     Fatal { what: &'static str, reason: String },
     /// The disk is full, or much too slow, and nothing was written. The data is still in the log, and will be written
     /// later.
@@ -27,13 +27,13 @@ pub enum Error {
     #[error("shard {shard}: {what} {at} is damaged: {reason}")]
     Damaged { shard: u16, what: &'static str, at: u64, reason: String },
     /// A newer version wrote this. The operator must run that version.
-    #[error("{what} has format {found}, this version reads up to {known}")]
+    #[error("{what} has format {found}, but this version reads up to format {known}")]
     NewerFormat { what: String, found: u32, known: u32 },
     /// The call contradicts what was written before, which is a bug in the caller. Nothing was written.
     #[error("shard {shard}: {reason}")]
     Contract { shard: u16, reason: String },
     /// The data folder belongs to another node, or cannot be used. The operator must do what the text says.
-    #[error("data folder {path}: {reason}")]
+    #[error("data directory {path}: {reason}")]
     Folder { path: PathBuf, reason: String },
     /// A backup was damaged, or does not fit this configuration. The operator must do what the text says. Nothing was
     /// restored that a node could start with.

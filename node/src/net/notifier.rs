@@ -50,8 +50,8 @@ impl Notifier {
         let site = |item: &str| match Address::new(item) {
             _ if item.starts_with('@') => Ok(item.to_ascii_lowercase()),
             Ok(address) if !address.has_path() => Ok(address.site()),
-            Ok(_) => Err(format!("notify: {item} must be a server without a path, such as https://hooks.example.org")),
-            Err(why) => Err(format!("notify: {item}: {why}, or be a mail domain such as @example.org")),
+            Ok(_) => Err(format!("notify: {item} must be a URL without a path, such as https://hooks.example.org")),
+            Err(why) => Err(format!("notify: {item}: {why} (an email domain such as @example.org is also accepted)")),
         };
         let allowed: Vec<String> = items.map(site).collect::<Result<_, _>>()?;
         let has_mail = allowed.iter().any(|site| site.starts_with('@'));
@@ -83,16 +83,16 @@ impl Targets {
     fn check(&self, target: &str) -> Result<(), String> {
         let site = match domain(target) {
             Some(domain) => format!("@{}", domain.to_ascii_lowercase()),
-            None => Address::new(target).map_err(|why| format!("{target:.100}: {why}, or be a mail address"))?.site(),
+            None => Address::new(target).map_err(|why| format!("{target:.100}: {why} (an email address is also accepted)"))?.site(),
         };
         if self.allowed.contains(&site) {
             return Ok(());
         }
         let text = match &self.allowed[..] {
-            [] => "this cluster sends no messages".to_owned(),
-            allowed => format!("this cluster sends messages to {} only, not to {site}", allowed.join(", ")),
+            [] => "notifications are not enabled on this cluster".to_owned(),
+            allowed => format!("this cluster sends notifications only to {}, not to {site}", allowed.join(", ")),
         };
-        Err(format!("{text}: operators choose where with `notify` in the nodes' configuration files"))
+        Err(format!("{text}: an operator can allow destinations with `notify` in the nodes' configuration files"))
     }
 
     async fn send(&self, target: &str, notification: &Notification) -> Result<(), Undelivered> {
@@ -191,7 +191,7 @@ mod tests {
         ] {
             assert!(notifier.check(bad).is_err(), "{bad}");
         }
-        assert!(Notifier::default().check("https://hooks.example.org/").unwrap_err().contains("sends no messages"));
+        assert!(Notifier::default().check("https://hooks.example.org/").unwrap_err().contains("notifications are not enabled"));
         for wrong in ["hooks.example.org", "https://hooks.example.org/path", "*"] {
             assert!(Notifier::new(&config(wrong)).is_err(), "{wrong}");
         }

@@ -83,7 +83,7 @@ impl NodeState {
         if step_ms.unsigned_abs() > OFF_MS {
             let by = if nodes == 1 { "its own clock".to_owned() } else { format!("the clocks of {nodes} nodes") };
             let (node, now, step) = (self.node, date(self.clock.wall_ms()), off_text(step_ms));
-            tracing::warn!("the time of node {node} has jumped: by {by} it is {now}, {step}");
+            tracing::warn!("the time of node {node} has jumped: according to {by}, it is now {now}, {step}");
         }
         for (node, off_ms) in self.clock_offsets().into_iter().filter(|(node, _)| *node == self.node || is_up(*node)) {
             if !self.clocks.lock().is_news(node, off_ms, self.clock.mono_ms()) {
@@ -92,7 +92,7 @@ impl NodeState {
             if off_ms.unsigned_abs() <= OFF_MS / 2 {
                 tracing::info!("the clock of node {node} agrees with the cluster's time again");
             } else {
-                tracing::warn!("{}: check the time service of the machines", self.off_clock(node, off_ms, nodes));
+                tracing::warn!("{}: check time synchronization (NTP) on the machines", self.off_clock(node, off_ms, nodes));
             }
         }
     }
@@ -111,7 +111,7 @@ impl NodeState {
         let offsets = self.clock_offsets();
         let wrong = offsets.iter().filter(|(_, off_ms)| off_ms.unsigned_abs() > OFF_MS);
         let wrong = wrong.map(|&(node, off_ms)| format!("; {}", self.off_clock(node, off_ms, offsets.len())));
-        format!("On node {} it is {}{}", self.node, date(self.clock.wall_ms()), wrong.collect::<String>())
+        format!("The time on node {} is {}{}", self.node, date(self.clock.wall_ms()), wrong.collect::<String>())
     }
 
     /// The shard's archive has this day and all later ones.

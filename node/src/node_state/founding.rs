@@ -31,7 +31,7 @@ impl Founding {
         if self.refusal.set(text.clone()).is_ok() {
             tracing::error!("{text}");
             if let Err(error) = std::fs::write(data.join(REFUSED), text) {
-                tracing::warn!(%error, "cannot record the refusal");
+                tracing::warn!(%error, "cannot record on disk that this node has lost its data");
             }
         }
     }
@@ -50,7 +50,7 @@ impl NodeState {
         for (&node, report) in self.hints.load().iter().filter(|_| self.founding.needs_all && !self.founding.joins) {
             let knows = report.load().node_health().and_then(|health| health.knows_cluster);
             if !peers.is_connected(node) || knows != Some(false) {
-                return Err(format!("a new cluster is created only once node {node} has answered that it is empty"));
+                return Err(format!("a new cluster cannot be created until node {node} confirms that it has no data"));
             }
         }
         Ok(())
@@ -62,7 +62,7 @@ impl NodeState {
         if refusal.get().is_some() || (*joins || *needs_all) && self.meta.load().version() == 0 {
             let reason = match refusal.get() {
                 Some(refusal) => refusal,
-                None if *joins => "ask another one",
+                None if *joins => "try another node",
                 None => "a new cluster waits until all of its nodes are running",
             };
             let message = format!("node {} has not joined the cluster yet: {reason}", self.node);

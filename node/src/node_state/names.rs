@@ -43,7 +43,7 @@ impl NodeState {
                 return Ok(meta);
             }
             if timeout_at(deadline, changed).await.is_err() {
-                let message = format!("node {} has not learned of a new queue or share yet: try again", self.node);
+                let message = format!("node {} does not know about a new queue or share yet: try again", self.node);
                 return Err(Fault { retry_after_ms: 100, ..Fault::new(Code::Unavailable, message) });
             }
         }

@@ -17,7 +17,7 @@ use std::path::Path;
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct DumpOptions {
-    /// Only this shard; 0: the meta group.
+    /// Print only this shard (0 is the meta group).
     #[arg(long, value_name = "N")]
     pub shard: Option<u16>,
     /// Print the log's entries. Default: log and state.

@@ -33,19 +33,22 @@ impl fmt::Display for Remedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Remedy::ReplaceNode => {
-                write!(f, "replace the node: keep this folder, and start with an empty one under a new number")
+                write!(f, "replace the node: keep this directory, and start the node with an empty directory and a \
+                     new node number")
             }
             Remedy::ReplaceReplica(0) => {
-                write!(f, "replace the node: each holds a replica of the meta group, and this one must not run again")
+                write!(f, "replace the node: every node needs a replica of the meta group, and this node's replica \
+                     must not be used again")
             }
             Remedy::ReplaceReplica(shard) => write!(
                 f,
-                "replace the replica of shard {shard}: started as it is, the node sets it aside and serves the others"
+                "replace the replica of shard {shard}: if you start the node now, it sets this replica aside and \
+                 serves its other shards"
             ),
             Remedy::Compare(shard) => write!(
                 f,
-                "do not start these nodes: keep the folders, compare `moso-node dump --shard {shard} --state` of each, \
-                 and replace the replica that differs from the others"
+                "do not start these nodes: keep the directories, compare `moso-node dump --shard {shard} --state` \
+                 of each, and replace the replica that differs from the others"
             ),
             Remedy::CheckDisk => write!(f, "nothing is lost; check the disk and the memory, one of which is failing"),
             Remedy::AsSaid => write!(f, "correct this, then verify again"),

@@ -29,16 +29,16 @@ use std::process::ExitCode;
 /// Commands that do not run a node.
 #[derive(Debug, Subcommand)]
 pub enum Offline {
-    /// Check the data folders of stopped nodes. Given several, also compare their replicas. Exits with 0 if nothing is
-    /// wrong.
+    /// Check the data directories of stopped nodes. With several directories, also compare their replicas. Exits with
+    /// status 0 if no problems are found.
     Verify {
-        /// Data folders.
+        /// Data directories.
         #[arg(required = true, value_name = "DIR")]
         folders: Vec<PathBuf>,
     },
-    /// Print the content of a stopped node's data folder, one record per line.
+    /// Print the contents of a stopped node's data directory, one record per line.
     Dump {
-        /// Data folder.
+        /// Data directory.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
         #[command(flatten)]

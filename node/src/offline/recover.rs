@@ -23,15 +23,15 @@ use std::path::{Path, PathBuf};
 /// Bytes of log that are applied at a time.
 const READ_BYTES: u64 = 8 << 20;
 const WARNING: &str = "\
-What may be lost: whatever the cluster acknowledged without these nodes. That is its last moments, or all the time for which
-they were down or cut off. Such tasks are gone, and jobs that ended then run again. A few calls that were never acknowledged
-may take effect.
+What may be lost: anything that the cluster acknowledged without these nodes, either just before it failed or while
+these nodes were down or unreachable. Tasks submitted in that time are gone, and jobs that ended in that time will run
+again. A few requests that were never acknowledged may take effect.
 Never start the old nodes again. Stop their workers, and run `moso-node restore` with this backup on every new node.
 ";
 
-/// Make a backup from the data directories of stopped nodes, after the cluster has lost its majority permanently.
+/// Create a backup from the data directories of stopped nodes, after the cluster has lost its majority permanently.
 ///
-/// The directories are not changed. Each shard is taken from the one with its newest log.
+/// The directories are not changed. Each shard is taken from the directory that has its most recent log.
 #[derive(Debug, clap::Args)]
 pub struct Recover {
     /// Data directories of all surviving nodes.
@@ -40,10 +40,10 @@ pub struct Recover {
     /// Directory for the backup, which must be new or empty.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// The last backup of the same cluster, for the shards of which no survivor has a newer copy.
+    /// Latest backup of the same cluster. Used for shards that have no newer copy on a surviving node.
     #[arg(long, value_name = "DIR")]
     backup: Option<PathBuf>,
-    /// Give up the jobs of the shards that are found nowhere.
+    /// Create an empty shard for each shard that has no surviving copy. Its jobs are lost.
     #[arg(long)]
     empty_missing: bool,
 }
@@ -70,7 +70,7 @@ impl Recover {
             .map(|(folder, _)| &folder.identity.cluster)
             .chain(older.iter().map(|old| &old.1.cluster));
         if let Some(other) = names.find(|name| **name != cluster) {
-            return Err(refuse(format!("cannot be made from the two clusters {cluster:?} and {other:?}")));
+            return Err(refuse(format!("cannot be created from two different clusters, {cluster:?} and {other:?}")));
         }
         let no_meta =
             || refuse("no directory has a readable replica of the meta group: restore an older backup".into());
@@ -82,7 +82,7 @@ impl Recover {
         }
         if let Some((_, backup)) = older.as_ref().filter(|(_, backup)| backup.shards > shards) {
             let (has, advice) = (backup.shards, "restore the backup instead");
-            return Err(refuse(format!("the backup has {has} shards, but the directories only {shards}: {advice}")));
+            return Err(refuse(format!("the backup has {has} shards, but the directories have only {shards}: {advice}")));
         }
         let old = |shard: u16| older.as_ref().and_then(|(dir, all)| Some((*dir, all.parts.get(usize::from(shard))?)));
         let is_ahead = |one: &BackupShard, other: &BackupShard| (one.term, one.index) > (other.term, other.index);
@@ -103,7 +103,7 @@ impl Recover {
             parts[0] = recovery.copy(old)?;
         }
         if !missing.is_empty() && !self.empty_missing {
-            let advice = "delete it, and repeat this with more directories, with --backup, or with --empty-missing";
+            let advice = "delete it, and run this command again with more directories, with --backup, or with --empty-missing";
             return Err(refuse(format!("is incomplete, because no directory has the shards {missing:?}: {advice}")));
         }
         let now_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
@@ -135,7 +135,7 @@ impl<'a> Recovery<'a> {
             };
             if log.shards().is_empty() {
                 let node = folder.identity.node;
-                report += &format!("node {node}: its log is damaged or empty; whatever only that log had is LOST\n");
+                report += &format!("node {node}: its log is damaged or empty; any entries that existed only in that log are LOST\n");
             }
             survivors.push((folder, log));
         }
@@ -241,7 +241,7 @@ impl<'a> Recovery<'a> {
 fn replay<M: Records>(mut machine: M, shard: u16, store: &StateStore, log: &SegmentLog) -> Result<()> {
     let held = log.load(shard);
     let applied = store.applied().map(|(at, _)| at).filter(|at| at.index >= held.truncated.0);
-    let mut at = applied.ok_or_else(|| Error::damaged(shard, "state", 0, "it does not reach the log"))?;
+    let mut at = applied.ok_or_else(|| Error::damaged(shard, "state", 0, "entries are missing between the state and the start of the log"))?;
     while at.index < held.last_index {
         for entry in log.entries(shard, at.index + 1, held.last_index + 1, READ_BYTES)? {
             at = Applied { index: entry.index, term: entry.term };

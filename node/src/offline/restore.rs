@@ -94,8 +94,8 @@ pub fn read(dir: &Path) -> Result<Backup> {
 
 fn check(config: &Config, backup: &Backup, dir: &Path) -> Result<()> {
     if config.join {
-        let reason = "join = true: a node that joins gets its states from the others; restore only the nodes with which the \
-                      cluster is created";
+        let reason = "join = true: a joining node gets its data from the other nodes; restore only the cluster's \
+             initial members";
         return Err(Error::Config(vec![reason.to_owned()]));
     }
     if config.shards > backup.shards {

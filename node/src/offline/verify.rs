@@ -41,7 +41,7 @@ pub fn findings(folders: &[PathBuf], out: &mut dyn Write) -> io::Result<Vec<Find
     for path in folders {
         report.about(path);
         if !given.insert(path.canonicalize().unwrap_or_else(|_| path.clone())) {
-            report.finding("folder", "is given twice", Remedy::AsSaid);
+            report.finding("directory", "is specified twice", Remedy::AsSaid);
             continue;
         }
         match StoppedFolder::open(path) {
@@ -52,7 +52,7 @@ pub fn findings(folders: &[PathBuf], out: &mut dyn Write) -> io::Result<Vec<Find
             Err(error @ Error::Folder { .. }) if error.to_string().contains("is damaged") => {
                 report.finding("identity", error, Remedy::ReplaceNode);
             }
-            Err(error) => report.finding("folder", &error, Remedy::AsSaid.unless_newer(&error)),
+            Err(error) => report.finding("directory", &error, Remedy::AsSaid.unless_newer(&error)),
         }
     }
     check_kin(&opened, &mut report);
@@ -74,13 +74,13 @@ fn check_kin(folders: &[StoppedFolder], report: &mut Report<'_>) {
         let identity = &folder.identity;
         if let Some(first) = folders.first().filter(|first| first.identity.cluster != identity.cluster) {
             let what = format!(
-                "belongs to cluster {:?}, but the first folder to {:?}",
+                "belongs to cluster {:?}, but the first directory belongs to {:?}",
                 identity.cluster, first.identity.cluster
             );
             report.finding("identity", what, Remedy::AsSaid);
         }
         if !seen.insert(identity.store) {
-            let what = format!("has the id {} of another folder: one is a copy", identity.store);
+            let what = format!("has the same ID ({}) as another directory: one is a copy of the other", identity.store);
             report.finding("identity", what, Remedy::AsSaid);
         }
     }
@@ -134,7 +134,7 @@ fn verify_folder(
     let aside = |shard: &u16| folder.damaged.iter().any(|replica| replica.shard == *shard);
     for shard in without_state.into_iter().filter(|shard| !aside(shard)) {
         let location = format!("shard {shard}");
-        report.finding(location, "it has a log, but the folder of its state is missing", Remedy::ReplaceReplica(shard));
+        report.finding(location, "it has a log, but its state directory is missing", Remedy::ReplaceReplica(shard));
     }
 }
 

@@ -111,7 +111,8 @@ impl LocalShards {
             let bytes = command.len();
             return Err(Fault::new(
                 Code::TooLarge,
-                format!("the call needs a log entry of {bytes} bytes, but the limit is {ENTRY_BYTES_MAX}: split it"),
+                format!("the request needs a log entry of {bytes} bytes, but the limit is {ENTRY_BYTES_MAX}: split \
+                     it into smaller requests"),
             ));
         }
         if is_submission(command)

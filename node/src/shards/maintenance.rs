@@ -278,7 +278,7 @@ fn balance<K: Kind>(peers: &crate::net::peer::Peers, group: &mut Group<K>, node_
 /// leader steps down.
 pub fn give_away(replica: &mut Replica, node_state: &NodeState, now_ms: u64) {
     if node_state.disk.must_not_lead(now_ms) && replica.step_down() {
-        tracing::error!(shard = replica.shard(), "the disk hangs: this node stops leading the shard");
+        tracing::error!(shard = replica.shard(), "the disk is not responding: this node is stepping down as the shard's leader");
         return;
     }
     if replica.serving_term().is_none() || replica.is_transferring() {

@@ -460,7 +460,7 @@ impl ShardQuery<'_> {
         let with_ended = filter.wants_ended();
         let after = match from {
             From::Ended(after) => after,
-            From::Attempts { .. } => return Err(Fault::new(Code::Invalid, "tasks have no attempts: list jobs")),
+            From::Attempts { .. } => return Err(Fault::new(Code::Invalid, "only jobs have attempts: list jobs instead of tasks")),
             From::Live(_) | From::Start => {
                 let start = if let From::Live(seq) = from { seq } else { 0 };
                 let (filter, meta) = (filter.clone(), self.meta.clone());
@@ -504,7 +504,7 @@ fn counts(machine: &Machine) -> ClassCounts {
 }
 
 fn not_found(what: &str, id: u64) -> Fault {
-    Fault::new(Code::NotFound, format!("there is no {what} {id}, or it ended longer ago than the archive reaches"))
+    Fault::new(Code::NotFound, format!("there is no {what} {id}, or it has expired from the archive"))
 }
 
 fn damaged(error: moso_queue::Error) -> Fault {

@@ -50,7 +50,7 @@ impl LocalReplicas {
         let table = view.shards();
         let (configured, founding) = (self.config.shards, view.growth().founding);
         if configured != founding {
-            let reason = format!("shards = {configured}: the cluster was created with {founding}, so set it to that");
+            let reason = format!("shards = {configured}: the cluster was created with {founding} shards; set shards = {founding}");
             return Err(Error::Config(vec![reason]));
         }
         let (mut wanted_here, mut waiting) = (Vec::new(), Vec::new());
@@ -115,7 +115,8 @@ impl LocalReplicas {
                 self.node_state.shards.know(count);
                 self.node_state.shards.stored.store(count, Ordering::Relaxed);
             }
-            Err(error) => tracing::warn!(%error, "the added shards cannot be used until this node has noted them"),
+            Err(error) => tracing::warn!(%error, "the added shards cannot be used until this node has recorded them \
+                 on disk"),
         }
     }
 

@@ -42,7 +42,8 @@ fn pass(replicas: &LocalReplicas, due: Duration, mut pace: Pace) {
         if age >= due && pace.running.strong_count() > 0 && state.disk.refusal().is_none() {
             match read_state(replicas, shard, store, &mut pace).and_then(|()| read_log(replicas, shard, &mut pace)) {
                 Ok(()) => age = std::fs::write(&mark, "\n").map_or(age, |()| Duration::ZERO),
-                Err(error) => tracing::warn!(shard, %error, "the scrub cannot read a replica"),
+                Err(error) => tracing::warn!(shard, %error, "the background integrity check (scrub) cannot read a \
+                     replica"),
             }
         }
         oldest = oldest.max(age);

@@ -107,8 +107,9 @@ impl DamagedReplicas {
 /// Damage after which none of the node's replicas can be trusted.
 pub fn whole_node(data: &Path, error: &Error) -> Error {
     let reason = format!(
-        "{error}. What this node promised is lost, so it must not start again: keep the folder (`moso-node verify` \
-         lists the damage), and bring the node back with an empty folder under a new number"
+        "{error}. This node's Raft votes and acknowledgements are lost, so it must not start again: keep the \
+         directory (`moso-node verify` lists the damage), and add the node again with an empty directory and a new \
+         node number"
     );
     Error::Folder { path: data.to_owned(), reason }
 }

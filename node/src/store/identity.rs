@@ -61,7 +61,7 @@ impl FromStr for StoreId {
     fn from_str(text: &str) -> std::result::Result<Self, String> {
         match u128::from_str_radix(text, 16) {
             Ok(number) if text.len() == 32 => Ok(StoreId(number)),
-            _ => Err(format!("{text:?} is not a store id of 32 hexadecimal digits")),
+            _ => Err(format!("{text:?} is not a store ID of 32 hexadecimal digits")),
         }
     }
 }
@@ -154,7 +154,7 @@ impl DataFolder {
             Err(error) => return Err(refuse(path, format!("cannot be read: {error}"))),
         };
         let missing =
-            || refuse(path, format!("contains no {IDENTITY}: it is not a node's data folder, or files are missing"));
+            || refuse(path, format!("contains no {IDENTITY}: it is not a node's data directory, or files are missing"));
         let identity = read_sealed::<Identity>(path, IDENTITY)?.ok_or_else(missing)?;
         read_sealed::<SeenFile>(path, SEEN)?;
         known_shards(path)?;
@@ -175,7 +175,7 @@ impl DataFolder {
     ) -> Result<DataFolder> {
         let lock = lock(path)?;
         if let Some(Identity { cluster, node, .. }) = read_sealed::<Identity>(path, IDENTITY)? {
-            let reason = format!("belongs to node {node} of cluster {cluster:?}: choose an empty or new folder");
+            let reason = format!("belongs to node {node} of cluster {cluster:?}: choose an empty or new directory");
             return Err(refuse(path, reason));
         }
         check_empty(path)?;
@@ -293,8 +293,8 @@ impl Seen {
             Some(known) if *known == store => Ok(()),
             Some(known) => {
                 let reason = format!(
-                    "node {node} has store {store}, but was first met with {known}: {LOST_ITS_DATA} and must come \
-                     back under a new number"
+                    "node {node} has store ID {store}, but previously had {known}: {LOST_ITS_DATA} and must rejoin \
+                     with a new node number"
                 );
                 Err(refuse(&self.folder, reason))
             }
@@ -329,11 +329,13 @@ fn make_private(path: &Path) -> Result<()> {
     }
     let closed = private::close(path);
     if let Ok(true) = closed {
-        tracing::info!(folder = %path.display(), "other accounts could enter the data folder; now only its owner can");
+        tracing::info!(folder = %path.display(), "other accounts had access to the data directory; access is now \
+             restricted to its owner");
     }
     for part in &parts {
         if let (Err(error), Err(_)) = (private::close(part), &closed) {
-            tracing::warn!(%error, folder = %part.display(), "other accounts may read jobs: run `chmod 700` on this folder");
+            tracing::warn!(%error, folder = %part.display(), "other accounts may be able to read job data: run \
+                 `chmod 700` on this directory");
         }
     }
     Ok(())
@@ -355,8 +357,8 @@ fn lock(path: &Path) -> Result<File> {
 fn check_log(path: &Path) -> Result<()> {
     let has_states = fs::read_dir(folders::shards_dir(path)).is_ok_and(|mut states| states.next().is_some());
     if has_states && !folders::log_dir(path).exists() {
-        let reason = "has states but no log, so entries that this node acknowledged are lost: put the folder `log` \
-            back, or bring the node back with an empty folder under a new number";
+        let reason = "has shard state but no log, so entries that this node acknowledged are lost: put the `log` \
+             directory back, or add the node again with an empty directory and a new node number";
         return Err(refuse(path, reason.to_owned()));
     }
     Ok(())
@@ -375,7 +377,7 @@ fn check_empty(path: &Path) -> Result<()> {
         let name = entry.map_err(unreadable)?.file_name();
         let name = name.to_string_lossy();
         if ![LOCK, "lost+found", &making].contains(&&*name) && !name.ends_with(".toml") {
-            let reason = format!("contains {name:?} but no {IDENTITY}: it is not a data folder, or files are missing");
+            let reason = format!("contains {name:?} but no {IDENTITY}: it is not a data directory, or files are missing");
             return Err(refuse(path, reason));
         }
     }
@@ -396,8 +398,8 @@ pub(super) fn read_sealed<T: DeserializeOwned>(folder: &Path, name: &str) -> Res
         refuse(
             folder,
             format!(
-                "{name} is damaged ({reason}), so nobody knows what this node promised: keep the folder, and bring the \
-                 node back with an empty folder under a new number"
+                "{name} is damaged ({reason}), so this node's Raft votes and acknowledgements cannot be trusted: \
+                 keep the directory, and add the node again with an empty directory and a new node number"
             ),
         )
     };
@@ -421,7 +423,8 @@ pub(super) fn read_sealed<T: DeserializeOwned>(folder: &Path, name: &str) -> Res
         Some(format) if format < FOLDER_FORMAT => Err(refuse(
             folder,
             format!(
-                "{name} has format {format}, but this version reads only {FOLDER_FORMAT}: start the version that wrote it, or choose an empty folder"
+                "{name} has format {format}, but this version reads only {FOLDER_FORMAT}: start the version that \
+                 wrote it, or choose an empty directory"
             ),
         )),
         Some(_) => serde_json::from_value(sealed.content).map(Some).map_err(|error| damaged(error.to_string())),

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// What has failed, in the error.
-const CHECKING: &str = "checking the data folder";
+const CHECKING: &str = "checking the data directory";
 /// The exit code after that error. The unit does not restart the node then, because it would make an empty folder.
 const EXIT_GONE: i32 = 3;
 
@@ -49,8 +49,8 @@ impl Present {
             Err(error) => format!("cannot be reached ({error})"),
         };
         let reason = format!(
-            "{} {what}, so nothing more is acknowledged. Put the data folder back before you start the node again; if \
-             it is lost, bring the node back under a new number, or restore a backup",
+            "{} {what}, so the node cannot accept any more writes. Put the data directory back before you start the \
+             node again; if it is lost, add the node again with a new node number, or restore a backup",
             self.path.display()
         );
         Err(Error::fatal(CHECKING, reason))

@@ -228,7 +228,7 @@ fn failed_write(what: &'static str, reason: String) -> Error {
     if says("No space left on device") || says("Space limit reached") {
         Error::NoSpace { what, reason }
     } else if says("Disk quota exceeded") {
-        Error::fatal(what, format!("{reason}; raise the quota of the data folder, then start the node again"))
+        Error::fatal(what, format!("{reason}; raise the quota of the data directory, then start the node again"))
     } else {
         Error::fatal(what, reason)
     }

@@ -105,7 +105,7 @@ pub fn decode_entry(key: &[u8], index: u64, bytes: Bytes) -> Decoded<Entry> {
     };
     let data_at = ENTRY_HEAD_BYTES + usize::from(u16::from_be_bytes([bytes[14], bytes[15]]));
     if data_at > bytes.len() {
-        return Err("context beyond the end");
+        return Err("the context extends past the end of the entry");
     }
     Ok(Entry {
         entry_type,

@@ -29,7 +29,7 @@ impl Drop for EssentialThread {
 fn end_process(name: &str, failure: &str) -> ! {
     // The lock keeps other threads from logging after this line.
     let _stderr = std::io::stderr().lock();
-    tracing::error!("the node ends, because its essential task {name:?} {failure}");
+    tracing::error!("the node is exiting because its essential task {name:?} {failure}");
     std::process::abort()
 }
 

@@ -19,7 +19,7 @@ pub(super) fn cap_gate(
     let (usage, needs) = (node_state.usage.load(), capped.cost(class));
     let whose = |name: &str| name.strip_prefix(GROUP).map_or(format!("user {name}"), |group| format!("group {group}"));
     let of_jobs = |whose: String, running: u64| {
-        format!("{whose} may run {cap} jobs at once, and runs {running}; an operator can change max_running")
+        format!("{whose} may run {cap} jobs at once and is running {running}; an operator can change max_running")
     };
     let (name, used, text) = match &capped {
         Capped::Queue(id) => {
@@ -28,7 +28,7 @@ pub(super) fn cap_gate(
         }
         Capped::User(name) | Capped::Starts(name) => match (name.strip_prefix(LIMIT), usage.jobs(name)) {
             (Some(limit), running) => {
-                ("limit", running, format!("{running} jobs use {limit}, of at most {cap}; an operator can change that"))
+                ("limit", running, format!("{running} jobs are using {limit}, which allows at most {cap}; an operator can raise the limit"))
             }
             (None, running) if name.starts_with(GROUP) => ("group cap", running, of_jobs(whose(name), running)),
             (None, running) => ("user cap", running, of_jobs(whose(name), running)),
@@ -37,12 +37,12 @@ pub(super) fn cap_gate(
             let (whose, used) = (whose(name), usage.cores(name));
             let text = match needs > cap {
                 true => format!(
-                    "it needs {needs} cores, and {whose} may use only {cap} at once, so it never starts; `moso task \
-                     change --cores` changes the job, and an operator can change max_cores"
+                    "it needs {needs} cores, but {whose} may use only {cap} at once, so it will never start; \
+                     request fewer with `moso task change --cores`, or ask an operator to raise max_cores"
                 ),
                 false => format!(
-                    "{whose} may use {cap} cores at once, and uses {used}; it needs {needs}, and takes turns with jobs \
-                     that need more or fewer. An operator can change max_cores"
+                    "{whose} may use {cap} cores at once and is using {used}; this job needs {needs}, and takes \
+                     turns with jobs of other sizes. An operator can change max_cores"
                 ),
             };
             (if name.starts_with(GROUP) { "group cores" } else { "user cores" }, used, text)

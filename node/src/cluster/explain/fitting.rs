@@ -63,14 +63,14 @@ impl Fitting {
     pub fn text(&self, queue: &QueueEntry, class: &ClassKey, node_state: &NodeState) -> String {
         let name = &queue.name;
         let failed = match self.best {
-            Err(_) if self.coming.is_some() => return format!("`moso provision` starts workers for {name} that fit"),
+            Err(_) if self.coming.is_some() => return format!("`moso provision` is starting suitable workers for {name}"),
             Ok(_) if self.waiting > 0 => return format!("{} requests for work are waiting at {name}", self.waiting),
-            Ok(age_ms) => return format!("one that fits asked {name} for work {} s ago", age_ms / 1_000),
+            Ok(age_ms) => return format!("a suitable worker asked {name} for work {} s ago", age_ms / 1_000),
             Err(None) => {
                 let running = node_state.usage.load().queue_leased.get(&queue.id).copied().unwrap_or(0);
                 return format!(
-                    "no workers have asked {name} for work in the last hour (jobs running there: {running}); `moso \
-                     worker --queue {name}` starts one"
+                    "no workers have asked {name} for work in the last hour (jobs running there: {running}); start \
+                     one with `moso worker --queue {name}`"
                 );
             }
             Err(Some(failed)) => failed,
@@ -80,8 +80,8 @@ impl Fitting {
             offers.map(value).max().unwrap_or(0)
         };
         let needs = match failed {
-            Mismatch::Body if *class.body_type == *pilot::BODY_TYPE => "is a pilot, which PanDA's jobs need".to_owned(),
-            Mismatch::Body => format!("runs bodies of the type {:?}", class.body_type),
+            Mismatch::Body if *class.body_type == *pilot::BODY_TYPE => "is a pilot, which PanDA jobs require".to_owned(),
+            Mismatch::Body => format!("supports the job body type {:?}", class.body_type),
             Mismatch::Cores => format!("offers {} cores; the largest has {}", class.cores, most(|o| o.cores)),
             Mismatch::Memory => {
                 let most = grouped(most(|o| o.memory_mib));
@@ -94,13 +94,13 @@ impl Fitting {
             Mismatch::Count => self.lacking_count(class),
             Mismatch::Time => {
                 let most = grouped(most(|o| o.remaining_s));
-                format!("stays for {} s; the longest has {most} s left for jobs", grouped(class.run_s()))
+                format!("has {} s of run time left; the most that any has is {most} s", grouped(class.run_s()))
             }
-            Mismatch::ResourceType => format!("takes jobs of the type {}", class.resource_type),
+            Mismatch::ResourceType => format!("accepts jobs of resource type {}", class.resource_type),
             Mismatch::Tags => self.lacking_tags(class),
-            Mismatch::Label => format!("takes jobs with the label {}", class.label),
-            Mismatch::Owner => format!("takes jobs of {}", class.owner),
-            Mismatch::TooSmall => "takes jobs of pools below its minrss or mintime".to_owned(),
+            Mismatch::Label => format!("accepts jobs with the label {}", class.label),
+            Mismatch::Owner => format!("accepts jobs owned by {}", class.owner),
+            Mismatch::TooSmall => "accepts pool jobs that need less than the queue's minrss or mintime".to_owned(),
         };
         let has_enough = |offer: &WorkerOffer| match failed {
             Mismatch::Memory => offer.memory_mib >= class.memory_mib,
@@ -109,7 +109,7 @@ impl Fitting {
             _ => false,
         };
         let others =
-            if self.offers.iter().any(has_enough) { ", apart from those that lack something else" } else { "" };
+            if self.offers.iter().any(has_enough) { " (not counting workers that fail another requirement)" } else { "" };
         format!("no worker at {name} {needs}{others}")
     }
 

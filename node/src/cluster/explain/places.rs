@@ -29,7 +29,7 @@ pub fn gates(class: &ClassKey, queue: &QueueEntry, node_state: &NodeState) -> Ve
     if let Some((place, to)) = suspect.filter(|_| left.contains(&None)) {
         let (machine, every_s) = (&place.machine, to.wait_ms / 1_000);
         let text =
-            format!("jobs keep failing at the machine {machine}, so it gets one every {every_s} s until one runs well");
+            format!("jobs keep failing on machine {machine}, so it gets only one job every {every_s} s until one succeeds");
         gates.push(gate("failing", true, text));
     }
     let left: Option<Vec<Better>> = left.into_iter().collect();
@@ -38,21 +38,21 @@ pub fn gates(class: &ClassKey, queue: &QueueEntry, node_state: &NodeState) -> Ve
             true => Some(format!("the machine {}", place.machine)),
             false => Some(meta.queue_by_id(place.queue)?.name.clone()),
         });
-        let (other, name) = (other.unwrap_or_else(|| "those that run others like it".to_owned()), &queue.name);
+        let (other, name) = (other.unwrap_or_else(|| "workers that run similar jobs".to_owned()), &queue.name);
         let (gate_name, cause) = match why {
-            Why::Suspect => ("failing", format!("jobs keep failing at {name}, so it is left for {other}")),
+            Why::Suspect => ("failing", format!("jobs keep failing at {name}, so this job is left for {other}")),
             Why::Failed if class.avoid == queue.id && class.queue != queue.id => {
-                ("elsewhere", format!("it failed at {name}, so another queue takes it next"))
+                ("elsewhere", format!("it failed at {name}, so its next attempt goes to another queue"))
             }
             Why::Failed => {
-                ("elsewhere", format!("it has failed, as have the last jobs here, so it is left for {other}"))
+                ("elsewhere", format!("it has already failed and recent jobs here failed too, so it is left for {other}"))
             }
             Why::Far => ("near its input", format!("its input is at {}, so it is left for {other}", class.near)),
         };
         gates.push(gate(
             gate_name,
             false,
-            format!("{cause}, unless none like it starts there for {} s", wait_ms / 1_000),
+            format!("{cause}, unless no similar job starts there within {} s", wait_ms / 1_000),
         ));
     }
     gates
@@ -83,9 +83,10 @@ fn told(name: &str, exclusion: &Exclusion, node_state: &NodeState) -> String {
         State::Failing => {
             let every_s = probe_every_ms(exclusion, node_state).div_ceil(1_000);
             format!(
-                "{what} is excluded{reason}. It gets one job every {every_s} s until one succeeds; `{command}` overrules that"
+                "{what} is excluded{reason}. It gets one job every {every_s} s until one succeeds; run `{command}` \
+                 to lift the exclusion now"
             )
         }
-        _ => format!("an operator has excluded {what}{reason}; `{command}` ends that"),
+        _ => format!("an operator has excluded {what}{reason}; run `{command}` to lift the exclusion"),
     }
 }

@@ -59,7 +59,7 @@ impl Merger {
         self.days.retain(|day, seen| {
             tend(day, *day < open, seen, self.node, pacer).unwrap_or_else(|error| {
                 if error.kind() != io::ErrorKind::Interrupted {
-                    tracing::warn!(%error, "cannot merge a day of the history; will retry");
+                    tracing::warn!(%error, "cannot merge one day's history files; will retry");
                 }
                 false
             })
@@ -87,7 +87,7 @@ fn tend(day: &Path, is_over: bool, seen: &mut Option<Seen>, node: u32, pacer: &m
     }
     match moso_parquet::merge(day, node, &mut pace) {
         Ok(0) => {}
-        Ok(parts) => tracing::info!(day = %day.display(), parts, "merged a day of the history"),
+        Ok(parts) => tracing::info!(day = %day.display(), parts, "merged one day's history files"),
         // Another node was faster.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),

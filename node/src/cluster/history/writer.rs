@@ -78,7 +78,7 @@ impl Writer {
         if !std::mem::replace(&mut self.is_prepared, true) {
             let prepared = moso_parquet::prepare(&self.folder);
             if let Err(error) = prepared.and(moso_parquet::remove_unfinished(&self.folder, self.node_state.node)) {
-                tracing::warn!(%error, "cannot prepare the history folder");
+                tracing::warn!(%error, "cannot prepare the history directory");
             }
         }
         if !self.knows_objects() || self.waiting() >= WAITING_MAX {
@@ -171,7 +171,7 @@ impl Writer {
             Table::Jobs => EndedJob::decode(seq, record).map(|ended| self.push_job(shard, &ended, meta)),
         };
         if let Err(error) = pushed {
-            tracing::error!(error = %damaged_record(shard, seq, &error), "the history lacks a row");
+            tracing::error!(error = %damaged_record(shard, seq, &error), "a row is missing from the history");
         }
     }
 
@@ -218,7 +218,8 @@ impl Writer {
                 if let Some(error) = &loss.damage {
                     tracing::error!(
                         error,
-                        "delete this damaged file of the history; jobs still archived are written again"
+                        "this history file is damaged: delete it; jobs that are still in the archive will be \
+                         written again"
                     );
                 }
                 let led = self.node_state.led_here().map(|slot| slot.shard);

@@ -84,7 +84,7 @@ async fn change(router: &Router, task: u64, change: impl Fn(&mut Targets)) -> Re
         if after.len() > TARGETS_MAX {
             return Err(Fault::new(
                 Code::TooLarge,
-                format!("too many targets for messages: {}, the maximum is {TARGETS_MAX}", after.len()),
+                format!("too many notification targets: {}, the maximum is {TARGETS_MAX}", after.len()),
             ));
         }
         let (expected_version, author) = (Some(object.map_or(0, |object| object.version)), "moso".to_owned());
@@ -104,7 +104,7 @@ async fn change(router: &Router, task: u64, change: impl Fn(&mut Targets)) -> Re
 }
 
 fn targets(object: &Object) -> Result<Targets, Fault> {
-    let damaged = |error| Fault::new(Code::Internal, format!("the messages of task {}: {error}", object.name));
+    let damaged = |error| Fault::new(Code::Internal, format!("notifications for task {}: {error}", object.name));
     serde_json::from_str(&object.json).map_err(damaged)
 }
 
@@ -122,7 +122,7 @@ pub(super) async fn poll(router: &Router) -> Result<Vec<Due>, Fault> {
         let view = match view {
             Ok(view) => view,
             Err(fault) if fault.code == Code::NotFound => {
-                tracing::warn!(task, "the archive has forgotten a task before all messages about it arrived");
+                tracing::warn!(task, "a task expired from the archive before all of its notifications were delivered");
                 change(router, task, Targets::clear).await?;
                 continue;
             }

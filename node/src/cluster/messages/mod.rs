@@ -64,7 +64,7 @@ pub async fn notify(router: &Router, who: &Principal, request: v1::NotifyRequest
     let (v1::NotifyRequest { task_id, targets, stop }, notifier) = (request, &router.node_state.notifier);
     targets.iter().try_for_each(|target| notifier.check(target)).map_err(|why| Fault::new(Code::Forbidden, why))?;
     if router.node_state.meta.load().level() < level::PLANS {
-        return Err(Fault::new(Code::Unavailable, "messages are possible once all nodes are upgraded"));
+        return Err(Fault::new(Code::Unavailable, "notifications are not available until all nodes are upgraded"));
     }
     if task_id == 0 {
         return Ok(v1::NotifyReply::default());
@@ -72,7 +72,7 @@ pub async fn notify(router: &Router, who: &Principal, request: v1::NotifyRequest
     let (shard, seq) = locate(task_id);
     let task = read(router, (shard, seq)).await?;
     if !who.may_steer(&task.owner, &task.group) {
-        let text = format!("task {task_id} belongs to {}: only its owner chooses who is notified", task.owner);
+        let text = format!("task {task_id} belongs to {}: only its owner can choose who is notified", task.owner);
         return Err(Fault::new(Code::Forbidden, text));
     }
     if !router.has_steps().await || legacy::has(router, task_id).await? {
@@ -153,7 +153,7 @@ async fn poll(dispatcher: &Dispatcher, can_send: impl Fn(&str) -> bool) -> Vec<D
     if node_state.meta_leader.load(Ordering::Relaxed) == node_state.node && node_state.meta.load().may_have(NOTIFY) {
         match legacy::poll(router).await {
             Ok(found) => due.extend(found.into_iter().filter(|due| can_send(&due.target))),
-            Err(fault) => tracing::warn!(reason = fault.message, "cannot look for messages to send: trying again"),
+            Err(fault) => tracing::warn!(reason = fault.message, "cannot check for pending notifications; will retry"),
         }
     }
     for shard in node_state.with_effects().collect::<Vec<_>>() {
@@ -199,7 +199,7 @@ fn notification(cluster: &str, task: &v1::TaskView, number: u32) -> Notification
     }
     // Chat programs show `text`, and would take names for markup.
     let json = serde_json::json!({ "id": id, "text": text, "cluster": cluster, "task": task }).to_string();
-    text += &format!("\n\nName: {name}\nOwner: {owner}\nQueue: {queue}\n\n`moso task {task_id}` shows more.\n");
+    text += &format!("\n\nName: {name}\nOwner: {owner}\nQueue: {queue}\n\nRun `moso task {task_id}` for details.\n");
     Notification { id, subject, text, json }
 }
 
@@ -212,7 +212,7 @@ async fn send_one(router: &Router, due: Due) -> (String, bool) {
     };
     metrics::counter!("moso_messages_total", "result" => result).increment(1);
     if !error.is_empty() {
-        tracing::warn!(task = due.task, error, tries_again = !is_final, "a message did not arrive");
+        tracing::warn!(task = due.task, error, tries_again = !is_final, "a notification could not be delivered");
     }
     let noted = match due.record {
         Record::Legacy(ref sent) => legacy::record(router, &due, sent, is_final, &error).await,
@@ -223,7 +223,7 @@ async fn send_one(router: &Router, due: Due) -> (String, bool) {
         }
     };
     if let Err(fault) = noted {
-        tracing::warn!(task = due.task, reason = fault.message, "a message may be sent twice");
+        tracing::warn!(task = due.task, reason = fault.message, "a notification may be sent twice");
     }
     (due.target, !is_final)
 }

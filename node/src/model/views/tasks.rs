@@ -93,9 +93,9 @@ fn with_steps(view: v1::TaskView, shard: ShardId, steps: Option<Steps<'_>>) -> v
 fn verdict(task: &Task, id: u64) -> String {
     let Some(plan) = &task.plan else { return String::new() };
     match plan.stage {
-        Stage::Paused => format!("{}: `moso release --task {id}` goes on", plan.verdict),
+        Stage::Paused => format!("{}: run `moso release --task {id}` to continue", plan.verdict),
         Stage::Scouts => format!(
-            "its first {} jobs show whether the others are worth running; {} have finished",
+            "its first {} jobs run as a trial before the rest start; {} have finished",
             plan.scouts,
             plan.samples.len()
         ),
@@ -111,15 +111,15 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
     let failed = |step: &Task| step.counts[JobState::Failed as usize] > 0 && !step.is_live();
     Some(match unregistered {
         Some(registration) => format!("not all outputs are registered yet: {}", registration.error),
-        _ if !refused.is_empty() => format!("not all outputs are registered; a retry tries again: {refused}"),
-        _ if workflow.held => format!("it is held: `moso release --task {id}` goes on"),
-        _ if steps.build.is_some_and(failed) => format!("its build has failed: `moso retry {id}` builds again"),
-        _ if steps.merge.is_some_and(failed) => format!("its merge has failed: `moso retry {id}` merges again"),
+        _ if !refused.is_empty() => format!("not all outputs are registered (retry the task to register them): {refused}"),
+        _ if workflow.held => format!("it is held: run `moso release --task {id}` to continue"),
+        _ if steps.build.is_some_and(failed) => format!("its build has failed: run `moso retry {id}` to build again"),
+        _ if steps.merge.is_some_and(failed) => format!("its merge has failed: run `moso retry {id}` to merge again"),
         _ if steps.close.is_some_and(failed) => format!("its closing job has failed: `moso retry {id}` runs it again"),
         _ if workflow.watch.is_some() && !steps.has_seen_all() && !steps.work.is_paused() => watch_verdict(steps, id),
         _ if steps.has_ended() && steps.watch.is_some() && steps.work.jobs == 0 => "it has found no files".to_owned(),
         _ if steps.has_ended() && steps.unmerged() > 0 && steps.work.plan.as_ref()?.verdict.is_empty() => {
-            format!("the outputs of {} jobs are not merged: `moso retry {id}` runs what is missing", steps.unmerged())
+            format!("the outputs of {} jobs are not merged: run `moso retry {id}` to complete the task", steps.unmerged())
         }
         _ if let Some(verdict) = transfer_verdict(steps.work, id) => verdict,
         _ => return parent_verdict(steps, id).filter(|_| !steps.work.is_paused()),
@@ -133,8 +133,8 @@ fn transfer_verdict(work: &Task, id: u64) -> Option<String> {
     if waits_from.is_none() {
         return (!note.is_empty()).then(|| note.to_string());
     }
-    let note = if note.is_empty() { "Rucio is being asked" } else { note };
-    Some(format!("its input is brought to {to}: {note}. `moso release --task {id}` goes on without it"))
+    let note = if note.is_empty() { "waiting for Rucio" } else { note };
+    Some(format!("its input is being transferred to {to}: {note}. Run `moso release --task {id}` to continue without it"))
 }
 
 fn watch_verdict(steps: Steps<'_>, id: u64) -> String {
@@ -142,13 +142,13 @@ fn watch_verdict(steps: Steps<'_>, id: u64) -> String {
     match steps.workflow.watch.as_ref().filter(|watch| watch.open) {
         Some(_) if let Some(step) = steps.watch.filter(is_repeated) => {
             let job = id + (step.seq - steps.work.seq) + u64::from(step.jobs);
-            format!("it cannot look for new files, and tries again: `moso job {job}` says why")
+            format!("checking for new files failed and will be retried: see `moso job {job}` for the reason")
         }
         Some(watch) if watch.end == WatchEnd::None => {
-            format!("it looks for new files every {} s, until `moso task unwatch {id}`", watch.every_s)
+            format!("it looks for new files every {} s until you run `moso task unwatch {id}`", watch.every_s)
         }
-        Some(_) => "it looks for new files a last time".to_owned(),
-        None => format!("it has stopped looking for new files before it was told to: `moso retry {id}` goes on"),
+        Some(_) => "it is looking for new files one last time".to_owned(),
+        None => format!("it unexpectedly stopped looking for new files: run `moso retry {id}` to resume"),
     }
 }
 
@@ -157,16 +157,17 @@ fn parent_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
     let (other, taken, seen) = (parent.task, parent.batches.taken, parent.seen);
     Some(match seen.succeeded {
         _ if parent.is_set_back => {
-            format!("a restore has set task {other} back behind what this task had read: submit this task anew")
+            format!("restoring a backup rolled back outputs of task {other} that this task had already read: submit \
+                 this task again")
         }
         Some(false) if parent.open => format!(
-            "task {other} has ended without success: `moso retry {other}` runs what is missing, `moso release --task {id}` \
-             goes on with what there is"
+            "task {other} did not succeed: run `moso retry {other}` to rerun its unfinished jobs, or run `moso \
+             release --task {id}` to continue with the existing outputs"
         ),
-        None if parent.open => format!("it reads the outputs of task {other} as they come; {} so far", seen.jobs),
-        _ if seen.jobs == 0 => format!("it got no outputs of task {other}"),
+        None if parent.open => format!("it reads the outputs of task {other} as they are produced; {} so far", seen.jobs),
+        _ if seen.jobs == 0 => format!("it received no outputs from task {other}"),
         _ if taken < seen.jobs || !parent.is_complete() => format!("it has read only {taken} outputs of task {other}"),
-        Some(false) => format!("it has read the {taken} outputs of task {other}, which has ended without success"),
+        Some(false) => format!("it has read the {taken} outputs of task {other}, which did not succeed"),
         _ => return None,
     })
 }

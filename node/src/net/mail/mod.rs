@@ -81,13 +81,13 @@ impl Server {
         };
         let server = server.trim_end_matches('/');
         let (host, port) = match server.rsplit_once(':').filter(|_| !server.ends_with(']')) {
-            Some((host, port)) => (host, port.parse().map_err(|_| format!("mail_server: {port} is not a port"))?),
+            Some((host, port)) => (host, port.parse().map_err(|_| format!("mail_server: {port} is not a valid port"))?),
             None => (server, port),
         };
         let host = host.trim_matches(['[', ']']).to_owned();
         if host.is_empty() || domain(from).is_none() {
             return Err(
-                "mail_server and mail_from: expected a host, and an address such as moso@example.org".to_owned()
+                "mail_server and mail_from: expected a host name and an email address such as moso@example.org".to_owned()
             );
         }
         Ok(Server { tls, host, port, credentials, current: AtomicUsize::new(0), from: from.to_owned() })

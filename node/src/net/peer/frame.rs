@@ -115,7 +115,7 @@ impl Frame {
 
     /// Decodes kind and body. Bodies are slices of `bytes`.
     fn decode(mut bytes: Bytes) -> Result<Frame, &'static str> {
-        const SHORT: &str = "a frame shorter than its kind";
+        const SHORT: &str = "a frame that is too short for its type";
         let kind = bytes.try_get_u8().map_err(|_| SHORT)?;
         Ok(match kind {
             HELLO => Frame::Hello(Handshake::decode(bytes)?),

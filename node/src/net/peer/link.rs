@@ -229,11 +229,11 @@ impl Link {
         let stream = connect_any(addresses.map_err(|_| None)?).await.map_err(|_| None)?;
         stream.set_nodelay(true).map_err(|_| None)?;
         let at = &self.address;
-        let silent = || Some(format!("{at} does not identify itself"));
+        let silent = || Some(format!("{at} did not identify itself"));
         let reached = in_time(PEER_HANDSHAKE_TIMEOUT, self.shared.reach(stream)).await.ok_or_else(silent)?;
         let (shown, stream) = reached.map_err(|reason| Some(format!("{at}: {reason}")))?;
         if let Some(shown) = shown.filter(|shown| *shown != self.node) {
-            return Err(Some(format!("{at} has the certificate of node {shown}, not of {}", self.node)));
+            return Err(Some(format!("{at} has the certificate of node {shown}, not of node {}", self.node)));
         }
         let (reader, mut writer) = stream.into_split();
         let mut reader = FrameReader::new(reader);
@@ -258,7 +258,7 @@ impl Link {
                 }
                 Err(Some(reason))
             }
-            Ok(_) => Err(Some(format!("{at} does not answer as a node"))),
+            Ok(_) => Err(Some(format!("{at} did not respond like a moso node"))),
             Err(ReadError::Malformed(reason)) => {
                 self.shared.counts.malformed();
                 Err(Some(format!("{at} sent {reason}")))

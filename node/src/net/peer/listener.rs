@@ -71,7 +71,7 @@ async fn handshake(shared: &Shared, stream: TcpStream) -> Option<Identified> {
             return None;
         }
         None => {
-            shared.refused("a connection without a valid certificate".to_owned());
+            shared.refused("an incoming connection has no valid certificate".to_owned());
             return None;
         }
     };
@@ -85,14 +85,14 @@ async fn handshake(shared: &Shared, stream: TcpStream) -> Option<Identified> {
         }
         Some(Err(ReadError::Closed)) => return None,
         None => {
-            shared.refused("a connection that does not identify itself".to_owned());
+            shared.refused("an incoming connection did not identify itself".to_owned());
             return None;
         }
     };
     let Handshake { node, .. } = handshake;
     let checked = match shown {
         Some(shown) if shown != node => {
-            Err(format!("the certificate belongs to node {shown}, but the handshake to node {node}"))
+            Err(format!("the certificate belongs to node {shown}, but the handshake claims to be from node {node}"))
         }
         _ => shared.check(&handshake).await,
     };

@@ -88,7 +88,7 @@ pub enum CallError {
     #[error("too many calls to the node")]
     Busy,
     /// The call may have taken effect.
-    #[error("no answer in time")]
+    #[error("the node did not answer in time")]
     Timeout,
     /// The call or its reply does not fit in a frame.
     #[error("the message is too large")]

@@ -109,11 +109,11 @@ impl Shared {
             return Err(format!("node {node} speaks protocol {protocol}, node {} speaks {PROTOCOL}", own.node));
         }
         if *cluster != own.cluster {
-            return Err(format!("node {node} belongs to cluster {cluster:?}, node {} to {:?}", own.node, own.cluster));
+            return Err(format!("node {node} belongs to cluster {cluster:?}, but node {} belongs to {:?}", own.node, own.cluster));
         }
         if store.has_other_backup_than(own.store) {
             return Err(format!(
-                "nodes {node} and {} were restored from different backups: restore the same on all",
+                "nodes {node} and {} were restored from different backups: restore the same backup on all nodes",
                 own.node
             ));
         }

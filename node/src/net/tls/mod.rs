@@ -134,7 +134,7 @@ impl Tls {
         match certificate::named(certificates.unwrap_or_default())? {
             Named { cluster, subject: Subject::Node(node) } if cluster == self.cluster => Ok(node),
             Named { cluster, subject: Subject::Node(node) } => Err(format!(
-                "the certificate belongs to node {node} of cluster {cluster:?}, this is {:?}",
+                "the certificate belongs to node {node} of cluster {cluster:?}, but this cluster is {:?}",
                 self.cluster
             )),
             Named { subject: Subject::User(grants), .. } => {
@@ -169,7 +169,7 @@ fn own(loaded: Loaded, cluster: &str, node: u32) -> std::result::Result<Loaded, 
     match named == wanted {
         true => Ok(loaded),
         false => Err(format!(
-            "tls_cert: the certificate must name {}, it names {}",
+            "tls_cert: the certificate must be issued to {}, but is issued to {}",
             wanted.uris().join(" "),
             named.uris().join(" ")
         )),

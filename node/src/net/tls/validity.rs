@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 /// How often the log repeats that a certificate will end, and that one cannot be used.
 const WARN_EVERY: Duration = Duration::from_secs(24 * 3600);
 const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
-const RENEW: &str = "renew it with `moso cluster renew FOLDER --deploy`";
+const RENEW: &str = "renew it with `moso cluster renew DIR --deploy`";
 
 /// Unix times, ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl Validity {
             Some(format!("the node's certificate expired at {} ({clock}): {RENEW}", time(self.end_ms)))
         } else if now_ms < self.start_ms {
             Some(format!(
-                "the node's certificate is not valid before {}, and {clock}: set the clock",
+                "the node's certificate is not valid before {}, but {clock}: correct the clock",
                 time(self.start_ms)
             ))
         } else {
@@ -54,7 +54,7 @@ impl Validity {
 
     /// Which certificate ends soon, if any.
     pub fn warning(&self, now_ms: u64) -> Option<String> {
-        let ends = [(self.end_ms, "node's"), (self.authority_end_ms, "authority's")];
+        let ends = [(self.end_ms, "node's"), (self.authority_end_ms, "CA")];
         let (end_ms, whose) = ends.into_iter().min().filter(|(end_ms, _)| *end_ms < now_ms + CERTIFICATE_WARNING_MS)?;
         let verb = if end_ms < now_ms { "expired" } else { "expires" };
         Some(format!("the {whose} certificate {verb} at {}: {RENEW}", time(end_ms)))
@@ -106,9 +106,9 @@ mod tests {
         assert_eq!((valid.warning(69 * DAY), valid.refusal(100 * DAY)), (None, None));
         assert!(valid.warning(71 * DAY).unwrap().contains("node's certificate expires at 1970-04-11"));
         assert!(valid.refusal(101 * DAY).unwrap().contains("expired at 1970-04-11"));
-        assert!(valid.refusal(0).unwrap().contains("set the clock"));
+        assert!(valid.refusal(0).unwrap().contains("correct the clock"));
         let old_authority = Validity { authority_end_ms: 50 * DAY, ..valid };
-        assert!(old_authority.warning(60 * DAY).unwrap().contains("authority's certificate expired"));
+        assert!(old_authority.warning(60 * DAY).unwrap().contains("CA certificate expired"));
         assert_eq!(old_authority.refusal(60 * DAY), None);
     }
 }

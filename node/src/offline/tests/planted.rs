@@ -93,8 +93,8 @@ fn a_log_that_lost_its_tail_is_told_from_an_incomplete_write() {
     // This removes the mark of a clean shutdown, and a part of the last batch.
     fs::write(&last, &bytes[..bytes.len() - 60]).unwrap();
     let (findings, printed) = verified(std::slice::from_ref(&path));
-    one(&findings, "shard 1, index 60", "the log ends at 59: its end is lost", Remedy::ReplaceNode);
-    assert!(printed.contains("an incomplete write, as a crash leaves it"), "{printed}");
+    one(&findings, "shard 1, index 60", "the log ends at 59: the end of the log is lost", Remedy::ReplaceNode);
+    assert!(printed.contains("an incomplete write, typical of a crash"), "{printed}");
     // Here the state had not applied the entry, and it was not known to be committed, so this could come from a crash.
     let dir = tempfile::tempdir().unwrap();
     let path = folder(dir.path(), 1, ENTRIES - 5);
@@ -138,7 +138,7 @@ fn the_archive_is_held_against_jobs_and_tasks() {
     let (findings, _) = verified(&[path]);
     let location = format!("job or task {seq}");
     one(&findings, &location, "two records", Remedy::ReplaceReplica(1));
-    one(&findings, &location, "under a wrong day", Remedy::ReplaceReplica(1));
+    one(&findings, &location, "under the wrong day", Remedy::ReplaceReplica(1));
     one(&findings, "job or task 3", "has not ended, but is in the archive", Remedy::ReplaceReplica(1));
     one(&findings, "job or task 1", "without a record in the archive", Remedy::ReplaceReplica(1));
 }
@@ -206,10 +206,10 @@ fn replicas_are_compared_where_they_stand_and_where_their_logs_lead() {
 fn a_folder_that_is_used_or_none_is_refused() {
     let (dir, path) = node();
     let running = DataFolder::open(&path, "grid", 1).unwrap();
-    one(&verified(std::slice::from_ref(&path)).0, "folder", "a node is running on it", Remedy::AsSaid);
+    one(&verified(std::slice::from_ref(&path)).0, "directory", "a node is running on it", Remedy::AsSaid);
     drop(running);
-    one(&verified(&[dir.path().to_owned()]).0, "folder", "contains no IDENTITY", Remedy::AsSaid);
-    one(&verified(&[path.clone(), path.join(".")]).0, "folder", "given twice", Remedy::AsSaid);
+    one(&verified(&[dir.path().to_owned()]).0, "directory", "contains no IDENTITY", Remedy::AsSaid);
+    one(&verified(&[path.clone(), path.join(".")]).0, "directory", "specified twice", Remedy::AsSaid);
     flip(&path.join("IDENTITY"), 40);
     one(&verified(&[path]).0, "identity", "damaged", Remedy::ReplaceNode);
 }
@@ -235,7 +235,7 @@ fn missing_parts_are_found() {
     one(
         &verified(std::slice::from_ref(&path)).0,
         "shard 1",
-        "the folder of its state is missing",
+        "its state directory is missing",
         Remedy::ReplaceReplica(1),
     );
     crate::store::SegmentLog::open(&log_dir(&path), &Default::default()).unwrap().remove(1).unwrap();

@@ -37,7 +37,7 @@ pub fn verify(store: &StateStore, machine: &Machine, report: &mut Report<'_>, ar
     name_some(shard, &twice, "has two records in the archive", report);
     let alive = archive.jobs.iter().copied().filter(|&seq| machine.job(seq).is_some()).collect();
     name_some(shard, &alive, "has not ended, but is in the archive", report);
-    name_some(shard, &archive.misplaced, "is archived under a wrong day, or its number was never assigned", report);
+    name_some(shard, &archive.misplaced, "is archived under the wrong day, or its number was never assigned", report);
     if archive.jobs.len() as u64 > machine.ended_jobs() {
         let what = format!("{} jobs are archived, but only {} have ended", archive.jobs.len(), machine.ended_jobs());
         report.finding(format_args!("shard {shard}"), what, Remedy::ReplaceReplica(shard));
@@ -45,7 +45,7 @@ pub fn verify(store: &StateStore, machine: &Machine, report: &mut Report<'_>, ar
     let live = machine.tasks_from(0).filter_map(|task| expected(task, task.created_ms));
     name_some(shard, &incomplete(&archive, live), "has ended jobs without a record in the archive", report);
     let ended = archive.tasks.iter().copied();
-    name_some(shard, &incomplete(&archive, ended), "has ended, but jobs of it have no record in the archive", report);
+    name_some(shard, &incomplete(&archive, ended), "has ended, but some of its jobs have no record in the archive", report);
     verify_rows(store, machine, report)
 }
 
@@ -114,7 +114,7 @@ fn verify_rows(store: &StateStore, machine: &Machine, report: &mut Report<'_>) -
     name_some(
         shard,
         &misplaced,
-        "has a row of its status log under a wrong day, or its number was never assigned",
+        "has a status log row under the wrong day, or its number was never assigned",
         report,
     );
     Ok(())

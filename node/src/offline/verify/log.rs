@@ -16,7 +16,7 @@ const READ_BYTES: u64 = 8 << 20;
 pub fn verify(data: &Path, report: &mut Report<'_>) -> Option<SegmentLog> {
     let dir = log_dir(data);
     if !dir.exists() {
-        report.finding("log", "the folder is missing", Remedy::ReplaceNode);
+        report.finding("log", "the directory is missing", Remedy::ReplaceNode);
         return None;
     }
     let (files, missing) = match survey(&dir) {
@@ -70,7 +70,7 @@ fn verify_file(file: &Surveyed, report: &mut Report<'_>) -> bool {
     }
     if file.torn {
         report.note(format_args!(
-            "{name} at byte {}: an incomplete write, as a crash leaves it; it was never acknowledged",
+            "{name} at byte {}: an incomplete write, typical of a crash; it was never acknowledged",
             file.end
         ));
     }
@@ -92,7 +92,7 @@ fn verify_shard(log: &SegmentLog, shard: u16, report: &mut Report<'_>) {
         };
         for entry in entries {
             if entry.term < last_term {
-                let what = format!("its term is {}, that of the entry before is {last_term}", entry.term);
+                let what = format!("its term is {}, but the previous entry's term is {last_term}", entry.term);
                 report.finding(location(entry.index), what, Remedy::ReplaceNode);
             }
             last_term = entry.term;
@@ -108,7 +108,7 @@ fn verify_shard(log: &SegmentLog, shard: u16, report: &mut Report<'_>) {
         report.finding(location(held.last_index), what, Remedy::ReplaceNode);
     }
     if state.commit > held.last_index {
-        let what = format!("{} is committed, but the log ends here: its end is lost", state.commit);
+        let what = format!("{} is committed, but the log ends here: the end of the log is lost", state.commit);
         report.finding(location(held.last_index), what, Remedy::ReplaceNode);
     }
 }
@@ -119,7 +119,7 @@ fn decodes(shard: u16, entry: &Entry) -> std::result::Result<(), String> {
         return Ok(());
     }
     if shard == 0 {
-        let (_, command) = entry.data.split_first_chunk::<8>().ok_or("a short entry of the meta group")?;
+        let (_, command) = entry.data.split_first_chunk::<8>().ok_or("too short for a meta group entry")?;
         return MetaCommand::decode(command).map(drop).map_err(|error| error.to_string());
     }
     let all = || -> std::result::Result<(), moso_queue::Error> {

@@ -11,7 +11,7 @@ use moso_queue::limits::JUMP_MS;
 pub fn log_jump(shard: u16, jump: Jump, node: u32) {
     let (from, to) = (date(jump.from_ms), date(jump.to_ms));
     if jump.to_ms < jump.from_ms {
-        tracing::warn!(shard, from, to, "the shard's time was ahead, and is set back to the clock of node {node}");
+        tracing::warn!(shard, from, to, "the shard's time was ahead, and has been reset to the clock of node {node}");
     } else {
         tracing::info!(shard, from, to, "the shard was down, or the clock of node {node} has jumped ahead");
     }
@@ -32,9 +32,9 @@ impl Lead {
         }
         let (clock, off) = (date(wall_ms), off_text(-i64::try_from(lead_ms).unwrap_or(i64::MAX)));
         let advice = match machine.level() < CLOCKS {
-            true => "if it is right, upgrade all nodes to set the shard back",
-            false => "if it is right, the next submission sets the shard back",
+            true => "if the clock is already correct, upgrade all nodes to reset the shard's time",
+            false => "if the clock is already correct, the next submission will reset the shard's time",
         };
-        tracing::warn!(shard, clock, "the clock of node {node} is {off} the shard's time: correct it; {advice}");
+        tracing::warn!(shard, clock, "the clock of node {node} is {off} the shard's time: correct the clock; {advice}");
     }
 }

@@ -121,7 +121,7 @@ fn ended_workflow(store: &StateStore, seq: u64) -> Result<Option<EndedTask>, Fau
 
 /// The `n`-th job of a step that finished.
 fn finished_job(store: &StateStore, task: u64, step: u64, n: u32) -> Result<EndedJob, Fault> {
-    let missing = || Fault::new(Code::NotFound, format!("the cluster does not know output {n} of task {task}"));
+    let missing = || Fault::new(Code::NotFound, format!("the cluster has no record of output {n} of task {task}"));
     let seq =
         rows::last_number(&store.keyed(&rows::finished(step, n)).map_err(Error::into_fault)?.ok_or_else(missing)?);
     let record = store.keyed(&rows::ended_job(seq)).map_err(Error::into_fault)?.ok_or_else(missing)?;

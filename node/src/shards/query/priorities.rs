@@ -23,7 +23,7 @@ impl Priorities {
 pub(super) async fn of_step(local: &LocalShards, shard: u16, step: u64) -> Result<(i32, Priorities), Fault> {
     let live = window::live(local, shard, step, u32::MAX).await?;
     let window = on_disk(move || live.read(|_| false)).await?;
-    let (record, key) = window.ok_or_else(|| Fault::new(Code::NotFound, "the task has left the archive"))?.step;
+    let (record, key) = window.ok_or_else(|| Fault::new(Code::NotFound, "the task has expired from the archive"))?.step;
     let mut all = on_reactor(local, shard, move |s| of_live_jobs(s.machine, step)).await?;
     all.add(key.share, record.priority);
     Ok((record.priority, all))

@@ -106,11 +106,11 @@ pub(super) async fn run(
         let (reply, rerun) = choose(&live, &archived, end, &call)?;
         let force = amendment.as_ref().map_or(Force::Never, |amendment| amendment.force);
         if force == Force::IfLive && !archived.lives {
-            return Err(Fault::new(Code::WrongState, "the task has ended: retry it with the change"));
+            return Err(Fault::new(Code::WrongState, "the task has ended: to change it, specify the change when you retry it"));
         }
         let has_body = amendment.iter().flat_map(|amendment| &amendment.amend.steps).any(|step| !step.body.is_empty());
         if has_body && !archived.step().array {
-            return Err(Fault::new(Code::Invalid, "the jobs of the task differ, so they cannot get one new body"));
+            return Err(Fault::new(Code::Invalid, "the task's jobs have different commands, so they cannot all be given the same new one"));
         }
         let is_forced = force != Force::Never && (archived.lives || archived.task.workflow.is_some());
         // Without a change, the command is a retry, which also lets a live follower read on.
@@ -134,7 +134,7 @@ pub(super) async fn run(
 
 /// Reads the archive's part of a task. Also returns the position after those that were read.
 fn archived(live: &Live, call: &RerunCall) -> Result<(ArchivedTask, u32), Fault> {
-    let gone = || Fault::new(Code::NotFound, "the task has left the archive");
+    let gone = || Fault::new(Code::NotFound, "the task has expired from the archive");
     let window = live.read(|_| !call.ended_ms.is_empty())?.ok_or_else(gone)?;
     // The archive may keep a workflow longer than its rows.
     if window.task.workflow.is_some() && live.store.body(call.task).map_err(Error::into_fault)?.is_none() {

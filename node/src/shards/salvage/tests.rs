@@ -124,7 +124,7 @@ fn a_log_behind_its_state_keeps_the_node_from_starting() {
     copy(&log_dir(&earlier), &log_dir(&data));
     fs::write(log_dir(&data).join(last.file_name().unwrap()), &bytes[..bytes.len() - 60]).unwrap();
     let error = start(&data).unwrap_err().to_string();
-    assert!(error.contains("the log ends at 59") && error.contains("under a new number"), "{error}");
+    assert!(error.contains("the log ends at 59") && error.contains("a new node number"), "{error}");
     assert_eq!(aside(&data), 0);
 }
 

@@ -75,11 +75,11 @@ impl Receiver {
     /// `Busy` while other snapshots are being received; `Invalid` for a malformed offer.
     pub fn offer(&self, shard: u16, local: u64, offer: Offer) -> Result<Vec<u64>, Fault> {
         if local != offer.to {
-            let reason = format!("replica {} of shard {shard} is not here, or not yet", offer.to);
+            let reason = format!("replica {} of shard {shard} does not exist on this node (yet)", offer.to);
             return Err(Fault::new(Code::NotLeader, reason));
         }
         if !offer.is_sound() {
-            return Err(Fault::new(Code::Invalid, "a snapshot with invalid file names or sizes"));
+            return Err(Fault::new(Code::Invalid, "the snapshot has invalid file names or sizes"));
         }
         let mut all = self.incoming.lock();
         all.retain(|_, snapshot| {
@@ -92,7 +92,7 @@ impl Receiver {
                 return Ok(snapshot.held());
             }
             if !snapshot.prepared && snapshot.touched.elapsed() < IDLE {
-                return Err(busy(format!("another snapshot of shard {shard} is arriving")));
+                return Err(busy(format!("another snapshot of shard {shard} is already being received")));
             }
         }
         let arriving =
@@ -150,13 +150,13 @@ impl Receiver {
         snapshot.touched = Instant::now();
         let most = snapshot.offer.files.get(head.file as usize).map(|(_, bytes)| *bytes);
         let Some((part, most)) = snapshot.files.get_mut(head.file as usize).zip(most) else {
-            return Err(Fault::new(Code::Invalid, "a part of a file that was not offered"));
+            return Err(Fault::new(Code::Invalid, "received a chunk of a file that is not in the snapshot"));
         };
         if head.at != part.held {
-            return Err(busy(format!("a part at {}, but {} bytes are here", head.at, part.held)));
+            return Err(busy(format!("received a chunk at offset {}, but expected offset {}", head.at, part.held)));
         }
         if bytes.len() as u64 > most - part.held {
-            return Err(Fault::new(Code::Invalid, "more bytes of a file than were offered"));
+            return Err(Fault::new(Code::Invalid, "received more bytes than the file's announced size"));
         }
         part.file.write_all_at(bytes, head.at).map_err(|error| Error::io("writing a snapshot", error).into_fault())?;
         part.held += bytes.len() as u64;
@@ -224,7 +224,7 @@ impl Receiver {
         store.verify()?;
         let found = store.applied().map(|(applied, conf)| (applied.index, applied.term, conf));
         if found != Some((offer.index, offer.term, offer.conf_state())) {
-            let reason = format!("it holds {found:?}, not what was offered");
+            let reason = format!("it contains {found:?}, which is not what the sender offered");
             return Err(Error::Damaged { shard, what: "snapshot", at: offer.index, reason });
         }
         let at = Position { index: offer.index, term: offer.term };

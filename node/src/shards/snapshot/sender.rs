@@ -121,7 +121,7 @@ impl Sender {
         if !has_member(&checkpoint.members, peer) {
             return Err(Error::Read {
                 what: "a snapshot",
-                reason: "it is older than its receiver's membership".into(),
+                reason: "it was taken before the receiving replica joined the shard".into(),
             });
         }
         self.tell(shard, peer, TransferProgress::Created(checkpoint.applied.index));
@@ -169,7 +169,7 @@ fn has_member(members: &ConfState, peer: u64) -> bool {
 }
 
 fn gone(what: &'static str) -> Error {
-    Error::Read { what, reason: "it has ended".into() }
+    Error::Read { what, reason: "it has stopped".into() }
 }
 
 /// A refusal in the receiver's own words, which say what it lacks.

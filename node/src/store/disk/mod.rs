@@ -63,8 +63,8 @@ impl Disk {
         if free < need {
             let (free, need) = (free >> 20, need >> 20);
             let reason = format!(
-                "{free} MiB of its disk are free, a node needs {need} MiB to start: free some, then start it again; \
-                 nothing is lost"
+                "its disk has {free} MiB free, but a node needs {need} MiB to start: free some space, then start \
+                 the node again; nothing is lost"
             );
             return Err(Error::Folder { path: folder.to_owned(), reason });
         }
@@ -116,12 +116,12 @@ impl Disk {
         match self.level() {
             Level::Enough => None,
             Level::Low => Some(format!(
-                "the disk of node {node} is nearly full; try again later. Its operator must free space for {folder}, \
-                 {low} MiB at least"
+                "the disk of node {node} is nearly full; try again later. An operator must free space for {folder} \
+                 (at least {low} MiB)"
             )),
             Level::Full => Some(format!(
-                "the disk of node {node} is full; try again later. Its operator must free space for {folder}, {} MiB at \
-                 least",
+                "the disk of node {node} is full; try again later. An operator must free space for {folder} (at \
+                 least {} MiB)",
                 (self.limits.low + self.limits.reserve) >> 20
             )),
         }
@@ -144,7 +144,8 @@ impl Disk {
             Level::Low => tracing::warn!(
                 free_mib,
                 folder = %self.folder.display(),
-                "the disk is nearly full: refusing submissions and handing over leaderships; free some space"
+                "the disk is nearly full: refusing submissions and transferring shard leadership to other nodes; \
+                 free some space"
             ),
             Level::Enough => {
                 self.take_back_reserve();
@@ -166,13 +167,13 @@ impl Disk {
                 tracing::error!(
                     folder = %self.folder.display(),
                     reserve_mib = self.limits.reserve >> 20,
-                    "the disk is full: deleting the reserve, refusing submissions and handing over leaderships; \
-                     free some space"
+                    "the disk is full: deleting the reserve file, refusing submissions and transferring shard \
+                     leadership to other nodes; free some space"
                 );
                 true
             }
             Err(error) => {
-                tracing::error!(%error, "the disk is full, and its reserve cannot be deleted");
+                tracing::error!(%error, "the disk is full, and the reserve file cannot be deleted");
                 false
             }
         }
@@ -192,7 +193,7 @@ impl Disk {
         }
         if let Err(error) = reserve.make() {
             self.set(Level::Full);
-            tracing::warn!(%error, "cannot create the reserve for a full disk: refusing submissions");
+            tracing::warn!(%error, "cannot create the file that reserves emergency disk space: refusing submissions");
         }
     }
 
@@ -230,9 +231,10 @@ impl Disk {
                 true => tracing::error!(
                     ms,
                     folder = %self.folder.display(),
-                    "the disk does not respond: a write to the log hangs; handing over leaderships"
+                    "the disk is not responding: a write to the log is stuck; transferring shard leadership to \
+                     other nodes"
                 ),
-                false => tracing::info!("the disk responds again"),
+                false => tracing::info!("the disk is responding again"),
             }
         }
         verdict != Verdict::Hopeless

@@ -68,7 +68,7 @@ impl Reserve {
     }
 
     fn error(&self, what: &str, error: io::Error) -> Error {
-        Error::io(format!("{what} the reserve for a full disk, {}", self.path.display()), error)
+        Error::io(format!("{what} the disk space reserve file {}", self.path.display()), error)
     }
 }
 

@@ -24,7 +24,7 @@ fn a_full_disk_gives_up_its_reserve_and_takes_it_back() {
     assert!(disk.disk_is_full(1), "the reserve makes room");
     assert!(disk.level() == Level::Full && disk.is_unwilling() && !has_reserve(dir.path()));
     let refusal = disk.refusal().unwrap();
-    assert!(refusal.contains("node 7 is full") && refusal.contains("2 MiB at least"), "{refusal}");
+    assert!(refusal.contains("node 7 is full") && refusal.contains("at least 2 MiB"), "{refusal}");
     disk.check_space();
     assert!(disk.level() == Level::Enough && has_reserve(dir.path()) && !disk.is_unwilling());
 }
@@ -52,7 +52,7 @@ fn without_room_to_start_the_node_says_what_to_do() {
     drop(open(dir.path(), MIB));
     let limits = Limits { low: MIB, reserve: MIB };
     let refused = Disk::open(7, dir.path(), limits, 3_000, 1 << 60).err().unwrap();
-    assert!(matches!(&refused, Error::Folder { reason, .. } if reason.contains("free some, then start it again")));
+    assert!(matches!(&refused, Error::Folder { reason, .. } if reason.contains("free some space, then start the node")));
     assert!(!has_reserve(dir.path()), "it was deleted for the start");
 }
 

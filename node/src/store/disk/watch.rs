@@ -29,7 +29,7 @@ impl Watch {
             let _guard = EssentialThread("disk space check");
             while wait(&until, SPACE_EVERY) {
                 if let Err(error) = parts.iter().try_for_each(Present::check) {
-                    tracing::error!(%error, "the node ends");
+                    tracing::error!(%error, "the node is exiting");
                     // A clean shutdown would write into whatever is there now.
                     presence::end_after(&error);
                 }
@@ -40,7 +40,7 @@ impl Watch {
             let _guard = EssentialThread("disk latency check");
             while wait(&stopped, PULSE_EVERY) {
                 if !disk.check_pulse(clock.mono_ms()) {
-                    tracing::error!("the disk has not responded for a minute: the node ends");
+                    tracing::error!("the disk has not responded for a minute: the node is exiting");
                     // A clean shutdown would wait for the disk.
                     std::process::abort();
                 }

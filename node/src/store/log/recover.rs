@@ -138,7 +138,7 @@ fn newest(
         let bytes = newest.get_mut().bytes(dir, access)?;
         let (last, end) = end_of(&newest.get().head, &bytes);
         if let Some(later) = batch_behind(&newest.get().head, &bytes, end) {
-            tracing::error!(end, later, "a batch of the Raft log is damaged: a valid one follows");
+            tracing::error!(end, later, "a batch of the Raft log is damaged, although a later batch is valid");
             return Err(damaged(dir, newest.get().slot, end));
         }
         if tail::is_one_bit_off(&newest.get().head, &bytes, end) {
@@ -185,7 +185,7 @@ fn make_durable(dir: &Path, newest: &Found, bytes: &[u8], last: u64, end: u64) -
         }
         places.into_iter().try_for_each(|at| file.write_all_at(&block, at).and_then(|()| file.sync_all()))
     };
-    write().map_err(|error| Error::fatal("writing the end of the Raft log again", error))
+    write().map_err(|error| Error::fatal("rewriting the end of the Raft log", error))
 }
 
 /// Numbers of the files.
@@ -236,8 +236,9 @@ fn damaged(dir: &Path, slot: u32, at: u64) -> Error {
 }
 
 /// All replicas of a node share the log, so none of them can be trusted.
-const WHAT_TO_DO: &str = "entries that this node acknowledged are lost, so it must not start again: keep the folder \
-    (`moso-node verify` lists the damage), and bring the node back with an empty folder under a new number";
+const WHAT_TO_DO: &str = "entries that this node acknowledged are lost, so it must not start again: keep the \
+     directory (`moso-node verify` lists the damage), and add the node again with an empty directory and a new node \
+     number";
 
 /// The older segments listed in the first batch of the newest one, with their ends.
 ///

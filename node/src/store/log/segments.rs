@@ -478,7 +478,7 @@ impl SegmentLog {
         let held = index.shards.get(&shard);
         let (cut, last) = held.map_or((0, 0), |held| (held.cut.0, held.last()));
         let Some(held) = held.filter(|_| low > cut && low < high && high <= last + 1) else {
-            let reason = format!("entries {low}..{high} of a log that holds {}..{}", cut + 1, last + 1);
+            let reason = format!("entries {low}..{high} requested from a log that holds {}..{}", cut + 1, last + 1);
             return Err(Error::contract(shard, reason));
         };
         let mut entries = Vec::new();
@@ -548,7 +548,7 @@ fn read_value(index: &Index, shard: u16, at: u64, location: &Location) -> Result
     match segment.file.read_exact_at(&mut bytes, location.at) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            return Err(damaged("its segment ends before it"));
+            return Err(damaged("its log segment is too short to contain it"));
         }
         Err(error) => return Err(Error::Read { what: "the Raft log", reason: error.to_string() }),
     }

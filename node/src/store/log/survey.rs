@@ -69,12 +69,12 @@ fn look(path: PathBuf, bytes: &mut Vec<u8>) -> (Surveyed, Option<Head>) {
     let Some(head) = Head::decode(bytes) else {
         if !Head::is_blank(bytes) {
             file.part = Use::Unknown;
-            file.damage.push((0, "both copies of the head are damaged".into()));
+            file.damage.push((0, "both copies of the header are damaged".into()));
         }
         return (file, None);
     };
     if !Head::is_twice(bytes) {
-        file.damage.push((0, "one of the two copies of the head is damaged".into()));
+        file.damage.push((0, "one of the two copies of the header is damaged".into()));
     }
     file.restored = last_block::restore(&head, bytes).first().map(|place| place.start as u64);
     file.end = HEAD_BYTES;

@@ -174,7 +174,7 @@ impl StateStore {
                 found.extend(seqs.chunks_exact(8).map(|seq| (time_ms, keys::be_u64(seq))));
                 iter.next();
             }
-            iter.status().map_err(|error| self.read_error("order of ends", times.start, error))?;
+            iter.status().map_err(|error| self.read_error("end time index", times.start, error))?;
         }
         Ok(found)
     }

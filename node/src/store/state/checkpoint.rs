@@ -47,7 +47,7 @@ impl StateStore {
         let store = StateStore::open_read_only(dir, shard, shared)?;
         match store.applied() {
             Some(_) => Ok(store),
-            None => Err(Error::contract(shard, "a snapshot of a state to which nothing was ever committed")),
+            None => Err(Error::contract(shard, "cannot take a snapshot of a state that has no commits")),
         }
     }
 

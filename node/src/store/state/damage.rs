@@ -41,7 +41,8 @@ impl StateStore {
             && error.is_damage()
             && !self.damage.is_found.swap(true, Relaxed)
         {
-            tracing::error!(%error, "a replica is damaged, and will be rebuilt once the others form a majority");
+            tracing::error!(%error, "a replica is damaged, and will be rebuilt once the other replicas form a \
+                 majority");
             if let Err(error) = std::fs::write(mark, format!("{error}\n")) {
                 tracing::warn!(%error, "cannot write {}", mark.display());
             }

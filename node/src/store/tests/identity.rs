@@ -85,7 +85,7 @@ fn a_node_that_comes_back_with_another_store_is_known_even_after_a_restart() {
     seen.meet(2, old).unwrap();
     for seen in [seen, folder.seen().unwrap()] {
         let error = seen.meet(2, new).unwrap_err().to_string();
-        assert!(error.contains("node 2") && error.contains("new number"), "{error}");
+        assert!(error.contains("node 2") && error.contains("new node number"), "{error}");
         seen.meet(3, new).unwrap();
     }
     fs::write(dir.path().join("SEEN"), "[]").unwrap();
@@ -140,7 +140,7 @@ fn states_without_their_log_are_refused() {
     drop(DataFolder::open(dir.path(), "grid", 1).unwrap());
     fs::create_dir(dir.path().join("shards/1")).unwrap();
     fs::remove_dir(dir.path().join("log")).unwrap();
-    assert!(refusal(dir.path(), "grid", 1).contains("has states but no log"));
+    assert!(refusal(dir.path(), "grid", 1).contains("has shard state but no log"));
 }
 
 #[test]

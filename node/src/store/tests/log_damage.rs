@@ -47,7 +47,7 @@ fn a_write_that_finds_the_disk_full_at_any_byte_is_no_acknowledged_one() {
             break;
         }
         let text = result.unwrap_err().to_string();
-        assert!(text.contains("free space, then start the node again"), "{text}");
+        assert!(text.contains("free some disk space, then start the node again"), "{text}");
         // The same as after a crash at this moment.
         drop(log);
         let log = open(dir.path());
@@ -154,7 +154,7 @@ fn flip_every_bit(dir: &Path) {
             Err(error) => {
                 refused += 1;
                 let text = error.to_string();
-                assert!(text.contains(".seg") && text.contains("under a new number"), "{text}");
+                assert!(text.contains(".seg") && text.contains("a new node number"), "{text}");
                 let (found, _) = survey(dir).unwrap();
                 assert!(found.iter().any(|file| !file.damage.is_empty()), "bit {bit}: {error}");
             }
@@ -238,7 +238,7 @@ fn a_newest_segment_that_is_cut_short_or_gone_is_noticed() {
     let newest = files(dir.path()).into_iter().max().unwrap();
     for length in [20_000, 0] {
         fs::File::options().write(true).open(&newest).unwrap().set_len(length).unwrap();
-        assert!(open().is_err_and(|error| error.to_string().contains("under a new number")), "{length}");
+        assert!(open().is_err_and(|error| error.to_string().contains("a new node number")), "{length}");
     }
     fs::remove_file(newest).unwrap();
     assert!(open().is_err_and(|error| error.to_string().contains("segment 2 of the Raft log is missing")));

@@ -113,7 +113,7 @@ async fn those_who_are_not_expected_are_told_why() {
         (Handshake { level: 1, ..hello(2) }, "the cluster uses level 2: start a newer version there"),
         (hello(4), "node 4 is not a member"),
         (hello(1), "node 1 is not a member"),
-        (Handshake { store: StoreId(1), ..hello(3) }, "was first met with"),
+        (Handshake { store: StoreId(1), ..hello(3) }, "but previously had"),
     ];
     for (handshake, reason) in wrong {
         let answer = say(address, &encoded(&Frame::Hello(handshake))).await;
